@@ -33,7 +33,7 @@ from tests.support.sql_servers import programs
 
 ROOT = Path(__file__).resolve().parent.parent
 PAGE = ROOT / "docs/benchmarks.md"
-PATIENCE = 900
+TIMEOUT = 900
 """Seconds of a command."""
 
 
@@ -163,7 +163,7 @@ def run(command: str) -> Iterator[Cell | str]:
     """The cells that a command prints, and what it says is missing; shows its output as it comes."""
     script, *words = command.split()
     print(f"== {datetime.now():%H:%M:%S} python -m bench.{command}", flush=True)  # noqa: DTZ005  # the clock on the wall
-    program = ["timeout", str(PATIENCE), sys.executable, "-m", f"bench.{script}", *words]
+    program = ["timeout", str(TIMEOUT), sys.executable, "-m", f"bench.{script}", *words]
     with tempfile.TemporaryFile("w+") as errors:
         with subprocess.Popen(program, cwd=ROOT, stdout=subprocess.PIPE, stderr=errors, text=True) as process:
             assert process.stdout is not None
@@ -178,7 +178,7 @@ def run(command: str) -> Iterator[Cell | str]:
             errors.seek(0)
             complaint = errors.read().strip()
             print(complaint, flush=True)
-            reason = f"not done after {PATIENCE} s" if process.returncode == 124 else complaint.rpartition("\n")[2]
+            reason = f"not done after {TIMEOUT} s" if process.returncode == 124 else complaint.rpartition("\n")[2]
             yield f"`python -m bench.{command}` failed: {reason}"
 
 

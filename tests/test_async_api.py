@@ -51,8 +51,8 @@ def app() -> Iterator[App]:
 def test_every_blocking_call_has_async_variant(kind: Any) -> None:
     """Whatever asks the store can be awaited under the same name with an ``a`` before it."""
     calls = {name for name, _ in inspect.getmembers(kind, inspect.isfunction) if not name.startswith("_")}
-    twins = {name for name in calls if name[1:] in calls and name.startswith("a")}
-    assert twins == {f"a{name}" for name in calls - twins - ASKS_NOTHING.get(kind, set()) - RUNS_A_WORKER}
+    async_names = {name for name in calls if name[1:] in calls and name.startswith("a")}
+    assert async_names == {f"a{name}" for name in calls - async_names - ASKS_NOTHING.get(kind, set()) - RUNS_A_WORKER}
 
 
 def test_async_variants_match_and_run_in_thread(app: App) -> None:

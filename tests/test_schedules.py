@@ -22,7 +22,7 @@ from taskmq.transport.base import PUBLISH_BATCH
 from taskmq.transport.memory import MemoryTransport
 from taskmq.transport.scheduling import WriteSchedule, scheduling
 
-PATIENCE = 30.0
+TIMEOUT = 30.0
 NOON = datetime(2027, 3, 15, 12, tzinfo=UTC)
 
 
@@ -58,12 +58,12 @@ def test_worker_runs_declared_schedule(tmp_path: Path) -> None:
         ran.set()
 
     with closing(app), app.worker(concurrency=1):
-        assert ran.wait(PATIENCE)
+        assert ran.wait(TIMEOUT)
     tick, priority = seen[0]
     assert tick is not None
     assert priority == 3
     assert (tick.microsecond, tick.utcoffset()) == (0, timedelta())
-    assert abs(datetime.now(UTC) - tick) < timedelta(seconds=PATIENCE)
+    assert abs(datetime.now(UTC) - tick) < timedelta(seconds=TIMEOUT)
     assert poll.name == "poll"
 
 
@@ -77,7 +77,7 @@ def test_unscheduled_tasks_have_no_tick() -> None:
 
     with app, app.worker(concurrency=1) as worker:
         report.enqueue()
-        assert worker.drain(PATIENCE)
+        assert worker.drain(TIMEOUT)
     assert seen == [None]
 
 
@@ -227,13 +227,13 @@ def test_duplicate_schedule_name_is_rejected(app: App) -> None:
 
 def test_store_without_schedule_support_rejects_schedules(monkeypatch: pytest.MonkeyPatch) -> None:
     """One that is older than schedules works for all else; a schedule on it is refused with the reason."""
-    for verb in ("write_schedules", "schedules", "due_schedules"):
-        monkeypatch.delattr(MemoryTransport, verb)
+    for operation in ("write_schedules", "schedules", "due_schedules"):
+        monkeypatch.delattr(MemoryTransport, operation)
     app = App("memory://")
     task = app.task(name="h")(lambda: None)
     with app.worker(concurrency=1) as worker:
         task.enqueue()
-        assert worker.drain(PATIENCE)
+        assert worker.drain(TIMEOUT)
     assert app.doctor() is not None
     with pytest.raises(ConfigError, match="the store memory keeps no schedules"):
         app.schedule("x", task.message(), every="1h")
@@ -272,7 +272,7 @@ def test_concurrent_schedule_changes_are_not_lost(app: App) -> None:
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join(PATIENCE)
+        thread.join(TIMEOUT)
     assert len(job.info().decisions) == 40
 
 

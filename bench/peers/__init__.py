@@ -22,7 +22,7 @@ from typing import ClassVar
 
 HERE = Path(__file__).resolve().parent
 HOME = Path(os.environ.get("TASKMQ_BENCH_PEERS", HERE.parent.parent / ".peers"))
-PATIENCE = 180.0
+TIMEOUT = 180.0
 
 
 @dataclass(frozen=True)
@@ -184,7 +184,7 @@ def _environment(**more: str) -> dict[str, str]:
 
 
 def _wait_for(marks: str, worker: subprocess.Popen[bytes], name: str) -> tuple[float, float]:
-    end = time.monotonic() + PATIENCE
+    end = time.monotonic() + TIMEOUT
     while len(lines := Path(marks).read_text().splitlines()) < 2:
         if worker.poll() is not None or time.monotonic() > end:
             raise RuntimeError(f"{name} did not get through")

@@ -11,7 +11,7 @@ from taskmq.outcome import Ack
 from taskmq.transport.base import Reserve, Settle, Settlement, WorkerInfo
 from tests.cli.project import URL, Taskmq, kill, opened, tasks
 
-NOBODY = "0" * 32
+MISSING_ID = "0" * 32
 IN_SHOP = ("--url", URL)
 
 
@@ -190,26 +190,26 @@ def test_cancel_fails_for_missing_or_finished_task(taskmq: Taskmq, publish: Any)
         store.settle(Settle(items=[Settlement(delivery, Ack())]))
     ended = taskmq("task", "cancel", done, *IN_SHOP)
     assert (ended.code, ended.err) == (1, f"{done} had already ended: SUCCEEDED\n")
-    assert taskmq("task", "cancel", done, NOBODY, *IN_SHOP).code == 3
+    assert taskmq("task", "cancel", done, MISSING_ID, *IN_SHOP).code == 3
 
 
 def test_task_retry_queues_a_failed_task_again(taskmq: Taskmq, publish: Any) -> None:
     """``task retry`` gives a failed task a new budget; of any other it says why not."""
     failed, waiting = publish("a"), publish("b", "--queue", "other")
     kill()
-    ran = taskmq("task", "retry", failed, waiting, NOBODY, *IN_SHOP)
+    ran = taskmq("task", "retry", failed, waiting, MISSING_ID, *IN_SHOP)
     assert ran.code == 3
     assert ran.lines == [f"{failed} queued again in default"]
     assert f"{waiting} is not a dead letter: QUEUED" in ran.err
-    assert f"{NOBODY} not found" in ran.err
+    assert f"{MISSING_ID} not found" in ran.err
     assert [task.state for task in tasks()] == ["QUEUED", "QUEUED"]
 
 
 def test_outcomes_as_json(taskmq: Taskmq, publish: Any) -> None:
     """With --json each named task is one object that says whether it went well."""
     task_id = publish()
-    ran = taskmq("task", "cancel", task_id, NOBODY, *IN_SHOP, "--json")
-    assert [(row["id"], row["ok"]) for row in ran.json] == [(task_id, True), (NOBODY, False)]
+    ran = taskmq("task", "cancel", task_id, MISSING_ID, *IN_SHOP, "--json")
+    assert [(row["id"], row["ok"]) for row in ran.json] == [(task_id, True), (MISSING_ID, False)]
     assert (ran.code, ran.err) == (3, "")
 
 
@@ -272,7 +272,7 @@ def test_dead_purge_rejects_tasks_in_other_states(taskmq: Taskmq, publish: Any) 
     dead = publish("a")
     kill()
     waiting = publish("b")
-    ran = taskmq("dead", "purge", dead, waiting, NOBODY, *IN_SHOP)
+    ran = taskmq("dead", "purge", dead, waiting, MISSING_ID, *IN_SHOP)
     assert (ran.code, ran.lines) == (3, [f"{dead} deleted"])
     assert [task.id for task in tasks()] == [waiting]
 
@@ -299,10 +299,10 @@ def test_dead_purge_all_requires_confirmation(taskmq: Taskmq, publish: Any, answ
         (2, ("task", "cancel", *IN_SHOP), "Missing argument"),
         (2, ("task", "nothing"), "No such command 'nothing'"),
         (2, ("dead", "replay", *IN_SHOP), "or --all"),
-        (2, ("dead", "purge", NOBODY, "--all", *IN_SHOP), "or --all"),
-        (2, ("dead", "replay", NOBODY, "--queue", "q", *IN_SHOP), "cannot be used with ids"),
-        (3, ("task", "show", NOBODY, *IN_SHOP), f"no task {NOBODY}"),
-        (3, ("dead", "show", NOBODY, *IN_SHOP), f"no task {NOBODY}"),
+        (2, ("dead", "purge", MISSING_ID, "--all", *IN_SHOP), "or --all"),
+        (2, ("dead", "replay", MISSING_ID, "--queue", "q", *IN_SHOP), "cannot be used with ids"),
+        (3, ("task", "show", MISSING_ID, *IN_SHOP), f"no task {MISSING_ID}"),
+        (3, ("dead", "show", MISSING_ID, *IN_SHOP), f"no task {MISSING_ID}"),
     ],
 )
 def test_invalid_argument_prints_one_line_error(

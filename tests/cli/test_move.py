@@ -13,7 +13,7 @@ from taskmq._move.run import Move
 from taskmq.outcome import Ack, Dead
 from taskmq.transport.base import Reserve, Settle, Settlement, WorkerInfo
 from tests.cli.project import Taskmq
-from tests.support.signals import PATIENCE
+from tests.support.signals import TIMEOUT
 
 OLD, NEW = "sqlite:///old.db?synchronous=off", "sqlite:///new.db?synchronous=off"
 MOVE = ("move", "--from", OLD, "--to", NEW)
@@ -104,7 +104,7 @@ def test_workflows_finish_in_source_store(taskmq: Taskmq, old: App, new: App) ->
 
     returned = split.enqueue()
     with old.worker(concurrency=1) as worker:
-        assert worker.drain(PATIENCE)
+        assert worker.drain(TIMEOUT)
     old.queue("default").resume()
     started = old.start(add.step(add.step(1), add.step(2)))
     plain = send(old)
@@ -114,7 +114,7 @@ def test_workflows_finish_in_source_store(taskmq: Taskmq, old: App, new: App) ->
     assert [one.delivery.id for one in claim(new, 5)] == [plain]
     old.queue("default").resume()
     with old.worker() as worker:
-        assert worker.drain(PATIENCE)
+        assert worker.drain(TIMEOUT)
     assert (returned.result(), started.result()) == ([1], 3)
 
 

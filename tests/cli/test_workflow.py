@@ -10,7 +10,7 @@ from click.testing import CliRunner, Result
 
 from taskmq import App, Retry
 from taskmq.cli.main import cli
-from tests.support.signals import PATIENCE
+from tests.support.signals import TIMEOUT
 
 
 class Shell:
@@ -36,7 +36,7 @@ class Shell:
 
     def work(self) -> None:
         with self.app.worker() as worker:
-            assert worker.drain(PATIENCE)
+            assert worker.drain(TIMEOUT)
 
     def __call__(self, *words: str) -> Result:
         return CliRunner().invoke(cli, [*words, "--url", self.url], catch_exceptions=False)

@@ -40,7 +40,7 @@ from taskmq.server.permissions import Grant
 from taskmq.state import Progress
 from tests.server.kit import LOOPBACK, Running
 
-NOBODY = Credentials(token="tmq_" + "0" * 16 + "_" + "a" * 43)
+UNKNOWN_TOKEN = Credentials(token="tmq_" + "0" * 16 + "_" + "a" * 43)
 
 
 def client(own: Running, **options: Any) -> Client:
@@ -164,7 +164,7 @@ def test_wrong_types_fail_before_anything_is_sent(priority: Any) -> None:
 )  # fmt: skip
 def test_invalid_input_is_not_sent(wrong: dict[str, Any]) -> None:
     """Wrong types, payloads that are no JSON and bad keys raise InvalidArgument, though no server is there."""
-    with Client(f"http://{LOOPBACK}:9", NOBODY) as api, pytest.raises(InvalidArgument):
+    with Client(f"http://{LOOPBACK}:9", UNKNOWN_TOKEN) as api, pytest.raises(InvalidArgument):
         api.submit_task(**{"key": "k", "queue": "q", "handler": "h", **wrong})
 
 
@@ -206,14 +206,14 @@ def test_slow_response_times_out() -> None:
                     peer.sendall(b" ")
 
     async def patient(url: str) -> None:
-        async with AsyncClient(url, NOBODY, timeout=0.2) as api:
+        async with AsyncClient(url, UNKNOWN_TOKEN, timeout=0.2) as api:
             await api.get_task("0" * 32)
 
     with socket.create_server((LOOPBACK, 0)) as listening:
         serving = threading.Thread(target=trickle, args=(listening,))
         serving.start()
         url = f"http://{LOOPBACK}:{listening.getsockname()[1]}"
-        with Client(url, NOBODY, timeout=0.2) as api, pytest.raises(OutcomeUnknown):
+        with Client(url, UNKNOWN_TOKEN, timeout=0.2) as api, pytest.raises(OutcomeUnknown):
             api.get_task("0" * 32)
         with pytest.raises(OutcomeUnknown):
             asyncio.run(patient(url))
@@ -316,14 +316,14 @@ def test_tokens_are_created_listed_and_revoked(own: Running) -> None:
 
 def test_worker_keeps_session_after_disconnect(own: Running) -> None:
     """A task whose worker loses its connection succeeds in its first attempt."""
-    running, go_on = threading.Event(), threading.Event()
+    running, proceed = threading.Event(), threading.Event()
     with client(own) as api:
         worker = Worker(api, ["initial"])
 
         @worker.handler("slow")
         def slow(execution: Execution) -> Any:
             running.set()
-            assert go_on.wait(20)
+            assert proceed.wait(20)
             return execution.task.epoch
 
         with worker:
@@ -332,7 +332,7 @@ def test_worker_keeps_session_after_disconnect(own: Running) -> None:
             link = worker._link.socket
             assert link is not None
             link.close_socket()
-            go_on.set()
+            proceed.set()
             ended = api.get_task(task.task_id, wait=15)
             assert (ended.state, ended.attempt, ended.result) == ("SUCCEEDED", 1, 1)
 

@@ -195,12 +195,12 @@ def test_token_sees_only_permitted_tasks(own: Running, opened: Opener) -> None:
     store.publish(Publish(messages=[message(id=(task_id := new_id()), partition=Partition("x"), limit=Limit("k", 1))]))
     assert store.reserve(CLAIM).deliveries
     store.heartbeat(worker_of("initial"), 60_000_000)
-    stranger, _ = own.grant(application="other", namespace="theirs")
+    outsider, _ = own.grant(application="other", namespace="theirs")
     elsewhere = Grant("tasks:read", ["0" * 32]), Grant("tasks:manage", ["0" * 32])
     narrow, _ = own.grant(*elsewhere, environment=own_name(own))
-    for other in (opened(own, stranger), opened(own, narrow)):
+    for other in (opened(own, outsider), opened(own, narrow)):
         assert (other.find(Find()).tasks, other.workers()) == ([], [])
-    other = opened(own, stranger)
+    other = opened(own, outsider)
     assert (other.get([task_id]), other.cancel([task_id]), other.replay([task_id])) == ([None], [None], [False])
     assert (other.partitions("initial"), other.limits(), other.limits(["k"])) == ([], [], [])
     for ask in (opened(own, narrow).get, opened(own, narrow).cancel, opened(own, narrow).replay):

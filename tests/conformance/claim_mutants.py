@@ -95,9 +95,9 @@ def no_clamp_for_late_queues(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("fairness")
 def clamp_not_written_back(patch: pytest.MonkeyPatch) -> None:
-    def next_queue(original: Any, candidates: Any, rivals: Any) -> claim.Queue:
+    def next_queue(original: Any, candidates: Any, competitors: Any) -> claim.Queue:
         before = {queue.name: queue.served for queue in candidates}
-        chosen: claim.Queue = original(candidates, rivals)
+        chosen: claim.Queue = original(candidates, competitors)
         chosen.served = before[chosen.name] + 1
         return chosen
 
@@ -125,7 +125,7 @@ def aging_queue_competes_with_its_priority(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant("gates")
-def max_running_counts_nobody(patch: pytest.MonkeyPatch) -> None:
+def max_running_counts_no_tasks(patch: pytest.MonkeyPatch) -> None:
     _candidate(patch, room=lambda queue: queue.config.max_running)
 
 

@@ -117,7 +117,7 @@ def progress_dropped(patch: pytest.MonkeyPatch) -> None:
     wrap(patch, MemoryTransport, "extend", extend)
 
 
-def _progress_kept(patch: pytest.MonkeyPatch, verb: str) -> None:
+def _progress_kept(patch: pytest.MonkeyPatch, operation: str) -> None:
     def around(original: Any, store: Any, *arguments: Any) -> Any:
         before = {task.id: task.progress for task in store._tasks.values()}
         try:
@@ -126,7 +126,7 @@ def _progress_kept(patch: pytest.MonkeyPatch, verb: str) -> None:
             for task in store._tasks.values():
                 task.progress = task.progress or before.get(task.id)
 
-    wrap(patch, MemoryTransport, verb, around)
+    wrap(patch, MemoryTransport, operation, around)
 
 
 @mutant("progress")

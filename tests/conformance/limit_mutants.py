@@ -183,7 +183,7 @@ def parked_never_return(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant("parking")
-def parked_return_all_at_once(patch: pytest.MonkeyPatch) -> None:
+def parked_tasks_all_return_together(patch: pytest.MonkeyPatch) -> None:
     def release(original: Any, key: Any) -> None:
         original(key)
         for parked_list in key.parked_lists.values():
@@ -334,7 +334,7 @@ def key_rate_bucket_overfull(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant("key_rates")
-def key_rate_begins_anew_with_each_start(patch: pytest.MonkeyPatch) -> None:
+def key_rate_resets_with_each_start(patch: pytest.MonkeyPatch) -> None:
     wrap(patch, key_rate, "book", lambda original, rate, booked, now: original(rate, now, now))
 
 
@@ -362,7 +362,7 @@ def key_rate_of_each_rate_its_own(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant("key_rates")
-def key_rate_token_owed_to_nobody(patch: pytest.MonkeyPatch) -> None:
+def key_rate_token_is_not_passed_on(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Limits, "open", lambda limits, queue, most: 0)
 
 
@@ -375,22 +375,22 @@ def key_rate_next_token_untold(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant("missed")
-def missed_slot_owed_to_nobody(patch: pytest.MonkeyPatch) -> None:
+def missed_slot_is_not_passed_on(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Limits, "missed", lambda limits, parked_list: None)
 
 
 @mutant("missed")
-def slot_of_a_stopped_partition_owed_to_nobody(patch: pytest.MonkeyPatch) -> None:
+def slot_of_a_stopped_partition_is_not_passed_on(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(QueueRecord, "release_missed_slots", lambda queue: queue._stopped.clear())
 
 
 @mutant("missed")
-def slot_of_an_ended_task_owed_to_nobody(patch: pytest.MonkeyPatch) -> None:
+def slot_of_an_ended_task_is_not_passed_on(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(QueueRecord, "drop", lambda queue, task: queue.leave(task))
 
 
 @mutant("missed")
-def slot_of_an_overtaken_head_owed_to_nobody(patch: pytest.MonkeyPatch) -> None:
+def slot_of_an_overtaken_head_is_not_passed_on(patch: pytest.MonkeyPatch) -> None:
     def enter(original: Any, queue: QueueRecord, task: TaskRecord) -> None:
         missed, queue.limits.missed = queue.limits.missed, lambda *limit: None  # type: ignore[method-assign]
         try:

@@ -177,7 +177,7 @@ def next_start_untold(patch: pytest.MonkeyPatch) -> None:
 # ── many at once ──
 
 
-def _read_before_the_lock(patch: pytest.MonkeyPatch, verb: str, owner: Any, check: str) -> None:
+def _read_before_the_lock(patch: pytest.MonkeyPatch, operation: str, owner: Any, check: str) -> None:
     """What the check reads is read before the verb takes the lock: by then others may have acted on the same."""
     seen = threading.local()
 
@@ -200,7 +200,7 @@ def _read_before_the_lock(patch: pytest.MonkeyPatch, verb: str, owner: Any, chec
         name, most, _, more = arguments
         return original(name, most, seen.waiting.get(name, 0), more)
 
-    wrap(patch, MemoryTransport, verb, around)
+    wrap(patch, MemoryTransport, operation, around)
     wrap(patch, owner, check, stale)
 
 

@@ -60,7 +60,7 @@ def tick_published_although_others_were_faster(patch: pytest.MonkeyPatch) -> Non
 
 
 @mutant("schedules")
-def tick_is_everybody_s_at_once(patch: pytest.MonkeyPatch) -> None:
+def tick_is_fired_by_every_worker(patch: pytest.MonkeyPatch) -> None:
     def due(original: Any, store: Any, params: LookForDue) -> DueSchedules:
         found: DueSchedules = original(store, replace(params, late=0))
         return found
@@ -123,7 +123,7 @@ def tick_joins_a_second_one_that_waits(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant("schedules")
-def jitter_is_another_for_everybody(patch: pytest.MonkeyPatch) -> None:
+def jitter_differs_between_processes(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(policy, "delay", lambda name, tick, jitter: random.randrange(jitter) if jitter else 0)
 
 
@@ -188,7 +188,7 @@ def newest_version_is_always_in_force(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant("schedules")
-def schedule_fires_although_nobody_declares_it(patch: pytest.MonkeyPatch) -> None:
+def schedule_fires_although_undeclared(patch: pytest.MonkeyPatch) -> None:
     def in_force(original: Any, schedule: Schedule, declared: Any) -> Version:
         return original(schedule, declared) or schedule.versions[-1]
 

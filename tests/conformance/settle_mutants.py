@@ -41,12 +41,12 @@ def lost_leases_are_never_reaped(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant("leases")
-def reap_blames_everybody(patch: pytest.MonkeyPatch) -> None:
+def reap_charges_every_task(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(MemoryTransport, "_assumed_started", staticmethod(lambda queue: set(queue.tasks)))
 
 
 @mutant("leases", "poison")
-def reap_blames_nobody(patch: pytest.MonkeyPatch) -> None:
+def reap_charges_no_task(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(MemoryTransport, "_assumed_started", staticmethod(lambda queue: set()))
 
 

@@ -183,7 +183,7 @@ def steps_run_before_their_task_waits(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant("workflows")
-def await_lets_the_partition_go_on(patch: pytest.MonkeyPatch) -> None:
+def await_releases_the_partition(patch: pytest.MonkeyPatch) -> None:
     def block(original: Any, queue: Any, partition: Any, until: int, seq: int) -> None:
         if until < memory.UNKNOWN:
             original(queue, partition, until, seq)
@@ -221,7 +221,7 @@ def steps_are_deleted_before_their_workflow(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant("steps")
-def steps_are_kept_for_ever(patch: pytest.MonkeyPatch) -> None:
+def steps_are_never_deleted(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(workflow, "_delete", lambda *_: None)
 
 

@@ -44,7 +44,7 @@ from taskmq.worker.loop import LoopThread
 from tests.sizes import size
 from tests.stores import STORES, remembering
 from tests.support.rabbitmq_server import GROUP
-from tests.support.signals import PATIENCE
+from tests.support.signals import TIMEOUT
 
 EXAMPLES = int(os.environ.get("TASKMQ_EXAMPLES", "0"))
 QUEUES = ("free", "holding", "narrow")
@@ -381,7 +381,7 @@ class BrokerProgram(Program):
 
     def work_off(self, queues: set[str]) -> None:
         """Work until every task that was enqueued into these queues has finished."""
-        ids, end = [task for task, queue in self.enqueued.items() if queue in queues], time.monotonic() + PATIENCE
+        ids, end = [task for task, queue in self.enqueued.items() if queue in queues], time.monotonic() + TIMEOUT
         while left := [
             one for one, task in zip(ids, self.places.store.get(ids), strict=True) if not (task and task.state.terminal)
         ]:

@@ -233,8 +233,8 @@ def test_the_tutorial_works(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
     assert coffee in say(commands[0])
     assert "KeyError" in say(commands[1], coffee)
 
-    (mended,) = re.findall(r"Add the price, `(.+?)`", page_text("tutorial"))
-    shop = load(re.sub("^PRICES = .+$", mended, first + second, flags=re.MULTILINE))
+    (fixed,) = re.findall(r"Add the price, `(.+?)`", page_text("tutorial"))
+    shop = load(re.sub("^PRICES = .+$", fixed, first + second, flags=re.MULTILINE))
     with shop.tasks as app, app.worker():
         say(commands[2])
         assert app.handle(coffee).result(timeout=20) == "order 8: 5 EUR"

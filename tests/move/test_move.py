@@ -109,13 +109,13 @@ class Mortal:
     def __init__(self, store: Store, calls: list[str], fate: Fate) -> None:
         self.store, self.calls, self.fate = store, calls, fate
 
-    def __getattr__(self, verb: str) -> Any:
-        method = getattr(self.store, verb)
-        return partial(self.call, verb, method) if callable(method) else method
+    def __getattr__(self, operation: str) -> Any:
+        method = getattr(self.store, operation)
+        return partial(self.call, operation, method) if callable(method) else method
 
-    def call(self, verb: str, method: Callable[..., Any], *params: Any, **named: Any) -> Any:
+    def call(self, operation: str, method: Callable[..., Any], *params: Any, **named: Any) -> Any:
         if DEAD not in self.calls:
-            self.calls.append(verb)
+            self.calls.append(operation)
             if self.fate(self.calls):
                 self.calls.append(DEAD)
         if DEAD in self.calls:
@@ -185,13 +185,13 @@ def test_two_moves_into_a_store_do_not_run_at_once(tmp_path: Path) -> None:
     old, new = (moving(STORES["memory"](clock, tmp_path)) for _ in range(2))
     begin([old], clock)
 
-    def other_goes_on(seconds: float) -> None:
+    def other_proceeds(seconds: float) -> None:
         clock.advance(seconds)
         new.lock("move", "other", 15 * SECOND)
 
-    other_goes_on(0)
+    other_proceeds(0)
     with pytest.raises(TaskMQError, match="another taskmq move into this store is in progress"):
-        Move(old, new, sleep=other_goes_on).run()
+        Move(old, new, sleep=other_proceeds).run()
     assert (new.stats(), [stats.config.paused for stats in old.stats()]) == ([], [False] * len(QUEUES))
 
 

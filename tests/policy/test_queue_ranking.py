@@ -48,8 +48,8 @@ def test_top_ranked_queues_give_same_claims_as_all(wanted: list[Wanted], n: int)
         turns = in_turn(_line(queue) for queue in queues if queue.best() is not None)
         wished = n - len(got)
         chosen = {line.name for line in turns[:wished]}.union(q.name for q in queues if wanted[int(q.name[1:])][4])
-        rival = turns[wished] if len(turns) > wished else None
-        picks = claim.choose([queue for queue in queues if queue.name in chosen], wished, unopened=rival)
+        unopened = turns[wished] if len(turns) > wished else None
+        picks = claim.choose([queue for queue in queues if queue.name in chosen], wished, unopened=unopened)
         assert picks, "a claim took nothing, and so would the next"
         got += picks
     assert _taken(got) == want

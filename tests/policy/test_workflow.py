@@ -14,7 +14,7 @@ class Counted:
 
     def __init__(self, edges: list[tuple[Edge, ...]]) -> None:
         self.ledger = Ledger(arrange(edges, "root"))
-        self.state = {number: "waiting" if wishes else "open" for number, wishes in enumerate(edges, 1)}
+        self.state = {number: "waiting" if requests else "open" for number, requests in enumerate(edges, 1)}
 
     def change(self, number: int, state: str) -> None:
         self.state[number] = state

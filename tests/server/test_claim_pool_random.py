@@ -42,7 +42,7 @@ class World:
     zeros: dict[Any, tuple[int, float]] = field(default_factory=dict)
     """Key → turn of the start, and end, of the last statement that found nothing."""
     begun: dict[int, int] = field(default_factory=dict)
-    vain: Counter[tuple[int, str]] = field(default_factory=Counter)
+    empty_claims: Counter[tuple[int, str]] = field(default_factory=Counter)
     """Second and connection → statements that were started and have not brought anything."""
     last: dict[str, tuple[int, int]] = field(default_factory=dict)
     """Connection → second and turn of its last start; the turn is -1 once that has brought something."""
@@ -95,7 +95,7 @@ class World:
                 if emptied or not count:
                     self.zeros[key] = (self.begun[request], self.now)
                 if count and not self.pool.every:
-                    self.vain[self.last[conn][0], conn] -= 1
+                    self.empty_claims[self.last[conn][0], conn] -= 1
                     self.last[conn] = (self.last[conn][0], -1)
             self.act(self.pool.complete(self.now, request, count, emptied))
         self.poll()
@@ -139,12 +139,12 @@ class World:
         cell = int(self.now + 1e-9)
         since = self.last.get(conn, (cell, 0))[1]
         called = not self.pool.every and (since < 0 or any(self.woken.get((ns, q), 0) > since for q in key[0][1]))
-        assert self.vain[cell, conn] < 4 or called, "I1: four in vain a connection and second"
-        self.vain[cell, conn] += 1
+        assert self.empty_claims[cell, conn] < 4 or called, "I1: four in vain a connection and second"
+        self.empty_claims[cell, conn] += 1
         self.last[conn] = (cell, self.turn)
         begun, ended = self.zeros.get(key, (0, float("-inf")))
-        news = any(self.woken.get((ns, q), 0) > begun for q in key[0][1])
-        assert news or self.now >= ended + 1.0 - 1e-6, "I5: what is known to be empty is not asked"
+        notified = any(self.woken.get((ns, q), 0) > begun for q in key[0][1])
+        assert notified or self.now >= ended + 1.0 - 1e-6, "I5: what is known to be empty is not asked"
         self.turn += 1
         self.begun[request] = self.turn
         taken = next((queue for queue in key[0][1] if self.tasks[ns, queue]), None)
@@ -164,9 +164,9 @@ def run(seed: int, make: Callable[[], ClaimPool] = ClaimPool, steps: int = 400) 
     if busy:
         world.conns, world.pace = 2, (0.001, 0.01)
         world.tasks.update({(f"app{a}-{n}", q): 50 for a in range(APPS) for n in range(2) for q in QUEUES})
-    verbs = [world.request] * 6 + [world.land] * 6 + [world.tick] * 3 + [world.publish, world.gone, world.shutdown]
+    operations = [world.request] * 6 + [world.land] * 6 + [world.tick] * 3 + [world.publish, world.gone, world.shutdown]
     for _ in range(steps):
-        rng.choice(verbs)()
+        rng.choice(operations)()
     while world.flying:
         world.land()
     for _ in range(200):  # everybody gets an answer in the end

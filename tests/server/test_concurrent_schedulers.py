@@ -20,7 +20,7 @@ from tests.support.servers import redis_server
 from tests.support.waiting import until
 from tests.torture import clocks
 
-PATIENCE = 90.0
+TIMEOUT = 90.0
 SECOND = 1_000_000
 APART = 600.0
 
@@ -59,21 +59,21 @@ def test_tick_creates_one_task_across_nodes(store: str, crew: str, tmp_path: Pat
             stack.callback(process.kill)
             return process
 
-        def go_on() -> None:
+        def keep_running() -> None:
             seen = len(ticks())
-            until(lambda: len(ticks()) > seen + 1, f"no further ticks; see {tmp_path}", PATIENCE)
+            until(lambda: len(ticks()) > seen + 1, f"no further ticks; see {tmp_path}", TIMEOUT)
 
         first, *rest = crew.split()
         deciding = start(0, first)  # alone, so it has the right to
-        go_on()
+        keep_running()
         for number, kind in enumerate(rest, 1):
             start(number, kind)
         freeze(deciding)
-        go_on()
+        keep_running()
         deciding.send_signal(signal.SIGCONT)
-        go_on()
+        keep_running()
         deciding.kill()
-        go_on()
+        keep_running()
         app.schedule("s").pause()
         found = ticks()
     assert found == list(range(found[0], found[-1] + 1)), "each second once"

@@ -33,10 +33,10 @@ def test_first_failing_check_determines_status(tmp_path: Path) -> None:
         queue = f"/v1/queues/{made['queue_id']}"
         limited, _ = own.grant(Grant("queues:manage", [other]), Grant("tasks:submit", [other]))
         bad = {"content": b"{", "headers": {"Content-Type": "text/plain"}}
-        with own.client(None) as nobody, own.client(reader) as without, own.client(limited) as elsewhere:
-            assert error(nobody.put("/v9", **bad))[0] == 404
-            assert error(nobody.put("/v1/tasks", **bad))[0] == 405
-            assert error(nobody.post("/v1/tasks", **bad))[0] == 401
+        with own.client(None) as missing, own.client(reader) as without, own.client(limited) as elsewhere:
+            assert error(missing.put("/v9", **bad))[0] == 404
+            assert error(missing.put("/v1/tasks", **bad))[0] == 405
+            assert error(missing.post("/v1/tasks", **bad))[0] == 401
             assert error(without.post("/v1/tasks", **bad))[0] == 403
             assert error(own.http.post("/v1/tasks", **bad))[0] == 415
             assert error(own.http.post("/v1/tasks", content=b"{", headers=JSON))[0] == 400

@@ -187,7 +187,7 @@ def watch(own: Running, slots: int) -> Watched:
     return pool
 
 
-class Crowd(NamedTuple):
+class WorkerGroup(NamedTuple):
     """So many connections of an application at a node; each claims from one of these queues."""
 
     node: Running
@@ -196,11 +196,11 @@ class Crowd(NamedTuple):
     queues: list[str]
 
 
-async def claiming(crowds: Sequence[Crowd], over: Callable[[], bool]) -> None:
+async def claiming(groups: Sequence[WorkerGroup], over: Callable[[], bool]) -> None:
     """All of them claim all the time, until it is over."""
     async with asyncio.timeout(60):
         links = []
-        for node, secret, count, queues in crowds:
+        for node, secret, count, queues in groups:
             for start in range(0, count, 20):
                 numbers = range(start, min(start + 20, count))
                 made = await asyncio.gather(*(worker(node, secret, f"{queues[0]}-{i}") for i in numbers))
@@ -224,12 +224,12 @@ def test_fifty_queues_and_a_hundred_connections_win_no_turns(secure: Running) ->
     """One statement at a time: while an application waits, the other one has at most one turn."""
     apps = applications(secure, {"A": 50, "B": 1}, 1000)
     pool = watch(secure, slots=1)
-    crowds = [Crowd(secure, apps[name][0], count, apps[name][1]) for name, count in (("A", 100), ("B", 20))]
+    groups = [WorkerGroup(secure, apps[name][0], count, apps[name][1]) for name, count in (("A", 100), ("B", 20))]
 
     def contested() -> Counter[str]:
         return Counter(app for app, able in pool.turns if len(able) == 2)
 
-    asyncio.run(claiming(crowds, lambda: contested().total() > 50))
+    asyncio.run(claiming(groups, lambda: contested().total() > 50))
     check_turns(pool)
     assert len(contested()) == 2
     fewer, more = sorted(contested().values())
@@ -241,9 +241,9 @@ def test_connections_that_are_spread_ten_to_one_win_no_turns(own: Running, tmp_p
     apps = applications(own, {"E": 1, "F": 1}, 1000)
     with running(tmp_path, database_url=own.settings.database_url, node="n2", request_rate=1e6) as other:
         places = ((own, "E", 10), (own, "F", 1), (other, "E", 1), (other, "F", 10))
-        crowds = [Crowd(node, apps[name][0], count, apps[name][1]) for node, name, count in places]
+        groups = [WorkerGroup(node, apps[name][0], count, apps[name][1]) for node, name, count in places]
         pools = [watch(node, slots=1) for node in (own, other)]
-        asyncio.run(claiming(crowds, lambda: min(len(pool.turns) for pool in pools) > 50))
+        asyncio.run(claiming(groups, lambda: min(len(pool.turns) for pool in pools) > 50))
     for pool in pools:
         check_turns(pool)
         assert len({app for app, _ in pool.turns}) == 2

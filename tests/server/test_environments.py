@@ -63,7 +63,7 @@ def test_environment_management_is_limited_to_own_application(server: Running, o
     assert [one["token_id"] for one in pages(owner, "/v1/tokens", environment_id=there)] == [token["token_id"]]
     actions = [line["action"] for line in pages(owner, "/v1/audit", environment_id=there)]
     assert actions == ["queue.create", "token.create", "environment.create"]
-    rival, foreign = server.grant(Grant("tasks:read"), application="rival", namespace="rival")
+    other_tenant, foreign = server.grant(Grant("tasks:read"), application="rival", namespace="rival")
     listed = {one["environment_id"] for one in pages(owner, "/v1/environments")}
     assert {there, owner.environment} <= listed
     assert foreign not in listed
@@ -74,7 +74,7 @@ def test_environment_management_is_limited_to_own_application(server: Running, o
         http.get(f"/v1/environments/{foreign}"),
         http.get("/v1/tokens", params={"environment_id": foreign}),
         http.get("/v1/audit", params={"environment_id": foreign}),
-        http.delete(f"/v1/tokens/{rival[4:20]}"),
+        http.delete(f"/v1/tokens/{other_tenant[4:20]}"),
         http.post("/v1/tokens", json={**new, "environment_id": foreign}),
         manager.http.get("/v1/tokens", params={"environment_id": there}),
         manager.http.get(f"/v1/tokens/{token['token_id']}"),
@@ -146,15 +146,19 @@ def test_namespace_belongs_to_application_until_deleted(server: Running, owner: 
     path = first.headers["location"]
     assert first.json()["data"] == again.json()["data"] == http.get(path).json()["data"]
     assert pages(owner, "/v1/namespaces")[0] == first.json()["data"]
-    rival = server.seen_by(*server.grant(Grant("environments:manage"), application="rival", namespace="rival"))
-    assert error(rival.http.post("/v1/namespaces", json={"namespace": name})) == (409, "ALREADY_EXISTS", "namespace")
-    assert [error(rival.http.request(method, path))[0] for method in ("GET", "DELETE")] == [404, 404]
+    other_tenant = server.seen_by(*server.grant(Grant("environments:manage"), application="rival", namespace="rival"))
+    assert error(other_tenant.http.post("/v1/namespaces", json={"namespace": name})) == (
+        409,
+        "ALREADY_EXISTS",
+        "namespace",
+    )
+    assert [error(other_tenant.http.request(method, path))[0] for method in ("GET", "DELETE")] == [404, 404]
     made = http.post("/v1/environments", json={"namespace": name, "environment": "e"}).json()["data"]
     assert error(http.delete(path))[:2] == (409, "FAILED_PRECONDITION")
     http.delete(f"/v1/environments/{made['environment_id']}")
     assert http.delete(path).json()["data"]["deleted"]
-    assert rival.http.post("/v1/namespaces", json={"namespace": name}).status_code == 201
-    rival.http.close()
+    assert other_tenant.http.post("/v1/namespaces", json={"namespace": name}).status_code == 201
+    other_tenant.http.close()
 
 
 def test_audit_entries_expire_after_retention(owner: Running, monkeypatch: pytest.MonkeyPatch) -> None:

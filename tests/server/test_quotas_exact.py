@@ -23,7 +23,7 @@ from taskmq.transport.base import Publish, Reserve
 from taskmq.transport.server_store import Begin, End, QuotaReached
 from tests.server.databases import KINDS, database
 
-CROWD = 50
+CLIENTS = 50
 HOUR = 3_600_000
 """A rate of so few an hour gives no token back while a test runs."""
 
@@ -73,7 +73,7 @@ def test_concurrent_requests_never_exceed_quota(place: Place) -> None:
     """Of fifty submits as many are taken as may wait; no more run at a time, nor start, than may."""
     rates = {"submit_rate": StartRate(45, HOUR), "start_rate": StartRate(30, HOUR)}
     place.bound(max_queued=40, max_running=5, **rates)
-    news = threading.Condition()
+    changed = threading.Condition()
     held = started = most = 0
 
     def submit(number: int) -> int:
@@ -88,21 +88,21 @@ def test_concurrent_requests_never_exceed_quota(place: Place) -> None:
         while started < 30:
             (reserved,) = store.exchange([], [claim])[1]
             got = reserved.deliveries
-            with news:
+            with changed:
                 held, started = held + len(got), started + len(got)
                 most = max(most, held)
                 if not got and started < 30:
-                    news.wait(1)
+                    changed.wait(1)
             assert all(store.steps(session, [Begin(one.id, one.epoch, 30_000_000) for one in got]))
-            with news:
+            with changed:
                 held -= len(got)  # before they end: whoever starts one in their place is counted after them
             store.steps(session, [End(one.id, one.epoch, Ack(None), "") for one in got])
-            with news:
-                news.notify(len(got) if started < 30 else CROWD)
+            with changed:
+                changed.notify(len(got) if started < 30 else CLIENTS)
 
-    with ThreadPoolExecutor(CROWD) as crowd:
-        assert sum(crowd.map(submit, range(CROWD))) == 40
-        list(crowd.map(work, range(CROWD)))
+    with ThreadPoolExecutor(CLIENTS) as crowd:
+        assert sum(crowd.map(submit, range(CLIENTS))) == 40
+        list(crowd.map(work, range(CLIENTS)))
     assert started == 30
     assert 1 <= most <= 5
 
@@ -111,13 +111,13 @@ def test_concurrent_connections_fill_quota_exactly(place: Place) -> None:
     """Of fifty that come at the same moment as many are let in; each that leaves, or dies, makes room for one."""
     place.bound(connections=7)
     now = place.stores[0].now()
-    ids = [new_id() for _ in range(CROWD)]
+    ids = [new_id() for _ in range(CLIENTS)]
 
     def come(connection_id: str, at: int = now) -> connections.Full | None:
         with place.database.write() as connection:
             return connections.take(connection, place.application_id, connection_id, at)
 
-    with ThreadPoolExecutor(CROWD) as crowd:
+    with ThreadPoolExecutor(CLIENTS) as crowd:
         answers = dict(zip(ids, crowd.map(come, ids), strict=True))
     inside = [one for one, full in answers.items() if full is None]
     assert (len(inside), set(answers.values())) == (7, {None, connections.Full(7, 7)})

@@ -45,7 +45,7 @@ def target(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
         yield made
 
 
-def examples(target: Target, verb: str) -> list[Any]:
+def examples(target: Target, operation: str) -> list[Any]:
     """Return valid bodies of a verb that together have all of its fields."""
     queue = target.queue
 
@@ -100,7 +100,7 @@ def examples(target: Target, verb: str) -> list[Any]:
         "limits": [{"names": ["k"]}],
         "workers": [{}],
         "now": [{}],
-    }[verb]
+    }[operation]
 
 
 def paths(value: Any) -> Iterator[tuple[Any, ...]]:
@@ -118,7 +118,7 @@ def mutated(body: Any, path: tuple[Any, ...], value: Any) -> Any:
     return body
 
 
-def send(server: Running, verb: str, body: Any) -> httpx2.Response:
+def send(server: Running, operation: str, body: Any) -> httpx2.Response:
     def plain(value: Any) -> Any:
         if isinstance(value, Encoded):
             return encoded(value)
@@ -126,21 +126,21 @@ def send(server: Running, verb: str, body: Any) -> httpx2.Response:
             return {key: plain(inner) for key, inner in value.items()}
         return [plain(inner) for inner in value] if isinstance(value, list) else value
 
-    return server.http.post(f"/v1/store/{verb}", content=json.dumps(plain(body)), headers=JSON)
+    return server.http.post(f"/v1/store/{operation}", content=json.dumps(plain(body)), headers=JSON)
 
 
-@pytest.mark.parametrize("verb", [route.handler.__name__ for route in ROUTES])
-def test_mutated_request_succeeds_or_names_the_field(target: Target, verb: str) -> None:
+@pytest.mark.parametrize("operation", [route.handler.__name__ for route in ROUTES])
+def test_mutated_request_succeeds_or_names_the_field(target: Target, operation: str) -> None:
     """Replace each field with odd values. What was accepted must not break the listings or the claims of others."""
-    rng, server = random.Random(verb), target.admin
-    for example in examples(target, verb):
+    rng, server = random.Random(operation), target.admin
+    for example in examples(target, operation):
         make = example if callable(example) else lambda example=example: example
         body = make()
-        assert send(server, verb, body).status_code == 200
+        assert send(server, operation, body).status_code == 200
         body = make()
         for path in paths(body):
             for value in rng.sample(VALUES, size(3, len(VALUES))) if path != ("timeout",) else (-1, "x", None):
-                response = send(server, verb, mutated(body, path, value))
+                response = send(server, operation, mutated(body, path, value))
                 assert response.status_code in (200, 400, 404, 409, 413), (path, value, response.text)
                 if response.status_code == 200:
                     body = make()
@@ -148,14 +148,14 @@ def test_mutated_request_succeeds_or_names_the_field(target: Target, verb: str) 
                     assert response.json()["error"].get("field"), (path, value, response.text)
     claim = {"worker_id": "w", "capabilities": [{"handler": "new", "handler_version": "v2"}], "wait_ms": 0, "n": 100}
     claim |= {"queues": [target.queue], "resource_keys": True}
-    assert verb != "publish" or target.post("/v1/worker/claim", claim)["tasks"]
+    assert operation != "publish" or target.post("/v1/worker/claim", claim)["tasks"]
     assert server.http.get("/v1/tasks", params={"limit": size(100, 1000)}).status_code == 200
     for listing, wanted in (("find", {"find": {}}), ("workers", {}), ("stats", {}), ("limits", {})):
         assert send(server, listing, wanted).status_code == 200
 
 
 @pytest.mark.parametrize(
-    ("verb", "body", "status", "field"),
+    ("operation", "body", "status", "field"),
     [
         ("publish", {"origin": {"created_at": 2**62}}, 400, "messages[0].origin"),
         ("publish", {"version": "v" * 65}, 400, "messages[0].version"),
@@ -171,8 +171,12 @@ def test_mutated_request_succeeds_or_names_the_field(target: Target, verb: str) 
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_bad_value_is_rejected_with_its_field(target: Target, verb: str, body: Any, status: int, field: str) -> None:
-    response = send(target.admin, verb, {"messages": [message(target.queue, **body)]} if verb == "publish" else body)
+def test_bad_value_is_rejected_with_its_field(
+    target: Target, operation: str, body: Any, status: int, field: str
+) -> None:
+    response = send(
+        target.admin, operation, {"messages": [message(target.queue, **body)]} if operation == "publish" else body
+    )
     assert (response.status_code, response.json()["error"]["field"]) == (status, field)
 
 

@@ -33,9 +33,9 @@ def signed_in(server: Running, token: str) -> Iterator[httpx2.Client]:
 def test_a_token_opens_its_environment(server: Running) -> None:
     """Who signs in with a token sees its queues and tasks, and does what it allows, as over HTTP."""
     task = server.submit("one", handler="shop.send")
-    with httpx2.Client(base_url=server.url) as stranger:
-        assert (stranger.get("/ui").status_code, stranger.get("/ui/queues/initial").status_code) == (401, 401)
-        wrong = stranger.post("/ui/sign-in", data={"token": "tmq_x"}, headers=OWN)
+    with httpx2.Client(base_url=server.url) as outsider:
+        assert (outsider.get("/ui").status_code, outsider.get("/ui/queues/initial").status_code) == (401, 401)
+        wrong = outsider.post("/ui/sign-in", data={"token": "tmq_x"}, headers=OWN)
         assert "The token is unknown, revoked or has expired." in wrong.text
     with signed_in(server, server.token) as client:
         assert "shop.send" in client.get("/ui/queues/initial").text

@@ -188,8 +188,8 @@ def test_a_task_whose_handler_has_returned_steps_is_not_sent_again(own: Running)
         size = app.ref("size", queue=made["queue_id"])
 
         def settle(outcome: Callable[[Delivery], Outcome]) -> None:
-            wish = Reserve(queues=[made["queue_id"]], limit=1, worker="library")
-            (delivery,) = own.store.reserve(wish).deliveries
+            request = Reserve(queues=[made["queue_id"]], limit=1, worker="library")
+            (delivery,) = own.store.reserve(request).deliveries
             assert own.store.settle(Settle(items=[Settlement(delivery, outcome(delivery))])) == [True]
 
         settle(lambda delivery: publish(own.store, delivery, decode(delivery.body), [size.step("abc")], new_workflow()))

@@ -18,7 +18,7 @@ Fault = Callable[[], BaseException]
 class Call:
     """One call that got its answer; ``params`` is what the verb was given."""
 
-    verb: str
+    operation: str
     params: tuple[Any, ...]
     answer: Any
 
@@ -44,20 +44,20 @@ class Faulty:
         """Itself, typed as what it stands for."""
         return cast(Store, self)
 
-    def fail(self, *verbs: str, error: Fault = lambda: TransportUnavailable("told to fail")) -> None:
+    def fail(self, *operations: str, error: Fault = lambda: TransportUnavailable("told to fail")) -> None:
         """From now on these verbs do nothing and raise."""
         with self._lock:
-            self._before.update(dict.fromkeys(verbs, error))
+            self._before.update(dict.fromkeys(operations, error))
 
-    def lose_answers(self, *verbs: str, error: Fault = lambda: OutcomeUnknown("the answer was lost")) -> None:
+    def lose_answers(self, *operations: str, error: Fault = lambda: OutcomeUnknown("the answer was lost")) -> None:
         """From now on these verbs do their work and raise."""
         with self._lock:
-            self._after.update(dict.fromkeys(verbs, error))
+            self._after.update(dict.fromkeys(operations, error))
 
-    def hang(self, *verbs: str) -> None:
+    def hang(self, *operations: str) -> None:
         """From now on these verbs do not return until ``heal``."""
         with self._lock:
-            self._hanging.update(verbs)
+            self._hanging.update(operations)
             self._healed.clear()
 
     def heal(self) -> None:
@@ -68,37 +68,37 @@ class Faulty:
             self._hanging.clear()
             self._healed.set()
 
-    def answered(self, verb: str) -> list[Call]:
+    def answered(self, operation: str) -> list[Call]:
         """The calls of this verb so far."""
-        return [call for call in self.calls.items if call.verb == verb]
+        return [call for call in self.calls.items if call.operation == operation]
 
-    def __getattr__(self, verb: str) -> Any:
-        method = getattr(self.inner, verb)
+    def __getattr__(self, operation: str) -> Any:
+        method = getattr(self.inner, operation)
         if not callable(method):
             return method
 
         def call(*params: Any, **named: Any) -> Any:
-            self._hang(verb)
-            self._raise(self._before, verb)
+            self._hang(operation)
+            self._raise(self._before, operation)
             answer = method(*params, **named)
-            self._raise(self._after, verb)
-            self.calls.add(Call(verb, params, answer))
+            self._raise(self._after, operation)
+            self.calls.add(Call(operation, params, answer))
             return answer
 
         return call
 
-    def _hang(self, verb: str) -> None:
+    def _hang(self, operation: str) -> None:
         with self._lock:
-            hangs = verb in self._hanging
+            hangs = operation in self._hanging
         if hangs:
-            self.faults.add(verb)
+            self.faults.add(operation)
             self._healed.wait()
 
-    def _raise(self, faults: dict[str, Fault], verb: str) -> None:
+    def _raise(self, faults: dict[str, Fault], operation: str) -> None:
         with self._lock:
-            fault = faults.get(verb)
+            fault = faults.get(operation)
         if fault is not None:
-            self.faults.add(verb)
+            self.faults.add(operation)
             raise fault()
 
 

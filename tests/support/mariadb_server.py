@@ -21,7 +21,7 @@ from urllib.parse import quote
 
 from tests.support.guarded import GuardedProcess
 from tests.support.servers import missing
-from tests.support.sql_servers import PATIENCE, SCHEMAS
+from tests.support.sql_servers import SCHEMAS, TIMEOUT
 
 _LATIN = "latin1"
 """The server's character set, which must not matter."""
@@ -86,7 +86,7 @@ class MariadbServer:
                 cwd=self.folder,
                 env={**os.environ, "TZ": _ZONE},
             )
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + TIMEOUT
         while not self._answers():
             if self._process.poll() is not None or time.monotonic() > deadline:
                 raise RuntimeError(f"MariaDB does not start: {log.read_text()[-1000:]}")
@@ -119,7 +119,7 @@ class MariadbServer:
     def halt(self, *, crash: bool = False) -> None:
         """Stop it. ``crash``: as if the power had gone."""
         self._process.send_signal(9 if crash else 15)
-        self._process.wait(PATIENCE)
+        self._process.wait(TIMEOUT)
         Path(self.socket).unlink(missing_ok=True)
 
     def stop(self) -> None:

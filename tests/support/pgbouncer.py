@@ -15,7 +15,7 @@ from urllib.parse import quote
 
 from tests.support.guarded import GuardedProcess
 from tests.support.servers import missing
-from tests.support.sql_servers import PATIENCE, SCHEMAS, PostgresServer, postgres_server, unprivileged
+from tests.support.sql_servers import SCHEMAS, TIMEOUT, PostgresServer, postgres_server, unprivileged
 
 POOL = 6
 """Sessions that the server sees, however many there are in front of the pooler."""
@@ -71,7 +71,7 @@ class Pgbouncer:
                 **user,
             )
         atexit.register(self.stop)
-        end = time.monotonic() + PATIENCE
+        end = time.monotonic() + TIMEOUT
         while not self._accepts():
             if self._process.poll() is not None or time.monotonic() > end:
                 raise RuntimeError(f"pgbouncer does not start: {Path(self.folder, 'log').read_text()[-1000:]}")
@@ -91,7 +91,7 @@ class Pgbouncer:
         """End it and remove its folder. Not in a forked child: it is not its pooler."""
         if os.getpid() == self._owner:
             self._process.kill()
-            self._process.wait(PATIENCE)
+            self._process.wait(TIMEOUT)
             shutil.rmtree(self.folder, ignore_errors=True)
 
 

@@ -30,7 +30,7 @@ from taskmq.transport.amqp.topology import PERMISSIONS
 from tests.support.guarded import GuardedProcess, freeze
 from tests.support.servers import free_port, missing, openssl
 
-PATIENCE = 200.0
+TIMEOUT = 200.0
 ENOUGH = "10MB"
 """Free space on the disk."""
 GROUP = pytest.mark.xdist_group("rabbitmq")
@@ -140,7 +140,7 @@ class RabbitServer:
                 env=environment,
                 cwd=self.folder,
             )
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + TIMEOUT
         while not self.answers():
             if self._process.poll() is not None or time.monotonic() > deadline:
                 raise RuntimeError(f"RabbitMQ does not start: {log.read_text()[-2000:]}")
@@ -156,14 +156,14 @@ class RabbitServer:
         process, self._process = self._process, None
         if process is not None:
             process.kill()
-            process.wait(PATIENCE)
+            process.wait(TIMEOUT)
 
     def shut_down(self) -> None:
         """Stop the node in an orderly way, as a rolling restart does."""
         process, self._process = self._process, None
         if process is not None:
             process.terminate()
-            process.wait(PATIENCE)
+            process.wait(TIMEOUT)
 
     def freeze(self, frozen: bool) -> None:
         """Let it hang, and go on."""
@@ -178,13 +178,13 @@ class RabbitServer:
         names, self._names = self._names, None
         if names is not None:
             names.kill()
-            names.wait(PATIENCE)
+            names.wait(TIMEOUT)
         shutil.rmtree(self.folder, ignore_errors=True)
 
     def alarm(self, what: Alarm, on: bool) -> None:
         """Let it be short of this, and take no publishes, or have enough again."""
-        verb, short, enough = ALARMS[what]
-        self.control(verb, *(short if on else enough))
+        operation, short, enough = ALARMS[what]
+        self.control(operation, *(short if on else enough))
 
     def control(self, *words: str) -> str:
         """What ``rabbitmqctl`` says; each call takes seconds."""

@@ -24,7 +24,7 @@ from tests.support.guarded import GuardedProcess, freeze
 from tests.support.servers import binary, free_port
 
 SLOTS = 16384
-PATIENCE = 30.0
+TIMEOUT = 30.0
 NODE_TIMEOUT_MS = 1500
 """After so long without an answer a node is held for dead, and its replica takes over."""
 
@@ -161,9 +161,9 @@ def redis_cluster() -> RedisCluster:
     return RedisCluster()
 
 
-def wait_until(done: Any, complaint: str, patience: float = PATIENCE) -> None:
+def wait_until(done: Any, complaint: str, timeout: float = TIMEOUT) -> None:
     """Look until it is so."""
-    deadline = time.monotonic() + patience
+    deadline = time.monotonic() + timeout
     while not done():
         if time.monotonic() > deadline:
             raise RuntimeError(complaint)

@@ -25,7 +25,7 @@ import pytest
 
 from tests.support.guarded import GuardedProcess, freeze
 
-PATIENCE = 20.0
+TIMEOUT = 20.0
 PORTS = range(10_000, 32_768)
 """Below those that Linux hands out itself, which any connection may get while their server starts, or is down."""
 
@@ -65,7 +65,7 @@ class RedisServer:
             self._process = GuardedProcess(
                 self._command, self._folder, stdout=out, stderr=out, stdin=subprocess.DEVNULL
             )
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + TIMEOUT
         while not self._answers():
             if self._process.poll() is not None or time.monotonic() > deadline:
                 raise RuntimeError(f"{self._command[0]} does not start: {log.read_text()[-1000:]}")
@@ -78,7 +78,7 @@ class RedisServer:
     def kill(self) -> None:
         """End it at once, as a crash would."""
         self._process.kill()
-        self._process.wait(PATIENCE)
+        self._process.wait(TIMEOUT)
         Path(self.socket).unlink(missing_ok=True)
 
     def freeze(self) -> None:
@@ -94,7 +94,7 @@ class RedisServer:
         if os.getpid() != self._owner:
             return
         self._process.kill()
-        self._process.wait(PATIENCE)
+        self._process.wait(TIMEOUT)
         shutil.rmtree(self._folder, ignore_errors=True)
 
 

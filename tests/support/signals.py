@@ -8,7 +8,7 @@ from typing import Generic, TypeVar
 
 T = TypeVar("T")
 
-PATIENCE = 10.0
+TIMEOUT = 10.0
 """Seconds after which what has not happened is taken for never happening."""
 
 
@@ -38,8 +38,8 @@ class Record(Generic[T]):
     def wait_until(self, true_of: Callable[[list[T]], object], what: str) -> list[T]:
         """Wait until something is true of the record, and return it; raises AssertionError if it never is."""
         with self._changed:
-            if not self._changed.wait_for(lambda: true_of(self._items), PATIENCE):
-                raise AssertionError(f"waited {PATIENCE:g} s in vain for {what}; so far: {self._items!r}")
+            if not self._changed.wait_for(lambda: true_of(self._items), TIMEOUT):
+                raise AssertionError(f"waited {TIMEOUT:g} s in vain for {what}; so far: {self._items!r}")
             return list(self._items)
 
 
@@ -53,7 +53,7 @@ class Gate:
     def pass_through(self, who: object = None) -> None:
         """Wait until it is open; raises AssertionError if it never is."""
         self.arrivals.add(who)
-        if not self._open.wait(PATIENCE):
+        if not self._open.wait(TIMEOUT):
             raise AssertionError(f"the gate was never opened for {who!r}")
 
     def open(self) -> None:
@@ -61,4 +61,4 @@ class Gate:
         self._open.set()
 
 
-__all__ = ["PATIENCE", "Gate", "Record"]
+__all__ = ["TIMEOUT", "Gate", "Record"]

@@ -19,30 +19,30 @@ class SilentProxy:
         self._mutex = threading.Lock()
         self._pairs: list[_Pair] = []
         self._dark = False
-        self._door = socket.create_server(("127.0.0.1", 0))
-        self.port: int = self._door.getsockname()[1]
+        self._listener = socket.create_server(("127.0.0.1", 0))
+        self.port: int = self._listener.getsockname()[1]
         threading.Thread(target=self._accept, name="silent-proxy", daemon=True).start()
 
     def _accept(self) -> None:
         with suppress(OSError):  # closed
             while True:
-                client, _ = self._door.accept()
+                client, _ = self._listener.accept()
                 client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 with self._mutex:
                     self._pairs.append(_Pair(client, self._connect(), self._dark))
 
-    def forget(self, *, for_good: bool = False) -> None:
-        """All connections fall silent; ``for_good``: those that are opened from now on, too."""
+    def forget(self, *, permanently: bool = False) -> None:
+        """All connections fall silent; ``permanently``: those that are opened from now on, too."""
         with self._mutex:
-            self._dark = for_good
+            self._dark = permanently
             for pair in self._pairs:
                 pair.dark = True
 
     def close(self) -> None:
         """End it, and every connection."""
         with suppress(OSError):
-            self._door.shutdown(socket.SHUT_RDWR)
-        self._door.close()
+            self._listener.shutdown(socket.SHUT_RDWR)
+        self._listener.close()
         with self._mutex:
             for pair in self._pairs:
                 pair.close()

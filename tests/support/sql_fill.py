@@ -123,10 +123,10 @@ def fill_tasks(
         server.execute(_WORKFLOWS.format(**at), place)
         server.execute(_KNOWN.format(**at), place)
     server.execute(_COUNTS.format(**at), place)
-    _go_on_behind(server, place, first + count)
+    _advance_sequence(server, place, first + count)
 
 
-def _go_on_behind(server: Server, place: str, seq: int) -> None:
+def _advance_sequence(server: Server, place: str, seq: int) -> None:
     if isinstance(server, MariadbServer):
         server.execute(f"ALTER TABLE taskmq_seqs AUTO_INCREMENT={seq + 1}", place)
     else:
@@ -167,5 +167,5 @@ def fill_queues(
     if ended:
         server.execute(_EACH_ENDED.format(**at, numbers=server.numbers(ended)), place)
     if not isinstance(server, SqliteFile):
-        _go_on_behind(server, place, first + (waiting + 1) * stride)
+        _advance_sequence(server, place, first + (waiting + 1) * stride)
     return names

@@ -26,7 +26,7 @@ from urllib.parse import quote
 from tests.support.guarded import GuardedProcess
 from tests.support.servers import missing
 
-PATIENCE = 60.0
+TIMEOUT = 60.0
 SCHEMAS = 6
 """Places at a time."""
 
@@ -132,7 +132,7 @@ class PostgresServer:
                 env=_environment(),
                 **self._user,
             )
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + TIMEOUT
         while not self._answers():
             if self._process.poll() is not None or time.monotonic() > deadline:
                 raise RuntimeError(f"PostgreSQL does not start: {log.read_text()[-1000:]}")
@@ -158,7 +158,7 @@ class PostgresServer:
             subprocess.run(["kill", "-9", "--", *self._family()], check=False, capture_output=True)
         else:
             self._process.send_signal(2)  # SIGINT: fast shutdown
-        self._process.wait(PATIENCE)
+        self._process.wait(TIMEOUT)
         Path(self.folder, ".s.PGSQL.5432").unlink(missing_ok=True)
 
     def _family(self) -> list[str]:
@@ -171,7 +171,7 @@ class PostgresServer:
             return
         if self._process.poll() is None:
             self._process.send_signal(3)  # SIGQUIT: immediate
-            self._process.wait(PATIENCE)
+            self._process.wait(TIMEOUT)
         shutil.rmtree(self.folder, ignore_errors=True)
 
     # ── places ──

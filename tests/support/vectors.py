@@ -28,7 +28,7 @@ class Program:
 
     def __init__(self, program: dict[str, Any], store: Store, clock: FakeClock, *, together: bool = False) -> None:
         steps = program["steps"]
-        self._steps = _together(steps) if together else [(verb, [args]) for verb, *args in steps]
+        self._steps = _together(steps) if together else [(operation, [args]) for operation, *args in steps]
         self._store = store
         self._clock = clock
         self._names: dict[str, str] = {}
@@ -37,11 +37,11 @@ class Program:
 
     def run(self) -> None:
         """Run all steps; raises AssertionError at the first wrong answer."""
-        for number, (verb, rows) in enumerate(self._steps):
+        for number, (operation, rows) in enumerate(self._steps):
             try:
-                getattr(self, f"_{verb}")(*zip(*rows, strict=True))
+                getattr(self, f"_{operation}")(*zip(*rows, strict=True))
             except AssertionError as error:
-                raise AssertionError(f"step {number} {verb} {rows}: {error}") from None
+                raise AssertionError(f"step {number} {operation} {rows}: {error}") from None
 
     def _publish(self, tasks: Sequence[dict[str, Any]]) -> None:
         self._store.publish(Publish(messages=[self._message(task) for task in tasks]))
@@ -89,9 +89,9 @@ class Program:
 def _together(steps: Sequence[Sequence[Any]]) -> list[tuple[str, list[list[Any]]]]:
     """(verb, the arguments of each of its calls in a row)."""
     groups: list[tuple[str, list[list[Any]]]] = []
-    for verb, *args in steps:
-        if verb in ("publish", "ack") and groups and groups[-1][0] == verb:
+    for operation, *args in steps:
+        if operation in ("publish", "ack") and groups and groups[-1][0] == operation:
             groups[-1][1].append(args)
         else:
-            groups.append((verb, [args]))
+            groups.append((operation, [args]))
     return groups

@@ -6,9 +6,9 @@ import time
 from collections.abc import Callable
 
 
-def until(done: Callable[[], object], what: str = "it does not happen", patience: float = 20.0) -> None:
+def until(done: Callable[[], object], what: str = "it does not happen", timeout: float = 20.0) -> None:
     """Look until it is so; raises AssertionError if it never is."""
-    end = time.monotonic() + patience
+    end = time.monotonic() + timeout
     while not done():
         assert time.monotonic() < end, what
         time.sleep(0.01)

@@ -20,7 +20,7 @@ def torment(store: str, faults: Sequence[str], folder: Path, workloads: Sequence
             rig.start()
             for fault in faults:
                 FAULTS[fault](rig)
-                rig.goes_on()
+                rig.makes_progress()
             rig.finish()
         except DidNotHappen as error:
             return Verdict(idle=str(error))

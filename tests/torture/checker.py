@@ -341,5 +341,7 @@ def _out_of_turn(history: History, runs: list[tuple[Run, Published]], index: int
         told = [other.asked for other, _ in runs if other.ref == ahead and other.asked is not None]
         if not told or min(told) > run.start:
             return f"before the end of {ahead} was stored"
-    beside = next((other for other, _ in runs[:index] if other.at_work(run.start) and not history.hit(other)), None)
-    return None if beside is None else f"while {beside.ref} was running"
+    overlapping = next(
+        (other for other, _ in runs[:index] if other.at_work(run.start) and not history.hit(other)), None
+    )
+    return None if overlapping is None else f"while {overlapping.ref} was running"

@@ -9,7 +9,7 @@ from functools import partial
 from taskmq.transport.sql.sqlite.lock_owner import holder
 from tests.support.rabbitmq_server import Alarm, RabbitServer
 from tests.torture import clocks
-from tests.torture.rig import PATIENCE, DidNotHappen, Rig, wait_for
+from tests.torture.rig import TIMEOUT, DidNotHappen, Rig, wait_for
 
 JUMPS = (600.0, -600.0, 3600.0, -3600.0)
 """Seconds by which the clocks of the processes are set wrong."""
@@ -42,7 +42,7 @@ def freeze(rig: Rig) -> None:
         held = set(rig.scene.running[victim.pid])
         wait_for(lambda: any(rig.scene.look().starts[task] > starts[task] for task in held), "nobody takes over")
         time.sleep(max(0.0, begin + 1.2 * rig.lease - time.monotonic()))
-        victim.go_on()
+        victim.resume()
 
 
 def _file_is_locked(rig: Rig) -> bool:
@@ -90,9 +90,9 @@ def _without_node(rig: Rig, node: RabbitServer, stop: Callable[[], None]) -> Non
     with rig.fault("node"):
         stop()
         rig.resumes()
-    rig.goes_on()
+    rig.makes_progress()
     node.start()
-    rig.goes_on()
+    rig.makes_progress()
 
 
 def answers(rig: Rig) -> None:
@@ -100,7 +100,7 @@ def answers(rig: Rig) -> None:
     with rig.fault("outage"):
         for proxy in rig.place.proxies:
             proxy.keep_answers()
-        if not any(proxy.kept_back.acquire(timeout=PATIENCE) for proxy in rig.place.proxies):
+        if not any(proxy.kept_back.acquire(timeout=TIMEOUT) for proxy in rig.place.proxies):
             raise DidNotHappen("no answer was dropped")
         time.sleep(0.2)
         for proxy in rig.place.proxies:

@@ -46,7 +46,7 @@ class Reader:
         self._folder = folder
         self._read: dict[Path, int] = {}
 
-    def news(self) -> list[Event]:
+    def new_events(self) -> list[Event]:
         """What was written since the last call."""
         events = []
         for path in sorted(self._folder.glob("*.jsonl")):
@@ -61,7 +61,7 @@ class Reader:
 
 def read(folder: Path) -> list[Event]:
     """All events of a run, in the order in which they happened."""
-    return sorted(Reader(folder).news(), key=lambda event: int(event["at"]))
+    return sorted(Reader(folder).new_events(), key=lambda event: int(event["at"]))
 
 
 class Scene:
@@ -89,7 +89,7 @@ class Scene:
 
     def look(self) -> Scene:
         """Read on."""
-        for event in self._reader.news():
+        for event in self._reader.new_events():
             what, pid = event["what"], event["pid"]
             if what == "start":
                 self.running[pid].add(event["task"])

@@ -23,7 +23,7 @@ from tests.torture.stores import Place
 from tests.torture.worker import THREADS
 
 ROOT = Path(__file__).parents[2]
-PATIENCE = 60.0
+TIMEOUT = 60.0
 """Seconds after which what has not happened is taken for never happening."""
 LOOK = 0.01
 REST = 3.0
@@ -58,7 +58,7 @@ class Member:
         """Stop it in the middle of what it does; returns when it stands still."""
         freeze(self.process)
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Let it go on."""
         self.process.send_signal(signal.SIGCONT)
 
@@ -68,9 +68,9 @@ class Member:
         self.process.wait()
 
 
-def wait_for(done: Callable[[], object], what: str, patience: float = PATIENCE) -> None:
+def wait_for(done: Callable[[], object], what: str, timeout: float = TIMEOUT) -> None:
     """Look until it is so; raises DidNotHappen."""
-    end = time.monotonic() + patience
+    end = time.monotonic() + timeout
     while not done():
         if time.monotonic() > end:
             raise DidNotHappen(what)
@@ -102,9 +102,9 @@ class Rig:
             self.start_worker()
         for _ in range(PRODUCERS):
             self.start_producer()
-        self.goes_on()
+        self.makes_progress()
         if self.place.nodes:  # every broker queue must exist: one that is being created when a node dies may hang
-            self.goes_on(WARM_UP)
+            self.makes_progress(WARM_UP)
 
     def app(self) -> App:
         """The place as anybody finds it."""
@@ -127,7 +127,7 @@ class Rig:
 
     # ── looking ──
 
-    def goes_on(self, count: int = 100) -> None:
+    def makes_progress(self, count: int = 100) -> None:
         """Wait until so many more tasks have been published and done, and everybody has taken part."""
         before = self.scene.look().done.copy()
 
@@ -141,7 +141,7 @@ class Rig:
     def resumes(self) -> None:
         """Wait until every process works again, and every task that was waiting has finished, in every partition."""
         waiting = self.scene.look().unfinished.copy()
-        self.goes_on(count=1)
+        self.makes_progress(count=1)
         wait_for(lambda: waiting.isdisjoint(self.scene.look().unfinished), "tasks from before the fault are stuck")
 
     def check(self) -> None:
@@ -159,7 +159,7 @@ class Rig:
             member.stop()
             if busy():
                 return True
-            member.go_on()
+            member.resume()
             return False
 
         wait_for(caught, f"process {member.pid} is never caught at work")
@@ -180,7 +180,7 @@ class Rig:
             member.process.send_signal(signal.SIGTERM)
         while self.producers:
             member = self.producers.pop()
-            if member.process.wait(PATIENCE):
+            if member.process.wait(TIMEOUT):
                 raise DidNotHappen(f"producer {member.pid} failed: see {self.folder}")
         with self.app() as app:
             if "schedules" in self.extra:
@@ -189,7 +189,7 @@ class Rig:
         for member in self.workers:
             member.process.send_signal(signal.SIGTERM)
         for member in self.workers:
-            if member.process.wait(PATIENCE):
+            if member.process.wait(TIMEOUT):
                 raise DidNotHappen(f"worker {member.pid} failed: see {self.folder}")
 
     def _stop_schedules(self, app: App) -> None:

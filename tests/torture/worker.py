@@ -32,8 +32,8 @@ class Witness:
             if not name.startswith("_") and not hasattr(Witness, name) and callable(getattr(store, name)):
                 setattr(self, name, getattr(store, name))
 
-    def __getattr__(self, verb: str) -> Any:
-        return getattr(self._store, verb)
+    def __getattr__(self, operation: str) -> Any:
+        return getattr(self._store, operation)
 
     def settle(self, params: Settle) -> list[bool]:
         items = self._asks(params)

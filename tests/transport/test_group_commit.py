@@ -42,14 +42,14 @@ class Desk:
         for call in calls:
             call.answer(call.request)
 
-    def start(self, wish: str, answers: dict[str, object]) -> threading.Thread:
+    def start(self, request: str, answers: dict[str, object]) -> threading.Thread:
         """A caller; a wish in capitals is a long one."""
 
         def work() -> None:
             try:
-                answers[wish] = self.group.call(wish, wish.isupper())
+                answers[request] = self.group.call(request, request.isupper())
             except BaseException as error:
-                answers[wish] = type(error)
+                answers[request] = type(error)
 
         thread = threading.Thread(target=work)
         thread.start()

@@ -60,10 +60,10 @@ def ports() -> Iterator[dict[str, int]]:
     doors = {kind: SilentProxy(_to(path)) for kind, path in sockets.items()}
     with WebServer(("127.0.0.1", 0), BaseHTTPRequestHandler) as web:
         threading.Thread(target=web.serve_forever, daemon=True).start()
-        yield {**{kind: door.port for kind, door in doors.items()}, "a web server": web.server_port}
+        yield {**{kind: listener.port for kind, listener in doors.items()}, "a web server": web.server_port}
         web.shutdown()
-    for door in doors.values():
-        door.close()
+    for listener in doors.values():
+        listener.close()
 
 
 def test_wrong_server_type_is_reported(ports: dict[str, int]) -> None:
@@ -96,9 +96,9 @@ def test_a_prefix_of_another_program_is_refused(tmp_path: Path) -> None:
         admin(server, "SADD", "taskmq:queues", "default")
         admin(server, "ZADD", "taskmq:ready:default", "1", "1")
         with App(server.url()) as app:
-            for verb in (app.ref("h").enqueue, app.store.stats, lambda: work_off(app.store, "default")):
+            for operation in (app.ref("h").enqueue, app.store.stats, lambda: work_off(app.store, "default")):
                 with pytest.raises(ConfigError, match=r"another program's tasks.*\?prefix="):
-                    verb()
+                    operation()
         with App(server.url("mine:")) as app:
             app.ref("h").enqueue()
 

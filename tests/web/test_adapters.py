@@ -162,8 +162,8 @@ def test_people_sign_in_with_passwords(dashboard: Dashboard, tmp_path: Path) -> 
     add_user(file, "lee", "battery staple", read_only=True)
     assert "horse" not in file.read_text()
     assert file.stat().st_mode & 0o077 == 0
-    door = Passwords(file)
-    visitor = Visitor(AuthMiddleware(dashboard, door).answer)
+    sign_in = Passwords(file)
+    visitor = Visitor(AuthMiddleware(dashboard, sign_in).answer)
     assert "Sign in" in text(visitor.get("/queues/mail"))
     assert visitor.get("/queues/mail").status == 401
     wrong = visitor.post("/sign-in", user="kim", password="battery staple")
@@ -178,22 +178,22 @@ def test_people_sign_in_with_passwords(dashboard: Dashboard, tmp_path: Path) -> 
         return Request(method="GET", path="/", headers={"cookie": entry.headers["set-cookie"].partition(";")[0]})
 
     kim, lee = cookie("kim", "correct horse"), cookie("lee", "battery staple")
-    assert (door.access(kim), door.access(lee)) == (Access("kim", act=True), Access("lee", act=False))
+    assert (sign_in.access(kim), sign_in.access(lee)) == (Access("kim", act=True), Access("lee", act=False))
     file.write_text(file.read_text().partition("\n")[2])
-    assert door.access(kim) is None
-    assert door.access(lee) is not None
+    assert sign_in.access(kim) is None
+    assert sign_in.access(lee) is not None
     add_user(file, "lee", "Incorrect name or password", read_only=True)
-    assert door.access(lee) is None, "a session ends with its password"
+    assert sign_in.access(lee) is None, "a session ends with its password"
 
 
 def test_user_header_is_trusted_only_from_proxy(dashboard: Dashboard) -> None:
     """The header of a proxy counts if the request comes from it, and from nobody else."""
-    door = Proxy("X-Forwarded-User", ("10.0.0.0/30",))
+    sign_in = Proxy("X-Forwarded-User", ("10.0.0.0/30",))
     said = {"x-forwarded-user": "kim"}
-    assert door.access(Request(method="GET", path="/", headers=said, client="10.0.0.2")) == Access("kim", act=True)
-    assert door.access(Request(method="GET", path="/", headers=said, client="10.0.0.9")) is None
-    assert door.access(Request(method="GET", path="/", client="10.0.0.2")) is None
-    assert Visitor(AuthMiddleware(dashboard, door).answer).get("/", **said).status == 403
+    assert sign_in.access(Request(method="GET", path="/", headers=said, client="10.0.0.2")) == Access("kim", act=True)
+    assert sign_in.access(Request(method="GET", path="/", headers=said, client="10.0.0.9")) is None
+    assert sign_in.access(Request(method="GET", path="/", client="10.0.0.2")) is None
+    assert Visitor(AuthMiddleware(dashboard, sign_in).answer).get("/", **said).status == 403
     with pytest.raises(ConfigError, match="--proxy"):
         Proxy("x", ("proxy.example",))
 

@@ -33,7 +33,7 @@ class Dashboards:
         """A new process, which knows nothing yet."""
         return History(self.store, Shared(lambda: Snapshot.read(self.store)))
 
-    def go_on(self, seconds: int) -> None:
+    def advance(self, seconds: int) -> None:
         """So much time passes."""
         for _ in range(seconds // 15):
             self.clock.advance(15)
@@ -45,10 +45,10 @@ class Dashboards:
 def test_one_dashboard_writes_history_with_failover() -> None:
     """Each moment is written once, and after the death of who wrote another one goes on before a chart has a gap."""
     here = Dashboards()
-    here.go_on(600)
+    here.advance(600)
     assert len(here.another().samples(HOURS)) == 40
     del here.open[0]
-    here.go_on(600)
+    here.advance(600)
     moments = [sample.at for sample in here.another().samples(HOURS)]
     assert max(b - a for a, b in pairwise(moments)) <= 45_000_000
     drawn = path([(at, 1.0) for at in moments], moments[0], moments[-1] - moments[0], 2, HOURS.every)
@@ -58,7 +58,7 @@ def test_one_dashboard_writes_history_with_failover() -> None:
 def test_old_samples_are_overwritten() -> None:
     """A ring holds three hours in steps of 15 seconds, the other one a week in steps of five minutes."""
     here = Dashboards()
-    here.go_on(4 * 3600)
+    here.advance(4 * 3600)
     assert len(here.open[0]._samples[HOURS]) == 721, "also where nobody looks"
     for known in (here.open[0], here.another()):
         assert len(known.samples(HOURS)) in (720, 721)
@@ -97,6 +97,6 @@ def test_a_sample_without_a_queue_is_a_gap_in_its_line() -> None:
 def test_a_broken_sample_is_a_gap(text: str) -> None:
     """What somebody else has written into a slot does not keep the others from being shown."""
     here = Dashboards()
-    here.go_on(60)
+    here.advance(60)
     here.store.keep_sample(HOURS.slot(here.clock.now()), text)
     assert len(here.another().samples(HOURS)) == 3

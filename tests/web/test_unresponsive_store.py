@@ -15,7 +15,7 @@ from tests.web.shop import Visitor, fill, make_app, text
 
 
 @pytest.mark.parametrize(
-    ("verb", "path", "status", "shown"),
+    ("operation", "path", "status", "shown"),
     [
         ("stats", "/workers", 503, "Showing data from"),
         ("line", "/queues/mail", 200, "Pause queue"),
@@ -24,7 +24,7 @@ from tests.web.shop import Visitor, fill, make_app, text
     ],
 )
 def test_a_page_does_not_wait_for_ever(
-    verb: str, path: str, status: int, shown: str, monkeypatch: pytest.MonkeyPatch
+    operation: str, path: str, status: int, shown: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A page gives up on a frozen call and shows what it has, does not repeat the call, and recovers with the store."""
     thawed, callers = threading.Event(), []
@@ -32,7 +32,7 @@ def test_a_page_does_not_wait_for_ever(
         fill(app)
         path = path.format(app.ref("shop.send", queue="mail").using(limit=Limit("smtp", 1)).enqueue().id)
         dashboard = Dashboard(app, access=lambda request: Access("kim", act=True))
-        visitor, real = Visitor(dashboard.answer), getattr(app.store, verb)
+        visitor, real = Visitor(dashboard.answer), getattr(app.store, operation)
         visitor.get("/")
         dashboard.close()  # only pages call the store from here on
 
@@ -43,7 +43,7 @@ def test_a_page_does_not_wait_for_ever(
 
         with monkeypatch.context() as patch:
             patch.setattr("taskmq.web.timeouts.CALL_TIMEOUT", 0.5)
-            patch.setattr(app.store, verb, frozen)
+            patch.setattr(app.store, operation, frozen)
             dashboard._snapshots.forget()
             page, again = visitor.get(path), visitor.get(path)
         thawed.set()

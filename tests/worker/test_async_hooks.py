@@ -11,7 +11,7 @@ import pytest
 
 from taskmq import App
 from taskmq.message import Message
-from tests.support.signals import PATIENCE
+from tests.support.signals import TIMEOUT
 
 MakeSite = Callable[..., Any]
 
@@ -50,7 +50,7 @@ def test_worker_hooks_share_loop_with_handlers(site: MakeSite, pool: str) -> Non
     handles = [use.enqueue() for _ in range(3)]
     with app.worker(pool=pool) as worker:
         assert said == ["open", "started"]
-        assert worker.drain(PATIENCE)
+        assert worker.drain(TIMEOUT)
     assert [handle.result(timeout=1) for handle in handles] == ["connection"] * 3
     assert said == ["open", "started", "closed"]
 
@@ -98,7 +98,7 @@ def test_an_async_hook_that_fails_changes_nothing(
 
     handle = fails.enqueue()
     with app.worker(pool=pool) as worker:
-        assert worker.drain(PATIENCE)
+        assert worker.drain(TIMEOUT)
     assert (app.get(handle.id).reason, called) == ("failed", [event])
     assert f"a hook of {event} failed" in caplog.text
 
@@ -116,12 +116,12 @@ def test_blocked_loop_does_not_delay_shutdown(site: MakeSite, caplog: pytest.Log
     @app.task
     async def blocks() -> None:
         blocked.set()
-        over.wait(3 * PATIENCE)
+        over.wait(3 * TIMEOUT)
 
     blocks.enqueue()
     worker = app.worker(pool="asyncio")
     worker.start()
-    assert blocked.wait(PATIENCE)
+    assert blocked.wait(TIMEOUT)
     worker.stop(grace=0)
     over.set()
     assert closed == [True]

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from taskmq import App
-from tests.support.signals import PATIENCE
+from tests.support.signals import TIMEOUT
 
 PROGRAM = """
 import multiprocessing, os, signal, sys, threading
@@ -35,7 +35,7 @@ def stops_a_helper():
     at_once.start()
     for one in (at_once, helper):
         one.terminate()
-        one.join({patience})
+        one.join({timeout})
     codes = [helper.exitcode, at_once.exitcode]
     for one in (at_once, helper):
         one.kill()
@@ -63,17 +63,17 @@ if __name__ == "__main__":
 def test_signals_to_forked_children_and_worker_are_independent(tmp_path: Path, pool: str) -> None:
     """SIGTERM ends what a handler has forked, SIGINT does not, and neither is taken from or given to the worker."""
     program = tmp_path / "shop.py"
-    program.write_text(PROGRAM.format(patience=PATIENCE))
+    program.write_text(PROGRAM.format(timeout=TIMEOUT))
     url = f"sqlite:///{tmp_path / 'q.db'}"
     environment = {**os.environ, "PYTHONWARNINGS": "ignore"}  # a fork beside threads is what this is about
     with App(url) as app, subprocess.Popen([sys.executable, str(program), url, pool], env=environment) as worker:
         try:
             # One after the other: a thread that starts a Process reaps those of others, which then have no exit code.
             names = ("plain", "cooperative", "squares")
-            ended = [app.ref(name).enqueue().result(timeout=3 * PATIENCE) for name in names]
+            ended = [app.ref(name).enqueue().result(timeout=3 * TIMEOUT) for name in names]
             assert ended == [[-signal.SIGTERM] * 2, [-signal.SIGTERM] * 2, 6]
             worker.terminate()
-            assert worker.wait(PATIENCE) == 0
+            assert worker.wait(TIMEOUT) == 0
         finally:
             worker.kill()
 
@@ -113,7 +113,7 @@ def test_leftover_threads_and_processes_do_not_block_exit(tmp_path: Path) -> Non
             pids = {int(worker.stdout.readline()) for _ in range(2)}
             assert worker.pid in pids
             worker.terminate()
-            assert worker.wait(PATIENCE) == 0
+            assert worker.wait(TIMEOUT) == 0
             assert worker.stdout.read() == b""  # the end of the pipe: the helper has ended, too
         finally:
             worker.kill()
@@ -128,15 +128,15 @@ def test_a_fork_can_use_a_store_that_was_in_use() -> None:
         def hold() -> None:
             with app.store._lock, app._lock:  # type: ignore[attr-defined]
                 held.set()
-                done.wait(PATIENCE)
+                done.wait(TIMEOUT)
 
         holder = threading.Thread(target=hold)
         holder.start()
-        assert held.wait(PATIENCE)
+        assert held.wait(TIMEOUT)
         child = os.fork()
         if child == 0:
             signal.signal(signal.SIGALRM, signal.SIG_DFL)
-            signal.alarm(round(PATIENCE))  # ends it if it hangs
+            signal.alarm(round(TIMEOUT))  # ends it if it hangs
             app.task(name="late")(lambda: None).enqueue()
             os._exit(0)
         done.set()

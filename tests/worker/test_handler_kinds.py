@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from taskmq import TaskInfo, TaskState
-from tests.support.signals import PATIENCE
+from tests.support.signals import TIMEOUT
 
 POOLS = ["threads", "solo", "asyncio", "processes"]
 TIMES = 4
@@ -40,7 +40,7 @@ def ran(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
                 for name, handler in app.handlers.items()
             }
             with app.worker(pool=request.param) as worker:
-                assert worker.drain(3 * PATIENCE)
+                assert worker.drain(3 * TIMEOUT)
             tasks = {name: [app.get(handle.id) for handle in several] for name, several in handles.items()}
         yield Ran(tasks, [line.split() for line in (folder / "said").read_text().splitlines()])
 

@@ -26,7 +26,7 @@ def settled(faulty: Faulty, kind: type) -> list[Settlement]:
     return [
         item
         for call in faulty.calls.items
-        if call.verb in ("settle", "settle_and_reserve")
+        if call.operation in ("settle", "settle_and_reserve")
         for item in call.params[0].items
         if type(item.outcome) is kind
     ]
@@ -34,8 +34,8 @@ def settled(faulty: Faulty, kind: type) -> list[Settlement]:
 
 def brought(calls: list[Call]) -> list[list[Delivery]]:
     """The deliveries of each claim among these calls."""
-    claims = [call for call in calls if call.verb in ("reserve", "settle_and_reserve")]
-    return [(call.answer if call.verb == "reserve" else call.answer[1]).deliveries for call in claims]
+    claims = [call for call in calls if call.operation in ("reserve", "settle_and_reserve")]
+    return [(call.answer if call.operation == "reserve" else call.answer[1]).deliveries for call in claims]
 
 
 def claimed(calls: list[Call]) -> int:

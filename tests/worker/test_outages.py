@@ -186,12 +186,12 @@ def test_worker_survives_recoverable_config_errors(name: str, tmp_path: Path) ->
     """
     with ExitStack() as stack:
         place = PLACES[name](stack)
-        _, hurt, mend = place.ills[-1]
+        _, hurt, repair = place.ills[-1]
         hurt()
         with _worker(place.url, tmp_path) as told:
             told.send_signal(signal.SIGTERM)
             assert told.wait(20) == 0
-        mend()
+        repair()
         place.halt()
         with _worker(place.url, tmp_path) as worker:
             if sys.platform == "linux":
@@ -202,10 +202,10 @@ def test_worker_survives_recoverable_config_errors(name: str, tmp_path: Path) ->
                 pack = app.ref("shop.pack")
                 assert pack.enqueue(8).result(timeout=60) == 8
                 assert app.queue("default").stats().config.weight == 2
-                for number, (words, hurt, mend) in enumerate([("", place.halt, place.start), *place.ills]):
+                for number, (words, hurt, repair) in enumerate([("", place.halt, place.start), *place.ills]):
                     hurt()
                     said = _until(worker, words or " WARNING ")
-                    mend()
+                    repair()
                     said += _until(worker, "is available again")
                     assert len([line for line in said if words in line]) == 1, said
                     assert pack.enqueue(number).result(timeout=60) == number

@@ -19,7 +19,7 @@ from taskmq import App, Retry, TaskState
 from taskmq.outcome import Yield
 from taskmq.transport.base import Reserve
 from tests.support.faulty import Faulty
-from tests.support.signals import PATIENCE, Gate, Record
+from tests.support.signals import TIMEOUT, Gate, Record
 
 MakeSite = Callable[..., Any]
 POOLS = pytest.mark.parametrize("pool", ["threads", "solo", "asyncio"])
@@ -31,7 +31,7 @@ def yields(faulty: Faulty) -> list[str]:
     return [
         item.delivery.id
         for call in faulty.calls.items
-        if call.verb in ("settle", "settle_and_reserve")
+        if call.operation in ("settle", "settle_and_reserve")
         for item in call.params[0].items
         if isinstance(item.outcome, Yield)
     ]
@@ -71,7 +71,7 @@ def test_stop_releases_prefetched_and_finishes_running_tasks(site: MakeSite, poo
         before = len(one.faulty.answered("extend"))
         one.faulty.calls.wait_until(lambda _: len(one.faulty.answered("extend")) >= before + 4, "four heartbeats")
         gate.open()
-        assert worker.join(PATIENCE)
+        assert worker.join(TIMEOUT)
     assert app.get(handles[0].id).result == 0
     assert app.get(handles[0].id).epoch == 1
     assert (worker.stats.succeeded, worker.stats.handed_back) == (1, 5)
@@ -184,7 +184,7 @@ def test_outcomes_are_settled_although_the_store_fails_during_the_stop(site: Mak
         gate.open()
         one.faulty.faults.wait(2)
         one.faulty.heal()
-        assert worker.join(PATIENCE)
+        assert worker.join(TIMEOUT)
     assert app.get(handle.id).result == "done"
 
 
@@ -205,7 +205,7 @@ def test_store_outage_does_not_block_shutdown(site: MakeSite) -> None:
     one.faulty.fail("settle", "settle_and_reserve")
     gate.open()
     worker.ask_to_stop(grace=0)
-    assert worker.join(PATIENCE)
+    assert worker.join(TIMEOUT)
 
 
 def test_a_store_that_hangs_does_not_hold_up_the_process(
@@ -227,7 +227,7 @@ def test_a_store_that_hangs_does_not_hold_up_the_process(
     assert worker.run() == 1
     assert "the store hangs" in caplog.text
     one.faulty.heal()
-    assert worker.join(PATIENCE)
+    assert worker.join(TIMEOUT)
 
 
 def test_worker_is_deregistered_after_last_settle(site: MakeSite) -> None:
@@ -241,10 +241,12 @@ def test_worker_is_deregistered_after_last_settle(site: MakeSite) -> None:
 
     work.enqueue()
     with app.worker() as worker:
-        assert worker.drain(PATIENCE)
-    verbs = [call.verb for call in one.faulty.calls.items]
-    assert verbs[-1] == "forget"
-    assert max(index for index, verb in enumerate(verbs) if verb.startswith("settle")) < len(verbs) - 1
+        assert worker.drain(TIMEOUT)
+    operations = [call.operation for call in one.faulty.calls.items]
+    assert operations[-1] == "forget"
+    assert (
+        max(index for index, operation in enumerate(operations) if operation.startswith("settle")) < len(operations) - 1
+    )
 
 
 def test_no_thread_is_left(site: MakeSite) -> None:
@@ -258,10 +260,10 @@ def test_no_thread_is_left(site: MakeSite) -> None:
 
     work.enqueue()
     with app.worker(concurrency=4) as worker:
-        assert worker.drain(PATIENCE)
+        assert worker.drain(TIMEOUT)
     left = set(threading.enumerate()) - before
     for thread in left:
-        thread.join(PATIENCE)
+        thread.join(TIMEOUT)
     assert [thread.name for thread in left if thread.is_alive()] == []
 
 

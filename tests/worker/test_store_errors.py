@@ -46,7 +46,9 @@ def test_work_goes_on_after_the_store_is_back(site: MakeSite, pool: str) -> None
         gate.arrivals.wait()
         one.faulty.fail(*EVERYTHING)
         gate.open()
-        one.faulty.faults.wait_until(lambda verbs: sum(verb.startswith("settle") for verb in verbs) >= 4, "four tries")
+        one.faulty.faults.wait_until(
+            lambda operations: sum(operation.startswith("settle") for operation in operations) >= 4, "four tries"
+        )
         one.faulty.heal()
         back = monotonic()
         assert worker.drain(10)
@@ -69,7 +71,7 @@ def test_a_worker_starts_while_the_store_fails(site: MakeSite) -> None:
     work.enqueue()
     one.faulty.fail(*EVERYTHING)
     with app.worker() as worker:
-        one.faulty.faults.wait_until(lambda verbs: verbs.count("reserve") >= 2, "two tries")
+        one.faulty.faults.wait_until(lambda operations: operations.count("reserve") >= 2, "two tries")
         one.faulty.heal()
         assert worker.drain(10)
     assert ran.items == [1]
@@ -90,8 +92,10 @@ def test_recoverable_config_error_does_not_stop_worker(site: MakeSite, pool: str
         work.enqueue(1)
         ran.wait()
         one.faulty.fail(*EVERYTHING, error=lambda: ConfigError("refuses the password"))
-        for verbs in ({"lock", "maintain"}, {"heartbeat", "extend"}, {"reserve", "settle_and_reserve"}):
-            one.faulty.faults.wait_until(lambda seen, verbs=verbs: verbs & set(seen), f"a refusal of {verbs}")
+        for operations in ({"lock", "maintain"}, {"heartbeat", "extend"}, {"reserve", "settle_and_reserve"}):
+            one.faulty.faults.wait_until(
+                lambda seen, operations=operations: operations & set(seen), f"a refusal of {operations}"
+            )
         one.faulty.heal()
         work.enqueue(2)
         assert worker.drain(10)
@@ -160,9 +164,9 @@ def bug() -> BaseException:
 
 
 @POOLS
-@pytest.mark.parametrize("verb", ["reserve", "wait", "heartbeat", "lock"])
+@pytest.mark.parametrize("operation", ["reserve", "wait", "heartbeat", "lock"])
 def test_a_programming_error_stops_the_whole_worker(
-    site: MakeSite, verb: str, pool: str, caplog: pytest.LogCaptureFixture
+    site: MakeSite, operation: str, pool: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     """When one of its threads dies the worker says why and stops; join raises it."""
     one = site()
@@ -172,7 +176,7 @@ def test_a_programming_error_stops_the_whole_worker(
     def work() -> None:
         pass
 
-    one.faulty.fail(verb, error=bug)
+    one.faulty.fail(operation, error=bug)
     worker = app.worker(pool=pool, grace=0)
     worker.start()
     with pytest.raises(ZeroDivisionError):

@@ -10,7 +10,7 @@ import pytest
 
 from taskmq import App, Retry
 from taskmq.client import Client, Credentials
-from tests.support.signals import PATIENCE
+from tests.support.signals import TIMEOUT
 
 MakeSite = Callable[..., Any]
 ONCE = Retry(max_attempts=1)
@@ -33,7 +33,7 @@ def test_blocking_call_in_coroutine_raises(site: MakeSite, pool: str, call: str)
     handle = blocks.enqueue()
     worker = app.worker(pool=pool)  # named before the handler runs, which asks for it
     with worker:
-        worker.drain(PATIENCE)
+        worker.drain(TIMEOUT)
     assert "would stop the worker's event loop" in (app.get(handle.id).error or "")
 
 
@@ -52,7 +52,7 @@ def test_finished_result_is_readable_in_coroutine(site: MakeSite) -> None:
 
     handle = parent.enqueue()
     with app.worker(pool="asyncio") as worker:
-        assert worker.drain(PATIENCE)
+        assert worker.drain(TIMEOUT)
     assert handle.result(timeout=1) == 2
 
 
@@ -75,8 +75,8 @@ def test_a_thread_may_wait_and_is_warned_once(site: MakeSite, caplog: pytest.Log
 
     handles = [parent.enqueue(queue) for queue in ("there", "default", "default")]
     with there, app.worker(queues=["default"], concurrency=4) as worker:
-        assert [handle.result(timeout=PATIENCE) for handle in handles] == [1, 1, 1]
-        assert worker.drain(PATIENCE)
+        assert [handle.result(timeout=TIMEOUT) for handle in handles] == [1, 1, 1]
+        assert worker.drain(TIMEOUT)
     said = [record.getMessage() for record in caplog.records if "waits for the result" in record.getMessage()]
     assert len(said) == 1
     assert "waits for the result of a task in queue default, which this worker also serves" in said[0]

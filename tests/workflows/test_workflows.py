@@ -16,7 +16,7 @@ from taskmq._workflows.runtime import recover_workflows
 from taskmq.errors import IdempotencyConflict, OutcomeUnknown, TransportUnavailable
 from taskmq.transport.registry import open_schema, open_store
 from tests.stores import STORES
-from tests.support.signals import PATIENCE
+from tests.support.signals import TIMEOUT
 from tests.transport.sql.server_faults import shared
 
 
@@ -93,12 +93,12 @@ def test_the_workflows_of_the_manual_give_their_results(store: str, tmp_path: Pa
         returned = app.start(shop.add_up.step(shop.thumbnails.step("a bb")))
         plain = shop.thumbnails.enqueue("ccc dddd")
         pair = app.start((shop.resize.step("a"), [shop.fetch.step(1)]))
-        assert chain.result(PATIENCE) == "receipt 7"
-        assert group.result(PATIENCE) == 6
-        assert diamond.result(PATIENCE) == "receipt 7, parcel 71"
-        assert returned.result(PATIENCE) == 3
-        assert plain.result(PATIENCE) == [3, 4]
-        assert pair.result(PATIENCE) == (1, [{"order": 1}])
+        assert chain.result(TIMEOUT) == "receipt 7"
+        assert group.result(TIMEOUT) == 6
+        assert diamond.result(TIMEOUT) == "receipt 7, parcel 71"
+        assert returned.result(TIMEOUT) == 3
+        assert plain.result(TIMEOUT) == [3, 4]
+        assert pair.result(TIMEOUT) == (1, [{"order": 1}])
         assert [step.state for step in diamond.steps()] == [TaskState.SUCCEEDED] * 4
         assert app.get(diamond.id).result == "receipt 7, parcel 71"
 
@@ -107,12 +107,12 @@ def test_the_workflows_of_the_manual_give_their_results(store: str, tmp_path: Pa
         run = app.start(sent, shop.refund.using(after=failed(sent)).step(8))
         whatever = app.start(shop.refund.using(after=ended(shop.charge.step({"order": 9}))).step(9))
         with pytest.raises(TaskFailed, match=r"charge ended FAILED: .*CardDeclined"):
-            run.result(PATIENCE)
+            run.result(TIMEOUT)
         assert [step.result for step in run.steps()] == [None, "refund 8"]
-        assert whatever.result(PATIENCE) == "refund 9"
+        assert whatever.result(TIMEOUT) == "refund 9"
         shop.declined = False
         assert run.retry()
-        assert run.result(PATIENCE) == "receipt 8"
+        assert run.result(TIMEOUT) == "receipt 8"
 
 
 def test_a_retry_runs_only_what_has_not_succeeded(shop: Shop) -> None:
@@ -121,13 +121,13 @@ def test_a_retry_runs_only_what_has_not_succeeded(shop: Shop) -> None:
     with shop.app.worker(concurrency=2):
         run = shop.app.start(shop.ship.step(shop.charge.step(shop.fetch.step(7)), 1))
         with pytest.raises(TaskFailed):
-            run.result(PATIENCE)
+            run.result(TIMEOUT)
         waiting = [*run.steps()][2]
         assert waiting.state is TaskState.WAITING
         assert "it waits for step 2" in shop.app.why(waiting.id)
         shop.declined = False
         assert run.retry()
-        assert run.result(PATIENCE) == "receipt 7, parcel 1"
+        assert run.result(TIMEOUT) == "receipt 7, parcel 1"
     assert shop.ran == ["fetch", "charge", "charge"]
 
 
@@ -136,7 +136,7 @@ def test_empty_workflow_finishes_in_a_queue_that_the_app_serves() -> None:
     with App("memory://") as app:
         app.task(name="fetch", queue="pages")(lambda: None)
         with app.worker():
-            assert app.start([]).result(PATIENCE) == []
+            assert app.start([]).result(TIMEOUT) == []
 
 
 def test_a_cancelled_workflow_runs_nothing_more(shop: Shop) -> None:
@@ -145,7 +145,7 @@ def test_a_cancelled_workflow_runs_nothing_more(shop: Shop) -> None:
     assert run.cancel() is TaskState.CANCELLED
     assert [step.state for step in run.steps()] == [TaskState.CANCELLED] * 2
     with shop.app.worker() as worker:
-        assert worker.drain(PATIENCE)
+        assert worker.drain(TIMEOUT)
     assert shop.ran == []
 
 
@@ -154,7 +154,7 @@ def test_steps_that_were_not_needed_end_with_their_workflow(shop: Shop) -> None:
     sent = shop.charge.step({"order": 7})
     run = shop.app.start(sent, shop.refund.using(after=failed(sent)).step(7))
     with shop.app.worker():
-        run.result(PATIENCE)
+        run.result(TIMEOUT)
     assert [step.state for step in run.steps()] == [TaskState.SUCCEEDED, TaskState.CANCELLED]
 
 
@@ -167,7 +167,7 @@ def test_the_same_key_is_the_same_workflow(shop: Shop) -> None:
     first, again = start(), start()
     assert (again.id, again.duplicate, first.duplicate) == (first.id, True, False)
     with shop.app.worker():
-        assert again.result(PATIENCE) == "receipt 7"
+        assert again.result(TIMEOUT) == "receipt 7"
     assert shop.ran == ["fetch", "charge"]
 
 
@@ -193,7 +193,7 @@ def test_interrupted_start_is_completed_on_retry(shop: Shop, monkeypatch: pytest
     run = start()
     assert run.duplicate
     with shop.app.worker(concurrency=4):
-        assert run.result(PATIENCE) == 1500
+        assert run.result(TIMEOUT) == 1500
 
 
 def test_interrupted_cluster_start_is_completed_on_retry(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -219,7 +219,7 @@ def test_interrupted_cluster_start_is_completed_on_retry(tmp_path: Path, monkeyp
             start()
         monkeypatch.undo()
         with shop.app.worker(queues=["default", "money"]):
-            assert start().result(PATIENCE) == f"receipt {stored}"
+            assert start().result(TIMEOUT) == f"receipt {stored}"
     shop.app.close()
 
 
@@ -238,7 +238,7 @@ def test_start_into_full_queue_stores_nothing(shop: Shop, options: Any) -> None:
         assert len([*shop.app.tasks()]) == ("key_ttl" in options)  # the root, which has the key
     queue.configure(max_queued=None)
     with shop.app.worker(concurrency=4):
-        assert start().result(PATIENCE) == 1500
+        assert start().result(TIMEOUT) == 1500
 
 
 @pytest.mark.parametrize("options", [{}, {"key_ttl": "2d"}], ids=["", "key_ttl"])
@@ -278,7 +278,7 @@ def test_returned_steps_exceeding_queue_limit_are_not_stored(shop: Shop) -> None
 
     shop.app.queue("default").configure(max_queued=1200)
     with shop.app.worker(), pytest.raises(TaskFailed, match="QueueFull"):
-        album.enqueue().result(PATIENCE)
+        album.enqueue().result(TIMEOUT)
     assert [*shop.app.tasks(handler=shop.resize.name)] == []
 
 
@@ -303,7 +303,7 @@ def test_a_handler_runs_once_though_its_steps_are_stored_at_the_third_try(shop: 
 
     store.start_steps = fails
     with shop.app.worker():
-        assert album.enqueue().result(PATIENCE) == [1, 2]
+        assert album.enqueue().result(TIMEOUT) == [1, 2]
     assert shop.ran == ["album"]
     assert len(sent) == 3
     assert len({*sent}) == 1
@@ -316,7 +316,7 @@ def test_mismatched_result_fails_next_step(shop: Shop) -> None:
     with shop.app.worker():
         run = shop.app.start(shop.add_up.step(wrong))
         with pytest.raises(TaskFailed, match="add_up ended FAILED: arguments"):
-            run.result(PATIENCE)
+            run.result(TIMEOUT)
 
 
 def test_oversized_input_results_fail_step(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -327,7 +327,7 @@ def test_oversized_input_results_fail_step(shop: Shop, monkeypatch: pytest.Monke
         with pytest.raises(
             TaskFailed, match=r"arguments: .*the results that it takes are 1,205 bytes; 1,000 are allowed"
         ):
-            run.result(PATIENCE)
+            run.result(TIMEOUT)
 
 
 def test_a_step_in_the_partition_of_its_own_task_is_refused(shop: Shop) -> None:
@@ -340,7 +340,7 @@ def test_a_step_in_the_partition_of_its_own_task_is_refused(shop: Shop) -> None:
     with shop.app.worker():
         run = loop.using(ordered_by="x").enqueue()
         with pytest.raises(TaskFailed, match=r"steps: .*partition !x waits for loop, which would wait for this step"):
-            run.result(PATIENCE)
+            run.result(TIMEOUT)
 
 
 def test_an_ordered_partition_waits_with_its_task(shop: Shop) -> None:
@@ -359,8 +359,8 @@ def test_an_ordered_partition_waits_with_its_task(shop: Shop) -> None:
     first = several.using(ordered_by="x").enqueue()
     last = note.using(ordered_by="x").enqueue("c")
     with shop.app.worker(concurrency=3):
-        assert last.result(PATIENCE) == "c"
-        assert first.result(PATIENCE) == ["a", "b"]
+        assert last.result(TIMEOUT) == "c"
+        assert first.result(TIMEOUT) == ["a", "b"]
     assert order[-1] == "c"
 
 
@@ -385,7 +385,7 @@ def test_steps_of_a_worker_that_died_are_deleted(shop: Shop) -> None:
     flows: list[str] = []
     store.settle_and_reserve = loses_the_wait
     with shop.app.worker():
-        assert album.enqueue().result(PATIENCE) == []
+        assert album.enqueue().result(TIMEOUT) == []
     (workflow,) = flows
     assert [task.state for task in shop.app.tasks(handler=shop.resize.name)] == [TaskState.WAITING]
     store._looks[workflow] = 0
@@ -414,10 +414,10 @@ def test_pre_workflow_database_needs_migration_to_start(server: str) -> None:
             return order
 
         with app.worker():
-            assert fetch.enqueue(7).result(PATIENCE) == 7
+            assert fetch.enqueue(7).result(TIMEOUT) == 7
             recover_workflows(app.store)
             with pytest.raises(ConfigError, match="run taskmq migrate up"):
                 app.start(fetch.step(7))
             open_schema(side.url(place)).up()
-            assert app.start(fetch.step(8)).result(PATIENCE) == 8
+            assert app.start(fetch.step(8)).result(TIMEOUT) == 8
         app.store.flush()

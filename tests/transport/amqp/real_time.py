@@ -9,7 +9,7 @@ from taskmq.testing.conformance.kit import Factory, Kit
 from taskmq.transport.base import Store, Wait
 from tests.stores import rabbitmq
 
-PATIENCE = 20.0
+TIMEOUT = 20.0
 
 
 class RealTime(Kit):
@@ -18,15 +18,15 @@ class RealTime(Kit):
     def __init__(self, place: Path, factory: Factory = rabbitmq) -> None:
         super().__init__(factory, place)
 
-    def soon(self, count: int, *queues: str, store: Store | None = None, at_once: int = 100) -> list[str]:
+    def soon(self, count: int, *queues: str, store: Store | None = None, batch_size: int = 100) -> list[str]:
         """The next so many tasks, as they come; raises AssertionError when they do not."""
         found: list[str] = []
-        end = time.monotonic() + PATIENCE
+        end = time.monotonic() + TIMEOUT
         asked = queues or ("q",)
         while len(found) < count:
             assert time.monotonic() < end, f"waited in vain for {count} tasks; so far: {found}"
             (store or self.store).wait(Wait(queues=asked, timeout=1.0))
-            found += self.claim(min(at_once, count - len(found)), *asked, store=store)
+            found += self.claim(min(batch_size, count - len(found)), *asked, store=store)
         return found
 
     def lose(self, count: int = 1, worker: str = "doomed", *, started: bool = False) -> list[str]:

@@ -120,9 +120,9 @@ def test_a_queue_with_other_arguments_is_named(app: App) -> None:
     assert isinstance(store, AmqpTransport)
     name = f"taskmq.{app.config.namespace}.q.mail.0"
 
-    def ask(verb: str, **words: Any) -> None:
+    def ask(operation: str, **words: Any) -> None:
         def work(channel: Any) -> Steps[None]:
-            yield partial(getattr(channel, verb), name, **words)
+            yield partial(getattr(channel, operation), name, **words)
 
         store._working.ask(work)
 

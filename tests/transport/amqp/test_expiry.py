@@ -75,7 +75,7 @@ def test_expires_ends_more_partitions_than_a_claim_takes(kit: RealTime) -> None:
         kit.publish(f"late {number}", partition=f"!{number}", expires=10)
     kit.publish("A", partition="!x")
     kit.advance(10)
-    assert kit.soon(1, at_once=5) == ["A"]
+    assert kit.soon(1, batch_size=5) == ["A"]
 
 
 def test_deadline_ends_a_task_that_waits(kit: RealTime) -> None:

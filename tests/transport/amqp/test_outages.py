@@ -59,11 +59,11 @@ def test_a_broker_killed_under_load_loses_nothing_that_it_confirmed() -> None:
         server.kill()
         server.start()
         more = {thread.name: len(confirmed[thread.name]) for thread in publishers}
-        until(lambda: all(len(confirmed[code]) > count + 20 for code, count in more.items()), patience=60)
+        until(lambda: all(len(confirmed[code]) > count + 20 for code, count in more.items()), timeout=60)
         over.set()
         for thread in publishers:
             thread.join(30)
-        until(lambda: all(set(confirmed[code]) <= set(ran[code]) for code in confirmed), "tasks are lost", patience=60)
+        until(lambda: all(set(confirmed[code]) <= set(ran[code]) for code in confirmed), "tasks are lost", timeout=60)
     for code in ("!a", "!b"):
         assert list(dict.fromkeys(ran[code])) == sorted(set(ran[code]))
     app.store.flush()
@@ -139,7 +139,7 @@ def test_a_worker_killed_in_an_ordered_partition_breaks_no_order(tmp_path: Path)
 
     assert start("doomed").wait(60) == -9
     heir = start("")
-    until(lambda: all(f"{code} 11" in log.read_text() for code in ("!a", "!b", "!c")), patience=60)
+    until(lambda: all(f"{code} 11" in log.read_text() for code in ("!a", "!b", "!c")), timeout=60)
     heir.terminate()
     assert heir.wait(60) == 0
     for code in ("!a", "!b", "!c"):

@@ -138,9 +138,9 @@ def test_crash_guard_is_scoped_to_connection(kit: RealTime, monkeypatch: pytest.
     kit.claim(2)
     store = kit.store
     assert isinstance(store, AmqpTransport)
-    wills, take = store._crash_guards, store._crash_guards._take
-    monkeypatch.setattr(wills, "_take", lambda *words: store._working.loop.call_later(0.1, partial(take, *words)))
-    wills._arrived[kit.id("A")] = 999
+    guards, take = store._crash_guards, store._crash_guards._take
+    monkeypatch.setattr(guards, "_take", lambda *words: store._working.loop.call_later(0.1, partial(take, *words)))
+    guards._arrived[kit.id("A")] = 999
     kit.start("A")
     kit.ack("A")
     assert kit.claim() == []

@@ -51,8 +51,8 @@ def old(tmp_path):
         yield kit
 
 
-def run(kit, verb):
-    return CliRunner().invoke(command, [verb, "--url", rabbitmq_server().url(), "--namespace", kit.namespace])
+def run(kit, operation):
+    return CliRunner().invoke(command, [operation, "--url", rabbitmq_server().url(), "--namespace", kit.namespace])
 
 
 def test_layout_1_works_unchanged_and_migration_refuses_while_a_worker_consumes(old):

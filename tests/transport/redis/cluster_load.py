@@ -21,7 +21,7 @@ from tests.support.redis_cluster import Node, RedisCluster, wait_until
 
 QUEUES = tuple(f"q{number}" for number in range(12))
 LEASE = 3_000_000
-PATIENCE = 60.0
+TIMEOUT = 60.0
 PAUSE = 0.05
 """Seconds after a failure, as a worker pauses: the servers need the processor to agree on who takes over."""
 
@@ -121,23 +121,23 @@ class Crew:
         """How many tasks were settled so far."""
         return self.log.acked.total()
 
-    def goes_on(self, count: int = 50) -> None:
+    def makes_progress(self, count: int = 50) -> None:
         """Return when so many more tasks were settled."""
         wanted = self.progress() + count
-        wait_until(lambda: self.progress() >= wanted or self.errors, "the work does not go on", PATIENCE)
+        wait_until(lambda: self.progress() >= wanted or self.errors, "the work does not go on", TIMEOUT)
         assert self.errors == []
 
     def end(self) -> Log:
         """Publish no more, wait until all is done, and stop."""
         self._stopping.set()
-        self._threads[0].join(PATIENCE)
+        self._threads[0].join(TIMEOUT)
         store = open_store(self.url)
 
         def empty() -> bool:
             return bool(self.errors) or not any(stats.ready or stats.running for stats in store.stats())
 
         try:
-            wait_until(empty, "the queues do not get empty", PATIENCE)
+            wait_until(empty, "the queues do not get empty", TIMEOUT)
         finally:
             self.close()
             store.close()
@@ -149,7 +149,7 @@ class Crew:
         self._stopping.set()
         self._drained.set()
         for thread in self._threads:
-            thread.join(PATIENCE)
+            thread.join(TIMEOUT)
 
 
 def nothing_is_wrong(log: Log) -> None:
@@ -180,4 +180,4 @@ def is_master(node: Node) -> bool:
 def rejoin(cluster: RedisCluster, node: Node) -> None:
     """A node that was killed comes back, as a replica."""
     node.start()
-    wait_until(lambda: not is_master(node) and cluster.ready(), "the node does not come back", PATIENCE)
+    wait_until(lambda: not is_master(node) and cluster.ready(), "the node does not come back", TIMEOUT)

@@ -11,7 +11,7 @@ import time
 from redis.crc import key_slot
 
 from tests.support.redis_cluster import RedisCluster, wait_until
-from tests.transport.redis.cluster_load import PATIENCE, QUEUES, Crew, is_master, rejoin, replica_of
+from tests.transport.redis.cluster_load import QUEUES, TIMEOUT, Crew, is_master, rejoin, replica_of
 
 
 def main() -> None:
@@ -21,15 +21,15 @@ def main() -> None:
     try:
         for number in range(kills):
             crew = Crew(cluster.url(f"run{number}:", min_replicas=int(sys.argv[2]) if len(sys.argv) > 2 else 0))
-            crew.goes_on()
+            crew.makes_progress()
             victim = cluster.node_of(key_slot(QUEUES[number % len(QUEUES)].encode()))
             replica = replica_of(cluster, victim)
             killed = time.monotonic()
             victim.kill()
-            wait_until(lambda: is_master(replica), "the replica is not promoted", PATIENCE)  # noqa: B023
+            wait_until(lambda: is_master(replica), "the replica is not promoted", TIMEOUT)  # noqa: B023
             promoted = time.monotonic() - killed
             rejoin(cluster, victim)
-            crew.goes_on()
+            crew.makes_progress()
             log = crew.end()
             done = {task_id for queue in QUEUES for task_id in log.starts[queue]}
             lost = [task_id for task_id in log.published if task_id not in done]

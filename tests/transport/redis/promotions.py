@@ -13,7 +13,7 @@ from contextlib import ExitStack, closing, suppress
 
 from tests.support.redis_cluster import wait_until
 from tests.support.silent_proxy import SilentProxy
-from tests.transport.redis.cluster_load import PATIENCE, Crew, Log, nothing_is_wrong
+from tests.transport.redis.cluster_load import TIMEOUT, Crew, Log, nothing_is_wrong
 from tests.transport.redis.sentinels import Watched
 
 CASES = [("sentinels", "dies"), ("sentinels", "freezes"), ("fixed", "dies")]
@@ -30,17 +30,17 @@ def promotion(address: str, how: str) -> tuple[Log, float]:
             proxy = stack.enter_context(closing(SilentProxy(lambda: _to_primary(watched))))
             url = f"redis://127.0.0.1:{proxy.port}?min_replicas=1"
         crew = stack.enter_context(closing(Crew(url)))
-        crew.goes_on()
+        crew.makes_progress()
         port = watched.primary()
         server = watched.servers[port]
         leave, come_back = (server.kill, server.start) if how == "dies" else (server.freeze, server.thaw)
         leave()
-        wait_until(lambda: watched.primary() != port, "nobody is promoted", PATIENCE)
+        wait_until(lambda: watched.primary() != port, "nobody is promoted", TIMEOUT)
         promoted = time.monotonic()
-        crew.goes_on()
+        crew.makes_progress()
         took = time.monotonic() - promoted
         come_back()  # for a while it takes itself for the primary
-        crew.goes_on()
+        crew.makes_progress()
         return crew.end(), took
 
 

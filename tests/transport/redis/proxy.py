@@ -28,11 +28,11 @@ class Front:
         self._listener.listen()
         threading.Thread(target=self._accept, daemon=True).start()
 
-    def cut(self, verb: str, lua: str) -> None:
+    def cut(self, operation: str, lua: str) -> None:
         """Pass the next call of this script on, without Lua the next transaction, and cut the connection instead of
         its reply.
         """
-        self._sign = f"_{verb}\r\n".encode() if lua == "on" else b"\r\nEXEC\r\n"
+        self._sign = f"_{operation}\r\n".encode() if lua == "on" else b"\r\nEXEC\r\n"
 
     def lead_to(self, server: RedisServer) -> None:
         """From now on new connections lead there; those that there are stay where they are."""

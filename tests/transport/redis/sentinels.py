@@ -21,7 +21,7 @@ NAME = "orders"
 DOWN_MS = 2000
 """After so long without an answer a server is held for dead. Sentinels ask once a second: with 1000 they sometimes hold
 the new primary for dead, too, and for ten seconds nobody has a replica."""
-PATIENCE = 30.0
+TIMEOUT = 30.0
 
 
 class Watched:
@@ -52,9 +52,9 @@ class Watched:
             all_ = [word for line in tls for word in f"--{line}".split()]
             self.servers[port] = RedisServer(*own, *all_, *options)
             self._stack.callback(self.servers[port].stop)
-        wait_until(lambda: not replicas or self._follow(first) == replicas, "the replicas do not follow", PATIENCE)
+        wait_until(lambda: not replicas or self._follow(first) == replicas, "the replicas do not follow", TIMEOUT)
         self.sentinels = [self._watch(first, sentinels // 2 + 1, (*tls, *lines)) for _ in range(sentinels)]
-        wait_until(lambda: self._know_all(replicas, sentinels), "the sentinels do not meet", PATIENCE)
+        wait_until(lambda: self._know_all(replicas, sentinels), "the sentinels do not meet", TIMEOUT)
 
     def _follow(self, port: int) -> int:
         """How many replicas have all that a server has: only such a one can take over, or confirm for who does."""

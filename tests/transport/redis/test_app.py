@@ -15,7 +15,7 @@ from taskmq import App, QueueConfig, Retry
 from taskmq.state import TaskState
 from tests.support.servers import redis_server
 
-PATIENCE = 20.0
+TIMEOUT = 20.0
 
 
 @pytest.fixture(params=["on", "off"])
@@ -43,7 +43,7 @@ def test_a_task_runs_and_gives_its_result(url: str) -> None:
 
         handle = add.enqueue(2, b=3)
         run(app)
-        assert handle.result(timeout=PATIENCE) == 5
+        assert handle.result(timeout=TIMEOUT) == 5
         assert app.get(handle.id).state is TaskState.SUCCEEDED
 
 
@@ -77,7 +77,7 @@ def test_two_queues_share_by_weight(url: str) -> None:
         app.enqueue_many([note.using(queue=name).message(name) for name in ("heavy", "light") for _ in range(100)])
         note.using(queue="light", priority=5).enqueue("urgent")
         with app.worker(queues=["heavy", "light"], concurrency=1, pool="solo", prefetch=1):
-            assert done.wait(PATIENCE)
+            assert done.wait(TIMEOUT)
     first = ran[:41]
     assert first[0] == "urgent"
     assert abs(Counter(first)["heavy"] - 30) <= 2
@@ -111,7 +111,7 @@ def test_an_ordered_partition_keeps_its_order_over_retries(url: str) -> None:
         again = step.using(ordered_by="x", retry=Retry(base=0.05, jitter=False, backoff="fixed"))
         app.enqueue_many([again.message(name) for name in "ABC"])
         step.using(ordered_by="y").enqueue("other")
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + TIMEOUT
         while len(ran) < 6 and time.monotonic() < deadline:
             run(app, concurrency=4)
     assert [name for name in ran if name != "other"] == ["A", "A", "A", "B", "C"]
@@ -119,8 +119,8 @@ def test_an_ordered_partition_keeps_its_order_over_retries(url: str) -> None:
 
 def test_an_idle_worker_is_woken_by_an_event(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """A worker that waits starts a new task although it would not look by itself for a long time."""
-    monkeypatch.setattr("taskmq.transport.redis.wakeup.POLL_INTERVAL", 10 * PATIENCE)
-    monkeypatch.setattr("taskmq.worker.waiter.MAX_WAIT", 10 * PATIENCE)
+    monkeypatch.setattr("taskmq.transport.redis.wakeup.POLL_INTERVAL", 10 * TIMEOUT)
+    monkeypatch.setattr("taskmq.worker.waiter.MAX_WAIT", 10 * TIMEOUT)
     started = threading.Event()
     with App(url) as app:
 
@@ -131,4 +131,4 @@ def test_an_idle_worker_is_woken_by_an_event(url: str, monkeypatch: pytest.Monke
         with app.worker(concurrency=1, pool="solo"):
             time.sleep(0.3)  # it has found nothing and waits
             mark.enqueue()
-            assert started.wait(PATIENCE)
+            assert started.wait(TIMEOUT)

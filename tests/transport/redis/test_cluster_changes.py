@@ -24,8 +24,8 @@ from taskmq.transport.registry import open_store
 from tests.support.redis_cluster import Node, RedisCluster, wait_until
 from tests.transport.redis.cluster_load import (
     LEASE,
-    PATIENCE,
     QUEUES,
+    TIMEOUT,
     Crew,
     is_master,
     nothing_is_wrong,
@@ -82,7 +82,7 @@ def _until_told(crew: Crew, words: Sequence[str]) -> None:
     """Until a node has sent somebody elsewhere with one of these words."""
     before = sum(crew.seen()[word] for word in words)
     wait_until(
-        lambda: sum(crew.seen()[word] for word in words) > before or crew.errors, f"nobody is told {words}", PATIENCE
+        lambda: sum(crew.seen()[word] for word in words) > before or crew.errors, f"nobody is told {words}", TIMEOUT
     )
 
 
@@ -90,7 +90,7 @@ def _until_told(crew: Crew, words: Sequence[str]) -> None:
 def test_slots_move_under_load(start_crew: Callable[[str], Crew], six: RedisCluster, tmp_path: Path, lua: str) -> None:
     """While four claimers work, the slots of all queues move: nothing is lost, doubled or out of order."""
     crew = start_crew(six.url(f"{tmp_path.name}:", lua=lua))
-    crew.goes_on()
+    crew.makes_progress()
     state = f"{tmp_path.name}:{{%s}}:state"
     for number, queue in enumerate(QUEUES[:6]):
         move = Move(six, key_slot(queue.encode()))
@@ -103,7 +103,7 @@ def test_slots_move_under_load(start_crew: Callable[[str], Crew], six: RedisClus
         words = ["ASK", "TRYAGAIN"] if lua == "off" else ["TRYAGAIN"] if number % 2 else ["ASK"]
         _until_told(crew, words)
         move.finish()
-        crew.goes_on(20)
+        crew.makes_progress(20)
     seen = crew.seen()
     nothing_is_wrong(crew.end())
     assert seen["MOVED"] > 0
@@ -150,18 +150,18 @@ def promote(replica: Node) -> None:
             time.sleep(0.01)
         return is_master(replica)
 
-    wait_until(asked, "the replica is not promoted", PATIENCE)
+    wait_until(asked, "the replica is not promoted", TIMEOUT)
 
 
 def test_a_planned_failover_loses_nothing(start_crew: Callable[[str], Crew], six: RedisCluster, tmp_path: Path) -> None:
     """CLUSTER FAILOVER under load: the replica has everything, and the work goes on there."""
     crew = start_crew(six.url(f"{tmp_path.name}:"))
-    crew.goes_on()
+    crew.makes_progress()
     for queue in QUEUES[:3]:
         replica = replica_of(six, six.node_of(key_slot(queue.encode())))
         promote(replica)
-        crew.goes_on()
-        wait_until(six.ready, "the cluster does not get ready", PATIENCE)
+        crew.makes_progress()
+        wait_until(six.ready, "the cluster does not get ready", TIMEOUT)
     nothing_is_wrong(crew.end())
 
 
@@ -170,13 +170,13 @@ def test_a_killed_master_is_replaced_and_confirmed_publishes_survive(
 ) -> None:
     """Kill -9 of a master: work resumes by itself, and with min_replicas=1 no acknowledged publish is lost."""
     crew = start_crew(six.url(f"{tmp_path.name}:", min_replicas=1))
-    crew.goes_on()
+    crew.makes_progress()
     victim = six.node_of(key_slot(b"q0"))
     replica = replica_of(six, victim)
     victim.kill()
-    wait_until(lambda: is_master(replica), "the replica is not promoted", PATIENCE)
+    wait_until(lambda: is_master(replica), "the replica is not promoted", TIMEOUT)
     rejoin(six, victim)  # min_replicas=1 needs one again
-    crew.goes_on()
+    crew.makes_progress()
     log = crew.end()
     assert is_master(replica)
     done = {task_id for queue in QUEUES for task_id in log.starts[queue]}
@@ -189,13 +189,13 @@ def test_a_killed_masters_work_resumes_without_confirmation(
 ) -> None:
     """Kill -9 of a master whose replica lags at most a moment: work resumes; only what the replica had not is lost."""
     crew = start_crew(six.url(f"{tmp_path.name}:"))
-    crew.goes_on()
+    crew.makes_progress()
     victim = six.node_of(key_slot(b"q1"))
     replica = replica_of(six, victim)
     killed_at = len(crew.log.published)
     victim.kill()
-    wait_until(lambda: is_master(replica), "the replica is not promoted", PATIENCE)
-    crew.goes_on()
+    wait_until(lambda: is_master(replica), "the replica is not promoted", TIMEOUT)
+    crew.makes_progress()
     log = crew.end()
     rejoin(six, victim)
     done = {task_id for queue in QUEUES for task_id in log.starts[queue]}
@@ -212,17 +212,17 @@ def test_a_frozen_master_settles_nothing_twice(
     With min_replicas=1: else an outcome that it had acknowledged and not passed on is void, and the task runs again.
     """
     crew = start_crew(six.url(f"{tmp_path.name}:", min_replicas=1))
-    crew.goes_on()
+    crew.makes_progress()
     frozen = six.node_of(key_slot(b"q2"))
     replica = replica_of(six, frozen)
     frozen.freeze()
     try:
-        wait_until(lambda: is_master(replica), "the replica is not promoted", PATIENCE)
+        wait_until(lambda: is_master(replica), "the replica is not promoted", TIMEOUT)
         time.sleep(LEASE / 1e6)  # the clocks are the servers': nothing to be told to go faster
     finally:
         frozen.thaw()
-    wait_until(lambda: not is_master(frozen) and six.ready(), "the node does not follow", PATIENCE)
-    crew.goes_on()
+    wait_until(lambda: not is_master(frozen) and six.ready(), "the node does not follow", TIMEOUT)
+    crew.makes_progress()
     log = crew.end()
     assert [task_id for task_id, times in log.acked.items() if times > 1] == []
 

@@ -12,12 +12,12 @@ from taskmq.transport.redis.client.pipeline import Piece, packed_ahead
 
 COMMANDS = (("GET", "a"), ("ZRANGE", "b", 0, 9))
 BUNDLE = Bundle(7, COMMANDS, packed_ahead(COMMANDS))
-NOBODY = cast(Server, None)
+NO_SERVER = cast(Server, None)
 
 
 def sent(step: Step) -> tuple[list[Piece], int]:
     pieces: list[Piece] = []
-    return pieces, step.send_into(pieces, NOBODY)
+    return pieces, step.send_into(pieces, NO_SERVER)
 
 
 def heard(step: Step, *answers: Any) -> Any:

@@ -52,7 +52,7 @@ def pair(tmp_path: Path) -> Iterator[Pair]:
         yield Pair(tmp_path, stack)
 
 
-def _crowd(store: Any, count: int = 4) -> None:
+def _use_concurrently(store: Any, count: int = 4) -> None:
     """Leave so many idle connections in the store."""
     server = store._runner.server
     taken = [server.take() for _ in range(count)]
@@ -66,7 +66,7 @@ def test_every_operation_finds_new_primary(pair: Pair, lua: str) -> None:
     store = open_store(f"unix://{pair.front.path}?lua={lua}")
     (first, second) = publish(store, 2)
     (held,) = store.reserve(CLAIM).deliveries
-    _crowd(store)
+    _use_concurrently(store)
     pair.fail_over()
     assert [delivery.id for delivery in store.reserve(CLAIM).deliveries] == [second.id]
     assert store.settle(Settle(items=[Settlement(held, Ack())])) == [True]
@@ -126,7 +126,7 @@ def test_a_publish_waits_for_a_server_that_takes_no_writes(
 ) -> None:
     """It fails with the reason when its patience is over, and is stored once if the server is mended before."""
 
-    def mend(_: object) -> bool:
+    def repair(_: object) -> bool:
         admin(server, "CONFIG", "SET", "min-replicas-to-write", "0")
         admin(server, "REPLICAOF", "NO", "ONE")
         return True
@@ -140,7 +140,7 @@ def test_a_publish_waits_for_a_server_that_takes_no_writes(
         monkeypatch.setattr("taskmq.transport.reconnect._Backoff.take", lambda _: False)
         with pytest.raises(TransportUnavailable, match=fault):
             publish(store)
-        monkeypatch.setattr("taskmq.transport.reconnect._Backoff.take", mend)
+        monkeypatch.setattr("taskmq.transport.reconnect._Backoff.take", repair)
         publish(store)
         assert [queue.ready for queue in store.stats()] == [1]
         store.close()
@@ -161,7 +161,7 @@ def silenced(front: Front, tmp_path: Path, lua: str) -> Iterator[Store]:
     """A store with idle connections that a firewall has forgotten."""
     store = open_store(f"unix://{front.path}?prefix={tmp_path.name}:&lua={lua}&socket_timeout=0.3")
     publish(store)
-    _crowd(store)
+    _use_concurrently(store)
     front.forget()
     yield store
     store.flush()

@@ -29,13 +29,13 @@ IN_AN_HOUR = Moment(HOUR, relative=True)
 
 
 class Scene:
-    """A queue "q" that has a plain task in line, and what is done to it before the call in question, ``verb``."""
+    """A queue "q" that has a plain task in line, and what is done to it before the call in question, ``operation``."""
 
-    def __init__(self, server: RedisServer, verb: str) -> None:
+    def __init__(self, server: RedisServer, operation: str) -> None:
         admin(server, "FLUSHALL")
         self.clock = FakeClock()
         self.store = by_path("fast", server, self.clock)
-        self.verb = verb
+        self.operation = operation
         self._server = server
         self.publish(message())
 
@@ -56,10 +56,10 @@ class Scene:
 
     def call(self, given: Any) -> None:
         """The call in question."""
-        if self.verb == "reserve":
+        if self.operation == "reserve":
             self.claim(**given)
         else:
-            getattr(self, self.verb)(*given)
+            getattr(self, self.operation)(*given)
 
 
 def acked(delivery: Delivery) -> Settlement:
@@ -75,10 +75,10 @@ Case = Callable[[Scene, bool], Any]
 CASES: dict[str, dict[str, Case]] = {"publish": {}, "reserve": {}, "settle": {}}
 
 
-def of(*verbs: str) -> Callable[[Case], Case]:
+def of(*operations: str) -> Callable[[Case], Case]:
     def add(case: Case) -> Case:
-        for verb in verbs:
-            CASES[verb][case.__name__] = case
+        for operation in operations:
+            CASES[operation][case.__name__] = case
         return case
 
     return add
@@ -349,10 +349,10 @@ def opens_steps(scene: Scene, leaves: bool) -> list[Settlement]:
 
 def plain(scene: Scene, partition: str | None = None) -> Any:
     """What a plain call is given, about a task of its own."""
-    if scene.verb == "publish":
+    if scene.operation == "publish":
         return [message(partition=partition)]
     scene.publish(message(partition=partition))
-    return {} if scene.verb == "reserve" else [*map(acked, scene.claim())]
+    return {} if scene.operation == "reserve" else [*map(acked, scene.claim())]
 
 
 @of("publish", "reserve", "settle")
@@ -380,7 +380,7 @@ def aging_with_partitions(scene: Scene, leaves: bool) -> Any:
 @of("publish", "reserve", "settle")
 def special_partition(scene: Scene, leaves: bool) -> Any:
     scene.publish(part("p", max_running=9 if leaves else None))
-    return plain(scene, None if scene.verb == "reserve" else "p")
+    return plain(scene, None if scene.operation == "reserve" else "p")
 
 
 @of("reserve", "settle")
@@ -396,13 +396,13 @@ def deleted_record(scene: Scene, leaves: bool) -> Any:
 @of("publish", "reserve", "settle")
 def changed_by_hand(scene: Scene, leaves: bool) -> Any:
     scene.publish(part("p"))
-    given = plain(scene, None if scene.verb == "reserve" else "p")
-    if scene.verb == "settle":
+    given = plain(scene, None if scene.operation == "reserve" else "p")
+    if scene.operation == "settle":
         scene.publish(part("p"))
-    if leaves and scene.verb == "reserve":
+    if leaves and scene.operation == "reserve":
         scene.redis("DEL", "part:1:q:p")  # it has a turn and nothing in line
     elif leaves:
-        running = int(scene.verb == "settle")
+        running = int(scene.operation == "settle")
         scene.redis("HSET", "flows:q", "p", f"0,0,1,,0,,,0,{running};;;")  # it has tasks in line and no turn
     return given
 
@@ -416,16 +416,16 @@ def server() -> Iterator[RedisServer]:
         yield started
 
 
-@pytest.mark.parametrize("verb", CASES)
-def test_each_case_alone_makes_a_call_leave_the_fast_path(server: RedisServer, verb: str) -> None:
+@pytest.mark.parametrize("operation", CASES)
+def test_each_case_alone_makes_a_call_leave_the_fast_path(server: RedisServer, operation: str) -> None:
     """A call takes the general path for the reason that the case is about, and the fast path without it."""
-    for name, case in CASES[verb].items():
+    for name, case in CASES[operation].items():
         for leaves in (False, True):
-            scene = Scene(server, verb)
+            scene = Scene(server, operation)
             given = case(scene, leaves)
             admin(server, "DEL", "taken")
             scene.call(given)
-            assert admin(server, "HEXISTS", "taken", verb) == (not leaves), name
+            assert admin(server, "HEXISTS", "taken", operation) == (not leaves), name
             scene.store.close()
 
 
@@ -443,9 +443,9 @@ def test_every_exit_of_the_fast_path_has_a_case(server: RedisServer, monkeypatch
     changed = whole._replace(text=whole.text[:start] + text + whole.text[end:])
     monkeypatch.setattr(test_fast_path, "library", lambda: changed)
     reached = set()
-    for verb, cases in CASES.items():
+    for operation, cases in CASES.items():
         for case in cases.values():
-            scene = Scene(server, verb)
+            scene = Scene(server, operation)
             given = case(scene, True)
             admin(server, "DEL", "exits")
             scene.call(given)
@@ -457,8 +457,8 @@ def test_every_exit_of_the_fast_path_has_a_case(server: RedisServer, monkeypatch
 def test_the_table_in_the_code_names_every_case() -> None:
     """The top of fast_path.lua lists these cases, each under its verb, and no others."""
     text = (resources.files("taskmq.transport.redis") / "lua/include/fast_path.lua").read_text(encoding="utf-8")
-    listed: dict[str, set[str]] = {verb: set() for verb in CASES}
+    listed: dict[str, set[str]] = {operation: set() for operation in CASES}
     for heading, rows in re.findall(r"^--   (any call|\w+)\n((?:--     .*\n)+)", text, re.MULTILINE):
-        for verb in CASES if heading == "any call" else (heading,):
-            listed[verb] |= set(re.findall(r"^--     (\w+)", rows, re.MULTILINE))
-    assert listed == {verb: set(cases) for verb, cases in CASES.items()}
+        for operation in CASES if heading == "any call" else (heading,):
+            listed[operation] |= set(re.findall(r"^--     (\w+)", rows, re.MULTILINE))
+    assert listed == {operation: set(cases) for operation, cases in CASES.items()}

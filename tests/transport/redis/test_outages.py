@@ -46,8 +46,8 @@ class Cut:
         self.store = open_store(self.url, clock=self.clock)
         self.direct = open_store(self.direct_url, clock=self.clock)
 
-    def next(self, verb: str) -> None:
-        self.front.cut(verb, self.lua)
+    def next(self, operation: str) -> None:
+        self.front.cut(operation, self.lua)
 
     def claim(self, store: Store, limit: int) -> Reserve:
         return Reserve(queues=["q"], limit=limit, worker="w", lease=30 * SECOND)
@@ -86,7 +86,7 @@ def test_publish_with_lost_response_is_stored_once(cut: Cut) -> None:
 @pytest.mark.parametrize("how", ["ack", "retry", "dead"])
 def test_outcome_with_lost_response_is_applied_once(cut: Cut, how: str) -> None:
     """Who does not know says so; sent again, it is refused, and nothing has happened twice."""
-    wishes: dict[str, Outcome] = {
+    requests: dict[str, Outcome] = {
         "ack": Ack(b'"first"'),
         "retry": outcome.Retry(10 * SECOND, error="E"),
         "dead": Dead("failed", error="E"),
@@ -94,7 +94,7 @@ def test_outcome_with_lost_response_is_applied_once(cut: Cut, how: str) -> None:
     (sent,) = publish(cut.store)
     publish(cut.store)
     (delivery,) = cut.store.reserve(cut.claim(cut.store, 1)).deliveries
-    settle = Settle(items=[Settlement(delivery, wishes[how])])
+    settle = Settle(items=[Settlement(delivery, requests[how])])
     cut.next("settle")
     with pytest.raises(OutcomeUnknown):
         cut.store.settle(settle)
@@ -136,8 +136,8 @@ def test_worker_tolerates_lost_responses(cut: Cut) -> None:
         ref = publisher.ref("note")
         ids: list[str] = []
         with app.worker(concurrency=2, pool="threads"):
-            for number, verb in enumerate(("settle", "reserve", "settle", "settle", "reserve")):
-                cut.next(verb)
+            for number, operation in enumerate(("settle", "reserve", "settle", "settle", "reserve")):
+                cut.next(operation)
                 ids += [ref.enqueue(10 * number + i).id for i in range(10)]
                 for task_id in ids:
                     assert publisher.store.watch(task_id, 20)

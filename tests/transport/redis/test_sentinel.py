@@ -86,16 +86,16 @@ def test_servers_and_sentinels_use_separate_credentials(tmp_path: Path) -> None:
     rules = ("requirepass watcher", f"sentinel auth-pass {NAME} keeper")
     trust = {"ssl": True, "ssl_ca_certs": str(paths["ca.crt"])}
     own = Watched(0, 1, "--requirepass", "keeper", tls=tls, lines=rules, password="watcher", **trust)
-    door = f"127.0.0.1:{own.sentinels[0]}/{NAME}/3?ssl_ca_certs={paths['ca.crt']}"
+    address = f"127.0.0.1:{own.sentinels[0]}/{NAME}/3?ssl_ca_certs={paths['ca.crt']}"
     try:
-        store = open_store(f"rediss+sentinel://:keeper@{door}&sentinel_password=watcher")
+        store = open_store(f"rediss+sentinel://:keeper@{address}&sentinel_password=watcher")
         (sent,) = publish(store)
         assert store._runner.server.settings.kwargs["db"] == 3
         assert work_off(store) == [sent.id]
         store.close()
         for url, words in (
-            (f"rediss+sentinel://:keeper@{door}", "see sentinel_username and sentinel_password"),
-            (f"rediss+sentinel://:watcher@{door}&sentinel_password=watcher", "refuses the user name or password"),
+            (f"rediss+sentinel://:keeper@{address}", "see sentinel_username and sentinel_password"),
+            (f"rediss+sentinel://:watcher@{address}&sentinel_password=watcher", "refuses the user name or password"),
         ):
             with pytest.raises(ConfigError, match=words), closing(open_store(url)) as store:
                 store.now()

@@ -25,7 +25,7 @@ RANK = 2**49
 WEIGHTS = {"!a": 1, "!b": 3, "c": 1, "d": 2, "e": 7, None: 1}
 
 
-class Twins:
+class StorePair:
     """The same queue in Redis and in the memory model; Redis's virtual time can be moved."""
 
     def __init__(self, redis: Store, clock: FakeClock, prefix: str) -> None:
@@ -85,64 +85,64 @@ class Twins:
 
 
 @pytest.fixture(params=["redis", "redis-nolua"])
-def twins(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Twins]:
+def stores(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[StorePair]:
     clock = FakeClock()
     store = STORES[request.param](clock, tmp_path)
-    yield Twins(store, clock, f"{tmp_path.name}:")
+    yield StorePair(store, clock, f"{tmp_path.name}:")
     store.flush()
     store.close()
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_rebase_preserves_claim_order(twins: Twins, seed: int) -> None:
+def test_rebase_preserves_claim_order(stores: StorePair, seed: int) -> None:
     """Claims, retries and newcomers around the limit give the memory model's answers, which has no limit."""
     rng = random.Random(seed)
     codes = list(WEIGHTS)
     for code in codes:
-        twins.publish(*[code] * 6)
+        stores.publish(*[code] * 6)
     for _ in range(10):
-        twins.settle(Ack(), twins.claim())
-    twins.move(LIMIT - twins.v() - 3 * TURN)
+        stores.settle(Ack(), stores.claim())
+    stores.move(LIMIT - stores.v() - 3 * TURN)
     highest = 0
     for step in range(150):
-        pairs = twins.claim(rng.choice([1, 1, 1, 2, 4]))
+        pairs = stores.claim(rng.choice([1, 1, 1, 2, 4]))
         if pairs and rng.random() < 0.2:
-            twins.settle(Retry(rng.choice([0, 2_000_000])), pairs[:1])
-            twins.settle(Ack(), [pair for pair in pairs[1:] if pair[0].partition != pairs[0][0].partition])
+            stores.settle(Retry(rng.choice([0, 2_000_000])), pairs[:1])
+            stores.settle(Ack(), [pair for pair in pairs[1:] if pair[0].partition != pairs[0][0].partition])
         else:
-            twins.settle(Ack(), pairs)
-        twins.publish(*rng.choices(codes, k=rng.choice([0, 1, 2, 3])))
+            stores.settle(Ack(), pairs)
+        stores.publish(*rng.choices(codes, k=rng.choice([0, 1, 2, 3])))
         if step % 10 == 9:
-            twins.clock.advance(1)
-            highest = max(highest, twins.v())
-            twins.tidy()
+            stores.clock.advance(1)
+            highest = max(highest, stores.v())
+            stores.tidy()
     assert highest > LIMIT
-    assert twins.v() < LIMIT
+    assert stores.v() < LIMIT
 
 
-def test_rebase_preserves_tag_distances(twins: Twins) -> None:
+def test_rebase_preserves_tag_distances(stores: StorePair) -> None:
     """What was ahead by so many turns is ahead by as many afterwards, with and without a weight."""
     for _ in range(5):
-        twins.publish("c", "d", "e", None)
-    twins.settle(Ack(), twins.claim(7))
-    twins.move(LIMIT + 1 - twins.v())
-    v, tags = twins.v(), twins.tags()
-    twins.tidy()
-    assert 0 <= twins.v() < LIMIT
-    assert {code: tag - twins.v() for code, tag in twins.tags().items()} == {
+        stores.publish("c", "d", "e", None)
+    stores.settle(Ack(), stores.claim(7))
+    stores.move(LIMIT + 1 - stores.v())
+    v, tags = stores.v(), stores.tags()
+    stores.tidy()
+    assert 0 <= stores.v() < LIMIT
+    assert {code: tag - stores.v() for code, tag in stores.tags().items()} == {
         code: tag - v for code, tag in tags.items()
     }
-    while pairs := twins.claim():
-        twins.settle(Ack(), pairs)
+    while pairs := stores.claim():
+        stores.settle(Ack(), pairs)
 
 
-def test_an_urgent_flood_before_the_limit_leaves_the_others_in_order(twins: Twins) -> None:
+def test_an_urgent_flood_before_the_limit_leaves_the_others_in_order(stores: StorePair) -> None:
     """Flows that wait at a lower priority have tags far behind; when their turn comes it is still the first's."""
-    twins.publish("e", "d", "c", "!b", "!a")
-    twins.publish(*["c", "d"] * 10, priority=5)
+    stores.publish("e", "d", "c", "!b", "!a")
+    stores.publish(*["c", "d"] * 10, priority=5)
     for _ in range(20):
-        twins.settle(Ack(), twins.claim())
-    twins.move(LIMIT + 1 - twins.v())
-    twins.tidy()
+        stores.settle(Ack(), stores.claim())
+    stores.move(LIMIT + 1 - stores.v())
+    stores.tidy()
     for _ in range(5):
-        twins.settle(Ack(), twins.claim())
+        stores.settle(Ack(), stores.claim())

@@ -12,7 +12,7 @@ from taskmq.transport.base import Reserve, Settle, Settlement, Store
 from taskmq.transport.redis import watch
 from taskmq.transport.registry import open_store
 from tests.support.servers import RedisServer
-from tests.support.signals import PATIENCE
+from tests.support.signals import TIMEOUT
 from tests.support.waiting import until
 from tests.transport.redis.helpers import admin, own_server, publish
 
@@ -46,7 +46,7 @@ def end(store: Store, count: int) -> None:
 
 
 def watched(pool: ThreadPoolExecutor, store: Store, task_id: str) -> Future[bool]:
-    return pool.submit(store.watch, task_id, PATIENCE)
+    return pool.submit(store.watch, task_id, TIMEOUT)
 
 
 def test_watcher_uses_notifications_instead_of_polling(server: RedisServer, store: Store) -> None:
@@ -71,7 +71,7 @@ def test_watcher_is_notified_when_task_finishes(server: RedisServer, store: Stor
         answer = watched(pool, store, task.id)
         until(lambda: listeners(server) == 1)
         end(store, 1)
-        assert answer.result(PATIENCE)
+        assert answer.result(TIMEOUT)
     assert listeners(server) == 0
 
 
@@ -86,7 +86,7 @@ def test_watchers_beyond_listener_limit_poll(
         answers = [watched(pool, other, task.id) for task in tasks]
         until(lambda: listeners(server) == 2)
         end(store, 5)
-        assert [answer.result(PATIENCE) for answer in answers] == [True] * 5
+        assert [answer.result(TIMEOUT) for answer in answers] == [True] * 5
     other.close()
 
 
@@ -99,7 +99,7 @@ def test_watcher_polls_when_tracking_is_denied(server: RedisServer, store: Store
     with ThreadPoolExecutor() as pool:
         answer = watched(pool, looker, task.id)
         end(store, 1)
-        assert answer.result(PATIENCE)
+        assert answer.result(TIMEOUT)
     looker.close()
 
 
@@ -114,4 +114,4 @@ def test_disconnected_listener_falls_back_to_polling(server: RedisServer, store:
         other = open_store(server.url())
         end(other, 1)
         other.close()
-        assert answer.result(PATIENCE)
+        assert answer.result(TIMEOUT)

@@ -61,7 +61,7 @@ def run(server: Server, place: str, tasks: int, together: int = 30) -> Report:
     workers = [EarlierWorker(server, place) for _ in range(2)]
     stop, calls, failures = threading.Event(), [0], []
 
-    def go_on(call: Callable[[], None]) -> None:
+    def keep_running(call: Callable[[], None]) -> None:
         while not stop.is_set():
             try:
                 call()
@@ -70,7 +70,7 @@ def run(server: Server, place: str, tasks: int, together: int = 30) -> Report:
                 return
             calls[0] += 1
 
-    threads = [threading.Thread(target=go_on, args=(call,)) for call in (workers[0].publish, workers[1].work)]
+    threads = [threading.Thread(target=keep_running, args=(call,)) for call in (workers[0].publish, workers[1].work)]
     for thread in threads:
         thread.start()
     began = time.monotonic()

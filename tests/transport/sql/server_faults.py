@@ -67,7 +67,7 @@ class Side(Protocol):
         """End some of the sessions that work in this place."""
         ...
 
-    def somebody_waits(self) -> bool:
+    def has_lock_waiter(self) -> bool:
         """Whether a transaction waits for a lock."""
         ...
 
@@ -152,12 +152,12 @@ class Postgres:
             f"ORDER BY random() LIMIT {count}) victims"
         )
 
-    def somebody_waits(self) -> bool:
+    def has_lock_waiter(self) -> bool:
         return bool(self.execute("SELECT 1 FROM pg_stat_activity WHERE wait_event_type='Lock'"))
 
     def hurry(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        old, at_once = f"secs => {postgresql_checkup.OLD_TRANSACTION}", "secs => 0"
-        monkeypatch.setattr(postgresql_checkup, "OLDEST", postgresql_checkup.OLDEST.replace(old, at_once))
+        old, immediately = f"secs => {postgresql_checkup.OLD_TRANSACTION}", "secs => 0"
+        monkeypatch.setattr(postgresql_checkup, "OLDEST", postgresql_checkup.OLDEST.replace(old, immediately))
 
 
 class Mariadb:
@@ -210,7 +210,7 @@ class Mariadb:
             with suppress(pymysql.Error):  # it has ended by itself
                 self.execute(f"KILL {session}")
 
-    def somebody_waits(self) -> bool:
+    def has_lock_waiter(self) -> bool:
         # not from innodb_trx: that is a copy, which stays as it is while somebody looks again and again
         return bool(self.execute("SHOW GLOBAL STATUS WHERE variable_name='innodb_row_lock_current_waits' AND value>0"))
 

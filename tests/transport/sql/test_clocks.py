@@ -98,7 +98,7 @@ def test_a_lease_begins_after_the_wait_for_its_queue(side: Side, place: str, sto
         lease = Reserve(queues=["q"], limit=1, worker="w", lease=5 * SECOND)
         thread = threading.Thread(target=lambda: found.append(store.reserve(lease).deliveries[0].lease_until))
         thread.start()
-        until(side.somebody_waits, "the claim does not wait")
+        until(side.has_lock_waiter, "the claim does not wait")
         ((released,),) = side.execute(mysql.NOW if isinstance(side, Mariadb) else postgresql.NOW)
         other.commit()
         thread.join(10)

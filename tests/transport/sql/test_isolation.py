@@ -191,7 +191,7 @@ def test_publish_waits_for_key_in_open_transaction(place: Place, commits: bool) 
             pool.submit(place.send.using(key="k").enqueue),
             pool.submit(place.transact, lambda other: place.send.using(key="k", connection=other).enqueue()),
         ]
-        until(place.side.somebody_waits, "nobody waits for the key")
+        until(place.side.has_lock_waiter, "nobody waits for the key")
         (connection.commit if commits else connection.rollback)()
         ids = {other.result(20).id for other in others}
     assert len(ids) == 1
@@ -275,7 +275,7 @@ def test_queue_deletion_waits_for_open_transaction(place: Place, queue: str) -> 
     with place.user() as connection, ThreadPoolExecutor(1) as pool:
         mine = place.ref(queue).using(connection=connection).enqueue()
         deleted = pool.submit(place.store.delete_queue, queue)
-        until(place.side.somebody_waits, "it does not wait")
+        until(place.side.has_lock_waiter, "it does not wait")
         connection.commit()
         assert not deleted.result(20)
     assert list(work_off(place.store, queue)) == [mine.id]
@@ -315,7 +315,7 @@ def test_deadlock_error_names_other_transaction(place: Place) -> None:
 
         thread = threading.Thread(target=publish)
         thread.start()
-        until(place.side.somebody_waits, "it does not wait for the key")
+        until(place.side.has_lock_waiter, "it does not wait for the key")
         if place.kind == "postgresql":
             theirs.execute("SET deadlock_timeout='20s'")
         theirs.execute("UPDATE orders SET n=2 WHERE id=1")
@@ -375,7 +375,7 @@ def meeting(place: Place, task_id: str, work: Callable[[], Any]) -> Iterator[lis
         other.execute(f"UPDATE taskmq_tasks SET progress=NULL, pweight=7 WHERE id='{task_id}'")
         thread = threading.Thread(target=lambda: answers.append(work()))
         thread.start()
-        until(place.side.somebody_waits, "it does not wait for the row")
+        until(place.side.has_lock_waiter, "it does not wait for the row")
         other.commit()
         thread.join(20)
     yield answers
@@ -391,8 +391,8 @@ def test_renewal_during_task_update_is_stored(place: Place) -> None:
     """The lease that a server's worker is promised is the one that is stored."""
     store = cast(ServingStore, place.store)
     place.send.enqueue()
-    wish = Reserve(queues=["q"], limit=1, worker="session", lease=30_000_000, reservation=True)
-    (task,) = store.reserve(wish).deliveries
+    request = Reserve(queues=["q"], limit=1, worker="session", lease=30_000_000, reservation=True)
+    (task,) = store.reserve(request).deliveries
     store.steps("session", [Begin(task.id, task.epoch, 30_000_000)])
     keep = Keep(task.id, task.epoch, 60_000_000, None, None)
     renew = partial(store.keep, "session", [keep], reserve=10_000_000, longest=60_000_000)

@@ -28,7 +28,7 @@ from tests.transport.sql.server_faults import shared
 QUEUES = 2000
 
 
-def _verbs(store: Store) -> None:
+def _operations(store: Store) -> None:
     """Tasks of one queue go every way: done, dead and queued again, cancelled, purged."""
     publish(store, 10)
     held = claim(store)
@@ -57,7 +57,7 @@ def _tidy(store: Store) -> None:
     assert store.due_places() == set()
 
 
-@pytest.mark.parametrize("work", [_verbs, _empty, _tidy])
+@pytest.mark.parametrize("work", [_operations, _empty, _tidy])
 def test_sqlite_cost_is_independent_of_queue_count(
     work: Callable[[Store], None], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -185,8 +185,8 @@ def _rows(engine: Any, statement: str, values: dict[str, Any]) -> list[Any]:
 @pytest.mark.parametrize(
     ("kind", "work"),
     [
-        *(("postgresql", work) for work in (_verbs, _empty, _tidy)),
-        *(("mariadb", work) for work in (_verbs, _empty)),
+        *(("postgresql", work) for work in (_operations, _empty, _tidy)),
+        *(("mariadb", work) for work in (_operations, _empty)),
     ],
 )
 def test_servers_read_no_other_queues(kind: str, work: Callable[[Store], None]) -> None:

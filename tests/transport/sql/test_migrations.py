@@ -260,7 +260,7 @@ def _waits(side: Side, server: Server) -> bool:
                 "SELECT 1 FROM information_schema.processlist WHERE state LIKE 'Waiting for table metadata%'"
             )
         )
-    return side.somebody_waits()
+    return side.has_lock_waiter()
 
 
 def test_downgrade_reverts_migrations(server: Server, old: str) -> None:

@@ -99,7 +99,7 @@ def test_a_worker_goes_on_after_kills_and_a_crash(apart: Side) -> None:
         handles = [work.enqueue(n) for n in range(30)]
         for number in range(6):
             apart.kill_sessions(place, 2)
-            with _patience():
+            with _retrying():
                 handles.append(work.enqueue(100 + number))
         apart.restart(crash=True)
         began = time.monotonic()
@@ -118,7 +118,7 @@ def test_a_worker_starts_whatever_its_name(side: Side) -> None:
 
 
 @contextmanager
-def _patience() -> Iterator[None]:
+def _retrying() -> Iterator[None]:
     """An outage is an answer."""
     try:
         yield
@@ -136,13 +136,13 @@ def test_killed_sessions_lose_no_tasks(side: Side) -> None:
     def producer() -> None:
         while not stop.is_set():
             batch = [message() for _ in range(3)]
-            with _patience():
+            with _retrying():
                 store.publish(Publish(messages=batch))
                 published.extend(task.id for task in batch)
 
     def worker() -> None:
         while not stop.is_set():
-            with _patience():
+            with _retrying():
                 held = claim(store, 5)
                 results = acknowledge(store, held)
                 done.extend(delivery.id for delivery, accepted in zip(held, results, strict=True) if accepted)
@@ -224,7 +224,7 @@ def test_a_real_deadlock_is_run_again(side: Side) -> None:
         other.execute("SELECT 1 FROM taskmq_queues WHERE name='b' FOR UPDATE")
         thread = threading.Thread(target=store.publish, args=(Publish(messages=batch),))
         thread.start()
-        until(side.somebody_waits, "the publish does not wait")
+        until(side.has_lock_waiter, "the publish does not wait")
         other.execute("SELECT 1 FROM taskmq_queues WHERE name='a' FOR UPDATE")
         other.commit()
         thread.join(20)
@@ -241,7 +241,7 @@ def test_heartbeats_go_on_when_all_connections_are_busy(side: Side) -> None:
         other.execute("SELECT 1 FROM taskmq_queues FOR UPDATE")
         stuck = threading.Thread(target=claim, args=(store,))
         stuck.start()
-        until(side.somebody_waits, "the claim does not wait")
+        until(side.has_lock_waiter, "the claim does not wait")
         began = time.monotonic()
         with pytest.raises(TransportUnavailable, match="pool="):
             publish(store, queue="other")

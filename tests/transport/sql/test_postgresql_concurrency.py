@@ -18,7 +18,7 @@ from taskmq.transport.sql.postgresql.session import PgSession
 from tests.support.sql_servers import PostgresServer
 from tests.transport.sql.helpers import acknowledge, claim, message, publish, work_off
 
-PATIENCE = 10.0
+TIMEOUT = 10.0
 
 
 @pytest.fixture
@@ -42,18 +42,18 @@ class Held:
             monkeypatch.setattr(PgSession, "commit", commit)
             session.send()
             self._stored.set()
-            assert self._go.wait(PATIENCE)
+            assert self._go.wait(TIMEOUT)
             commit(session)
 
         monkeypatch.setattr(PgSession, "commit", held)
         self.message = message("q")
         self._thread = threading.Thread(target=store.publish, args=(Publish(messages=[self.message]),))
         self._thread.start()
-        assert self._stored.wait(PATIENCE)
+        assert self._stored.wait(TIMEOUT)
 
     def let_go(self) -> None:
         self._go.set()
-        self._thread.join(PATIENCE)
+        self._thread.join(TIMEOUT)
 
 
 def test_fast_path_publish_ignores_queue_lock(server: PostgresServer, two: tuple[Store, Store]) -> None:
@@ -109,7 +109,7 @@ def test_a_queue_is_not_deleted_under_a_publish(two: tuple[Store, Store], monkey
     deleting.join(0.3)
     assert deleting.is_alive()
     held.let_go()
-    deleting.join(PATIENCE)
+    deleting.join(TIMEOUT)
     assert answers == [False]
     assert len(work_off(one)) == 1
 
@@ -122,7 +122,7 @@ def test_concurrent_resend_stores_one_task(two: tuple[Store, Store], monkeypatch
     again = threading.Thread(target=other.publish, args=(Publish(messages=[held.message]),))
     again.start()
     held.let_go()
-    again.join(PATIENCE)
+    again.join(TIMEOUT)
     assert len(work_off(one)) == 2
 
 
@@ -132,12 +132,12 @@ def test_another_process_is_woken(two: tuple[Store, Store], monkeypatch: pytest.
     publish(one)
     work_off(one)
     other.wait(Wait(queues=["q"], timeout=0.5))  # it listens now
-    monkeypatch.setattr(PgEngine, "_pause", lambda self: 10 * PATIENCE)
+    monkeypatch.setattr(PgEngine, "_pause", lambda self: 10 * TIMEOUT)
     for _ in range(5):
         answer: list[bool] = []
 
         def waiting(answer: list[bool] = answer) -> None:
-            answer.append(other.wait(Wait(queues=["q"], timeout=PATIENCE)))
+            answer.append(other.wait(Wait(queues=["q"], timeout=TIMEOUT)))
 
         thread = threading.Thread(target=waiting)
         thread.start()

@@ -27,8 +27,8 @@ from tests.sizes import size
 from tests.transport.sql.server_faults import shared
 
 EVERY = [f"q{number:02}" for number in range(70)]
-STRANGERS = EVERY[3::7]
-QUEUES = [name for name in EVERY if name not in STRANGERS]
+OTHER_QUEUES = EVERY[3::7]
+QUEUES = [name for name in EVERY if name not in OTHER_QUEUES]
 SECOND = 1_000_000
 Held = list[tuple[Delivery, Delivery]]
 
@@ -48,7 +48,7 @@ def take(store: Store, n: int, queues: Sequence[str]) -> list[Delivery]:
     raise AssertionError("there is always more, and never anything")
 
 
-class Twins:
+class StorePair:
     """The model beside a database, where a ``worker`` claims and an ``other`` store does everything else."""
 
     def __init__(self, kind: str, place: str) -> None:
@@ -93,7 +93,7 @@ class Twins:
 
 
 @pytest.fixture(params=["postgresql", "mariadb"])
-def twins(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Twins]:
+def stores(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[StorePair]:
     rank = QueueRanker.rank
 
     def counted(*args: Any, **more: Any) -> Any:
@@ -105,133 +105,133 @@ def twins(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.Mo
     monkeypatch.setattr(shortlist, "MIN_QUEUES", 0)
     monkeypatch.setattr(shortlist, "RANKINGS_WITHOUT_SCAN", 0)
     monkeypatch.setattr(many_queues, "EXTRA_QUEUES", 0)
-    with closing(Twins(request.param, str(tmp_path))) as made:
+    with closing(StorePair(request.param, str(tmp_path))) as made:
         yield made
 
 
-def test_shortlist_avoids_full_queue_scan(twins: Twins) -> None:
+def test_shortlist_avoids_full_queue_scan(stores: StorePair) -> None:
     """Round after round each queue has its turn by the shortlist alone, also while strangers get new handlers."""
-    twins.begin()
+    stores.begin()
     for number in range(14):
-        twins.publish(task(STRANGERS[0], f"new{number}", priority=9))
-        assert len(twins.claim(10)) == 10
-    assert twins.full_looks == 0
+        stores.publish(task(OTHER_QUEUES[0], f"new{number}", priority=9))
+        assert len(stores.claim(10)) == 10
+    assert stores.full_looks == 0
 
 
-def test_urgent_tasks_are_found_behind_pages_of_others(twins: Twins) -> None:
+def test_urgent_tasks_are_found_behind_pages_of_others(stores: StorePair) -> None:
     """A stranger's backlog hides neither a task of its own priority nor one of the next."""
-    twins.begin()
-    twins.publish(*(task(STRANGERS[0], priority=7) for _ in range(PAGE + 1)))
-    twins.publish(task("q60", priority=7), task("q01", priority=6))
-    assert twins.served(3) == ["q60", "q01", "q07"]
-    assert twins.full_looks == 0
+    stores.begin()
+    stores.publish(*(task(OTHER_QUEUES[0], priority=7) for _ in range(PAGE + 1)))
+    stores.publish(task("q60", priority=7), task("q01", priority=6))
+    assert stores.served(3) == ["q60", "q01", "q07"]
+    assert stores.full_looks == 0
 
 
 @pytest.mark.parametrize("what", ["delay", "lease", "block"])
-def test_newly_due_task_is_found(twins: Twins, what: str) -> None:
+def test_newly_due_task_is_found(stores: StorePair, what: str) -> None:
     """A queue far back in the order comes first in the very moment at which its urgent task may start."""
-    twins.begin()
+    stores.begin()
     if what == "delay":
-        twins.publish(task("q01", priority=5, run_after=Moment(30 * SECOND, relative=True)))
+        stores.publish(task("q01", priority=5, run_after=Moment(30 * SECOND, relative=True)))
     else:
-        twins.publish(task("q01", priority=5, partition=Partition("!a")))
-        held = twins.claim(1)
+        stores.publish(task("q01", priority=5, partition=Partition("!a")))
+        held = stores.claim(1)
         if what == "block":
-            twins.settle(held, Retry(30 * SECOND))
-    assert twins.served(1) == ["q07"]
-    twins.clock.advance(30)
-    assert twins.served(1) == ["q01"]
-    assert twins.full_looks == 0
+            stores.settle(held, Retry(30 * SECOND))
+    assert stores.served(1) == ["q07"]
+    stores.clock.advance(30)
+    assert stores.served(1) == ["q01"]
+    assert stores.full_looks == 0
 
 
-def test_queues_with_limits_do_not_crowd_out_the_others(twins: Twins, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_queues_with_limits_do_not_crowd_out_the_others(stores: StorePair, monkeypatch: pytest.MonkeyPatch) -> None:
     """The first try reads enough rows although those of twelve queues with limits come first."""
     monkeypatch.setattr(shortlist, "TRIES", 1)
-    twins.do(lambda store: store.configure_queues({name: QueueConfig(max_running=1) for name in QUEUES[-12:]}))
-    twins.publish(*(task(queue) for queue in QUEUES))
-    assert [twins.served(1) for _ in range(3)] == [["q00"], ["q01"], ["q02"]]
-    assert twins.full_looks == 1
+    stores.do(lambda store: store.configure_queues({name: QueueConfig(max_running=1) for name in QUEUES[-12:]}))
+    stores.publish(*(task(queue) for queue in QUEUES))
+    assert [stores.served(1) for _ in range(3)] == [["q00"], ["q01"], ["q02"]]
+    assert stores.full_looks == 1
 
 
-def test_a_parked_task_is_found_behind_new_limits(twins: Twins) -> None:
+def test_a_parked_task_is_found_behind_new_limits(stores: StorePair) -> None:
     """Twenty queues get a limit at once; the row of each is read, though urgent tasks would fill the claim."""
-    twins.begin()
-    twins.publish(*(task(queue, priority=9, limit=Limit("key", 1)) for queue in ("q68", "q69")))
-    held = twins.claim(2, ["q68", "q69"])
-    twins.claim(1)  # learns of their handlers
-    twins.do(lambda store: store.configure_queues({name: QueueConfig(max_running=9) for name in QUEUES[:20]}))
-    twins.claim(1, ["q69"])  # parks its task
-    twins.settle(held, Ack())
-    twins.publish(task("q40", priority=5), task("q41", priority=5))
-    assert twins.served(1) == ["q69"]
+    stores.begin()
+    stores.publish(*(task(queue, priority=9, limit=Limit("key", 1)) for queue in ("q68", "q69")))
+    held = stores.claim(2, ["q68", "q69"])
+    stores.claim(1)  # learns of their handlers
+    stores.do(lambda store: store.configure_queues({name: QueueConfig(max_running=9) for name in QUEUES[:20]}))
+    stores.claim(1, ["q69"])  # parks its task
+    stores.settle(held, Ack())
+    stores.publish(task("q40", priority=5), task("q41", priority=5))
+    assert stores.served(1) == ["q69"]
 
 
-def test_failing_shortlist_is_suspended(twins: Twins, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failing_shortlist_is_suspended(stores: StorePair, monkeypatch: pytest.MonkeyPatch) -> None:
     """While too much is due in a stranger's queue, claims look at all queues; some claims after that they stop."""
     monkeypatch.setattr(shortlist, "RANKINGS_WITHOUT_SCAN", 3)
     monkeypatch.setattr(shortlist, "MAX_DUE", 1)
-    twins.publish(task("unserved", run_after=Moment(SECOND, relative=True)))
-    twins.clock.advance(1)
-    twins.begin()
-    twins.claim(1, ["unserved"])
+    stores.publish(task("unserved", run_after=Moment(SECOND, relative=True)))
+    stores.clock.advance(1)
+    stores.begin()
+    stores.claim(1, ["unserved"])
     for _ in range(6):
-        twins.claim(1)
-    assert twins.full_looks == 3
+        stores.claim(1)
+    assert stores.full_looks == 3
 
 
-def test_a_late_commit_is_not_missed(twins: Twins) -> None:
+def test_a_late_commit_is_not_missed(stores: StorePair) -> None:
     """A change counts from its commit, though later transactions have ended and been seen meanwhile."""
-    twins.do(lambda store: store.pause_queue("q00", True))
-    twins.begin()
+    stores.do(lambda store: store.pause_queue("q00", True))
+    stores.begin()
 
     def resume(session: Any) -> None:
         session.pause("q00", False)
         session.send()
-        assert [twins.served(1) for _ in range(3)] == [["q08"], ["q09"], ["q11"]]
+        assert [stores.served(1) for _ in range(3)] == [["q08"], ["q09"], ["q11"]]
 
-    twins.other._engine.write(resume)  # type: ignore[attr-defined]
-    twins.model.pause_queue("q00", False)
-    assert twins.served(1) == ["q00"]
-    assert twins.full_looks == 0
+    stores.other._engine.write(resume)  # type: ignore[attr-defined]
+    stores.model.pause_queue("q00", False)
+    assert stores.served(1) == ["q00"]
+    assert stores.full_looks == 0
 
 
-def test_a_database_gets_its_indexes_while_a_worker_works(twins: Twins) -> None:
+def test_a_database_gets_its_indexes_while_a_worker_works(stores: StorePair) -> None:
     """Without them claims look at all queues; ``migrate up`` adds them, and the same worker makes shortlists."""
     for name in SHORTLIST_INDEXES:
-        table = f" ON taskmq_{name.split('_')[2]}" if twins.kind == "mariadb" else ""
-        twins.server.execute(f"DROP INDEX {name}{table}", twins.place)
+        table = f" ON taskmq_{name.split('_')[2]}" if stores.kind == "mariadb" else ""
+        stores.server.execute(f"DROP INDEX {name}{table}", stores.place)
     try:
-        twins.begin()
-        twins.claim(5)
-        assert twins.full_looks == 1
+        stores.begin()
+        stores.claim(5)
+        assert stores.full_looks == 1
     finally:
-        added = open_schema(twins.url).up()
+        added = open_schema(stores.url).up()
     assert added == [f"add index {name}" for name in SHORTLIST_INDEXES]
     for _ in range(3):
-        twins.claim(5)
-    assert twins.full_looks == 2
+        stores.claim(5)
+    assert stores.full_looks == 2
 
 
-def test_a_task_that_has_kept_its_aging_key_is_claimed(twins: Twins) -> None:
+def test_a_task_that_has_kept_its_aging_key_is_claimed(stores: StorePair) -> None:
     """An earlier version makes a queue strict without sorting it anew: its tasks compete in the lowest band."""
-    twins.do(lambda store: store.configure_queues({"q05": QueueConfig(order="aging")}))
-    twins.publish(task("q05"))
-    twins.server.execute("UPDATE taskmq_queues SET aging_us=0", twins.place)
-    twins.publish(task("q04"), task("q06"), task("q07", priority=1))
-    assert twins.served(4) == ["q07", "q04", "q05", "q06"]
+    stores.do(lambda store: store.configure_queues({"q05": QueueConfig(order="aging")}))
+    stores.publish(task("q05"))
+    stores.server.execute("UPDATE taskmq_queues SET aging_us=0", stores.place)
+    stores.publish(task("q04"), task("q06"), task("q07", priority=1))
+    assert stores.served(4) == ["q07", "q04", "q05", "q06"]
 
 
 @pytest.mark.parametrize("seed", range(size(1, 3)))
-def test_random_programs_match_memory_model(twins: Twins, seed: int) -> None:
+def test_random_programs_match_memory_model(stores: StorePair, seed: int) -> None:
     """Whatever others publish, claim, cancel or set between two claims; and most of these need no look at all."""
     dice, band = random.Random(seed), 4 * (seed % 2)
-    twins.do(lambda store: store.configure_queues({name: QueueConfig(order="aging") for name in EVERY[::20]}))
-    twins.begin(band)
+    stores.do(lambda store: store.configure_queues({name: QueueConfig(order="aging") for name in EVERY[::20]}))
+    stores.begin(band)
     held: Held = []
     for _ in range(80):
-        _meddle(twins, dice, band, held)
-        held += twins.claim(dice.choice([1, 2, 6]))
-    assert twins.full_looks < 40
+        _meddle(stores, dice, band, held)
+        held += stores.claim(dice.choice([1, 2, 6]))
+    assert stores.full_looks < 40
 
 
 def _any_task(dice: random.Random, band: int) -> Message:
@@ -245,30 +245,30 @@ def _any_task(dice: random.Random, band: int) -> Message:
     )
 
 
-def _meddle(twins: Twins, dice: random.Random, band: int, held: Held) -> None:
+def _meddle(stores: StorePair, dice: random.Random, band: int, held: Held) -> None:
     queue = dice.choice(QUEUES)
     match dice.choices(["publish", "claim", "lead", "settle", "set", "pause", "wait"], [6, 3, 2, 5, 2, 1, 2])[0]:
         case "publish":
-            twins.publish(*(_any_task(dice, band) for _ in range(dice.randint(1, 20))))
+            stores.publish(*(_any_task(dice, band) for _ in range(dice.randint(1, 20))))
         case "claim":
-            held += twins.claim(dice.randint(1, 12), dice.sample(QUEUES, dice.choice([1, 2, 12])))
+            held += stores.claim(dice.randint(1, 12), dice.sample(QUEUES, dice.choice([1, 2, 12])))
         case "lead":  # so far that others catch up; then the leader may lose what it has left
             tasks = [task(queue, priority=band) for _ in range(dice.randint(8, 25))]
-            twins.publish(*tasks)
-            twins.settle(twins.claim(len(tasks), [queue]), Ack())
-            held += twins.claim(2)
+            stores.publish(*tasks)
+            stores.settle(stores.claim(len(tasks), [queue]), Ack())
+            held += stores.claim(2)
             if dice.random() < 0.6:
-                twins.do(lambda store: store.cancel([one.id for one in tasks]))
+                stores.do(lambda store: store.cancel([one.id for one in tasks]))
         case "settle":
             dice.shuffle(held)
             outcomes: list[Outcome] = [Ack(), Yield(), Retry(SECOND)]
-            twins.settle(held[:15], dice.choice(outcomes))
+            stores.settle(held[:15], dice.choice(outcomes))
             del held[:15]
         case "set":
             setting = dice.choice([{"weight": 1}, {"weight": 3}, {"weight": 7}, {"max_running": 2}])
-            twins.do(lambda store: store.change_queue(queue, setting))
+            stores.do(lambda store: store.change_queue(queue, setting))
         case "pause":
             queue, paused = dice.choice(QUEUES[:3]), dice.random() < 0.5
-            twins.do(lambda store: store.pause_queue(queue, paused))
+            stores.do(lambda store: store.pause_queue(queue, paused))
         case _:
-            twins.clock.advance(dice.choice([1, 3, 12]))
+            stores.clock.advance(dice.choice([1, 3, 12]))

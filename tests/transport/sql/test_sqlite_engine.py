@@ -245,11 +245,11 @@ def test_concurrent_callers_share_commit(connection: sqlite3.Connection, turnsti
     writer = Writer(connection, turnstile, ForkGate())
     commits: list[str] = []
     connection.set_trace_callback(lambda sql: commits.append(sql) if sql == "COMMIT" else None)
-    inside, go_on = threading.Event(), threading.Event()
+    inside, proceed = threading.Event(), threading.Event()
 
     def slow() -> None:
         inside.set()
-        go_on.wait(10)
+        proceed.wait(10)
 
     first = threading.Thread(target=writer.run, args=(slow,))
     first.start()
@@ -262,7 +262,7 @@ def test_concurrent_callers_share_commit(connection: sqlite3.Connection, turnsti
         thread.start()
     while writer.group.waiting() < 8:
         threading.Event().wait(0.001)
-    go_on.set()
+    proceed.set()
     for thread in [first, *threads]:
         thread.join(10)
     assert len(commits) == 2
@@ -272,7 +272,7 @@ def test_concurrent_callers_share_commit(connection: sqlite3.Connection, turnsti
 def test_caller_error_does_not_affect_shared_commit(connection: sqlite3.Connection, turnstile: Turnstile) -> None:
     """In a shared transaction a failing caller is undone and told; the others are committed."""
     writer = Writer(connection, turnstile, ForkGate())
-    inside, go_on = threading.Event(), threading.Event()
+    inside, proceed = threading.Event(), threading.Event()
     results: dict[int, object] = {}
 
     def insert(i: int) -> int:
@@ -286,7 +286,7 @@ def test_caller_error_does_not_affect_shared_commit(connection: sqlite3.Connecti
         except TaskMQError as error:
             results[i] = error
 
-    first = threading.Thread(target=writer.run, args=(lambda: (inside.set(), go_on.wait(10)),))
+    first = threading.Thread(target=writer.run, args=(lambda: (inside.set(), proceed.wait(10)),))
     first.start()
     inside.wait(10)
     threads = [threading.Thread(target=call, args=(i,)) for i in range(5)]
@@ -294,7 +294,7 @@ def test_caller_error_does_not_affect_shared_commit(connection: sqlite3.Connecti
         thread.start()
     while writer.group.waiting() < 5:
         threading.Event().wait(0.001)
-    go_on.set()
+    proceed.set()
     for thread in [first, *threads]:
         thread.join(10)
     failed = [i for i, result in results.items() if isinstance(result, TaskMQError)]
@@ -309,7 +309,7 @@ def test_failed_commit_raises_for_all_callers(connection: sqlite3.Connection, tu
     connection.execute("CREATE TABLE p (id INTEGER PRIMARY KEY)")
     connection.execute("CREATE TABLE c (id INTEGER REFERENCES p DEFERRABLE INITIALLY DEFERRED)")
     writer = Writer(connection, turnstile, ForkGate())
-    inside, go_on = threading.Event(), threading.Event()
+    inside, proceed = threading.Event(), threading.Event()
     errors: list[TaskMQError] = []
 
     def call(statement: str) -> None:
@@ -318,7 +318,7 @@ def test_failed_commit_raises_for_all_callers(connection: sqlite3.Connection, tu
         except TaskMQError as error:
             errors.append(error)
 
-    first = threading.Thread(target=writer.run, args=(lambda: (inside.set(), go_on.wait(10)),))
+    first = threading.Thread(target=writer.run, args=(lambda: (inside.set(), proceed.wait(10)),))
     first.start()
     inside.wait(10)
     statements = ["INSERT INTO c VALUES (7)", "INSERT INTO t VALUES (1)"]
@@ -327,7 +327,7 @@ def test_failed_commit_raises_for_all_callers(connection: sqlite3.Connection, tu
         thread.start()
     while writer.group.waiting() < 2:
         threading.Event().wait(0.001)
-    go_on.set()
+    proceed.set()
     for thread in [first, *threads]:
         thread.join(10)
     assert len(errors) == 2

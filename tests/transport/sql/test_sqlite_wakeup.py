@@ -14,7 +14,7 @@ import pytest
 
 from taskmq.transport.sql.sqlite import wakeup
 from taskmq.transport.sql.sqlite.wakeup import FOUND, NEVER, InotifySleeper, PollingSleeper, Wakeup
-from tests.support.signals import PATIENCE
+from tests.support.signals import TIMEOUT
 
 LINUX = pytest.mark.skipif(sys.platform != "linux", reason="inotify is Linux's")
 
@@ -41,8 +41,8 @@ class File:
         self.looks += 1
         return FOUND if connection.execute("SELECT 1 FROM flag").fetchone() else NEVER
 
-    def wait(self, bell: Wakeup, timeout: float = PATIENCE) -> bool:
-        return bell._until(self.look, self.connection, nullcontext(), timeout, lambda: 0)
+    def wait(self, waiter: Wakeup, timeout: float = TIMEOUT) -> bool:
+        return waiter._until(self.look, self.connection, nullcontext(), timeout, lambda: 0)
 
 
 @pytest.fixture
@@ -50,32 +50,32 @@ def file(tmp_path: Path) -> File:
     return File(tmp_path)
 
 
-def while_waiting(file: File, bell: Wakeup, act: Callable[[sqlite3.Connection], Any]) -> bool:
+def while_waiting(file: File, waiter: Wakeup, act: Callable[[sqlite3.Connection], Any]) -> bool:
     """What a wait answers during which somebody else does this."""
     answers: list[bool] = []
     with file.connection() as writer:
         writer.execute("SELECT 1 FROM flag").fetchall()  # the WAL is there, as with any open store
-        thread = threading.Thread(target=lambda: answers.append(file.wait(bell)))
+        thread = threading.Thread(target=lambda: answers.append(file.wait(waiter)))
         thread.start()
         while not file.looks:
             pass
         act(writer)
-        thread.join(2 * PATIENCE)
+        thread.join(2 * TIMEOUT)
     return answers[0]
 
 
 @pytest.mark.parametrize("trusted", [True, False])
 def test_a_commit_of_another_connection_ends_the_wait(file: File, trusted: bool) -> None:
     """With the kernel's word or without."""
-    bell = Wakeup()
-    bell._trusted = trusted and bell._trusted
-    assert while_waiting(file, bell, lambda writer: writer.execute("INSERT INTO flag VALUES(1)"))
+    waiter = Wakeup()
+    waiter._trusted = trusted and waiter._trusted
+    assert while_waiting(file, waiter, lambda writer: writer.execute("INSERT INTO flag VALUES(1)"))
 
 
 def test_wake_ends_wait_without_work(file: File) -> None:
     """``wake`` is for the end of a worker: the wait returns, and says that there is no work."""
-    bell = Wakeup()
-    assert not while_waiting(file, bell, lambda _: bell.wake())
+    waiter = Wakeup()
+    assert not while_waiting(file, waiter, lambda _: waiter.wake())
 
 
 def test_a_wait_ends_when_its_time_is_over(file: File) -> None:
@@ -110,11 +110,11 @@ def test_missed_notification_falls_back_to_polling(file: File, monkeypatch: pyte
 
     monkeypatch.setattr(InotifySleeper, "sleep", silent)
     monkeypatch.setattr(wakeup, "QUIET_POLL", 0.01)
-    bell = Wakeup()
-    assert while_waiting(file, bell, lambda writer: writer.execute("INSERT INTO flag VALUES(1)"))
-    assert not bell._trusted
+    waiter = Wakeup()
+    assert while_waiting(file, waiter, lambda writer: writer.execute("INSERT INTO flag VALUES(1)"))
+    assert not waiter._trusted
     with file.connection() as connection:
-        assert isinstance(bell._sleeper(connection), PollingSleeper)
+        assert isinstance(waiter._sleeper(connection), PollingSleeper)
 
 
 @LINUX
@@ -122,23 +122,23 @@ def test_slow_commit_keeps_notifications_enabled(file: File, monkeypatch: pytest
     """A disk that takes its time between the write and the commit does not cost the kernel its trust."""
     monkeypatch.setattr(wakeup, "QUIET", 0.0)
     monkeypatch.setattr(wakeup, "QUIET_POLL", 0.01)
-    bell = Wakeup()
+    waiter = Wakeup()
 
     def slow(writer: sqlite3.Connection) -> None:
         with file.connection() as other:
             other.execute("UPDATE flag SET up=2")
         writer.execute("INSERT INTO flag VALUES(1)")
 
-    assert while_waiting(file, bell, slow)
-    assert bell._trusted
+    assert while_waiting(file, waiter, slow)
+    assert waiter._trusted
 
 
 @LINUX
 def test_file_watches_are_reused(file: File) -> None:
     """One wait after another costs the kernel one watch."""
-    bell = Wakeup()
+    waiter = Wakeup()
     with file.connection() as keeps_the_wal:
         keeps_the_wal.execute("SELECT 1 FROM flag").fetchall()
         for _ in range(5):
-            file.wait(bell, timeout=0.001)
-    assert len(bell.spare) == 1
+            file.wait(waiter, timeout=0.001)
+    assert len(waiter.spare) == 1

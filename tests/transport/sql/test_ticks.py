@@ -23,7 +23,7 @@ from taskmq.transport.sql.session import Session
 from tests.stores import STORES
 from tests.transport.sql.helpers import message
 
-PATIENCE = 30.0
+TIMEOUT = 30.0
 
 
 @pytest.mark.parametrize("name", ["sqlite", "postgresql", "mariadb"])
@@ -47,7 +47,7 @@ def test_a_kill_before_the_commit_leaves_the_tick_to_others(name: str, tmp_path:
         clock.advance(60)
         child = multiprocessing.get_context("fork").Process(target=killed)
         child.start()
-        child.join(PATIENCE)
+        child.join(TIMEOUT)
         assert child.exitcode == -signal.SIGKILL
         assert store.find(Find()).tasks == []
         for _ in range(2):

@@ -105,7 +105,7 @@ def test_a_host_that_is_gone_is_an_outage(side: Side, place: str, proxy: SilentP
     """New connections are as silent as the old ones: the call ends, and says why."""
     with closing(open_store(_url(side, place, proxy.port, connect_timeout="2", timeout="1"))) as store:
         publish(store)
-        proxy.forget(for_good=True)
+        proxy.forget(permanently=True)
         with pytest.raises((TransportUnavailable, OutcomeUnknown)):
             publish(store)
 
@@ -136,7 +136,7 @@ def test_the_second_host_takes_over() -> None:
     with closing(_proxy(side)) as first, closing(_proxy(side)) as second:
         store = open_store(_url(side, side.place(), first.port, second.port, connect_timeout="2"))
         publish(store)
-        first.forget(for_good=True)
+        first.forget(permanently=True)
         publish(store)
         assert len(second._pairs) == 1
         assert len(work_off(store)) == 2
@@ -151,7 +151,7 @@ def test_host_ignoring_new_connections_is_abandoned() -> None:
         with closing(open_store(url)) as store:
             publish(store)
             before = len(first._pairs)
-            first.forget(for_good=True)
+            first.forget(permanently=True)
             publish(store)
             assert len(first._pairs) == before + 1  # the question whether it is there
             assert len(work_off(store)) == 2

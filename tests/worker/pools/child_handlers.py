@@ -15,7 +15,7 @@ from time import monotonic
 from typing import Any
 
 from taskmq import App, QueueConfig, Retry, RetryLater, current
-from tests.support.signals import PATIENCE
+from tests.support.signals import TIMEOUT
 
 app = App(
     os.environ.get("CREW_URL", "memory://"),
@@ -53,7 +53,7 @@ class Wire:
 
     def wait(self, count: int = 1) -> list[list[str]]:
         """So many lines since the first; raises AssertionError when they do not come."""
-        end = monotonic() + 2 * PATIENCE
+        end = monotonic() + 2 * TIMEOUT
         while len(self.lines) < count:
             if not select.select([self._said], [], [], max(0.0, end - monotonic()))[0]:
                 raise AssertionError(f"waited in vain for {count} lines; so far: {self.lines}")

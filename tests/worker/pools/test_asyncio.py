@@ -13,7 +13,7 @@ import pytest
 
 from taskmq import App, Retry, TaskState, current
 from taskmq.transport.base import Maintain, Reserve
-from tests.support.signals import PATIENCE, Gate, Record
+from tests.support.signals import TIMEOUT, Gate, Record
 
 MakeSite = Callable[..., Any]
 mark: ContextVar[str] = ContextVar("mark", default="none")
@@ -41,7 +41,7 @@ def test_a_handler_that_blocks_the_loop_loses_no_lease(site: MakeSite) -> None:
         app.store.maintain(Maintain())
         assert app.store.reserve(Reserve(queues=("default",), limit=5, worker="other")).deliveries == []
         gate.open()
-        assert worker.drain(PATIENCE)
+        assert worker.drain(TIMEOUT)
     assert [(app.get(handle.id).epoch, app.get(handle.id).attempt) for handle in handles] == [(1, 1)] * 3
 
 
@@ -65,7 +65,7 @@ def test_coroutines_wait_together_up_to_the_concurrency(site: MakeSite) -> None:
     app.enqueue_many([work.message() for _ in range(40)])
     with app.worker(pool="asyncio", concurrency=5) as worker:
         together.wait()
-        assert worker.drain(PATIENCE)
+        assert worker.drain(TIMEOUT)
     assert most == 5
 
 
@@ -87,7 +87,7 @@ def test_each_coroutine_has_its_own_context_and_one_task(site: MakeSite, waits: 
 
     handles = [work.enqueue(str(n)) for n in range(20)]
     with app.worker(pool="asyncio", concurrency=3) as worker:
-        assert worker.drain(PATIENCE)
+        assert worker.drain(TIMEOUT)
     for n, handle in enumerate(handles):
         assert handle.result(timeout=1) == ["none", str(n), str(n), True, handle.id]
 
@@ -111,7 +111,7 @@ def test_inner_timeout_does_not_end_task(site: MakeSite) -> None:
 
     handle = work.enqueue()
     with app.worker(pool="asyncio") as worker:
-        assert worker.drain(PATIENCE)
+        assert worker.drain(TIMEOUT)
     assert handle.result(timeout=1) == "went on"
 
 
@@ -125,7 +125,7 @@ def test_a_coroutine_over_its_timeout_is_stopped(site: MakeSite) -> None:
 
     handle = endless.enqueue()
     with app.worker(pool="asyncio") as worker:
-        assert worker.drain(PATIENCE)
+        assert worker.drain(TIMEOUT)
     task = app.get(handle.id)
     assert task.error == "TimeoutError: the attempt took longer than its timeout of 0.01 s"
     assert "in endless" in (task.traceback or "")
@@ -151,7 +151,7 @@ def test_an_operator_s_cancel_ends_a_coroutine(site: MakeSite) -> None:
         arrivals.wait()
         app.store.cancel([handle.id])
         assert cleaned.wait() == [True]
-        assert worker.drain(PATIENCE)
+        assert worker.drain(TIMEOUT)
     assert app.get(handle.id).state is TaskState.CANCELLED
 
 
@@ -196,7 +196,7 @@ def test_plain_functions_do_not_block_the_loop(site: MakeSite) -> None:
     with app.worker(pool="asyncio") as worker:
         gate.arrivals.wait(4)
         last = opening.enqueue()
-        assert worker.drain(PATIENCE)
+        assert worker.drain(TIMEOUT)
     names = {handle.result(timeout=1) for handle in handles}
     assert len(names) == 4
     assert all(name.startswith("taskmq-handler-") for name in names)
@@ -221,7 +221,7 @@ def test_an_exit_ends_its_task_and_not_the_loop(site: MakeSite, error: BaseExcep
 
     left, stayed = leave.enqueue(), stay.enqueue()
     with app.worker(pool="asyncio") as worker:
-        assert worker.drain(PATIENCE)
+        assert worker.drain(TIMEOUT)
     assert app.get(left.id).state is TaskState.FAILED
     assert stayed.result(timeout=1) == "here"
 
@@ -249,7 +249,7 @@ def test_a_coroutine_that_cancels_its_own_task_cancels_no_other(site: MakeSite, 
         meddle.enqueue()
         handles.append(innocent.enqueue())
     with app.worker(pool="asyncio", concurrency=1) as worker:
-        assert worker.drain(PATIENCE)
+        assert worker.drain(TIMEOUT)
     assert [handle.result(timeout=1) for handle in handles] == ["unharmed"] * 5
 
 
@@ -270,9 +270,9 @@ def test_an_exit_in_a_background_task_leaves_the_loop_running(site: MakeSite, ca
 
     work.enqueue(True)
     with app.worker(pool="asyncio", concurrency=2) as worker:
-        assert worker.drain(PATIENCE)
-        assert work.enqueue(False).result(timeout=PATIENCE) == "done"
-        assert worker.drain(PATIENCE)
+        assert worker.drain(TIMEOUT)
+        assert work.enqueue(False).result(timeout=TIMEOUT) == "done"
+        assert worker.drain(TIMEOUT)
     assert "SystemExit escaped from a task" in caplog.text
     assert isinstance(left[0].exception(), SystemExit)
 
@@ -296,7 +296,7 @@ def test_background_tasks_are_cancelled_at_shutdown(site: MakeSite) -> None:
 
     work.enqueue()
     with app.worker(pool="asyncio") as worker:
-        assert worker.drain(PATIENCE)
+        assert worker.drain(TIMEOUT)
     assert ended.items == ["cancelled"]
 
 
@@ -312,7 +312,7 @@ def test_last_attempts_of_coroutines_are_marked_first(site: MakeSite) -> None:
 
     app.enqueue_many([once.message() for _ in range(50)])
     with app.worker(pool="asyncio", concurrency=7, prefetch=8) as worker:
-        assert worker.drain(PATIENCE)
+        assert worker.drain(TIMEOUT)
     assert seen == [True] * 50
 
 

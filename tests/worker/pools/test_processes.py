@@ -32,10 +32,10 @@ from taskmq.worker.pools.processes.child_process import Process
 from taskmq.worker.pools.processes.termination import Enforcement
 from taskmq.worker.worker import Worker
 from tests.support.faulty import Faulty
-from tests.support.signals import PATIENCE
+from tests.support.signals import TIMEOUT
 from tests.support.waiting import until
 
-LONG = 3 * PATIENCE
+LONG = 3 * TIMEOUT
 
 
 class Crew:
@@ -58,7 +58,7 @@ class Crew:
         return [
             item.delivery.id
             for call in self.faulty.calls.items
-            if call.verb in ("settle", "settle_and_reserve")
+            if call.operation in ("settle", "settle_and_reserve")
             for item in call.params[0].items
             if isinstance(item.outcome, Yield)
         ]
@@ -115,7 +115,7 @@ def wait_until_gone(pid: int) -> None:
         except (FileNotFoundError, ProcessLookupError):
             return True
 
-    until(gone, f"process {pid} lives on", PATIENCE)
+    until(gone, f"process {pid} lives on", TIMEOUT)
 
 
 # ── running ──
@@ -466,7 +466,7 @@ def test_shutdown_releases_tasks_prefetched_by_children(crew: MakeCrew) -> None:
         assert [delivery.id for delivery in other] == [handle.id for handle in held]
         assert {delivery.attempt for delivery in other} == {1}
         one.wire.open()
-        assert worker.join(PATIENCE)
+        assert worker.join(TIMEOUT)
     assert one.app.get(first.id).state is TaskState.SUCCEEDED
 
 
