@@ -1,6 +1,6 @@
-"""The last words of a run: how many tests did not run, by reason. Where each of them stands: ``pytest -rs``.
+"""Report the number of skipped tests by reason at the end of a run. ``pytest -rs`` lists each one.
 
-And its first: a job in the background ignores SIGINT, and so would the workers that tests start.
+Also restore SIGINT at the start, because a background job ignores it and the tests' workers would inherit that.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The stores that tests run on, by name: one table for all of them."""
+"""The table of stores that tests run on, by name."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def rabbitmq(clock: FakeClock, place: Path, **options: str) -> Store:
 
 
 def remembering(clock: FakeClock, place: Path) -> Store:
-    """RabbitMQ with a database beside it."""
+    """RabbitMQ with a state database."""
     return rabbitmq(clock, place, state=f"sqlite:///{place}/state.db")
 
 

@@ -143,7 +143,7 @@ def test_duplicate_handler_name_is_rejected(app: App) -> None:
 
 
 def test_second_unnamed_partial_is_rejected(app: App) -> None:
-    """What has no name of its own is named after its type; a second one is refused in words, as any other."""
+    """A callable without a name is named after its type, and a second one gets the usual duplicate error."""
     app.task(partial(print, 1))
     with pytest.raises(ConfigError, match=r"two handlers are named 'functools\.partial'"):
         app.task(partial(print, 2))
@@ -214,7 +214,7 @@ def test_only_messages_can_be_published(app: App) -> None:
 
 
 def test_aenqueue_many_matches_enqueue_many(app: App) -> None:
-    """The twin for coroutines gives the same handles."""
+    """The async variant returns the same handles."""
     handles = asyncio.run(app.aenqueue_many([app.ref("x").message()]))
     assert app.get(handles[0].id).handler == "x"
 

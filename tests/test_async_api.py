@@ -1,4 +1,4 @@
-"""Every call that waits for the store, for coroutines."""
+"""The async variants of all calls that wait for the store."""
 
 from __future__ import annotations
 
@@ -91,7 +91,7 @@ def test_a_handle_can_be_made_of_an_id(app: App) -> None:
 
 
 def test_handle_validates_id_without_opening_store() -> None:
-    """What is no id is refused at once; a store that cannot be opened matters only when the handle is used."""
+    """An invalid id is rejected immediately. The store is opened only when the handle is used."""
     app = App("sqlite:////nowhere/at/all/q.db")
     assert repr(app.handle("0" * 32)) == f"<Handle of task {'0' * 32}>"
     for wrong in ("17", "0" * 31 + "G", 17, None):

@@ -279,7 +279,7 @@ def test_keys_and_codes_are_compared_as_bytes(app: App, one: str, other: str) ->
     ids=["2000", "year 1", "year 1 of an eastern zone"],
 )
 def test_past_due_time_is_ready_immediately(app: App, moment: datetime) -> None:
-    """A task that was due long ago is ready at once."""
+    """A task that was due long ago is ready immediately."""
     assert app.ref("h").using(run_after=moment).enqueue().state() == "QUEUED"
 
 
@@ -392,7 +392,7 @@ def test_misspelled_variable_is_reported(name: str, monkeypatch: pytest.MonkeyPa
 
 
 def test_unrelated_variables_are_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A variable that only begins like ours is nobody's mistake."""
+    """A variable that merely shares the prefix is not an error."""
     monkeypatch.delenv("TASKMQ_URL", raising=False)
     monkeypatch.setenv("TASKMQ_TOKEN", "x")
     monkeypatch.setenv("TASKMQ_EXAMPLES", "x")

@@ -1,4 +1,4 @@
-"""What operators do with many tasks at once."""
+"""Bulk operations for operators."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from taskmq.transport.base import Find, Found
 
 
 def test_many_tasks_are_listed_in_growing_pages_and_changed_in_short_calls(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each page may cost a look at everything, and each call holds the store while it lasts."""
+    """Each page may scan everything, and each call blocks the store while it runs."""
     with App("memory://") as app:
         app.enqueue_many([app.ref("h").message() for _ in range(700)])
         limits: list[int] = []

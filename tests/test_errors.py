@@ -52,7 +52,7 @@ def test_only_transient_errors_are_retryable() -> None:
 
 
 def test_errors_expose_details_as_attributes() -> None:
-    """Nobody needs to take a message apart."""
+    """Callers do not need to parse the message."""
     assert taskmq.PayloadTooLarge("x", size=3, limit=2).size == 3
     assert taskmq.IdempotencyConflict("x", key="k", task_id="t").task_id == "t"
     failed = taskmq.TaskFailed("x", task_id="t", state="FAILED", reason="failed", error="ValueError: x")

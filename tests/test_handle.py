@@ -92,7 +92,7 @@ def test_result_without_timeout_waits_until_finished(clock: FakeTime) -> None:
 
 
 def test_finished_result_returns_immediately(clock: FakeTime) -> None:
-    """A task that has ended answers at the first look, even with no time to wait."""
+    """A finished task's result is returned on the first read, even with a zero timeout."""
     assert scripted(TaskState.SUCCEEDED, result=7).result(timeout=0) == 7
 
 
@@ -129,7 +129,7 @@ def test_store_wakes_result_waiter(scheme: str, tmp_path: Path) -> None:
 
 
 def test_an_interrupt_ends_the_waiting(tmp_path: Path) -> None:
-    """Ctrl-C in a process that waits for a result ends it at once."""
+    """Ctrl-C immediately ends a process that waits for a result."""
     code = (  # a job in the background begins with SIGINT ignored
         "import signal\nsignal.signal(signal.SIGINT, signal.default_int_handler)\n"
         f"from taskmq import App\napp = App('sqlite:///{tmp_path}/q.db')\nh = app.ref('x').enqueue()\n"
@@ -147,7 +147,7 @@ def test_an_interrupt_ends_the_waiting(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("timeout", [-1, "soon", True], ids=repr)
 def test_invalid_timeout_is_rejected(clock: FakeTime, timeout: Any) -> None:
-    """What is no duration is refused."""
+    """An invalid duration is rejected."""
     with pytest.raises(InvalidArgument, match="timeout"):
         scripted(TaskState.RUNNING).result(timeout=timeout)
 
@@ -162,7 +162,7 @@ def test_unsuccessful_task_raises_task_failed(state: TaskState) -> None:
 
 
 def test_aresult_waits_without_a_thread() -> None:
-    """The twin for coroutines gives the same results and errors."""
+    """The async variant gives the same results and errors."""
     assert asyncio.run(scripted(TaskState.RUNNING, TaskState.SUCCEEDED, result=7).aresult()) == 7
     with pytest.raises(ResultTimeout):
         asyncio.run(scripted(TaskState.RUNNING).aresult(timeout=0))
@@ -178,7 +178,7 @@ def test_result_waits_through_outage(clock: FakeTime, caplog: pytest.LogCaptureF
 
 @pytest.mark.parametrize(("error", "waited"), [(TransportUnavailable("away"), 10), (TransportError("closed"), 0)])
 def test_prolonged_outage_raises_store_error(clock: FakeTime, error: Exception, waited: int) -> None:
-    """An outage is raised after ten seconds, any other error of the store at once."""
+    """An outage is raised after ten seconds, and any other store error immediately."""
     with pytest.raises(type(error)):
         scripted(error).result()
     assert clock.now == pytest.approx(waited, abs=handle.MAX_POLL_INTERVAL)
@@ -221,7 +221,7 @@ def test_state_follows_the_task(app: App) -> None:
 
 
 def test_cancel_returns_state(app: App) -> None:
-    """A waiting task is cancelled at once, and stays cancelled."""
+    """A waiting task is cancelled immediately and stays cancelled."""
     handle = app.ref("elsewhere").enqueue()
     assert handle.cancel() is TaskState.CANCELLED
     with pytest.raises(TaskFailed, match="ended CANCELLED"):

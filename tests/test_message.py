@@ -1,4 +1,4 @@
-"""What is the same content for an idempotency key, across versions of taskmq."""
+"""The content digest of an idempotency key is stable across versions of taskmq."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def test_stores_keep_the_digest_that_earlier_versions_compare(message: Message, 
 
 
 def test_key_outliving_record_is_stored_without_labels() -> None:
-    """Else nobody could find out later that only a header differs; what earlier versions keep is known, too."""
+    """A later enqueue can then detect that only a header differs. Digests of earlier versions are recognized too."""
     both = (BARE, "dca00f5b431e2cda604437371668a4bc")
     assert LABELLED.using(key_ttl="25h").message(1, a="x").digests() == both
     assert LABELLED.using(key_ttl="23h").message(1, a="x").digests() == both[::-1]

@@ -1,4 +1,4 @@
-"""Schedules as users declare, make and steer them."""
+"""Declaring, creating and controlling schedules."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ def test_unscheduled_tasks_have_no_tick() -> None:
 
 
 def test_one_off_schedule_is_created_idempotently(app: App, clock: FakeClock) -> None:
-    """``app.schedule`` with a message makes it at once; the same call again changes nothing."""
+    """``app.schedule`` with a message creates the schedule immediately, and repeating the call changes nothing."""
     task = app.task(name="open")(bill)
     for _ in range(2):
         app.schedule("open-pl", task.using(priority=7).message(5), at=NOON + timedelta(hours=1))
@@ -95,7 +95,7 @@ def test_one_off_schedule_is_created_idempotently(app: App, clock: FakeClock) ->
 
 
 def test_schedule_can_be_paused_and_resumed(app: App, clock: FakeClock) -> None:
-    """Paused it makes nothing, resumed it goes on; ``next`` tells its own time zone."""
+    """A paused schedule creates no tasks until it is resumed. ``next`` uses the schedule's time zone."""
     job = app.schedule("bill", app.task(name="bill")(bill).message(5), cron="0 15 * * *", tz="Europe/Warsaw")
     warsaw = ZoneInfo("Europe/Warsaw")
     assert job.next(2) == [datetime(2027, 3, day, 15, tzinfo=warsaw) for day in (15, 16)]
@@ -277,7 +277,7 @@ def test_concurrent_schedule_changes_are_not_lost(app: App) -> None:
 
 
 def test_info_reports_late_tick(app: App, clock: FakeClock) -> None:
-    """While nobody decides it, ``info`` says so; ``next`` tells what is to come."""
+    """``info`` reports that no worker runs the schedule, and ``next`` lists the coming ticks."""
     job = app.schedule("x", ready(app), every="1m")
     clock.advance(90)
     assert "overdue" in job.info().why

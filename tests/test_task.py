@@ -339,7 +339,7 @@ def test_enqueue_stores_the_task(app: App, send: Task[..., Any]) -> None:
 
 
 def test_aenqueue_matches_enqueue(app: App, send: Task[..., Any]) -> None:
-    """The twin for coroutines gives the same handle, and the same errors."""
+    """The async variant gives the same handle and errors."""
     assert asyncio.run(send.aenqueue("a")).queue == "default"
     with pytest.raises(InvalidArgument):
         asyncio.run(send.aenqueue(3))

@@ -1,7 +1,7 @@
 """``make servers``: each store on other versions of its server, and taskmq on other Pythons and its oldest libraries.
 
-Programs come from conda-forge, or else from Debian, each into a folder of its own below .servers/, and stand first on
-PATH while their tests run. Words select: ``make servers ARGS="mysql python-3.14"``; ``ARGS=--list`` names all.
+Programs come from conda-forge, or else from Debian, each into a separate folder below .servers/, and come first on PATH
+while their tests run. Select with arguments: ``make servers ARGS="mysql python-3.14"``; ``ARGS=--list`` names all.
 """
 
 from __future__ import annotations
@@ -235,7 +235,7 @@ def _run(version: Version, processes: str) -> str:
 
 
 def _installed(version: Version) -> Path:
-    """The folder of its programs; it is made anew if it is half made, or has the libraries of other requirements."""
+    """Return the programs' folder, reinstalling it if it is incomplete or was built for other requirements."""
     place = FOLDER / version.name
     ready, project = place / "ready", (HOME / "pyproject.toml").read_text()
     if not ready.exists() or ((place / "venv").exists() and ready.read_text() != project):

@@ -1,4 +1,4 @@
-"""The project that the tests of the command line work in, and what they do behind its back."""
+"""The sample project for command-line tests, with helpers that access its store directly."""
 
 from __future__ import annotations
 

@@ -172,7 +172,7 @@ def no_database() -> None:
     ("make", "told"), [(newer_schema, "made by a newer taskmq"), (no_database, "not a SQLite database")]
 )
 def test_incompatible_database_is_not_modified(taskmq: Taskmq, shop: Path, make: Callable[[], None], told: str) -> None:
-    """A database of a newer version, or a file that is none, is refused in one line and not changed."""
+    """A database of a newer version, or a file that is not a database, gets a one-line error and is not changed."""
     make()
     before = Path("shop.db").read_bytes()
     for words in (sent(), ("status", *AT), ("worker", "shop:app")):

@@ -1,4 +1,4 @@
-"""``taskmq bench``: figures of a store, and nothing left of it."""
+"""``taskmq bench`` measures a store and leaves no data behind."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The command as a process: what it imports, how a worker lives and ends."""
+"""The command as a process: its imports, and how a worker starts and exits."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ def test_unknown_command_prints_one_line_error(taskmq: Taskmq) -> None:
 
 
 def test_a_closed_pipe_is_no_error(taskmq: Taskmq, shop: Path) -> None:
-    """A reader that has seen enough, as head does, ends a listing without a word on stderr."""
+    """A listing ends silently when its reader, such as head, closes the pipe."""
     Path("n.csv").write_text("text\n" + "".join(f"{n}\n" for n in range(3000)))
     taskmq("enqueue", "shop.note", "--app", "shop", "--from", "n.csv")
     listing = [*RUN, "task", "list", "--url", "sqlite:///shop.db", "--limit", "3000", "--json"]
@@ -115,7 +115,7 @@ def test_a_closed_pipe_is_no_error(taskmq: Taskmq, shop: Path) -> None:
 
 
 def test_unexpected_exception_exits_with_70(taskmq: Taskmq, shop: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """An exception that nobody expected is one line with its type, and exit code 70."""
+    """An unexpected exception prints one line with its type and exits with code 70."""
 
     def broken(url: str, **_: object) -> None:
         raise KeyError("oops")

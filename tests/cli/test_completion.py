@@ -1,4 +1,4 @@
-"""Tab completion: the shells' scripts, and what they are told."""
+"""Tab completion: the shell scripts and their suggestions."""
 
 from __future__ import annotations
 

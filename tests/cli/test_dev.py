@@ -1,4 +1,4 @@
-"""``taskmq dev``: a worker that is started anew whenever the code changes."""
+"""``taskmq dev`` restarts a worker whenever the code changes."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def test_changed_code_is_run(project: Path, asked: Callable[[], str], capsys: py
 def test_code_that_cannot_be_imported_waits_for_the_next_change(
     project: Path, asked: Callable[[], str], capfd: pytest.CaptureFixture[str]
 ) -> None:
-    """A syntax error is shown, told once, and mended by the next change."""
+    """A syntax error is reported once, and the next change recovers from it."""
     answers = []
     reloader = Reloader(WORKER, 5.0)
 

@@ -1,4 +1,4 @@
-"""``taskmq doctor`` and ``app.doctor()``: each made fault is found, by both, with the same words."""
+"""``taskmq doctor`` and ``app.doctor()`` report each injected fault with the same text."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ class Place:
         self.numbers = itertools.count()
 
     def store(self, ago: int = 0, url: str = URL) -> Store:
-        """The store, opened by a process whose clock is so many microseconds behind."""
+        """Open the store with a clock that is behind by the given number of microseconds."""
         clock = FakeClock(time.time_ns() // 1000 - ago) if ago else None
         return self.stack.enter_context(closing(open_store(url, clock=clock)))
 

@@ -53,7 +53,7 @@ def test_json_output_has_id_queue_and_duplicate(taskmq: Taskmq, shop: Path) -> N
 
 
 def test_url_without_app_accepts_any_handler_name(taskmq: Taskmq, project: Path) -> None:
-    """--url publishes by the handler's name, with arguments that nobody checks."""
+    """--url enqueues by handler name, without validating the arguments."""
     ran = taskmq("enqueue", "else.where", "--url", URL, "--args", "[1, null]", "--queue", "q")
     (task,) = tasks()
     assert ran.code == 0

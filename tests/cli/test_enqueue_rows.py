@@ -1,4 +1,4 @@
-"""``taskmq enqueue --from``: one task a row, and only once."""
+"""``taskmq enqueue --from`` enqueues exactly one task per row."""
 
 from __future__ import annotations
 
@@ -136,7 +136,7 @@ def test_a_dry_run_shows_the_rows_as_understood(taskmq: Taskmq, shop: Path) -> N
 
 
 def test_without_an_app_cells_are_text(taskmq: Taskmq, project: Path) -> None:
-    """By name alone nobody knows the types, so every cell is text."""
+    """Without the app the parameter types are unknown, so every cell is a string."""
     assert taskmq("enqueue", "h", "--url", URL, "--from", write("p.csv", PEOPLE)).code == 0
     assert kwargs() == [{"to": "a", "n": "1"}, {"to": "b", "n": "2"}]
 

@@ -1,4 +1,4 @@
-"""``taskmq status``, ``task`` and ``dead``: looking at a store and steering it."""
+"""``taskmq status``, ``task`` and ``dead``: inspecting and controlling a store."""
 
 from __future__ import annotations
 
@@ -217,7 +217,7 @@ def test_outcomes_as_json(taskmq: Taskmq, publish: Any) -> None:
 
 
 def test_dead_list_shows_only_the_dead_and_why(taskmq: Taskmq, publish: Any) -> None:
-    """``dead list`` shows the tasks that failed for good, each with its reason and error."""
+    """``dead list`` shows permanently failed tasks with their reason and error."""
     dead = publish("a")
     kill(reason="max_attempts")
     publish("b")

@@ -91,7 +91,7 @@ def test_dead_tasks_move_when_they_are_replayed(taskmq: Taskmq, old: App, new: A
 
 
 def test_workflows_finish_in_source_store(taskmq: Taskmq, old: App, new: App) -> None:
-    """Neither steps nor a task that waits for its own move, and all end when their queue goes on."""
+    """Steps, and tasks that wait for steps, are not moved. They all finish when their queue is resumed."""
 
     @old.task(name="add")
     def add(*numbers: int) -> int:
@@ -119,7 +119,7 @@ def test_workflows_finish_in_source_store(taskmq: Taskmq, old: App, new: App) ->
 
 
 def test_queue_that_was_paused_stays_paused(taskmq: Taskmq, old: App, new: App) -> None:
-    """An operator's pause moves with the queue, and a queue that works at the new store goes on there."""
+    """An operator's pause moves with the queue, and a queue that is active at the new store stays active."""
     send(old, queue="stopped")
     old.queue("stopped").pause()
     send(old, queue="busy")
@@ -139,7 +139,7 @@ def test_tasks_can_move_back(taskmq: Taskmq, old: App, new: App) -> None:
 
 
 def test_task_that_was_claimed_meanwhile_stays(old: App, new: App, monkeypatch: pytest.MonkeyPatch) -> None:
-    """If somebody resumes a queue that moves, what a worker claims there does not run at the new store, too."""
+    """If a queue is resumed during a move, tasks claimed at the old store do not also run at the new one."""
     ids = [send(old, n) for n in range(2)]
     publish = new.store.publish
 

@@ -76,7 +76,7 @@ def test_unsupported_setting_is_rejected(shell: Shell, option: str, value: str) 
 
 
 def test_only_stopped_partitions_are_listed(shell: Shell) -> None:
-    """--stopped leaves out the partitions that go on."""
+    """--stopped omits active partitions."""
     shell.put(partition="a")
     shell.put(partition="b")
     shell("partition", "pause", "q", "b")

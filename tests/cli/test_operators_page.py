@@ -1,4 +1,4 @@
-"""docs/operators.md and docs/doctor.md are true."""
+"""Check the examples and tables in docs/operators.md and docs/doctor.md."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def section(title: str) -> str:
 
 
 def test_every_check_is_on_the_page() -> None:
-    """The page's table has each check that a made fault is found by, here or beside its cause, and no other."""
+    """The page's table lists exactly the checks that some test triggers with an injected fault."""
     rows = [[cell.strip() for cell in line.split("|")[1:4]] for line in section("Doctor").splitlines() if "|" in line]
     told = {
         (name, level)

@@ -1,4 +1,4 @@
-"""The commands on a Redis server, with scripts and without: what operators see and do there."""
+"""Operator commands against a Redis server, with and without Lua."""
 
 from __future__ import annotations
 
@@ -111,7 +111,7 @@ def test_a_queue_is_paused_configured_purged_and_deleted(shop: Shop) -> None:
 
 
 def test_a_held_partition_is_listed_explained_and_released(shop: Shop) -> None:
-    """``partition`` and ``doctor`` show where a dead task holds a partition; released, it goes on."""
+    """``partition`` and ``doctor`` show a partition that a dead task holds, and releasing it resumes the partition."""
     dead, behind = (shop.put("shop.record", args, "--partition", "!acct 1:{x}") for args in ("[1]", "[2]"))
     shop.end("cases", Dead("failed", error="ValueError: no case 1"))
     (listed,) = shop("partition", "list", "cases", "--stopped", "--json").json
@@ -128,7 +128,7 @@ def test_a_held_partition_is_listed_explained_and_released(shop: Shop) -> None:
 
 
 def test_dead_letters_are_listed_shown_replayed_and_purged(shop: Shop) -> None:
-    """``dead`` pages through what failed for good; a replay has a new budget, also in another queue."""
+    """``dead`` pages through failed tasks. A replay resets the attempts, also in another queue."""
     ids = [shop.put("shop.send", f'["{name}"]') for name in "abc"]
     for _ in ids:
         shop.end("mail", Dead("failed", error="ValueError: no such address", traceback="Traceback: …"))

@@ -1,4 +1,4 @@
-"""``taskmq schedule``: on a project whose code declares one schedule, and a store that has others."""
+"""``taskmq schedule``, with one schedule declared in code and others only in the store."""
 
 from __future__ import annotations
 

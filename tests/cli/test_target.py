@@ -1,4 +1,4 @@
-"""Which app and which store a command works on, and what is said when there is none."""
+"""How a command selects its app and store, and the errors when none is configured."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ GIVEN_APP, GIVEN_URL = ("--app", "given:app"), ("--url", "sqlite:///given_url.db
 
 @pytest.fixture
 def apps(project: Path) -> None:
-    """Apps that are called as the place that names them, each on a database of its own."""
+    """Create apps that are named after the setting that selects them, each with a separate database."""
     for place in ("given", "environment", "project"):
         source = f'from taskmq import App\napp = App("sqlite:///{place}_app.db")\n@app.task(name="h")\ndef h(): ...\n'
         (project / f"{place}.py").write_text(source)
@@ -64,7 +64,7 @@ def test_a_namespace_is_a_store_of_its_own(taskmq: Taskmq, project: Path) -> Non
 
 
 def test_the_working_directory_is_on_the_path(taskmq: Taskmq, project: Path) -> None:
-    """An app in the working directory can import what lies beside it, packages included."""
+    """An app in the working directory can import neighbouring modules and packages."""
     (project / "pkg").mkdir()
     (project / "pkg" / "__init__.py").write_text("")
     (project / "pkg" / "tasks.py").write_text(

@@ -1,4 +1,4 @@
-"""``taskmq web``: what it refuses before anybody can get in. What it shows is tested in tests/web."""
+"""The startup checks of ``taskmq web``. The pages are tested in tests/web."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_port_in_use_is_reported(taskmq: Taskmq) -> None:
 
 
 def test_passwords_are_asked_for_twice(taskmq: Taskmq, project: Path) -> None:
-    """Somebody is added with a password that is neither shown nor stored as it is."""
+    """Adding a user neither prints the password nor stores it in plain text."""
     ran = taskmq("web", "--password-file", "team", "--add-user", "kim", stdin="secret\nsecret\n")
     assert "kim has full access: team" in ran.out
     assert "secret" not in (project / "team").read_text() + ran.out

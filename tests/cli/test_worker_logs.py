@@ -1,4 +1,4 @@
-"""A worker's process: what its log tells of tasks, and what the program has set up itself."""
+"""A worker process's task log, and its handling of an app's own logging setup."""
 
 from __future__ import annotations
 
@@ -100,7 +100,7 @@ def test_first_log_line_describes_worker(project: Path) -> None:
 
 
 def test_worker_survives_nohup_and_flushes_output(project: Path) -> None:
-    """A worker that was started to ignore a closed terminal goes on; what handlers print is in the pipe at once."""
+    """A worker started with SIGHUP ignored keeps running, and its handlers' output is flushed immediately."""
     with working(project, by=("nohup",)) as (app, process):
         assert process.stdout is not None
         app.ref("shop.pack").enqueue(1)

@@ -1,4 +1,4 @@
-"""``taskmq workflow``, and what other commands say of steps."""
+"""``taskmq workflow``, and how other commands show steps."""
 
 from __future__ import annotations
 

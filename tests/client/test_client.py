@@ -296,7 +296,7 @@ def test_final_progress_is_stored(own: Running) -> None:
 
 
 def test_tokens_are_created_listed_and_revoked(own: Running) -> None:
-    """A new token opens what it was made for, is listed as ended once revoked, and shows its secret to nobody."""
+    """A new token grants its scopes, is listed as revoked after revocation, and never shows its secret again."""
     secret, _ = own.grant(Grant("tokens:manage"), Grant("tasks:read"), environment=own.environment)
     with Client(own.url, own.credentials(secret)) as api:
         who = api.whoami()

@@ -1,4 +1,4 @@
-"""What a worker of a server makes of each message, without a server."""
+"""How a remote worker handles each message, tested without a server."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def test_lease_counts_from_request_time(held_tasks: HeldTasks) -> None:
 
 
 def test_task_with_expired_lease_does_not_start(held_tasks: HeldTasks, said: list[dict[str, Any]]) -> None:
-    """A start that was confirmed too late is given up: somebody else may be running the task."""
+    """A start that is confirmed too late is abandoned, because another worker may be running the task."""
     held_tasks.handle_message({"type": "started", **TOKEN, "attempt": 1, "lease_ms": 30_000}, time.monotonic() - 31)
     held = held_tasks.queue.get_nowait()
     assert held is not None

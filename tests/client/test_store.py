@@ -1,4 +1,4 @@
-"""``App("https://…")``: handlers whose tasks go through a server, and what their token cannot do."""
+"""``App("https://…")``: running tasks through a server, within the token's scopes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The client's worker: it comes back, renews in time, and no handler can take a slot or a task with it."""
+"""The remote worker reconnects, renews leases in time, and loses no slot or task to a failing handler."""
 
 from __future__ import annotations
 

@@ -61,7 +61,7 @@ def test_values_outside_their_range_are_refused(wrong: dict[str, Any]) -> None:
 
 
 def test_all_errors_are_reported_together() -> None:
-    """Nobody has to mend one fault to see the next."""
+    """All configuration errors are reported together."""
     with pytest.raises(ConfigError) as caught:
         Config(url="nothing", namespace="a b", lease=0, max_payload=0)
     assert all(name in str(caught.value) for name in ("url", "namespace", "lease", "max_payload"))
@@ -91,7 +91,7 @@ def test_secrets_are_masked_in_repr_and_url(url: str, shown: str) -> None:
 
 
 def test_invalid_url_error_hides_password() -> None:
-    """Also the error for a URL that is none has no secret in it."""
+    """The error for an invalid URL contains no secret either."""
     with pytest.raises(ConfigError) as caught:
         Config(url="//me:hunter2@h")
     assert "hunter2" not in str(caught.value)

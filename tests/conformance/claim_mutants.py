@@ -1,4 +1,4 @@
-"""Faults in the choice of who is next: order, delays, fairness, gates, partitions, runs."""
+"""Mutants of the claim rule: order, delays, fairness, eligibility, partitions and runs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Faults in what is seen: by claims that cannot run everything, and by people."""
+"""Mutants of visibility: capability-filtered claims and inspection."""
 
 from __future__ import annotations
 

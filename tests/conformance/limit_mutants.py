@@ -1,4 +1,4 @@
-"""Faults in the limits by key and in partitions: slots, parking, missed slots, max_running."""
+"""Mutants of key and partition limits: slots, parking, missed slots and max_running."""
 
 from __future__ import annotations
 
@@ -146,7 +146,7 @@ def parked_return_last_in_first_out(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("parking")
 def parked_return_first_in_first_out(patch: pytest.MonkeyPatch) -> None:
-    """Whoever was parked first returns first, whatever partition it is of."""
+    """Return parked tasks in parking order, regardless of their partition."""
     patch.setattr(ParkedCounters, "tag", lambda parked_list, last, weight: 0)
 
 

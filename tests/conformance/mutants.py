@@ -1,9 +1,8 @@
-"""Memory stores with one fault each: proof that the suite can fail.
+"""Memory stores with one injected fault each, which prove that the suite can fail.
 
-A mutant is a function that plants its fault with a monkeypatch; ``@mutant`` names the families that must notice. They
-are in claim_mutants.py (who is next), queue_limit_mutants.py, limit_mutants.py (who may start), settle_mutants.py (what
-becomes of it), inspection_mutants.py (who sees what), schedule_mutants.py and workflow_mutants.py. A mutant that only
-makes the store crash proves nothing, and fails.
+A mutant is a function that injects its fault with a monkeypatch. ``@mutant`` names the scenario families that must
+detect it. The mutants are in the ``*_mutants.py`` modules. A mutant that only crashes the store proves nothing, so its
+test fails.
 """
 
 from __future__ import annotations

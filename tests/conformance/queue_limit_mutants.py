@@ -1,4 +1,4 @@
-"""Faults in the gates of a queue: max_queued and rates; and what happens when they are read too early."""
+"""Mutants of a queue's max_queued and rate, including checks that read their state too early."""
 
 from __future__ import annotations
 
@@ -174,11 +174,11 @@ def next_start_untold(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(QueueRecord, "next_start_at", lambda queue, now: None)
 
 
-# ── many at once ──
+# ── concurrent calls ──
 
 
 def _read_before_the_lock(patch: pytest.MonkeyPatch, operation: str, owner: Any, check: str) -> None:
-    """What the check reads is read before the verb takes the lock: by then others may have acted on the same."""
+    """Read the checked state before the operation takes the lock, so that concurrent calls see the same value."""
     seen = threading.local()
 
     def around(original: Any, store: Any, params: Any) -> Any:

@@ -1,4 +1,4 @@
-"""Faults in schedules: how they are kept, which ticks fire, and what their tasks are like."""
+"""Mutants of schedules: storage, tick selection and the resulting tasks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Faults in what becomes of a task: settle, leases, ends, records, keys."""
+"""Mutants of task outcomes: settling, leases, records and keys."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""RabbitMQ keeps the promises that need neither a clock to turn nor a look at waiting tasks."""
+"""Run the conformance scenarios that need neither a fake clock nor inspection of waiting tasks on RabbitMQ."""
 
 from taskmq.testing.conformance import conformance
 from taskmq.transport.amqp.limitations import BROKER_ONLY

@@ -1,4 +1,4 @@
-"""RabbitMQ with a database beside it also keeps the promises that need a memory."""
+"""Run the conformance suite on RabbitMQ with a state database."""
 
 from taskmq.testing.conformance import conformance, scenarios
 from taskmq.transport.amqp.limitations import BROKER_ONLY, WITH_STATE_DB

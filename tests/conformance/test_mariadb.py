@@ -1,4 +1,4 @@
-"""MariaDB keeps every promise of the conformance suite."""
+"""Run the conformance suite on MariaDB."""
 
 from taskmq.testing.conformance import conformance
 from tests.stores import STORES

@@ -1,4 +1,4 @@
-"""MariaDB over mysqlclient instead of PyMySQL keeps its promises: those that depend on what a driver does."""
+"""Run the driver-dependent conformance scenarios on MariaDB with mysqlclient instead of PyMySQL."""
 
 from __future__ import annotations
 

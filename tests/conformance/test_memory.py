@@ -1,4 +1,4 @@
-"""The memory store keeps every promise of the conformance suite."""
+"""Run the conformance suite on the memory store."""
 
 from taskmq.testing.conformance import conformance
 from taskmq.transport.registry import open_store

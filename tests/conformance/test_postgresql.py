@@ -1,4 +1,4 @@
-"""PostgreSQL, the oldest that is tested, keeps every promise of the conformance suite."""
+"""Run the conformance suite on the oldest tested PostgreSQL."""
 
 from taskmq.testing.conformance import conformance
 from tests.stores import STORES

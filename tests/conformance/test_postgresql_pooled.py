@@ -1,4 +1,4 @@
-"""PostgreSQL behind a real pgbouncer in transaction mode – nothing prepared, nothing heard – keeps its promises."""
+"""Run the conformance suite through PgBouncer in transaction mode, without prepared statements or notifications."""
 
 from __future__ import annotations
 

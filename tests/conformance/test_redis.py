@@ -1,4 +1,4 @@
-"""Redis keeps every promise of the conformance suite."""
+"""Run the conformance suite on Redis."""
 
 from taskmq.testing.conformance import conformance
 from tests.stores import STORES

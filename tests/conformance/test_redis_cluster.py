@@ -1,4 +1,4 @@
-"""A Redis cluster keeps every promise of the conformance suite but those it declares."""
+"""Run the conformance suite on Redis Cluster, except for its declared limitations."""
 
 from taskmq.testing.conformance import conformance
 from taskmq.transport.redis.cluster.transport import RedisClusterTransport

@@ -1,4 +1,4 @@
-"""A Redis cluster without scripts on it keeps the promises, too: the families in which its transactions matter."""
+"""Run the conformance families that depend on transactions on Redis Cluster with lua=off."""
 
 from taskmq.testing.conformance import conformance
 from taskmq.transport.redis.cluster.transport import RedisClusterTransport

@@ -1,4 +1,4 @@
-"""Redis without Lua keeps every promise of the conformance suite. ``make test`` runs every third family."""
+"""Run the conformance suite on Redis with lua=off. ``make test`` runs every third family."""
 
 from taskmq.testing.conformance import FAMILIES, conformance
 from tests.sizes import size

@@ -1,4 +1,4 @@
-"""Redis by plain scripts keeps the promises, too: a family for each script, and for what scripts include."""
+"""Run one conformance family for each script and include on Redis with EVALSHA instead of functions."""
 
 from taskmq.testing.conformance import conformance
 from tests.sizes import size

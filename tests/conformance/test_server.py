@@ -1,4 +1,4 @@
-"""A server keeps every promise of the conformance suite but those it declares, to whoever comes with a token."""
+"""Run the conformance suite through a server, except for its declared limitations."""
 
 from taskmq.client.limitations import LIMITATIONS
 from taskmq.testing.conformance import FAMILIES, conformance

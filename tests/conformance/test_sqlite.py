@@ -1,4 +1,4 @@
-"""The SQLite store keeps every promise of the conformance suite."""
+"""Run the conformance suite on SQLite."""
 
 from taskmq.testing.conformance import conformance
 from taskmq.transport.registry import open_store

@@ -1,4 +1,4 @@
-"""Namespaces that share one SQLite file are as far apart as two files."""
+"""Namespaces that share a SQLite file are as isolated as separate files."""
 
 from taskmq.testing.conformance import conformance
 from taskmq.transport.registry import open_store

@@ -1,4 +1,4 @@
-"""The conformance suite itself: it is complete, it skips what it must, and it can fail."""
+"""The conformance suite is complete, skips only what it must, and detects faulty stores."""
 
 from __future__ import annotations
 

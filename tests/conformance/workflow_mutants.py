@@ -1,4 +1,4 @@
-"""Faults in workflows: whose turn it is, what they make, and how they begin and end."""
+"""Mutants of workflows: step readiness, results, starting and finishing."""
 
 from __future__ import annotations
 

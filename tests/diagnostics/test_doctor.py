@@ -1,4 +1,4 @@
-"""The checks of ``doctor`` where they must be silent, and those parts that a real store cannot be brought to."""
+"""The checks of ``doctor`` on healthy stores, and on faults that cannot be produced in a real store."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ def task(**fields: Any) -> TaskInfo:
     ids=lambda facts: "",
 )
 def test_healthy_values_are_not_reported(facts: Facts) -> None:
-    """Nothing is said of what is within its bounds, or of what nobody can know."""
+    """Values that are within their bounds or unknown produce no finding."""
     assert [finding for check in checks.CHECKS for finding in check(facts)] == []
 
 
@@ -159,7 +159,7 @@ def test_non_wal_journal_is_reported(connection: sqlite3.Connection) -> None:
 def test_integrity_check_is_time_limited(
     connection: sqlite3.Connection, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """A database too large to look at in time is not reported as damaged, and its connection goes on."""
+    """A database too large to check in time is not reported as damaged, and its connection stays usable."""
     connection.execute("CREATE TABLE t (x)")
     connection.execute(
         "WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x+1 FROM n LIMIT 20000) INSERT INTO t SELECT x FROM n"
@@ -192,7 +192,7 @@ def test_missing_mount_table_reports_nothing(monkeypatch: pytest.MonkeyPatch, tm
 
 
 def test_missing_wal_file_counts_as_small(tmp_path: Path) -> None:
-    """A database that nobody has open has no log."""
+    """A database that no process has open has no write-ahead log."""
     assert list(checkup.log_size(str(tmp_path / "q.db"))) == []
 
 

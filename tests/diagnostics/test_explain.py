@@ -301,7 +301,7 @@ def test_reasons_go_through_all_rules_in_order() -> None:
     ids=["paused", "full", "rate", "empty", "nobody", "free", "busy"],
 )
 def test_queue_status_explains_what_blocks_it(queue: QueueStats, words: str) -> None:
-    """A queue that stands still is told why, and one that goes how busy its workers are."""
+    """A blocked queue gets the reason, and an active queue gets its workers' utilization."""
     common = {"host": "h", "pid": 1, "pool": "threads", "concurrency": 4, "version": "1", "started_at": 0}
     workers = [
         WorkerInfo(id="w1", queues=["q"], running=1, **common),  # type: ignore[arg-type]

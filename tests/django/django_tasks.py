@@ -1,4 +1,4 @@
-"""Tasks of Django's framework, to be imported when Django has its settings."""
+"""Django tasks, to be imported after Django is configured."""
 
 from __future__ import annotations
 

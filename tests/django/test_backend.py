@@ -1,4 +1,4 @@
-"""The backend of Django's Tasks framework, and the example for it, whose settings Django has here."""
+"""The backend for Django's Tasks framework, tested with the settings of its example project."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ Settings = Callable[..., AbstractContextManager[App]]
 
 @pytest.fixture(scope="session")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
-    """The example, with a database of its own."""
+    """Set up the example with a separate database."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("DATABASE", str(tmp_path_factory.mktemp("site") / "shop.db"))
         patch.delenv("TASKMQ_URL", raising=False)
@@ -84,7 +84,7 @@ def work_off(app: App) -> None:
 
 
 def test_example_project_runs(site: Any) -> None:
-    """Who signs up is checked by a worker, in a child process that sets Django up anew, and it ends well on SIGTERM."""
+    """A worker checks each sign-up in a child process that sets up Django again, and exits cleanly on SIGTERM."""
     from django.test import Client
 
     client = Client(headers={"host": "localhost"})
@@ -263,7 +263,7 @@ def test_signals_fire_and_stale_connections_close(tasks: Any, backend: Settings)
 
 
 def test_django_priority_order_is_preserved(site: Any) -> None:
-    """The order of Django's priorities is kept, and 0 has a level of its own above; each level leads back to itself."""
+    """Django's priorities keep their order, 0 has a separate level, and each level converts back to itself."""
     from taskmq.django.mapping import from_priority, to_priority
 
     levels = [to_priority(priority) for priority in range(-100, 101)]

@@ -1,4 +1,4 @@
-"""docs/deployments.md is true: its two versions of an app run side by side, in processes that are killed on the way."""
+"""Check docs/deployments.md by running its two app versions side by side and killing their processes."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ ROUNDS = 150
 
 
 class Site:
-    """Both versions of the page's shop in folders of their own, on one store."""
+    """Both versions of the page's shop, in separate folders, on one store."""
 
     def __init__(self, folder: Path) -> None:
         self.url = f"sqlite:///{folder}/q.db"

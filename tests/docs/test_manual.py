@@ -151,7 +151,7 @@ AROUND = {
 
 
 def run_as_shop(folder: Path, *parts: str) -> None:
-    """Run code as the module shop, in a process of its own: it sets up Django, Prometheus and the like."""
+    """Run code as the module shop in a subprocess, because it sets up global state such as Django or Prometheus."""
     (folder / "shop.py").write_text("\n".join(map(dedent, parts)))
     words, env = [sys.executable, "-c", "import shop"], {"PYTHONPATH": str(ROOT)}
     ran = subprocess.run(words, cwd=folder, env=env, capture_output=True, text=True, timeout=100, check=False)
@@ -200,7 +200,7 @@ def test_orders_of_the_page_are_stored_with_their_tasks(tmp_path: Path, monkeypa
 
 
 def test_the_tutorial_works(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whoever follows the tutorial sees an order done, finds one that failed, mends it, and has a day closed."""
+    """Following the tutorial completes an order, finds and fixes a failed one, and closes a day."""
     first, second = blocks("tutorial", "python")
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend(tmp_path)

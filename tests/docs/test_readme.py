@@ -1,4 +1,4 @@
-"""The README is true."""
+"""Check the examples and claims in the README."""
 
 from __future__ import annotations
 

@@ -14,7 +14,7 @@ def greet(execution: Execution) -> str:
 
 
 def wait(execution: Execution) -> str:
-    """So many milliseconds, unless it is told to stop."""
+    """Sleep for the given milliseconds, unless the task is cancelled."""
     end = time.monotonic() + execution.payload / 1000
     while time.monotonic() < end and not execution.cancelled:
         time.sleep(0.01)

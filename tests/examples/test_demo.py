@@ -1,4 +1,4 @@
-"""The demo: it runs to its end, judges itself, and its picture shows what it tells."""
+"""The demo completes, verifies its own run, and draws a picture that matches its output."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def test_correct_run_reports_no_errors() -> None:
 
 
 def test_incorrect_run_reports_errors() -> None:
-    """Steps out of order or at once, and a card that was not given up, are faults."""
+    """The demo reports steps that are out of order or overlap, and a card that was not given up."""
     good = story()
     swapped = [
         replace(bar, label={"A pack": "A label", "A label": "A pack"}.get(bar.label, bar.label)) for bar in good.bars

@@ -1,4 +1,4 @@
-"""The examples for web frameworks, with their own test clients, and workers in processes of their own."""
+"""The web framework examples, with their test clients and with workers in subprocesses."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ Load = Callable[[str], Any]
 
 @pytest.fixture
 def load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Load]:
-    """Import an example anew, with a store of its own."""
+    """Import a fresh copy of an example, with a separate store."""
     monkeypatch.setenv("TASKMQ_URL", f"sqlite:///{tmp_path}/q.db")
     loaded = []
 
@@ -41,7 +41,7 @@ def wait(example: Any, place: str) -> None:
 
 @contextmanager
 def worker(*command: str) -> Iterator[None]:
-    """A worker in a process of its own, which ends well when it is told to."""
+    """Run a worker in a subprocess, and check that it exits cleanly."""
     process = subprocess.Popen([sys.executable, "-m", *command], cwd=ROOT)
     try:
         yield
@@ -52,7 +52,7 @@ def worker(*command: str) -> Iterator[None]:
 
 
 def test_fastapi_example_runs_task(load: Load) -> None:
-    """A route enqueues, a worker works, the status route tells how it ended, and what is no task is not found."""
+    """A route enqueues a task, the status route reports its outcome, and an unknown id is not found."""
     example = load("examples.with_fastapi")
     with TestClient(example.api) as client:
         with worker("taskmq", "worker", "examples.with_fastapi:tasks"):

@@ -1,4 +1,4 @@
-"""The permits example: the whole of it on its sample, and a verifier that is not fooled."""
+"""The permits example runs on its sample, and its verifier detects wrong results."""
 
 from __future__ import annotations
 

@@ -77,7 +77,7 @@ def server(command: list[str], tmp_path_factory: pytest.TempPathFactory) -> Iter
 
 
 def begun(server: Running, key: str, ms: int) -> str:
-    """A task that runs for so long."""
+    """Start a task that runs for the given time."""
     task_id: str = server.submit(key, handler="wait", payload=ms)["task_id"]
     until(lambda: server.task(task_id)["state"] == "RUNNING")
     return task_id
@@ -114,7 +114,7 @@ def test_a_running_task_is_cancelled(server: Running) -> None:
 
 
 def test_a_task_outlives_its_connection(server: Running) -> None:
-    """The worker comes back, goes on with the same attempt, and is heard of often enough to stay."""
+    """The worker reconnects, continues the same attempt, and sends enough heartbeats to stay connected."""
 
     def connected() -> set[Connection]:
         return set(server.application.hub.connections)

@@ -93,7 +93,7 @@ def test_steps_derive_options_from_known_arguments(app: App) -> None:
 
 
 def test_schedules_derive_options_except_key(app: App) -> None:
-    """Each tick is a task of its own, whatever key its handler gives."""
+    """Each tick creates a separate task, whatever key its handler computes."""
 
     @app.every("1h")
     @app.task(name="tidy", limit=lambda keep: Limit(f"keep{keep}", 1), key="tidy")

@@ -91,7 +91,7 @@ def test_log_records_carry_the_task(caplog: pytest.LogCaptureFixture) -> None:
 
 
 class Label(str):
-    """Text of a class of its own, as template engines have."""
+    """A str subclass, like those of template engines."""
 
 
 @pytest.mark.parametrize("pool", ["threads", "solo"])
@@ -155,7 +155,7 @@ def test_forked_child_does_not_report_outcome(tmp_path: Path) -> None:
 @pytest.mark.parametrize("pool", ["threads", "asyncio"])
 @pytest.mark.parametrize("waits", [False, True])
 def test_child_forked_by_coroutine_exits_on_return_or_await(tmp_path: Path, pool: str, waits: bool) -> None:
-    """The new process does not go on with the worker's event loop and everybody's coroutines."""
+    """A forked process does not continue the worker's event loop and its coroutines."""
     app = App(f"sqlite:///{tmp_path}/q.db")
 
     @app.task
@@ -165,7 +165,7 @@ def test_child_forked_by_coroutine_exits_on_return_or_await(tmp_path: Path, pool
             if waits:
                 await asyncio.sleep(0)
             return "child"
-        return f"parent of {os.waitpid(child, 0)[1]}"  # noqa: ASYNC222  # it ends at once
+        return f"parent of {os.waitpid(child, 0)[1]}"  # noqa: ASYNC222 # the child exits immediately
 
     handle = forks.enqueue()
     with app.worker(pool=pool, concurrency=1) as worker:

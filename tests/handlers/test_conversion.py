@@ -1,4 +1,4 @@
-"""What msgspec does not know, and what JSON cannot tell apart."""
+"""Conversion of types that msgspec does not support or that JSON cannot distinguish."""
 
 from __future__ import annotations
 

@@ -387,7 +387,7 @@ def test_none_result_is_not_stored() -> None:
 
 
 def test_a_result_of_another_type_is_kept_as_it_is() -> None:
-    """A wrong return annotation costs nobody a result."""
+    """A wrong return annotation does not lose the result."""
     signature = result_of(int)
     assert signature.encode_result("text") == b'"text"'
     assert signature.decode_result("text") == "text"
@@ -408,7 +408,7 @@ def two(x: int | str, y: bool = False) -> None: ...
 
 @pytest.mark.parametrize("args", [(1,), ("ä", True), (2**70,)], ids=["int", "text", "long"])
 def test_fast_path_encoding_matches_checked_encoding(args: tuple[Any, ...]) -> None:
-    """Plain values that fit their annotations are encoded at once, to the same bytes."""
+    """Plain values that match their annotations are encoded directly, to the same bytes."""
     signature = Signature("m.f", two)
     wire_args, wire_kwargs = signature.encode(args, {})
     assert signature.body(args) == envelope.encode(envelope.Envelope(args=wire_args, kwargs=wire_kwargs))

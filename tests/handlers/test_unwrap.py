@@ -1,4 +1,4 @@
-"""Handlers under decorators: what can be called can be enqueued."""
+"""Decorated handlers accept the same arguments when enqueued as when called."""
 
 from __future__ import annotations
 
@@ -155,7 +155,7 @@ def test_passthrough_decorator_keeps_argument_checks(function: Any) -> None:
 
 
 def test_schedule_can_omit_injected_arguments() -> None:
-    """Only what nobody brings is missing."""
+    """An argument is missing only if neither the caller nor a decorator supplies it."""
     with App("memory://") as app:
 
         @app.every("1h")

@@ -1,4 +1,4 @@
-"""Cells that are easily taken for another value than the one that is meant."""
+"""Coercion of cells whose values are easily misread."""
 
 from __future__ import annotations
 

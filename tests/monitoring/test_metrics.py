@@ -1,4 +1,4 @@
-"""What Prometheus reads, and the rules and pictures made of it."""
+"""Prometheus metrics, and the alert rules and dashboards built on them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Dead tasks, as Sentry gets them."""
+"""How dead tasks are reported to Sentry."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tasks that move from one store to another, by a move that is killed on its way and repeated."""
+"""Moving tasks between stores, including moves that are killed and repeated."""
 
 from __future__ import annotations
 
@@ -180,7 +180,7 @@ def test_move_can_be_killed_anywhere(tmp_path: Path) -> None:
 
 
 def test_two_moves_into_a_store_do_not_run_at_once(tmp_path: Path) -> None:
-    """While another move goes on, a second one gives up and has changed nothing."""
+    """A second move fails without changes while another one is in progress."""
     clock = FakeClock()
     old, new = (moving(STORES["memory"](clock, tmp_path)) for _ in range(2))
     begin([old], clock)

@@ -112,7 +112,7 @@ def services(image: Path, tmp_path: Path) -> Iterator[dict[str, str]]:
 
 
 def answer(address: str) -> int:
-    """The status of a page, as soon as there is somebody who answers."""
+    """Return a page's status once the server responds."""
     for _ in range(600):
         try:
             with urlopen(f"http://{address}", timeout=10) as response:
@@ -125,7 +125,7 @@ def answer(address: str) -> int:
 
 
 def test_compose_services_work(services: dict[str, str], image: Path) -> None:
-    """The worker runs the example's tasks, the server is ready, the dashboard asks who somebody is."""
+    """The worker runs the example's tasks, the server is ready, and the dashboard requires sign-in."""
     with App(services["url"]) as app:
         report = app.ref("examples.reports.app.import_sales", queue="reports").enqueue().result(timeout=60)
         assert "sales" in str(report)

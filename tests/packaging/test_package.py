@@ -1,4 +1,4 @@
-"""The package, as somebody gets it who has no checkout."""
+"""The built package, installed without a checkout."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Cron expressions in time zones: the answers around changes of the clocks, and a brute force that agrees."""
+"""Cron expressions around daylight saving changes, compared with a brute-force implementation."""
 
 from __future__ import annotations
 

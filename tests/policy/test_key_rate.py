@@ -1,4 +1,4 @@
-"""The bucket of a key's rates: never a start too many, never a token left lying."""
+"""A key's token bucket never allows too many starts and never wastes a token."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ pauses = st.lists(st.integers(0, 3 * SECOND), min_size=1, max_size=40)
 
 
 def _greedy(rate: Rate, pauses: list[int]) -> tuple[list[int], list[int]]:
-    """Start all that may start at each look; when the starts were, and the looks."""
+    """Start every allowed task at each poll. Return the times of the starts and of the polls."""
     now, booked, starts, looks = 5 * SECOND, 0, [], []
     for pause in pauses:
         now += pause
@@ -34,7 +34,7 @@ def _greedy(rate: Rate, pauses: list[int]) -> tuple[list[int], list[int]]:
 
 @given(rates, pauses)
 def test_no_window_has_more_starts_than_the_rate_allows(rate: Rate, pauses: list[int]) -> None:
-    """In any time t at most burst + t * count / per tasks start, whenever somebody asks."""
+    """In any interval t at most burst + t * count / per tasks start, regardless of when claims occur."""
     starts, _ = _greedy(rate, pauses)
     for first, begin in enumerate(starts):
         for last in range(first, len(starts)):

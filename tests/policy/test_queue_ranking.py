@@ -1,4 +1,4 @@
-"""Claims that open the first few of very many queues take what one takes that opens them all."""
+"""A claim that opens only the first few of many queues picks the same tasks as one that opens all."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def _taken(picks: Sequence[claim.Pick]) -> list[tuple[str, claim.Key, float]]:
 @settings(max_examples=size(150, 500), derandomize=True, deadline=None)
 @given(QUEUES, st.integers(1, 6))
 def test_top_ranked_queues_give_same_claims_as_all(wanted: list[Wanted], n: int) -> None:
-    """Tasks, their order and what is written back are the same, whoever was idle, served most or is more urgent."""
+    """The picks, their order and the stored state are the same for any mix of idle, busy and urgent queues."""
     want = _taken(claim.choose([_queue(number, one) for number, one in enumerate(wanted)], n))
     queues = [_queue(number, one) for number, one in enumerate(wanted)]
     got: list[claim.Pick] = []

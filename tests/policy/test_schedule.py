@@ -1,4 +1,4 @@
-"""What becomes of a schedule's ticks: decisions on one that stands still while the test turns the clock."""
+"""Decisions about a schedule's ticks, with a fake clock."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def kept(decided: Decided) -> Schedule:
 
 @pytest.mark.parametrize(("misfire", "hourly", "each_minute"), [("once", 1, 1), ("all", 1, 60), ("skip", 0, 1)])
 def test_missed_ticks_follow_misfire_policy(misfire: Misfire, hourly: int, each_minute: int) -> None:
-    """Nobody was there from 02:30:30 to 03:30:30: the newest is made up, or all of them, or what is not late."""
+    """After downtime from 02:30:30 to 03:30:30, the misfire rule runs the newest tick, all ticks, or those in time."""
     for trigger, expected in ((HOURLY, hourly), (EACH_MINUTE, each_minute)):
         schedule = made(Definition(task=TASK, trigger=trigger, misfire=misfire), at("02:30:30"))
         decided = look(schedule, at("03:30:30"))
@@ -135,7 +135,7 @@ def test_a_task_has_the_values_of_its_version() -> None:
 
 
 def test_jitter_delays_the_start() -> None:
-    """By the same span for everybody, below the jitter, and another one for another tick; ``next`` shows it."""
+    """The offset is the same in every process, below the jitter and different for each tick. ``next`` shows it."""
     definition = Definition(task=TASK, trigger=EACH_MINUTE, jitter=30 * SECOND)
     schedule = made(definition, at("01:00"))
     (message,) = look(schedule, at("01:01")).messages
@@ -182,7 +182,7 @@ def test_active_version_follows_live_workers() -> None:
 
 
 def test_rollback_applies_after_newer_workers_exit() -> None:
-    """v1 comes while v2 still lives: somebody looks each minute, and v1 counts from when v2 has left."""
+    """If v1 starts while v2 is alive, the schedule is checked each minute, and v1 applies once v2 has left."""
     one = Definition(task=TASK, trigger=EACH_MINUTE, misfire="all")
     two = Definition(task=TASK, trigger=Cron("0 0 1 1 *"))
     v1, v2 = one.digest(), two.digest()
@@ -293,7 +293,7 @@ def test_an_interval_counts_from_the_epoch() -> None:
 
 
 def test_one_off_schedule_fires_once() -> None:
-    """Also when it had just passed; then nobody looks at it any more."""
+    """Even if the time has only just passed. Afterwards the schedule is not checked again."""
     for begin in ("00:59", "01:00:01"):
         schedule = made(Definition(task=TASK, trigger=Once(at("01:00"))), at(begin))
         decided = look(schedule, at("01:00:01"))

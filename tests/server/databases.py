@@ -1,4 +1,4 @@
-"""Databases for servers under test: one of each kind, each empty."""
+"""Create an empty database of each kind for servers under test."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What servers say in tests, held to the documents in which they describe themselves."""
+"""Validate server responses against the server's OpenAPI document and message schemas."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ WORKER = schema.document(Settings(database_url="sqlite://"))
 API = json.loads(OPENAPI)
 _PATHS = {re.compile(re.sub(r"\{\w+\}", "[^/]+", path) + r"\Z"): path for path in sorted(API["paths"])}
 _OF_LIBRARY = (1002, 1007, 1009)
-"""Codes with which the WebSocket library closes by itself, with words of its own."""
+"""Close codes that the WebSocket library sends itself, with its own reasons."""
 
 
 def closed(value: Any) -> Any:

@@ -1,4 +1,4 @@
-"""A real server in this process, on a thread of its own, and what tests say to it."""
+"""A real server on a thread of this process, with helpers to send it requests."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class Running:
         async def serve() -> None:
             self.loop = asyncio.get_running_loop()
             task = asyncio.create_task(self.server.serve(sockets=[listening]))
-            while not self.server.started and not task.done():  # noqa: ASYNC110 - uvicorn tells nobody
+            while not self.server.started and not task.done():  # noqa: ASYNC110 - uvicorn has no event for this
                 await asyncio.sleep(0.01)
             self._up.set()
             await task
@@ -92,7 +92,7 @@ class Running:
         return made.token, place.environment_id
 
     def tenant(self, name: str) -> Running:
-        """The same server, seen from an environment of its own."""
+        """Return a view of the same server for a new environment."""
         return self.seen_by(*self.grant(environment=name))
 
     def seen_by(self, token: str, environment: str) -> Running:

@@ -1,4 +1,4 @@
-"""A node in virtual time: connections that claim again at once, statements that take 10 ms, a driver that polls."""
+"""Simulate a node in virtual time: connections that claim continuously, 10 ms queries and a polling driver."""
 
 from __future__ import annotations
 

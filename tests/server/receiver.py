@@ -64,7 +64,7 @@ class Receiver:
                 self.send_response(status)
                 for name, value in {**fields, "Content-Length": str(len(content))}.items():
                     self.send_header(name, value)
-                with suppress(ConnectionError):  # nobody waits any more
+                with suppress(ConnectionError):  # the sender has stopped waiting
                     self.end_headers()
                     self.wfile.write(content)
 

@@ -1,4 +1,4 @@
-"""A process that decides ticks, by a clock of its own: a server's, or a worker's of the library.
+"""Run a server or a library worker that fires ticks by a shifted clock.
 
 python -m tests.server.scheduler_process server|worker URL NAMESPACE CLOCK
 """

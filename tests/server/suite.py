@@ -1,7 +1,7 @@
-"""A server for the conformance suite: one for all scenarios of a process, with an environment for each place.
+"""A server for the conformance suite, shared by a process's scenarios, with one environment for each test location.
 
-The store behind an environment has the scenario's clock. What a server does by itself twice a second – ended leases,
-due tasks, old records – it does here when a scenario asks for it; and it empties an environment, which no token can.
+The store behind an environment uses the scenario's clock. Maintenance, which normally runs twice a second, runs only
+when a scenario requests it. This server can also empty an environment, which no token can do.
 """
 
 from __future__ import annotations

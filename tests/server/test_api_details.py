@@ -1,4 +1,4 @@
-"""What the contract says in passing: places of faults, bounds of lists, what a history keeps, what a patch merges."""
+"""Details of the API contract: error locations, list bounds, history contents and patch merging."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def test_false_result_differs_from_no_result(own: Running, worker: Socket) -> No
 
 
 def test_rejected_finish_does_not_affect_rest_of_batch(own: Running, worker: Socket) -> None:
-    """Too large a result and a wrong field get errors of their own, and the third task succeeds."""
+    """An oversized result and an invalid field each get an error, and the third task succeeds."""
     for key in ("a", "b", "c"):
         own.submit(key)
     tasks = worker.claim(3)
@@ -119,7 +119,7 @@ def test_last_32_settles_are_idempotent(own: Running, worker: Socket) -> None:
 
 
 def test_lists_omit_tracebacks_and_flag_only_real_truncation(own: Running, worker: Socket) -> None:
-    """A message that ends in an ellipsis of its own is not marked as truncated."""
+    """A message that already ends in an ellipsis is not marked as truncated."""
     own.submit("k")
     failure = {"type": "a: b", "message": "c: and so on…", "traceback": "tb"}
     made = worker.take()
@@ -251,7 +251,7 @@ def test_submit_to_deleted_queue_fails_despite_cache(own: Running) -> None:
 
 
 def test_concurrent_submit_aborts_queue_deletion(own: Running, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The deletion is refused with 409, and the queue goes on taking tasks."""
+    """The deletion is rejected with 409, and the queue still accepts tasks."""
     made = own.http.post("/v1/queues", json={"name": "q"}).json()["data"]
     known = own.application.node.remembered(own.environment, made["queue_id"])
     assert known is not None

@@ -1,4 +1,4 @@
-"""Clients that stop in the middle, never read, or never stop: each is let go, and others notice nothing."""
+"""Clients that stall, never read or never stop are disconnected without affecting others."""
 
 from __future__ import annotations
 
@@ -129,7 +129,7 @@ def test_a_flood_of_pings_ends_a_connection(server: Running) -> None:
 
 
 def test_non_reading_worker_is_disconnected(tmp_path: Path) -> None:
-    """Its connection is closed once its answers cannot be written, and the server goes on serving others."""
+    """The connection is closed once responses cannot be written, and other clients are still served."""
     with running(tmp_path, write_stall=0.3, heartbeat_timeout=60.0) as own, line(own, room=4096) as made:
         uri = parse_uri(f"ws://{LOOPBACK}:{own.port}/v1/workers/connect")
         talk = ClientProtocol(uri, subprotocols=[SUBPROTOCOL])  # type: ignore[list-item]

@@ -1,4 +1,4 @@
-"""When bulk calls begin beside light ones, on a loop whose clock the test holds."""
+"""When bulk calls may start alongside light ones, on an event loop with a fake clock."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def begins(*calls: Call) -> list[int | None]:
 
 
 def test_bulk_is_not_throttled_without_light_application() -> None:
-    """Bulk calls do not give way to each other, to their own application's small calls, or to empty claims."""
+    """Bulk calls do not yield to each other, to their own application's small calls, or to empty claims."""
     small = [Call("idle", 0, 0, 9), Call("a", 1, 1, 9), Call("a", 1, 3, 9)]
     assert begins(*small, Call("a", 100, 2, 9), Call("b", 100, 4, 9)) == [0, 1, 3, 2, 4]
 
@@ -68,7 +68,7 @@ def test_bulk_waits_for_all_steps_of_a_light_task() -> None:
 
 
 def test_bulk_calls_take_turns() -> None:
-    """Beside a light application they go one at a time, round the applications and their kinds of work."""
+    """While a light application is active, bulk calls run one at a time, rotating over applications and kinds."""
     bulk = [Call("a", 100, 1, 5), Call("a", 100, 2, 5), Call("a", 100, 3, 5, "steps"), Call("b", 100, 4, 5)]
     assert begins(Call("light", 1, 0, 7), *bulk) == [0, 10, 25, 15, 20]
 

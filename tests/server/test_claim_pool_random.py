@@ -1,4 +1,4 @@
-"""The claim pool's invariants, by random programs against a store that is known."""
+"""Check the claim pool's invariants with random programs against a model store."""
 
 from __future__ import annotations
 
@@ -169,7 +169,7 @@ def run(seed: int, make: Callable[[], ClaimPool] = ClaimPool, steps: int = 400) 
         rng.choice(operations)()
     while world.flying:
         world.land()
-    for _ in range(200):  # everybody gets an answer in the end
+    for _ in range(200):  # every request is eventually answered
         if not world.alive:
             return
         world.now += 0.25

@@ -108,7 +108,7 @@ def test_u7_successful_claims_are_not_throttled_by_default(eager: bool) -> None:
 
 
 def test_empty_claims_are_limited_to_four_per_second() -> None:
-    """Whatever may have let others go wakes it four times; a task that arrives always does, at once."""
+    """An event that may unblock tasks wakes the request four times. A new task always wakes it immediately."""
     n = quiet()
     n.at(0.0, lambda: n.claim(Conn("c", "A")))
     for i in range(1, 9):
@@ -220,7 +220,7 @@ def test_u12_identical_claims_share_one_statement() -> None:
 
 
 def test_identical_claims_are_batched_in_arrival_order() -> None:
-    """Up to a hundred tasks in all, by arrival; whoever got none waits as after a statement of his own."""
+    """Up to 100 tasks are shared in arrival order. A request that gets none waits as after an empty query."""
     pool = ClaimPool()
     ids = []
     for conn, n, handler in (("a", 40, "h"), ("b", 40, "g"), ("c", 50, "h"), ("d", 20, "h"), ("e", 10, "h")):
@@ -308,7 +308,7 @@ def test_u16_wake_reaches_only_claims_on_its_queue() -> None:
 
 
 def test_failed_statement_frees_slot_and_is_not_cached() -> None:
-    """The next claim starts at once, and the queue is not taken for empty."""
+    """The next claim starts immediately, and the queue is not treated as empty."""
     pool, (first, second) = pool_with("c1", "c2")
     pool.poll(0.0)
     assert pool.fail(0.01, first, OSError()) == [Error(first, "UNAVAILABLE")]

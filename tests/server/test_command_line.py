@@ -1,4 +1,4 @@
-"""taskmq migrate, admin and server as people type them, and the example of the protocol."""
+"""The commands taskmq migrate, admin and server, and the protocol example."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def run(path: Path, *arguments: str, **more: str) -> tuple[int, str, str]:
 
 
 def run_apart(path: Path, *arguments: str, **more: str) -> tuple[int, str, str]:
-    """The same in a process of its own, where every warning is an error."""
+    """Run the command in a subprocess in which every warning is an error."""
     command = [sys.executable, "-W", "error", "-m", "taskmq", *arguments]
     done = subprocess.run(command, env={**environment(path), **more}, capture_output=True, text=True, timeout=60)
     return done.returncode, done.stdout, done.stderr
@@ -55,7 +55,7 @@ def migrated(tmp_path: Path) -> Path:
 
 @contextmanager
 def server(path: Path, *arguments: str, killed: bool = False) -> Iterator[tuple[subprocess.Popen[str], str]]:
-    """A server in a process of its own, started to ignore SIGINT, and its URL. ``killed``: the test ends it."""
+    """Run a server in a subprocess with SIGINT ignored, and yield its URL. With ``killed``, the test ends it."""
     ignoring = ["sh", "-c", """trap '' INT; exec "$0" "$@" """]
     command = [*ignoring, sys.executable, "-m", "taskmq", "server", "--http-addr", "127.0.0.1:0", *arguments]
     process = subprocess.Popen(command, env=environment(path), stdout=subprocess.PIPE, text=True)

@@ -1,4 +1,4 @@
-"""Two requests, servers or commands that change the same thing at the same time: none of them is lost."""
+"""Concurrent changes to one resource by two requests, servers or commands are never lost."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ def test_a_late_change_does_not_undo_a_newer_one(kind: str, tmp_path: Path) -> N
 
 
 def test_concurrent_cancels_both_succeed(server: Running, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Both see that nobody has asked yet; the first one's reason stays."""
+    """Both requests see no earlier cancellation, and the first one's reason is kept."""
     with Socket(server) as worker:
         worker.hello()
         server.submit("k")
@@ -134,7 +134,7 @@ def test_concurrent_bootstraps_both_succeed(server: Running, tmp_path: Path) -> 
 
 
 def test_token_is_not_rotated_during_revocation(server: Running, tmp_path: Path) -> None:
-    """Its scopes do not live on in a token that nobody knows of."""
+    """The token's scopes do not survive in an unknown successor."""
     with server.database.write() as connection:
         made = tenants.make_token(connection, server.environment, "old", [Grant("tasks:read")], None)
     words = ["token", "rotate", made.token_id, "--output", str(tmp_path / "new.json")]

@@ -1,4 +1,4 @@
-"""Servers and workers that decide the ticks of one place together, while some of them stand still or die."""
+"""Servers and workers fire the ticks of one store together while some of them freeze or die."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def environment(url: str) -> str:
 
 @pytest.mark.parametrize(("store", "crew"), [("postgresql", "server worker " * 3), ("redis", "worker worker")])
 def test_tick_creates_one_task_across_nodes(store: str, crew: str, tmp_path: Path) -> None:
-    """Clocks are ten minutes apart; who decides the ticks is stopped for some of them, goes on, and is killed."""
+    """With clocks ten minutes apart, the process that fires ticks is frozen, resumed and killed."""
     if store == "redis":
         url, namespace = redis_server().url(f"{uuid4().hex}:"), "default"
     else:

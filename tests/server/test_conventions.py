@@ -1,4 +1,4 @@
-"""What holds for every request: which check answers first, what limits say, what others may not see."""
+"""Rules for every request: the order of checks, limit errors, and isolation between tenants."""
 
 from __future__ import annotations
 
@@ -130,7 +130,7 @@ def test_write_is_retried_during_store_outage(own: Running) -> None:
         assert (task.state, task.duplicate) == ("QUEUED", False)
 
 
-# ── what ends an execution that nobody finishes ──
+# ── executions that the worker never finishes ──
 
 
 def test_an_attempt_beyond_its_timeout_ends_as_a_retry_would(own: Running) -> None:
@@ -161,7 +161,7 @@ def test_a_task_beyond_its_deadline_is_expired(own: Running) -> None:
 
 
 def test_progress_is_answered_like_a_renewal(own: Running, worker: Socket) -> None:
-    """Of two reports within a second the first one is stored at once, and the last one with the task's end."""
+    """Of two reports within a second, the first is stored immediately and the last when the task finishes."""
     own.submit("k")
     task = worker.take()
     for done in (1, 2):  # the second one within a second: merged, and answered all the same
@@ -199,7 +199,7 @@ def test_progress_is_answered_like_a_renewal(own: Running, worker: Socket) -> No
     ],
 )
 def test_invalid_message_error_names_field(server: Running, kind: str, fields: dict[str, Any], place: str) -> None:
-    """The error names the faulty field, and the connection goes on."""
+    """The error names the invalid field, and the connection stays open."""
     with Socket(server) as worker:
         worker.hello()
         reply = worker.ask(kind, **fields)

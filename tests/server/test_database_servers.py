@@ -1,4 +1,4 @@
-"""A node on PostgreSQL and on MariaDB: locks that others hold, fair turns over wss://, the example."""
+"""A node on PostgreSQL and MariaDB: lock contention, fairness over wss://, and the example."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def secure(own: Running, tmp_path: Path, certificate: tuple[str, str]) -> Iterat
 
 @contextmanager
 def locked(own: Running, *statements: str) -> Iterator[None]:
-    """Somebody else's transaction, which holds what these statements lock."""
+    """Hold the locks of these statements in another transaction."""
     with own.database.engine.connect() as connection:
         for statement in statements:
             connection.execute(text(statement))
@@ -158,7 +158,7 @@ async def worker(own: Running, secret: str, name: str) -> ClientConnection:
 
 
 async def claim_on(link: ClientConnection, queue: str, until: asyncio.Event) -> None:
-    """Claim again at once, as long as there is something."""
+    """Keep claiming until no tasks are left."""
     ref = 0
     while not until.is_set():
         ref += 1
@@ -180,7 +180,7 @@ class Watched(ClaimPool):
 
 
 def watch(own: Running, slots: int) -> Watched:
-    """Put a pool in place whose turns can be seen, while nobody claims."""
+    """Install a claim pool that records its turns, while no claim is running."""
     pool = Watched(slots=slots, t0=time.monotonic())
     pool.turns = []
     own.application.node.claims.pool = pool
@@ -188,7 +188,7 @@ def watch(own: Running, slots: int) -> Watched:
 
 
 class WorkerGroup(NamedTuple):
-    """So many connections of an application at a node; each claims from one of these queues."""
+    """An application's connections to a node. Each claims from one of these queues."""
 
     node: Running
     secret: str
@@ -207,7 +207,7 @@ async def claiming(groups: Sequence[WorkerGroup], over: Callable[[], bool]) -> N
                 links += [(link, queues[i % len(queues)]) for i, link in zip(numbers, made, strict=True)]
         done = asyncio.Event()
         claims = [asyncio.create_task(claim_on(link, queue, done)) for link, queue in links]
-        while not over():  # noqa: ASYNC110 - nobody tells of a turn
+        while not over():  # noqa: ASYNC110 - there is no event for a turn
             await asyncio.sleep(0.01)
         done.set()
         await asyncio.gather(*claims)
@@ -215,7 +215,7 @@ async def claiming(groups: Sequence[WorkerGroup], over: Callable[[], bool]) -> N
 
 
 def check_turns(pool: Watched) -> None:
-    """While an application waits, nobody else has two turns."""
+    """Check that no other application gets two turns while one is waiting."""
     for (last, before), (now, able) in pairwise(pool.turns):
         assert now != last or before & able == {now}, "two turns, while the other one waited for both"
 
@@ -277,7 +277,7 @@ def test_hanging_claims_do_not_block_other_applications(own: Running, monkeypatc
         hanging[0].ref = 20
         assert hanging[0].ask("finish", outcome="success", **token(held))["type"] == "finished"
         (again,) = hanging[0].claim(1, "C0")
-        assert again["epoch"] <= 2  # what was taken for nobody has come back
+        assert again["epoch"] <= 2  # tasks claimed for closed connections were handed back
 
 
 # ── the example ──

@@ -1,4 +1,4 @@
-"""What is the same content for an idempotency key: the canonical text, byte by byte."""
+"""The canonical encoding that decides whether an idempotency key's content is the same."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Namespaces and environments over HTTP: who makes and deletes them, what goes with them; how long the audit stays."""
+"""Creating and deleting namespaces and environments over HTTP, and audit log retention."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ HOURLY = {"task": {"queue": "initial", "handler": "h"}, "trigger": {"type": "int
 
 @pytest.fixture
 def owner(server: Running, request: pytest.FixtureRequest) -> Iterator[Running]:
-    """An application of a test, seen by somebody who manages its environments and their tokens."""
+    """Return a view of a new application, with a token that manages its environments and their tokens."""
     name = "".join(c if c.isalnum() else "-" for c in request.node.name)[:100]
     scopes = map(Grant, (*BOOTSTRAP, "tokens:manage", "environments:manage"))
     seen = server.seen_by(*server.grant(*scopes, application=name, namespace=name))
@@ -36,7 +36,7 @@ def owner(server: Running, request: pytest.FixtureRequest) -> Iterator[Running]:
 
 
 def staging(owner: Running) -> Running:
-    """A new environment of the application, with a queue, seen with a token of its own."""
+    """Create an environment with a queue, and return a view with that environment's token."""
     made = owner.http.post("/v1/environments", json={"namespace": owner.environment, "environment": "staging"})
     there = made.json()["data"]["environment_id"]
     token = make(owner, *({"scope": scope} for scope in BOOTSTRAP), environment_id=there)["token"]
@@ -119,7 +119,7 @@ def test_token_cannot_delete_own_environment(owner: Running) -> None:
 
 
 def test_concurrent_submit_prevents_environment_deletion(owner: Running, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whoever publishes between the look and the end has his task, and its queue takes further ones."""
+    """A task enqueued between the check and the deletion is kept, and its queue still accepts tasks."""
     staged = staging(owner)
     store = staged.store
     close = store.close_queue
@@ -139,7 +139,7 @@ def test_concurrent_submit_prevents_environment_deletion(owner: Running, monkeyp
 
 
 def test_namespace_belongs_to_application_until_deleted(server: Running, owner: Running) -> None:
-    """It is made once, belongs to nobody else, stays while it has environments, and then its name is free."""
+    """A namespace is created once, has one owner, stays while it has environments, and then frees its name."""
     http, name = owner.http, f"lab-{owner.environment}"
     first, again = (http.post("/v1/namespaces", json={"namespace": name}) for _ in range(2))
     assert (first.status_code, again.status_code) == (201, 200)

@@ -1,4 +1,4 @@
-"""What of the loss-point table no proxy can show: dead sockets, killed nodes, the lost answer to a COMMIT."""
+"""Loss points that a proxy cannot simulate: dead sockets, killed nodes and a lost response to COMMIT."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ TASK = {"queue": "initial", "handler": "h"}
 
 @contextmanager
 def locked(own: Running) -> Iterator[None]:
-    """Nobody can write to the database."""
+    """Block all writes to the database."""
     path = Url(own.settings.database_url).path
     with closing(sqlite3.connect(path, isolation_level=None)) as lock:
         lock.execute("BEGIN IMMEDIATE")
@@ -137,7 +137,7 @@ def test_database_error_on_hello_closes_with_retryable_code(alone: Running) -> N
 
 
 def test_a_killed_node_loses_nothing(tmp_path: Path) -> None:
-    """Its started task goes on elsewhere; what was reserved comes back, by resume or by its time, without blame."""
+    """The started task continues on another node. Reserved tasks return on resume or expiry and use no attempt."""
     where = environment(tmp_path)["TASKMQ_DATABASE_URL"]
     with running(tmp_path, database_url=where, node="n2") as own:
         for key in ("started", "unheard", "orphan"):

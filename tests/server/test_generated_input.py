@@ -1,4 +1,4 @@
-"""The OpenAPI document drives requests to every route: whatever comes, it is never a bug of ours."""
+"""Requests generated from the OpenAPI document never cause an internal error on any route."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
 
 def made(schema: dict[str, Any], components: dict[str, Any], rng: random.Random, depth: int = 0) -> Any:
-    """A value of a schema, or, every now and then, one that is none."""
+    """Generate a value for a schema, which is occasionally invalid."""
     if rng.random() < 0.15 or depth > 6:
         return rng.choice(ODD)
     if "$ref" in schema:

@@ -1,4 +1,4 @@
-"""The API over HTTP: conventions, idempotency, tasks, queues, and what is refused."""
+"""The HTTP API: conventions, idempotency, tasks, queues and errors."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def test_idempotency_key_deduplicates_submits(own: Running) -> None:
 
 @pytest.mark.parametrize("more", [{}, {"key_ttl_ms": 86_400_000 * 8}], ids=["", "key_ttl"])
 def test_timeout_and_trace_do_not_affect_idempotency(own: Running, more: dict[str, int]) -> None:
-    """With another one it is a repeat, sent alone or in a batch; what differs beside is named."""
+    """A request that differs only in this is a repeat, alone or in a batch. Any other difference is named."""
     trace = {"traceparent": f"00-{'1' * 32}-{'2' * 16}-01"}
     bodies = [{**TASK, **more, **other} for other in ({"timeout_ms": 5000}, {}, {"timeout_ms": 6000, **trace})]
     first, *others = [post(own, body, "k") for body in bodies]
@@ -183,7 +183,7 @@ def test_quotes_are_part_of_idempotency_key(own: Running) -> None:
 def test_a_header_given_twice_is_refused(
     own: Running, name: str, values: tuple[str, str], refused: tuple[int, str, str | None]
 ) -> None:
-    """Nobody can tell which of the two is meant."""
+    """The request is ambiguous, so it is rejected."""
     sent = {"Idempotency-Key": "k", **JSON, "Authorization": f"Bearer {own.token}"}
     lines = [(key, value) for key, value in sent.items() if key != name]
     twice = [(name, value or sent[name]) for value in values]
@@ -200,7 +200,7 @@ def test_unsupported_content_type_or_encoding_returns_415(server: Running) -> No
 
 
 def test_oversized_body_or_payload_returns_413(server: Running) -> None:
-    """A body above 1 MiB, sent at once or in chunks, and a payload above 256 KiB are refused with 413."""
+    """A body above 1 MiB, whole or chunked, and a payload above 256 KiB are rejected with 413."""
     big = json.dumps({**TASK, "payload": "x" * 1_048_576})
     assert error(post(server, big))[:2] == (413, "PAYLOAD_TOO_LARGE")
     chunks = iter([big[:600_000].encode(), big[600_000:].encode()])
@@ -234,7 +234,7 @@ def test_task_of_other_environment_returns_404(server: Running, own: Running) ->
 
 
 def test_batch_returns_status_per_item(own: Running) -> None:
-    """Each item has a status of its own, and a refused one keeps no other from being accepted."""
+    """Each item has its own status, and a rejected item does not affect the others."""
     items = [
         {"idempotency_key": "a", **TASK},
         {"idempotency_key": "a", **TASK},

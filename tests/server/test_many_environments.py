@@ -1,4 +1,4 @@
-"""One server for very many environments: what they share, and which of them it looks after."""
+"""One server with many environments: shared resources and maintenance."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.support.waiting import until
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_environments_share_connections_and_nothing_else(kind: str, tmp_path: Path) -> None:
-    """Twenty need as many open files as two; each has its own tasks and news, and one look finds where some are due."""
+    """Twenty environments use as many files as two. Their tasks are separate, and one query finds all due work."""
     url = database(kind, tmp_path)
     migrations.up(url)
 

@@ -1,4 +1,4 @@
-"""The numbered steps of a database: stops on the way, a step that is yet to come, two programs at once."""
+"""Server migrations: intermediate versions, a future step and concurrent runs."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def url(request: pytest.FixtureRequest, tmp_path: Path) -> str:
 
 
 def test_every_way_up_and_down_leads_to_the_same_tables(url: str) -> None:
-    """Whoever stops at a step, or goes back to it, and then goes on has what a new database has."""
+    """Stopping at a step or returning to it, and then continuing, gives the schema of a new database."""
     assert migrations.up(url) == migrations.LATEST
     new = shape(url)
     for step in range(migrations.LATEST):
@@ -100,7 +100,7 @@ def test_the_statements_can_be_run_by_hand(url: str) -> None:
 
 
 def test_interrupted_migration_is_completed(url: str) -> None:
-    """As an interruption leaves it on MariaDB, where each table is there at once."""
+    """An interruption leaves such a state on MariaDB, which commits each table immediately."""
     statements = migrations.statements(url)
     run_by_hand(url, statements[: len(statements) // 3])
     assert migrations.up(url) == migrations.LATEST

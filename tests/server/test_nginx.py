@@ -49,9 +49,9 @@ def nginx(path: Path, *servers: str) -> Iterator[str]:
 
 
 class Load:
-    """Somebody who submits all the time, and a worker of five slots; both through this URL.
+    """A continuous submitter and a worker with five slots, both using this URL.
 
-    ``taken``: tasks whose submit was answered; ``done``: those that have run.
+    ``taken`` holds the tasks whose submit was acknowledged, and ``done`` those that have run.
     """
 
     def __init__(self, url: str, credentials: str, *, tries: int) -> None:
@@ -122,7 +122,7 @@ def test_restarting_one_server_after_the_other_refuses_no_submit(tmp_path: Path)
 
 @pytest.mark.parametrize("kind", ["postgresql", "mariadb"])
 def test_killed_server_loses_no_tasks(kind: str, tmp_path: Path) -> None:
-    """Whatever it has taken runs once: its worker goes on at the other server, where no lease has to end first."""
+    """Every accepted task runs once, because the worker resumes on the other server without losing a lease."""
     where = "--database", database(kind, tmp_path)
     credentials, ports = place(tmp_path, *where), [free_port(), free_port()]
     with ExitStack() as stack:

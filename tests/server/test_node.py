@@ -70,7 +70,7 @@ def test_two_nodes_share_one_database(tmp_path: Path) -> None:
 def test_work_of_one_node_wakes_the_workers_of_another(
     kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Also who has begun to wait while others did, for another queue. Nobody looks again by himself within a minute."""
+    """A claim that joined later for another queue is woken too. Polling is set to once a minute."""
     monkeypatch.setattr(listener, "WAIT_TIMEOUT", 60.0)
     where: dict[str, Any] = {"database_url": database(kind, tmp_path), "claim_cycle_ms": 60_000}
     with running(tmp_path, node="n1", **where) as one, running(tmp_path, node="n2", **where) as two:
@@ -80,7 +80,7 @@ def test_work_of_one_node_wakes_the_workers_of_another(
             for number, (worker, queue) in enumerate(((first, "initial"), (second, "later")), 1):
                 worker.hello()
                 worker.say(type="claim", ref=1, queues=[queue], n=1)
-                until(lambda: len(pool.hopeful()) == number)  # noqa: B023 - called at once
+                until(lambda: len(pool.hopeful()) == number)  # noqa: B023 - called immediately
             for worker, queue in ((second, "later"), (first, "initial")):
                 task = one.submit(queue, queue=queue)
                 assert [found["task_id"] for found in worker.answer(1)["tasks"]] == [task["task_id"]]

@@ -1,4 +1,4 @@
-"""Aging order over HTTP, with stored times: who goes first, and what stands behind it, in each database."""
+"""Aging order over HTTP, and the columns behind it, on each database."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def test_identical_claims_are_served_in_one_batch(
 ) -> None:
     """Each gets as many as it asked for, in the queue's order, and holds its own; a run stays in one pair of hands."""
     pool = own.application.node.claims.pool
-    monkeypatch.setattr(pool, "cycle", 60.0)  # nobody is told that there is nothing
+    monkeypatch.setattr(pool, "cycle", 60.0)  # no claim gets an empty response
     monkeypatch.setattr(pool, "per_conn_cycle", 100)
     with Socket(own) as first, Socket(own) as second, Socket(own) as third:
         workers = (first, second, third)
@@ -51,7 +51,7 @@ def test_identical_claims_are_served_in_one_batch(
 
 
 def due_ago(own: Running, task: dict[str, Any], seconds: float, other: dict[str, Any]) -> None:
-    """Make the first task due so long before the second one."""
+    """Make the first task due the given time before the second."""
     with own.database.write() as connection:
         find = text("SELECT available_at FROM taskmq_tasks WHERE id=:id")
         at = connection.execute(find, {"id": other["task_id"]}).scalar_one() - int(seconds * SECOND)
@@ -107,7 +107,7 @@ VALUES = "1000000000000000, 'x', 999999, 1, 5, 1, 0, 'h', 1, '{}'"
 
 
 def test_row_without_priority_defaults_to_0(server: Running) -> None:
-    """The table itself fills in both columns for whoever inserts without them."""
+    """The table computes both columns for an insert that omits them."""
     with server.database.write() as connection:
         connection.execute(text(f"INSERT INTO taskmq_tasks({COLUMNS}) VALUES ({VALUES})"))
         row = connection.execute(text("SELECT priority, dispatch_at FROM taskmq_tasks WHERE id='x'")).one()
@@ -117,7 +117,7 @@ def test_row_without_priority_defaults_to_0(server: Running) -> None:
 
 @pytest.mark.parametrize("priority", [-1, 10])
 def test_the_database_itself_refuses_a_priority_out_of_range(server: Running, priority: int) -> None:
-    """An insert with priority -1 or 10 fails, whoever makes it."""
+    """The database rejects an insert with priority -1 or 10."""
     with pytest.raises(DBAPIError), server.database.engine.begin() as connection:
         connection.execute(text(f"INSERT INTO taskmq_tasks({COLUMNS}, priority) VALUES ({VALUES}, {priority})"))
 

@@ -1,4 +1,4 @@
-"""Attempts whose timeout or deadline is over while their worker says nothing."""
+"""Attempts whose timeout or deadline passes while their worker is silent."""
 
 from __future__ import annotations
 

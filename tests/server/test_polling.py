@@ -1,4 +1,4 @@
-"""Workers that come with requests instead of a WebSocket: the same steps, and claims that nobody waits for."""
+"""Workers that use HTTP polling instead of a WebSocket, including abandoned claims."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def test_a_task_goes_from_claim_to_finish_by_requests(own: Running) -> None:
 
 
 def test_batched_steps_get_individual_results(own: Running) -> None:
-    """Of two starts and a stranger's one is refused; a reservation that is released is there for the next claim."""
+    """Another worker's start is rejected, and a released reservation is available to the next claim."""
     for key in "abc":
         own.submit(key)
     data = say(own, "claim", **WORKER, n=3)[1]

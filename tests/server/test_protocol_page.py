@@ -1,4 +1,4 @@
-"""docs/protocol.md, from which workers in other languages are written, says what is so."""
+"""Check docs/protocol.md against the server."""
 
 from __future__ import annotations
 

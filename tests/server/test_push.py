@@ -232,7 +232,7 @@ def test_ordering_and_concurrency_limit_are_enforced(own: Running) -> None:
 
 
 def test_idle_connections_are_closed(own: Running, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The server closes them: a target may keep its side open for ever."""
+    """The server closes the connections, because a target may keep its side open forever."""
     monkeypatch.setattr(pusher, "RETRY_INTERVAL", 0.05)
     monkeypatch.setattr(lines, "IDLE_TIMEOUT", 0.1)
     with receiving() as receiver:
@@ -328,7 +328,7 @@ def test_a_url_that_is_not_permitted_is_refused(own: Running) -> None:
 
 
 def test_host_resolving_to_forbidden_address_is_rejected(own: Running, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The address of the connection is what is checked: whoever listens at the other one hears nothing."""
+    """The address that is connected to is the one that was checked, and the other address gets no request."""
     leads = ["127.0.0.1"]
 
     async def getaddrinfo(_: str, port: int, **__: Any) -> list[Any]:
@@ -351,7 +351,7 @@ def test_host_resolving_to_forbidden_address_is_rejected(own: Running, monkeypat
 
 
 def test_certificates_are_verified(own: Running, monkeypatch: pytest.MonkeyPatch, certificate: tuple[str, str]) -> None:
-    """Nothing is sent to a target that nobody vouches for; SSL_CERT_FILE names those who do."""
+    """Nothing is sent to a target with an untrusted certificate. SSL_CERT_FILE names the trusted CAs."""
     with receiving(certificate=certificate) as receiver:
         push(own, receiver.url)
         task = own.submit("a")

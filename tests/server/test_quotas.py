@@ -1,4 +1,4 @@
-"""Quotas of applications over HTTP: who sets them, what they refuse and hold back, and who says so."""
+"""Application quotas over HTTP: who may set them, what they reject or delay, and how that is reported."""
 
 from __future__ import annotations
 
@@ -93,7 +93,7 @@ def test_the_client_sets_and_shows_quotas(team: Running) -> None:
 
 
 def test_setting_quotas_requires_limits_manage_scope(team: Running) -> None:
-    """Every token sees them; without limits:manage nobody changes them."""
+    """Every token can read the quotas, but changing them requires limits:manage."""
     name = team.http.get("/v1/tokens/self").json()["data"]["application"]
     secret, _ = team.grant(Grant("tasks:read"), application=name, namespace=name)
     with team.client(secret) as http:
@@ -175,7 +175,7 @@ def test_claims_are_held_back_and_why_names_the_quota(team: Running) -> None:
 
 
 def test_sequential_tasks_do_not_use_empty_claim_budget(tmp_path: Path) -> None:
-    """At ``max_running`` each end brings a waiting claim its task, however few looks in vain there may be."""
+    """At ``max_running``, each finished task wakes a waiting claim, however low the limit on empty claims is."""
     with running(tmp_path, empty_claims=8, claim_cycle_ms=60_000) as alone:
         pool = alone.application.node.claims.pool
         owner = alone.seen_by(*alone.grant(*SCOPES))
@@ -232,7 +232,7 @@ def test_a_worker_says_why_it_waits_for_a_connection(team: Running, caplog: pyte
 
 
 def test_a_database_without_the_table_serves(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One of an older server has no quotas, and says how to get them; everything else goes on."""
+    """An older server's database has no quotas and explains how to add them. Everything else works."""
 
     def up_to_000003(url: str) -> None:
         up(url)

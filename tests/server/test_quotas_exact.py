@@ -95,7 +95,7 @@ def test_concurrent_requests_never_exceed_quota(place: Place) -> None:
                     changed.wait(1)
             assert all(store.steps(session, [Begin(one.id, one.epoch, 30_000_000) for one in got]))
             with changed:
-                held -= len(got)  # before they end: whoever starts one in their place is counted after them
+                held -= len(got)  # count before they finish, so that their successors are counted later
             store.steps(session, [End(one.id, one.epoch, Ack(None), "") for one in got])
             with changed:
                 changed.notify(len(got) if started < 30 else CLIENTS)

@@ -1,4 +1,4 @@
-"""Schedules over HTTP: made once, changed by versions, steered, and what their tasks say of them."""
+"""Schedules over HTTP: creation, versions, control, and the schedule fields of their tasks."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def test_a_tick_is_a_task_with_the_values_of_its_version(own: Running) -> None:
 
 
 def test_versions_never_change(own: Running) -> None:
-    """A change is another version, for whoever has seen the last one; the old one stays as it was."""
+    """A change creates a new version if the caller has the latest revision. The old version is unchanged."""
     first = data(make(own), 201)
     path = f"/v1/schedules/{first['schedule_id']}/versions"
     changed = {"definition": {**first["definition"], "trigger": {"type": "once", "at": "2030-01-01T00:00:00+01:00"}}}

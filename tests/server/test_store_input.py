@@ -46,7 +46,7 @@ def target(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
 
 def examples(target: Target, operation: str) -> list[Any]:
-    """Return valid bodies of a verb that together have all of its fields."""
+    """Return valid bodies of an operation that together have all of its fields."""
     queue = target.queue
 
     def delivery() -> str:

@@ -1,4 +1,4 @@
-"""Tokens over HTTP: who may make which, what becomes of those that are narrowed or replaced; and who did what."""
+"""Tokens over HTTP: creation rights, narrowing, rotation and the audit log."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ READ, SUBMIT = {"scope": "tasks:read", "queues": "*"}, {"scope": "tasks:submit",
 
 @pytest.fixture
 def manager(own: Running) -> Iterator[Running]:
-    """The environment of a test, seen by somebody who also hands out tokens."""
+    """Return a view of the test's environment with a token that can also create tokens."""
     grants = map(Grant, (*BOOTSTRAP, *WORKER, "tokens:manage"))
     seen = own.seen_by(*own.grant(*grants, environment=directory_name(own)))
     yield seen

@@ -1,4 +1,4 @@
-"""The worker protocol over a real socket: sequence, repetition, resume, and what ends a connection."""
+"""The worker protocol over a real socket: sequencing, repeats, resuming and disconnects."""
 
 from __future__ import annotations
 
@@ -177,7 +177,7 @@ def test_released_tasks_are_back_at_once_without_an_attempt(own: Running, worker
 
 
 def test_a_reservation_can_be_cancelled_and_its_start_is_lost(own: Running, worker: Socket) -> None:
-    """A claimed task that has not started ends CANCELLED at once, and its start gets LEASE_LOST."""
+    """A claimed task that has not started becomes CANCELLED immediately, and its start gets LEASE_LOST."""
     made = own.submit("k")
     (task,) = worker.claim()
     reply = own.http.post(f"/v1/tasks/{made['task_id']}/cancel")
@@ -198,7 +198,7 @@ def test_a_running_task_is_asked_to_stop(own: Running, worker: Socket) -> None:
 
 
 def test_drain_releases_unstarted_tasks_and_reports_drained(own: Running, worker: Socket) -> None:
-    """Tasks that have not started go back at once; "drained" comes when the last started one has ended."""
+    """Unstarted tasks are handed back immediately, and "drained" is sent when the last started one finishes."""
     own.submit("a")
     own.submit("b")
     task = worker.take()

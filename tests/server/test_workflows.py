@@ -1,4 +1,4 @@
-"""Workflows over HTTP, whose workers know nothing of them; and what is refused."""
+"""Workflows over HTTP, run by workers that are unaware of them, and invalid workflows."""
 
 from __future__ import annotations
 
@@ -113,7 +113,7 @@ def test_idempotency_key_deduplicates_workflows(own: Running) -> None:
 
 
 def test_failure_runs_error_branch_and_replay_resumes(own: Running) -> None:
-    """What waits for the failure runs, the root names the step to blame; replayed, it goes on from there."""
+    """Failure handlers run, the root names the failed step, and a replay continues from that step."""
     steps = [
         step("pay", "break", max_attempts=1),
         step("refund", payload="refund", after={"failed": ["pay"]}),
@@ -166,7 +166,7 @@ def test_a_cancel_ends_all_steps(own: Running) -> None:
 
 
 def test_steps_are_paginated(own: Running) -> None:
-    """Each page goes on where the one before it ended; a step leads to them as well as the root."""
+    """Each page continues where the previous one ended. A step's id works as well as the root's."""
     run = data(start(own, [step(f"s{n}") for n in range(5)], "s0"), 201)
     names, query = [], {"limit": 2}
     while True:

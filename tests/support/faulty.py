@@ -1,4 +1,4 @@
-"""A store around a real one that fails on command, and that tells what went through it."""
+"""A store wrapper that injects failures and records calls."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ Fault = Callable[[], BaseException]
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """One call that got its answer; ``params`` is what the verb was given."""
+    """One successful call. ``params`` is the operation's argument."""
 
     operation: str
     params: tuple[Any, ...]
@@ -24,9 +24,9 @@ class Call:
 
 
 class Faulty:
-    """Passes every verb on to ``inner``, unless told to fail it. Use ``.store`` where a Store is wanted.
+    """Forwards every operation to ``inner``, unless it is set to fail. Use ``.store`` where a Store is needed.
 
-    ``calls``   the calls that were answered       ``faults``  the names of the verbs that failed, in order
+    ``calls`` lists the successful calls, and ``faults`` the names of the failed operations, in order.
     """
 
     def __init__(self, inner: Store) -> None:
@@ -45,23 +45,23 @@ class Faulty:
         return cast(Store, self)
 
     def fail(self, *operations: str, error: Fault = lambda: TransportUnavailable("told to fail")) -> None:
-        """From now on these verbs do nothing and raise."""
+        """Make these operations raise without taking effect."""
         with self._lock:
             self._before.update(dict.fromkeys(operations, error))
 
     def lose_answers(self, *operations: str, error: Fault = lambda: OutcomeUnknown("the answer was lost")) -> None:
-        """From now on these verbs do their work and raise."""
+        """Make these operations take effect and then raise."""
         with self._lock:
             self._after.update(dict.fromkeys(operations, error))
 
     def hang(self, *operations: str) -> None:
-        """From now on these verbs do not return until ``heal``."""
+        """Make these operations block until ``heal`` is called."""
         with self._lock:
             self._hanging.update(operations)
             self._healed.clear()
 
     def heal(self) -> None:
-        """From now on everything works, and what hangs goes on."""
+        """Remove all faults and release the blocked calls."""
         with self._lock:
             self._before.clear()
             self._after.clear()
@@ -69,7 +69,7 @@ class Faulty:
             self._healed.set()
 
     def answered(self, operation: str) -> list[Call]:
-        """The calls of this verb so far."""
+        """Return the successful calls of this operation."""
         return [call for call in self.calls.items if call.operation == operation]
 
     def __getattr__(self, operation: str) -> Any:

@@ -1,8 +1,8 @@
-"""Processes that end with the one that started them, however that one ends.
+"""Subprocesses that exit when their parent does, even if it is killed.
 
-A test process that is killed runs no exit handlers, and a server would stay behind with its folder. The kernel's own
-word for it (PR_SET_PDEATHSIG) asks about the thread that started the process, and threads of tests end. So a shell
-waits at a pipe whose other end only this process has: when it is closed without a word, the shell ends the server.
+A killed test process runs no exit handlers, which would leave its servers and their folders behind. PR_SET_PDEATHSIG
+does not help, because it follows the starting thread, and test threads exit. Instead a shell reads a pipe that only
+this process can write to, and stops the server when the pipe closes without a message.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class GuardedProcess(subprocess.Popen[bytes]):
         self._owner = os.getpid()
 
     def wait(self, timeout: float | None = None) -> int:
-        """Wait until it has ended; nobody needs to watch it any more."""
+        """Wait for the process to exit, and stop guarding it."""
         code = super().wait(timeout)
         watch, self._watch = self._watch, None
         if watch is not None and os.getpid() == self._owner:
@@ -41,10 +41,10 @@ class GuardedProcess(subprocess.Popen[bytes]):
 
 
 def freeze(process: subprocess.Popen[Any], frozen: bool = True) -> None:
-    """Stop a child in the middle of what it does, or let it go on.
+    """Freeze or resume a child process.
 
-    Returns when all of its threads stand still. The signal alone wakes one of them to stop the others, and those go on
-    answering until that one gets a core.
+    Returns when all of its threads have stopped. The signal wakes only one thread, and the others keep responding until
+    that one is scheduled.
     """
     process.send_signal(signal.SIGSTOP if frozen else signal.SIGCONT)
     if frozen and process.returncode is None:

@@ -1,6 +1,6 @@
-"""A real MariaDB or MySQL server for tests, as ``sql_servers`` does it for PostgreSQL: each place is a database.
+"""A real MariaDB or MySQL server for tests, with one database per test location (compare ``sql_servers``).
 
-The first on PATH is taken, whichever of the two it is; Debian's MariaDB lies beside it.
+The first server on PATH is used, or else Debian's MariaDB.
 """
 
 from __future__ import annotations
@@ -39,9 +39,9 @@ def _program() -> str:
 
 
 class MariadbServer:
-    """A MariaDB server of this process, on a unix socket in a folder of its own; its commits wait for the disk.
+    """A MariaDB server with durable commits, on a unix socket in a private folder.
 
-    ``options``: of the server, for whenever it is started.
+    ``options`` are passed to the server each time it starts.
     """
 
     def __init__(self, *options: str) -> None:
@@ -112,7 +112,7 @@ class MariadbServer:
         )
 
     def restart(self, *, crash: bool = False) -> None:
-        """Stop it, with or without a word to its sessions, and start it again."""
+        """Stop the server, gracefully or abruptly, and start it again."""
         self.halt(crash=crash)
         self.start()
 

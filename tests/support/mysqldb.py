@@ -1,4 +1,4 @@
-"""mysqlclient for tests: as it is installed, else Debian's ``python3-mysqldb``, which saves a compiler."""
+"""Provide mysqlclient for tests, falling back to Debian's ``python3-mysqldb`` so that no compiler is needed."""
 
 from __future__ import annotations
 

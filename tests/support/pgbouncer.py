@@ -34,14 +34,14 @@ ignore_startup_parameters = extra_float_digits{ignored}
 """
 
 
-# Everybody who comes is the server's superuser: who may do what is tested without a pooler.
+# Every client is the server's superuser. Permissions are tested without a pooler.
 _DATABASE = "{schema} = host={server} dbname=postgres user=postgres connect_query='SET search_path={schema}'"
 
 
 class Pgbouncer:
-    """A pooler of this process, on a unix socket in a folder of its own. A place of the server is a database here.
+    """A PgBouncer on a unix socket in a private folder. Each test location on the server is a database here.
 
-    ``deaf``: it passes over the settings that a client asks for when it connects, instead of refusing it.
+    With ``deaf``, it ignores a client's startup settings instead of rejecting the client.
     """
 
     def __init__(self, server: PostgresServer, *, deaf: bool = False) -> None:

@@ -1,8 +1,7 @@
-"""A real RabbitMQ for tests: started when first asked for, one a process, gone with it.
+"""A real RabbitMQ for tests, started on first use and stopped when the process exits.
 
-It listens on the loopback device only, and shares nothing with another
-broker of the machine: it has its own ports, also for Erlang's name server, its own cookie, and a folder of its own. It
-takes 10 to 45 seconds to start, so tests that need one belong to one process: see ``GROUP``.
+It listens only on loopback and has its own ports, Erlang name server, cookie and folder. It takes 10 to 45 seconds to
+start, so the tests that need it run in one process (see ``GROUP``).
 """
 
 from __future__ import annotations
@@ -60,9 +59,10 @@ _QUIET = "+S 2:2 +sbwt none +sbwtdcpu none +sbwtdio none"
 
 
 def programs() -> str | None:
-    """The PATH on which the broker's scripts are found; None: it is not installed.
+    """Return the PATH that contains the broker's scripts, or None if it is not installed.
 
-    What packages have on PATH is a link to a wrapper, which would change user and folder; the scripts lie beside that.
+    Packages put a link to a wrapper on PATH, which would change the user and folder. The real scripts are in the
+    wrapper's directory.
     """
     path = f"{os.environ.get('PATH', '')}:/usr/sbin:/usr/bin:/sbin:/bin"
     found = shutil.which("rabbitmq-server", path=path)
@@ -147,12 +147,12 @@ class RabbitServer:
             time.sleep(0.05)
 
     def answers(self) -> bool:
-        """Whether somebody could connect."""
+        """Return whether the broker accepts connections."""
         with socket.socket() as plain, socket.socket() as tls:
             return plain.connect_ex(("127.0.0.1", self.port)) == tls.connect_ex(("127.0.0.1", self._tls_port)) == 0
 
     def kill(self) -> None:
-        """End it at once, as a crash would."""
+        """Kill the broker to simulate a crash."""
         process, self._process = self._process, None
         if process is not None:
             process.kill()
@@ -166,7 +166,7 @@ class RabbitServer:
             process.wait(TIMEOUT)
 
     def freeze(self, frozen: bool) -> None:
-        """Let it hang, and go on."""
+        """Freeze or resume the broker."""
         assert self._process is not None, "another process has started it"
         freeze(self._process, frozen)
 

@@ -26,7 +26,7 @@ from tests.support.servers import binary, free_port
 SLOTS = 16384
 TIMEOUT = 30.0
 NODE_TIMEOUT_MS = 1500
-"""After so long without an answer a node is held for dead, and its replica takes over."""
+"""The node timeout, after which a replica takes over."""
 
 
 class Node:
@@ -71,7 +71,7 @@ class Node:
         return found
 
     def kill(self) -> None:
-        """End it at once, as a crash would."""
+        """Kill the node to simulate a crash."""
         self.process.send_signal(signal.SIGCONT)
         self.process.kill()
         self.process.wait()
@@ -81,7 +81,7 @@ class Node:
         freeze(self.process)
 
     def thaw(self) -> None:
-        """Let it go on."""
+        """Resume the frozen node."""
         self.process.send_signal(signal.SIGCONT)
 
 

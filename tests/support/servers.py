@@ -1,7 +1,7 @@
-"""Real servers for tests: started when first asked for, one of each kind a process, gone with it.
+"""Real servers for tests, started on first use and stopped when the process exits.
 
-Its program is the first on PATH: ``make servers`` puts other versions there, and Valkey. Where there is none,
-``missing`` says so: on a laptop a test may then be skipped, with ``CI=true`` it fails.
+The first program on PATH is used. ``make servers`` puts other versions and Valkey there. ``missing`` reports an absent
+program: the test is skipped locally and fails with ``CI=true``.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def binary() -> str:
 
 
 class RedisServer:
-    """A Redis or Valkey server of this process, on a unix socket in a folder of its own."""
+    """A Redis or Valkey server on a unix socket in a private folder."""
 
     def __init__(self, *options: str, program: str | None = None) -> None:
         program = program or binary()
@@ -76,7 +76,7 @@ class RedisServer:
             return client.connect_ex(self.socket) == 0
 
     def kill(self) -> None:
-        """End it at once, as a crash would."""
+        """Kill the server to simulate a crash."""
         self._process.kill()
         self._process.wait(TIMEOUT)
         Path(self.socket).unlink(missing_ok=True)
@@ -86,7 +86,7 @@ class RedisServer:
         freeze(self._process)
 
     def thaw(self) -> None:
-        """Let it go on."""
+        """Resume the frozen server."""
         self._process.send_signal(signal.SIGCONT)
 
     def stop(self) -> None:
@@ -105,7 +105,7 @@ def redis_server() -> RedisServer:
 
 
 def free_port() -> int:
-    """A TCP port that nobody listens at, and another one each time."""
+    """Return an unused TCP port that this function has not returned before."""
     for number in islice(_numbers, len(PORTS)):
         with socket.socket() as listener, suppress(OSError):
             listener.bind(("127.0.0.1", port := PORTS[number % len(PORTS)]))

@@ -1,4 +1,4 @@
-"""Events a test can wait for, so that it never has to sleep and hope."""
+"""Events that tests can wait for instead of sleeping."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ class Gate:
             raise AssertionError(f"the gate was never opened for {who!r}")
 
     def open(self) -> None:
-        """Let everybody pass, from now on."""
+        """Release all current and future waiters."""
         self._open.set()
 
 

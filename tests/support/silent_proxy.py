@@ -1,6 +1,6 @@
-"""A way to a server that can fall silent: nothing is closed, and nothing comes through any more.
+"""A proxy that can drop all traffic without closing connections.
 
-So it is when a host loses its power, is frozen, or when a firewall forgets a connection that idled.
+This simulates a host that loses power or freezes, or a firewall that forgets an idle connection.
 """
 
 from __future__ import annotations

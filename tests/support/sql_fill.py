@@ -1,4 +1,4 @@
-"""Hundreds of thousands of tasks in a database, by one statement each: publishing them would take minutes."""
+"""Insert hundreds of thousands of tasks with single statements, because enqueueing them would take minutes."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ Server = PostgresServer | MariadbServer
 
 
 class SqliteFile:
-    """An SQLite file, as far as it is filled like a database server. It is a place of its own."""
+    """A SQLite file with the interface that the fill functions need from a database server."""
 
     def __init__(self, path: str) -> None:
         self._path = path
@@ -107,7 +107,7 @@ def register(server: Server, place: str, queue: str, handlers: Sequence[str]) ->
 def fill_tasks(
     server: Server, place: str, queue: str, count: int, handlers: Sequence[str] = ("h",), *, partitioned: bool = False
 ) -> None:
-    """So many ready tasks, of these handlers in turn; ``partitioned``: each in an ordered partition of its own."""
+    """Insert ready tasks, cycling through the handlers. With ``partitioned``, each has its own ordered partition."""
     register(server, place, queue, handlers)
     ((first,),) = server.execute("SELECT coalesce(max(seq), 0)+100000 FROM taskmq_tasks", place)
     whose = " ".join(f"WHEN {number} THEN '{name}'" for number, name in enumerate(handlers))
@@ -134,7 +134,7 @@ def _advance_sequence(server: Server, place: str, seq: int) -> None:
 
 
 def fill_history(server: Server, place: str, queue: str, count: int, delete_at: int) -> None:
-    """So many tasks that have ended, each with a key; the first is to be deleted at ``delete_at``, and so on."""
+    """Insert finished tasks with keys. Their retention ends at ``delete_at`` and at successive times."""
     register(server, place, queue, ("h",))
     at = {"queue": queue, "numbers": server.numbers(count)}
     server.execute(_HISTORY.format(**at, delete_at=delete_at), place)
@@ -143,7 +143,7 @@ def fill_history(server: Server, place: str, queue: str, count: int, delete_at: 
 
 
 def fill_keys(server: Server, place: str, queue: str, count: int, expires_at: int) -> None:
-    """So many keys that live by a time of their own, of tasks that are gone."""
+    """Insert keys that have a TTL and whose tasks are deleted."""
     keys = {"prefix": "concat('own', n)", "task": "md5(concat('gone', n))", "expires": f"{expires_at}+n"}
     server.execute(_KEYS.format(queue=queue, numbers=server.numbers(count), **keys), place)
 
@@ -151,7 +151,7 @@ def fill_keys(server: Server, place: str, queue: str, count: int, expires_at: in
 def fill_queues(
     server: Server | SqliteFile, place: str, prefix: str, queues: int, waiting: int, ended: int = 0
 ) -> list[str]:
-    """So many new queues, whose names begin with ``prefix``, each with so many plain tasks; returns their names."""
+    """Create queues named with ``prefix``, fill each with plain tasks, and return their names."""
     names = [f"{prefix}{number}" for number in range(queues)]
     if not names:  # MariaDB counts down to 0
         return names

@@ -1,11 +1,10 @@
-"""Real database servers for tests: started when first asked for, one of each kind a process, gone with it.
+"""Real database servers for tests, started on first use and stopped when the process exits.
 
-PostgreSQL is the first on PATH, else Debian's. It keeps its durable settings – fsync and synchronous commits are on –
-in a folder of its own, in memory where there is such a place. Where it is missing a test is skipped on a laptop and
-fails with ``CI=true``.
+The first PostgreSQL on PATH is used, or else Debian's. It runs with fsync and synchronous commits in a private folder,
+on a memory file system if there is one. If it is missing, tests are skipped locally and fail with ``CI=true``.
 
-A test's place is a schema. There are a few of them in each server, made once; a new place takes the one that was not
-used for longest, emptied.
+Each test gets a schema. A server has a few reusable schemas, and the least recently used one is emptied and handed out
+next.
 """
 
 from __future__ import annotations
@@ -57,10 +56,7 @@ BY_HAND = "tests"
 
 
 class PostgresServer:
-    """A PostgreSQL server of this process, on a unix socket in a folder of its own.
-
-    ``follows``: another one, whose standby it is.
-    """
+    """A PostgreSQL server on a unix socket in a private folder. ``follows`` makes it a standby of that server."""
 
     def __init__(self, *, follows: PostgresServer | None = None) -> None:
         folder = programs() or missing("PostgreSQL server", "apt-get install postgresql")
@@ -148,7 +144,7 @@ class PostgresServer:
         return True
 
     def restart(self, *, crash: bool = False) -> None:
-        """Stop it, with or without a word to its sessions, and start it again."""
+        """Stop the server, gracefully or abruptly, and start it again."""
         self.halt(crash=crash)
         self.start()
 

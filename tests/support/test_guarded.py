@@ -25,7 +25,7 @@ sys.stdin.read()
 
 
 def runs(pid: int) -> bool:
-    """Whether it runs; one that has ended and that nobody has asked about does not."""
+    """Return whether the process is running. A zombie is not."""
     try:
         return Path(f"/proc/{pid}/cmdline").read_bytes() != b""
     except OSError:
@@ -48,7 +48,7 @@ def test_process_exits_when_parent_is_killed(tmp_path: Path) -> None:
 
 
 def test_exited_process_is_no_longer_watched(tmp_path: Path) -> None:
-    """Whoever has its number next is left alone, and the folder stays for the next start."""
+    """A process that reuses the pid is left alone, and the folder is kept for the next start."""
     process = GuardedProcess(["true"], str(tmp_path))
     watch = process._watch
     assert watch is not None

@@ -87,7 +87,7 @@ class Program:
 
 
 def _together(steps: Sequence[Sequence[Any]]) -> list[tuple[str, list[list[Any]]]]:
-    """(verb, the arguments of each of its calls in a row)."""
+    """Group consecutive calls into (operation, the arguments of each call)."""
     groups: list[tuple[str, list[list[Any]]]] = []
     for operation, *args in steps:
         if operation in ("publish", "ack") and groups and groups[-1][0] == operation:

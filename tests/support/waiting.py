@@ -1,4 +1,4 @@
-"""Waiting for what nobody announces."""
+"""Poll for conditions that have no event."""
 
 from __future__ import annotations
 

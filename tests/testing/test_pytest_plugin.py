@@ -1,4 +1,4 @@
-"""The plugin in runs of pytest by itself, and docs/testing.md, which is true."""
+"""The pytest plugin in separate pytest runs, and the examples in docs/testing.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What users' tests get. The app of each test here has a SQLite file as its own store, and no test may touch that."""
+"""The sandbox for users' tests. Each app here has a SQLite store that no test may touch."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ def test_sandbox_uses_app_queue_config(tmp_path: Path) -> None:
 
 
 def test_transactions_are_taken_as_committed(app: App) -> None:
-    """Code that publishes in its own transaction runs unchanged; the task is there at once."""
+    """Code that enqueues in its own transaction runs unchanged, and the task is visible immediately."""
     send = app.task(lambda: None, name="send")
     with Sandbox(app) as tasks:
         send.using(connection=object()).enqueue()
@@ -121,7 +121,7 @@ def test_due_tasks_run_in_claim_order(app: App) -> None:
 
 
 def test_handler_exception_reaches_test(app: App) -> None:
-    """It is the same exception with the handler's frames alone; another run goes on with the other tasks."""
+    """The original exception is raised with only the handler's frames, and the next run continues with other tasks."""
     fault = LookupError("no such customer")
 
     @app.task
@@ -161,7 +161,7 @@ def test_retries_need_no_waiting(app: App) -> None:
 
 
 def test_dead_task_without_exception_raises(app: App) -> None:
-    """A task that nobody can call, and a result that is no JSON, end the run; a RetryLater does not, until the last."""
+    """An uncallable task or a non-JSON result ends the run. RetryLater ends it only on the last attempt."""
 
     @app.task
     def work(n: int) -> object:
@@ -288,7 +288,7 @@ def test_waiting_for_a_result_runs_what_is_due(app: App) -> None:
 
 
 def test_coroutines_that_wait_for_results_run_what_is_due(app: App) -> None:
-    """Several at once, and handlers that wait for others, on the loop of the test."""
+    """Coroutines run concurrently on the test's event loop, including handlers that wait for each other."""
 
     @app.task
     async def double(n: int) -> int:
@@ -310,7 +310,7 @@ def test_coroutines_that_wait_for_results_run_what_is_due(app: App) -> None:
 
 
 def test_delayed_result_raises_timeout_immediately(app: App) -> None:
-    """result() raises ResultTimeout at once, with what the handler has raised and why the task does not run."""
+    """result() raises ResultTimeout immediately, with the handler's exception and the reason for the wait."""
 
     @app.task
     def fail() -> None:

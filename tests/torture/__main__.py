@@ -1,9 +1,9 @@
-"""Every fault on every store: what was lost, repeated or out of order.
+"""Inject every fault on every store, and count lost, repeated and misordered tasks.
 
 python -m tests.torture [STORE …] [FAULT …] [WORKLOAD …] [--times 3] [--at-once 2]
 
 Every run has plain and ordered tasks (``tasks``), and by default all other workloads that its store supports.
-Ends with 1 when a figure is not zero or a fault did not happen. The histories of such a run are kept.
+Exits with 1 when a figure is not zero or a fault did not happen. The histories of such a run are kept.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from tests.torture.stores import PLACES, suffers
 from tests.torture.workloads import WORKLOADS, supported
 
 TOLD = 5
-"""So many sentences of each kind are printed."""
+"""The maximum number of findings printed for each kind."""
 
 
 def main() -> int:

@@ -1,4 +1,4 @@
-"""One run: a store, what happens to it, and the verdict."""
+"""One torture run: a store, its faults and the verdict."""
 
 from __future__ import annotations
 

@@ -1,11 +1,11 @@
-"""Judges a run by its history alone: what was lost, what ran too often, what ran in the wrong order.
+"""Check a run's history for tasks that were lost, repeated or run out of order.
 
-It never asks the store. What a fault excuses is narrow: another run of a task is no fault of the store's if the run
-before it was hit, which means that it was in the hands of the process (or, when the store was the victim, of anybody)
-while the fault lasted, and the store had not yet confirmed its end. Order has no excuse.
+The checker never queries the store. A repeat is excused only if a fault hit the previous run: the victim process (or
+any process, if the store was the victim) held the task during the fault, and the store had not confirmed its outcome.
+Wrong order is never excused.
 
-A run counts only if its faults took effect, which the history must show, too: a kill that found no handler at work, a
-pause that cost nobody a lease, or an outage that nobody noticed has tested nothing.
+A run counts only if the history shows that its faults took effect. A kill that hit no running handler, a freeze that
+cost no lease, or an unnoticed outage tests nothing.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ INNOCENT = ("alarm", "jump")
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """What was done. ``victim``: a process; None: the store, which is everybody's. Times as in the history.
+    """An injected fault. ``victim``: a process, or None for the store. Times as in the history.
 
     ``kill``    the process was ended with SIGKILL
-    ``freeze``  it was stopped with SIGSTOP and went on at ``end``
+    ``freeze``  it was stopped with SIGSTOP and resumed at ``end``
     ``outage``  the store did not answer from ``begin`` to ``end``
     ``node``    one node of a cluster stopped at ``begin``, and all work had resumed without it at ``end``
-    ``alarm``   the store took no publishes from ``begin`` to ``end``, and gave out work; excuses nothing
-    ``jump``    the process's time of day was set anew; excuses nothing
+    ``alarm``   the store rejected enqueues from ``begin`` to ``end``, but served claims; excuses nothing
+    ``jump``    the process's time of day was changed; excuses nothing
     """
 
     kind: str
@@ -166,7 +166,7 @@ class History:
                 run.asked = None
 
     def _of(self, event: Event) -> list[Run]:
-        """The runs of a settle. What is given back without a start has none of its own."""
+        """Return the runs that a settle refers to. A task handed back unstarted has none."""
         return [self._runs.get((task, epoch)) or Run("", 0, 0) for task, epoch in event["items"]]
 
     def _fault(self, event: Event) -> None:
@@ -221,7 +221,7 @@ class History:
 
 
 def judge(events: Iterable[Event], lease: float, faults: int = 1) -> Verdict:
-    """The verdict on a run that was to have so many faults."""
+    """Return the verdict on a run with the given number of planned faults."""
     history = History(events, lease)
     return Verdict(
         idle=_idle(history, faults),
@@ -243,7 +243,7 @@ def _idle(history: History, faults: int) -> str | None:
 
 
 def _rests(history: History) -> Iterator[float]:
-    """How long nobody worked after the store was back."""
+    """Return how long work took to resume after the store came back."""
     for fault in history.faults:
         first = next((run.start for run in history.runs if run.start > fault.end), None)
         if fault.kind == "node":

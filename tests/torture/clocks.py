@@ -1,7 +1,7 @@
-"""A time of day that can be set anew while a process runs, without touching the machine's.
+"""A wall clock that can be changed for one process without changing the machine's.
 
-taskmq asks Python for the time of day, and the monotonic clock for durations. ``follow`` replaces the first before
-taskmq is imported; it then differs from the machine's by what stands in a file.
+taskmq reads the time of day from Python and measures durations on the monotonic clock. ``follow`` replaces the former
+before taskmq is imported, adding an offset that it reads from a file.
 """
 
 from __future__ import annotations

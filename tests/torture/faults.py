@@ -1,4 +1,4 @@
-"""The faults, by name. Each hurts a rig that is at work, and returns when the fault is over."""
+"""The faults, by name. Each is applied to a running rig and returns when the fault is over."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def restart(rig: Rig) -> None:
 
 
 def stall(rig: Rig) -> None:
-    """SIGSTOP of the server for longer than a lease; then it goes on."""
+    """Freeze the server with SIGSTOP for longer than a lease, then resume it."""
     assert rig.place.stall is not None
     with rig.fault("outage"):
         rig.place.stall(True)
@@ -108,7 +108,7 @@ def answers(rig: Rig) -> None:
 
 
 def alarm(what: Alarm, rig: Rig) -> None:
-    """The server is short of something, takes no publishes, and workers go on; then it has enough again."""
+    """Raise a resource alarm, during which the server rejects enqueues but serves workers, then clear it."""
     assert rig.place.alarm is not None
     with rig.fault("alarm"):
         rig.place.alarm(what, True)

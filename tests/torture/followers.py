@@ -1,7 +1,7 @@
-"""A second server that follows the first, and takes over with all that the first had acknowledged.
+"""Standby servers that take over with everything that the primary acknowledged.
 
-Each of these is a context manager around a function that lets it take over; the proxy then leads there. It is set up so
-that an answer is given only when the follower has the change, too, as it must be where nothing may be lost.
+Each context manager yields a function that promotes the standby and points the proxy at it. Replication is synchronous,
+as it must be where nothing may be lost.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ SEMI_SYNCHRONOUS = (
     *("--log-bin", "--log-slave-updates", "--skip-networking=0", "--bind-address=127.0.0.1"),
     *("--rpl-semi-sync-master-wait-point=AFTER_SYNC", "--rpl-semi-sync-master-timeout=60000"),
 )
-"""What a MariaDB server needs to be followed, beside a port and a number."""
+"""The settings that a MariaDB primary needs in addition to a port and a server id."""
 
 
 @contextmanager

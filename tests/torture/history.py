@@ -1,7 +1,7 @@
-"""What producers, workers and the tormentor saw, one JSON line an event, one file a process.
+"""The event log of producers, workers and the fault injector: one JSON line per event, one file per process.
 
-Every line is written by one ``write`` to a file opened for appending, so whatever was told before a SIGKILL is there.
-``at`` is the machine's monotonic clock, which all processes share and nobody sets; ``wall`` the process's time of day.
+Every line is written by one ``write`` to a file opened for appending, so events logged before a SIGKILL are kept.
+``at`` is the machine's monotonic clock, which all processes share, and ``wall`` is the process's time of day.
 
 ========== ============================================================================================================
 publish    a producer is about to publish ``refs``; each with its partition, its place there, and its delay (s).
@@ -11,7 +11,7 @@ tick       a task of a ``schedule`` ran: the ``second`` of its tick, and the id 
 start, end the first and the last line of a handler: ``ref``, ``task``, ``attempt``, ``epoch``
 settle     a worker is about to tell the store how deliveries ended: ``items``, of a task's id and an epoch each
 settled    the store's answer: the same ``items``, and for each whether it counted
-fault      what was done to whom: see ``Fault`` in ``checker.py``
+fault      the fault and its victim: see ``Fault`` in ``checker.py``
 ========== ============================================================================================================
 """
 
@@ -28,7 +28,7 @@ Event = dict[str, Any]
 
 
 class Journal:
-    """The file of one process. Threads may write at once."""
+    """One process's event file. Safe to use from several threads."""
 
     def __init__(self, folder: Path, name: str) -> None:
         self._file = os.open(folder / f"{name}.jsonl", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)

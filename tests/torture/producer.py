@@ -63,7 +63,7 @@ class Producer:
             self._rest()
 
     def _rest(self) -> None:
-        """Wait until the workers follow, but not for ever: what is lost is never done."""
+        """Wait a limited time for the workers to catch up. Lost tasks would never finish."""
         end = time.monotonic() + LONGEST_REST
         time.sleep(PAUSE)
         while self._scene.look().waiting > BACKLOG and time.monotonic() < end and not self.stopping:

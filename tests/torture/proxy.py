@@ -1,4 +1,4 @@
-"""A fixed address in front of a server: it can keep answers back, and send everybody to another server."""
+"""A proxy with a fixed address that can withhold responses or switch to another server."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ Address = tuple[str, int] | str
 
 
 class Proxy:
-    """Passes connections on to ``target``. ``kept_back`` is released for each answer that nobody got."""
+    """Forwards connections to ``target``. ``kept_back`` is released for each withheld response."""
 
     def __init__(self, target: Address) -> None:
         self.target = target
@@ -62,7 +62,7 @@ class Proxy:
                         key.data.sendall(data)
 
     def keep_answers(self) -> None:
-        """From now on the server gets every request, and nobody an answer."""
+        """Keep forwarding requests, but withhold all responses."""
         self._silent = True
 
     def cut(self) -> None:

@@ -1,7 +1,7 @@
-"""The processes of one run, and what is done to them.
+"""The processes of one run, and the means to inject faults into them.
 
-A process is hurt only where it hurts: it is stopped, its history is read, and when it was not in the middle of
-something it goes on and is stopped again a moment later.
+To hit a process at a useful point, the rig freezes it and reads its history. If the process was idle, the rig resumes
+it and tries again shortly afterwards.
 """
 
 from __future__ import annotations
@@ -55,11 +55,11 @@ class Member:
         self.pid = self.process.pid
 
     def stop(self) -> None:
-        """Stop it in the middle of what it does; returns when it stands still."""
+        """Freeze the process, and return when it has stopped."""
         freeze(self.process)
 
     def resume(self) -> None:
-        """Let it go on."""
+        """Resume the process."""
         self.process.send_signal(signal.SIGCONT)
 
     def kill(self) -> None:
@@ -94,7 +94,7 @@ class Rig:
         self._count = 0
 
     def start(self) -> None:
-        """Start everybody, and wait until work is done."""
+        """Start all processes, and wait until tasks are being completed."""
         with self.app() as app:
             if "schedules" in self.extra:
                 workloads.add_schedules(app)
@@ -128,7 +128,7 @@ class Rig:
     # ── looking ──
 
     def makes_progress(self, count: int = 100) -> None:
-        """Wait until so many more tasks have been published and done, and everybody has taken part."""
+        """Wait until ``count`` more tasks are enqueued and done, and every process has taken part."""
         before = self.scene.look().done.copy()
 
         def enough() -> bool:
@@ -145,7 +145,7 @@ class Rig:
         wait_for(lambda: waiting.isdisjoint(self.scene.look().unfinished), "tasks from before the fault are stuck")
 
     def check(self) -> None:
-        """Raises DidNotHappen if somebody has ended by himself."""
+        """Raise DidNotHappen if a process has exited unexpectedly."""
         for member in self.workers + self.producers:
             if member.process.poll() is not None:
                 raise DidNotHappen(f"process {member.pid} ended by itself: see {self.folder}")
@@ -224,7 +224,7 @@ class Rig:
         return app.store.capabilities.waiting or self._rests()
 
     def _rests(self) -> bool:
-        """Whether nothing is done any more: a broker does not count what workers have in hand."""
+        """Return whether work has stopped. A broker does not count tasks that are in flight."""
         before = self.scene.look().done.total()
         time.sleep(REST)
         return self.scene.look().done.total() == before

@@ -1,4 +1,4 @@
-"""A worker that speaks to a server by WebSocket, and writes down the same as ``worker.py``.
+"""A WebSocket worker that logs the same events as ``worker.py``.
 
 python -m tests.torture.socket_worker URL FOLDER CLOCK LEASE    the lease is what the queues have
 """
@@ -49,7 +49,7 @@ def main(url: str, folder: str, clock: str, _lease: str) -> int:
         """Tells the journal of the answer to each ``finish``."""
 
         def _welcomed(self, welcome: Message, sent: float) -> None:
-            finishes.clear()  # refs begin anew
+            finishes.clear()  # refs start again
             super()._welcomed(welcome, sent)
 
         def _on_message(self, message: Message, sent: float) -> None:

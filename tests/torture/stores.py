@@ -1,7 +1,7 @@
-"""The stores that are tormented, each in a place of its own that can be hurt.
+"""The stores under torture, each in a separate location where faults can be injected.
 
-Servers are real ones and keep what they acknowledge: Redis and Valkey with ``appendfsync always``, the databases as
-they come. Where answers are to be lost, or another server is to take over, a proxy stands in front.
+The servers are real and durable: Redis and Valkey use ``appendfsync always``, and the databases their defaults. A proxy
+is placed in front where responses must be lost or another server must take over.
 """
 
 from __future__ import annotations
@@ -40,12 +40,12 @@ KEEPING = ("--appendonly", "yes", "--appendfsync", "always", "--repl-diskless-sy
 
 @dataclass
 class Place:
-    """Where a run's tasks are. What a store cannot suffer is None.
+    """The location of a run's tasks. Faults that the store does not support are None.
 
-    ``restart``  kills the server and starts it again   ``proxies``  what its answers come through
-    ``promote``  lets another server take over          ``stall``    stops the server (True), and lets it go on
-    ``alarm``    lets the server be short of something (True), and have enough again
-    ``worker``   the module that works off its tasks    ``version``  of the handlers that it names
+    ``restart``  kills the server and starts it again   ``proxies``  the proxies in front of it
+    ``promote``  lets another server take over          ``stall``    stops the server (True), or resumes it
+    ``alarm``    raises (True) or clears a resource alarm
+    ``worker``   the module that runs its tasks    ``version``  of the handlers that it names
     ``credentials``  the file with a server's token     ``nodes``    the nodes of a RabbitMQ cluster
     """
 
@@ -63,7 +63,7 @@ class Place:
     """Whether to enqueue delayed tasks. RabbitMQ before 3.12 can hold them back while a node is down."""
 
     def lead_through(self, proxy: Proxy, url: str) -> None:
-        """Everybody comes through this proxy, by this URL."""
+        """Route all clients through this proxy and URL."""
         self.proxies, self.url = [proxy], url
 
 
@@ -75,7 +75,7 @@ def sqlite(folder: Path, faults: Sequence[str]) -> Iterator[Place]:
 
 @contextmanager
 def postgresql(folder: Path, faults: Sequence[str]) -> Iterator[Place]:
-    """A schema of the server that this process shares; for a failover a server of its own, with a standby."""
+    """Use a schema on the shared server, or a dedicated server with a standby for a failover."""
     with ExitStack() as stack:
         server = PostgresServer() if "failover" in faults else postgres_server()
         schema = server.place(str(folder))
@@ -92,7 +92,7 @@ def postgresql(folder: Path, faults: Sequence[str]) -> Iterator[Place]:
 
 @contextmanager
 def mariadb(folder: Path, faults: Sequence[str]) -> Iterator[Place]:
-    """A database of the server that this process shares; for a failover a server of its own, with a replica."""
+    """Use a database on the shared server, or a dedicated server with a replica for a failover."""
     with ExitStack() as stack:
         port = free_port()
         if "failover" in faults:
@@ -112,7 +112,7 @@ def mariadb(folder: Path, faults: Sequence[str]) -> Iterator[Place]:
 
 @contextmanager
 def redis(folder: Path, faults: Sequence[str], **options: str) -> Iterator[Place]:
-    """A server of its own."""
+    """Use a dedicated server."""
     with ExitStack() as stack:
         port = free_port()
         server = RedisServer(*KEEPING, "--port", str(port))
@@ -189,7 +189,7 @@ def behind_server(folder: Path, faults: Sequence[str], worker: str = "worker", v
 
 @contextmanager
 def rabbitmq(folder: Path, faults: Sequence[str]) -> Iterator[Place]:
-    """A broker of its own, with a file beside it: what is published again is known by its key."""
+    """Use a dedicated broker with a state file, so that keys deduplicate repeated enqueues."""
     server = RabbitServer()
     try:
         proxy = Proxy(("127.0.0.1", server.port)) if _behind_proxy(faults) else None

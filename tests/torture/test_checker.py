@@ -1,4 +1,4 @@
-"""Each rule of the checker turns a history red that breaks it, and nothing else does."""
+"""Each rule of the checker rejects exactly the histories that violate it."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ def test_an_acknowledged_task_that_never_ran_is_lost(story: Story) -> None:
 
 
 def test_a_task_that_was_only_begun_is_lost(story: Story) -> None:
-    """Its worker is killed, and nobody takes it up again."""
+    """The task's worker is killed, and no other worker runs it."""
     story.publish("a")
     story.kill(B, "a")
     assert [text.split()[0] for text in story.verdict().lost] == ["a"]
@@ -214,7 +214,7 @@ def test_an_empty_history_is_not_a_pass() -> None:
     [("kill", B), ("freeze", B), ("outage", None), ("alarm", None), ("jump", B)],
 )
 def test_a_fault_without_an_effect_is_not_a_pass(story: Story, kind: str, victim: int | None) -> None:
-    """It is written down, but it hit nobody: an idle process, an unnoticed outage, a clock that stayed."""
+    """The fault is logged but had no effect: an idle process, an unnoticed outage or an unchanged clock."""
     assert story.verdict().passed
     story.seconds += 10
     story.fault(kind, victim, begin=story.seconds - 5)

@@ -1,4 +1,4 @@
-"""The short form of ``make torture``: every kind of fault once, on the stores that answer in different ways."""
+"""A short ``make torture``: each kind of fault once, on the stores that handle it differently."""
 
 from __future__ import annotations
 

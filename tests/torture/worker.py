@@ -1,4 +1,4 @@
-"""A worker process that writes down what its handlers do and what the store answers to their ends.
+"""A worker process that logs its handlers' runs and the store's responses to their outcomes.
 
 python -m tests.torture.worker URL FOLDER CLOCK LEASE
 """
@@ -23,7 +23,7 @@ WORK = 0.05
 
 
 class Witness:
-    """Passes every verb on to the store, and tells the journal of each settle."""
+    """Forwards every operation to the store and logs each settle."""
 
     def __init__(self, store: Store, journal: Journal) -> None:
         self._store = store

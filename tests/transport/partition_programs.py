@@ -1,7 +1,7 @@
-"""Random programs of what partitions mostly see: publish, claim and success. Two stores are held to one another.
+"""Compare two stores on random programs of enqueues, claims and successes in partitions.
 
-The programs over all verbs (testing/machine.py) seldom leave a queue in peace for long; here it mostly is, so that what
-stores do differently for plain work – their fast paths – is held to the rule, too.
+The programs in testing/machine.py use all operations, so a queue rarely stays in a simple state. Here it mostly does,
+which checks the stores' fast paths against the claim rule.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ class Program:
             store.configure_queues(config)
 
     def run(self, steps: int) -> None:
-        """So many steps, then all work is done; raises AssertionError at the first difference."""
+        """Run the given number of steps, then drain the queue. Raise AssertionError at the first difference."""
         for _ in range(steps):
             often = [self.publish, self.claim, self.settle, self.wait, self.do_something_rare]
             self.random.choices(often, [30, 32, 28, 10, 5])[0]()
@@ -66,7 +66,7 @@ class Program:
             self.clock.advance(5)
 
     def compare(self) -> None:
-        """What does not show in the answers of the verbs; raises AssertionError."""
+        """Compare the state that the operations' results do not show. Raise AssertionError on a difference."""
         for queue in self.queues:
             assert self.both[0].partitions(queue) == self.both[1].partitions(queue)
             assert self.both[0].stats([queue]) == self.both[1].stats([queue])

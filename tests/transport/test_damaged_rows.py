@@ -1,4 +1,4 @@
-"""Something else has written into the database: that task is set aside, the others go on (reliability page, B39)."""
+"""A task whose row was damaged by another program is set aside, and the other tasks continue."""
 
 from __future__ import annotations
 

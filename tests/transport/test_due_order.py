@@ -1,4 +1,4 @@
-"""A claim deals with what is due queue by queue, which shows where queues share the key of a limit."""
+"""A claim processes due tasks queue by queue, which is observable when queues share a limit's key."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Calls that come together: interrupts and forks must not wedge the others."""
+"""Group commit: an interrupt or fork in one caller must not block the others."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Interrupted(BaseException):
 
 
 class Desk:
-    """Answers calls with their wish; blocks while ``gate`` is closed; is interrupted once when told to."""
+    """Echoes each call's request, blocks while ``gate`` is closed, and can be interrupted once."""
 
     def __init__(self) -> None:
         self.gate = threading.Event()
@@ -43,7 +43,7 @@ class Desk:
             call.answer(call.request)
 
     def start(self, request: str, answers: dict[str, object]) -> threading.Thread:
-        """A caller; a wish in capitals is a long one."""
+        """Start a caller. An uppercase request is a long one."""
 
         def work() -> None:
             try:

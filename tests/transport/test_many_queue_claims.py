@@ -1,4 +1,4 @@
-"""Claims that open the first few of many queues take what one takes that opens them all, whatever the others are."""
+"""A claim that opens only the first few of many queues picks the same tasks as one that opens all."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def _message(dice: random.Random) -> Message:
 
 
 def _claim(store: Store, queues: Sequence[str], n: int) -> list[Delivery]:
-    """As a worker claims: again at once while there is more."""
+    """Claim repeatedly while there is more, as a worker does."""
     taken: list[Delivery] = []
     for _ in range(20):
         got = store.reserve(Reserve(queues=queues, limit=n - len(taken), worker="w", runs=False))
@@ -78,7 +78,7 @@ def test_closed_queues_have_their_turns(
 
 
 def _lead(sides: Sequence[Store], queue: str, turns: int) -> None:
-    """Let a queue have so many turns while nobody else has anything."""
+    """Give a queue the given number of turns while all other queues are empty."""
     messages = [Message(id=new_id(), queue=queue, handler="h", body=b"{}") for _ in range(turns)]
     for side in sides:
         side.publish(Publish(messages=messages))

@@ -1,4 +1,4 @@
-"""Partitions at rest: every store follows the memory model through random programs."""
+"""Every store matches the memory model on random programs of simple partition operations."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Random programs over all verbs: every store gives the answers of the memory model."""
+"""Every store matches the memory model on random programs of all operations."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which store a URL opens, and what is said when none does."""
+"""Which store a URL opens, and the error for an unsupported URL."""
 
 from __future__ import annotations
 

@@ -91,7 +91,7 @@ def test_wrong_server_type_is_reported(ports: dict[str, int]) -> None:
 
 
 def test_a_prefix_of_another_program_is_refused(tmp_path: Path) -> None:
-    """taskmq-py has the prefix that is the default here: each verb says to choose one, and it works."""
+    """If taskmq-py uses the default prefix, each operation asks for another prefix, which then works."""
     with own_server() as server:
         admin(server, "SADD", "taskmq:queues", "default")
         admin(server, "ZADD", "taskmq:ready:default", "1", "1")
@@ -105,7 +105,7 @@ def test_a_prefix_of_another_program_is_refused(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("name", ["sqlite", "postgresql", "mariadb"])
 def test_tables_of_another_program_are_refused(name: str, tmp_path: Path) -> None:
-    """taskmq-py's, of which some have the names of ours: nothing is made beside them."""
+    """No tables are created next to those of taskmq-py, some of which have the same names."""
     tables = ["messages", "jobs", "idempotency", "leases", "workers"]
     if name == "sqlite":
         url = f"sqlite:///{tmp_path}/q.db"

@@ -1,4 +1,4 @@
-"""The 80 programs with the right answers of the claim rule, on every store."""
+"""Run the 80 test vectors of the claim rule on every store."""
 
 from __future__ import annotations
 

@@ -111,7 +111,7 @@ async def main() -> None:
     assert_type(load.enqueue("x"), Handle[int])
     assert_type(await load.enqueue("x").aresult(), int)
     assert_type(await store.aenqueue(b"x"), Handle[None])
-    # Whatever waits for the store has a twin, which takes and gives the same.
+    # Every call that waits for the store has an async variant with the same types.
     assert_type(await handle.ainfo(), TaskInfo)
     assert_type(await handle.acancel(), TaskState)
     assert_type([task async for task in app.tasks(queue="mail")], list[TaskInfo])

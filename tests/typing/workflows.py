@@ -79,7 +79,7 @@ sent = ship.step("receipt", 7)
 app.start(sent, refund.using(after=failed(sent)).step(7))
 app.start(report.using(after=ended(*pages)).step())
 
-# Several values at once; wait, look, stop, try again.
+# Several values together, and waiting, inspecting, cancelling and retrying.
 assert_type(app.start((receipt, total)).result(), tuple[str, int])
 run = app.start(total)
 names = [(step.handler, step.state, step.result) for step in run.steps()]

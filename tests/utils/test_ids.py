@@ -27,7 +27,7 @@ def test_an_id_is_a_uuid_7_of_its_millisecond(clock: SimpleNamespace) -> None:
 
 
 def test_ids_increase_despite_clock_changes(clock: SimpleNamespace) -> None:
-    """They do while it stands still or is set back, and when the counter of a millisecond is used up."""
+    """Ids increase even while the clock is stopped or set back, and when a millisecond's counter overflows."""
     made = [ids.new_id(), ids.new_id()]
     clock.ms -= 5000
     made.append(ids.new_id())

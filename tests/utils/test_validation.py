@@ -76,7 +76,7 @@ def test_keys_may_have_512_bytes() -> None:
 
 
 def test_messages_stay_short_for_huge_values() -> None:
-    """A megabyte that is no name does not come back in the message."""
+    """The error does not repeat a megabyte-long invalid name."""
     with pytest.raises(InvalidArgument) as caught:
         check_name("queue", "x y" * 1_000_000)
     assert len(str(caught.value)) < 200

@@ -1,4 +1,4 @@
-"""A shop with something of everything that a dashboard shows, and somebody who looks at it."""
+"""A sample shop with data for every dashboard page, and a client that browses it."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def end(app: App, queue: str, outcome: Ack | Dead, count: int) -> None:
 
 
 class Visitor:
-    """Somebody with a browser that shows no pictures."""
+    """A text-only HTTP client for the dashboard."""
 
     def __init__(self, answer: Callable[[Request], Response]) -> None:
         self._answer = answer

@@ -1,4 +1,4 @@
-"""What people can do from a browser, and that nobody else can."""
+"""Dashboard actions and their access checks."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def dead(app: App) -> int:
 
 
 def test_undo_resumes_paused_queue(app: App) -> None:
-    """A queue is paused at once, and the next page offers to undo it."""
+    """A queue is paused immediately, and the next page offers to undo it."""
     with opened(app) as visitor:
         page = visitor.follow(visitor.post("/do/pause_queue", queue="mail", back="/queues/mail?state=failed"))
         assert "Queue mail is paused." in text(page)
@@ -58,7 +58,7 @@ def test_bulk_retry_runs_ten_then_the_rest(app: App) -> None:
 
 
 def test_bulk_action_continues_with_next_batch(app: App) -> None:
-    """As long as something is left a page says how far it is, and its form goes on from there."""
+    """While tasks remain, a page shows the progress, and its form continues from there."""
     with opened(app) as visitor:
         page = visitor.follow(visitor.post("/do/bulk/delete", queue="mail", pace="10"))
         assert "Deleted 10 tasks so far" in text(page)
@@ -73,7 +73,7 @@ def test_bulk_action_continues_with_next_batch(app: App) -> None:
 
 
 def test_bulk_retry_ignores_later_failures(app: App) -> None:
-    """A retry means the tasks that had failed when somebody looked, not those that fail while it goes on."""
+    """A retry covers the tasks that had failed when the page was loaded, not those that fail during the retry."""
     with opened(app) as visitor:
         ((action, fields),) = forms(visitor.get("/bulk/retry?queue=mail"))
         app.queue("mail").purge()
@@ -113,7 +113,7 @@ def test_errors_of_several_lines_are_retried(app: App) -> None:
 
 
 def test_bulk_cancel_affects_only_waiting_tasks(app: App) -> None:
-    """Everything that waits in a queue is cancelled, and what runs goes on."""
+    """All waiting tasks of the queue are cancelled, and running tasks continue."""
     with opened(app) as visitor:
         ((action, fields),) = forms(visitor.get("/bulk/cancel?queue=mail"))
         page = visitor.follow(visitor.post(action, **fields))
@@ -123,7 +123,7 @@ def test_bulk_cancel_affects_only_waiting_tasks(app: App) -> None:
 
 
 def test_dead_partition_head_can_be_retried_or_skipped(app: App) -> None:
-    """A dead head is tried again, or the partition goes on without it, after a question."""
+    """After confirmation, a dead head is retried or the partition continues without it."""
     with opened(app) as visitor:
         (found,) = app.store.partitions("orders", stopped=True)
         on = {"queue": "orders", "code": found.code}
@@ -181,7 +181,7 @@ def test_schedule_can_be_run_paused_and_resumed(app: App) -> None:
     ids=str,
 )
 def test_cross_site_forms_are_rejected(app: App, headers: dict[str, str]) -> None:
-    """A form that another site has sent, or nobody knows who, is refused."""
+    """A form from another site or of unknown origin is rejected."""
     with opened(app) as visitor:
         assert visitor.post("/do/pause_queue", headers, queue="mail").status == 403
     assert not app.queue("mail").stats().config.paused

@@ -1,4 +1,4 @@
-"""The dashboard inside other applications, and how people are known to ``taskmq web``."""
+"""Mounting the dashboard in other applications, and authentication in ``taskmq web``."""
 
 from __future__ import annotations
 
@@ -105,7 +105,7 @@ def test_dashboard_runs_as_django_view(dashboard: Dashboard) -> None:
 
 
 def test_the_key_opens_the_dashboard_once(dashboard: Dashboard) -> None:
-    """On this machine the printed address leads in, its cookie keeps the door open, and nothing else does."""
+    """Locally, only the printed URL and the cookie that it sets grant access."""
     key = Key()
     dashboard._access = key.access
     visitor = Visitor(AuthMiddleware(dashboard, key).answer)
@@ -156,7 +156,7 @@ def test_metrics_require_local_client_or_token(
 
 
 def test_people_sign_in_with_passwords(dashboard: Dashboard, tmp_path: Path) -> None:
-    """Names and passwords of a file let people in; one who was taken out of it is out at once."""
+    """Users sign in with the passwords in a file, and removing a user revokes access immediately."""
     file = tmp_path / "team"
     add_user(file, "kim", "correct horse", read_only=False)
     add_user(file, "lee", "battery staple", read_only=True)
@@ -187,7 +187,7 @@ def test_people_sign_in_with_passwords(dashboard: Dashboard, tmp_path: Path) -> 
 
 
 def test_user_header_is_trusted_only_from_proxy(dashboard: Dashboard) -> None:
-    """The header of a proxy counts if the request comes from it, and from nobody else."""
+    """The user header is trusted only in requests from the proxy."""
     sign_in = Proxy("X-Forwarded-User", ("10.0.0.0/30",))
     said = {"x-forwarded-user": "kim"}
     assert sign_in.access(Request(method="GET", path="/", headers=said, client="10.0.0.2")) == Access("kim", act=True)

@@ -55,7 +55,7 @@ def shop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[App, str]]:
 
 @contextmanager
 def signed_in(browser: Browser, address: str, **options: object) -> Iterator[Page]:
-    """A page of somebody who is signed in; whatever the browser complains about fails the test."""
+    """Return a signed-in page. Any browser error fails the test."""
     complaints: list[str] = []
     context = browser.new_context(base_url=address, **options)  # type: ignore[arg-type]
     page = context.new_page()
@@ -83,7 +83,7 @@ def tab_to(page: Page, text: str) -> None:
 
 
 def test_bulk_retry_works_with_keyboard_only(browser: Browser, shop: tuple[App, str]) -> None:
-    """Somebody signs in, finds the failing group, and retries ten and then the rest, without a mouse."""
+    """A user signs in, finds the failing group, and retries ten tasks and then the rest, using only the keyboard."""
     app, address = shop
     with signed_in(browser, address) as page:
         tab_to(page, "Failures31")

@@ -1,4 +1,4 @@
-"""What the dashboard asks of a store does not grow with the store."""
+"""The dashboard's queries do not grow with the size of the store."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How queues stood: what dashboards keep of it in the store, together."""
+"""The queue history that dashboards record together in the store."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class Dashboards:
         return History(self.store, Shared(lambda: Snapshot.read(self.store)))
 
     def advance(self, seconds: int) -> None:
-        """So much time passes."""
+        """Advance the clock by the given seconds."""
         for _ in range(seconds // 15):
             self.clock.advance(15)
             for one in self.open:
@@ -43,7 +43,7 @@ class Dashboards:
 
 
 def test_one_dashboard_writes_history_with_failover() -> None:
-    """Each moment is written once, and after the death of who wrote another one goes on before a chart has a gap."""
+    """Each sample is written once, and another dashboard takes over from a dead writer before a chart has a gap."""
     here = Dashboards()
     here.advance(600)
     assert len(here.another().samples(HOURS)) == 40
@@ -95,7 +95,7 @@ def test_a_sample_without_a_queue_is_a_gap_in_its_line() -> None:
 
 @pytest.mark.parametrize("text", ["", "{", '{"at":"x"}', '{"at":1,"queues":{"q":[1]}}'])
 def test_a_broken_sample_is_a_gap(text: str) -> None:
-    """What somebody else has written into a slot does not keep the others from being shown."""
+    """Invalid data in one slot does not hide the other slots."""
     here = Dashboards()
     here.advance(60)
     here.store.keep_sample(HOURS.slot(here.clock.now()), text)

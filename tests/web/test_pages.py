@@ -48,7 +48,7 @@ def every_page(visitor: Visitor, start: str = "/") -> dict[str, Response]:
 
 
 def test_every_link_leads_to_a_page(app: App) -> None:
-    """Whoever follows each link of each page never meets an error."""
+    """No link on any page leads to an error."""
     with opened(app) as visitor:
         pages = every_page(visitor)
     assert {link: text(page) for link, page in pages.items() if page.status != 200} == {}
@@ -196,7 +196,7 @@ def test_a_store_that_lists_no_tasks_has_pages_of_queues(app: App, monkeypatch: 
 
 
 def test_failure_groups_include_new_queues(app: App) -> None:
-    """Failures that are read anew are those of all queues that there are by then."""
+    """Refreshed failures include queues that were created in the meantime."""
     groups = Groups(app.store)
     assert {group.kind.queue for group in groups.get(Snapshot.read(app.store)).groups} == {"mail", "orders"}
     app.ref("shop.bill", queue="bills", retry=Retry(max_attempts=1)).enqueue()
@@ -257,7 +257,7 @@ def test_time_zone_persists_across_links(app: App) -> None:
 
 
 def test_the_chosen_time_is_shown(app: App) -> None:
-    """Failures since some time say so, also when that is none of the times that are offered."""
+    """The page shows the selected start time, even if it is not one of the presets."""
     with opened(app) as visitor:
         page = visitor.get(f"/failures?since={app.store.now() - 1_200_000_000}").body.decode()
     assert re.search(r"selected>Since [^<]*\d\d:\d\d", page)
@@ -313,7 +313,7 @@ def test_positional_secrets_are_redacted(app: App) -> None:
 
 
 def test_a_store_is_asked_again_soon_after_a_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    """After a look that failed in ten seconds the next one comes in ten more, not in minutes."""
+    """After a read that took ten seconds to fail, the next one follows in ten seconds, not minutes."""
     clock = SimpleNamespace(now=0, monotonic=lambda: clock.now)
     monkeypatch.setattr("taskmq.web.snapshot.time", clock)
 
@@ -372,7 +372,7 @@ def test_damaged_task_is_flagged(tmp_path: Path) -> None:
 
 
 def test_the_badge_counts_stopped_partitions(app: App) -> None:
-    """The navigation says how many partitions have a dead head, until they go on."""
+    """The navigation shows the number of partitions with a dead head until they are released."""
     (held,) = app.store.partitions("orders", stopped=True)
     with opened(app) as visitor:
         assert "Partitions 1 Failures" in text(visitor.get("/workers"))
@@ -409,7 +409,7 @@ def test_workers_page_shows_tasks_per_minute(app: App, monkeypatch: pytest.Monke
 
 
 def test_a_dead_task_with_a_damaged_body_is_flagged(tmp_path: Path) -> None:
-    """The page of a dead task says that its arguments are damaged, beside the error that it died of."""
+    """A dead task's page reports damaged arguments together with the task's error."""
     with make_app(f"sqlite:///{tmp_path / 'shop.db'}") as app, opened(app) as visitor:
         task = app.ref("shop.send", queue="mail").enqueue("kim")
         end(app, "mail", Dead("failed", "TimeoutError"), 1)

@@ -1,4 +1,4 @@
-"""Who is served next, as the dashboard says it."""
+"""The serving order that the dashboard shows."""
 
 from __future__ import annotations
 

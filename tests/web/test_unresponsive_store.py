@@ -1,4 +1,4 @@
-"""Pages over a store that neither answers nor fails."""
+"""Dashboard pages when the store hangs."""
 
 from __future__ import annotations
 
@@ -57,6 +57,6 @@ def test_a_page_does_not_wait_for_ever(
 
 
 def test_a_limited_store_keeps_its_protocols() -> None:
-    """The verbs of workflows are found the way isinstance() looks for them from Python 3.12 on."""
+    """Workflow operations are visible to isinstance() as it works from Python 3.12 on."""
     with make_app() as app:
         assert callable(inspect.getattr_static(CallTimeouts().store(app.store), "stages"))

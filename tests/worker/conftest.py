@@ -1,4 +1,4 @@
-"""Apps on a memory store that can fail on command and tells what went through it."""
+"""Fixtures for apps on a memory store that injects failures and records calls."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Site:
 
 @pytest.fixture
 def clock() -> FakeClock:
-    """A clock that stands still until the test turns it."""
+    """Return a fake clock."""
     return FakeClock()
 
 

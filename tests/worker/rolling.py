@@ -1,8 +1,8 @@
 """Rolling restarts under load: of two workers the older one is replaced again and again while tasks are published.
 
-Each restart starts a fresh worker process, sends SIGTERM to the older one, and takes the time until the store shows
-nothing in its hands any more. At the end every task must have run exactly once (a graceful end repeats nothing that has
-been acknowledged, and loses nothing that was held), each at its first attempt, ordered partitions in their order.
+Each restart starts a fresh worker process, sends SIGTERM to the older one, and measures the time until it holds no
+tasks. At the end every task must have run exactly once (a graceful end repeats nothing that has been acknowledged, and
+loses nothing that was held), each at its first attempt, ordered partitions in their order.
 
     python -m tests.worker.rolling [RESTARTS] [POOL…]
 """
@@ -138,7 +138,7 @@ def end(process: subprocess.Popen[str], name: str) -> float:
 
 
 def roll(pool: str, restarts: int) -> Report:
-    """So many restarts of workers of this pool, on the store and ledger that the environment names."""
+    """Restart workers of this pool repeatedly, using the store and ledger that the environment names."""
     publisher = Publisher()
     backs = []
     try:

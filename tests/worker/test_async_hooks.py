@@ -1,4 +1,4 @@
-"""Hooks that are ``async def``: awaited in their turn, on the event loop where their handlers run."""
+"""``async def`` hooks are awaited in order, on their handlers' event loop."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ def test_an_async_hook_that_fails_changes_nothing(
 
 
 def test_blocked_loop_does_not_delay_shutdown(site: MakeSite, caplog: pytest.LogCaptureFixture) -> None:
-    """A worker whose loop is blocked for good stops all the same, and its hooks are awaited on another loop."""
+    """A worker whose loop is permanently blocked still stops, and its hooks are awaited on another loop."""
     app: App = site().app
     blocked, over, closed = threading.Event(), threading.Event(), list[bool]()
 

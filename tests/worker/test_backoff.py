@@ -1,4 +1,4 @@
-"""An outage: growing pauses, one warning, one word at its end."""
+"""Backoff during an outage: growing pauses, one warning and one recovery message."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def test_delay_doubles_up_to_maximum_with_jitter() -> None:
 
 
 def test_permanent_error_logs_separate_warning(caplog: pytest.LogCaptureFixture) -> None:
-    """A server that was away and then refuses the password needs somebody: that is said once, too."""
+    """A server that returns from an outage but rejects the password needs an operator, which is also logged once."""
     caplog.set_level(logging.WARNING, "taskmq.worker")
     outage = Outage("the store", 0.05, 2.0)
     for error in (
@@ -35,7 +35,7 @@ def test_permanent_error_logs_separate_warning(caplog: pytest.LogCaptureFixture)
 
 
 def test_shared_outage_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
-    """Two parts meet one fault with words of their own, and it is said once; so is the next fault, and one end."""
+    """A fault that two components describe differently is logged once, as are the next fault and the recovery."""
     caplog.set_level(logging.INFO, "taskmq.worker")
     trouble = SharedFailures()
     fetch, waiter = (Outage(what, 0.05, 2.0, trouble) for what in ("fetch", "waiter"))
@@ -81,6 +81,6 @@ def test_outage_and_recovery_are_each_logged_once(caplog: pytest.LogCaptureFixtu
     "words", ["no schema (relation {} does not exist): migrate", "the user may not do this: denied for {}; grant it"]
 )
 def test_errors_differing_in_server_detail_are_logged_once(words: str) -> None:
-    """Errors that differ only in what they quote of the server are one piece of news."""
+    """Errors that differ only in the quoted server text are logged once."""
     trouble = SharedFailures()
     assert [trouble.begins("fetch", ConfigError(words.format(name))) for name in ("queues", "locks")] == [True, False]

@@ -1,4 +1,4 @@
-"""Two versions of an app at work side by side: each worker runs what it knows, and leaves the rest to the other."""
+"""With two app versions side by side, each worker runs the tasks that it knows and leaves the rest."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ def test_worker_does_not_reclaim_unhandled_tasks(two: tuple[App, App], monkeypat
 
 
 def test_signature_mismatch_waits_then_fails(two: tuple[App, App], caplog: pytest.LogCaptureFixture) -> None:
-    """Where nobody comes whose signature they fit; meanwhile ``why``, log and ``doctor`` tell worker and misfit."""
+    """No matching worker appears. Meanwhile ``why``, the log and ``doctor`` name the mismatch."""
     old = App("memory://", misfit_wait=1.5)
     old._store = two[0].store
     task = old.task(name="send")(lambda to: to)

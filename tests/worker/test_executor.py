@@ -249,7 +249,7 @@ def test_unprintable_exception_is_reported(app: App, executor: Executor) -> None
 
 
 def test_error_strings_are_truncated_and_storable(app: App, executor: Executor) -> None:
-    """A huge message is cut with a mark, a traceback has at most 8 KiB, and neither has what is no text."""
+    """A huge message is truncated with a marker, a traceback has at most 8 KiB, and both are valid Unicode."""
     ended = run(executor, raising(app, ValueError("\ud800\0" + "x" * 100_000)))
     assert isinstance(ended, outcome.Retry)
     assert ended.error is not None
@@ -275,7 +275,7 @@ def test_causes_are_in_the_traceback(app: App, executor: Executor) -> None:
     assert "KeyError: 'first'" in str(ended.traceback)
 
 
-# ── results that are none ──
+# ── invalid results ──
 
 
 @pytest.mark.parametrize(
@@ -471,7 +471,7 @@ def test_zero_misfit_wait_fails_task_immediately() -> None:
 
 
 def test_an_unknown_handler_is_left_to_another_worker(app: App, executor: Executor) -> None:
-    """Without a word about the task: it is what it was."""
+    """The task itself is left unchanged."""
     message = app.ref("not.here").message()
     assert executor.run(deliver(message, version="v2")) == outcome.Leave("v2", b"")
 
@@ -535,7 +535,7 @@ def test_thread_timeout_sets_cancelled_flag(app: App, executor: Executor, caplog
 
 
 def test_a_function_without_a_timeout_is_never_overdue(app: App, executor: Executor) -> None:
-    """Without a timeout nobody is told anything."""
+    """Without a timeout, no notification is sent."""
 
     @app.task
     def handler() -> bool:
@@ -546,7 +546,7 @@ def test_a_function_without_a_timeout_is_never_overdue(app: App, executor: Execu
 
 
 def test_cancel_sets_the_flag_of_that_delivery_only(app: App, executor: Executor) -> None:
-    """A cancel reaches the context of the running delivery; one for another epoch of the task reaches nobody."""
+    """A cancel reaches the running delivery's context. A cancel for another epoch is ignored."""
     deliveries: list[Delivery] = []
 
     @app.task

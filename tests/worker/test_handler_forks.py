@@ -1,4 +1,4 @@
-"""Processes that a handler starts: they are ordinary ones, in every pool, and leave the worker alone."""
+"""Processes that a handler starts behave normally in every pool and do not affect the worker."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def test_signals_to_forked_children_and_worker_are_independent(tmp_path: Path, p
     program = tmp_path / "shop.py"
     program.write_text(PROGRAM.format(timeout=TIMEOUT))
     url = f"sqlite:///{tmp_path / 'q.db'}"
-    environment = {**os.environ, "PYTHONWARNINGS": "ignore"}  # a fork beside threads is what this is about
+    environment = {**os.environ, "PYTHONWARNINGS": "ignore"}  # this test is about forking while threads run
     with App(url) as app, subprocess.Popen([sys.executable, str(program), url, pool], env=environment) as worker:
         try:
             # One after the other: a thread that starts a Process reaps those of others, which then have no exit code.

@@ -1,4 +1,4 @@
-"""Every kind of handler and hook in every pool: awaited where there is something to await, in a context of its own."""
+"""Every kind of handler and hook runs in every pool, awaited if necessary, in a separate context."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def ran(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 
 @pytest.mark.parametrize("kind", ["plain", "short", "waits", "decorated", "partial", "lambda", "object", "nested"])
 def test_every_handler_kind_runs_in_isolated_context(ran: Ran, kind: str) -> None:
-    """What before_run binds the handler and after_run see, what the handler sets after_run sees, and nobody else."""
+    """Values set by before_run reach the handler and after_run, and the handler's reach after_run. Nothing leaks."""
     for task in ran.tasks[kind]:
         assert (task.state, task.error) == (TaskState.SUCCEEDED, None)
         assert task.result == [task.id, task.id, "nothing"]
@@ -56,7 +56,7 @@ def test_every_handler_kind_runs_in_isolated_context(ran: Ran, kind: str) -> Non
 
 @pytest.mark.parametrize("handler", ["helper", "decorated_helper", "future", "own_loop"])
 def test_a_cancelled_error_that_the_worker_did_not_cause_is_a_failure(ran: Ran, handler: str) -> None:
-    """It is tried again after the policy's delay and not at once, and its error is its own."""
+    """The task is retried after the policy's delay, not immediately, and records its own error."""
     for task in ran.tasks[handler]:
         assert (task.state, task.attempt) == (TaskState.RETRYING, 1)
         assert task.error == "CancelledError: something that the handler waited for was cancelled"

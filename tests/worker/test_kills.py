@@ -1,4 +1,4 @@
-"""SIGKILL at named points between claim and settle: nothing is lost, only the running task pays, once means once."""
+"""SIGKILL between claim and settle loses nothing, charges only the running task, and keeps at-most-once."""
 
 from __future__ import annotations
 

@@ -21,7 +21,7 @@ POOLS = pytest.mark.parametrize("pool", ["threads", "solo", "asyncio"])
 
 
 def beats(faulty: Faulty, count: int) -> None:
-    """Wait for so many heartbeats that extended something."""
+    """Wait for the given number of heartbeats that renewed a lease."""
     faulty.calls.wait_until(lambda _: len(faulty.answered("extend")) >= count, f"{count} heartbeats")
 
 
@@ -197,7 +197,7 @@ def test_heartbeats_report_started_tasks(site: MakeSite) -> None:
 
 
 def test_shortest_lease_sets_heartbeat_interval(site: MakeSite) -> None:
-    """The heart beats three times in the shortest lease in hand, not in the app's."""
+    """The worker renews three times within the shortest lease in flight, regardless of the app's lease."""
     one = site(lease=3600, queues={"quick": QueueConfig(lease=0.2)})
     app: App = one.app
     gate = Gate()

@@ -66,7 +66,7 @@ def test_a_worker_serves_the_queues_of_all_handlers(app: App) -> None:
 
 
 def test_a_worker_without_any_queue_is_refused(site: MakeSite) -> None:
-    """No handlers and no queues named: there would be nothing to do, for ever."""
+    """A worker with no handlers and no named queues could never do anything."""
     with pytest.raises(InvalidArgument, match="no handler"):
         site().app.worker()
 

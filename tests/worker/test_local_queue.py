@@ -1,4 +1,4 @@
-"""The desk: who gets which job, in which order, and that nobody sleeps through it."""
+"""The local queue: which thread gets which job, in what order, and without lost wake-ups."""
 
 from __future__ import annotations
 
@@ -127,7 +127,7 @@ def test_late_jobs_of_blocked_partition_do_not_start() -> None:
 
 
 def test_a_retry_alone_blocks_no_parallel_partition() -> None:
-    """Without ``partition=True`` the neighbours of a failed task go on."""
+    """Without ``partition=True``, the other tasks of a failed task's partition continue."""
     queue = LocalQueue(1)
     failed, other = job(partition="api"), job(partition="api")
     queue.put([other], wake=0)

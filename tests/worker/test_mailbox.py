@@ -1,4 +1,4 @@
-"""The mailbox of a pool's thread: no ring is lost, at whatever moment it comes."""
+"""A pool thread's mailbox never loses a wake-up."""
 
 from __future__ import annotations
 

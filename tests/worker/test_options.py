@@ -1,4 +1,4 @@
-"""Options of a worker that reach beyond it: weights, settings in the store, timeouts it must tell of."""
+"""Worker options with effects beyond the worker: weights, stored settings and unenforceable timeouts."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def ready(app: App) -> App:
 
 
 def test_a_weight_by_name_seeds_a_queue(site: MakeSite) -> None:
-    """``queues="a,b=3"``: b gets its weight if nobody has configured it before."""
+    """``queues="a,b=3"`` sets the weight of b unless it was configured before."""
     app = ready(site().app)
     worker = app.worker(queues="a, b=3")
     assert worker.options.queues == ("a", "b")
@@ -60,7 +60,7 @@ def test_apply_config_overwrites(site: MakeSite) -> None:
 
 
 def test_queue_without_handlers_logs_warning(site: MakeSite, caplog: pytest.LogCaptureFixture) -> None:
-    """A mistyped queue is told with those that there are; a queue beside a handler's own is nothing to tell."""
+    """The warning for a mistyped queue lists the existing ones. An extra queue alongside a handler's causes none."""
     app = ready(site().app)
     for queues in ("b", "a,b", "a*"):
         with caplog.at_level(logging.WARNING), app.worker(queues=queues):
@@ -80,7 +80,7 @@ def test_invalid_weight_is_rejected(site: MakeSite, queues: str) -> None:
     ("pool", "told"), [("threads", ["b", "c"]), ("solo", ["b", "c"]), ("asyncio", ["b", "c"]), ("processes", [])]
 )
 def test_unenforced_timeouts_names_functions_with_a_timeout(pool: str, told: list[str]) -> None:
-    """Nothing but a process of its own can end a function; a coroutine can be ended anywhere."""
+    """Only a child process can stop a function, but any pool can stop a coroutine."""
     handlers = [("c", True, False), ("b", True, False), ("async", True, True), ("free", False, False)]
     assert unenforced_timeouts(handlers, pool) == told
 

@@ -1,4 +1,4 @@
-"""Which task starts next inside a worker: priority, aging, runs, and what goes back."""
+"""The start order inside a worker: priority, aging, runs and hand-backs."""
 
 from __future__ import annotations
 
@@ -287,7 +287,7 @@ def test_blocked_partition_starts_no_tasks(site: MakeSite, pool: str, signal: ty
 
 
 def test_sixteen_threads_run_sixteen_partitions(site: MakeSite) -> None:
-    """Runs fill only what would stay empty: with 16 partitions and 16 threads, all partitions run at once."""
+    """Runs only fill idle slots: with 16 partitions and 16 threads, all partitions run concurrently."""
     app: App = site().app
     gate = Gate()
 

@@ -1,5 +1,6 @@
-"""What an operator can mend while workers run is an outage: they say once what is wrong, keep trying, and say once that
-it is over. A worker may start before its store does: a machine boots, or a deployment restarts both.
+"""Store failures that an operator can fix are outages: workers log them once, keep retrying and log the recovery.
+
+A worker may also start before its store does, for example at boot or when a deployment restarts both.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ Do = Callable[[], object]
 
 @dataclass
 class Place:
-    """A server of one's own. ``ills``: what is wrong, as a worker says it; how it comes about; how it is mended."""
+    """A dedicated server. Each item of ``ills`` is a worker's error text, a way to cause it and a way to fix it."""
 
     url: str
     halt: Do
@@ -181,8 +182,8 @@ def _until(process: Any, words: str) -> list[str]:
 
 @pytest.mark.parametrize("name", PLACES)
 def test_worker_survives_recoverable_config_errors(name: str, tmp_path: Path) -> None:
-    """Refused from the start, it waits, and ends at once when it is told to. While its server is down, it is alive and
-    not ready. Whatever is wrong later it says once, and that it is over; then it works.
+    """A worker that is rejected at startup waits, and stops promptly on request. While its server is down it is alive
+    but not ready. It logs each later fault and recovery once, and then resumes work.
     """
     with ExitStack() as stack:
         place = PLACES[name](stack)
@@ -229,7 +230,7 @@ def test_unrecoverable_error_aborts_startup(option: str, version: int, words: st
 
 
 def test_foreign_tasks_table_is_rejected(tmp_path: Path) -> None:
-    """Another program's ``taskmq_tasks`` is refused by name, and no table is added beside it."""
+    """Another program's ``taskmq_tasks`` is rejected by name, and no tables are created."""
     file = tmp_path / "q.db"
     with closing(sqlite3.connect(file)) as connection:
         connection.execute("CREATE TABLE taskmq_tasks (id, payload)")

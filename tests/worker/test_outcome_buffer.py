@@ -1,4 +1,4 @@
-"""How outcomes travel to the store: order, refusals."""
+"""How outcomes are sent to the store: order and rejections."""
 
 from __future__ import annotations
 
@@ -107,7 +107,7 @@ def test_rejected_outcome_logs_lease_lost(bench: Bench, caplog: pytest.LogCaptur
 
 
 def test_rejected_release_is_not_lost_lease(bench: Bench, caplog: pytest.LogCaptureFixture) -> None:
-    """What went back to its line without us answers False, and nobody is alarmed."""
+    """Settling a task that was already requeued returns False and logs no warning."""
     bench.settling.give_back([bench.job(), bench.job()])
     bench.answer(False, True)
     assert caplog.text == ""
@@ -137,7 +137,7 @@ def test_heartbeats_stop_after_settle_is_confirmed(bench: Bench) -> None:
 
 
 def test_a_job_lost_before_its_start_is_dropped(bench: Bench) -> None:
-    """A delivery that the heartbeat found lost is not handed back: somebody else may have it."""
+    """A delivery that the heartbeat found lost is not handed back, because another worker may hold it."""
     job = bench.job()
     job.lost, job.usable_until = True, NEVER
     bench.queue.done(job, YIELD)
@@ -206,7 +206,7 @@ def test_only_a_last_attempt_must_be_marked() -> None:
 
 
 def test_yield_outcome_is_singleton() -> None:
-    """Handing back needs no object of its own for each task."""
+    """Handing back does not allocate an object for each task."""
     assert Yield() == YIELD
 
 

@@ -1,4 +1,4 @@
-"""How much a worker may hold, as numbers."""
+"""The number of tasks that a worker may prefetch."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_a_fixed_prefetch_is_that_number_whatever_happens(distrust: bool) -> Non
 
 
 def test_claim_size_excludes_in_flight_tasks() -> None:
-    """Only what is not in hand yet is reserved."""
+    """A claim requests only the capacity that is not already in flight."""
     assert prefetch.room(20, 12, 0) == 8
     assert prefetch.room(20, 20, 0) == 0
 
@@ -63,7 +63,7 @@ def test_isolated_outcomes_are_settled_immediately() -> None:
 
 
 def test_frequent_outcomes_wait_for_half_of_in_flight_tasks() -> None:
-    """Outcomes that come close together are settled when half of what is in hand has ended."""
+    """Outcomes that arrive close together are settled when half of the tasks in flight have finished."""
     assert prefetch.outcomes_to_await(0.0001, 264) == 132
     assert prefetch.outcomes_to_await(0.0001, 3) == 1
 

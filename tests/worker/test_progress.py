@@ -1,4 +1,4 @@
-"""Progress: what a handler says of itself, and how soon and how often the store hears it."""
+"""Progress reports, and how soon and how often they are stored."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The end of a worker: what is handed back, what may finish, what is given up, and the exit code."""
+"""Worker shutdown: which tasks are handed back, finished or abandoned, and the exit code."""
 
 from __future__ import annotations
 
@@ -99,7 +99,9 @@ def test_nothing_is_reserved_after_the_stop(site: MakeSite) -> None:
 
 @POOLS
 def test_task_exceeding_grace_is_released_and_result_dropped(site: MakeSite, pool: str) -> None:
-    """A task that still runs when grace is over can run elsewhere at once; what its old execution says is dropped."""
+    """A task that outlasts the grace period can run elsewhere immediately, and its old execution's outcome is
+    dropped.
+    """
     app: App = site().app
     gate, ended = Gate(), Record[int]()
 
@@ -293,7 +295,7 @@ if __name__ == "__main__":
 
 
 class Process:
-    """A worker in a process of its own."""
+    """A worker in a subprocess."""
 
     def __init__(self, folder: Path, pool: str) -> None:
         self.url = f"sqlite:///{folder / 'q.db'}"

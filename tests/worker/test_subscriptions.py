@@ -89,7 +89,7 @@ def test_too_many_matching_queues_logs_warning(
     ],
 )
 def test_star_matches_any_string(pattern: str, yes: list[str], no: list[str]) -> None:
-    """Nothing else in a pattern has a meaning of its own."""
+    """No other character in a pattern is special."""
     assert check_queues(pattern) == pattern
     assert [queue for queue in (*yes, *no) if covers(["x", pattern], queue)] == yes
 

@@ -1,4 +1,4 @@
-"""Handlers that wait for other tasks, or for their worker: what is refused, what is warned of, and what works."""
+"""Handlers that wait for other tasks or for their worker: errors, warnings and supported cases."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ ONCE = Retry(max_attempts=1)
 @pytest.mark.parametrize("call", ["drain", "stop", "join", "client"])
 @pytest.mark.parametrize("pool", ["threads", "asyncio"])
 def test_blocking_call_in_coroutine_raises(site: MakeSite, pool: str, call: str) -> None:
-    """A coroutine that would wait for a worker, or for a server's long answer, gets an error at once."""
+    """A coroutine that would block on a worker or on a server's long poll gets an error immediately."""
     app: App = site().app
     token = "tmq_" + "0" * 16 + "_" + "a" * 43
 
@@ -58,7 +58,7 @@ def test_finished_result_is_readable_in_coroutine(site: MakeSite) -> None:
 
 @pytest.mark.parametrize("own_loop", [False, True])
 def test_a_thread_may_wait_and_is_warned_once(site: MakeSite, caplog: pytest.LogCaptureFixture, own_loop: bool) -> None:
-    """A function may wait, also on an event loop of its own; the log says so once, and only for a queue in common."""
+    """A function may wait, also on a private event loop. A warning is logged once, and only for a shared queue."""
     app: App = site().app
     there = app.worker(queues=["there"])
 

@@ -1,4 +1,4 @@
-"""The waiter: one look for each alarm, and no spinning."""
+"""The waiter polls once for each wake-up and never spins."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def test_waiter_can_be_rearmed(site: Site) -> None:
 
 
 def test_store_error_wakes_fetch_loop(site: Site) -> None:
-    """A wait that fails counts as an alarm: the fetch loop has its own patience with the store."""
+    """A failed wait counts as a wake-up, because the fetch loop has its own backoff."""
     site.store.fails = True
     site.store.alarm.set()
     site.waiter.arm(fruitless=False)
@@ -94,6 +94,6 @@ def test_stop_cuts_a_wait_short(site: Site) -> None:
 
 
 def test_spurious_wakeups_back_off() -> None:
-    """A store whose wait returns at once although nothing can be claimed is not asked in a circle."""
+    """The worker does not spin if a wait returns immediately although nothing can be claimed."""
     assert [pause_before(n) for n in range(6)] == [0.0, 0.0, 0.0, 0.001, 0.002, 0.004]
     assert pause_before(1000) == 0.25

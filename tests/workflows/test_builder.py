@@ -1,4 +1,4 @@
-"""Steps as users write them: what is refused, and in which words; nothing is stored then."""
+"""Building steps: invalid uses, their error messages, and that nothing is stored after an error."""
 
 from __future__ import annotations
 
@@ -166,7 +166,7 @@ def test_store_without_workflow_support_rejects_start(shop: Shop) -> None:
     """A store that was written before there were workflows takes plain tasks, and refuses a start by name."""
 
     class Older:
-        """A store with the verbs of before."""
+        """A store without the workflow operations."""
 
         def __init__(self, store: Any) -> None:
             self._store = store

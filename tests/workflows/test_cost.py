@@ -1,4 +1,4 @@
-"""Workflows cost those nothing who have none: counted, not timed."""
+"""Workflows add no cost to plain tasks. The tests count operations instead of measuring time."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def start_workflow(app: App) -> None:
 
 @pytest.mark.parametrize("server", [None, "postgresql", "mariadb"])
 def test_workflows_add_no_sql_to_ordinary_tasks(server: str | None, tmp_path: Path) -> None:
-    """In SQL a plain task's statements are as many beside a workflow as without, and none is about stages."""
+    """In SQL, a plain task uses as many statements with a workflow present as without, and none for stages."""
     sent: list[str] = []
     if server is None:
         app = App(f"sqlite:///{tmp_path}/q.db")
@@ -75,13 +75,13 @@ def note_statements(store: Any, sent: list[str]) -> None:
 
 
 def test_workflows_add_no_redis_commands_to_ordinary_tasks(tmp_path: Path) -> None:
-    """On Redis a plain task's scripts run the same commands beside a workflow as without."""
+    """On Redis, a plain task's scripts run the same commands with a workflow present as without."""
     app = App(redis_server().url(f"{tmp_path.name}cost:"))
     life(app.store)
     command = app.store._runner.command  # type: ignore[attr-defined]
     counts = []
     for _ in range(2):
-        command("DEL", f"{tmp_path.name}cost:wake:q")  # tokens that nobody takes; there is an end of them
+        command("DEL", f"{tmp_path.name}cost:wake:q")  # unused wake tokens, which are bounded
         command("CONFIG", "RESETSTAT")
         life(app.store)
         counts.append(dict(re.findall(r"cmdstat_(\S+):calls=(\d+)", command("INFO", "commandstats").decode())))

@@ -1,4 +1,4 @@
-"""A broker for these tests, and the words of the conformance suite in real time."""
+"""Fixtures for a broker and for the conformance kit in real time."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.transport.amqp.real_time import RealTime
 
 @pytest.fixture
 def kit(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[RealTime]:
-    """A namespace of its own; a parameter names another factory than that of a broker alone."""
+    """Return a kit for a new namespace. A parameter selects a factory other than the plain broker."""
     place = tmp_path / f"q{uuid.uuid4().hex[:16]}"
     place.mkdir()
     with RealTime(place, getattr(request, "param", rabbitmq)) as made:

@@ -1,6 +1,6 @@
-"""Scenarios of the conformance suite that turn a clock, and are not asked in real time: why not.
+"""The fake-clock conformance scenarios that have no real-time test, with the reasons.
 
-All others of that kind have a test of their name here, see ``test_real_time_coverage.py``.
+Every other such scenario has a test of the same name here (see ``test_real_time_coverage.py``).
 """
 
 BY_ITSELF = "the broker lets go what is due, and takes back what was lost, without housekeeping"

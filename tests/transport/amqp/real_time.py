@@ -1,4 +1,4 @@
-"""The words of the conformance suite on RabbitMQ, whose clock nobody turns: what comes later is waited for."""
+"""The conformance kit for RabbitMQ, which waits in real time because the broker's clock cannot be faked."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class RealTime(Kit):
         super().__init__(factory, place)
 
     def soon(self, count: int, *queues: str, store: Store | None = None, batch_size: int = 100) -> list[str]:
-        """The next so many tasks, as they come; raises AssertionError when they do not."""
+        """Claim the next ``count`` tasks as they arrive. Raise AssertionError on timeout."""
         found: list[str] = []
         end = time.monotonic() + TIMEOUT
         asked = queues or ("q",)
@@ -30,7 +30,7 @@ class RealTime(Kit):
         return found
 
     def lose(self, count: int = 1, worker: str = "doomed", *, started: bool = False) -> list[str]:
-        """A worker takes so many tasks, and its connection ends: the broker cannot tell that from its death."""
+        """Claim tasks and drop the connection, which the broker treats as a worker crash."""
         doomed = self.open()
         lost = self.soon(count, store=doomed)
         if started:

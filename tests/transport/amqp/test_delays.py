@@ -81,7 +81,7 @@ def test_retry_runs_again_after_the_delay(kit: RealTime) -> None:
 
 
 def test_retry_without_delay_is_available_at_once(kit: RealTime) -> None:
-    """A retry without delay can be claimed at once."""
+    """A retry without delay can be claimed immediately."""
     kit.publish("A")
     kit.claim()
     kit.retry("A")

@@ -1,4 +1,4 @@
-"""What is not there is said at once, by whom it concerns, with the way out."""
+"""Unsupported features and broker failures raise prompt errors that name the remedy."""
 
 from __future__ import annotations
 
@@ -115,7 +115,7 @@ def test_a_url_that_does_not_work_is_explained(change: tuple[str, str], words: s
 
 
 def test_a_queue_with_other_arguments_is_named(app: App) -> None:
-    """A queue that somebody has declared otherwise is named, with what differs."""
+    """The error names a queue that was declared with other arguments, and the difference."""
     store = app.store
     assert isinstance(store, AmqpTransport)
     name = f"taskmq.{app.config.namespace}.q.mail.0"
@@ -143,7 +143,7 @@ def test_unreachable_broker_fails_immediately() -> None:
 
 
 def test_unresponsive_broker_leaves_outcome_unknown(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A frozen broker: the publish says after its time that nobody knows; it does not hang, and may have been done."""
+    """An enqueue to a frozen broker times out with an unknown outcome instead of hanging."""
     send = app.ref("send", queue="mail")
     send.enqueue()
     store = app.store
@@ -163,7 +163,7 @@ def test_unresponsive_broker_leaves_outcome_unknown(app: App, monkeypatch: pytes
 
 @pytest.mark.parametrize("what", get_args(Alarm))
 def test_broker_alarm_blocks_publishes_but_not_claims(app: App, monkeypatch: pytest.MonkeyPatch, what: Alarm) -> None:
-    """``doctor`` says so. The first publish is left open, the next refused; claims and acknowledgements go on."""
+    """``doctor`` reports it. The first enqueue's outcome is unknown, the next is rejected, and workers continue."""
     ran = threading.Event()
     send = app.task(name="first", queue="mail")(ran.set)
     send.enqueue()

@@ -1,4 +1,4 @@
-"""What comes over a connection reaches its consumer, however the network has cut it, and with TLS."""
+"""Deliveries reach their consumer however the network splits the frames, including over TLS."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def test_deliveries_parse_at_any_chunk_boundary() -> None:
 
 
 def test_requeue_count_is_read_from_headers_of_every_version() -> None:
-    """RabbitMQ 4.3 has a header of its own for all returns; an epoch is made of their number."""
+    """RabbitMQ 4.3 counts all returns in a separate header, from which the epoch is derived."""
     for headers in ({"x-delivery-count": 3}, {"x-acquired-count": 3, "x-delivery-count": 1}):
         assert ReceivedMessage(0, 1, BasicProperties(headers=headers), received(b"", "q"), "q").returns == 3
 

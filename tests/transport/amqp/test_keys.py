@@ -1,4 +1,4 @@
-"""Idempotency keys in real time, with a database beside the broker."""
+"""Idempotency keys in real time, with a state database."""
 
 from __future__ import annotations
 

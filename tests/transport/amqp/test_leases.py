@@ -1,4 +1,4 @@
-"""What becomes of tasks whose worker is gone, and how often that may happen."""
+"""Redelivery of tasks whose worker is gone, and its limit."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def test_extend_answers_each_lease(kit: RealTime) -> None:
 
 
 def test_extend_keeps_a_task_in_its_worker_s_hands(kit: RealTime) -> None:
-    """Each heartbeat renews by the delivery's own lease, counted from now; nobody else gets the task meanwhile."""
+    """Each heartbeat renews the delivery's lease from the current time, and no other worker gets the task."""
     kit.publish("A")
     kit.claim(lease=12)
     kit.advance(10)
@@ -57,7 +57,7 @@ def test_extend_with_an_old_epoch_is_refused(kit: RealTime) -> None:
 
 
 def test_settle_with_an_old_epoch_is_refused(kit: RealTime) -> None:
-    """A worker whose connection was lost cannot settle, whoever holds the task."""
+    """A worker that lost its connection cannot settle, regardless of who now holds the task."""
     doomed = kit.open()
     kit.publish("A")
     kit.soon(1, store=doomed)
@@ -97,7 +97,7 @@ def test_reserve_raises_the_epoch_at_every_claim(kit: RealTime) -> None:
 
 
 def test_reserve_takes_a_task_again_when_its_lease_ends(kit: RealTime) -> None:
-    """What a worker held whose connection ends goes to others at once."""
+    """The tasks of a disconnected worker are redelivered immediately."""
     kit.publish("A", "B")
     kit.lose(2)
     assert sorted(kit.soon(2)) == ["A", "B"]

@@ -1,4 +1,4 @@
-"""What operators do on RabbitMQ: no dead letter is lost, and what a broker cannot show is said."""
+"""Operator actions on RabbitMQ lose no dead letter, and unsupported queries raise clear errors."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def _delete_line(kit: RealTime) -> None:
 
 
 def test_deleted_queue_is_recreated(kit: RealTime) -> None:
-    """Whoever listens to it hears of its next task, and a worker that comes later finds it and all others."""
+    """Existing consumers receive its next task, and a later worker finds this queue and all others."""
     kit.publish("A")
     assert kit.soon(1) == ["A"]
     assert not kit.store.wait(Wait(queues=["q"], timeout=0.1))
@@ -71,7 +71,7 @@ def test_deleted_queue_is_recreated(kit: RealTime) -> None:
 
 @pytest.mark.parametrize("kit", [rabbitmq, remembering], ids=["alone", "state"], indirect=True)
 def test_a_dead_letter_can_be_replayed_into_a_new_queue(kit: RealTime) -> None:
-    """A queue that nobody has published to is made for it, and the answer needs no record of the task."""
+    """A queue that does not exist yet is created, and the response needs no task record."""
     _die(kit, "A", priority=3)
     _die(kit, "B", partition="!x")
     outcomes = list(replay_outcomes(kit.store, [kit.id("A"), kit.id("B")], "new"))
@@ -147,7 +147,7 @@ def test_a_queue_whose_partitions_a_worker_holds_is_not_deleted(kit: RealTime) -
 
 
 def test_a_queue_that_may_have_delayed_tasks_is_not_deleted(kit: RealTime) -> None:
-    """They would have no line to go to, and the delays of all queues would stand still behind them."""
+    """They would have no ready list to return to, and would block the delayed tasks of all queues."""
     kit.publish("A", delay=3600)
     with pytest.raises(ConfigError, match="while tasks of any queue are delayed"):
         kit.store.delete_queue("q")

@@ -1,4 +1,4 @@
-"""Days on which everything goes wrong at once: a broker that is killed, and a worker. All of it: ``make torture``."""
+"""A killed broker combined with a killed worker. ``make torture`` has the full set of faults."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def test_a_broker_killed_under_load_loses_nothing_that_it_confirmed() -> None:
 
 
 def test_a_queue_that_does_not_answer_stops_no_other(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
-    """After a power cut RabbitMQ may have a queue back that is dumb; the claims after the first go on without it."""
+    """A queue may be unresponsive after a power cut, and later claims skip it."""
     kit.publish("dumb", priority=9)
     kit.publish("A")
     store = kit.store
@@ -126,7 +126,7 @@ WORKER = textwrap.dedent("""
 
 
 def test_a_worker_killed_in_an_ordered_partition_breaks_no_order(tmp_path: Path) -> None:
-    """The next worker repeats what was running and nothing before it, and goes on in the old order."""
+    """The next worker repeats only the running task, and continues in the original order."""
     server, namespace, log = rabbitmq_server(), uuid.uuid4().hex, tmp_path / "log"
     app = App(server.url(), namespace=namespace)
     work = app.ref("work", queue="q")

@@ -1,4 +1,4 @@
-"""Each promise that needs time to pass is asked here in real time, or it stands in ``omitted_scenarios.py`` why not."""
+"""Every fake-clock scenario has a real-time test here or a reason in ``omitted_scenarios.py``."""
 
 from __future__ import annotations
 

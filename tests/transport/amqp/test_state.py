@@ -1,4 +1,4 @@
-"""RabbitMQ with a database beside it: results, keys and schedules hold whatever breaks off in between."""
+"""With a state database, results, keys and schedules on RabbitMQ survive interruptions at any point."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ def test_interrupted_keyed_publish_is_completed_on_retry(app: App, monkeypatch: 
 
 
 def test_a_second_message_of_a_task_is_dropped(app: App) -> None:
-    """What was sent again because nobody knew whether it had arrived runs once, also while the first one runs."""
+    """A task resent after an unknown outcome runs once, even while the first copy is running."""
     ran: list[int] = []
     going, over = threading.Event(), threading.Event()
 

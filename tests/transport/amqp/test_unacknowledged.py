@@ -1,4 +1,4 @@
-"""What a worker has in its hands stays there when others come, and when a call fails."""
+"""A worker keeps its unacknowledged tasks when other workers join and when a call fails."""
 
 from __future__ import annotations
 
@@ -30,7 +30,9 @@ pytestmark = GROUP
 
 
 def test_a_last_attempt_that_waits_survives_the_sharing_of_partitions(kit: RealTime) -> None:
-    """A second worker gets no ordered partition in which a last attempt was deferred, and that one goes on."""
+    """A second worker does not get an ordered partition whose last attempt was deferred, and the partition
+    continues.
+    """
     names = [str(number) for number in range(20)]
     for name in names:
         kit.publish(name, partition=f"!{name}", max_attempts=1)
@@ -47,7 +49,7 @@ def _lost(*_: object) -> None:
 
 
 def test_failed_claim_still_returns_settle_results(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whoever settles and claims in one call learns what was settled; a claim alone fails."""
+    """A combined settle and claim still returns the settle results. A claim alone fails."""
     kit.publish("A")
     kit.claim()
     monkeypatch.setattr(kit.store, "reserve", _lost)
@@ -71,7 +73,7 @@ def test_failed_claim_releases_the_ordered_tasks_it_had_taken(kit: RealTime, mon
 
 @pytest.mark.parametrize("kit", [remembering], ids=["sqlite"], indirect=True)
 def test_a_claim_that_fails_costs_no_other_task(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It gives back what it would have handed over, and neither a twin that it has dropped nor what runs."""
+    """The call hands back the tasks that it would have returned, but not dropped duplicates or running tasks."""
     store = kit.store
     assert isinstance(store, StatefulAmqpTransport)
     with monkeypatch.context() as patch:
@@ -197,7 +199,7 @@ def _deaths(kit: RealTime) -> int:
 
 
 def test_worker_crashes_poison_ordered_task(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It keeps its place while they are counted; then the next one goes, and a replay counts anew."""
+    """The task keeps its position while losses are counted. Then the next one runs, and a replay resets the count."""
     monkeypatch.setattr("taskmq.transport.amqp.transport.MAX_BLAMED", 2)
     monkeypatch.setattr("taskmq.transport.amqp.transport.ORDERED_GUARD_THRESHOLD", 0)
     kit.publish("A", "B", partition="!a")

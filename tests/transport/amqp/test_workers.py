@@ -1,4 +1,4 @@
-"""Workers on RabbitMQ: who runs what, in which order, and what they leave to others."""
+"""Workers on RabbitMQ: routing by handler, order, and tasks left to other workers."""
 
 from __future__ import annotations
 
@@ -57,10 +57,7 @@ def test_a_worker_drains_all_that_there_is(two: tuple[App, App]) -> None:
 
 
 def test_a_partition_waits_for_a_worker_that_knows_its_next_task(two: tuple[App, App]) -> None:
-    """In an ordered partition a task waits in its place for its handler, what follows waits with it, and others go on.
-
-    ``doctor`` names the handler.
-    """
+    """A task with an unknown handler blocks only its own ordered partition, and ``doctor`` names the handler."""
     ran: list[str] = []
     two[0].task(name="known", queue="q")(ran.append)
     known, unknown = two[0].ref("known", queue="q"), two[0].ref("unknown", queue="q")
@@ -118,7 +115,7 @@ def test_a_worker_that_stops_leaves_its_partitions_in_order(two: tuple[App, App]
     for app in two:
         app.task(name="work", queue="q")(ran.append)
     work = two[0].ref("work", queue="q").using(partition="!a")
-    for number in range(150):  # more than a worker is pushed at once
+    for number in range(150):  # more than one worker's prefetch
         work.enqueue(number)
     for turn in range(6):
         seen = len(ran)
@@ -130,9 +127,9 @@ def test_a_worker_that_stops_leaves_its_partitions_in_order(two: tuple[App, App]
 
 
 def test_task_can_exceed_broker_consumer_timeout(two: tuple[App, App], caplog: pytest.LogCaptureFixture) -> None:
-    """The queue's own limit holds; a broker that does not know such gives the task out again, and the work goes on.
+    """The queue's own limit applies. A broker without such limits redelivers the task, and work continues.
 
-    That is said when a worker starts, and by ``doctor``.
+    Both the starting worker and ``doctor`` report this.
     """
     server, store = rabbitmq_server(), two[0].store
     assert isinstance(store, AmqpTransport)

@@ -1,4 +1,4 @@
-"""Publishers and claimers on servers that change under them, and what they saw."""
+"""Producers and claimers that record their results while the servers change."""
 
 from __future__ import annotations
 
@@ -36,14 +36,14 @@ class Log:
         self.starts: dict[str, list[str]] = {queue: [] for queue in QUEUES}
         self.acked: Counter[str] = Counter()
         self.excused: set[str] = set()
-        """Tasks of which a verb did not say whether it happened: they may start a second time."""
+        """Tasks affected by an operation with an unknown outcome, which may start twice."""
 
     def first_starts(self, queue: str) -> list[str]:
         return list(dict.fromkeys(self.starts[queue]))
 
 
 class Crew:
-    """Publishers and claimers, each with a store of its own, until ``end`` or ``close``."""
+    """Producers and claimers, each with a separate store, that run until ``end`` or ``close``."""
 
     def __init__(self, url: str, claimers: int = 4) -> None:
         self.log = Log()
@@ -114,7 +114,7 @@ class Crew:
             return
 
     def seen(self) -> Counter[str]:
-        """How often a node of a cluster has sent somebody elsewhere, by the word."""
+        """Return the number of cluster redirects, by error code."""
         return sum((store._cluster.redirections for store in self.stores), Counter())
 
     def progress(self) -> int:
@@ -122,7 +122,7 @@ class Crew:
         return self.log.acked.total()
 
     def makes_progress(self, count: int = 50) -> None:
-        """Return when so many more tasks were settled."""
+        """Wait until ``count`` more tasks are settled."""
         wanted = self.progress() + count
         wait_until(lambda: self.progress() >= wanted or self.errors, "the work does not go on", TIMEOUT)
         assert self.errors == []

@@ -1,4 +1,4 @@
-"""What the tests of Redis and Valkey servers share: servers of their own, an administrator, a few verbs."""
+"""Helpers for Redis and Valkey tests: dedicated servers, an admin connection and a few operations."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def everything(store: Store) -> None:
 def own_server(
     *options: str,
 ) -> Iterator[RedisServer]:
-    """A server for one test, with settings of its own."""
+    """Start a dedicated server with custom settings for one test."""
     server = RedisServer(*options)
     try:
         yield server

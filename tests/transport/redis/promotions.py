@@ -1,4 +1,4 @@
-"""A primary goes under load, and sentinels promote a replica. As a command: how soon work goes on.
+"""Kill a primary under load so that sentinels promote a replica. As a command, measure the recovery time.
 
 python -m tests.transport.redis.promotions [TIMES]
 """

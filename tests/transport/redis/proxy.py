@@ -1,4 +1,4 @@
-"""A fixed address before Redis servers, as of a proxy, a firewall, a managed server: it can lose what passes."""
+"""A proxy with a fixed address in front of Redis servers, which can drop traffic."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class Front:
         self._server = server
 
     def forget(self) -> None:
-        """Swallow without a word all that comes over the connections that there are."""
+        """Silently drop all traffic on the existing connections."""
         self._silent.set()
         self._silent = threading.Event()
 

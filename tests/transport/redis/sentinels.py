@@ -19,8 +19,9 @@ from tests.support.servers import RedisServer, binary, free_port
 
 NAME = "orders"
 DOWN_MS = 2000
-"""After so long without an answer a server is held for dead. Sentinels ask once a second: with 1000 they sometimes hold
-the new primary for dead, too, and for ten seconds nobody has a replica."""
+"""The time after which sentinels consider a server down. They poll once a second, so with 1000 they sometimes mark the
+new primary as down too, which leaves no replica for ten seconds.
+"""
 TIMEOUT = 30.0
 
 

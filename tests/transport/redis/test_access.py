@@ -1,4 +1,4 @@
-"""Who may come in, and by which door: URLs, passwords, permissions, TLS, and servers that are not for us."""
+"""Access to Redis: URLs, passwords, permissions, TLS and unsupported servers."""
 
 from __future__ import annotations
 
@@ -261,7 +261,7 @@ def test_without_transactions_lua_off_writes_nothing(guarded: RedisServer) -> No
 
 
 def test_where_scripts_are_forbidden_the_error_names_lua_off(guarded: RedisServer) -> None:
-    """A user who may run no script at all is told of ?lua=off, and with it the work goes on."""
+    """A user without permission to run scripts is pointed to ?lua=off, which works."""
     url = _as_app(guarded, "on", "-@scripting")
     store = open_store(url)
     with pytest.raises(ConfigError, match=r"add \?lua=off"):
@@ -275,7 +275,7 @@ def test_where_scripts_are_forbidden_the_error_names_lua_off(guarded: RedisServe
 
 @pytest.mark.parametrize("rules", [("-function", "-fcall"), ("-fcall",), ("-function",), ("-function", "-info")])
 def test_denied_functions_fall_back_to_evalsha(guarded: RedisServer, rules: tuple[str, ...]) -> None:
-    """Without the right to load a library, or to call one, all verbs work by EVALSHA."""
+    """Without permission to load or call a library, all operations use EVALSHA."""
     store = open_store(_as_app(guarded, "on", *rules))
     messages = publish(store, 3)
     assert work_off(store) == [m.id for m in messages]
@@ -360,7 +360,7 @@ def test_a_read_only_replica_is_named(lua: str) -> None:
 @both_modes
 @pytest.mark.parametrize("rules", [(), ("-info",)])
 def test_cluster_node_error_suggests_cluster_option(rules: tuple[str, ...], lua: str) -> None:
-    """A server in cluster mode is no single server; the error names ?cluster=1, at once or at the first MOVED."""
+    """For a server in cluster mode, the error suggests ?cluster=1, on connecting or at the first MOVED."""
     with own_server("--cluster-enabled", "yes", "--cluster-port", str(free_port())) as server:
         admin(server, "ACL", "SETUSER", "app", "on", ">p", "~*", "&*", "+@all", *rules)
         store = open_store(SOCKET_URL.format(socket=server.socket, lua=lua))

@@ -20,7 +20,7 @@ TIMEOUT = 20.0
 
 @pytest.fixture(params=["on", "off"])
 def url(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
-    """A place of its own on a server."""
+    """Return the URL of a new prefix on a server."""
     url = redis_server().url(f"{tmp_path.name}:", lua=request.param)
     yield url
     with App(url) as app:
@@ -98,7 +98,7 @@ def test_four_threads_run_each_task_once(url: str) -> None:
 
 
 def test_an_ordered_partition_keeps_its_order_over_retries(url: str) -> None:
-    """A fails twice, B and C wait for it; another partition goes on meanwhile."""
+    """B and C wait while A fails twice, and another partition continues meanwhile."""
     ran: list[str] = []
     with App(url) as app:
 

@@ -1,4 +1,4 @@
-"""The store on a real cluster of three masters, with and without scripts: what one server does not have."""
+"""Cluster-specific behaviour on a real cluster of three masters, with and without Lua."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ QUEUES = tuple(f"q{number}" for number in range(12))
 
 @pytest.fixture(params=["redis", "redis-nolua"])
 def url(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
-    """A place of its own on the cluster."""
+    """Return the URL of a new prefix on the cluster."""
     url = redis_cluster().url(f"{tmp_path.name}:", lua="off" if request.param.endswith("nolua") else "on")
     yield url
     with App(url) as app:
@@ -52,7 +52,7 @@ def url(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
 
 @pytest.fixture
 def clock() -> FakeClock:
-    """The time, which stands still."""
+    """Return a fake clock."""
     return FakeClock()
 
 
@@ -131,7 +131,7 @@ def test_keys_of_two_slots_are_refused_before_they_are_sent(store: RedisClusterT
     assert store._cluster.round_trips == before
 
 
-# ── the verbs over several slots ──
+# ── operations across slots ──
 
 
 def test_claims_and_settles_span_masters(store: RedisClusterTransport) -> None:
@@ -396,7 +396,7 @@ def test_the_index_lists_queues_on_all_masters(store: RedisClusterTransport) -> 
 def test_a_queue_that_another_process_deleted_is_listed_again(
     url: str, store: RedisClusterTransport, clock: FakeClock
 ) -> None:
-    """Publishing to a queue that somebody else has deleted puts it into the index again."""
+    """Enqueueing to a queue that another process deleted adds it to the index again."""
     publish(store, "q0")
     settle(store, claim(store, 1, "q0"))
     other = open_store(url, clock=clock)
@@ -589,7 +589,7 @@ def test_a_dead_master_stops_only_its_own_queues(
     broken.kill()
     lonely, first, second = message(ill), message(well), message(ill)
     with pytest.raises(TransportError, match="node"):
-        store.publish(Publish(messages=[lonely]))  # on a connection that it broke, so nobody knows
+        store.publish(Publish(messages=[lonely]))  # on a broken connection, so the outcome is unknown
     with pytest.raises(OutcomeUnknown, match=f"what this batch had for '{well}' was stored"):
         store.publish(Publish(messages=[second, first]))
     calls = [GroupCall([message(queue)]) for queue in (ill, well)]
@@ -641,7 +641,7 @@ def lagging() -> Iterator[RedisCluster]:
 
 @pytest.mark.parametrize("lua", ["on", "off"])
 def test_duplicate_write_waits_for_replicas(lagging: RedisCluster, lua: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A publish or an outcome that is there already is acknowledged only when a replica has it, whoever sent it."""
+    """A repeated enqueue or outcome is acknowledged only once a replica has it, regardless of the first sender."""
     url = lagging.url(f"lag-{lua}:", lua=lua, min_replicas=1)
     first, again = open_store(url), open_store(url)
     publish(first, "q0", 2)
@@ -743,7 +743,7 @@ class Killed(BaseException):
 
 
 def die_with_an_end(store: Any, most: int) -> list[str]:
-    """Let the store die after so many exchanges that follow the end of a step; gives those that it begins."""
+    """Fail the store after the given number of round trips that follow a step's end, and return those it began."""
     begun: list[str] = []
     bring = store._deliver_read_notes
 

@@ -1,6 +1,6 @@
 """A cluster that changes under load: slots move, replicas take over, masters die or freeze.
 
-Four claimers work through twelve queues, each with an ordered partition. They are held to what is promised: nothing
+Four claimers work through twelve queues, each with an ordered partition. The tests check that nothing
 acknowledged is lost, nothing starts twice without a reason, every partition starts in order, nothing hangs.
 """
 
@@ -79,7 +79,7 @@ class Move:
 
 
 def _until_told(crew: Crew, words: Sequence[str]) -> None:
-    """Until a node has sent somebody elsewhere with one of these words."""
+    """Wait until a node has sent a redirect with one of these codes."""
     before = sum(crew.seen()[word] for word in words)
     wait_until(
         lambda: sum(crew.seen()[word] for word in words) > before or crew.errors, f"nobody is told {words}", TIMEOUT
@@ -97,7 +97,7 @@ def test_slots_move_under_load(start_crew: Callable[[str], Crew], six: RedisClus
         move.begin()
         keys = move.keys()
         first = (state % queue).encode()
-        # Half of the queue is gone, or all that a script asks for: somebody has to be sent elsewhere.
+        # Half of the queue has moved, or all of a script's keys, so some call must be redirected.
         moved = [key for key in keys if key != first][::2] if number % 2 else [first]
         move.migrate(moved)
         words = ["ASK", "TRYAGAIN"] if lua == "off" else ["TRYAGAIN"] if number % 2 else ["ASK"]
@@ -154,7 +154,7 @@ def promote(replica: Node) -> None:
 
 
 def test_a_planned_failover_loses_nothing(start_crew: Callable[[str], Crew], six: RedisCluster, tmp_path: Path) -> None:
-    """CLUSTER FAILOVER under load: the replica has everything, and the work goes on there."""
+    """After CLUSTER FAILOVER under load, the replica has all data and work continues there."""
     crew = start_crew(six.url(f"{tmp_path.name}:"))
     crew.makes_progress()
     for queue in QUEUES[:3]:
@@ -207,9 +207,9 @@ def test_a_killed_masters_work_resumes_without_confirmation(
 def test_a_frozen_master_settles_nothing_twice(
     start_crew: Callable[[str], Crew], six: RedisCluster, tmp_path: Path
 ) -> None:
-    """A master that stands still for longer than a lease, and is replaced meanwhile, ends no task a second time.
+    """A master that is frozen for longer than a lease and replaced does not finish any task twice.
 
-    With min_replicas=1: else an outcome that it had acknowledged and not passed on is void, and the task runs again.
+    This needs min_replicas=1. Otherwise an acknowledged but unreplicated outcome is lost, and the task runs again.
     """
     crew = start_crew(six.url(f"{tmp_path.name}:", min_replicas=1))
     crew.makes_progress()

@@ -1,4 +1,4 @@
-"""Commands on their way to a cluster's nodes: what is sent for each, and which replies are its own."""
+"""The commands sent to cluster nodes, and how replies are matched to them."""
 
 from __future__ import annotations
 

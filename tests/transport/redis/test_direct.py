@@ -1,4 +1,4 @@
-"""Connections to Redis without the driver between us and the socket."""
+"""Direct socket connections to Redis that bypass the driver."""
 
 from __future__ import annotations
 

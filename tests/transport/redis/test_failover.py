@@ -1,4 +1,4 @@
-"""Servers that change behind a fixed address, and connections that nobody answers any more."""
+"""Failovers behind a fixed address, and connections that stop responding."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class Pair:
         wait_until(lambda: b"state=online" in admin(self.first, "INFO", "replication"), "no replica follows")
 
     def fail_over(self) -> None:
-        """Make the replica the primary; whoever is connected to the old one stays there."""
+        """Promote the replica. Existing connections stay with the old primary."""
         admin(self.first, "FAILOVER", "TO", "127.0.0.1", str(self._second_port))
         wait_until(lambda: b"role:slave" in admin(self.first, "INFO", "replication"), "no failover")
         self.front.lead_to(self.second)
@@ -53,7 +53,7 @@ def pair(tmp_path: Path) -> Iterator[Pair]:
 
 
 def _use_concurrently(store: Any, count: int = 4) -> None:
-    """Leave so many idle connections in the store."""
+    """Leave ``count`` idle connections in the store's pool."""
     server = store._runner.server
     taken = [server.take() for _ in range(count)]
     for connection in taken:
@@ -62,7 +62,7 @@ def _use_concurrently(store: Any, count: int = 4) -> None:
 
 @both_modes
 def test_every_operation_finds_new_primary(pair: Pair, lua: str) -> None:
-    """The first call of each verb after a failover succeeds, however many connections lead to the old primary."""
+    """The first call of each operation after a failover succeeds, however many connections go to the old primary."""
     store = open_store(f"unix://{pair.front.path}?lua={lua}")
     (first, second) = publish(store, 2)
     (held,) = store.reserve(CLAIM).deliveries
@@ -124,7 +124,7 @@ def test_replicated_writes_survive_primary_failure(pair: Pair, lua: str, monkeyp
 def test_a_publish_waits_for_a_server_that_takes_no_writes(
     lua: str, fault: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It fails with the reason when its patience is over, and is stored once if the server is mended before."""
+    """The enqueue fails with the reason on timeout, and is stored once if the server recovers earlier."""
 
     def repair(_: object) -> bool:
         admin(server, "CONFIG", "SET", "min-replicas-to-write", "0")
@@ -146,7 +146,7 @@ def test_a_publish_waits_for_a_server_that_takes_no_writes(
         store.close()
 
 
-# ── nobody answers ──
+# ── no response ──
 
 
 @pytest.fixture
@@ -170,7 +170,7 @@ def silenced(front: Front, tmp_path: Path, lua: str) -> Iterator[Store]:
 
 @both_modes
 def test_lost_response_is_retried_on_new_connection(silenced: Store) -> None:
-    """Of several connections that are dead without a word a publish meets one, and those after it none."""
+    """Of several silently dead connections, one enqueue hits one, and later enqueues hit none."""
     publish(silenced)
     for _ in range(4):
         assert len(silenced.reserve(CLAIM).deliveries) <= 1

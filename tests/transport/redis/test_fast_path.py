@@ -39,7 +39,7 @@ def commands(server: RedisServer, act: Callable[[], object]) -> int:
 
 
 def claim(store: Store, limit: int) -> Settle:
-    """Claim so many, and end them with success when it is sent."""
+    """Claim tasks, and settle them as successful when the call is sent."""
     taken = store.reserve(Reserve(queues=["q"], limit=limit, worker="w")).deliveries
     return Settle(items=[Settlement(delivery, Ack(b"1")) for delivery in taken])
 

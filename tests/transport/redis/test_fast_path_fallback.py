@@ -344,11 +344,11 @@ def opens_steps(scene: Scene, leaves: bool) -> list[Settlement]:
     return [acked(delivery) for delivery in scene.claim() if delivery.id == steps[1].id]
 
 
-# ── several verbs ──
+# ── several operations ──
 
 
 def plain(scene: Scene, partition: str | None = None) -> Any:
-    """What a plain call is given, about a task of its own."""
+    """Return the arguments of a plain call for a new task."""
     if scene.operation == "publish":
         return [message(partition=partition)]
     scene.publish(message(partition=partition))
@@ -455,7 +455,7 @@ def test_every_exit_of_the_fast_path_has_a_case(server: RedisServer, monkeypatch
 
 
 def test_the_table_in_the_code_names_every_case() -> None:
-    """The top of fast_path.lua lists these cases, each under its verb, and no others."""
+    """The top of fast_path.lua lists exactly these cases, each under its operation."""
     text = (resources.files("taskmq.transport.redis") / "lua/include/fast_path.lua").read_text(encoding="utf-8")
     listed: dict[str, set[str]] = {operation: set() for operation in CASES}
     for heading, rows in re.findall(r"^--   (any call|\w+)\n((?:--     .*\n)+)", text, re.MULTILINE):

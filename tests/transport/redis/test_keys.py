@@ -78,7 +78,7 @@ def test_the_library_has_every_include() -> None:
 
 
 def test_scripts_read_first_and_write_at_the_end() -> None:
-    """No script calls a writing command in its body: all writes go through one place, and nobody sees their replies.
+    """No script calls a writing command in its body: all writes go through one place, which discards their replies.
 
     The fast path writes by itself: what it calls either reads or writes, and nothing reads after the first write.
     """

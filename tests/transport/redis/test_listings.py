@@ -1,4 +1,4 @@
-"""What operators see among many tasks comes from ranges of Redis' sets: commands and bytes are counted, not time."""
+"""Listings of many tasks use range reads. The tests count commands and bytes instead of measuring time."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.transport.redis.helpers import HOUR, message, own_server
 MANY, PARTITIONS = 3_000, 100
 LOOK = 1000
 LARGE = 20_000
-"""Bytes of the arguments of some tasks: a look at all of them would show."""
+"""The argument size of some tasks, large enough to reveal a full scan."""
 
 
 def _publish(store: Store, count: int, **fields: Any) -> None:

@@ -1,4 +1,4 @@
-"""Answers that get lost, and servers that die, with work under way: nothing twice, nothing lost, on it goes."""
+"""Lost responses and server crashes under load lose nothing, repeat nothing and do not stop the work."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ from tests.transport.redis.proxy import Front
 RESTARTS = 10
 SECOND = 1_000_000
 SOON = 5.0
-"""Seconds within which work goes on when the server is back."""
+"""Seconds within which work must resume after the server is back."""
 
 both_modes = pytest.mark.parametrize("lua", ["on", "off"])
 
 
 class Cut:
-    """Two stores on one server: one whose answers may get lost, and one beside it."""
+    """Two stores on one server, of which one can lose responses."""
 
     def __init__(self, lua: str, folder: Path) -> None:
         server = redis_server()
@@ -110,7 +110,9 @@ def test_outcome_with_lost_response_is_applied_once(cut: Cut, how: str) -> None:
 
 @both_modes
 def test_tasks_whose_claim_was_lost_come_back_after_the_lease(cut: Cut) -> None:
-    """Claimed, but nobody knows: after the lease they are there again, in order, and only the first is blamed."""
+    """After a claim's response is lost, the tasks return in order when the lease expires, and only the first is
+    charged.
+    """
     sent = [m.id for m in publish(cut.store, 4)]
     cut.next("reserve")
     with pytest.raises(OutcomeUnknown):
@@ -202,7 +204,7 @@ def under_load(url: str) -> Iterator[tuple[App, Load, Record[int]]]:
 
 @both_modes
 def test_a_publish_waits_for_a_server_that_is_restarted(lua: str) -> None:
-    """Nobody is told of it: the tasks are stored once, a little later."""
+    """The caller sees no error, and the tasks are stored once after a short delay."""
     with (
         own_server("--appendonly", "yes", "--appendfsync", "always") as server,
         contextlib.closing(open_store(server.url(lua=lua))) as store,
@@ -240,7 +242,7 @@ def test_work_goes_on_soon_after_each_restart(lua: str, monkeypatch: pytest.Monk
 
 @both_modes
 def test_scripts_may_be_flushed_under_load(lua: str) -> None:
-    """A server that forgets all scripts again and again, at any moment, stops nobody and loses nothing."""
+    """Repeatedly flushing the server's scripts stops no work and loses nothing."""
     with own_server() as server, under_load(server.url(lua=lua)) as (_, _, ran):
         for _ in range(50):
             admin(server, "FUNCTION", "FLUSH")

@@ -1,7 +1,7 @@
-"""What the partition library of the source document promises, and this store keeps: rejects, locks, exclusiveness.
+"""Guarantees of partitions, in the terms of a consumer library: rejects, locks and exclusiveness.
 
-The words are the source's – consumer, reject, lock – beside ours: worker, retry, lease. One thing differs on purpose:
-a rejected task keeps its place, instead of priority + 1 and a tie-breaker.
+Consumer, reject and lock correspond to worker, retry and lease. By design, a rejected task keeps its position instead
+of getting a higher priority and a tie-breaker.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ def line(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Line]:
 
 
 def test_a_rejected_head_takes_the_rest_of_its_batch_back_in_order(line: Line) -> None:
-    """Of a batch of one ordered partition the first is rejected: all go back as they were, unblamed, at once."""
+    """Rejecting the first task of an ordered batch returns all of them immediately, unchanged and uncharged."""
     line.publish("A", "B", "C", "D", partition="!x")
     batch = line.get(3)
     assert line.names(batch) == ["A", "B", "C"]
@@ -126,7 +126,7 @@ def test_rejects_never_collide_with_priorities(line: Line) -> None:
 
 
 def test_a_delayed_reject_blocks_only_its_partition(line: Line) -> None:
-    """Until the delay is over nothing of the partition starts, not even what is more urgent; all others go on."""
+    """No task of the partition starts during the delay, even a more urgent one. Other partitions continue."""
     for name in "xyz":
         line.publish(f"{name}1", f"{name}2", partition=f"!{name}")
     line.publish("p1", "p2", partition="p")
@@ -143,7 +143,7 @@ def test_a_delayed_reject_blocks_only_its_partition(line: Line) -> None:
 
 
 def test_a_delayed_reject_of_a_parallel_partition_may_block_it_whole(line: Line) -> None:
-    """A remote side's rate limit: the whole partition waits, what runs of it goes on, and others are not touched."""
+    """For a remote rate limit the whole partition waits. Its running tasks and other partitions are unaffected."""
     line.publish("p1", "p2", "p3", partition="p")
     line.publish("q1", "q2", partition="q")
     first, other, second = (line.get(1) for _ in range(3))
@@ -161,7 +161,7 @@ def test_a_delayed_reject_of_a_parallel_partition_may_block_it_whole(line: Line)
 
 
 def test_an_ordered_partition_is_exclusive_and_a_parallel_one_shared(line: Line) -> None:
-    """While a consumer holds a task of !x nobody gets another of it; of x every consumer may have one."""
+    """While a consumer holds a task of !x, no other gets one. Every consumer may hold a task of x."""
     line.publish("o1", "o2", "o3", partition="!x")
     line.publish("p1", "p2", "p3", partition="x")
     got = {consumer: line.names(line.get(1, consumer)) for consumer in ("c1", "c2", "c3", "c4", "c5")}
@@ -171,7 +171,7 @@ def test_an_ordered_partition_is_exclusive_and_a_parallel_one_shared(line: Line)
 
 
 def test_a_dead_consumer_s_lock_is_freed_and_its_tasks_return_in_place(line: Line) -> None:
-    """Not before its lease is over, then at once and in order: its ordered batch and its parallel tasks."""
+    """The ordered batch and the parallel tasks return in order exactly when the lease expires."""
     line.publish("A", "B", "C", partition="!x")
     line.publish("p1", "p2", partition="p")
     dead = line.get(4, "dead")

@@ -1,4 +1,4 @@
-"""Publishes that come together, on Redis."""
+"""Grouping of concurrent enqueues on Redis."""
 
 from __future__ import annotations
 

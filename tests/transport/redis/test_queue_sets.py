@@ -139,7 +139,7 @@ def test_a_claim_reads_as_much_from_a_large_set_as_from_a_small_one(monkeypatch:
 
 
 def test_tasks_from_earlier_version_are_found() -> None:
-    """States without a mark are ranked, and a change that nobody has told is noticed after five seconds."""
+    """States without a mark are ranked, and an unannounced change is noticed after five seconds."""
     clock = FakeClock()
     with closing(open_url(redis_server().url(f"{secrets.token_hex(4)}:"), clock=clock)) as store:
         first = publish(store, "q1")
@@ -154,7 +154,7 @@ def test_tasks_from_earlier_version_are_found() -> None:
 
 
 def test_a_set_is_kept_only_while_it_is_used() -> None:
-    """A set and its ranking expire within five minutes, and claims give the set its lifetime anew."""
+    """A set and its ranking expire within five minutes, and claims renew the set's lifetime."""
     clock = FakeClock()
     with closing(open_url(redis_server().url(f"{secrets.token_hex(4)}:"), clock=clock)) as store:
         command = store._runner.command
@@ -171,7 +171,7 @@ def test_a_set_is_kept_only_while_it_is_used() -> None:
 
 
 def test_purge_and_cancel_leave_same_state() -> None:
-    """Records and counts are the same, for plain tasks and for those with an expiry or a retention of their own."""
+    """Records and counts are the same for plain tasks and for tasks with a custom expiry or retention."""
     kinds: list[dict[str, Any]] = [{}, {"priority": 3}, {"retention": 0}, {"expires": Moment(9, relative=True)}]
     messages = [Message(id=new_id(), queue="q", handler="hg"[i % 2], body=b"{}", **kinds[i % 4]) for i in range(200)]
     ids, clock, left = [message.id for message in messages], FakeClock(), []

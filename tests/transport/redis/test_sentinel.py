@@ -1,4 +1,4 @@
-"""Redis Sentinel: the primary is found by its name, whoever that is now."""
+"""Redis Sentinel: the current primary is found by name."""
 
 from __future__ import annotations
 
@@ -27,8 +27,8 @@ def watched() -> Iterator[Watched]:
 
 @pytest.mark.parametrize(("address", "how"), CASES)
 def test_work_goes_on_after_a_promotion(address: str, how: str) -> None:
-    """And with min_replicas nothing that was confirmed is lost, done twice or out of order. The old primary comes back
-    as a replica, and nobody takes it for more.
+    """With min_replicas, nothing confirmed is lost, repeated or reordered. The old primary returns as a replica and is
+    treated as one.
     """
     log, _ = promotion(address, how)
     nothing_is_wrong(log)
@@ -68,7 +68,7 @@ def test_doctor_reports_primary_sentinels_and_replicas(watched: Watched) -> None
 def test_sentinel_and_server_address_mixup_is_reported(
     watched: Watched, url: str, kind: type[Exception], words: str
 ) -> None:
-    """Whichever is mistaken for the other, at once and without the password."""
+    """Confusing one with the other fails immediately, with an error that omits the password."""
     places = {"name": NAME, "sentinel": watched.sentinels[0], "server": watched.primary(), "nobody": free_port()}
     with (
         pytest.raises(kind, match=words.format(**places)) as caught,

@@ -1,4 +1,4 @@
-"""What goes wrong with a Redis or Valkey server: one clear error each, and nothing lost or doubled."""
+"""Each Redis or Valkey server failure gives one clear error, and loses or duplicates nothing."""
 
 from __future__ import annotations
 
@@ -91,7 +91,7 @@ def test_a_full_memory_lets_tasks_drain(functions: str) -> None:
 
 
 def test_a_full_memory_without_lua_keeps_what_runs() -> None:
-    """Redis lets no transaction drain a full server; nothing is lost, and it goes on when there is room again."""
+    """Redis rejects transactions on a full server. Nothing is lost, and work resumes when memory is free."""
     with own_server() as server:
         store = open_store(server.url(lua="off"))
         publish(store, 5)
@@ -144,7 +144,7 @@ def test_scripts_may_be_flushed_at_any_moment(lua: str) -> None:
 
 @both_modes
 def test_work_goes_on_after_restarts(lua: str) -> None:
-    """Ten restarts in a row: what was stored is there, and the same store object goes on."""
+    """Stored data survives ten restarts in a row, and the same store object keeps working."""
     with own_server("--appendonly", "yes", "--appendfsync", "always") as server:
         store = open_store(server.url(lua=lua))
         wanted: list[str] = []
@@ -170,7 +170,7 @@ def _until_it_answers(store: Store, tries: int = 200) -> None:
 
 
 def test_manually_deleted_record_blocks_no_tasks() -> None:
-    """Without its record a task is gone; those beside and behind it go on."""
+    """A task whose record is missing is dropped, and the other tasks continue."""
     server = redis_server()
     store = open_store(server.url("hand:"))
     plain, ordered = publish(store, 3), publish(store, 3, partition="!x")
@@ -262,7 +262,7 @@ def test_flush_removes_only_own_keys(own: str) -> None:
         store.close()
 
 
-# ── many at once, without Lua ──
+# ── concurrent calls without Lua ──
 
 CLAIMERS, TASKS = 8, 400
 
@@ -309,7 +309,7 @@ def test_eight_processes_claim_each_task_once(lua: str) -> None:
 
 
 def test_a_large_claim_is_not_starved_by_quick_publishers(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Where somebody is quicker every time, a claim asks for less and less, and says that there is more."""
+    """A claim that keeps conflicting requests fewer tasks each time, and reports that there are more."""
     url = redis_server().url("starved:", lua="off")
     store, quick = open_store(url), open_store(redis_server().url("starved:"))
     publish(store, 200)

@@ -1,4 +1,4 @@
-"""Virtual time near its limit: it begins anew, and nobody's turn changes (``lua/tidy.lua``)."""
+"""Virtual time is rebased near its limit without changing the serving order (``lua/tidy.lua``)."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ class StorePair:
         return int(self._command("GET", self._keys.of_queue("state", "q"))[0].split(b",")[0])
 
     def move(self, by: int) -> None:
-        """Add to the virtual time and all tags, which changes nobody's turn."""
+        """Add to the virtual time and all tags, which preserves the serving order."""
         key = self._keys.of_queue("state", "q")
         v, j, tag, *rest = self._command("GET", key)[0].decode().split(",")
         self._command("SET", key, ",".join((*(str(int(n) + by) for n in (v, j, tag)), *rest)))
@@ -121,7 +121,7 @@ def test_rebase_preserves_claim_order(stores: StorePair, seed: int) -> None:
 
 
 def test_rebase_preserves_tag_distances(stores: StorePair) -> None:
-    """What was ahead by so many turns is ahead by as many afterwards, with and without a weight."""
+    """Each partition keeps its lead in turns, with and without a weight."""
     for _ in range(5):
         stores.publish("c", "d", "e", None)
     stores.settle(Ack(), stores.claim(7))

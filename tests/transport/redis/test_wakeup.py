@@ -1,4 +1,4 @@
-"""How an idle worker hears of work on Redis."""
+"""How an idle worker is notified of work on Redis."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.support.servers import redis_server
 
 @pytest.mark.parametrize("choosy", [False, True])
 def test_only_filtering_worker_peeks_before_claim(monkeypatch: pytest.MonkeyPatch, choosy: bool) -> None:
-    """A token ends the wait of a worker that has rested at once, unless the task may be one that it leaves."""
+    """A token wakes an idle worker immediately, unless the worker might not be able to run the task."""
     monkeypatch.setattr(wakeup, "IDLE_BEFORE_DIRECT_CLAIM", -1.0)
     store = open_url(redis_server().url(f"{secrets.token_hex(4)}:"))
     looks: list[None] = []
@@ -32,7 +32,7 @@ def test_only_filtering_worker_peeks_before_claim(monkeypatch: pytest.MonkeyPatc
 
 
 def test_wait_for_imminent_task_returns(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Redis 6.2 would wait for ever if it were asked to wait for one millisecond."""
+    """Redis 6.2 would wait forever if the timeout were one millisecond."""
     store = open_url(redis_server().url(f"{secrets.token_hex(4)}:"))
     asked: list[float] = []
 

@@ -1,4 +1,4 @@
-"""Who watches a task on Redis is told of its end; nobody looks again and again, and whatever fails, looking is left."""
+"""A watcher on Redis is notified when its task finishes, and falls back to polling on failure."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def listeners(server: RedisServer) -> int:
 
 
 def end(store: Store, count: int) -> None:
-    """Claim so many and acknowledge them."""
+    """Claim tasks and acknowledge them."""
     got = store.reserve(Reserve(queues=["q"], limit=count, worker="w")).deliveries
     assert all(store.settle(Settle(items=[Settlement(delivery, Ack()) for delivery in got])))
 
@@ -65,7 +65,7 @@ def _info(server: RedisServer) -> str:
 
 
 def test_watcher_is_notified_when_task_finishes(server: RedisServer, store: Store) -> None:
-    """A claim wakes a listener and lets it go on; the end ends it."""
+    """A claim wakes a listener, which keeps waiting until the task finishes."""
     (task,) = publish(store)
     with ThreadPoolExecutor() as pool:
         answer = watched(pool, store, task.id)
@@ -104,7 +104,7 @@ def test_watcher_polls_when_tracking_is_denied(server: RedisServer, store: Store
 
 
 def test_disconnected_listener_falls_back_to_polling(server: RedisServer, store: Store) -> None:
-    """A connection that the server ends while somebody listens costs the watch nothing."""
+    """A watch survives the server closing its connection."""
     (task,) = publish(store)
     with ThreadPoolExecutor() as pool:
         answer = watched(pool, store, task.id)

@@ -1,11 +1,10 @@
-"""A schema that exists only here – version 1, which knew no priorities – the step from it, and a worker of its time.
+"""A test-only schema version 1 without priorities, its migration, and a worker for that version.
 
-What a source without priorities goes through: its tasks get priority 0, so that they are dispatched when they fall
-due, as before; the order of the new claim is an index that is built in a step of its own.
+Migrated tasks get priority 0, so they are still dispatched when they fall due. The index for the new claim order is
+built in a separate step.
 
-A generated column that is stored cannot be added without writing the whole table while nobody else may. So a migrated
-table has what serves its readers alike: PostgreSQL plain columns that a trigger keeps, MariaDB columns that are
-computed when they are read, and indexed.
+Adding a stored generated column would rewrite the table under an exclusive lock. A migrated table therefore uses an
+equivalent: plain columns maintained by a trigger on PostgreSQL, and indexed virtual columns on MariaDB.
 """
 
 from __future__ import annotations
@@ -140,7 +139,7 @@ FIRST = 100_000
 
 
 def make_earlier(server: Server, place: str, tasks: int) -> None:
-    """Schema 1 in an empty place, with so many ready tasks in the queue ``q``."""
+    """Create schema 1 in an empty location, with the given number of ready tasks in the queue ``q``."""
     open_schema(server.url(place)).up()
     with closing(open_store(server.url(place))) as store:
         task = message()
@@ -178,7 +177,7 @@ class EarlierWorker:
     """What a process of version 1 sends, as far as a change of the schema can be in its way."""
 
     _slots = itertools.count(5)
-    """Each has a row of counts of its own."""
+    """Each has a separate row of counts."""
 
     def __init__(self, server: Server, place: str) -> None:
         self._mariadb = isinstance(server, MariadbServer)

@@ -40,7 +40,7 @@ def churn(
     partition: str | None = None,
     keys: str | None = None,
 ) -> None:
-    """Every verb of the hot path on a queue; ``held`` is settled first. Each round's partitions and keys are new."""
+    """Run every hot-path operation on a queue, settling ``held`` first. Each round uses new partitions and keys."""
     if held:
         acknowledge(store, held)
     for number in range(rounds):
@@ -58,7 +58,7 @@ def acknowledge(store: Store, held: Sequence[Delivery]) -> list[bool]:
 
 
 def work_off_by_all(stores: Sequence[Store]) -> list[str]:
-    """Each store in a thread of its own; what each has done, behind one another."""
+    """Drain with each store in a separate thread, and return their results concatenated."""
     with ThreadPoolExecutor(len(stores)) as pool:
         return [task_id for done in pool.map(work_off, stores) for task_id in done.elements()]
 

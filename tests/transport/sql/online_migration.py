@@ -1,4 +1,4 @@
-"""A migration while workers of the old version publish and work, and then beside one of the new version.
+"""A migration while workers of the old version run, first alone and then alongside one of the new version.
 
 python -m tests.transport.sql.online_migration [postgresql|mariadb] [TASKS]
 """
@@ -56,7 +56,7 @@ def migrator(server: Server, place: str, *steps: Step) -> Schema:
 
 
 def run(server: Server, place: str, tasks: int, together: int = 30) -> Report:
-    """Migrate a place of schema 1 with so many tasks under load; ``together``: rounds of both versions side by side."""
+    """Migrate schema 1 under load. ``together`` is the number of rounds in which both versions run side by side."""
     make_earlier(server, place, tasks)
     workers = [EarlierWorker(server, place) for _ in range(2)]
     stop, calls, failures = threading.Event(), [0], []

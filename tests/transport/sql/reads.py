@@ -1,4 +1,4 @@
-"""How many rows a server reads for what a store does, from its own counters: what a plan costs, without a clock."""
+"""Measure query plans by the rows that the server's counters report as read."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def new_place(server: Server) -> str:
 def rows_read(
     server: Server, place: str, work: Callable[[Store], object], tables: Sequence[str] = _LARGE
 ) -> dict[str, int]:
-    """Rows that were read of each index, and of each table as a whole, while a store of its own did this work."""
+    """Return the rows read from each index and table while a separate store does this work."""
     names = "({})".format(", ".join(f"'{name}'" for name in tables))
     if isinstance(server, MariadbServer):
         server.execute("SET GLOBAL userstat=1")

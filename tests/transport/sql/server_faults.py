@@ -1,4 +1,4 @@
-"""What the tests of bad days do to a database server, one way for each of the two."""
+"""Fault injection for PostgreSQL and MariaDB servers."""
 
 from __future__ import annotations
 
@@ -114,7 +114,7 @@ class Postgres:
 
     def connect(self, place: str) -> Any:
         connection = psycopg.connect(self.server.dsn(), options=f"-csearch_path={place}")
-        connection.execute("SET deadlock_timeout='10s'")  # whoever else meets it finds out first
+        connection.execute("SET deadlock_timeout='10s'")  # the other transaction detects the deadlock first
         return connection
 
     def _role(self, *grants: str) -> str:
@@ -211,7 +211,7 @@ class Mariadb:
                 self.execute(f"KILL {session}")
 
     def has_lock_waiter(self) -> bool:
-        # not from innodb_trx: that is a copy, which stays as it is while somebody looks again and again
+        # not from innodb_trx, whose cache is not refreshed while it is polled
         return bool(self.execute("SHOW GLOBAL STATUS WHERE variable_name='innodb_row_lock_current_waits' AND value>0"))
 
     def hurry(self, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,4 +1,4 @@
-"""Claims by capability among many tasks of others: the own ones in order, and nothing walked that is not one's own."""
+"""Claims by capability return the worker's tasks in order, without scanning other handlers' tasks."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def place(server: Server, request: pytest.FixtureRequest) -> str:
 
 
 def claims(store: Store, handler: str, n: int = BATCH) -> list[Delivery]:
-    """What a worker with this handler alone gets; settled at once."""
+    """Claim and immediately settle the tasks of a worker that has only this handler."""
     params = Reserve(queues=["q"], limit=n, worker=handler, handlers=[(handler, "")])
     held = store.reserve(params).deliveries
     assert all(store.settle(Settle(items=[Settlement(delivery, Ack()) for delivery in held])))

@@ -1,4 +1,4 @@
-"""The store's clock decides, in the store: not a worker's idea of it, not a wait for a lock, not a summer time."""
+"""Times come from the store's clock, unaffected by worker clocks, lock waits and daylight saving time."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def _later(seconds: int, partition: str | None = None) -> Message:
 
 
 def test_client_clock_skew_does_not_affect_leases_or_due_times(store: Store, wrong: Store) -> None:
-    """It neither takes back what somebody holds, nor starts a task before its time."""
+    """A worker with a wrong clock neither reaps a held task nor starts one early."""
     publish(store, 2)
     held = claim(store, 2)
     publish_all(store, _later(600), _later(600, "!p"))
@@ -72,7 +72,7 @@ def test_client_clock_skew_does_not_affect_leases_or_due_times(store: Store, wro
 
 @pytest.mark.parametrize("partition", [None, "!p"], ids=["plain", "ordered"])
 def test_timestamps_use_store_clock(store: Store, wrong: Store, partition: str | None) -> None:
-    """Due times, leases and the times of a task's life, whoever has published, claimed and settled it."""
+    """Due times, leases and timestamps do not depend on which process enqueued, claimed or settled the task."""
     before = store.now()
     publish_all(wrong, task := message(partition=partition), later := _later(600, partition))
     (held,) = claim(wrong)
@@ -106,7 +106,7 @@ def test_a_lease_begins_after_the_wait_for_its_queue(side: Side, place: str, sto
 
 
 def test_a_lease_is_renewed_while_its_queue_is_locked(side: Side, place: str, store: Store) -> None:
-    """Somebody was frozen with the queue in its hands: that is no reason to lose a task."""
+    """A process that freezes while holding the queue's lock causes no task to be lost."""
     publish(store)
     items = [Renewal(held, started=True) for held in claim(store)]
     with side.connect(place) as other:
@@ -125,7 +125,7 @@ def test_a_lease_is_renewed_while_its_queue_is_locked(side: Side, place: str, st
 def test_a_connection_that_is_slow_to_open_does_not_shift_the_clock(
     store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The server answers at once; that it took a second to reach it says nothing about its time."""
+    """A slow connection setup does not affect the estimate of the server's time."""
     engine = store._engine  # type: ignore[attr-defined]
     right = engine.clock.now() - time.monotonic_ns() // 1000
     connect = engine._readers._connect

@@ -1,4 +1,4 @@
-"""The fast path (transport/sql/verbs/fast_path.py): what it must not wait for, and whom it must not meet."""
+"""The fast path (transport/sql/operations/fast_path.py) avoids lock waits and conflicts."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.transport.sql.helpers import acknowledge, claim, message, publish, wo
 
 @contextmanager
 def locked(server: PostgresServer, url: str, table: str) -> Iterator[psycopg.Connection[tuple[object, ...]]]:
-    """Somebody has locked all rows of a table."""
+    """Lock all rows of a table from another session."""
     schema = url.rpartition("search_path%3D")[2]
     with psycopg.connect(server.dsn(), options=f"-c search_path={schema}") as blocker:
         blocker.execute(f"SELECT 1 FROM {table} FOR UPDATE")
@@ -31,7 +31,7 @@ def locked(server: PostgresServer, url: str, table: str) -> Iterator[psycopg.Con
 
 
 def test_ack_does_not_wait_for_queue_lock(server: PostgresServer, url: str, store: Store) -> None:
-    """While somebody holds the queue, tasks are acknowledged."""
+    """Tasks are acknowledged while another session holds the queue's lock."""
     publish(store, 3)
     held = claim(store)
     with locked(server, url, "taskmq_queues"):
@@ -40,7 +40,7 @@ def test_ack_does_not_wait_for_queue_lock(server: PostgresServer, url: str, stor
 
 
 def test_batch_step_ack_does_not_wait_for_queue_lock(server: PostgresServer, url: str, store: Store) -> None:
-    """Steps end while somebody holds the queue; the claim beside the last one brings the callback."""
+    """Steps finish while the queue is locked, and the claim sent with the last one returns the callback."""
     with App(url) as app:
         member, callback = app.ref("h", queue="q"), app.ref("callback", queue="q")
         app.start(callback.using(after=[member.step(n) for n in range(6)]).step())
@@ -76,7 +76,7 @@ def test_a_step_is_counted_though_its_stage_was_just_forgotten(
 
 
 def test_reaper_skips_locked_task(server: PostgresServer, url: str, store: Store) -> None:
-    """A task whose lease is over is not reaped while somebody else has its row."""
+    """A task with an expired lease is not reaped while another session has locked its row."""
     publish(store)
     store.reserve(Reserve(queues=["q"], limit=1, worker="w", lease=1))
     time.sleep(0.01)
@@ -86,7 +86,7 @@ def test_reaper_skips_locked_task(server: PostgresServer, url: str, store: Store
 
 
 def test_a_success_after_the_lease_is_refused(store: Store) -> None:
-    """Its epoch is old once the task has been taken by somebody else."""
+    """The epoch is stale once another worker has claimed the task."""
     publish(store)
     late = store.reserve(Reserve(queues=["q"], limit=1, worker="w", lease=1)).deliveries
     time.sleep(0.01)
@@ -104,7 +104,7 @@ def test_a_success_counts_once(store: Store) -> None:
 
 
 def test_ineligible_tasks_use_general_path(store: Store) -> None:
-    """Plain tasks beside one with a key, and one that is retried, in one exchange with a claim."""
+    """One call settles plain tasks, a keyed task and a retry, and also claims."""
     store.publish(Publish(messages=[message(key='a "quoted" {key}, with \\ all of it'), message(), message()]))
     held = claim(store, 2)
     retry = Settlement(held[1], Retry(delay=0))
@@ -119,7 +119,7 @@ def test_ineligible_tasks_use_general_path(store: Store) -> None:
 
 
 def test_partition_switches_queue_to_general_path(store: Store) -> None:
-    """Plain claims, then a partition beside them, then plain again: nothing is lost or taken twice."""
+    """Adding and then draining a partition between plain claims loses and duplicates nothing."""
     publish(store, 5)
     first = claim(store, 2)
     store.publish(Publish(messages=[message(partition="!p"), message(partition="!p")]))

@@ -1,4 +1,4 @@
-"""A publish in a user's transaction that has read before, at every isolation level: it decides on what is true now."""
+"""An enqueue in a user's transaction sees current data at every isolation level, even after earlier reads."""
 
 from __future__ import annotations
 
@@ -137,7 +137,7 @@ def test_key_race_never_creates_second_task(place: Place, monkeypatch: pytest.Mo
 
 
 def test_repeated_key_in_transaction_is_duplicate(place: Place) -> None:
-    """The second publish finds what the first one has taken, though nobody else can see it yet."""
+    """The second enqueue finds the first one's key, although it is not committed yet."""
     with place.user() as connection:
         send = place.send.using(key="k", connection=connection)
         one, two = send.enqueue(), send.enqueue()
@@ -214,7 +214,7 @@ def test_partitions_created_after_snapshot_keep_order(place: Place) -> None:
 
 
 def test_publish_sees_metadata_created_after_snapshot(place: Place) -> None:
-    """Made by somebody else since the first read, or by this very publish."""
+    """Another session may have created it since the first read, or this enqueue may create it."""
     limit = Limit("user", 1)
     with place.user() as connection:
         place.ref("others").enqueue()
@@ -345,7 +345,7 @@ def test_repeated_message_in_transaction_is_rejected(place: Place) -> None:
 
 
 def test_stale_sqlite_snapshot_fails_immediately(tmp_path: Path) -> None:
-    """SQLite cannot go on with such a transaction: the error says so at once, and the next one has the duplicate."""
+    """SQLite cannot continue such a transaction. It fails immediately, and the next one finds the duplicate."""
     file = tmp_path / "q.db"
     with (
         closing(App(Config(url=f"sqlite:///{file}?synchronous=off"))) as app,
@@ -364,12 +364,12 @@ def test_stale_sqlite_snapshot_fails_immediately(tmp_path: Path) -> None:
         connection.rollback()
 
 
-# ── our own transactions, beside others' ──
+# ── the store's transactions, concurrent with others ──
 
 
 @contextmanager
 def meeting(place: Place, task_id: str, work: Callable[[], Any]) -> Iterator[list[Any]]:
-    """``work`` comes to a task's row while somebody else changes it; its answer is there at the end."""
+    """Run ``work`` while another session changes the task's row. The result is available after the block."""
     answers: list[Any] = []
     with place.side.connect(place.place) as other:
         other.execute(f"UPDATE taskmq_tasks SET progress=NULL, pweight=7 WHERE id='{task_id}'")

@@ -1,4 +1,4 @@
-"""What operators see among many tasks comes from ranges of indexes: work is counted, not time."""
+"""Listings of many tasks use index ranges. The tests count rows instead of measuring time."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ MANY, PARTITIONS = 20_000, 5_000
 LINES, LATER, OTHERS = 1_000_000, 2_000_000, 3_000_000
 """Where the numbers of what stands in line, of what is due and of what has a partition begin."""
 LOOK = 2 * MAX_SCANNED
-"""What a look of 5,000 records reads at most, for it reads in pieces."""
+"""The maximum number of rows that a scan of 5,000 records reads, because it reads in chunks."""
 FAR = 7_000_000_000_000_000
 
 _TASK = "seq, id, queue_id, state, lane, priority, available_at, max_attempts, created_at, handler, handler_id, body"
@@ -94,7 +94,7 @@ def _server(kind: str, statistics: str = "none") -> Iterator[Side]:
 
 
 def _begin(store: Store) -> None:
-    """The queue and its handlers; the one that is rare has the last task. Beside it a queue that has none."""
+    """Create the queue and its handlers, and an empty queue. The rare handler has the last task."""
     for handler in ("h", "rare"):
         publish_all(store, replace(message(), handler=handler))
     publish_all(store, idle := replace(message(), queue="idle"))
@@ -171,5 +171,5 @@ def test_listing_reads_index_range(side: Side, ask: Callable[[Store], object], r
 
 
 def test_an_idle_worker_reads_no_tasks_of_other_queues(side: Side) -> None:
-    """Whatever the planner believes, its look for work ends at the empty ranges of its own queue."""
+    """Regardless of planner statistics, polling for work reads only the empty ranges of the worker's queue."""
     assert side.work(lambda store: store.wait(Wait(queues=["idle"], timeout=0))) < 100 * side.each

@@ -1,4 +1,4 @@
-"""What is done to one task costs the same beside thousands of other queues: one for each customer is a normal store."""
+"""The cost of an operation on one task does not depend on the number of other queues."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def _tidy(store: Store) -> None:
 def test_sqlite_cost_is_independent_of_queue_count(
     work: Callable[[Store], None], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its machine's instructions are the same for all verbs, but for a level more of the indexes."""
+    """SQLite executes the same instructions for all operations, apart from one more index level."""
     connect, steps = sqlite3.connect, 0
 
     def count() -> int:
@@ -190,7 +190,7 @@ def _rows(engine: Any, statement: str, values: dict[str, Any]) -> list[Any]:
     ],
 )
 def test_servers_read_no_other_queues(kind: str, work: Callable[[Store], None]) -> None:
-    """Among thousands of queues neither a verb for a task nor idle housekeeping reads more than a few of their rows."""
+    """Among thousands of queues, task operations and idle maintenance read only a few queue rows."""
     server = shared(kind).server
     place = new_place(server)
     fill_queues(server, place, "other", QUEUES, 1)
@@ -215,7 +215,7 @@ def test_a_rate_is_due_once_a_task_waits_for_it(tmp_path: Path) -> None:
 
 
 def test_ranking_reflects_changes_by_other_stores(tmp_path: Path) -> None:
-    """Queues that another store makes, fills or deletes are seen by the next look, also in tables made anew."""
+    """The next ranking sees queues that another store creates, fills or deletes, even in recreated tables."""
     url, queues = SqliteFile(str(tmp_path / "q.db")).url(), [f"q{number}" for number in range(60)]
     with closing(open_store(url)) as store, closing(open_store(url)) as other:
 
@@ -242,7 +242,7 @@ def test_ranking_reflects_changes_by_other_stores(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("name", ["postgresql", "mariadb"])
 def test_servers_find_few_and_many_queues_with_work(name: str, tmp_path: Path) -> None:
-    """Whether steps find them or there are too many for that, each queue has its turn, and no stranger has one."""
+    """With or without a skip scan, each subscribed queue gets its turn and no other queue does."""
     queues = [f"q{number:03}" for number in range(200)]
     with closing(STORES[name](FakeClock(), tmp_path)) as store:
         publish_all(store, *(message(queue) for queue in queues for _ in range(60 if queue == "q100" else 1)))

@@ -1,4 +1,4 @@
-"""What goes wrong with MariaDB and no other server; the rest is in test_open_errors.py and test_outages.py."""
+"""MariaDB-specific errors. The rest are in test_open_errors.py and test_outages.py."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def server() -> MariadbServer:
 
 @pytest.fixture(params=[ODD, "ORACLE", ""], ids=["odd", "oracle", "none"])
 def odd(request: pytest.FixtureRequest, server: MariadbServer) -> Iterator[str]:
-    """A database on a server that has given everybody who does not set one this sql_mode."""
+    """Return a database on a server whose default sql_mode is the given one."""
     database = server.place(uuid.uuid4().hex)
     ((before,),) = server.execute("SELECT @@GLOBAL.sql_mode")
     server.execute(f"SET GLOBAL sql_mode='{request.param}'")

@@ -4,7 +4,7 @@ The server plans each statement anew, from statistics that may be of an empty ta
 and why they are not in the code:
 
 * ``UPDATE … ORDER BY … LIMIT``: it changes a column of its own index, so it sorts first, 93 ms at 100,000 tasks
-* ``EXISTS`` in a look for work, without the switches of connection.py: a temporary table of all that is ready, 92 ms
+* ``EXISTS`` when polling for work, without the switches of connection.py: a temporary table of all that is ready, 92 ms
 * ``min(s1)`` instead of ``ORDER BY … LIMIT 1``: 61 ms
 * ``IN`` with the numbers of tasks in what writes: a small table is scanned, and a scan waits for others' rows
 """
@@ -98,7 +98,7 @@ NAMES = {"namespace": "default", "names": ["plain"], "now": 0}
 ONE_HEAD = statements.HEADS.strip()
 
 LINE = "ix_taskmq_tasks_(line|parked_first|parked_last)"
-"""Each of them begins with lane and state, which is all that a look needs."""
+"""Each of them begins with lane and state, which is all that a poll needs."""
 
 # "plain" stands for the number of that queue, "of plain" for that of its handler, "-plain" for its line.
 STATEMENTS: dict[str, tuple[str, Any, str]] = {

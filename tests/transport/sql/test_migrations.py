@@ -46,7 +46,7 @@ def server(side: Side) -> Server:
 
 @contextmanager
 def _place(server: Server) -> Iterator[str]:
-    """An empty schema or database of its own."""
+    """Create an empty schema or database."""
     name = f"m{uuid.uuid4().hex[:12]}"
     kind = "DATABASE" if isinstance(server, MariadbServer) else "SCHEMA"
     server.execute(f"CREATE {kind} {name}")
@@ -77,7 +77,7 @@ def test_an_empty_database_gets_the_newest_schema(server: Server, empty: str) ->
 
 
 def test_a_database_without_the_newest_tables_works(server: Server, empty: str) -> None:
-    """It lacks them, works all the same, and gets them without another number: what ran beside it may start again."""
+    """The store works without them and adds them without changing the version, so older processes can restart."""
     schema = open_schema(server.url(empty))
     schema.up()
     server.execute(f"DROP TABLE {', '.join(ADDED_TABLES)}", empty)
@@ -144,7 +144,7 @@ def test_everything_is_commented(server: Server, empty: str) -> None:
 
 
 def test_the_database_checks_the_priority(server: Server, empty: str) -> None:
-    """Also what somebody else writes; in a new schema and in a migrated one."""
+    """Rows that other programs write are covered too, in both new and migrated schemas."""
     make_earlier(server, empty, 1)
     migrator(server, empty).up()
     with _place(server) as new:
@@ -222,10 +222,10 @@ def test_two_migrations_take_turns(server: Server, old: str) -> None:
 
 
 def test_work_goes_on_while_a_table_changes(server: Server, empty: str) -> None:
-    """Workers of the old version publish and claim all the while, and then beside one of the new version.
+    """Old workers enqueue and claim during the migration, and then alongside a new worker.
 
-    Each task is done once, by either; the new version's urgent ones come first. With a million tasks, by hand:
-    ``python -m tests.transport.sql.online_migration``.
+    Each task runs once, and the new version's urgent tasks come first. To try a million tasks, run ``python -m
+    tests.transport.sql.online_migration``.
     """
     seen = run(server, empty, 5000)
     assert seen.calls > 0
@@ -238,7 +238,7 @@ def test_work_goes_on_while_a_table_changes(server: Server, empty: str) -> None:
 
 
 def test_migration_yields_to_active_transactions(side: Side, server: Server, old: str) -> None:
-    """While somebody has the table in use, a change waits a second at most; it is done when the table is free."""
+    """A change waits at most a second at a time for a table in use, and completes once the table is free."""
     worker = EarlierWorker(server, old)
     with closing(worker.connection):
         with side.connect(old) as user:
@@ -287,7 +287,7 @@ def test_the_script_makes_the_same_schema(server: Server, empty: str) -> None:
 
 
 def test_the_script_of_a_step_says_how_to_run_it(server: Server, old: str) -> None:
-    """What must be alone or a few rows at a time has a comment of its own in front of it."""
+    """Each statement that must run alone or in batches is preceded by a comment."""
     script = migrator(server, old).sql(1)
     assert "-- 2: priorities" in script
     assert script[-1] == "UPDATE taskmq_schema SET version=2"

@@ -1,4 +1,4 @@
-"""A database that cannot be opened or used: one clear error each, with the way out, and never with the password."""
+"""A database that cannot be opened or used gives one clear error, with a remedy and without the password."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def test_missing_file_in_url_option_is_reported(url: str, option: str, tmp_path:
     ],
 )
 def test_certificate_error_is_not_an_outage(said: str) -> None:
-    """Nobody waits for a server whose certificate, or whose CA, is another one."""
+    """A wrong certificate or CA fails immediately instead of being retried."""
     error = refused(psycopg.OperationalError(f'connection to server at "db", port 5432 failed: {said}'), "here")
     assert isinstance(error, ConfigError)
 
@@ -193,7 +193,7 @@ def test_read_only_replica_is_reported(name: str) -> None:
 
 @contextmanager
 def _forced(side: Side, place: str, level: str) -> Iterator[str]:
-    """Somebody has set another isolation level for all; the URL of a store."""
+    """Change the server's default isolation level, and return a store URL."""
     if isinstance(side, Mariadb):
         side.execute(f"SET GLOBAL TRANSACTION ISOLATION LEVEL {level}")
         yield side.url(place)

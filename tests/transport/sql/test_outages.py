@@ -1,4 +1,4 @@
-"""A database that goes away, fills up or is held by others: nothing lost, nothing doubled, and the work goes on."""
+"""Work resumes without loss or duplicates after a database is down, full or locked."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from tests.transport.sql.server_faults import Mariadb, Postgres, Side, lost_comm
 
 BOTH = ["postgresql", "mariadb"]
 RECOVERY = 5.0
-"""Seconds after which the work must go on."""
+"""Seconds within which work must resume."""
 
 
 @pytest.fixture(params=BOTH)
@@ -47,7 +47,7 @@ def apart(request: pytest.FixtureRequest) -> Side:
 
 @pytest.mark.parametrize("crash", [False, True], ids=["stopped", "crashed"])
 def test_a_restart_is_survived(apart: Side, crash: bool) -> None:
-    """What was answered is there, what is held can be settled, and the next verb simply works."""
+    """Acknowledged tasks survive, held tasks can be settled, and the next operation succeeds."""
     store = open_store(apart.url(apart.place()))
     receipts = publish(store, 20)
     held = claim(store, 5)
@@ -59,7 +59,7 @@ def test_a_restart_is_survived(apart: Side, crash: bool) -> None:
 
 
 def test_a_server_that_is_down_is_an_outage(apart: Side) -> None:
-    """When its patience is over, as an error that may be over soon; and then it is."""
+    """The call fails with a temporary error on timeout, and succeeds once the server is back."""
     store = open_store(apart.url(apart.place(), timeout="0.2"))
     publish(store)
     apart.halt()
@@ -81,10 +81,10 @@ def test_a_publish_outlasts_a_restart(apart: Side) -> None:
         work.enqueue()
         apart.halt()
         late = [pool.submit(work.enqueue), pool.submit(first.enqueue), pool.submit(app.start, work.step())]
-        wait(late, 0.1)  # so that they have found nobody
+        wait(late, 0.1)  # so that they have found no server
         apart.start()
         assert all(not one.result(20).duplicate for one in late)
-        assert len(work_off(app.store)) == 5  # the workflow has one of its own
+        assert len(work_off(app.store)) == 5  # the workflow has a separate one
 
 
 def test_a_worker_goes_on_after_kills_and_a_crash(apart: Side) -> None:
@@ -99,7 +99,7 @@ def test_a_worker_goes_on_after_kills_and_a_crash(apart: Side) -> None:
         handles = [work.enqueue(n) for n in range(30)]
         for number in range(6):
             apart.kill_sessions(place, 2)
-            with _retrying():
+            with _tolerating_outages():
                 handles.append(work.enqueue(100 + number))
         apart.restart(crash=True)
         began = time.monotonic()
@@ -118,8 +118,8 @@ def test_a_worker_starts_whatever_its_name(side: Side) -> None:
 
 
 @contextmanager
-def _retrying() -> Iterator[None]:
-    """An outage is an answer."""
+def _tolerating_outages() -> Iterator[None]:
+    """Ignore store errors, which are expected during an outage."""
     try:
         yield
     except TransportError:
@@ -127,7 +127,7 @@ def _retrying() -> Iterator[None]:
 
 
 def test_killed_sessions_lose_no_tasks(side: Side) -> None:
-    """Somebody ends sessions while threads publish and work: each task is done once, none is lost."""
+    """Killing sessions while threads enqueue and work loses no task and repeats none."""
     store = open_store(side.url(place := side.place()))
     stop = threading.Event()
     published: list[str] = []
@@ -136,13 +136,13 @@ def test_killed_sessions_lose_no_tasks(side: Side) -> None:
     def producer() -> None:
         while not stop.is_set():
             batch = [message() for _ in range(3)]
-            with _retrying():
+            with _tolerating_outages():
                 store.publish(Publish(messages=batch))
                 published.extend(task.id for task in batch)
 
     def worker() -> None:
         while not stop.is_set():
-            with _retrying():
+            with _tolerating_outages():
                 held = claim(store, 5)
                 results = acknowledge(store, held)
                 done.extend(delivery.id for delivery, accepted in zip(held, results, strict=True) if accepted)
@@ -173,7 +173,7 @@ def test_publish_is_retried_after_lost_response(side: Side, monkeypatch: pytest.
 
 
 def test_lost_claim_or_settle_response_is_outcome_unknown(side: Side, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nobody knows who has the tasks: their leases will end. A settlement is not applied twice."""
+    """Tasks from a lost claim return when their leases expire. A settlement is not applied twice."""
     store = open_store(side.url(side.place()))
     publish(store, 3)
     with lost_commit(side, monkeypatch), pytest.raises(OutcomeUnknown):
@@ -219,7 +219,7 @@ def test_a_real_deadlock_is_run_again(side: Side) -> None:
     publish(store, queue="a"), publish(store, queue="b")
     batch = [message("a", "!1"), message("b", "!1")]
     with side.connect(place) as other:
-        for number in range(20):  # whoever has written more is not the one that is undone
+        for number in range(20):  # the transaction that has written more is not the one rolled back
             other.execute(f"INSERT INTO taskmq_locks(name, owner, expires_at) VALUES ('other{number}', 'x', 0)")
         other.execute("SELECT 1 FROM taskmq_queues WHERE name='b' FOR UPDATE")
         thread = threading.Thread(target=store.publish, args=(Publish(messages=batch),))
@@ -233,7 +233,7 @@ def test_a_real_deadlock_is_run_again(side: Side) -> None:
 
 
 def test_heartbeats_go_on_when_all_connections_are_busy(side: Side) -> None:
-    """Who finds none in time gets a clear error; what keeps leases alive has a connection of its own."""
+    """A caller that gets no connection in time gets a clear error. Lease renewals have a dedicated connection."""
     place = side.place()
     store = open_store(side.url(place, pool="1", timeout="0.2"))
     publish(store)
@@ -285,7 +285,7 @@ def _old(store: Store) -> list[Finding]:
 def test_a_full_disk_refuses_publishes_whole_and_loses_nothing(apart: Side) -> None:
     """A publish that finds no room stores nothing and says so; with room again all that was accepted is done.
 
-    Mounting a small disk is not everybody's right, so the server is kept from growing: PostgreSQL by the largest file
+    Mounting a small disk needs privileges, so the server is kept from growing: PostgreSQL by the largest file
     that the kernel lets it write, MariaDB by the largest size of its tablespace.
     """
     apart.halt()

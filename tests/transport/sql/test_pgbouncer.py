@@ -55,7 +55,7 @@ def test_more_stores_than_sessions_work_side_by_side(pooler: Pgbouncer, place: s
 
 
 def test_no_session_state_is_left(pooler: Pgbouncer, place: str) -> None:
-    """No settings and no prepared statements: the session's next user is somebody else."""
+    """No settings or prepared statements are left for the session's next user."""
     with closing(open_store(pooler.url(place, prepared="off"))) as store:
         publish(store, 20)
         work_off(store)
@@ -70,7 +70,7 @@ def test_no_session_state_is_left(pooler: Pgbouncer, place: str) -> None:
 
 
 def test_server_restart_behind_pooler_is_survived() -> None:
-    """The pooler goes on and its clients' connections do, too: a publish waits for the server, and nothing is lost."""
+    """The pooler and its client connections stay up. An enqueue waits for the server, and nothing is lost."""
     side = own("postgresql")
     place, pooler = side.place(), Pgbouncer(side.server)
     with closing(open_store(pooler.url(place, prepared="off"))) as store, ThreadPoolExecutor(1) as pool:
@@ -88,7 +88,7 @@ def test_server_restart_behind_pooler_is_survived() -> None:
 
 
 def test_waiting_worker_polls(pooler: Pgbouncer, place: str) -> None:
-    """Nobody can tell it, so it looks every 50 ms."""
+    """Notifications are unavailable, so the store polls every 50 ms."""
     url = pooler.url(place, prepared="off")
     with closing(open_store(url)) as one, closing(open_store(url)) as other:
         publish(one)

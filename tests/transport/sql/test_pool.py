@@ -21,7 +21,7 @@ def pool(size: int = 1, timeout: float = 30.0) -> Pool[Connection]:
 
 
 def test_connections_are_granted_in_fifo_order() -> None:
-    """Who gives one back and asks again at once stands behind those who wait."""
+    """A thread that releases a connection and immediately requests another queues behind the waiting threads."""
     shared = pool()
     order: list[str] = []
 

@@ -1,4 +1,4 @@
-"""PostgreSQL's transactions side by side: what a publish without the lock must not break, and how news travels."""
+"""Concurrent PostgreSQL transactions: enqueueing without the queue's lock, and notifications."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ class Held:
 
 
 def test_fast_path_publish_ignores_queue_lock(server: PostgresServer, two: tuple[Store, Store]) -> None:
-    """While somebody holds the queue's lock, plain tasks are published; they are counted and claimed as all others."""
+    """Plain tasks can be enqueued while the queue is locked, and are counted and claimed normally."""
     one, other = two
     publish(one)
     with psycopg.connect(server.dsn()) as blocker:
@@ -149,7 +149,7 @@ def test_another_process_is_woken(two: tuple[Store, Store], monkeypatch: pytest.
 
 
 def test_notifications_are_rate_limited(server: PostgresServer, two: tuple[Store, Store]) -> None:
-    """A process says it at once, and then at most every 25 ms; and the last publish is not kept from anybody."""
+    """A process notifies immediately and then at most every 25 ms, and always announces its last enqueue."""
     one, _ = two
     publish(one)
     time.sleep(0.1)

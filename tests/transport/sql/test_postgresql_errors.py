@@ -1,4 +1,4 @@
-"""What goes wrong with PostgreSQL and no other server; the rest is in test_open_errors.py and test_outages.py."""
+"""PostgreSQL-specific errors. The rest are in test_open_errors.py and test_outages.py."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.transport.sql.helpers import publish
 
 
 def test_a_serialization_failure_is_run_again(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nobody who asks for READ COMMITTED meets one; a server that is not quite PostgreSQL may send it all the same."""
+    """READ COMMITTED never causes this error on PostgreSQL, but a compatible server may still send it."""
     store = open_store(url)
     commit, failures = PgSession.commit, [3]
 

@@ -37,7 +37,7 @@ STATISTICS: dict[str, Sequence[str | int]] = {
     "of half of it": [KEYS // 2, ANALYZE, DELETE, KEYS],
     "of today": [KEYS, ANALYZE],
 }
-"""What happens to the table, in order; a number is so many new keys, whose time is over."""
+"""The steps applied to the table, in order. A number inserts that many expired keys."""
 
 
 @pytest.fixture(params=STATISTICS)

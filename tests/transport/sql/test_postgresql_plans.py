@@ -57,7 +57,7 @@ QUEUES = ("plain", "aging", "parts")
 
 
 def _work(store: Store, rounds: int) -> None:
-    """Every verb of the hot path, on each kind of queue."""
+    """Run every hot-path operation on each kind of queue."""
     for number in range(rounds):
         for queue in QUEUES:
             churn(store, 1, queue, partition=f"!new{number}-" if queue == "parts" else None)

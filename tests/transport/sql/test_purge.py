@@ -1,4 +1,4 @@
-"""A queue is emptied wherever its tasks stand, and nothing else is touched."""
+"""A purge removes a queue's waiting tasks in every state, and nothing else."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def _states(store: Store) -> dict[str, list[TaskState]]:
 
 @pytest.mark.parametrize("name", ["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-nolua", "redis-cluster"])
 def test_purge_cancels_all_waiting_tasks(name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """In line, behind a running head, parked, delayed or to be tried again; what runs goes on, and so do others."""
+    """Ready, blocked, parked, delayed and retrying tasks are removed. Running tasks and other queues continue."""
     monkeypatch.setattr(purge, "MAX_TASKS", 2)
     monkeypatch.setattr(purge, "PARTITIONS_PER_QUERY", 1)
     clock = FakeClock()

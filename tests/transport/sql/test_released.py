@@ -1,4 +1,4 @@
-"""Databases that the first version with users made (released/): they open, are worked off, migrated and served."""
+"""Databases from the first release (released/) can be opened, drained, migrated and served."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What has ended slows nothing, and goes in bounded batches when its time is over: records, and keys of both kinds."""
+"""Finished tasks slow nothing down, and expired records and keys are deleted in bounded batches."""
 
 from __future__ import annotations
 

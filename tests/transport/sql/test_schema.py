@@ -1,4 +1,4 @@
-"""The SQL files that databases are made from, and life without SQLAlchemy, which only wrote them."""
+"""The generated SQL files are current, and the stores work without SQLAlchemy."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.server.databases import KINDS, database
 
 @pytest.mark.parametrize("module", MODULES)
 def test_sql_files_match_table_definitions(module: str) -> None:
-    """Whoever changes a ``tables.py`` runs ``make schema``."""
+    """Run ``make schema`` after changing a ``tables.py``."""
     for path, text in files(importlib.import_module(module)).items():
         assert path.read_text() == text, f"{path} is not of today's tables: make schema"
 

@@ -1,4 +1,4 @@
-"""Claims from many busy queues on a database server look into few of them, and take what the model takes."""
+"""Claims from many busy queues on a database server read few of them and match the model."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def task(queue: str, handler: str = "h", **more: Any) -> Message:
 
 
 def take(store: Store, n: int, queues: Sequence[str]) -> list[Delivery]:
-    """As a worker claims: again at once while there is more."""
+    """Claim repeatedly while there is more, as a worker does."""
     taken: list[Delivery] = []
     for _ in range(n + 20):
         got = store.reserve(Reserve(queues=queues, limit=n - len(taken), worker="w", runs=False))
@@ -49,7 +49,7 @@ def take(store: Store, n: int, queues: Sequence[str]) -> list[Delivery]:
 
 
 class StorePair:
-    """The model beside a database, where a ``worker`` claims and an ``other`` store does everything else."""
+    """The model and a database, in which ``worker`` claims and an ``other`` store does everything else."""
 
     def __init__(self, kind: str, place: str) -> None:
         self.kind, self.server, self.clock = kind, shared(kind).server, FakeClock()
@@ -110,7 +110,7 @@ def stores(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.M
 
 
 def test_shortlist_avoids_full_queue_scan(stores: StorePair) -> None:
-    """Round after round each queue has its turn by the shortlist alone, also while strangers get new handlers."""
+    """The shortlist alone gives each queue its turn in every round, even while other queues get new handlers."""
     stores.begin()
     for number in range(14):
         stores.publish(task(OTHER_QUEUES[0], f"new{number}", priority=9))
@@ -119,7 +119,7 @@ def test_shortlist_avoids_full_queue_scan(stores: StorePair) -> None:
 
 
 def test_urgent_tasks_are_found_behind_pages_of_others(stores: StorePair) -> None:
-    """A stranger's backlog hides neither a task of its own priority nor one of the next."""
+    """An unsubscribed queue's backlog hides no task at the same or the next priority."""
     stores.begin()
     stores.publish(*(task(OTHER_QUEUES[0], priority=7) for _ in range(PAGE + 1)))
     stores.publish(task("q60", priority=7), task("q01", priority=6))
@@ -154,7 +154,7 @@ def test_queues_with_limits_do_not_crowd_out_the_others(stores: StorePair, monke
 
 
 def test_a_parked_task_is_found_behind_new_limits(stores: StorePair) -> None:
-    """Twenty queues get a limit at once; the row of each is read, though urgent tasks would fill the claim."""
+    """When twenty queues get a limit together, each one's row is read, although urgent tasks would fill the claim."""
     stores.begin()
     stores.publish(*(task(queue, priority=9, limit=Limit("key", 1)) for queue in ("q68", "q69")))
     held = stores.claim(2, ["q68", "q69"])
@@ -167,7 +167,7 @@ def test_a_parked_task_is_found_behind_new_limits(stores: StorePair) -> None:
 
 
 def test_failing_shortlist_is_suspended(stores: StorePair, monkeypatch: pytest.MonkeyPatch) -> None:
-    """While too much is due in a stranger's queue, claims look at all queues; some claims after that they stop."""
+    """Claims read all queues while an unsubscribed queue has too many due tasks, and stop a few claims later."""
     monkeypatch.setattr(shortlist, "RANKINGS_WITHOUT_SCAN", 3)
     monkeypatch.setattr(shortlist, "MAX_DUE", 1)
     stores.publish(task("unserved", run_after=Moment(SECOND, relative=True)))
@@ -213,7 +213,7 @@ def test_a_database_gets_its_indexes_while_a_worker_works(stores: StorePair) -> 
 
 
 def test_a_task_that_has_kept_its_aging_key_is_claimed(stores: StorePair) -> None:
-    """An earlier version makes a queue strict without sorting it anew: its tasks compete in the lowest band."""
+    """If an earlier version makes a queue strict without re-sorting it, its tasks compete at the lowest priority."""
     stores.do(lambda store: store.configure_queues({"q05": QueueConfig(order="aging")}))
     stores.publish(task("q05"))
     stores.server.execute("UPDATE taskmq_queues SET aging_us=0", stores.place)

@@ -1,4 +1,4 @@
-"""What docs/reliability.md says of a jump of the machine's clock, which is that of a SQLite file."""
+"""SQLite handles jumps of the machine's clock as docs/reliability.md describes."""
 
 from __future__ import annotations
 

@@ -58,7 +58,9 @@ def test_a_bad_url_is_refused_in_one_line(url: str, words: str) -> None:
 
 
 def test_new_file_is_not_world_readable(tmp_path: Path) -> None:
-    """A group shares it as the umask says, nobody else reads its database, log or index; an old file keeps its mode."""
+    """The group's access follows the umask, others cannot read any of the files, and an existing file keeps its
+    mode.
+    """
     (tmp_path / "old.db").touch(mode=0o604)
     for name, umask, mode in (("own", 0o077, 0o600), ("shared", 0o002, 0o660), ("old", 0o022, 0o604)):
         before = os.umask(umask)
@@ -164,7 +166,7 @@ def test_a_full_disk_is_store_full_and_stores_nothing(tmp_path: Path) -> None:
 
 
 def test_a_lock_held_by_another_program_ends_in_unavailable(tmp_path: Path) -> None:
-    """When somebody else keeps the database locked, a verb waits its time and then says so."""
+    """If another process keeps the database locked, an operation times out with a clear error."""
     store = open_store(f"sqlite:///{tmp_path}/q.db?timeout=0.05")
     other = sqlite3.connect(tmp_path / "q.db", isolation_level=None)
     other.execute("BEGIN IMMEDIATE")
@@ -195,7 +197,7 @@ def test_a_killed_writer_leaves_nothing_behind(tmp_path: Path) -> None:
 
 
 def test_closed_store_raises_transport_error(tmp_path: Path) -> None:
-    """After close every verb raises TransportError; closing again is harmless."""
+    """Every operation raises TransportError after close, and closing again is harmless."""
     store = open_store(f"sqlite:///{tmp_path}/q.db")
     store.close()
     store.close()
@@ -206,7 +208,7 @@ def test_closed_store_raises_transport_error(tmp_path: Path) -> None:
 
 
 def test_a_fork_opens_its_own_connections(tmp_path: Path) -> None:
-    """A forked child can use the store object it inherited, and the parent goes on using it."""
+    """A forked child and its parent can both keep using the inherited store."""
     store = open_store(f"sqlite:///{tmp_path}/q.db")
     store.publish(Publish(messages=[message()]))
     child = os.fork()

@@ -1,4 +1,4 @@
-"""A process that stands still while it may write to the database: the others hear of it instead of waiting."""
+"""When a process freezes while holding the write lock, other processes get an error instead of waiting."""
 
 from __future__ import annotations
 
@@ -41,12 +41,12 @@ def frozen(app: App, tmp_path: Path) -> Iterator[subprocess.Popen[bytes]]:
 
 
 def test_publish_fails_when_lock_owner_is_stopped(app: App, frozen: subprocess.Popen[bytes]) -> None:
-    """With an hour of patience a publish fails all the same, and names who holds the database and the way out."""
+    """An enqueue fails even with a one-hour timeout, and the error names the lock's holder and the remedy."""
     with pytest.raises(TransportUnavailable, match=f"process {frozen.pid} .* is stopped: .* kill -CONT {frozen.pid}"):
         app.ref("h").enqueue()
 
 
 def test_writes_resume_when_lock_owner_continues(app: App, frozen: subprocess.Popen[bytes]) -> None:
-    """Once the stopped process has ended its transaction, others write at once."""
+    """Once the stopped process has ended its transaction, others can write immediately."""
     frozen.send_signal(signal.SIGCONT)
     assert app.ref("h").enqueue().state()

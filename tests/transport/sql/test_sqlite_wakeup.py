@@ -51,7 +51,7 @@ def file(tmp_path: Path) -> File:
 
 
 def while_waiting(file: File, waiter: Wakeup, act: Callable[[sqlite3.Connection], Any]) -> bool:
-    """What a wait answers during which somebody else does this."""
+    """Return the result of a wait during which another connection does this."""
     answers: list[bool] = []
     with file.connection() as writer:
         writer.execute("SELECT 1 FROM flag").fetchall()  # the WAL is there, as with any open store
@@ -102,7 +102,7 @@ def test_idle_file_is_rarely_polled(file: File, monkeypatch: pytest.MonkeyPatch)
 
 @LINUX
 def test_missed_notification_falls_back_to_polling(file: File, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A commit that shows up without a word makes this wait, and all later ones, look by themselves."""
+    """A commit that appears without a notification makes this wait and all later ones poll."""
 
     def silent(self: InotifySleeper, timeout: float, *, deaf: bool = False) -> tuple[bool, bool]:
         self._watcher.wait(timeout, ignore_writes=True)

@@ -1,4 +1,4 @@
-"""Ticks in a SQL transaction that does not reach its end."""
+"""Ticks whose SQL transaction does not commit."""
 
 from __future__ import annotations
 

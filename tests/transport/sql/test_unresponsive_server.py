@@ -1,4 +1,4 @@
-"""A server that says nothing any more, and sessions that stand still: others go on within the limits of the URL."""
+"""With an unresponsive server or frozen sessions, other calls recover within the URL's timeouts."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def _url(side: Side, place: str, *ports: int, scheme: str = "mariadb", **more: s
 
 
 def test_operations_recover_from_dropped_connections(side: Side, place: str, proxy: SilentProxy) -> None:
-    """A publish is stored once; a look is repeated; what was claimed can be settled."""
+    """An enqueue is stored once, a read is retried, and claimed tasks can be settled."""
     with closing(open_store(_url(side, place, proxy.port))) as store:
         publish(store)
         (held,) = claim(store)
@@ -131,7 +131,7 @@ def test_recovered_host_is_used_immediately(
 
 
 def test_the_second_host_takes_over() -> None:
-    """The first one is silent for good, and the URL names another, as PostgreSQL's may: a publish waits for it once."""
+    """If the first of several PostgreSQL hosts is permanently silent, an enqueue waits for it only once."""
     side = shared("postgresql")
     with closing(_proxy(side)) as first, closing(_proxy(side)) as second:
         store = open_store(_url(side, side.place(), first.port, second.port, connect_timeout="2"))
@@ -158,7 +158,7 @@ def test_host_ignoring_new_connections_is_abandoned() -> None:
 
 
 def test_slow_response_from_live_host_is_awaited(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It is asked again and again whether it takes newcomers, and nobody goes elsewhere."""
+    """The server is probed repeatedly for new connections, and no client switches to another host."""
     monkeypatch.setattr(pipeline, "PROBE_INTERVAL", 0.1)
     side = shared("postgresql")
     with closing(_proxy(side)) as first, closing(_proxy(side)) as second:
@@ -174,7 +174,7 @@ def test_slow_response_from_live_host_is_awaited(monkeypatch: pytest.MonkeyPatch
 
 @pytest.mark.parametrize("name", ["postgresql", "mariadb"])
 def test_failover_behind_fixed_address_is_detected(name: str) -> None:
-    """The old one goes on as a replica and keeps its connections: the first call of each verb finds the new one."""
+    """The old primary becomes a replica and keeps its connections. Each operation's first call finds the new one."""
     old, new = own(name), shared(name)
     for side in (old, new):
         side.execute("CREATE SCHEMA moved")
@@ -226,7 +226,7 @@ def _take_writes(side: Side, yes: bool) -> None:
 
 
 def test_frozen_process_loses_lock(side: Side, place: str) -> None:
-    """A process is stopped with a queue in its hands: others publish into it meanwhile, and then it goes on, too."""
+    """Others can enqueue to a queue that a frozen process has locked, and that process continues afterwards."""
     goes_on, locked = threading.Event(), threading.Event()
 
     def stuck(session: Session) -> int:

@@ -1,4 +1,4 @@
-"""Handlers that child processes import, and what they say over a pipe. Each test imports this module anew."""
+"""Handlers that child processes import and that report over a pipe. Each test imports this module again."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class Wire:
         self.lines: list[list[str]] = []
 
     def wait(self, count: int = 1) -> list[list[str]]:
-        """So many lines since the first; raises AssertionError when they do not come."""
+        """Wait for the given total number of lines. Raise AssertionError on timeout."""
         end = monotonic() + 2 * TIMEOUT
         while len(self.lines) < count:
             if not select.select([self._said], [], [], max(0.0, end - monotonic()))[0]:
@@ -68,7 +68,7 @@ class Wire:
         return self.lines
 
     def open(self, count: int = 1) -> None:
-        """Let so many pass."""
+        """Release the given number of waiters."""
         os.write(self._gate, b"." * count)
 
     def close(self) -> None:

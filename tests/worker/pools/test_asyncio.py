@@ -1,4 +1,4 @@
-"""What the asyncio pool promises of its own: coroutines that wait, block, are stopped, or meddle with their task."""
+"""The asyncio pool, with coroutines that wait, block, are cancelled or manipulate their asyncio task."""
 
 from __future__ import annotations
 
@@ -156,7 +156,7 @@ def test_an_operator_s_cancel_ends_a_coroutine(site: MakeSite) -> None:
 
 
 def test_a_coroutine_is_cancelled_when_grace_is_over(site: MakeSite) -> None:
-    """Step five of the shutdown: coroutines get CancelledError, and their tasks can run elsewhere at once."""
+    """In step five of the shutdown, coroutines get CancelledError, and their tasks can run elsewhere immediately."""
     app: App = site().app
     arrivals, cancelled = Record[int](), Record[int]()
 
@@ -178,7 +178,7 @@ def test_a_coroutine_is_cancelled_when_grace_is_over(site: MakeSite) -> None:
 
 
 def test_plain_functions_do_not_block_the_loop(site: MakeSite) -> None:
-    """A plain function runs in a thread of its own: coroutines go on while it waits for one of them."""
+    """A plain function runs in a separate thread, so coroutines continue while it waits for one of them."""
     app: App = site().app
     gate = Gate()
 

@@ -1,4 +1,4 @@
-"""How many jobs a child process is sent, as numbers."""
+"""The number of jobs sent to a child process."""
 
 from __future__ import annotations
 

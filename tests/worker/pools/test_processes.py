@@ -1,4 +1,4 @@
-"""What the pool of processes promises of its own: crashes, timeouts, recycling, and how children are steered."""
+"""The process pool: crashes, timeouts, recycling and control of child processes."""
 
 from __future__ import annotations
 
@@ -471,7 +471,7 @@ def test_shutdown_releases_tasks_prefetched_by_children(crew: MakeCrew) -> None:
 
 
 def test_task_exceeding_grace_is_killed_and_released(crew: MakeCrew) -> None:
-    """Grace over: the child is ended, then its task goes back, and can run elsewhere at once."""
+    """After the grace period the child is killed, and its task is handed back and can run elsewhere immediately."""
     one = crew()
     handle = one.tasks.patient.enqueue(False)
     worker = one.worker()
@@ -532,7 +532,7 @@ def test_progress_of_a_child_reaches_the_store(crew: MakeCrew) -> None:
 
 
 def test_final_progress_is_stored_per_task(crew: MakeCrew) -> None:
-    """Tasks that one child runs one after another keep each its own, though all of them are told at once."""
+    """Consecutive tasks in one child each keep their own value, although all of them are reported together."""
     one = crew()
     handles = one.app.enqueue_many([one.tasks.tell.message(number) for number in range(50)])
     with one.worker(concurrency=1) as worker:
