@@ -11,9 +11,9 @@ import uuid
 
 from taskmq import App
 
-TASKS = 8
-ITERATIONS = 2_000_000
-ROUNDS = 7
+TASKS = 4
+ITERATIONS = 1_000_000
+ROUNDS = 5
 
 
 def spin() -> int:
