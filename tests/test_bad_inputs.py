@@ -112,10 +112,10 @@ REFUSED = [
     Refused("a list in itself", sent(endless()), "cannot be sent as JSON"),
     Refused("more than 4,300 digits", sent(HUGE), "cannot be sent as JSON: Exceeds the limit"),
     Refused("more than 4,300 digits inside", sent([HUGE]), "cannot be sent as JSON: Exceeds the limit"),
-    Refused("priority of so many digits", using(priority=HUGE), "priority <int> is not an integer from 0 to 9"),
-    Refused("delay of so many digits", using(delay=HUGE), "delay <int> is not a duration"),
-    Refused("weight of so many digits", made(QueueConfig, weight=HUGE), "queue weight <int> is not an integer"),
-    Refused("rate of so many digits", made(QueueConfig, rate="9" * 5000 + "/s"), "is not of the form"),
+    Refused("priority with too many digits", using(priority=HUGE), "priority <int> is not an integer from 0 to 9"),
+    Refused("delay with too many digits", using(delay=HUGE), "delay <int> is not a duration"),
+    Refused("weight with too many digits", made(QueueConfig, weight=HUGE), "queue weight <int> is not an integer"),
+    Refused("rate with too many digits", made(QueueConfig, rate="9" * 5000 + "/s"), "is not of the form"),
     Refused("argument", sent("\ud800"), "surrogates not allowed"),
     Refused("name of an argument", sent(**{"\ud800": 1}), "is not valid Unicode"),
     Refused("key of an object", sent({"\ud800": 1}), "surrogates not allowed"),
@@ -211,13 +211,13 @@ REFUSED = [
     Refused("option of a worker", lambda app: app.worker(concurency=1), "'concurency': did you mean 'concurrency'"),
     Refused("setting of a queue", lambda app: app.queue("q").configure(wieght=1), "did you mean 'weight'"),
     Refused("one name twice", twice_named, "two handlers are named 'one'", ConfigError),
-    Refused("an id that is none", lambda app: app.get("x"), "'x' is not a task id"),
+    Refused("an invalid id", lambda app: app.get("x"), "'x' is not a task id"),
     Refused("an id in capitals", lambda app: app.why("A" * 32), "is not a task id"),
     Refused("an id to replay", lambda app: app.dead_letters("q").replay("x"), "'x' is not a task id"),
-    Refused("a state that is none", lambda app: app.tasks(state="DONE"), "state 'DONE' is not one of SCHEDULED"),
+    Refused("an invalid state", lambda app: app.tasks(state="DONE"), "state 'DONE' is not one of SCHEDULED"),
     Refused("a state that is a number", lambda app: app.tasks(state=5), "state 5 is not one of"),  # type: ignore[arg-type]
     Refused("a value that cannot be shown", using(delay=Ugly()), "delay <Ugly> is not a duration"),
-    Refused("a limit that is none", using(limit=("a", 1)), "is not a Limit, e.g."),
+    Refused("an invalid limit", using(limit=("a", 1)), "is not a Limit, e.g."),
     Refused("tags that are text", using(tags="abc"), "tags must be a list of strings"),
     Refused("17 tags", using(tags=["t"] * 17), "at most 16 tags, not 17"),
     Refused("headers of numbers", using(headers={"a": 1}), "headers must map strings to strings"),
@@ -228,7 +228,7 @@ REFUSED = [
     ),
     Refused("a parallel code, ordered", made(Partition, code="a", ordered=True), "write '!a' for the ordered one"),
     Refused("an ordered code, parallel", made(Partition, code="!a", ordered=False), "write 'a' for the parallel one"),
-    Refused("a message that is none", lambda app: app.enqueue_many(["x"]), "'x' is not a message"),  # type: ignore[list-item]
+    Refused("an invalid message", lambda app: app.enqueue_many(["x"]), "'x' is not a message"),  # type: ignore[list-item]
 ]
 
 

@@ -14,7 +14,7 @@ from itertools import islice, starmap
 from typing import NamedTuple
 
 from taskmq._utils.ids import number_of, step_id
-from taskmq.policy.workflow import Fate, Review, Stage, When, fulfils, parents_of, review, stages_to_review
+from taskmq.policy.workflow import Review, Stage, StepStatus, When, fulfils, parents_of, review, stages_to_review
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
 from taskmq.transport.base import Inspect, Line, Unblocking, Workflows
 
@@ -122,7 +122,7 @@ class WorkflowView:
         A stage is decided only if the edges from this view account for all that it still waits for.
         """
         waiting, opened = stages_to_review(self.stages, self._parents)
-        fates: dict[int, Counter[Fate]] = {stage.first: Counter() for stage in opened}
+        fates: dict[int, Counter[StepStatus]] = {stage.first: Counter() for stage in opened}
         for number, task in self.read(number for stage in opened for number in stage.numbers):
             fates[self.stage_of(number).first]["pending" if task is None else self._fate(task)] += 1
 
@@ -132,15 +132,15 @@ class WorkflowView:
             counts = fates[parent.first]
             return counts["pending"] + {"ok": counts["failed"], "failed": counts["succeeded"], "ended": 0}[when]
 
-        known: dict[int, Collection[Fate]] = dict(fates)
+        known: dict[int, Collection[StepStatus]] = dict(fates)
         for stage in waiting:
             if stage.size and stage.waits != sum(starmap(unsatisfied, self._parents.get(stage.first, ()))):
                 known[stage.first] = {"pending"}
         return review([stage for stage in waiting if stage.first not in known], self._parents, known).ready
 
-    def _fates(self, opened: Sequence[Stage]) -> dict[int, set[Fate]]:
+    def _fates(self, opened: Sequence[Stage]) -> dict[int, set[StepStatus]]:
         """Read how the steps of opened stages have ended."""
-        fates: dict[int, set[Fate]] = {stage.first: set() for stage in opened}
+        fates: dict[int, set[StepStatus]] = {stage.first: set() for stage in opened}
         small = [stage for stage in opened if len(stage.numbers) <= PAGE_SIZE]
         for number, task in self.read(number for stage in small for number in stage.numbers):
             fates[self.stage_of(number).first].add(self._fate(task))
@@ -153,7 +153,7 @@ class WorkflowView:
                         break
         return fates
 
-    def _fate(self, task: TaskInfo | None) -> Fate:
+    def _fate(self, task: TaskInfo | None) -> StepStatus:
         if task is None:  # deleted, or not stored yet if the store still counts live steps
             return "pending" if self.live_count else "failed"
         if not task.state.terminal:

@@ -407,12 +407,12 @@ def _take_followers(
     while claimed and len(picks) < n:
         if prefetch is not None:
             prefetch([pair for pair in claimed if pair[0].room != 0], -(-(n - len(picks)) // len(claimed)))
-        still = []
+        remaining = []
         for queue, flow in claimed:
             if len(picks) == n:
                 return
             key = queue.follow(flow) if queue.room != 0 else None
             if key is not None:
                 picks.append((queue, flow, key))
-                still.append((queue, flow))
-        claimed = still
+                remaining.append((queue, flow))
+        claimed = remaining

@@ -76,6 +76,6 @@ def opens_at(rate: Rate, booked: int, now: int, windows: Sequence[Window] = ()) 
     return next_token_at(rate, booked, now, windows) if tokens(rate, booked, now, windows) <= 0 else None
 
 
-def came(rate: Rate, booked: int, seen: int, now: int, windows: Sequence[Window] = ()) -> int:
+def tokens_gained(rate: Rate, booked: int, seen: int, now: int, windows: Sequence[Window] = ()) -> int:
     """Return how many tokens have come since ``seen``."""
     return max(0, tokens(rate, booked, now, windows)) - max(0, tokens(rate, booked, seen, windows))

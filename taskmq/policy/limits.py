@@ -139,8 +139,8 @@ class LimitedKey(Generic[L]):
         """Add one owed return to this list for each token that has arrived since it was last checked."""
         parked_list = self.parked_lists.get((handler, limit))
         if parked_list is not None and limit.pace is not None:
-            came = key_rate.came(limit.pace, self.booked, parked_list.seen, self.now, self.windows)
-            parked_list.owed = min(_max_starts(limit), parked_list.owed + came)
+            tokens_gained = key_rate.tokens_gained(limit.pace, self.booked, parked_list.seen, self.now, self.windows)
+            parked_list.owed = min(_max_starts(limit), parked_list.owed + tokens_gained)
             parked_list.seen = self.now
 
     def park(self, handler: L, limit: Limit) -> ParkedCounters:

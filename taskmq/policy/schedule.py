@@ -324,8 +324,8 @@ def decide(
         if now - (state.resting_at or now) >= UNDECLARED_RETENTION:
             return Decided(None, None)
         schedule = schedule._replace(state=state)
-        rested = now - (state.resting_at or now)  # its worker may only be late, so check soon and then less often
-        return Decided(schedule, look_at(schedule, now + max(MINUTE, rested), now))
+        inactive_for = now - (state.resting_at or now)  # its worker may only be late, so check soon and then less often
+        return Decided(schedule, look_at(schedule, now + max(MINUTE, inactive_for), now))
     if version.number != state.version:
         state = _put_in_force(schedule, schedule, now, version).state
     waited = state.refused_at
@@ -423,11 +423,11 @@ def message(name: str, version: Version, tick: int, start: int, now: int, task_i
     definition, tag = version.definition, f"schedule:{name}"
     task = definition.task
     envelope = codec.decode(task.body)
-    stands_for = Tick(name, version.number, tick, definition.zone, None if start == tick else start)
+    tick_info = Tick(name, version.number, tick, definition.zone, None if start == tick else start)
     return replace(
         task,
         id=task_id,
-        body=codec.encode(replace(envelope, tags=[*envelope.tags, tag], tick=stands_for)),
+        body=codec.encode(replace(envelope, tags=[*envelope.tags, tag], tick=tick_info)),
         tags=(*task.tags, tag),
         run_after=Moment(start, relative=False) if start > now else None,
         expires=_from(start, task.expires),

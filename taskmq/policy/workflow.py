@@ -94,9 +94,9 @@ def as_waiting(message: Message) -> Message:
     return msgspec.structs.replace(message, **later)
 
 
-def fulfils(when: When, good: bool) -> bool:
-    """Return whether a step's success (``good``) or failure satisfies an edge's condition."""
-    return when == "ended" or (when == "ok") == good
+def fulfils(when: When, succeeded: bool) -> bool:
+    """Return whether a step's success (``succeeded``) or failure satisfies an edge's condition."""
+    return when == "ended" or (when == "ok") == succeeded
 
 
 def next_review(workflow: str, now: int) -> int:
@@ -119,7 +119,7 @@ def recheck_delay(workflow: str, now: int, steps: int) -> int:
 
 # ── steps that cannot run ──
 
-Fate = Literal["pending", "succeeded", "failed", "skipped"]
+StepStatus = Literal["pending", "succeeded", "failed", "skipped"]
 """The outcome of a step. A blocked step counts as ``failed``."""
 Parents = Mapping[int, Sequence[tuple[When, Stage]]]
 """The edges that each stage waits for, by the number of its first step."""
@@ -164,27 +164,27 @@ def stages_to_review(
     return waiting[::-1], opened[::-1]
 
 
-def review(waiting: Iterable[Stage], parents: Parents, known: Mapping[int, Collection[Fate]]) -> Review:
+def review(waiting: Iterable[Stage], parents: Parents, known: Mapping[int, Collection[StepStatus]]) -> Review:
     """Decide the waiting stages, given the fates of the steps in the other stages that they wait for."""
-    fates = dict(known)
-    doomed: set[int] = set()  # stages that will probably never run, even if they are not decided yet
+    statuses = dict(known)
+    unreachable: set[int] = set()  # stages that will probably never run, even if they are not decided yet
     ready, pending = [], False
     for stage in waiting:
-        own: set[Fate] = {"failed"} if stage.size < len(stage.numbers) else set()  # some steps were cancelled
-        fates[stage.first] = own
+        own: set[StepStatus] = {"failed"} if stage.size < len(stage.numbers) else set()  # some steps were cancelled
+        statuses[stage.first] = own
         if not stage.size:
             continue
-        edges = [(when, parent.first, fates[parent.first]) for when, parent in parents[stage.first]]
+        edges = [(when, parent.first, statuses[parent.first]) for when, parent in parents[stage.first]]
         skipped = any(
             (when != "ended" and "skipped" in found) or (when == "failed" and "succeeded" in found)
             for when, _, found in edges
         )
         blocked = any(when == "ok" and "failed" in found for when, _, found in edges)
-        if skipped or blocked or any(when != "ended" and first in doomed for when, first, _ in edges):
-            doomed.add(stage.first)
+        if skipped or blocked or any(when != "ended" and first in unreachable for when, first, _ in edges):
+            unreachable.add(stage.first)
         if any("pending" in found for _, _, found in edges):
             own.add("pending")
-            pending = pending or any(when != "ok" and first in doomed for when, first, _ in edges)
+            pending = pending or any(when != "ok" and first in unreachable for when, first, _ in edges)
         elif skipped or blocked:
             own.add("skipped" if skipped else "failed")
         else:
@@ -240,12 +240,12 @@ class Ledger:
         firsts = self._firsts[bisect_left(self._firsts, first) : bisect_right(self._firsts, last)]
         return [self._stages[one] for one in firsts if self._stages[one].last <= last]
 
-    def end(self, number: int, good: bool) -> list[Stage]:
+    def end(self, number: int, succeeded: bool) -> list[Stage]:
         """Count a finished step, and return the stages that it has opened."""
         stage, root, opened = self.stage_of(number), self.root, []
         for when, first in stage.opens:
             follower = self._stages[first]
-            if fulfils(when, good) and follower.waits:
+            if fulfils(when, succeeded) and follower.waits:
                 follower.waits -= 1
                 if not follower.waits:
                     root.waits += follower.size
@@ -256,9 +256,9 @@ class Ledger:
             root.waits -= 1
         return opened
 
-    def blocks(self, number: int, good: bool) -> bool:
+    def blocks(self, number: int, succeeded: bool) -> bool:
         """Return whether this end of a step stops a stage that other stages wait for, which calls for a ``review``."""
-        followers = (self._stages[first] for when, first in self.stage_of(number).opens if not fulfils(when, good))
+        followers = (self._stages[first] for when, first in self.stage_of(number).opens if not fulfils(when, succeeded))
         return any(follower.waits and follower.opens for follower in followers)
 
     def unblock(self, firsts: Iterable[int]) -> list[Stage]:

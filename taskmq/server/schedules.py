@@ -62,21 +62,21 @@ class _EnvironmentScheduler:
 
     def __init__(self, store: Store, owner: str) -> None:
         self.right = MaintenanceLease(store, owner)
-        self._looks = SchedulePoller(store, self._mine)
+        self._poller = SchedulePoller(store, self._mine)
         self._next = 0.0
 
     def _mine(self) -> bool:
         """Return whether this node may fire ticks. Without schedules, skip the write that acquires the lease."""
-        return not self._looks.some or self.right.ask()
+        return not self._poller.some or self.right.ask()
 
     def poll(self) -> PollResult:
         if monotonic() < self._next:
             return PollResult(more=False, fired=0, pause=None)
         try:
-            looked = self._looks.poll()
+            result = self._poller.poll()
         except ConfigError:  # the schedules table does not exist yet
             self._next = monotonic() + MIGRATION_POLL_INTERVAL
             return PollResult(more=False, fired=0, pause=None)
-        pause = POLL_INTERVAL if looked.pause is None else min(POLL_INTERVAL, looked.pause / 1e6)
-        self._next = monotonic() + (0.0 if looked.more else pause)
-        return looked
+        pause = POLL_INTERVAL if result.pause is None else min(POLL_INTERVAL, result.pause / 1e6)
+        self._next = monotonic() + (0.0 if result.more else pause)
+        return result

@@ -34,7 +34,7 @@ class Execution(msgspec.Struct, eq=False):
     * ``timeout``: The time limit in seconds, or None.
     * ``ends_at``: The monotonic time at which the limit is reached.
     * ``overdue_at``: The same as ``ends_at`` while the handler runs in a thread, where it cannot be interrupted.
-    * ``told``: Whether a cancel request or a shutdown has asked the handler to stop.
+    * ``stop_requested``: Whether a cancel request or a shutdown has asked the handler to stop.
     * ``stop``: The reason that decides the outcome if the handler stops early, or None.
     * ``failure``: The handler's exception, kept until the ``failed`` hooks have been called.
     """
@@ -47,7 +47,7 @@ class Execution(msgspec.Struct, eq=False):
     timeout: float | None = None
     ends_at: float = math.inf
     overdue_at: float = math.inf
-    told: bool = False
+    stop_requested: bool = False
     stop: Stop | None = None
     failure: BaseException | None = None
     coroutine: Any = None
@@ -61,7 +61,7 @@ class Execution(msgspec.Struct, eq=False):
     @property
     def must_not_begin(self) -> bool:
         """Whether the attempt was asked to stop. An expired timeout does not count: it is reported when awaited."""
-        return self.told or (self.context._cancelled and monotonic() < self.ends_at)
+        return self.stop_requested or (self.context._cancelled and monotonic() < self.ends_at)
 
 
 class Pause(msgspec.Struct, eq=False):

@@ -89,12 +89,13 @@ class Outage:
     """The consecutive failures of one component, which is named ``what`` in the log.
 
     A new problem is logged as a warning, repeats at debug level, and the recovery once. ``failures`` counts the
-    failures since the last call of ``over``. ``trouble`` is shared with components that fail for the same reasons.
+    failures since the last call of ``over``. ``shared_failures`` is shared with components that fail for the same
+    reasons.
     """
 
-    def __init__(self, what: str, first: float, longest: float, trouble: SharedFailures | None = None) -> None:
+    def __init__(self, what: str, first: float, longest: float, shared_failures: SharedFailures | None = None) -> None:
         self.failures = 0
-        self._trouble = trouble or SharedFailures()
+        self._shared_failures = shared_failures or SharedFailures()
         self._what = what
         self._first = first
         self._longest = longest
@@ -103,7 +104,7 @@ class Outage:
         """Record a failure and return the seconds to wait before retrying, up to ``at_most``."""
         self.failures += 1
         seconds = min(at_most, pause(self.failures, self._first, self._longest))
-        is_new = self._trouble.begins(self._what, error)
+        is_new = self._shared_failures.begins(self._what, error)
         also = f"{detail}, " if detail else ""
         level = logging.WARNING if is_new else logging.DEBUG
         log.log(level, "%s fails (%s); %snext try in %.2f s", self._what, error, also, seconds)
@@ -112,6 +113,6 @@ class Outage:
     def over(self) -> None:
         """Record a success."""
         self.failures = 0
-        tries = self._trouble.ends(self._what)
+        tries = self._shared_failures.ends(self._what)
         if tries:
             log.info("%s is available again after %d failed attempts", self._what, tries)

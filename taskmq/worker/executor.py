@@ -173,7 +173,7 @@ class Executor:
         enter(attempt.context)
         killed_after.set(monotonic() - started)
         attempt.stop = stop
-        attempt.told = attempt.context.cancelled = stop in (Stop.CANCEL, Stop.SHUTDOWN)
+        attempt.stop_requested = attempt.context.cancelled = stop in (Stop.CANCEL, Stop.SHUTDOWN)
         return self._ended(attempt, None, error)
 
     def report_abandoned(self, delivery: Delivery, dead: outcome.Dead, run: Callable[[Rest], object]) -> None:
@@ -204,10 +204,10 @@ class Executor:
     def cancel(self, delivery: Delivery, stop: Stop = Stop.CANCEL) -> None:
         """Ask a running delivery to stop, once: set ``cancelled`` in its context and cancel its coroutine."""
         attempt = self._running.get(id(delivery))
-        if attempt is not None and not attempt.told:
+        if attempt is not None and not attempt.stop_requested:
             if attempt.stop is None or stop is Stop.CANCEL:  # a shutdown does not excuse an earlier timeout
                 attempt.stop = stop
-            attempt.told = attempt.context.cancelled = True
+            attempt.stop_requested = attempt.context.cancelled = True
             if attempt.coroutine is not None:
                 attempt.coroutine.cancel()
 
@@ -341,7 +341,7 @@ class Executor:
 
     def _reports_death(self, attempt: Execution) -> bool:
         """Return whether to call the ``dead`` hooks. A task that was cancelled ends CANCELLED, not FAILED."""
-        return not attempt.told or (attempt.stop is not Stop.CANCEL and self._first_report(attempt.delivery))
+        return not attempt.stop_requested or (attempt.stop is not Stop.CANCEL and self._first_report(attempt.delivery))
 
     def _after_hooks(self, ended: Outcome, *calls: tuple[Any, ...]) -> Outcome | Pause:
         awaitable = self._hooks.call(*calls)

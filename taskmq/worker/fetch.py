@@ -79,7 +79,7 @@ class Fetch:
         subscription: Subscription,
         options: Options,
         progress: ProgressBuffer,
-        trouble: SharedFailures,
+        shared_failures: SharedFailures,
     ) -> None:
         self.over = False
         self.turn = Lock()
@@ -101,7 +101,7 @@ class Fetch:
         self._wake_threads_at: float | None = None
         self._clock_offset = 0  # the store's clock minus ours at the last delivery, in microseconds
         self._resume_at = 0.0
-        self._outage = Outage("the store", MIN_RETRY_DELAY, MAX_RETRY_DELAY, trouble)
+        self._outage = Outage("the store", MIN_RETRY_DELAY, MAX_RETRY_DELAY, shared_failures)
         self._fatal_store_error = False
         self._drain_requests: deque[AutoResetEvent] = deque()
         self._drained: list[AutoResetEvent] = []
@@ -247,7 +247,7 @@ class Fetch:
             self._notify_drained()
         self._empty_claims = 0 if deliveries else self._empty_claims + 1
         self._due = self._when(reserved.next_due)
-        self._waiter.arm(fruitless=not deliveries, without=self._settling.left.pairs)
+        self._waiter.arm(claim_was_empty=not deliveries, without=self._settling.left.pairs)
 
     def _accept(self, reserved: Reserved, sent: float) -> None:
         """Put deliveries on the queue."""
@@ -259,7 +259,7 @@ class Fetch:
         self._settling.give_back(early)
         self.on_lease(min([delivery.lease for delivery in deliveries]))
         self._clock_offset = deliveries[-1].lease_until - deliveries[-1].lease - time_ns() // 1000
-        wake = prefetch.threads_to_wake(len(heads), self._settling.brisk)
+        wake = prefetch.threads_to_wake(len(heads), self._settling.short_run_share)
         self._queue.put(heads, wake)
         self._wake_threads_at = now + prefetch.BATCH_WINDOW if wake < len(heads) else None
 

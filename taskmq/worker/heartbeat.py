@@ -51,7 +51,7 @@ class Heartbeat:
         row: Callable[[], WorkerInfo],
         lease: int,
         progress: ProgressBuffer,
-        trouble: SharedFailures,
+        shared_failures: SharedFailures,
     ) -> None:
         self._store = store
         self._ledger = ledger
@@ -62,7 +62,7 @@ class Heartbeat:
         self._shortest = lease
         self._row_due = 0.0
         self._last = monotonic()
-        self._outage = Outage("heartbeat: the store", RETRY_DELAY, RETRY_DELAY, trouble)
+        self._outage = Outage("heartbeat: the store", RETRY_DELAY, RETRY_DELAY, shared_failures)
         self._stopped = False
         self._event = AutoResetEvent()
 
@@ -123,7 +123,11 @@ class Heartbeat:
             self._last = now
         elif reports:
             self._renew(
-                [job for job in jobs if id(job.delivery) in reports and now - job.told >= PROGRESS_INTERVAL],
+                [
+                    job
+                    for job in jobs
+                    if id(job.delivery) in reports and now - job.progress_sent_at >= PROGRESS_INTERVAL
+                ],
                 now,
                 reports,
             )
@@ -142,7 +146,7 @@ class Heartbeat:
         answers = self._store.extend(Extend(items=items))
         for job, item, answer in zip(jobs, items, answers, strict=True):
             if item.progress is not None:
-                job.told = sent
+                job.progress_sent_at = sent
                 self._progress.drop(id(job.delivery), item.progress)
             self._renewed(job, answer, sent)
 

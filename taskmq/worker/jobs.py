@@ -39,10 +39,10 @@ class Job(msgspec.Struct, eq=False, gc=False):
     * ``started``, ``ended``: When the handler started and finished, or 0.0 until then.
     * ``cleared``: Whether it may start. A last attempt is cleared only once the store has marked it as started.
     * ``gate``: The waiter to release when it is cleared.
-    * ``told``: When its progress was last sent to the store.
+    * ``progress_sent_at``: When its progress was last sent to the store.
     * ``lost``: Whether the store has reported the lease lost, so that another worker may have the task.
     * ``given_up``: Whether it was returned to the store while still running. Its late result is discarded.
-    * ``unsure``: Whether its settle has been sent once without a response.
+    * ``settle_unconfirmed``: Whether its settle has been sent once without a response.
     """
 
     delivery: Delivery
@@ -56,10 +56,10 @@ class Job(msgspec.Struct, eq=False, gc=False):
     ended: float = 0.0
     outcome: Outcome | None = None
     gate: Wakeable | None = None
-    told: float = 0.0
+    progress_sent_at: float = 0.0
     lost: bool = False
     given_up: bool = False
-    unsure: bool = False
+    settle_unconfirmed: bool = False
 
     def startable(self, now: float) -> bool:
         """Return whether the handler may still be started."""

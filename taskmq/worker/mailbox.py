@@ -14,27 +14,27 @@ from typing import Generic, TypeVar
 from taskmq.worker.jobs import Wakeable
 from taskmq.worker.local_queue import LocalQueue
 
-Letter = TypeVar("Letter")
+MessageT = TypeVar("MessageT")
 
 
-class Mailbox(Generic[Letter]):
+class Mailbox(Generic[MessageT]):
     """The inbox of one thread, which can also park on the job queue. ``wake`` wakes that thread and must not raise.
 
-    * ``letters``: The messages in order. Only the owning thread pops them, from the left.
+    * ``messages``: The messages in order. Only the owning thread pops them, from the left.
     * ``parked``: Whether the job queue will wake the thread when it has jobs.
     """
 
     def __init__(self, wake: Callable[[], None]) -> None:
-        self.letters: deque[Letter] = deque()
+        self.messages: deque[MessageT] = deque()
         self.parked = False
         self._wake = wake
         self._signalled = False
 
     # ── any thread ──
 
-    def put(self, letter: Letter) -> None:
+    def put(self, message: MessageT) -> None:
         """Add a message and wake the thread."""
-        self.letters.append(letter)
+        self.messages.append(message)
         self.signal()
 
     def signal(self) -> None:
@@ -48,9 +48,9 @@ class Mailbox(Generic[Letter]):
         self.parked = False
         self.signal()
 
-    def gate(self, letter: Letter) -> Wakeable:
+    def gate(self, message: MessageT) -> Wakeable:
         """Return a Wakeable that adds this message when it is released."""
-        return _Gate(self, letter)
+        return _Gate(self, message)
 
     # ── its own thread ──
 
@@ -67,12 +67,12 @@ class Mailbox(Generic[Letter]):
         return False
 
 
-class _Gate(Generic[Letter]):
+class _Gate(Generic[MessageT]):
     __slots__ = ("_letter", "_mailbox")
 
-    def __init__(self, mailbox: Mailbox[Letter], letter: Letter) -> None:
+    def __init__(self, mailbox: Mailbox[MessageT], message: MessageT) -> None:
         self._mailbox = mailbox
-        self._letter = letter
+        self._letter = message
 
     def release(self) -> None:
         self._mailbox.put(self._letter)

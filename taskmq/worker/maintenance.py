@@ -54,12 +54,12 @@ class MaintenanceLease:
 class Maintenance:
     """The thread that calls ``Transport.maintain`` about once a second while it holds the maintenance lease."""
 
-    def __init__(self, store: Store, owner: str, trouble: SharedFailures) -> None:
+    def __init__(self, store: Store, owner: str, shared_failures: SharedFailures) -> None:
         self._store = store
         self.right = MaintenanceLease(store, owner)
         self._blocked = BlockedQueueLog()
         self._stopped = Event()
-        self._outage = Outage("maintenance: the store", PERIOD, PERIOD, trouble)
+        self._outage = Outage("maintenance: the store", PERIOD, PERIOD, shared_failures)
 
     def stop(self) -> None:
         """Make ``run`` return after the current round."""

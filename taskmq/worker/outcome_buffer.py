@@ -32,7 +32,7 @@ class OutcomeBuffer:
     * ``pending``: Jobs whose outcome the store has not confirmed, in order.
     * ``run_time``: The average duration of recent runs in seconds, or None before the first.
     * ``gap``: The average seconds between recent outcomes, or None before the second.
-    * ``brisk``: The share of recent runs that were too short to have blocked on anything.
+    * ``short_run_share``: The share of recent runs that were too short to have blocked on anything.
     * ``left``: The tasks that this worker leaves to others.
     * ``meter``: The outcome counters.
     """
@@ -44,7 +44,7 @@ class OutcomeBuffer:
         self.pending: list[Job] = []
         self.run_time: float | None = None
         self.gap: float | None = None
-        self.brisk: float | None = None
+        self.short_run_share: float | None = None
         self._last_end = 0.0
         self._queue = queue
         self._stats = stats
@@ -83,7 +83,9 @@ class OutcomeBuffer:
             return 0
         count = len(ran)
         self.run_time = smooth(self.run_time, sum(ran) / count, count)
-        self.brisk = smooth(self.brisk, len([time for time in ran if time < NON_BLOCKING_RUN_TIME]) / count, count)
+        self.short_run_share = smooth(
+            self.short_run_share, len([time for time in ran if time < NON_BLOCKING_RUN_TIME]) / count, count
+        )
         end = max(jobs[-1].ended, self._last_end)
         if self._last_end:
             self.gap = smooth(self.gap, min((end - self._last_end) / count, MAX_GAP), count)
@@ -107,7 +109,7 @@ class OutcomeBuffer:
     def unanswered(self) -> None:
         """Record that the settle of all pending jobs was sent but got no response."""
         for job in self.pending:
-            job.unsure = True
+            job.settle_unconfirmed = True
 
     def answered(self, jobs: list[Job], answers: list[bool]) -> None:
         """Process the store's response for these jobs, which are the first in ``pending``."""
@@ -149,7 +151,7 @@ class OutcomeBuffer:
 
     def _rejected(self, job: Job) -> None:
         """Record an outcome that the store rejected because the delivery is stale. It is never sent again."""
-        if job.unsure:
+        if job.settle_unconfirmed:
             log.info("task %s: already settled, or its lease was lost (the first response was lost)", job.delivery.id)
             return
         self._stats.lost += 1

@@ -57,18 +57,18 @@ def smooth(average: float | None, mean: float, count: int) -> float:
 
 
 def max_in_flight(
-    concurrency: int, fixed: int | None, run_time: float | None, elapsed: float | None, distrust: bool = False
+    concurrency: int, fixed: int | None, run_time: float | None, elapsed: float | None, recently_revoked: bool = False
 ) -> int:
     """Return the maximum number of jobs that a worker may hold, including running ones.
 
     * ``fixed``: The user's prefetch setting, or None for "auto".
     * ``run_time``: The average duration of recent runs, or None before the first.
     * ``elapsed``: The mean elapsed time of the running jobs, or None if there are none.
-    * ``distrust``: Whether jobs were handed back for being held too long since a task last finished.
+    * ``recently_revoked``: Whether jobs were handed back for being held too long since a task last finished.
     """
     if fixed is not None:
         return concurrency + fixed
-    if run_time is None or distrust:
+    if run_time is None or recently_revoked:
         return concurrency
     forecast = max(run_time, elapsed or 0.0, MIN_RUN_TIME)
     return concurrency + min(MAX_PREFETCHED, concurrency * int(FILL / forecast))
@@ -104,11 +104,11 @@ def outcomes_to_await(gap: float | None, in_flight: int) -> int | None:
     return max(1, in_flight // 2)
 
 
-def threads_to_wake(jobs: int, brisk: float | None) -> int:
-    """Return how many threads to wake for new jobs. ``brisk`` is the share of recent runs that never blocked.
+def threads_to_wake(jobs: int, short_run_share: float | None) -> int:
+    """Return how many threads to wake for new jobs. ``short_run_share`` is the share of recent runs that never blocked.
 
     One thread is enough for jobs that never block: the GIL prevents a second from adding throughput, and waking many
     threads for each batch costs more than the jobs do. If a job does take long, the fetch loop wakes the other threads
     2 ms later.
     """
-    return jobs if brisk is None or brisk < NON_BLOCKING_SHARE else min(jobs, 1)
+    return jobs if short_run_share is None or short_run_share < NON_BLOCKING_SHARE else min(jobs, 1)

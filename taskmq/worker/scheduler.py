@@ -47,11 +47,11 @@ class SchedulePoller:
         mine = self._mine()
         if not mine and monotonic() - self._last_poll < STANDBY_POLL_INTERVAL:
             return PollResult(more=False, fired=0, pause=None)
-        looked = decide_due(self._store, 0 if mine else TAKEOVER_DELAY)
-        if not looked.more:
+        result = decide_due(self._store, 0 if mine else TAKEOVER_DELAY)
+        if not result.more:
             self._last_poll = monotonic()
-        self.some = looked.more or looked.pause is not None
-        return looked
+        self.some = result.more or result.pause is not None
+        return result
 
 
 class SchedulerThread:
@@ -64,7 +64,7 @@ class SchedulerThread:
         row: Callable[[], WorkerInfo],
         lease: int,
         mine: Callable[[], bool],
-        trouble: SharedFailures,
+        shared_failures: SharedFailures,
     ) -> None:
         self._store = store
         self._declared = declared
@@ -73,7 +73,7 @@ class SchedulerThread:
         self._lease = lease
         self._poller = SchedulePoller(store, mine)
         self._stopped = Event()
-        self._outage = Outage("schedules: the store", POLL_INTERVAL, STANDBY_POLL_INTERVAL, trouble)
+        self._outage = Outage("schedules: the store", POLL_INTERVAL, STANDBY_POLL_INTERVAL, shared_failures)
         self._missing = Outage("the table of schedules", STANDBY_POLL_INTERVAL, STANDBY_POLL_INTERVAL)
 
     def stop(self) -> None:
@@ -87,10 +87,10 @@ class SchedulerThread:
             try:
                 if not self._is_declared:
                     self._declare()
-                looked = self._poller.poll()
-                pause = 0.0 if looked.more else POLL_INTERVAL
-                if looked.pause is not None:
-                    pause = min(pause, max(0.0, looked.pause / 1e6))
+                result = self._poller.poll()
+                pause = 0.0 if result.more else POLL_INTERVAL
+                if result.pause is not None:
+                    pause = min(pause, max(0.0, result.pause / 1e6))
                 self._outage.over()
                 self._missing.over()
             except FAILURES as error:

@@ -43,13 +43,13 @@ def wait_for(ask: Callable[[], T], signals: SignalWaiter, stopping: Callable[[],
 
 def _ask(ask: Callable[[], T], future: Future[T], over: Event) -> None:
     """Retry ``ask`` until it succeeds, fails permanently, or ``over`` is set."""
-    failures, trouble = 0, SharedFailures()
+    failures, shared_failures = 0, SharedFailures()
     while not over.is_set():
         try:
             found = ask()
         except (TransportError, RecoverableConfigError) as error:
             failures += 1
-            if trouble.begins("start", error):
+            if shared_failures.begins("start", error):
                 log.warning("the store is not ready; waiting for it before starting: %s", error)
             over.wait(pause(failures, MIN_RETRY_DELAY, MAX_RETRY_DELAY))
         except BaseException as error:

@@ -30,7 +30,11 @@ class Waiter:
     """The thread that blocks in ``Transport.wait`` when armed, and then calls ``wake``."""
 
     def __init__(
-        self, store: Transport, queues: Callable[[], Sequence[str]], wake: Callable[[], None], trouble: SharedFailures
+        self,
+        store: Transport,
+        queues: Callable[[], Sequence[str]],
+        wake: Callable[[], None],
+        shared_failures: SharedFailures,
     ) -> None:
         self._store = store
         self._queues = queues
@@ -41,21 +45,21 @@ class Waiter:
         self._woken = False
         self._stopped = False
         self._false_alarms = 0
-        self._outage = Outage("waiter: the store", MIN_BACKOFF, MAX_BACKOFF, trouble)
+        self._outage = Outage("waiter: the store", MIN_BACKOFF, MAX_BACKOFF, shared_failures)
         self._backoff = 0.0
         self._soon = False
 
     # ── the fetch loop calls ──
 
-    def arm(self, fruitless: bool, without: Sequence[tuple[str, str]] = ()) -> None:
+    def arm(self, claim_was_empty: bool, without: Sequence[tuple[str, str]] = ()) -> None:
         """Start waiting for work, unless a wait is in progress.
 
-        ``fruitless`` says that the claim after the last wait was empty. ``without`` lists the handlers that claims
-        exclude.
+        ``claim_was_empty`` says that the claim after the last wait was empty. ``without`` lists the handlers that
+        claims exclude.
         """
         if self._armed or self._stopped:
             return
-        self._false_alarms = self._false_alarms + 1 if fruitless and self._soon else 0
+        self._false_alarms = self._false_alarms + 1 if claim_was_empty and self._soon else 0
         self._armed, self._without = True, without
         self._go.signal()
 

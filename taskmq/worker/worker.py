@@ -169,7 +169,7 @@ class Worker:
         self._apply_config, self._import_as = complete(apply_config=apply_config, import_as=import_as).values()
         self.name = self.options.name
         self._stats = Stats()
-        self._trouble = SharedFailures()
+        self._shared_failures = SharedFailures()
         self._loop = LoopThread()
         self._progress = ProgressBuffer()
         waits = BlockingGuard(self.name, self.options.queues, self._loop)
@@ -203,7 +203,7 @@ class Worker:
     @property
     def store_errors(self) -> int:
         """The number of store calls that have failed."""
-        return self._trouble.failures
+        return self._shared_failures.failures
 
     @property
     def stats(self) -> Stats:
@@ -412,18 +412,18 @@ class Worker:
         return ThreadsPool(self._queue, self._executor)
 
     def _wire(self, store: Store) -> None:
-        options, trouble = self.options, self._trouble
+        options, shared_failures = self.options, self._shared_failures
         self._store = store
         self._subscription = Subscription(store, options.queues, lambda names: self._configure(store, names))
-        self._waiter = Waiter(store, lambda: self._subscription.queues, self._queue.wake, trouble)
+        self._waiter = Waiter(store, lambda: self._subscription.queues, self._queue.wake, shared_failures)
         self._heartbeat = Heartbeat(
-            store, self._settling.ledger, self._pool, self._row, options.lease, self._progress, trouble
+            store, self._settling.ledger, self._pool, self._row, options.lease, self._progress, shared_failures
         )
-        self._maintenance = Maintenance(store, self.name, trouble)
+        self._maintenance = Maintenance(store, self.name, shared_failures)
         self._digests = {name: definition.digest() for name, definition in self._schedules.items()}
         self._digests |= self.app.created_on_import
         self._ticks = SchedulerThread(
-            store, self._schedules, self._row, options.lease, lambda: self._maintenance.right.mine, trouble
+            store, self._schedules, self._row, options.lease, lambda: self._maintenance.right.mine, shared_failures
         )
         self._fetch = Fetch(
             store,
@@ -434,7 +434,7 @@ class Worker:
             self._subscription,
             options,
             self._progress,
-            trouble,
+            shared_failures,
         )
         self._fetch.on_lease = self._heartbeat.notice
 

@@ -56,7 +56,7 @@ def test_arguments_override_environment_and_pyproject(
     assert len(taskmq("task", "list", *words, "--json").json) == 1
 
 
-def test_a_namespace_is_a_store_of_its_own(taskmq: Taskmq, project: Path) -> None:
+def test_a_namespace_is_a_separate_store(taskmq: Taskmq, project: Path) -> None:
     """--namespace chooses among the namespaces in the store of a URL."""
     taskmq("enqueue", "h", "--namespace", "a")
     assert len(taskmq("task", "list", "--namespace", "a", "--json").json) == 1

@@ -40,7 +40,7 @@ def ended(api: Client, handler: str, **fields: Any) -> Any:
     return api.get_task(made.task_id, wait=15)
 
 
-def test_a_worker_goes_on_after_a_graceful_restart_of_its_server(
+def test_a_worker_continues_after_a_graceful_restart_of_its_server(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It connects to the new server at the same address and runs the next task."""
@@ -218,7 +218,7 @@ def test_invalid_handler_name_raises_from_run(own: Running) -> None:
     asyncio.run(scenario())
 
 
-def test_a_worker_without_permission_drains_at_once(own: Running) -> None:
+def test_a_worker_without_permission_drains_immediately(own: Running) -> None:
     """drain() returns False instead of waiting, and PermissionDenied is the worker's failure."""
     token, _ = own.grant(Grant("tasks:submit"), environment=own.environment)
     with Client(own.url, own.credentials(token)) as api:

@@ -241,7 +241,7 @@ def parking_is_unbounded(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant("parking")
-def parking_stops_without_a_word(patch: pytest.MonkeyPatch) -> None:
+def parking_stops_silently(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Parking, "over", False)
 
 

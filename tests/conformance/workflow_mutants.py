@@ -53,7 +53,7 @@ def step_of_a_failure_runs_in_any_case(patch: pytest.MonkeyPatch) -> None:
 @mutant("workflows")
 def step_is_opened_by_maintenance_only(patch: pytest.MonkeyPatch) -> None:
     def count(original: Any, store: Any, now: int) -> None:
-        if store._looks:
+        if store._review_times:
             late, store._ends = store._ends, []
             store._late = [*getattr(store, "_late", ()), *late]
 

@@ -235,7 +235,7 @@ def test_an_annotated_value_comes_back_as_it_was(annotation: Any, value: Any) ->
     ],
     ids=str,
 )
-def test_a_value_that_does_not_fit_is_refused_at_once(annotation: Any, value: Any) -> None:
+def test_a_value_that_does_not_fit_is_refused_immediately(annotation: Any, value: Any) -> None:
     """It is refused with the parameter, the expected type and the handler in one line."""
 
     def handler(x: Any) -> None: ...

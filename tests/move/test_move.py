@@ -179,7 +179,7 @@ def test_move_can_be_killed_anywhere(tmp_path: Path) -> None:
     assert calls_made > 50
 
 
-def test_two_moves_into_a_store_do_not_run_at_once(tmp_path: Path) -> None:
+def test_two_moves_into_a_store_do_not_overlap(tmp_path: Path) -> None:
     """A second move fails without changes while another one is in progress."""
     clock = FakeClock()
     old, new = (moving(STORES["memory"](clock, tmp_path)) for _ in range(2))

@@ -121,7 +121,7 @@ def test_overlap_policy_applies_to_unfinished_tasks(overlap: Overlap, unfinished
     assert kept(decided).state.decisions[-1].outcome == ("fired" if fires else "overlap")
     for message in decided.messages:
         assert message.partition == (Partition("!schedule:s") if overlap == "queue" else None)
-    assert bool(look(kept(decided), at("01:04")).messages), "once they have ended it goes on"
+    assert bool(look(kept(decided), at("01:04")).messages), "it resumes once they have finished"
 
 
 def test_a_task_has_the_values_of_its_version() -> None:
@@ -193,7 +193,7 @@ def test_rollback_applies_after_newer_workers_exit() -> None:
     schedule = kept(look(schedule, at("01:00:30"), {v2}))
     assert declare(schedule, "s", two, at("03:00:30"), {v2}) is None
     schedule = declare(schedule, "s", one, at("03:00:30"), {v2})
-    assert schedule is not None, "it is written, so somebody looks"
+    assert schedule is not None, "it is stored, so it will be checked"
     both = look(schedule, at("03:00:30"), {v1, v2})
     assert both.due_at == at("03:01:30")
     left = look(kept(both), at("03:01:30"), {v1})

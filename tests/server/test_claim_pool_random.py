@@ -139,7 +139,7 @@ class World:
         cell = int(self.now + 1e-9)
         since = self.last.get(conn, (cell, 0))[1]
         called = not self.pool.every and (since < 0 or any(self.woken.get((ns, q), 0) > since for q in key[0][1]))
-        assert self.empty_claims[cell, conn] < 4 or called, "I1: four in vain a connection and second"
+        assert self.empty_claims[cell, conn] < 4 or called, "I1: at most four empty claims per connection and second"
         self.empty_claims[cell, conn] += 1
         self.last[conn] = (cell, self.turn)
         begun, ended = self.zeros.get(key, (0, float("-inf")))

@@ -86,7 +86,7 @@ def test_key_can_be_released_when_task_finishes(own: Running) -> None:
     assert batch["data"]["items"][0]["data"]["task_id"] != first.json()["data"]["task_id"]
 
 
-def test_fifty_submits_of_one_key_at_once_are_one_task(own: Running) -> None:
+def test_fifty_concurrent_submits_of_one_key_create_one_task(own: Running) -> None:
     """One of them is answered with 201, the other 49 with 200 and the same task."""
     answers: list[httpx2.Response] = []
     threads = [threading.Thread(target=lambda: answers.append(post(own, TASK, "same"))) for _ in range(50)]

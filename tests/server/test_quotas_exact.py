@@ -100,9 +100,9 @@ def test_concurrent_requests_never_exceed_quota(place: Place) -> None:
             with changed:
                 changed.notify(len(got) if started < 30 else CLIENTS)
 
-    with ThreadPoolExecutor(CLIENTS) as crowd:
-        assert sum(crowd.map(submit, range(CLIENTS))) == 40
-        list(crowd.map(work, range(CLIENTS)))
+    with ThreadPoolExecutor(CLIENTS) as executor:
+        assert sum(executor.map(submit, range(CLIENTS))) == 40
+        list(executor.map(work, range(CLIENTS)))
     assert started == 30
     assert 1 <= most <= 5
 
@@ -117,8 +117,8 @@ def test_concurrent_connections_fill_quota_exactly(place: Place) -> None:
         with place.database.write() as connection:
             return connections.take(connection, place.application_id, connection_id, at)
 
-    with ThreadPoolExecutor(CLIENTS) as crowd:
-        answers = dict(zip(ids, crowd.map(come, ids), strict=True))
+    with ThreadPoolExecutor(CLIENTS) as executor:
+        answers = dict(zip(ids, executor.map(come, ids), strict=True))
     inside = [one for one, full in answers.items() if full is None]
     assert (len(inside), set(answers.values())) == (7, {None, connections.Full(7, 7)})
     with place.database.write() as connection:

@@ -165,7 +165,7 @@ def test_a_full_worker_gets_no_more(own: Running) -> None:
         assert len(worker.claim()) == 1
 
 
-def test_released_tasks_are_back_at_once_without_an_attempt(own: Running, worker: Socket) -> None:
+def test_released_tasks_are_back_immediately_without_an_attempt(own: Running, worker: Socket) -> None:
     """The next claim gets the task in a new epoch, still as its first attempt."""
     made = own.submit("k")
     (task,) = worker.claim()

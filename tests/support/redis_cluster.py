@@ -141,7 +141,7 @@ class RedisCluster:
         for low, high, master, *_ in self.alive().client.execute_command("CLUSTER SLOTS"):
             if low <= slot <= high:
                 return next(node for node in self.nodes if node.port == master[1])
-        raise LookupError(f"nobody has slot {slot}")
+        raise LookupError(f"no node has slot {slot}")
 
     def alive(self) -> Node:
         """A node that runs."""

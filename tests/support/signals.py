@@ -39,7 +39,7 @@ class Record(Generic[T]):
         """Wait until something is true of the record, and return it; raises AssertionError if it never is."""
         with self._changed:
             if not self._changed.wait_for(lambda: true_of(self._items), TIMEOUT):
-                raise AssertionError(f"waited {TIMEOUT:g} s in vain for {what}; so far: {self._items!r}")
+                raise AssertionError(f"timed out after {TIMEOUT:g} s waiting for {what}; so far: {self._items!r}")
             return list(self._items)
 
 

@@ -40,7 +40,7 @@ def freeze(rig: Rig) -> None:
     with rig.fault("freeze", victim):
         begin, starts = time.monotonic(), rig.scene.starts.copy()
         held = set(rig.scene.running[victim.pid])
-        wait_for(lambda: any(rig.scene.look().starts[task] > starts[task] for task in held), "nobody takes over")
+        wait_for(lambda: any(rig.scene.look().starts[task] > starts[task] for task in held), "no worker took over")
         time.sleep(max(0.0, begin + 1.2 * rig.lease - time.monotonic()))
         victim.resume()
 

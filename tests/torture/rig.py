@@ -136,7 +136,7 @@ class Rig:
             new = self.scene.look().done - before
             return new.total() >= count and all(new[member.pid] for member in self.workers + self.producers)
 
-        wait_for(enough, "the work does not go on")
+        wait_for(enough, "work did not resume")
 
     def resumes(self) -> None:
         """Wait until every process works again, and every task that was waiting has finished, in every partition."""

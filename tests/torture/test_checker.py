@@ -183,7 +183,7 @@ def test_an_end_that_the_store_refused_frees_no_successor(story: Story) -> None:
     assert [text.split()[0] for text in story.verdict().disordered] == ["ship"]
 
 
-def test_two_at_once_in_an_ordered_partition_are_out_of_order(story: Story) -> None:
+def test_overlapping_runs_in_an_ordered_partition_are_out_of_order(story: Story) -> None:
     """The same task runs in two workers, neither of which was hurt: a repeat, and an overlap."""
     story.publish("charge", partition="order")
     story.start(A, "charge")

@@ -56,7 +56,7 @@ def test_a_damaged_record_still_runs_and_can_be_listed(tmp_path: Path, change: s
         assert app.get(ids[1]).state == (TaskState.SUCCEEDED if handler == "good" else TaskState.RETRYING)
 
 
-def test_a_damaged_body_is_dead_at_once_and_listed_with_the_reason(tmp_path: Path) -> None:
+def test_a_damaged_body_is_dead_immediately_and_listed_with_the_reason(tmp_path: Path) -> None:
     """Arguments that cannot be read will not be readable at the next attempt either."""
     path = tmp_path / "q.db"
     with App(f"sqlite:///{path}") as app:

@@ -59,7 +59,7 @@ def test_old_samples_are_overwritten() -> None:
     """A ring holds three hours in steps of 15 seconds, the other one a week in steps of five minutes."""
     here = Dashboards()
     here.advance(4 * 3600)
-    assert len(here.open[0]._samples[HOURS]) == 721, "also where nobody looks"
+    assert len(here.open[0]._samples[HOURS]) == 721, "even without a viewer"
     for known in (here.open[0], here.another()):
         assert len(known.samples(HOURS)) in (720, 721)
         assert len(known.samples(WEEK)) == 49

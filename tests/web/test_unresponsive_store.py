@@ -23,7 +23,7 @@ from tests.web.shop import Visitor, fill, make_app, text
         ("limits", "/tasks/{}", 200, "What it waits for could not be read"),
     ],
 )
-def test_a_page_does_not_wait_for_ever(
+def test_a_page_does_not_wait_forever(
     operation: str, path: str, status: int, shown: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A page gives up on a frozen call and shows what it has, does not repeat the call, and recovers with the store."""

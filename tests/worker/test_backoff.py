@@ -37,8 +37,8 @@ def test_permanent_error_logs_separate_warning(caplog: pytest.LogCaptureFixture)
 def test_shared_outage_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     """A fault that two components describe differently is logged once, as are the next fault and the recovery."""
     caplog.set_level(logging.INFO, "taskmq.worker")
-    trouble = SharedFailures()
-    fetch, waiter = (Outage(what, 0.05, 2.0, trouble) for what in ("fetch", "waiter"))
+    shared_failures = SharedFailures()
+    fetch, waiter = (Outage(what, 0.05, 2.0, shared_failures) for what in ("fetch", "waiter"))
     for reason in ("password", "right"):
         for _ in range(2):
             fetch.failed(ConfigError(f"{reason} of 1"))
@@ -82,5 +82,8 @@ def test_outage_and_recovery_are_each_logged_once(caplog: pytest.LogCaptureFixtu
 )
 def test_errors_differing_in_server_detail_are_logged_once(words: str) -> None:
     """Errors that differ only in the quoted server text are logged once."""
-    trouble = SharedFailures()
-    assert [trouble.begins("fetch", ConfigError(words.format(name))) for name in ("queues", "locks")] == [True, False]
+    shared_failures = SharedFailures()
+    assert [shared_failures.begins("fetch", ConfigError(words.format(name))) for name in ("queues", "locks")] == [
+        True,
+        False,
+    ]

@@ -287,7 +287,7 @@ def test_causes_are_in_the_traceback(app: App, executor: Executor) -> None:
     ],
     ids=["object", "nan", "large"],
 )
-def test_a_result_that_cannot_be_stored_is_dead_at_once(result: Any, error: str) -> None:
+def test_a_result_that_cannot_be_stored_is_dead_immediately(result: Any, error: str) -> None:
     """Another attempt would bring the same result, and the handler's effects once more."""
     app = App(Config(url="memory://", max_result=50))
     executor = Executor(app, Loop())

@@ -23,7 +23,7 @@ WORKER = textwrap.dedent("""
         os.kill(os.getpid(), signal.SIGKILL)
 
     class Killing:
-        # Passes every verb on, and dies at the named point.
+        # Forwards every operation, and dies at the named point.
         def __init__(self, inner):
             self._inner = inner
 

@@ -119,7 +119,7 @@ def test_a_worker_is_started_once(app: App) -> None:
         worker.start()
 
 
-def test_a_worker_that_was_never_started_stops_at_once(app: App) -> None:
+def test_a_worker_that_was_never_started_stops_immediately(app: App) -> None:
     """Stopping is always possible, and final."""
     worker = app.worker()
     worker.stop()

@@ -166,14 +166,14 @@ def test_close_releases_parked_threads() -> None:
     assert answers.wait(2) == [None, None]
 
 
-def test_sleep_ends_at_once_when_enough_outcomes_lie_there() -> None:
+def test_sleep_ends_immediately_when_enough_outcomes_are_pending() -> None:
     """Outcomes that came before the sleep are not slept through."""
     queue = LocalQueue(1)
     queue.done(job(), Ack())
     assert queue.sleep(1, None)
 
 
-def test_sleep_ends_at_once_after_a_wake() -> None:
+def test_sleep_ends_immediately_after_a_wake() -> None:
     """A wake that came before the sleep is not lost, and ends one sleep only."""
     queue = LocalQueue(1)
     queue.wake()
@@ -230,7 +230,7 @@ def test_no_wake_up_is_lost(wake: int) -> None:
             left = batch
             while left:
                 # One at a time, so that threads park and are woken as often as can be.
-                assert queue.sleep(1, 10.0), "everybody sleeps although there are jobs"
+                assert queue.sleep(1, 10.0), "all threads sleep although there are jobs"
                 while queue.outcomes:
                     queue.outcomes.popleft()
                     left -= 1

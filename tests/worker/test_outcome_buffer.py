@@ -174,7 +174,7 @@ def test_run_times_and_gaps_are_learned(bench: Bench) -> None:
         bench.settling.collect()
     assert bench.settling.run_time == pytest.approx(0.5)
     assert bench.settling.gap == pytest.approx(0.002)
-    assert bench.settling.brisk == 0.0
+    assert bench.settling.short_run_share == 0.0
 
 
 def test_shutdown_costs_no_attempt_within_bounds() -> None:

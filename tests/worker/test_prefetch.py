@@ -28,13 +28,13 @@ def test_long_running_tasks_stop_the_prefetch_although_recent_ones_were_short() 
 
 def test_prefetch_stops_after_release() -> None:
     """A forecast that has just been proved wrong is not used again."""
-    assert prefetch.max_in_flight(8, None, 0.0001, None, distrust=True) == 8
+    assert prefetch.max_in_flight(8, None, 0.0001, None, recently_revoked=True) == 8
 
 
-@pytest.mark.parametrize("distrust", [False, True])
-def test_a_fixed_prefetch_is_that_number_whatever_happens(distrust: bool) -> None:
+@pytest.mark.parametrize("recently_revoked", [False, True])
+def test_a_fixed_prefetch_is_that_number_whatever_happens(recently_revoked: bool) -> None:
     """prefetch=N holds N beyond the running ones, for tasks of any length."""
-    assert prefetch.max_in_flight(4, 16, 60.0, 60.0, distrust) == 20
+    assert prefetch.max_in_flight(4, 16, 60.0, 60.0, recently_revoked) == 20
 
 
 def test_claim_size_excludes_in_flight_tasks() -> None:

@@ -29,7 +29,7 @@ EVERYTHING = (
 
 
 @POOLS
-def test_work_goes_on_after_the_store_is_back(site: MakeSite, pool: str) -> None:
+def test_work_continues_after_the_store_is_back(site: MakeSite, pool: str) -> None:
     """While the store fails, ended tasks are kept; afterwards each is settled once and the rest runs, within 5 s."""
     one = site()
     app: App = one.app

@@ -388,7 +388,7 @@ def test_steps_of_a_worker_that_died_are_deleted(shop: Shop) -> None:
         assert album.enqueue().result(TIMEOUT) == []
     (workflow,) = flows
     assert [task.state for task in shop.app.tasks(handler=shop.resize.name)] == [TaskState.WAITING]
-    store._looks[workflow] = 0
+    store._review_times[workflow] = 0
     recover_workflows(store)
     assert [*shop.app.tasks(handler=shop.resize.name)] == []
     assert store.stages(workflow) == []

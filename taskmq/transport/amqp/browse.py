@@ -32,8 +32,8 @@ MessageFilter = Callable[[bytes, pika.BasicProperties], bool | OutgoingMessage]
 """Returns False to keep a message, True to delete it, or the message that replaces it."""
 
 
-def scan(link: BrokerConnection, queue: str, judge: MessageFilter, enough: Callable[[], bool] = lambda: False) -> int:
-    """Pass a queue's messages to ``judge``, oldest first. Return the highest delivery count among those kept."""
+def scan(link: BrokerConnection, queue: str, select: MessageFilter, enough: Callable[[], bool] = lambda: False) -> int:
+    """Pass a queue's messages to ``select``, oldest first. Return the highest delivery count among those kept."""
 
     def work(channel: Channel) -> Steps[int]:
         get, publish = getting(channel), publishing(channel)
@@ -41,7 +41,7 @@ def scan(link: BrokerConnection, queue: str, judge: MessageFilter, enough: Calla
         kept: dict[int, int] = {}
         while not enough() and len(kept) < MAX_MESSAGES and (found := (yield get(queue))) is not None:
             method, properties, body = found
-            verdict = judge(body, properties)
+            verdict = select(body, properties)
             if verdict is False:
                 kept[method.delivery_tag] = (properties.headers or {}).get("x-delivery-count", 0)
                 continue
@@ -62,10 +62,10 @@ def scan(link: BrokerConnection, queue: str, judge: MessageFilter, enough: Calla
 
 
 def _scan_and_renew(
-    link: BrokerConnection, queue: str, judge: MessageFilter, enough: Callable[[], bool] = lambda: False
+    link: BrokerConnection, queue: str, select: MessageFilter, enough: Callable[[], bool] = lambda: False
 ) -> None:
     """Scan a queue, then replace its messages by copies if reading them has raised their delivery counts too far."""
-    if scan(link, queue, judge, enough) >= MAX_RETURNS and not has_alarm(link.settings, f"{queue}@nowhere"):
+    if scan(link, queue, select, enough) >= MAX_RETURNS and not has_alarm(link.settings, f"{queue}@nowhere"):
         link.ask(partial(_renew, queue), SCAN_TIMEOUT)
 
 

@@ -548,14 +548,14 @@ class Claims:
         """Poll a ready list for one task. Messages that its consumer received earlier stay ahead of that task."""
         consumers = self.link.consumers.of(buffer.name)
         self._unanswered[buffer.name] = None
-        answer = yield consumers.get(buffer.name)
+        reply = yield consumers.get(buffer.name)
         self._answers(buffer.name)
         if buffer.tag is not None:
             yield consumers.acks.flush
-        buffer.empty = answer is None and buffer.can_receive
-        if answer is not None:
+        buffer.empty = reply is None and buffer.can_receive
+        if reply is not None:
             with self.lock:
-                buffer.ready.append(self._got(buffer, answer, consumers.acks))
+                buffer.ready.append(self._got(buffer, reply, consumers.acks))
 
     def _channels(self, buffers: Iterable[ReadyListBuffer]) -> set[ConsumerChannel]:
         return {self.link.consumers.of(buffer.name) for buffer in buffers}
@@ -577,8 +577,8 @@ class Claims:
             log.warning("RabbitMQ queue %s is unresponsive, so its tasks cannot run: restart the broker", name)
             self.link.renew()
 
-    def _got(self, buffer: ReadyListBuffer, answer: tuple[Any, Any, bytes], acks: AckTracker) -> ReceivedMessage:
-        method, properties, body = answer
+    def _got(self, buffer: ReadyListBuffer, reply: tuple[Any, Any, bytes], acks: AckTracker) -> ReceivedMessage:
+        method, properties, body = reply
         held = ReceivedMessage(
             self.link.generation, method.delivery_tag, properties, received(body, buffer.ready_list.queue), buffer.name
         )

@@ -519,17 +519,17 @@ class BrokerConnection:
             self._lowest += 1
 
 
-def has_alarm(settings: Settings, nowhere: str) -> bool:
+def has_alarm(settings: Settings, unrouted_key: str) -> bool:
     """Return whether a memory or disk alarm blocks publishing.
 
     The broker reports an alarm only to a connection that publishes, and then stops reading from it, so the check uses a
-    temporary connection. ``nowhere`` must be the name of a queue that does not exist.
+    temporary connection. ``unrouted_key`` must be the name of a queue that does not exist.
     """
     with closing(BrokerConnection(settings, "checkup")) as link:
         link.connect()
         end = time.monotonic() + REPLY_TIMEOUT
         for _ in range(2):  # the first message may be confirmed despite an alarm
-            confirmed = link.post([message(nowhere, b"?", "")])
+            confirmed = link.post([message(unrouted_key, b"?", "")])
             while not link._blocked and time.monotonic() < end and not confirmed.wait(BLOCKED_POLL_INTERVAL):
                 pass
         return link._blocked

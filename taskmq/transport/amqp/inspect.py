@@ -48,7 +48,7 @@ class AmqpInspect:
     _directory: QueueRegistry
     _sending: BrokerConnection
     _working: BrokerConnection
-    _roster: WorkerRegistry
+    _worker_registry: WorkerRegistry
     _ages: BacklogAges
     _clock: Clock | None
 
@@ -68,7 +68,7 @@ class AmqpInspect:
     def stats(self, queues: Sequence[str] = ()) -> list[QueueStats]:
         with self._translated_errors():
             known = self._directory.read().queues
-            workers = self._roster.read()
+            workers = self._worker_registry.read()
             return [self._stats(name, known[name], workers) for name in sorted(queues or known) if name in known]
 
     def _stats(self, queue: str, entry: QueueEntry, workers: Collection[Row] = ()) -> QueueStats:
@@ -337,7 +337,7 @@ class AmqpInspect:
 
     def workers(self) -> list[WorkerInfo]:
         with self._translated_errors():
-            return [row.worker for row in self._roster.read() if row.worker is not None]
+            return [row.worker for row in self._worker_registry.read() if row.worker is not None]
 
     def pause_partition(self, queue: str, code: str, paused: bool) -> None:
         unsupported.raise_unsupported("amqp:// can pause queues but not partitions")

@@ -428,12 +428,12 @@ def counts(link: BrokerConnection, queues: Iterable[str], *, consumers: bool = F
         while left:
             name = left.pop()
             try:
-                answer = yield partial(channel.queue_declare, name, passive=True)
+                reply = yield partial(channel.queue_declare, name, passive=True)
             except ChannelClosedByBroker as error:
                 if error.reply_code == NOT_FOUND:
                     return
                 raise
-            found[name] = answer.method.consumer_count if consumers else answer.method.message_count
+            found[name] = reply.method.consumer_count if consumers else reply.method.message_count
 
     while left:
         link.ask(count)

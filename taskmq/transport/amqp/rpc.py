@@ -60,9 +60,9 @@ class BrokerCall(Generic[T]):
         self._steps = self._work(channel)
         self._resume()
 
-    def _resume(self, answer: Any = None) -> None:
+    def _resume(self, reply: Any = None) -> None:
         if self._steps is not None and not self.done.is_set():
-            self._advance(lambda steps: steps.send(answer))
+            self._advance(lambda steps: steps.send(reply))
 
     def fail(self, why: BaseException) -> None:
         """Raise the error that closed the channel inside the generator, which may catch it and return a result."""
@@ -97,7 +97,7 @@ def getting(channel: Channel, arrived: Callable[[int], object] = lambda tag: Non
     """
     waiting: deque[tuple[str, Callable[..., object]]] = deque()
 
-    def answer(*found: Any) -> None:
+    def reply(*found: Any) -> None:
         if waiting:
             _, callback = waiting.popleft()
             if len(found) > 1:
@@ -107,9 +107,9 @@ def getting(channel: Channel, arrived: Callable[[int], object] = lambda tag: Non
 
     def ask() -> None:
         if waiting:
-            channel.basic_get(waiting[0][0], answer)
+            channel.basic_get(waiting[0][0], reply)
 
-    channel.add_callback(answer, [pika.spec.Basic.GetEmpty], one_shot=False)
+    channel.add_callback(reply, [pika.spec.Basic.GetEmpty], one_shot=False)
 
     def get(queue: str) -> BrokerRequest:
         def question(callback: Callable[..., object]) -> None:

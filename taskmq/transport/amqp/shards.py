@@ -160,8 +160,8 @@ class Shard:
     def _consumes(self, _answer: object) -> None:
         self._ready = True
         waiting, self._waiting = self._waiting, []
-        for told in waiting:
-            self.after_all(told)
+        for on_reply in waiting:
+            self.after_all(on_reply)
 
     def after_all(self, callback: Callable[..., Any]) -> None:
         """Call ``callback`` when every message that the broker has sent so far has arrived."""
@@ -390,14 +390,14 @@ class Shards:
         shards = [shard for queue in queues for shard in self._queues.get(queue, ())]
         left = len(shards)
 
-        def told(_: object) -> None:
+        def on_reply(_: object) -> None:
             nonlocal left
             left -= 1
             if not left:
                 callback()
 
         for shard in shards:
-            shard.after_all(told)
+            shard.after_all(on_reply)
 
     # ── under the lock, on the threads of workers ──
 

@@ -140,11 +140,11 @@ class StatefulAmqpTransport(AmqpTransport):
 
     def extend(self, params: Extend) -> list[Renewed]:
         """Renew leases, and record the running tasks in the database."""
-        answers = super().extend(params)
+        replies = super().extend(params)
         shown = [
-            (one, answer.lease_until)
-            for one, answer in zip(params.items, answers, strict=True)
-            if answer.lease_until is not None and (one.started or one.progress is not None)
+            (one, reply.lease_until)
+            for one, reply in zip(params.items, replies, strict=True)
+            if reply.lease_until is not None and (one.started or one.progress is not None)
         ]
         if shown:
             held: list[ReceivedMessage] = [one.delivery.token for one, _ in shown]
@@ -154,7 +154,7 @@ class StatefulAmqpTransport(AmqpTransport):
             )
             for item in held:
                 item.shown = True
-        return answers
+        return replies
 
     def maintain(self, params: Maintain) -> Maintained:
         """Send overdue tasks from the outbox, record lost tasks, and delete expired records."""

@@ -98,7 +98,7 @@ class AmqpTransport(AmqpInspect):
         )
         self._claims.link = self._working
         self._crash_guards = CrashGuards(self._working, self._sending, names)
-        self._roster = WorkerRegistry(self._sending, names, self.now)
+        self._worker_registry = WorkerRegistry(self._sending, names, self.now)
         self._workers: dict[str, WorkerInfo] = {}
         self._ages = BacklogAges()
         self._last_claimed: dict[tuple[str, int], int] = {}
@@ -390,12 +390,12 @@ class AmqpTransport(AmqpInspect):
     # ── settle ──
 
     def settle(self, params: Settle) -> list[bool]:
-        now, answers, results = self.now(), [], []
+        now, replies, results = self.now(), [], []
         self._working.verify_alive()
         for settlement in params.items:
             held: ReceivedMessage = settlement.delivery.token
             valid = endings.holds(held, settlement.delivery) and self._owns(held)
-            answers.append(valid)
+            replies.append(valid)
             if valid:
                 held.open = False
                 ending = endings.end(held, settlement, now, held.worker)
@@ -408,7 +408,7 @@ class AmqpTransport(AmqpInspect):
             for ending in results:
                 ending.held.open = True
             raise
-        return answers
+        return replies
 
     def _owns(self, held: ReceivedMessage) -> bool:
         """Return whether the broker still considers the message delivered to this process."""
@@ -511,21 +511,21 @@ class AmqpTransport(AmqpInspect):
             self._claims.answered(held)
 
     def settle_and_reserve(self, settle: Settle, reserve: Reserve) -> tuple[list[bool], Reserved]:
-        answers = self.settle(settle)
+        replies = self.settle(settle)
         try:
-            return answers, self.reserve(reserve)
+            return replies, self.reserve(reserve)
         except TaskMQError:
-            if not answers:
+            if not replies:
                 raise
-            return answers, Reserved(deliveries=[], more=True)  # the caller must learn what was settled
+            return replies, Reserved(deliveries=[], more=True)  # the caller must learn what was settled
 
     def extend(self, params: Extend) -> list[Renewed]:
-        now, answers, last = self.now(), [], []
+        now, replies, last = self.now(), [], []
         self._working.verify_alive()
         for one in params.items:
             held: ReceivedMessage = one.delivery.token
             valid = endings.holds(held, one.delivery) and self._owns(held)
-            answers.append(Renewed(now + one.delivery.lease if valid else None))
+            replies.append(Renewed(now + one.delivery.lease if valid else None))
             if valid and one.started and not held.marked and held.task.attempt >= held.task.max_attempts:
                 last.append(held)
         self._leave(
@@ -536,7 +536,7 @@ class AmqpTransport(AmqpInspect):
         )
         for held in last:
             held.marked = True
-        return answers
+        return replies
 
     # ── other operations ──
 
@@ -600,7 +600,7 @@ class AmqpTransport(AmqpInspect):
             waiting = self._shards.foreign()
         self._sending.connect()
         claimed = [(*ready_list, ready_at) for ready_list, ready_at in self._last_claimed.copy().items()]
-        self._roster.write(worker, ttl, waiting, claimed)
+        self._worker_registry.write(worker, ttl, waiting, claimed)
         if before is None or before.handlers != worker.handlers:
             self._working.do(self._claims.arrange)
         if before is None:
@@ -612,7 +612,7 @@ class AmqpTransport(AmqpInspect):
         """Unregister a worker. After the last worker of this process, release all buffered tasks and shards."""
         self._workers.pop(worker_id, None)
         self._sending.connect()
-        self._roster.mark_stopped(worker_id)
+        self._worker_registry.mark_stopped(worker_id)
         if not self._workers:
             self._claims.unsubscribe()
 

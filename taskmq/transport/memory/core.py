@@ -45,7 +45,7 @@ class MemoryCore:
         self._schedules: dict[str, ScheduleRow] = {}
         self._ledgers: dict[str, Ledger] = {}
         self._samples: dict[int, str] = {}
-        self._looks: dict[str, int] = {}
+        self._review_times: dict[str, int] = {}
         """The time of each workflow's next check."""
         self._ends: list[tuple[str, bool]] = []
         """The steps that the current operation has finished, and whether each succeeded."""

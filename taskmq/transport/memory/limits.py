@@ -159,11 +159,11 @@ class Limits:
         self._waiting[parked_list].remove(key[2])
         self._waiting[parked_list].add(key, 0, code)
 
-    def open(self, queue: str, most: int) -> int:
-        """Credit newly available tokens to at most ``most`` lists of this queue, and return the number of lists."""
+    def open(self, queue: str, maximum: int) -> int:
+        """Credit newly available tokens to at most ``maximum`` lists of this queue, and return the number of lists."""
         opening = self._opening.get(queue, ())
         parked_lists = [
-            parked_list for _, parked_list in takewhile(lambda entry: entry[0] <= self.now, islice(opening, most))
+            parked_list for _, parked_list in takewhile(lambda entry: entry[0] <= self.now, islice(opening, maximum))
         ]
         for parked_list in parked_lists:
             self._key(parked_list.key).open(parked_list.place, parked_list.limit)

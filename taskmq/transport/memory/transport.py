@@ -187,7 +187,7 @@ class MemoryTransport(MemorySettle, MemoryMoving):
                 return receipts
             receipts = self.publish(Publish(messages=params.messages))
             self._ledgers.setdefault(params.workflow, Ledger()).add(params.stages)
-            self._looks.setdefault(params.workflow, next_review(params.workflow, now))
+            self._review_times.setdefault(params.workflow, next_review(params.workflow, now))
             return receipts
 
     # ── reserve ──

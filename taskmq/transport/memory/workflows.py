@@ -27,15 +27,15 @@ class MemoryWorkflows(MemoryCore):
     def stale_workflows(self, limit: int) -> list[str]:
         with self._lock:
             now = self._now()
-            stale = [workflow for workflow, at in self._looks.items() if at <= now][:limit]
-            self._looks.update({workflow: next_review(workflow, now) for workflow in stale})
+            stale = [workflow for workflow, at in self._review_times.items() if at <= now][:limit]
+            self._review_times.update({workflow: next_review(workflow, now) for workflow in stale})
             return stale
 
     def forget_workflow(self, workflow: str) -> None:
         with self._lock:
             self._now()
             self._ledgers.pop(workflow, None)
-            self._looks.pop(workflow, None)
+            self._review_times.pop(workflow, None)
 
     def has_workflows(self) -> bool:
         with self._lock:
@@ -64,8 +64,8 @@ class MemoryWorkflows(MemoryCore):
     def check_workflow_in(self, workflow: str, delay: int) -> None:
         with self._lock:
             now = self._now()
-            if workflow in self._looks:
-                self._looks[workflow] = min(self._looks[workflow], now + delay)
+            if workflow in self._review_times:
+                self._review_times[workflow] = min(self._review_times[workflow], now + delay)
 
     # ── helpers for other operations ──
 
@@ -78,10 +78,10 @@ class MemoryWorkflows(MemoryCore):
             if ledger is None:
                 continue
             if number == 0:
-                self._looks[workflow] = now  # maintenance handles the steps that outlive the root
+                self._review_times[workflow] = now  # maintenance handles the steps that outlive the root
                 continue
             if ledger.blocks(number, succeeded):
-                self._looks[workflow] = now
+                self._review_times[workflow] = now
             for stage in ledger.end(number, succeeded):
                 self._open_all(workflow, stage.first, stage.last, now)
             if not ledger.root.waits:

@@ -175,7 +175,7 @@ class RedisInspect:
 
     def replay(self, task_ids: Sequence[str], queue: str | None = None) -> list[bool]:
         """Requeue dead letters with a new retry budget and a new position."""
-        return [answer == 49 for answer in self._each_home(REPLAY, (queue or "",), task_ids, 48)]
+        return [reply == 49 for reply in self._each_home(REPLAY, (queue or "",), task_ids, 48)]
 
     def purge(self, task_ids: Sequence[str]) -> int:
         """Delete the records of finished tasks."""
@@ -199,7 +199,7 @@ class RedisInspect:
             self._runner.command("PING")
         now = self.now()
         results = self._replies([self._call(STATS, name, home=self._home(name)) for name in names], again=True)
-        return [_stats(name, answer, now) for name, answer in zip(names, results, strict=True) if answer]
+        return [_stats(name, reply, now) for name, reply in zip(names, results, strict=True) if reply]
 
     def change_queue(self, queue: str, changes: Mapping[str, Any]) -> QueueConfig:
         """Change some of a queue's settings."""
@@ -241,9 +241,9 @@ class RedisInspect:
     def delete_queue(self, queue: str) -> bool:
         """Delete a queue that has no unfinished tasks."""
         while True:
-            answer = self._run(DELETE_QUEUE, queue, home=self._home(queue), again=True)
-            if answer != 1:
-                return bool(answer)
+            reply = self._run(DELETE_QUEUE, queue, home=self._home(queue), again=True)
+            if reply != 1:
+                return bool(reply)
 
     # ── partitions ──
 
@@ -375,8 +375,8 @@ def parked_lines(text: bytes | None) -> Iterator[tuple[str, int, str, int]]:
         yield queue.decode(), int(spec), n.decode(), int(parked)
 
 
-def _stats(name: str, answer: Sequence[Any], now: int) -> QueueStats:
-    conf, numbers, scheduled, running, retrying, dead, oldest, due, counts, specs, lagging = answer
+def _stats(name: str, reply: Sequence[Any], now: int) -> QueueStats:
+    conf, numbers, scheduled, running, retrying, dead, oldest, due, counts, specs, lagging = reply
     served, flows, next_start = numbers.decode().split(",")
     count = dict(zip((field.decode() for field in counts[::2]), map(int, counts[1::2]), strict=True))
     by_priority = {p: count.get(f"r{p}", 0) + int(more) for p, more in enumerate(due.split(b","))}

@@ -101,7 +101,7 @@ class RedisListings(RedisInspect):
         return Found(tasks=[info for info in infos if info is not None], cursor=after)
 
     def _seen_at(
-        self, entries: Iterator[Entry[P]], handler: str | None, most: int | None
+        self, entries: Iterator[Entry[P]], handler: str | None, maximum: int | None
     ) -> Iterator[tuple[P, tuple[str, str, Record | None]]]:
         """Yield each entry with queue, id and record. The record is None if deleted or of another handler."""
         specs: dict[str, set[bytes]] = {}
@@ -115,7 +115,7 @@ class RedisListings(RedisInspect):
                 for _, queue, tail in some
                 if handler is None or len(tail) == 32 or tail[:2] in specs[queue]
             ]
-            known = dict(zip(tasks, self._stored(tasks, most), strict=True))
+            known = dict(zip(tasks, self._stored(tasks, maximum), strict=True))
             for place, queue, tail in some:
                 task_id = tail[-32:].decode()
                 yield place, (queue, task_id, known.get((queue, task_id)))
@@ -129,16 +129,16 @@ class RedisListings(RedisInspect):
             encode_spec(int(spec)) for name, spec in zip(names[::2], names[1::2], strict=True) if name.startswith(start)
         }
 
-    def _stored(self, tasks: Sequence[tuple[str, str]], most: int | None = None) -> list[Record | None]:
-        """Return the records of (queue, id) pairs. With ``most``, read only that many leading bytes of each."""
+    def _stored(self, tasks: Sequence[tuple[str, str]], maximum: int | None = None) -> list[Record | None]:
+        """Return the records of (queue, id) pairs. With ``maximum``, read only that many leading bytes of each."""
         commands: list[Command] = []
         for queue, some in groupby(tasks, itemgetter(0)):
             keys = map(self._at_queue(queue).task, map(itemgetter(1), some))
-            commands += [("MGET", *keys)] if most is None else [("GETRANGE", key, 0, most - 1) for key in keys]
+            commands += [("MGET", *keys)] if maximum is None else [("GETRANGE", key, 0, maximum - 1) for key in keys]
         texts = self._commands(commands)
-        if most is None:
+        if maximum is None:
             texts = list(chain.from_iterable(texts))
-        found = [_record(text, most) if text else None for text in texts]
+        found = [_record(text, maximum) if text else None for text in texts]
         # Read the whole record if its header is longer, or if the task may have moved to another queue.
         unsure = [at for at, text in enumerate(texts) if text and (found[at] is None or records.moves(text))]
         if unsure:
@@ -272,9 +272,9 @@ def members(reply: Sequence[bytes]) -> list[Member]:
     return [(int(float(score)), member) for member, score in zip(reply[::2], reply[1::2], strict=True)]
 
 
-def _record(text: bytes, most: int | None) -> Record | None:
-    """Parse a record, or only its header if ``most`` is set. Return None if the header is incomplete."""
-    if most is None:
+def _record(text: bytes, maximum: int | None) -> Record | None:
+    """Parse a record, or only its header if ``maximum`` is set. Return None if the header is incomplete."""
+    if maximum is None:
         return Record(text)
     lines = text.split(b"\n", 3)
     return Record(b"\n".join(lines[:3]) + b"\n\n\n") if len(lines) == 4 else None
@@ -285,9 +285,9 @@ class _PartitionState:
 
     def __init__(self, text: bytes | None) -> None:
         numbers, held_by, self._parked, self._run = (text or b"0,0,1,,0,,,0,0;;;").decode().split(";", 3)
-        _, _, weight, most, aside, blocked, _, paused, running = numbers.split(",")
+        _, _, weight, maximum, aside, blocked, _, paused, running = numbers.split(",")
         self.weight, self.aside, self.running = int(weight), int(aside), int(running)
-        self.max_running = int(most) if most else None
+        self.max_running = int(maximum) if maximum else None
         self.blocked_until = int(blocked) if blocked else None
         self.paused = paused == "1"
         self.held_by = held_by or None

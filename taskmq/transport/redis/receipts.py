@@ -11,29 +11,29 @@ from taskmq.transport.idempotency import refusal
 from taskmq.transport.queue_config import check_room
 
 
-def receipts(messages: Sequence[Message], answer: Sequence[bytes]) -> list[Receipt]:
+def receipts(messages: Sequence[Message], reply: Sequence[bytes]) -> list[Receipt]:
     """Return the receipts in a reply, or raise the error if the batch was rejected."""
-    if not any(answer):
+    if not any(reply):
         return [Receipt(message.id, False) for message in messages]
-    if refused(answer):
-        raise _refusal(messages, answer)
+    if refused(reply):
+        raise _refusal(messages, reply)
     return [
         Receipt(holder.decode(), True) if holder else Receipt(message.id, False)
-        for message, holder in zip(messages, answer, strict=True)
+        for message, holder in zip(messages, reply, strict=True)
     ]
 
 
-def refused(answer: Sequence[bytes]) -> bool:
+def refused(reply: Sequence[bytes]) -> bool:
     """Return whether the reply means that nothing was stored."""
-    return bool(answer) and answer[0][:1] == b"!"
+    return bool(reply) and reply[0][:1] == b"!"
 
 
-def _refusal(messages: Sequence[Message], answer: Sequence[bytes]) -> TaskMQError:
-    what, *fields = (word.decode() for word in answer)
+def _refusal(messages: Sequence[Message], reply: Sequence[bytes]) -> TaskMQError:
+    what, *fields = (word.decode() for word in reply)
     if what == "!full":
-        name, most, queued, more = fields
+        name, maximum, queued, more = fields
         try:
-            check_room(name, int(most), int(queued), int(more))
+            check_room(name, int(maximum), int(queued), int(more))
         except QueueFull as full:
             return full
     batch = {message.id: message for message in messages}

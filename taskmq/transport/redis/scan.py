@@ -137,10 +137,10 @@ class TaskScan:
         ]
         for part in range(self._start.part, len(parts)):
             asked, entries = parts[part]
-            for spot, queue, tail in (
+            for position, queue, tail in (
                 entries(self._start if part == self._start.part and self._start.member else None) if asked else ()
             ):
-                yield msgspec.structs.replace(spot, began=self._start.began, part=part), queue, tail
+                yield msgspec.structs.replace(position, began=self._start.began, part=part), queue, tail
 
     # ── parts of the scan ──
 

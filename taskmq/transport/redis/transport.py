@@ -124,9 +124,9 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
         if self._publish_alone(calls[0]) if len(calls) == 1 else self._publish_as_one(calls):
             return
         scripts = [self._call(PUBLISH, *records.batch(call.request), home="") for call in calls]
-        for call, answer in zip(calls, self._replies(scripts), strict=True):
+        for call, reply in zip(calls, self._replies(scripts), strict=True):
             try:
-                call.answer(receipts(call.request, answer))
+                call.answer(receipts(call.request, reply))
             except TaskMQError as error:
                 call.error = error
 
@@ -137,10 +137,10 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
             return False
         now = 0 if self._clock is None else self._clock.now()
         command = records.packed(message, PUBLISH.function, self._prefix, now)
-        answer = None if command is None else runner.packed(command)
-        if type(answer) is not list:
+        reply = None if command is None else runner.packed(command)
+        if type(reply) is not list:
             return False
-        call.answer(receipts(call.request, answer) if answer else [Receipt(message.id, False)])
+        call.answer(receipts(call.request, reply) if reply else [Receipt(message.id, False)])
         return True
 
     def _publish_as_one(self, calls: Sequence[GroupCall[Sequence[Message], list[Receipt]]]) -> bool:
@@ -148,10 +148,10 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
         together = [message for call in calls for message in call.request]
         if not batching.fits(self, together):
             return False
-        answer = self._run(PUBLISH, *records.batch(together), home="")
-        if refused(answer):
+        reply = self._run(PUBLISH, *records.batch(together), home="")
+        if refused(reply):
             return False
-        found = receipts(together, answer)
+        found = receipts(together, reply)
         for call in calls:
             call.answer(found[: len(call.request)])
             found = found[len(call.request) :]
@@ -161,14 +161,14 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
         """Claim the next tasks by the claim rule."""
         return self._reserved(params, self._run(RESERVE, *self._reserve_args(params), home=""))
 
-    def _reserved(self, params: Reserve, answer: Sequence[bytes]) -> Reserved:
+    def _reserved(self, params: Reserve, reply: Sequence[bytes]) -> Reserved:
         """Decode a claim's reply, repeating the claim if the server does not know the digest of its queues."""
-        if answer[0] == b"?":
+        if reply[0] == b"?":
             self._subscribe(params.queues)
-            answer = self._run(RESERVE, *self._reserve_args(params), home="")
-            if answer[0] == b"?":
-                answer = self._run(RESERVE, *self._claim_args(params, params.limit), *params.queues, home="")
-        return self._bounded(params, reserved(answer))
+            reply = self._run(RESERVE, *self._reserve_args(params), home="")
+            if reply[0] == b"?":
+                reply = self._run(RESERVE, *self._claim_args(params, params.limit), *params.queues, home="")
+        return self._bounded(params, reserved(reply))
 
     def _bounded(self, params: Reserve, claimed: Reserved) -> Reserved:
         """Size the next claim by this one's tasks, and set ``more`` if this one was cut short."""
@@ -218,10 +218,10 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
             return []
         return self._settled(params.items, self._run(SETTLE, *records.settlements(params.items), home=""))
 
-    def _settled(self, items: Sequence[Settlement], answer: bytes) -> list[bool]:
-        if len(answer) > len(items):
+    def _settled(self, items: Sequence[Settlement], reply: bytes) -> list[bool]:
+        if len(reply) > len(items):
             self._open_rest(items)
-        return accepted(answer[: len(items)])
+        return accepted(reply[: len(items)])
 
     def settle_and_reserve(self, settle: Settle, reserve: Reserve) -> tuple[list[bool], Reserved]:
         """Settle and then claim in one round trip."""
@@ -240,7 +240,7 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
         if not params.items:
             return []
         args = [arg for item in params.items for arg in renewal(item)]
-        return [renewed(answer) for answer in self._run(EXTEND, *args, home="", again=True)]
+        return [renewed(reply) for reply in self._run(EXTEND, *args, home="", again=True)]
 
     # ── housekeeping ──
 
@@ -280,13 +280,13 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
             work, due = self._has_work(params)
             return bool(work), (int(due) - self.now()) / 1e6 if due else None
 
-        return self._wakeup.wait(params.queues, params.timeout, look, choosy=bool(params.without))
+        return self._wakeup.wait(params.queues, params.timeout, look, filtered=bool(params.without))
 
     def _has_work(self, params: Wait) -> Any:
         if len(params.queues) >= self.many:
-            answer = self._run(SET_HAS_WORK, *left_out(params), self._digest_of(params.queues), home="", again=True)
-            if answer[0] != b"?":
-                return answer
+            reply = self._run(SET_HAS_WORK, *left_out(params), self._digest_of(params.queues), home="", again=True)
+            if reply[0] != b"?":
+                return reply
             self._subscribe(params.queues)
         return self._run(HAS_WORK, *left_out(params), *params.queues, home="", again=True)
 
@@ -298,8 +298,8 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
 
     def write_schedules(self, writes: Sequence[WriteSchedule]) -> list[bool]:
         """Apply the writes whose revision still matches, and enqueue their messages."""
-        answers = self._replies([self._schedule_call(write) for write in writes])
-        return [_is_written(write, answer) for write, answer in zip(writes, answers, strict=True)]
+        replies = self._replies([self._schedule_call(write) for write in writes])
+        return [_is_written(write, reply) for write, reply in zip(writes, replies, strict=True)]
 
     def _schedule_call(self, write: WriteSchedule) -> ScriptCall:
         tasks = records.batch(write.messages) if write.messages else ()
@@ -369,31 +369,31 @@ def _digest(queues: tuple[str, ...]) -> str:
     return hashlib.blake2b(msgspec.json.encode(sorted(set(queues))), digest_size=16).hexdigest()
 
 
-def _is_written(write: WriteSchedule, answer: Any) -> bool:
+def _is_written(write: WriteSchedule, reply: Any) -> bool:
     """Return whether a schedule was written. Raise QueueFull if its tasks did not fit."""
-    if answer == 0:
+    if reply == 0:
         return False
-    if answer:
-        receipts(write.messages, answer)
+    if reply:
+        receipts(write.messages, reply)
     return True
 
 
-def reserved(answer: Sequence[bytes]) -> Reserved:
+def reserved(reply: Sequence[bytes]) -> Reserved:
     """Decode the reply of a claim."""
-    more, due = answer[0] == b"1", int(answer[1]) if answer[1] else None
-    if len(answer) == 2:
+    more, due = reply[0] == b"1", int(reply[1]) if reply[1] else None
+    if len(reply) == 2:
         return Reserved(deliveries=[], more=more, next_due=due)
     leases: dict[str, tuple[int, bool]] = {}
     at = 2
-    while answer[at]:
-        leases[answer[at].decode()] = int(answer[at + 1]), answer[at + 2] == b"1"
+    while reply[at]:
+        leases[reply[at].decode()] = int(reply[at + 1]), reply[at + 2] == b"1"
         at += 3
-    return Reserved(deliveries=records.deliveries(answer[at + 1 :], leases), more=more, next_due=due)
+    return Reserved(deliveries=records.deliveries(reply[at + 1 :], leases), more=more, next_due=due)
 
 
-def accepted(answer: bytes) -> list[bool]:
+def accepted(reply: bytes) -> list[bool]:
     """Decode the reply of a settle."""
-    return [letter == 49 for letter in answer]
+    return [letter == 49 for letter in reply]
 
 
 def renewal(item: Renewal) -> tuple[str, str, bytes]:
@@ -403,7 +403,7 @@ def renewal(item: Renewal) -> tuple[str, str, bytes]:
     return delivery.id, f"{delivery.epoch},{delivery.lease},{int(item.started)}", progress
 
 
-def renewed(answer: bytes) -> Renewed:
+def renewed(reply: bytes) -> Renewed:
     """Decode the reply of one lease renewal."""
-    until, _, cancel = answer.partition(b",")
+    until, _, cancel = reply.partition(b",")
     return Renewed(int(until), cancel == b"1") if until else Renewed(None)

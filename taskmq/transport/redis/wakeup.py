@@ -34,7 +34,7 @@ MIN_BLOCK_TIMEOUT = 0.002
 IDLE_BEFORE_DIRECT_CLAIM = 0.05
 """Seconds of waiting after which a token leads to a claim without a poll."""
 
-Look = Callable[[], tuple[bool, float | None]]
+Poll = Callable[[], tuple[bool, float | None]]
 """Returns whether there is work, and the seconds until the next timer is due."""
 
 
@@ -58,10 +58,10 @@ class Wakeup:
         """Return the key of the list that wakes a queue's workers."""
         return self._start + queue.encode()
 
-    def wait(self, queues: Sequence[str], timeout: float, look: Look, *, choosy: bool) -> bool:
+    def wait(self, queues: Sequence[str], timeout: float, poll: Poll, *, filtered: bool) -> bool:
         """Block until there may be work and return True. Return False on timeout or after ``wake``.
 
-        ``choosy`` means that the caller excludes some tasks, so only ``look`` can confirm that there is work.
+        ``filtered`` means that the caller excludes some tasks, so only ``poll`` can confirm that there is work.
         """
         if self._pid != os.getpid():
             self._reset_state()
@@ -72,7 +72,7 @@ class Wakeup:
             self._waiting += 1
         try:
             while True:
-                work, due = look()
+                work, due = poll()
                 if work:
                     return True
                 left = min(deadline - time.monotonic(), POLL_INTERVAL if due is None else min(POLL_INTERVAL, due))
@@ -84,7 +84,7 @@ class Wakeup:
                 token = self._runner.block(("BLPOP", *lists, f"{left:.3f}"), left)
                 if self._wakes != wakes or self._runner.closed:
                     return False
-                if token is not None and not choosy and time.monotonic() - began > IDLE_BEFORE_DIRECT_CLAIM:
+                if token is not None and not filtered and time.monotonic() - began > IDLE_BEFORE_DIRECT_CLAIM:
                     return True
         finally:
             with self._mutex:

@@ -69,7 +69,7 @@ class Watching:
                 left = deadline - time.monotonic()
                 if left <= 0:
                     return False
-                server.heard(connection, min(left, TRACKING_POLL_INTERVAL))
+                server.wait_for_push(connection, min(left, TRACKING_POLL_INTERVAL))
                 if self._runner.closed:
                     raise TransportError("this store is closed")
         return True

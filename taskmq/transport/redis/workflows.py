@@ -42,8 +42,8 @@ class RedisWorkflows(RedisInspect):
 
         def store() -> list[Receipt]:
             args = [params.workflow, next_review(params.workflow, self.now()), *keyed, len(params.stages), *stages]
-            answer = self._run(START, *args, *records.batch(params.messages), home="", again=True)
-            return receipts(params.messages[: len(answer)] if len(answer) == 1 else params.messages, answer)
+            reply = self._run(START, *args, *records.batch(params.messages), home="", again=True)
+            return receipts(params.messages[: len(reply)] if len(reply) == 1 else params.messages, reply)
 
         return until_stored(store, params.messages, self._restart_timeout)
 

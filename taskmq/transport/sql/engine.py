@@ -190,10 +190,10 @@ class Engine(Protocol):
         """Return an engine for another namespace that shares these connections. Closing one engine closes all."""
         ...
 
-    def write(self, work: Callable[[Session], T], *, vital: bool = False, long: bool = False) -> T:
+    def write(self, work: Callable[[Session], T], *, renewal: bool = False, long: bool = False) -> T:
         """Run ``work`` in a transaction and return after the commit. ``work`` may be run again after a conflict.
 
-        ``vital`` marks work that renews a lease and must not queue behind other work. ``long`` marks work that may be
+        ``renewal`` marks work that renews a lease and must not queue behind other work. ``long`` marks work that may be
         slow.
         """
         ...
@@ -210,11 +210,11 @@ class Engine(Protocol):
         """Run ``work`` on committed data. ``long`` marks work that may be slow."""
         ...
 
-    def rank_queues(self, queues: Sequence[str], most: int, now: int, *, sure: bool) -> Found:
-        """Rank a large set of queues and return the first ``most`` in serving order.
+    def rank_queues(self, queues: Sequence[str], maximum: int, now: int, *, sure: bool) -> Found:
+        """Rank a large set of queues and return the first ``maximum`` in serving order.
 
-        ``sure`` means that the claim accepts every task. If ``most`` queues have work, anything due after ``now`` may
-        be omitted.
+        ``sure`` means that the claim accepts every task. If ``maximum`` queues have work, anything due after ``now``
+        may be omitted.
         """
         ...
 

@@ -78,7 +78,7 @@ class SqlServing(SqlInspect):
 
     _rated: set[str]
     """The queues in which this process's claims have seen key rates."""
-    _heeded: Collection[str] = ()
+    _enforced: Collection[str] = ()
     """The application's quotas that are enforced."""
 
     def due_places(self) -> set[str]:
@@ -89,7 +89,7 @@ class SqlServing(SqlInspect):
         return found
 
     def enforce_quotas(self, quotas: Collection[str]) -> None:
-        self._heeded = frozenset(quotas)
+        self._enforced = frozenset(quotas)
 
     def allowances(self) -> tuple[Allowance, Allowance]:
         return self._engine.read(lambda queries: queries.allowances())
@@ -113,14 +113,14 @@ class SqlServing(SqlInspect):
         return results, [answer() for answer in reserved]
 
     def _steps(self, session: Session, queues: set[str]) -> _Steps:
-        return _Steps(session, queues, self._heeded, self._rated)
+        return _Steps(session, queues, self._enforced, self._rated)
 
     def keep(self, session: str, items: Sequence[Keep], *, reserve: int, longest: int) -> list[Kept]:
         if not items:
             return []
         for _ in range(TRIES):
             with suppress(_Conflict):
-                return self._engine.write(lambda s: _keep(s, session, items, reserve, longest), vital=True)
+                return self._engine.write(lambda s: _keep(s, session, items, reserve, longest), renewal=True)
         raise TransportUnavailable("could not renew leases because the tasks kept changing owner; try again")
 
     def held(self, session: str) -> list[HeldDelivery]:
@@ -190,9 +190,9 @@ def _reserved(task: TaskRow) -> bool:
 class _Steps:
     """One transaction's steps. Adds the queues that it touches to ``queues``, and those with rates to ``rated``."""
 
-    def __init__(self, session: Session, queues: set[str], heeded: Collection[str], rated: set[str]) -> None:
+    def __init__(self, session: Session, queues: set[str], enforced: Collection[str], rated: set[str]) -> None:
         self._session = session
-        self._heeded = heeded
+        self._enforced = enforced
         self._now = 0
         self._queues = queues
         self._rated = rated
@@ -229,7 +229,7 @@ class _Steps:
         names = self._queues.union(*(claim.queues for claim in claims))
         if not names:
             return [[LOST for _ in steps] for _, steps in calls], []
-        quota = quotas.of_starts(self._session, self._heeded) if claims else None
+        quota = quotas.of_starts(self._session, self._enforced) if claims else None
         look = sum(claim.limit for claim in claims)
         seqs = [seq for seq, _ in found.values()]
         with locked_queues(self._session, names, look=look, seqs=seqs, new=False, settled=self._queues) as queue_states:

@@ -106,10 +106,10 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
 
     def _publish(self, messages: Sequence[Message]) -> list[Receipt]:
         def store() -> list[Receipt]:
-            bounded = self._heeded and any(name in self._heeded for name in SUBMITS)
+            bounded = self._enforced and any(name in self._enforced for name in SUBMITS)
             if self._engine.plain and not bounded and self._fast_path.publish(self._engine.write, messages):
                 return [Receipt(message.id, duplicate=False) for message in messages]
-            return self._engine.write(lambda session: publish(session, messages, of_submits(session, self._heeded)))
+            return self._engine.write(lambda session: publish(session, messages, of_submits(session, self._enforced)))
 
         return until_stored(store, messages, self._engine.restart)
 
@@ -201,14 +201,14 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
         return results, reserved, opened
 
     def extend(self, params: Extend) -> list[Renewed]:
-        return self._engine.write(lambda session: leases.extend(session, params.items), vital=True)
+        return self._engine.write(lambda session: leases.extend(session, params.items), renewal=True)
 
     # ── workflows ──
 
     def start_steps(self, params: Start, connection: Any = None) -> list[Receipt]:
 
         def work(session: Session) -> list[Receipt]:
-            quota = of_submits(session, self._heeded)
+            quota = of_submits(session, self._enforced)
             receipts = workflows.start(session, params, quota)
             if len(receipts) == len(params.messages):  # otherwise the root's key was already taken
                 for piece in params.more:
@@ -334,7 +334,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
     # ── named leases, workers, settings ──
 
     def lock(self, name: str, owner: str, ttl: int) -> bool:
-        return self._engine.write(lambda session: session.take_lock(name, owner, session.now(), ttl), vital=True)
+        return self._engine.write(lambda session: session.take_lock(name, owner, session.now(), ttl), renewal=True)
 
     def unlock(self, name: str, owner: str) -> None:
         self._engine.write(lambda session: session.drop_lock(name, owner))
@@ -346,7 +346,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
             info = msgspec.json.encode(asdict(replace(worker, seen_at=now))).decode()
             session.write_worker(worker.id, info, now + ttl)
 
-        self._engine.write(write, vital=True)
+        self._engine.write(write, renewal=True)
 
     def forget(self, worker_id: str) -> None:
         self._engine.write(lambda session: session.forget_worker(worker_id))

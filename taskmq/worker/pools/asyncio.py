@@ -86,7 +86,7 @@ class AsyncioPool(Pool):
     def _ensure_runner(self) -> None:
         """Start a runner if there is none and a job may be able to start."""
         open_ = self._free and not self._mail.parked and not self._queue.closed
-        if not self._has_runner and (self._mail.letters or open_):
+        if not self._has_runner and (self._mail.messages or open_):
             self._has_runner = True
             runner = self._loop.create_task(self._run())
             self._runners.add(runner)
@@ -124,9 +124,9 @@ class AsyncioPool(Pool):
 
     def _next(self) -> Found | None:
         """Return the next slot and job, or None if there is no job or no free slot."""
-        letters = self._mail.letters
-        while letters:
-            place, job = letters.popleft()
+        messages = self._mail.messages
+        while messages:
+            place, job = messages.popleft()
             if job is not None:
                 return place, job
             self._free.append(place)

@@ -126,7 +126,7 @@ class Drive:
         attempt = pause.attempt
         if not pause.handler or attempt is None:
             return None
-        if attempt.told:
+        if attempt.stop_requested:
             self._cancel()
         return None if attempt.timeout is None else self._loop.call_later(attempt.ends_at - monotonic(), self._expire)
 

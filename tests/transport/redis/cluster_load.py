@@ -124,7 +124,7 @@ class Crew:
     def makes_progress(self, count: int = 50) -> None:
         """Wait until ``count`` more tasks are settled."""
         wanted = self.progress() + count
-        wait_until(lambda: self.progress() >= wanted or self.errors, "the work does not go on", TIMEOUT)
+        wait_until(lambda: self.progress() >= wanted or self.errors, "work did not resume", TIMEOUT)
         assert self.errors == []
 
     def end(self) -> Log:

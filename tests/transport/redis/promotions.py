@@ -35,7 +35,7 @@ def promotion(address: str, how: str) -> tuple[Log, float]:
         server = watched.servers[port]
         leave, come_back = (server.kill, server.start) if how == "dies" else (server.freeze, server.thaw)
         leave()
-        wait_until(lambda: watched.primary() != port, "nobody is promoted", TIMEOUT)
+        wait_until(lambda: watched.primary() != port, "no replica was promoted", TIMEOUT)
         promoted = time.monotonic()
         crew.makes_progress()
         took = time.monotonic() - promoted

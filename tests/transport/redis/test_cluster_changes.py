@@ -82,7 +82,7 @@ def _until_told(crew: Crew, words: Sequence[str]) -> None:
     """Wait until a node has sent a redirect with one of these codes."""
     before = sum(crew.seen()[word] for word in words)
     wait_until(
-        lambda: sum(crew.seen()[word] for word in words) > before or crew.errors, f"nobody is told {words}", TIMEOUT
+        lambda: sum(crew.seen()[word] for word in words) > before or crew.errors, f"no redirect with {words}", TIMEOUT
     )
 
 

@@ -222,7 +222,7 @@ def test_a_publish_waits_for_a_server_that_is_restarted(lua: str) -> None:
 
 
 @both_modes
-def test_work_goes_on_soon_after_each_restart(lua: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_work_continues_soon_after_each_restart(lua: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """A server that dies under load, ten times in a row, has lost nothing; back, it runs new tasks within 5 s."""
     monkeypatch.setattr(transport, "RESTART_TIMEOUT", 0.0)  # so that publishers are refused meanwhile
     with (

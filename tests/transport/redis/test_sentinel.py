@@ -26,7 +26,7 @@ def watched() -> Iterator[Watched]:
 
 
 @pytest.mark.parametrize(("address", "how"), CASES)
-def test_work_goes_on_after_a_promotion(address: str, how: str) -> None:
+def test_work_continues_after_a_promotion(address: str, how: str) -> None:
     """With min_replicas, nothing confirmed is lost, repeated or reordered. The old primary returns as a replica and is
     treated as one.
     """

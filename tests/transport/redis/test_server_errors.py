@@ -143,7 +143,7 @@ def test_scripts_may_be_flushed_at_any_moment(lua: str) -> None:
 
 
 @both_modes
-def test_work_goes_on_after_restarts(lua: str) -> None:
+def test_work_continues_after_restarts(lua: str) -> None:
     """Stored data survives ten restarts in a row, and the same store object keeps working."""
     with own_server("--appendonly", "yes", "--appendfsync", "always") as server:
         store = open_store(server.url(lua=lua))

@@ -14,8 +14,8 @@ from taskmq.transport.redis.open import open_url
 from tests.support.servers import redis_server
 
 
-@pytest.mark.parametrize("choosy", [False, True])
-def test_only_filtering_worker_peeks_before_claim(monkeypatch: pytest.MonkeyPatch, choosy: bool) -> None:
+@pytest.mark.parametrize("filtered", [False, True])
+def test_only_filtering_worker_peeks_before_claim(monkeypatch: pytest.MonkeyPatch, filtered: bool) -> None:
     """A token wakes an idle worker immediately, unless the worker might not be able to run the task."""
     monkeypatch.setattr(wakeup, "IDLE_BEFORE_DIRECT_CLAIM", -1.0)
     store = open_url(redis_server().url(f"{secrets.token_hex(4)}:"))
@@ -26,8 +26,8 @@ def test_only_filtering_worker_peeks_before_claim(monkeypatch: pytest.MonkeyPatc
         return len(looks) > 1, None
 
     store.publish(Publish(messages=[Message(id=new_id(), queue="q", handler="h", body=b"{}")]))
-    assert store._wakeup.wait(["q"], 20, look, choosy=choosy)
-    assert len(looks) == 1 + choosy
+    assert store._wakeup.wait(["q"], 20, look, filtered=filtered)
+    assert len(looks) == 1 + filtered
     store.close()
 
 
@@ -40,6 +40,6 @@ def test_wait_for_imminent_task_returns(monkeypatch: pytest.MonkeyPatch) -> None
         asked.append(float(command[-1]))
 
     monkeypatch.setattr(store._wakeup._runner, "block", block)
-    assert store._wakeup.wait(["q"], 20, lambda: (bool(asked), 0.0), choosy=True)
+    assert store._wakeup.wait(["q"], 20, lambda: (bool(asked), 0.0), filtered=True)
     assert asked == [0.002]
     store.close()

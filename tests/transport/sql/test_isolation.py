@@ -191,7 +191,7 @@ def test_publish_waits_for_key_in_open_transaction(place: Place, commits: bool) 
             pool.submit(place.send.using(key="k").enqueue),
             pool.submit(place.transact, lambda other: place.send.using(key="k", connection=other).enqueue()),
         ]
-        until(place.side.has_lock_waiter, "nobody waits for the key")
+        until(place.side.has_lock_waiter, "no session waits for the key")
         (connection.commit if commits else connection.rollback)()
         ids = {other.result(20).id for other in others}
     assert len(ids) == 1

@@ -130,8 +130,8 @@ STATEMENTS: dict[str, tuple[str, Any, str]] = {
         {"now": 5, "limit": 10},
         "ix_taskmq_history_delete",
     ),
-    "a look for records to be deleted": (DIALECT.text(RECORDS), {"now": 5}, "ix_taskmq_history_delete"),
-    "a look for work": (DIALECT.text(claimable(COUNTS)), NAMES, LINE),
+    "a poll for records to be deleted": (DIALECT.text(RECORDS), {"now": 5}, "ix_taskmq_history_delete"),
+    "a poll for work": (DIALECT.text(claimable(COUNTS)), NAMES, LINE),
     "the next due time": (NEXT_DUE, NAMES, "ix_taskmq_tasks_due"),
 }
 OURS = ("taskmq_tasks", "taskmq_flows", "taskmq_history", "t", "f", "d", "h")

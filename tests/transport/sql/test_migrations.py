@@ -221,7 +221,7 @@ def test_two_migrations_take_turns(server: Server, old: str) -> None:
     assert sorted(done) == [[], _steps(server)]
 
 
-def test_work_goes_on_while_a_table_changes(server: Server, empty: str) -> None:
+def test_work_continues_while_a_table_changes(server: Server, empty: str) -> None:
     """Old workers enqueue and claim during the migration, and then alongside a new worker.
 
     Each task runs once, and the new version's urgent tasks come first. To try a million tasks, run ``python -m

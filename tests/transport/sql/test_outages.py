@@ -87,7 +87,7 @@ def test_a_publish_outlasts_a_restart(apart: Side) -> None:
         assert len(work_off(app.store)) == 5  # the workflow has a separate one
 
 
-def test_a_worker_goes_on_after_kills_and_a_crash(apart: Side) -> None:
+def test_a_worker_continues_after_kills_and_a_crash(apart: Side) -> None:
     """While it works its sessions are ended, then the server crashes: what comes next is done within five seconds."""
     app = App(Config(url=apart.url(place := apart.place()), lease=0.5))
 
@@ -153,7 +153,7 @@ def test_killed_sessions_lose_no_tasks(side: Side) -> None:
     for _ in range(12):
         before = len(done)
         side.kill_sessions(place, 2)
-        until(lambda before=before: len(done) > before, "the work does not go on", RECOVERY)  # type: ignore[misc]
+        until(lambda before=before: len(done) > before, "work did not resume", RECOVERY)  # type: ignore[misc]
     stop.set()
     for thread in threads:
         thread.join()
@@ -232,7 +232,7 @@ def test_a_real_deadlock_is_run_again(side: Side) -> None:
     store.close()
 
 
-def test_heartbeats_go_on_when_all_connections_are_busy(side: Side) -> None:
+def test_heartbeats_continue_when_all_connections_are_busy(side: Side) -> None:
     """A caller that gets no connection in time gets a clear error. Lease renewals have a dedicated connection."""
     place = side.place()
     store = open_store(side.url(place, pool="1", timeout="0.2"))

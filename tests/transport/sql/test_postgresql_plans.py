@@ -139,7 +139,7 @@ STATEMENTS: dict[str, tuple[str, dict[str, Any] | tuple[Any, ...], str]] = {
         {"now": 0, "limit": 10},
         "ix_taskmq_history_delete",
     ),
-    "a look for records to be deleted": (DIALECT.text(RECORDS), {"now": 0}, "ix_taskmq_history_delete"),
+    "a poll for records to be deleted": (DIALECT.text(RECORDS), {"now": 0}, "ix_taskmq_history_delete"),
     "what has expired": (statements.EXPIRED, (1, 0, 10), "ix_taskmq_tasks_expiry"),
     "tasks that a settlement holds": (statements.BY_SEQ, ("{1,2}", "default"), "taskmq_tasks_pkey"),
     "the claim of the fast path": (
@@ -164,7 +164,7 @@ STATEMENTS: dict[str, tuple[str, dict[str, Any] | tuple[Any, ...], str]] = {
         {"namespace": "default", "names": ["plain"], "rows": "[]", "ids": ["1"], "now": 0, "slot": 1},
         "ix_taskmq_tasks_id",
     ),
-    "a look for work": (
+    "a poll for work": (
         DIALECT.text(claimable(COUNTS)),
         {"namespace": "default", "names": ["plain"], "now": 0},
         "ix_taskmq_tasks_line",

@@ -37,7 +37,7 @@ def greedy(read: dict[str, int], tasks: int) -> dict[str, float]:
     return {name: rows / tasks for name, rows in read.items() if rows > 25 * tasks}
 
 
-def test_work_beside_many_finished_tasks_reads_none_of_them(server: Server, place: str) -> None:
+def test_work_alongside_many_finished_tasks_reads_none_of_them(server: Server, place: str) -> None:
     """Publishing, claiming and settling, with 100,000 finished tasks and their keys, whatever the statistics say."""
     fill_tasks(server, place, "q", 1000)
     fill_history(server, place, "q", FINISHED, 1 << 60)

@@ -89,9 +89,9 @@ def test_idle_file_is_rarely_polled(file: File, monkeypatch: pytest.MonkeyPatch)
     sleeps: list[float] = []
     sleep = InotifySleeper.sleep
 
-    def recorded(self: InotifySleeper, timeout: float, *, deaf: bool = False) -> tuple[bool, bool]:
+    def recorded(self: InotifySleeper, timeout: float, *, ignore_writes: bool = False) -> tuple[bool, bool]:
         sleeps.append(timeout)
-        return sleep(self, timeout, deaf=deaf)
+        return sleep(self, timeout, ignore_writes=ignore_writes)
 
     monkeypatch.setattr(InotifySleeper, "sleep", recorded)
     monkeypatch.setattr(wakeup, "QUIET_POLL", 5.0)
@@ -104,7 +104,7 @@ def test_idle_file_is_rarely_polled(file: File, monkeypatch: pytest.MonkeyPatch)
 def test_missed_notification_falls_back_to_polling(file: File, monkeypatch: pytest.MonkeyPatch) -> None:
     """A commit that appears without a notification makes this wait and all later ones poll."""
 
-    def silent(self: InotifySleeper, timeout: float, *, deaf: bool = False) -> tuple[bool, bool]:
+    def silent(self: InotifySleeper, timeout: float, *, ignore_writes: bool = False) -> tuple[bool, bool]:
         self._watcher.wait(timeout, ignore_writes=True)
         return False, False
 

@@ -222,17 +222,17 @@ def _take_writes(side: Side, yes: bool) -> None:
     value = "off" if yes else "on"
     side.execute(f"ALTER SYSTEM SET default_transaction_read_only={value}")
     side.execute("SELECT pg_reload_conf()")
-    until(lambda: side.execute("SHOW default_transaction_read_only") == [(value,)], "nobody hears of it")
+    until(lambda: side.execute("SHOW default_transaction_read_only") == [(value,)], "the setting did not take effect")
 
 
 def test_frozen_process_loses_lock(side: Side, place: str) -> None:
     """Others can enqueue to a queue that a frozen process has locked, and that process continues afterwards."""
-    goes_on, locked = threading.Event(), threading.Event()
+    proceed, locked = threading.Event(), threading.Event()
 
     def stuck(session: Session) -> int:
         rows = session.lock_queues(["q"])
         locked.set()
-        assert goes_on.wait(20)
+        assert proceed.wait(20)
         return len(session.queue_configs([row.name for row in rows]))
 
     with (
@@ -245,8 +245,8 @@ def test_frozen_process_loses_lock(side: Side, place: str) -> None:
         thread.start()
         assert locked.wait(10)
         publish_all(store, message("q", "!1", Limit("k", 1), "key"))  # needs the queue's lock
-        assert not goes_on.is_set()
-        goes_on.set()
+        assert not proceed.is_set()
+        proceed.set()
         thread.join(10)
         assert not thread.is_alive()
         assert len(work_off(store)) == 2

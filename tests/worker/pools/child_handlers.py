@@ -56,7 +56,7 @@ class Wire:
         end = monotonic() + 2 * TIMEOUT
         while len(self.lines) < count:
             if not select.select([self._said], [], [], max(0.0, end - monotonic()))[0]:
-                raise AssertionError(f"waited in vain for {count} lines; so far: {self.lines}")
+                raise AssertionError(f"timed out waiting for {count} lines; so far: {self.lines}")
             *lines, self._rest = (self._rest + os.read(self._said, 65536)).split(b"\n")
             self.lines += [line.decode().split() for line in lines]
         return self.lines

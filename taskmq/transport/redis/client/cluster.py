@@ -47,7 +47,7 @@ from taskmq._utils.backoff import exponential
 from taskmq._utils.fork_safety import renew_in_forks
 from taskmq.errors import OutcomeUnknown, TransportError, TransportUnavailable
 from taskmq.transport.base import Finding
-from taskmq.transport.redis.client.connection import Server, Way
+from taskmq.transport.redis.client.connection import ScriptMode, Server
 from taskmq.transport.redis.client.diagnostics import checkup_cluster
 from taskmq.transport.redis.client.pipeline import Command, Piece, is_woken, receive, send
 from taskmq.transport.redis.client.replicas import UnconfirmedError, doubt, trace, trace_of, wait_command
@@ -121,7 +121,7 @@ class Step:
         self.bundle = bundle
         self.trace = trace
         self.asked: Address | None = None
-        self.way: Way = "library"
+        self.way: ScriptMode = "library"
         self.reply: Any = None
         self.lost = False
         """Whether a reply was lost, so that the command may have taken effect."""
@@ -139,14 +139,14 @@ class Step:
         pieces += commands if packed is None else [packed]
         return len(commands)
 
-    def hear(self, answers: Iterator[Any]) -> None:
+    def hear(self, replies: Iterator[Any]) -> None:
         """Consume this step's replies. An error in any reply of a bundle becomes the bundle's reply."""
         if self.asked is None and self.bundle is None:
-            self.reply = next(answers)
+            self.reply = next(replies)
             return
         step = 1 + (self.asked is not None)
         self.asked = None
-        mine = list(islice(answers, step * (1 if self.bundle is None else len(self.bundle.commands))))[step - 1 :: step]
+        mine = list(islice(replies, step * (1 if self.bundle is None else len(self.bundle.commands))))[step - 1 :: step]
         if self.bundle is None:
             (self.reply,) = mine
         else:
@@ -180,10 +180,10 @@ class Cluster:
         """Run scripts, each in the slot of its keys, and return their replies. Order is kept within a slot."""
         return list(all_or_error(self.each(calls, again=again)))
 
-    def each(self, requests: Sequence[Request], *, again: bool = False, hasty: int = 0) -> list[Any]:
+    def each(self, requests: Sequence[Request], *, again: bool = False, optional: int = 0) -> list[Any]:
         """Run scripts and bundles. A failure is returned in place of its reply, because the others have run.
 
-        The last ``hasty`` requests are not retried with backoff if other requests have a reply.
+        The last ``optional`` requests are not retried with backoff if other requests have a reply.
         """
         steps = [
             Step(slot_of(request.keys), call=request, trace=trace_of(self.settings, request))
@@ -191,7 +191,7 @@ class Cluster:
             else Step(request.slot, bundle=request)
             for request in requests
         ]
-        return self._run(steps, again, steps[len(steps) - hasty :])
+        return self._run(steps, again, steps[len(steps) - optional :])
 
     def command(self, *command: bytes | str | int | float) -> Any:
         """Run a command and return its reply."""
@@ -241,7 +241,7 @@ class Cluster:
 
     # ── routing and retries ──
 
-    def _run(self, steps: Sequence[Step], again: bool, hasty: Sequence[Step] = ()) -> list[Any]:
+    def _run(self, steps: Sequence[Step], again: bool, optional: Sequence[Step] = ()) -> list[Any]:
         pauses, waiting = Backoff(), list(steps)
         while waiting:
             self._answer(waiting, again)
@@ -251,7 +251,7 @@ class Cluster:
                     left.append(step)
                     wait = wait or backs_off
             waiting = left
-            enough = wait and len(waiting) < len(steps) and all(step in hasty for step in waiting)
+            enough = wait and len(waiting) < len(steps) and all(step in optional for step in waiting)
             if waiting and (enough or pauses.over()):
                 break
             if waiting:
@@ -366,9 +366,9 @@ class Cluster:
         traces = {step.slot: step.trace for step in group if step.trace is not None}
         return [*traces.values(), wait_command(self.settings)] if traces else []
 
-    def _check_confirmed(self, server: Server, group: Sequence[Step], answers: Sequence[Any]) -> None:
+    def _check_confirmed(self, server: Server, group: Sequence[Step], replies: Sequence[Any]) -> None:
         """Check that the replicas have confirmed."""
-        error = doubt(server.settings, answers)
+        error = doubt(server.settings, replies)
         for step in group if error else ():
             if step.trace is not None and not isinstance(step.reply, Exception):
                 step.reply = error

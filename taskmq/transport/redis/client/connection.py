@@ -59,7 +59,7 @@ MAX_SCRIPT_LOADS = 5
 MAX_OTHER_LIBRARIES = 4
 """Maximum number of other versions' libraries to leave on the server. Each takes over half a megabyte."""
 
-Way = Literal["library", "plain", "whole"]
+ScriptMode = Literal["library", "plain", "whole"]
 """How a script is called: with FCALL, with EVALSHA, or with EVAL."""
 
 
@@ -135,7 +135,7 @@ class Server:
             raise self.error(reply)
         return reply
 
-    def script_command(self, call: ScriptCall, way: Way = "library") -> Command:
+    def script_command(self, call: ScriptCall, way: ScriptMode = "library") -> Command:
         """Return the command that runs a script."""
         script, args, keys, _ = call
         if way == "whole":
@@ -144,7 +144,7 @@ class Server:
             return ("FCALL", script.function, len(keys), *keys, *args)
         return ("EVALSHA", script.sha, len(keys), *keys, *args)
 
-    def next_way(self, reply: Any) -> Way | None:
+    def next_way(self, reply: Any) -> ScriptMode | None:
         """Return how to call a script again if the reply says that it is unknown, and None otherwise."""
         if isinstance(reply, NoScriptError):
             return "whole"
@@ -213,7 +213,7 @@ class Server:
         finally:
             connection.disconnect()
 
-    def heard(self, connection: Any, seconds: float) -> bool:
+    def wait_for_push(self, connection: Any, seconds: float) -> bool:
         """Wait up to ``seconds`` for a pushed message, and return whether one arrived."""
         try:
             return bool(connection.can_read(seconds))
@@ -294,7 +294,7 @@ class Server:
         except IndexError:
             return self._connect()
         now = monotonic()
-        if now - connection.born < MAX_CONNECTION_AGE:
+        if now - connection.created_at < MAX_CONNECTION_AGE:
             if now - used < IDLE_BEFORE_CHECK:
                 return connection
             if not self._gone(connection):
@@ -344,12 +344,12 @@ class Server:
             raise mapped from error
         connection._sock.settimeout(timeout)
         wrapped = direct(connection) if protocol == 2 else connection
-        wrapped.born = now
+        wrapped.created_at = now
         return wrapped
 
     def put(self, connection: Any) -> None:
         """Return a connection with no outstanding replies to the pool."""
-        if self._pid != os.getpid() or connection.born < self._since:
+        if self._pid != os.getpid() or connection.created_at < self._since:
             connection.disconnect()
             return
         self._free.append((connection, monotonic()))

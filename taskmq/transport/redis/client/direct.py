@@ -39,7 +39,7 @@ def direct(connection: Any) -> Any:
 class Direct:
     """The subset of redis-py's connection methods that the store uses. Socket errors propagate unchanged."""
 
-    __slots__ = ("_feed", "_next", "_receive", "_send", "_sock", "born", "can_read", "disconnect", "pack_command")
+    __slots__ = ("_feed", "_next", "_receive", "_send", "_sock", "can_read", "created_at", "disconnect", "pack_command")
 
     def __init__(self, connection: Any, socket: Any, error_of: Any) -> None:
         """``error_of`` converts an error reply to an exception."""

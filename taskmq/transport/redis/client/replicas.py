@@ -49,13 +49,13 @@ def _confirm_timeout(settings: Settings) -> float:
     return min(CONFIRM_TIMEOUT, (settings.kwargs["socket_timeout"] or 2 * CONFIRM_TIMEOUT) / 2)
 
 
-def doubt(settings: Settings, answers: Sequence[Any]) -> UnconfirmedError | None:
-    """Return an error if too few replicas confirmed. ``answers`` are the replies to the traces and to WAIT.
+def doubt(settings: Settings, replies: Sequence[Any]) -> UnconfirmedError | None:
+    """Return an error if too few replicas confirmed. ``replies`` are the replies to the traces and to WAIT.
 
     One successful trace is enough, because replicas apply writes in order. A full server rejects all traces, but it
     also rejects every script that could have written nothing.
     """
-    *traces, confirmed = answers
+    *traces, confirmed = replies
     if traces and all(isinstance(reply, Exception) and not isinstance(reply, OutOfMemoryError) for reply in traces):
         confirmed = traces[0]
     if not isinstance(confirmed, Exception) and confirmed >= settings.min_replicas:

@@ -79,20 +79,20 @@ class Peeks:
         ]
         return Peek(queue, Bundle(slot_of(keys.declared), commands, packed_ahead(commands)), lines)
 
-    def of_script(self, queue: str, answer: Sequence[bytes]) -> list[Peeked]:
+    def of_script(self, queue: str, reply: Sequence[bytes]) -> list[Peeked]:
         """Parse what the script would claim. Return nothing if it must process more due timers first."""
-        if len(answer) == 2:
+        if len(reply) == 2:
             return []
-        _, _, served, weight, bands, followers, parks, lines = answer
+        _, _, served, weight, bands, followers, parks, lines = reply
         self._lines[queue] = int(lines)
         return [Peeked(queue, served, int(weight), bands, followers, parks=parks == b"1")]
 
-    def of_lines(self, look: Peek, answers: Sequence[Any], n: int) -> Peeked | None:
+    def of_lines(self, look: Peek, replies: Sequence[Any], n: int) -> Peeked | None:
         """Parse the first ready tasks. Return None if the queue is no longer simple and the script must be used."""
-        conf, state, service = answers[0]
-        lines = answers[1 : 1 + look.lines]
-        if len(answers) > 1 + look.lines:
-            seconds, micros = answers[-1]
+        conf, state, service = replies[0]
+        lines = replies[1 : 1 + look.lines]
+        if len(replies) > 1 + look.lines:
+            seconds, micros = replies[-1]
             self._ahead[look.queue] = (int(seconds) * 1_000_000 + int(micros) - _now(), _now())
         weight, aging, gated = _settings(conf or b"")
         if gated or not state or not self._is_simple(look, state):

@@ -143,7 +143,7 @@ class RedisClusterTransport(ClusterWorkflows):
         self._cluster = runner
         self._counted = {}
         self._keys_of: dict[str, Keys] = {}
-        self._looks = Peeks(self._at, clock)
+        self._peeks = Peeks(self._at, clock)
         self._indexed: set[str] = set()
         """Queues that this object has found in the index of queues or added to it."""
         self._queue_of: dict[str, str] = {}
@@ -216,7 +216,7 @@ class RedisClusterTransport(ClusterWorkflows):
     def _replies(self, calls: Sequence[ScriptCall], *, again: bool = False) -> list[Any]:
         return list(all_or_error(self._each(calls, again=again)))
 
-    def _each(self, requests: Sequence[Asked], *, again: bool = False, hasty: int = 0) -> list[Any]:
+    def _each(self, requests: Sequence[Asked], *, again: bool = False, optional: int = 0) -> list[Any]:
         """Return the replies, with errors in place of those that failed (cluster.py)."""
         makes = {
             request.home
@@ -224,12 +224,12 @@ class RedisClusterTransport(ClusterWorkflows):
             if isinstance(request, ScriptCall) and request.script.writes and request.script is not RESERVE
         }
         self._add_to_index(makes - self._indexed)
-        answers = self._cluster.each(requests, again=again, hasty=hasty)
+        replies = self._cluster.each(requests, again=again, optional=optional)
         begun: set[str] = set()
         woken: dict[str, int] = {}
-        for i, (request, answer) in enumerate(zip(requests, answers, strict=True)):
-            if isinstance(request, ScriptCall) and not isinstance(answer, Exception):
-                answers[i], count, new = answer
+        for i, (request, reply) in enumerate(zip(requests, replies, strict=True)):
+            if isinstance(request, ScriptCall) and not isinstance(reply, Exception):
+                replies[i], count, new = reply
                 if count:
                     woken[request.home] = count
                 if new:
@@ -238,7 +238,7 @@ class RedisClusterTransport(ClusterWorkflows):
             self._add_to_index(begun)
         if woken:
             self._push(woken)
-        return answers
+        return replies
 
     def _add_to_index(self, queues: set[str]) -> None:
         """Add queues to the index, before their first use and again if they have been deleted since."""
@@ -267,15 +267,15 @@ class RedisClusterTransport(ClusterWorkflows):
             self._call(PUBLISH, *records.batch([call.request[i] for i in part]), home=self._home(queue))
             for call, queue, part in parts
         ]
-        answers = iter(zip(parts, self._each(scripts, again=True), strict=True))
+        replies = iter(zip(parts, self._each(scripts, again=True), strict=True))
         for call in calls:
             found: dict[int, Receipt] = {}
             stored: list[str] = []
             errors: list[Exception] = []
-            for (_, queue, part), answer in (next(answers) for _ in _by_queue(call.request)):
+            for (_, queue, part), reply in (next(replies) for _ in _by_queue(call.request)):
                 try:
-                    all_or_error([answer])
-                    mine = receipts([call.request[i] for i in part], answer)
+                    all_or_error([reply])
+                    mine = receipts([call.request[i] for i in part], reply)
                 except TaskMQError as refusal:
                     errors.append(refusal)
                     continue
@@ -315,7 +315,7 @@ class RedisClusterTransport(ClusterWorkflows):
             reserve = msgspec.structs.replace(reserve, limit=self._claim_limit)
         looks = [self._look(reserve, queue, reserve.limit, alone=len(queues) == 1) for queue in queues]
         asked = _requests(looks)
-        replies = iter(self._each([*calls, *notes.values(), *asked], hasty=len(asked) if len(queues) > 1 else 0))
+        replies = iter(self._each([*calls, *notes.values(), *asked], optional=len(asked) if len(queues) > 1 else 0))
         answers = _spread(parts, map(accepted, all_or_error([*islice(replies, len(calls))])))
         self._deliver_read_notes(notes, [*islice(replies, len(notes))])
         try:
@@ -334,7 +334,7 @@ class RedisClusterTransport(ClusterWorkflows):
     def _look(self, params: Reserve, queue: str, n: int, *, alone: bool = False, simple: bool = True) -> Peek:
         """Return the first step of a claim: a peek at the queue, or the claim itself if it is the only queue."""
         if simple and not alone and params.takes_all:
-            look = self._looks.simple(self._home(queue), n)
+            look = self._peeks.simple(self._home(queue), n)
             if look is not None:
                 return look
         return Peek(queue, self._claim_call(params, queue, n, "" if alone else "peek"), 0)
@@ -349,13 +349,13 @@ class RedisClusterTransport(ClusterWorkflows):
         deliveries: list[Any] = []
         errors: list[Exception] = []
         batch = secrets.token_hex(6)  # shared by all queues, because reaping considers tasks claimed together
-        more, due, left, hasty = False, None, params.limit, True
+        more, due, left, optional = False, None, params.limit, True
         for _ in range(MAX_CLAIM_ROUNDS):
-            peeked, more, due, errors = self._read(params, looks, replies, left, hasty=hasty)
+            peeked, more, due, errors = self._read(params, looks, replies, left, optional=optional)
             picks = choose_from(peeked, left, runs=params.runs)
             queue_plans = plans(peeked, picks, left)
-            if not queue_plans and (any(look.lines for look in looks) or (errors and hasty)):
-                hasty = False  # nothing is ready: check the timers, and wait for nodes that did not reply
+            if not queue_plans and (any(look.lines for look in looks) or (errors and optional)):
+                optional = False  # nothing is ready: check the timers, and wait for nodes that did not reply
                 looks = [self._look(params, look.queue, left, simple=False) for look in looks]
                 replies = self._each(_requests(looks))
                 continue
@@ -368,7 +368,7 @@ class RedisClusterTransport(ClusterWorkflows):
             answers = {
                 name: reserved(claim) for name, claim in zip(queue_plans, claims, strict=True) if _is_answer(claim)
             }
-            more = more or any(answer.more for answer in answers.values())
+            more = more or any(reply.more for reply in answers.values())
             given = {name: iter(answers[name].deliveries if name in answers else ()) for name in queue_plans}
             found = [delivery for pick in picks if (delivery := next(given[pick.name], None)) is not None]
             deliveries += found
@@ -377,7 +377,7 @@ class RedisClusterTransport(ClusterWorkflows):
                 break
             looks = [self._look(params, look.queue, left) for look in looks]
             asked = _requests(looks)
-            replies = self._each(asked, hasty=len(asked) if hasty else 0)
+            replies = self._each(asked, optional=len(asked) if optional else 0)
         else:
             more = True
         if not deliveries:  # raising after a partial claim would strand those tasks until their leases expire
@@ -385,33 +385,33 @@ class RedisClusterTransport(ClusterWorkflows):
         return Reserved(deliveries=deliveries, more=more, next_due=None if deliveries else due)
 
     def _read(
-        self, params: Reserve, looks: Sequence[Peek], replies: Sequence[Any], n: int, *, hasty: bool
+        self, params: Reserve, looks: Sequence[Peek], replies: Sequence[Any], n: int, *, optional: bool
     ) -> tuple[list[Peeked], bool, int | None, list[Exception]]:
         """Return the peeked queues, whether they have more to process, the next due time, and any errors."""
         peeked: list[Peeked] = []
         errors: list[Exception] = []
         again: list[Peek] = []
         script_replies: list[Sequence[bytes]] = []
-        for look, answer in zip(looks, replies, strict=True):
-            if isinstance(answer, Exception):
-                errors.append(answer)
+        for look, reply in zip(looks, replies, strict=True):
+            if isinstance(reply, Exception):
+                errors.append(reply)
             elif not look.lines:
-                script_replies.append(answer)
-                peeked += self._looks.of_script(look.queue, answer)
-            elif (simple := self._looks.of_lines(look, answer, n)) is not None:
+                script_replies.append(reply)
+                peeked += self._peeks.of_script(look.queue, reply)
+            elif (simple := self._peeks.of_lines(look, reply, n)) is not None:
                 peeked.append(simple)
             else:
                 again.append(self._look(params, look.queue, n, simple=False))
         if again:
             asked = _requests(again)
-            for look, answer in zip(again, self._each(asked, hasty=len(asked) if hasty else 0), strict=True):
-                if isinstance(answer, Exception):
-                    errors.append(answer)
+            for look, reply in zip(again, self._each(asked, optional=len(asked) if optional else 0), strict=True):
+                if isinstance(reply, Exception):
+                    errors.append(reply)
                 else:
-                    script_replies.append(answer)
-                    peeked += self._looks.of_script(look.queue, answer)
-        dues = [int(answer[1]) for answer in script_replies if answer[1]]
-        more = any(answer[0] == b"1" for answer in script_replies)
+                    script_replies.append(reply)
+                    peeked += self._peeks.of_script(look.queue, reply)
+        dues = [int(reply[1]) for reply in script_replies if reply[1]]
+        more = any(reply[0] == b"1" for reply in script_replies)
         return peeked, more, min(dues, default=None), errors
 
     def _claimed(self, found: Reserved) -> Reserved:
@@ -480,39 +480,39 @@ class RedisClusterTransport(ClusterWorkflows):
             self._runner.commands(
                 [("SET", self._at(self._home(q)).of_queue("waiting", q), 1, "PX", WAITING_MS) for q in queues]
             )
-            answers = self._replies([self._call(HAS_WORK, *left, q, home=self._home(q)) for q in queues], again=True)
-            dues = [int(due) for _, due in answers if due]
-            return any(work for work, _ in answers), (min(dues) - self.now()) / 1e6 if dues else None
+            replies = self._replies([self._call(HAS_WORK, *left, q, home=self._home(q)) for q in queues], again=True)
+            dues = [int(due) for _, due in replies if due]
+            return any(work for work, _ in replies), (min(dues) - self.now()) / 1e6 if dues else None
 
-        return self._wakeup.wait(queues, params.timeout, look, choosy=bool(params.without))
+        return self._wakeup.wait(queues, params.timeout, look, filtered=bool(params.without))
 
     # ── operators ──
 
     def replay(self, task_ids: Sequence[str], queue: str | None = None) -> list[bool]:
         """Requeue dead letters with a new retry budget and a new position."""
-        answers: list[bool] = []
+        replies: list[bool] = []
         homes = self._homes_of(task_ids)
         for home, group in groupby(zip(homes, task_ids, strict=True), key=itemgetter(0)):
             ids = [task_id for _, task_id in group]
             if home is None:
-                answers += [False] * len(ids)
+                replies += [False] * len(ids)
             elif queue and queue != home:
-                answers += [self._move(task_id, home, queue) for task_id in ids]
+                replies += [self._move(task_id, home, queue) for task_id in ids]
             else:
                 reply = self._each_home(REPLAY, ("",), ids, 48)
-                answers += [
+                replies += [
                     self._move(task_id, home, home) if answer == 50 else answer == 49
                     for task_id, answer in zip(ids, reply, strict=True)
                 ]
         self._deliver_notes_in(task_ids)
-        return answers
+        return replies
 
     def _move(self, task_id: str, home: str, queue: str) -> bool:
         """Replay a dead letter into another queue, or continue an earlier move that was interrupted."""
-        answer = self._run(DEPART, home, task_id, self._home(queue), "", home=home, again=True)
-        if not answer:
+        reply = self._run(DEPART, home, task_id, self._home(queue), "", home=home, again=True)
+        if not reply:
             return False
-        target, record, log, life, end = answer
+        target, record, log, life, end = reply
         to = target.decode()
         arrived = self._run(ARRIVE, to, task_id, record, log, life, end, home=to, again=True)
         self._run(DEPART, home, task_id, "", life, home=home, again=True)

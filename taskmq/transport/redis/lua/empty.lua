@@ -5,9 +5,9 @@
 -- reply  the number cancelled
 
 if redis.call('EXISTS', K('state', ARGV[3])) == 0 then return 0 end
-local q, last, most = queue(ARGV[3]), tonumber(ARGV[4]), tonumber(ARGV[5])
-local entries, members, lines, ids = walk(sets_of_specs(q, 'line'), most, most), {}, {}, {}
-for _ = 1, most do
+local q, last, maximum = queue(ARGV[3]), tonumber(ARGV[4]), tonumber(ARGV[5])
+local entries, members, lines, ids = walk(sets_of_specs(q, 'line'), maximum, maximum), {}, {}, {}
+for _ = 1, maximum do
   local m, _, line = entries()
   if not m then break end
   local id, i = id_in(m), #ids + 1
@@ -15,15 +15,15 @@ for _ = 1, most do
 end
 ids = load_batch(ids)
 
-local n, done, till = 0, queue_set(q, 'done'), now + 7 * DAY
-local times = 'f' .. I(now) .. 'z' .. I(till)
+local n, done, until_us = 0, queue_set(q, 'done'), now + 7 * DAY
+local times = 'f' .. I(now) .. 'z' .. I(until_us)
 for i = 1, #ids do
   local id, m = ids[i], members[i]
   local text = not q.limited and raw[id] and as_text.cancelled(raw[id], times)
   if text then
     sets[#sets + 1], sets[#sets + 2] = H .. 't:' .. id, text
     zrem(lines[i], m)
-    zadd(done, id, till)
+    zadd(done, id, until_us)
     count(q, 'r' .. priority_in(m), -1)
     count(q, 'h' .. idle.digits(spec_in(m)), -1)
     n = n + 1

@@ -6,14 +6,14 @@
 
 local key = H .. 'lock:' .. ARGV[4]
 local held = redis.call('GET', key)
-local till, owner
-if held then till, owner = match(held, '^(%d+)\n(.*)$') end
+local until_us, owner
+if held then until_us, owner = match(held, '^(%d+)\n(.*)$') end
 if ARGV[3] == 'unlock' then
   if owner == ARGV[5] then write('DEL', key) end
   send()
   return 1
 end
-if held and owner ~= ARGV[5] and tonumber(till) > now then return 0 end
+if held and owner ~= ARGV[5] and tonumber(until_us) > now then return 0 end
 write('SET', key, I(now + ARGV[6]) .. '\n' .. ARGV[5])
 send()
 return 1

@@ -34,17 +34,17 @@ local function process_timers(names)
     if q.due and q.due <= now then due[#due + 1] = q end
   end
   for i = 1, #due do
-    local q, most = due[i], math.ceil(left / (#due - i + 1))
+    local q, maximum = due[i], math.ceil(left / (#due - i + 1))
     if left == 0 then
       more = true
       break
     end
-    local promoted, more_due = promote(q, most)
-    local reaped, more_ended = reap(q, most)
-    local expired, more_late = expire(q, most)
+    local promoted, more_due = promote(q, maximum)
+    local reaped, more_ended = reap(q, maximum)
+    local expired, more_late = expire(q, maximum)
     look_again(q)
     left = max(0, left - max(promoted, reaped, expired))
-    more = more or more_due or more_ended or reaped >= most
+    more = more or more_due or more_ended or reaped >= maximum
     skip_claim = skip_claim or more_late
   end
   for i = 1, #names do release_missed_slots(Q[names[i]]) end

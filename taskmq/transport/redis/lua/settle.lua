@@ -112,13 +112,13 @@ end
 
 -- @body
 
-local at, names, ids, agos, ats, n = 4 + ARGV[3], {}, {}, {}, {}, 0
+local at, names, ids, start_ages, ats, n = 4 + ARGV[3], {}, {}, {}, {}, 0
 for i = 4, at - 1 do names[i - 3] = ARGV[i] end
 load_queues(names)
 while ARGV[at] do
   for id, ago in gmatch(ARGV[at + 1], pattern.ID_AND_AGO) do
     n = n + 1
-    ids[n], agos[n], ats[n] = id, ago, at
+    ids[n], start_ages[n], ats[n] = id, ago, at
   end
   at = at + 2 + ARGUMENTS[sub(ARGV[at], 1, 1)]
 end
@@ -133,7 +133,7 @@ if flows then load_partitions_of(ids) end
 
 local out = {}
 for i = 1, n do
-  local id, ago, first = ids[i], agos[i], ats[i]
+  local id, ago, first = ids[i], start_ages[i], ats[i]
   local kind, _, epoch = match(ARGV[first], pattern.KIND_QUEUE_EPOCH)
   if (kind == 'A' or kind == 'a') and ack_as_text(id, epoch, ago, kind == 'a' and ARGV[first + 2] or nil) then
     out[i] = '1'

@@ -64,8 +64,8 @@ end
 
 -- ── tasks that the next claim would make ready: QueueRecord.overdue in memory/records.py ──
 
-local function overdue(what, most)
-  return redis.call('ZRANGEBYSCORE', K(what, name), '-inf', upto, 'WITHSCORES', 'LIMIT', 0, most)
+local function overdue(what, maximum)
+  return redis.call('ZRANGEBYSCORE', K(what, name), '-inf', upto, 'WITHSCORES', 'LIMIT', 0, maximum)
 end
 local function waits_since(priority, at) oldest[priority] = min(tonumber(at), oldest[priority] or now) end
 local first, retry = overdue('delayed', 1), overdue('retries', 1)

@@ -33,14 +33,14 @@ end
 -- @body
 
 if redis.call('EXISTS', K('state', ARGV[3])) == 0 then return {0, 0, 0, 0, 0} end -- indexed but never used
-local q, most = queue(ARGV[3]), min(BATCH, tonumber(ARGV[4]))
-local promoted, more = promote(q, most)
-local reaped, more_ended = reap(q, most)
-local expired, more_late = expire(q, most)
+local q, maximum = queue(ARGV[3]), min(BATCH, tonumber(ARGV[4]))
+local promoted, more = promote(q, maximum)
+local reaped, more_ended = reap(q, maximum)
+local expired, more_late = expire(q, maximum)
 finish_operation(q)
 
-local done, ids = walk({queue_set(q, 'done')}, 1, most), {}
-while #ids < most do
+local done, ids = walk({queue_set(q, 'done')}, 1, maximum), {}
+while #ids < maximum do
   local id, at = done()
   if not id or at > now then break end
   ids[#ids + 1] = id
@@ -51,17 +51,17 @@ for i = 1, #ids do
   local t = task(ids[i])
   if t and not t.deleted then delete(q, t) else zrem(queue_set(q, 'done'), ids[i]) end
 end
-local ended = walk({queue_set(q, 'keys')}, 1, most)
-for _ = 1, most do
+local ended = walk({queue_set(q, 'keys')}, 1, maximum)
+for _ = 1, maximum do
   local key, at = ended()
   if not key or at > now then break end
   zrem(queue_set(q, 'keys'), key)
   write('DEL', task_key.name(q.name, key))
 end
 
-if q.limited then limits.forget(most) end
+if q.limited then limits.forget(maximum) end
 if home then
-  local moved = redis.call('ZRANGEBYSCORE', H .. 'moved', '-inf', I(now), 'LIMIT', '0', I(most))
+  local moved = redis.call('ZRANGEBYSCORE', H .. 'moved', '-inf', I(now), 'LIMIT', '0', I(maximum))
   for i = 1, #moved do
     write('DEL', H .. 'moved:' .. moved[i])
     write('ZREM', H .. 'moved', moved[i])
@@ -69,5 +69,5 @@ if home then
 end
 if q.v > 2 ^ 48 and q.aging == 0 then turn_back(q) end
 commit()
-more = more or more_ended or reaped >= most or more_late or more_done or #ids == BATCH
+more = more or more_ended or reaped >= maximum or more_late or more_done or #ids == BATCH
 return {promoted, reaped, expired, #ids, more and 1 or 0}

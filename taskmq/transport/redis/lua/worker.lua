@@ -17,10 +17,10 @@ if ARGV[3] == 'forget' then
 end
 local rows, out = redis.call('HGETALL', key), {}
 for i = 1, #rows, 2 do
-  local till, seen, row = match(rows[i + 1], '^(%d+),(%d+)\n(.*)$')
-  if tonumber(till) > now then
+  local until_us, seen, row = match(rows[i + 1], '^(%d+),(%d+)\n(.*)$')
+  if tonumber(until_us) > now then
     out[#out + 1], out[#out + 2] = seen, row
-  elseif tonumber(till) < now - 86400000000 then
+  elseif tonumber(until_us) < now - 86400000000 then
     write('HDEL', key, rows[i])
   end
 end

@@ -71,12 +71,12 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
         self.settings = settings
         self.driver = settings.driver
         self.error = self.driver.error
-        self._lookout = FailoverDetector(self._is_silent)
+        self._failover_detector = FailoverDetector(self._is_silent)
         super().__init__(settings.where, namespace, settings.pool, settings.pool_timeout, settings.answer, clock)
 
     def _connect(self) -> MysqlConnection:
         connection = connect(self.settings, self.settings.answer)
-        self.driver.watch(connection, self._lookout)
+        self.driver.watch(connection, self._failover_detector)
         return connection
 
     def _is_silent(self) -> bool:

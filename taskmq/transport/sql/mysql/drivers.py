@@ -120,8 +120,8 @@ class Driver(Protocol):
         """Change the read timeout, if the driver allows it."""
         ...
 
-    def watch(self, connection: Any, lookout: FailoverDetector) -> None:
-        """Consult ``lookout`` while a response is overdue, if the driver allows it."""
+    def watch(self, connection: Any, detector: FailoverDetector) -> None:
+        """Consult ``detector`` while a response is overdue, if the driver allows it."""
         ...
 
     def socket(self, connection: Any) -> int:
@@ -140,10 +140,10 @@ class Driver(Protocol):
 class _ProbingReader(io.RawIOBase):
     """A socket reader for PyMySQL that probes for a failover at each socket timeout, for up to ``limit`` seconds."""
 
-    def __init__(self, line: socket.socket, limit: float, lookout: FailoverDetector) -> None:
+    def __init__(self, line: socket.socket, limit: float, detector: FailoverDetector) -> None:
         self._line = line
         self.limit = limit
-        self._lookout = lookout
+        self._failover_detector = detector
 
     def readable(self) -> bool:
         return True
@@ -154,7 +154,7 @@ class _ProbingReader(io.RawIOBase):
             try:
                 return self._line.recv_into(buffer)
             except TimeoutError as error:  # an errno means that the operating system gave up
-                if error.errno or monotonic() - began >= self.limit or self._lookout.gone(began):
+                if error.errno or monotonic() - began >= self.limit or self._failover_detector.gone(began):
                     raise
 
 
@@ -246,11 +246,11 @@ class PyMysql:
             reader.limit, answer = answer, min(answer, PROBE_INTERVAL)
         connection._read_timeout = answer
 
-    def watch(self, connection: Any, lookout: FailoverDetector) -> None:
+    def watch(self, connection: Any, detector: FailoverDetector) -> None:
         """Install the probing reader, for TCP only. A Unix socket is closed when its server exits."""
         if not connection.unix_socket:
             connection._rfile.close()
-            connection._rfile = io.BufferedReader(_ProbingReader(connection._sock, connection._read_timeout, lookout))
+            connection._rfile = io.BufferedReader(_ProbingReader(connection._sock, connection._read_timeout, detector))
 
     def socket(self, connection: Any) -> int:
         """Return the file descriptor of the connection's socket."""
@@ -330,7 +330,7 @@ class MysqlClient:
     def allow(self, connection: Any, answer: float) -> None:
         """Do nothing, because the timeout is fixed when the connection is opened."""
 
-    def watch(self, connection: Any, lookout: FailoverDetector) -> None:
+    def watch(self, connection: Any, detector: FailoverDetector) -> None:
         """Do nothing, because the driver waits inside its C library."""
 
     def socket(self, connection: Any) -> int:

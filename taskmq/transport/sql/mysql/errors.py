@@ -43,12 +43,12 @@ def is_retryable(error: BaseException) -> bool:
 
 
 @contextmanager
-def map_errors(kind: type[Exception], say: Callable[[Exception], TaskMQError] | None = None) -> Iterator[None]:
+def map_errors(kind: type[Exception], translator: Callable[[Exception], TaskMQError] | None = None) -> Iterator[None]:
     """Convert this driver's errors to taskmq errors, and let other exceptions propagate."""
     try:
         yield
     except kind as error:
-        raise (say or translate)(error) from error
+        raise (translator or translate)(error) from error
 
 
 def translate_for_caller(error: Exception) -> TaskMQError:

@@ -44,6 +44,6 @@ class MysqlRanker(ShortlistRanker):
     def __init__(self, namespace: str) -> None:
         super().__init__(DIALECT, namespace, STATEMENTS)
 
-    def _front(self, query: Query, known: SubscriptionIds, guess: Guess, most: int) -> list[Rank]:
-        rows = self._query(query, FRONT, **known.bounds, marks=guess.band.marks, top=guess.top, most=most)
+    def _front(self, query: Query, known: SubscriptionIds, guess: Guess, maximum: int) -> list[Rank]:
+        rows = self._query(query, FRONT, **known.bounds, marks=guess.band.marks, top=guess.top, most=maximum)
         return [*map(Rank._make, rows)]

@@ -171,7 +171,7 @@ class ServerEngine(ABC, Generic[C]):
 
     def _open_pools(self) -> None:
         self._pid = os.getpid()
-        self._writers, self._vital, self._readers = (
+        self._writers, self._renewers, self._readers = (
             Pool(self._connect, self._usable, self._answers, size, self._pool_timeout)
             for size in (self._size, 1, READERS)
         )
@@ -181,12 +181,12 @@ class ServerEngine(ABC, Generic[C]):
         self._check()
         other = copy(self)
         other.namespace, other._waiters, other._ranker = namespace, Waiters(), self._new_ranker(namespace)
-        other._writers, other._vital, other._readers = (pool.share() for pool in self._pools())
+        other._writers, other._renewers, other._readers = (pool.share() for pool in self._pools())
         other._take_channel()
         return other
 
     def _pools(self) -> tuple[Pool[C], ...]:
-        return self._writers, self._vital, self._readers
+        return self._writers, self._renewers, self._readers
 
     def _check(self) -> None:
         if self._closed:
@@ -239,9 +239,9 @@ class ServerEngine(ABC, Generic[C]):
 
     # ── work ──
 
-    def write(self, work: Callable[[Session], T], *, vital: bool = False, long: bool = False) -> T:
+    def write(self, work: Callable[[Session], T], *, renewal: bool = False, long: bool = False) -> T:
         self._check()
-        pool = self._vital if vital else self._writers
+        pool = self._renewers if renewal else self._writers
         end = time.monotonic() + self._pool_timeout
         for attempt in range(MAX_ATTEMPTS):
             try:
@@ -316,13 +316,13 @@ class ServerEngine(ABC, Generic[C]):
         """Wake this process's waiters."""
         self._waiters.signal(queues)
 
-    def rank_queues(self, queues: Sequence[str], most: int, now: int, *, sure: bool) -> Found:
+    def rank_queues(self, queues: Sequence[str], maximum: int, now: int, *, sure: bool) -> Found:
 
         def look(connection: C) -> Found:
             query = partial(self._rows, connection)
             if sure:
-                return self._ranker.first(query, queues, most, now)
-            return self._ranker.rank(query, queues, most, sure=False)
+                return self._ranker.first(query, queues, maximum, now)
+            return self._ranker.rank(query, queues, maximum, sure=False)
 
         return self._look(look)
 

@@ -69,10 +69,10 @@ class Rank(NamedTuple):
 
 
 class _Band(NamedTuple):
-    """The queues assumed to be empty at a priority level (``away``), also packed as query parameters."""
+    """The queues assumed to be empty at a priority level (``assumed_empty``), also packed as query parameters."""
 
     priority: int
-    away: frozenset[int]
+    assumed_empty: frozenset[int]
     marks: str
     given: dict[str, str]
 
@@ -102,27 +102,27 @@ class ShortlistRanker(QueueRanker, ABC):
         """The number of rankings to run without a shortlist after one failed on first use."""
 
     @abstractmethod
-    def _front(self, query: Query, known: SubscriptionIds, guess: Guess, most: int) -> list[Rank]:
-        """Return the first ``most`` queue rows in shortlist order.
+    def _front(self, query: Query, known: SubscriptionIds, guess: Guess, maximum: int) -> list[Rank]:
+        """Return the first ``maximum`` queue rows in shortlist order.
 
         Queues with limits come first. They are followed by the level's unpaused queues: those above the guessed top by
         descending service, and then the others in serving order under that top.
         """
 
-    def first(self, query: Query, names: Sequence[str], most: int, now: int) -> Found:
-        """Like ``rank``, but if ``most`` queues have work, timers that are not due at ``now`` may be omitted."""
+    def first(self, query: Query, names: Sequence[str], maximum: int, now: int) -> Found:
+        """Like ``rank``, but if ``maximum`` queues have work, timers that are not due at ``now`` may be omitted."""
         known = self._numbers(query, names)
         guess = self._guesses.get(known)
-        if guess is not None and (some := self._shortlist(query, known, guess, most, now)) is not None:
+        if guess is not None and (some := self._shortlist(query, known, guess, maximum, now)) is not None:
             return some
         if guess is not None and not guess.has_held:
             self._rests[known] = RANKINGS_WITHOUT_SCAN
         self._guesses.pop(known, None)
-        some = self.rank(query, names, most, sure=True)
+        some = self.rank(query, names, maximum, sure=True)
         known = self._numbers(query, names)
         if rest := self._rests.get(known):
             self._rests[known] = rest - 1
-        elif len(some.first) == most and known.examined_many:
+        elif len(some.first) == maximum and known.examined_many:
             if guess := self._first_guess(query, known, some.first[-1]):
                 self._guesses[known] = guess
             else:
@@ -140,25 +140,25 @@ class ShortlistRanker(QueueRanker, ABC):
         empty = _Band(last.band, frozenset(), NOT_SUBSCRIBED * _span(known), {})
         return Guess(self._regroup(known, empty, frozenset(known.queues)), last.top, spare=unsure + EXTRA_ROWS)
 
-    def _shortlist(self, query: Query, known: SubscriptionIds, guess: Guess, most: int, now: int) -> Found | None:
+    def _shortlist(self, query: Query, known: SubscriptionIds, guess: Guess, maximum: int, now: int) -> Found | None:
         """Return the ranking of the relevant queues, or None if all queues must be examined."""
         above = range(MAX_PRIORITY - guess.band.priority)
         changes = self._query(query, self._statements.changes, **known.bounds, now=now, heads=above)
         due = {queue: count for kind, queue, count, _ in changes if kind == "due"}
         if self._caught_up(query, known, newest_of(changes)) is not known or sum(due.values()) >= MAX_DUE:
             return None
-        urgent = self._urgent(query, known, above, most) if any(row[0] == "urgent" for row in changes) else set()
+        urgent = self._urgent(query, known, above, maximum) if any(row[0] == "urgent" for row in changes) else set()
         if urgent is None:
             return None
         guess = replace(guess, band=self._with_arrivals(query, known, guess.band))
         for _ in range(TRIES):
-            some, guess = self._try(query, known, guess, urgent, known.queues.keys() & due, most)
+            some, guess = self._try(query, known, guess, urgent, known.queues.keys() & due, maximum)
             if some is not None:
                 self._guesses[known] = replace(guess, has_held=True)
-                return some if len(some.first) == most else None
+                return some if len(some.first) == maximum else None
         return None
 
-    def _urgent(self, query: Query, known: SubscriptionIds, above: range, most: int) -> set[int] | None:
+    def _urgent(self, query: Query, known: SubscriptionIds, above: range, maximum: int) -> set[int] | None:
         """Return the queues with tasks whose sort keys begin with a value in ``above``, or None if too many."""
         seen: set[int] = set()
         pages = [(above, known.bounds)]
@@ -166,7 +166,7 @@ class ShortlistRanker(QueueRanker, ABC):
             heads, bounds = pages.pop()
             rows = sorted(map(tuple, self._query(query, self._statements.urgent, **bounds, heads=heads)))
             seen |= known.queues.keys() & {queue for _, queue, _ in rows}
-            if len(seen) > most + PAGE:
+            if len(seen) > maximum + PAGE:
                 break
             if sum(count for _, _, count in rows) == PAGE:
                 head, queue, _ = rows[-1]
@@ -179,27 +179,27 @@ class ShortlistRanker(QueueRanker, ABC):
 
     def _with_arrivals(self, query: Query, known: SubscriptionIds, band: _Band) -> _Band:
         """Return the level, updated for queues that were assumed empty and now have tasks in it."""
-        if not band.away:
+        if not band.assumed_empty:
             return band
         statement = self._statements.arrivals if band.priority else self._statements.any_arrivals
         rows = self._query(query, statement, **known.bounds, **band.given, head=MAX_PRIORITY - band.priority)
-        return self._regroup(known, band, band.away - {known.handlers[-n] if n < 0 else n for (n,) in rows})
+        return self._regroup(known, band, band.assumed_empty - {known.handlers[-n] if n < 0 else n for (n,) in rows})
 
-    def _regroup(self, known: SubscriptionIds, band: _Band, away: frozenset[int]) -> _Band:
-        if away == band.away:
+    def _regroup(self, known: SubscriptionIds, band: _Band, assumed_empty: frozenset[int]) -> _Band:
+        if assumed_empty == band.assumed_empty:
             return band
         marks, first = bytearray(band.marks, "ascii"), known.bounds["queue_id_above"] + 1
-        for queue in away ^ band.away:
-            marks[queue - first] = ord(NOT_IN_BAND if queue in away else IN_BAND)
-        lanes = [-handler for queue in away for handler in known.queues[queue]]
-        given = {"queues": self._dialect.pack_given(away), "lanes": self._dialect.pack_given(lanes)}
-        return _Band(band.priority, away, marks.decode(), given)
+        for queue in assumed_empty ^ band.assumed_empty:
+            marks[queue - first] = ord(NOT_IN_BAND if queue in assumed_empty else IN_BAND)
+        lanes = [-handler for queue in assumed_empty for handler in known.queues[queue]]
+        given = {"queues": self._dialect.pack_given(assumed_empty), "lanes": self._dialect.pack_given(lanes)}
+        return _Band(band.priority, assumed_empty, marks.decode(), given)
 
     def _try(
-        self, query: Query, known: SubscriptionIds, guess: Guess, urgent: set[int], due: set[int], most: int
+        self, query: Query, known: SubscriptionIds, guess: Guess, urgent: set[int], due: set[int], maximum: int
     ) -> tuple[Found | None, Guess]:
         """Return the ranking at and above the level, or None if the guess was too far off, and a better guess."""
-        band, wanted = guess.band, most + guess.spare
+        band, wanted = guess.band, maximum + guess.spare
         read = self._front(query, known, guess, wanted)
         front = {queue.name: queue for queue in read}
         listed = urgent.union(due, guess.leader, (queue.number for queue in front.values()))
@@ -211,9 +211,9 @@ class ShortlistRanker(QueueRanker, ABC):
             for row in rows
             if row.is_line and row.band >= band.priority
         )
-        some = found(ranks, [row for row in rows if not row.is_line], most)
+        some = found(ranks, [row for row in rows if not row.is_line], maximum)
         better = self._corrected(known, guess, read, ranks)
-        if len(read) < wanted or (len(some.first) == most and _is_conclusive(some.first[-1], read[-1], guess)):
+        if len(read) < wanted or (len(some.first) == maximum and _is_conclusive(some.first[-1], read[-1], guess)):
             return some, better
         return None, replace(better, spare=GROWTH * better.spare)
 
@@ -223,7 +223,7 @@ class ShortlistRanker(QueueRanker, ABC):
         """Return an updated guess, given the rows read and the ready lists found."""
         band, busy = guess.band, {rank.name for rank in ranks}
         if gone := {queue.number for queue in read if queue.sure and queue.name not in busy}:
-            band = self._regroup(known, band, band.away | gone)
+            band = self._regroup(known, band, band.assumed_empty | gone)
         spare = len(gone) + sum(not queue.sure for queue in read) + EXTRA_ROWS
         for rank in reversed(ranks):
             if rank.band == band.priority and rank.service == rank.top:

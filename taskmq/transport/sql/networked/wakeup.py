@@ -56,24 +56,24 @@ class Waiters:
 
     def wait(
         self,
-        look: Callable[[], int],
+        poll: Callable[[], int],
         queues: Collection[str],
         timeout: float,
         now: Callable[[], int],
         pause: Callable[[], float],
     ) -> bool:
-        """Call ``look`` immediately, on each notification, at the due time that it returned, and every ``pause``.
+        """Call ``poll`` immediately, on each notification, at the due time that it returned, and every ``pause``.
 
-        ``look`` returns FOUND, the next due time, or NEVER. Returns False on timeout or after ``wake``.
+        ``poll`` returns FOUND, the next due time, or NEVER. Returns False on timeout or after ``wake``.
         """
 
         def seconds(due: int) -> float:
             return pause() if due == NEVER else min(pause(), (due - now()) / 1e6)
 
-        return self._until(look, queues, timeout, seconds)
+        return self._until(poll, queues, timeout, seconds)
 
-    def watch(self, look: Callable[[], bool], timeout: float) -> bool:
-        """Call ``look`` immediately and then at growing intervals, until it returns True or the timeout expires."""
+    def watch(self, poll: Callable[[], bool], timeout: float) -> bool:
+        """Call ``poll`` immediately and then at growing intervals, until it returns True or the timeout expires."""
         step = MIN_WATCH_INTERVAL / 2
 
         def seconds(_: int) -> float:
@@ -81,11 +81,11 @@ class Waiters:
             step = min(MAX_WATCH_INTERVAL, 2 * step)
             return step
 
-        return self._until(lambda: FOUND if look() else NEVER, None, timeout, seconds)
+        return self._until(lambda: FOUND if poll() else NEVER, None, timeout, seconds)
 
     def _until(
         self,
-        look: Callable[[], int],
+        poll: Callable[[], int],
         queues: Collection[str] | None,
         timeout: float,
         seconds: Callable[[int], float],
@@ -96,7 +96,7 @@ class Waiters:
         self._sleepers.add(sleeper)  # before the first poll, so that no notification is missed
         try:
             while True:
-                due = look()
+                due = poll()
                 if due == FOUND:
                     return True
                 left = end - time.monotonic()

@@ -134,18 +134,18 @@ def drop(
     endings = Endings(session, now, [queue_state])
     queue_state.load_ids(sorted({task.lane for task in tasks}))
     queue_state.limits.load(task.limit for task in tasks)
-    reheaded = {}
+    changed_heads = {}
     for task in tasks:
         if task.lane:
             partition = queue_state.lane(task.lane)
             _remove_waiting(queue_state, partition, task)
-            reheaded[partition.flow_id] = partition
+            changed_heads[partition.flow_id] = partition
         else:
             queue_state.count(task.handler_id, task.priority, out=COUNT_SCHEDULED)
         endings.finish(task, state, reason=reason, error=error)
     endings.flush()
     queue_state.reread_heads(
-        [partition for partition in reheaded.values() if not (partition.ordered and partition.n_run)]
+        [partition for partition in changed_heads.values() if not (partition.ordered and partition.n_run)]
     )
 
 

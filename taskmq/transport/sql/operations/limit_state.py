@@ -70,9 +70,9 @@ class LimitState:
         self._dirty.add(limit.key)
         return self.peek(limit)
 
-    def open(self, queue_id: int, most: int) -> int:
-        """Credit newly available tokens to at most ``most`` parked lists of this queue. Return the list count."""
-        opening = self._session.opening(queue_id, self._session.now(), most)
+    def open(self, queue_id: int, maximum: int) -> int:
+        """Credit newly available tokens to at most ``maximum`` parked lists of this queue. Return the list count."""
+        opening = self._session.opening(queue_id, self._session.now(), maximum)
         self.load(limit for _, limit in opening)
         for handler_id, limit in opening:
             self.change(limit).open(handler_id, limit)

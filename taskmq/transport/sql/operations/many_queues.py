@@ -59,15 +59,15 @@ class ExtraQueues:
 
 def opening(engine: Engine, claim: Reserve, settled: Collection[str], now: int, spare: int) -> QueueSelection:
     """Choose the queues to open. ``settled`` are the queues with tasks being settled in the same transaction."""
-    most = claim.limit + spare
-    found = engine.rank_queues(claim.queues, most + 1, now, sure=claim.takes_all)
+    maximum = claim.limit + spare
+    found = engine.rank_queues(claim.queues, maximum + 1, now, sure=claim.takes_all)
     late = any(expiry <= now for _, _, expiry in found.others)
     if any(rank.is_uncertain(found.leaders.get(rank.band, 0.0), late) for rank in found.first):
         found = engine.rank_queues(claim.queues, 0, now, sure=False)
     names = {name for name, moment, expiry in found.others if min(moment, expiry) <= now}
     if settled:
         names.update(set(settled).intersection(claim.queues))
-    names.update(rank.name for rank in found.first[:most])
-    unopened = found.first[most] if len(found.first) > most else None
+    names.update(rank.name for rank in found.first[:maximum])
+    unopened = found.first[maximum] if len(found.first) > maximum else None
     later = [moment for name, moment, _ in found.others if moment < NEVER and name not in names]
     return QueueSelection(msgspec.structs.replace(claim, queues=sorted(names)), unopened, min(later, default=None))

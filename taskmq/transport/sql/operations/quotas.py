@@ -61,28 +61,28 @@ class Quota:
             self.take(count, now)
 
 
-def of_submits(session: Session, heeded: Collection[str]) -> Quota | None:
+def of_submits(session: Session, enforced: Collection[str]) -> Quota | None:
     """Lock and return the submit quotas, or None if there are none."""
-    return _locked(session, heeded, SUBMITS, COUNT_QUEUED)
+    return _locked(session, enforced, SUBMITS, COUNT_QUEUED)
 
 
-def of_starts(session: Session, heeded: Collection[str]) -> Quota | None:
+def of_starts(session: Session, enforced: Collection[str]) -> Quota | None:
     """Lock and return the start quotas, or None if there are none."""
-    return _locked(session, heeded, STARTS, (COUNT_RUNNING,))
+    return _locked(session, enforced, STARTS, (COUNT_RUNNING,))
 
 
-def _locked(session: Session, heeded: Collection[str], names: Sequence[str], kinds: Sequence[int]) -> Quota | None:
-    wanted = [name for name in names if name in heeded]
+def _locked(session: Session, enforced: Collection[str], names: Sequence[str], kinds: Sequence[int]) -> Quota | None:
+    wanted = [name for name in names if name in enforced]
     rows = session.lock_quotas(wanted) if wanted else ()
     return Quota(session, rows, kinds) if rows else None
 
 
 def _quota_error(allowance: Allowance, count: int, now: int) -> QuotaReached:
-    most, rate = allowance.most, allowance.rate
-    if most is not None and allowance.current + count > most:
-        message = f"the application has {counted(allowance.current, 'task')} waiting and may have {most:,}"
+    maximum, rate = allowance.most, allowance.rate
+    if maximum is not None and allowance.current + count > maximum:
+        message = f"the application has {counted(allowance.current, 'task')} waiting and may have {maximum:,}"
         return QuotaReached(
-            f"{message}: no room for {count:,} more", "max_queued", most, count, current=allowance.current
+            f"{message}: no room for {count:,} more", "max_queued", maximum, count, current=allowance.current
         )
     assert rate is not None
     burst, wait = key_rate.burst(rate), key_rate.room_at(rate, allowance.booked, count) - now

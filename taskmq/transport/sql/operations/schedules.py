@@ -18,9 +18,9 @@ if TYPE_CHECKING:
     from taskmq.transport.sql.session import Session
 
 
-def write_schedules(session: Session, writes: Sequence[WriteSchedule], heeded: Collection[str] = ()) -> list[bool]:
-    """Apply the writes whose revision still matches, and enqueue their messages within the ``heeded`` quotas."""
-    quota = of_submits(session, heeded) if any(write.messages for write in writes) else None
+def write_schedules(session: Session, writes: Sequence[WriteSchedule], enforced: Collection[str] = ()) -> list[bool]:
+    """Apply the writes whose revision still matches, and enqueue their messages within the ``enforced`` quotas."""
+    quota = of_submits(session, enforced) if any(write.messages for write in writes) else None
     stored = session.lock_schedules(sorted(write.name for write in writes))
     new = {write.name: write.row for write in writes if write.seen is None and write.row and write.name not in stored}
     for added_row in new.values():
@@ -49,11 +49,11 @@ class SqlSchedules:
     """``Scheduling`` over the table."""
 
     _engine: Engine
-    _heeded: Collection[str]
+    _enforced: Collection[str]
 
     def write_schedules(self, writes: Sequence[WriteSchedule]) -> list[bool]:
         """Apply the writes whose revision still matches, and enqueue their messages."""
-        done = self._engine.write(lambda session: write_schedules(session, writes, self._heeded))
+        done = self._engine.write(lambda session: write_schedules(session, writes, self._enforced))
         queues = {message.queue for write in writes for message in write.messages}
         if queues:
             self._engine.signal(queues)

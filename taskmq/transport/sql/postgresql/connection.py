@@ -71,7 +71,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
                 f"set_config('{name}', '{value}', true)" for name, value in {**PLANS, **settings.limits()}.items()
             )
             self._begin.append(f"SELECT {values}")
-        self._lookout: FailoverDetector | None = None
+        self._failover_detector: FailoverDetector | None = None
         self._notifier: Notifier | None = None
         self._listener: Listener | None = None
         super().__init__(settings.where, namespace, settings.pool, settings.pool_timeout, settings.answer, clock)
@@ -91,8 +91,10 @@ class PgEngine(ServerEngine[PipelineConnection]):
         if self.settings.several and address:
             connection.exchanger.gone = lambda _: self._gone((host, port), (address, port))
         elif address:  # probe by name, which may resolve elsewhere after a failover
-            self._lookout = self._lookout or FailoverDetector(partial(is_silent, (host, port), PROBE_TIMEOUT))
-            connection.exchanger.gone = self._lookout.gone
+            self._failover_detector = self._failover_detector or FailoverDetector(
+                partial(is_silent, (host, port), PROBE_TIMEOUT)
+            )
+            connection.exchanger.gone = self._failover_detector.gone
         return connection
 
     def _gone(self, host: tuple[str, int], address: tuple[str, int]) -> bool:

@@ -45,12 +45,12 @@ def lost(error: psycopg.Error) -> bool:
 
 
 @contextmanager
-def map_errors(say: Callable[[psycopg.Error], TaskMQError] | None = None) -> Iterator[None]:
+def map_errors(translator: Callable[[psycopg.Error], TaskMQError] | None = None) -> Iterator[None]:
     """Convert driver errors to taskmq errors, and let other exceptions propagate."""
     try:
         yield
     except psycopg.Error as error:
-        raise (say or translate)(error) from error
+        raise (translator or translate)(error) from error
 
 
 def translate_for_caller(error: psycopg.Error) -> TaskMQError:

@@ -78,12 +78,16 @@ class _Mirror:
                 insort(order, queue)
         self.horizon = horizon
 
-    def front(self, guess: Guess, most: int) -> list[Rank]:
-        """Return the first ``most`` queues in the order that the base class's ``_front`` describes."""
-        order, away = self.order, guess.band.away
+    def front(self, guess: Guess, maximum: int) -> list[Rank]:
+        """Return the first ``maximum`` queues in the order that the base class's ``_front`` describes."""
+        order, assumed_empty = self.order, guess.band.assumed_empty
         floor, top = (bisect_right(order, service, key=_SERVICE) for service in (guess.top - CATCH_UP, guess.top))
         ordered = chain(reversed(order[top:]), sorted(order[:floor], key=_NAME), islice(order, floor, top))
-        return [*islice(chain(self.unsure.values(), (queue for queue in ordered if queue.number not in away)), most)]
+        return [
+            *islice(
+                chain(self.unsure.values(), (queue for queue in ordered if queue.number not in assumed_empty)), maximum
+            )
+        ]
 
 
 class PgRanker(ShortlistRanker):
@@ -93,12 +97,12 @@ class PgRanker(ShortlistRanker):
         super().__init__(DIALECT, namespace, STATEMENTS)
         self._mirrors: WeakKeyDictionary[SubscriptionIds, list[_Mirror]] = WeakKeyDictionary()
 
-    def _front(self, query: Query, known: SubscriptionIds, guess: Guess, most: int) -> list[Rank]:
+    def _front(self, query: Query, known: SubscriptionIds, guess: Guess, maximum: int) -> list[Rank]:
         free, mirror = self._mirrors.setdefault(known, []), None
         with suppress(IndexError):
             mirror = free.pop()
         mirror = self._refreshed(query, known, guess.band.marks, mirror)
-        front = mirror.front(guess, most)
+        front = mirror.front(guess, maximum)
         free.append(mirror)
         return front
 

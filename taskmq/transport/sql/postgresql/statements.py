@@ -263,8 +263,8 @@ GONE = (*KEPT, "started_at", "attempts", "attempt_log")
 
 def _into_history(struct: type[msgspec.Struct], values: str, kept: str) -> str:
     """Return a statement that moves tasks to the history."""
-    brought = struct.__struct_fields__[1:]
-    gone = f"{columns(*GONE, prefix='t.')}, {', '.join(f'r.{name} AS r_{name}' for name in brought)}"
+    updated = struct.__struct_fields__[1:]
+    gone = f"{columns(*GONE, prefix='t.')}, {', '.join(f'r.{name} AS r_{name}' for name in updated)}"
     return f"""
 {given_tasks(records(struct))},
   d AS (DELETE FROM taskmq_tasks t USING r WHERE t.ctid=r.place RETURNING {gone})

@@ -124,7 +124,7 @@ class SqliteEngine:
         other._session = SqliteSession(self._connection, namespace, self.clock)
         return other
 
-    def write(self, work: Callable[[SqliteSession], T], *, vital: bool = False, long: bool = False) -> T:
+    def write(self, work: Callable[[SqliteSession], T], *, renewal: bool = False, long: bool = False) -> T:
         self._check()
 
         def run() -> T:
@@ -136,7 +136,7 @@ class SqliteEngine:
             finally:
                 self._usual += (time.thread_time() - began - self._usual) / 4
 
-        return self._writer.run(run, self._usual > LONG_CALL_SECONDS and not vital)
+        return self._writer.run(run, self._usual > LONG_CALL_SECONDS and not renewal)
 
     def within(self, connection: object, queues: Sequence[str], work: Callable[[SqliteSession], T]) -> T:
         """Run ``work`` in the caller's transaction, which then holds the file's write lock until it ends."""
@@ -206,11 +206,11 @@ class SqliteEngine:
     def wake(self) -> None:
         self._wakeup.wake()
 
-    def rank_queues(self, queues: Sequence[str], most: int, now: int, *, sure: bool) -> Found:
+    def rank_queues(self, queues: Sequence[str], maximum: int, now: int, *, sure: bool) -> Found:
         if sure:
             self._ranker.watch(queues, lambda work: self.write(lambda _: work(self._connection)))
         with self.reader() as connection, self._gate:
-            return self._ranker.rank(query_runner(connection), queues, most, sure=sure)
+            return self._ranker.rank(query_runner(connection), queues, maximum, sure=sure)
 
     def wait(self, queues: Sequence[str], timeout: float, now: Callable[[], int], without: Sequence[int]) -> bool:
         self._check()

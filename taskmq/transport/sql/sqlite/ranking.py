@@ -93,16 +93,16 @@ class _Ranking:
             self._lines[row.name][row.band] = row.service
             insort(self._bands.setdefault(row.band, []), (row.service, row.name))
 
-    def found(self, most: int) -> Found:
-        """Return the ranking with the first ``most`` queues in serving order."""
-        return found(in_turn(self._ends(most)), [row for rows in self._others.values() for row in rows], most)
+    def found(self, maximum: int) -> Found:
+        """Return the ranking with the first ``maximum`` queues in serving order."""
+        return found(in_turn(self._ends(maximum)), [row for rows in self._others.values() for row in rows], maximum)
 
-    def _ends(self, most: int) -> Iterator[tuple[int, float, str]]:
+    def _ends(self, maximum: int) -> Iterator[tuple[int, float, str]]:
         """Yield each level's possible first queues and its leader. Queues far behind the leader sort by name."""
         for band, queues in self._bands.items():
             if queues:
                 behind = bisect_right(queues, queues[-1][0] - CATCH_UP, key=itemgetter(0))
-                first = nsmallest(most, queues[:behind], key=itemgetter(1)) + queues[behind:most]
+                first = nsmallest(maximum, queues[:behind], key=itemgetter(1)) + queues[behind:maximum]
                 yield from ((band, service, name) for service, name in (*first, queues[-1]))
 
 
@@ -140,11 +140,11 @@ class WatchingRanker(QueueRanker):
                 if self._ranking(names) is None:
                     self._rankings = [*self._rankings[1 - MAX_SUBSCRIPTIONS :], _Ranking(names, schema)]
 
-    def rank(self, query: Query, names: Sequence[str], most: int, *, sure: bool) -> Found:
+    def rank(self, query: Query, names: Sequence[str], maximum: int, *, sure: bool) -> Found:
         with self._mutex:
             if sure and (ranking := self._ranking(names)):
                 if ranking.schema == query(SCHEMA, {})[0][0]:
                     ranking.refresh(query, self._namespace)
-                    return ranking.found(most)
+                    return ranking.found(maximum)
                 self._rankings.remove(ranking)
-        return super().rank(query, names, most, sure=sure)
+        return super().rank(query, names, maximum, sure=sure)

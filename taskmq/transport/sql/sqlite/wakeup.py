@@ -59,10 +59,10 @@ class Sleeper(Protocol):
         """Interrupt the current or next sleep. Safe to call from any thread."""
         ...
 
-    def sleep(self, timeout: float, *, deaf: bool = False) -> tuple[bool, bool]:
+    def sleep(self, timeout: float, *, ignore_writes: bool = False) -> tuple[bool, bool]:
         """Sleep for at most ``timeout`` seconds. Return whether ``signal`` was called and the file was written.
 
-        With ``deaf``, a write does not end the sleep.
+        With ``ignore_writes``, a write does not end the sleep.
         """
         ...
 
@@ -78,7 +78,7 @@ class PollingSleeper:
         with suppress(RuntimeError):  # already set
             self._event.release()
 
-    def sleep(self, timeout: float, *, deaf: bool = False) -> tuple[bool, bool]:
+    def sleep(self, timeout: float, *, ignore_writes: bool = False) -> tuple[bool, bool]:
         return self._event.acquire(timeout=timeout), False
 
 
@@ -93,8 +93,8 @@ class InotifySleeper:
     def signal(self) -> None:
         self._watcher.interrupt()
 
-    def sleep(self, timeout: float, *, deaf: bool = False) -> tuple[bool, bool]:
-        woken, written = self._watcher.wait(timeout, deaf)
+    def sleep(self, timeout: float, *, ignore_writes: bool = False) -> tuple[bool, bool]:
+        woken, written = self._watcher.wait(timeout, ignore_writes)
         if written:
             self._last_event_at = time.monotonic()
         return woken, written
@@ -126,7 +126,7 @@ class BusyFile:
 
     def sleep(self, sleeper: Sleeper, moment: float, end: float) -> bool:
         """Sleep until the next poll, and return whether ``signal`` was called."""
-        woken, written = sleeper.sleep(min(self._ignore_for, end - moment), deaf=True)
+        woken, written = sleeper.sleep(min(self._ignore_for, end - moment), ignore_writes=True)
         if not (woken or written):
             woken, written = sleeper.sleep(min(self._pause, end - moment))
         if written:
@@ -177,7 +177,7 @@ class Wakeup:
         if without:
             statement, left = CLAIMABLE_WITHOUT, {"without": DIALECT.pack(without)}
 
-        def look(connection: sqlite3.Connection) -> float:
+        def poll(connection: sqlite3.Connection) -> float:
             names = ranker.names(query_runner(connection), queues, sure=not without)
             if not names:
                 return NEVER
@@ -187,31 +187,31 @@ class Wakeup:
             due: int = connection.execute(NEXT_DUE, {**parameters, "now": now()}).fetchone()[0]
             return due
 
-        return self._until(look, reader, gate, timeout, now)
+        return self._until(poll, reader, gate, timeout, now)
 
     def watch(
         self, reader: Reader, gate: AbstractContextManager[None], namespace: str, task_id: str, timeout: float
     ) -> bool:
         """Return True as soon as the task has finished or been deleted, or False on timeout or after ``wake``."""
 
-        def look(connection: sqlite3.Connection) -> float:
+        def poll(connection: sqlite3.Connection) -> float:
             return (
                 NEVER
                 if connection.execute(UNFINISHED_TASK, {"id": task_id, "namespace": namespace}).fetchone()
                 else FOUND
             )
 
-        return self._until(look, reader, gate, timeout, lambda: 0)
+        return self._until(poll, reader, gate, timeout, lambda: 0)
 
     def _until(
         self,
-        look: Callable[[sqlite3.Connection], float],
+        poll: Callable[[sqlite3.Connection], float],
         reader: Reader,
         gate: AbstractContextManager[None],
         timeout: float,
         now: Callable[[], int],
     ) -> bool:
-        """Call ``look`` until it returns FOUND: immediately, after every commit, and at the time that it returned.
+        """Call ``poll`` until it returns FOUND: immediately, after every commit, and at the time that it returned.
 
         ``gate`` is held during each poll but not while sleeping.
         """
@@ -226,7 +226,7 @@ class Wakeup:
                     with gate:
                         seen = _data_version(connection)
                         if woken or seen != version or now() >= due:
-                            version, due = seen, look(connection)
+                            version, due = seen, poll(connection)
                             if due == FOUND:
                                 return True
                     monotonic_now = time.monotonic()
@@ -266,10 +266,10 @@ class Wakeup:
 
     def _exchange(self, sleeper: Sleeper) -> Sleeper:
         """Replace a sleeper with a polling one."""
-        deaf = PollingSleeper()
-        self._sleepers.add(deaf)
+        ignore_writes = PollingSleeper()
+        self._sleepers.add(ignore_writes)
         self._sleepers.discard(sleeper)
-        return deaf
+        return ignore_writes
 
 
 def _data_version(connection: sqlite3.Connection) -> int:

@@ -233,14 +233,14 @@ class Listings:
         while some := list(islice(rows, MAX_CHUNK)):
             yield from self._infos(some, 1 << 62 if limit is None else MAX_COUNTED, by)
 
-    def _infos(self, rows: Sequence[Sequence[Any]], most: int, by: Order) -> Iterator[PartitionInfo]:
+    def _infos(self, rows: Sequence[Sequence[Any]], maximum: int, by: Order) -> Iterator[PartitionInfo]:
         lanes = [row[1] for row in rows]
         waiting: dict[int, int] = {}
         for at in range(0, len(lanes), COUNTS):
             some = lanes[at : at + COUNTS]
             some += [0] * (COUNTS - len(some))  # pad with an unused id so that the statement text is constant
             named = {f"lane{i}": lane for i, lane in enumerate(some)}
-            waiting.update((int(lane), n) for lane, n in self._query(_COUNT, most=most, **named))
+            waiting.update((int(lane), n) for lane, n in self._query(_COUNT, most=maximum, **named))
         busy = [row[1] for row in rows if row[0].startswith("!") and row[3]]
         found = self._query(_HOLDERS, queue_id=self._queue_id, lanes=busy) if busy else ()
         holders = {lane: (worker, task_id, since) for lane, _, worker, task_id, since in found}
@@ -258,7 +258,7 @@ class Listings:
                 code=code,
                 ordered=code.startswith("!"),
                 weight=weight,
-                waiting=min(waiting[lane] + n_wait, most),
+                waiting=min(waiting[lane] + n_wait, maximum),
                 running=n_run,
                 max_running=max_running,
                 blocked_until=blocked_until,

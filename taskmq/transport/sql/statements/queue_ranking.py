@@ -197,7 +197,7 @@ UNION ALL {_FIRST if first_only else _ALL}
 """
 
 
-def found(first: Iterable[QueueRank], others: Sequence[Row], most: int) -> Found:
+def found(first: Iterable[QueueRank], others: Sequence[Row], maximum: int) -> Found:
     """Combine ready lists in serving order with the other rows."""
     lines: dict[str, QueueRank] = {}
     for line in first:
@@ -206,7 +206,7 @@ def found(first: Iterable[QueueRank], others: Sequence[Row], most: int) -> Found
     for row in others:
         if row.moment == 0:
             leaders[row.band] = max(row.service, leaders.get(row.band, 0.0))
-    return Found([*lines.values()][:most], leaders, [row[:3] for row in others])
+    return Found([*lines.values()][:maximum], leaders, [row[:3] for row in others])
 
 
 def newest_of(rows: Sequence[Sequence[Any]]) -> _Newest:
@@ -238,8 +238,8 @@ class QueueRanker:
         some = self.rank(query, names, 1, sure=sure)
         return [*{line.name for line in some.first}.union(name for name, _, _ in some.others)]
 
-    def rank(self, query: Query, names: Sequence[str], most: int, *, sure: bool) -> Found:
-        """Rank these queues and return the first ``most``. ``sure`` means that the claim accepts every task."""
+    def rank(self, query: Query, names: Sequence[str], maximum: int, *, sure: bool) -> Found:
+        """Rank these queues and return the first ``maximum``. ``sure`` means that the claim accepts every task."""
         known = self._numbers(query, names)
         while True:
             newest, some = self._step(query, known) if self._dialect.steps else self._leaf(query, known)
@@ -252,12 +252,15 @@ class QueueRanker:
             return Found([], {}, [])
         given = known.given | self._pack(known.handlers, some)
         rows = [
-            *map(Row._make, self._query(query, self._standing, **given, most=sure * most * known.lines, sure=int(sure)))
+            *map(
+                Row._make,
+                self._query(query, self._standing, **given, most=sure * maximum * known.lines, sure=int(sure)),
+            )
         ]
         first = [QueueRank(row.band, row.service, row.name, row.top) for row in rows if row.is_line]
         if not self._dialect.steps:
             first = in_turn(line[:3] for line in first)
-        return found(first, [row for row in rows if not row.is_line], most)
+        return found(first, [row for row in rows if not row.is_line], maximum)
 
     def _numbers(self, query: Query, names: Sequence[str]) -> SubscriptionIds:
         key = tuple(names)
@@ -272,11 +275,11 @@ class QueueRanker:
 
     def _step(self, query: Query, known: SubscriptionIds) -> tuple[_Newest, dict[str, set[int]]]:
         """Skip-scan for ``lines`` with tasks and ``queues`` with rare state. Omit either if there are too many."""
-        most = known.few
+        maximum = known.few
         resting = {"lane_above": known.bounds["lane_last"]} if known.rest else {}
-        rows = self._query(query, _STEPS, **known.bounds | resting, steps=most)
+        rows = self._query(query, _STEPS, **known.bounds | resting, steps=maximum)
         seen = [row[:3] for row in rows if row[0] != "newest"]
-        truncated = {kind for kind, _, step in seen if step >= most}
+        truncated = {kind for kind, _, step in seen if step >= maximum}
         some = {}
         if truncated <= {"lined"}:
             rare = {known.handlers.get(x, 0) if kind == "parked" else x for kind, x, _ in seen if kind != "lined"}

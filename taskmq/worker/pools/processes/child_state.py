@@ -37,19 +37,19 @@ class ChildState:
         self.process = process
         self.ready = False
         self.leaving = False
-        self.flying: dict[int, Flight] = {}
+        self.in_flight: dict[int, Flight] = {}
         """The jobs that were sent and have not come back, by number and in order."""
         self.running = 0
         self.deadline: float | None = None
         """When to kill the process if it is still running the current job. ``verdict`` has the reason."""
         self.verdict: KillReason | None = None
-        self.condemned = False
+        self.killed = False
         """Whether the process was killed because of ``verdict``."""
         self.count = 0
-        self.heard = monotonic()
-        self.poked = False
+        self.last_message_at = monotonic()
+        self.signalled = False
         self.revoking = False
-        self.distrust = False
+        self.recently_revoked = False
         self.marking: Job | None = None
         self.retiring = False
         self.dead = False
@@ -59,7 +59,7 @@ class ChildState:
     @property
     def idle(self) -> bool:
         """Whether the child has no job in flight and none that is being marked for it."""
-        return not self.flying and self.marking is None
+        return not self.in_flight and self.marking is None
 
 
 class Slot:

@@ -24,21 +24,23 @@ BATCH = 64
 BATCH_BYTES = 1 << 18
 
 
-def room(left: int, flying: int, run_time: float | None, elapsed: float | None, distrust: bool = False) -> int:
+def room(
+    left: int, in_flight: int, run_time: float | None, elapsed: float | None, recently_revoked: bool = False
+) -> int:
     """Return how many jobs may be sent to a child now.
 
     * ``left``: How many more it may run before it is replaced, or at least a batch if there is no limit.
-    * ``flying``: How many it has in flight.
+    * ``in_flight``: How many it has in flight.
     * ``run_time``: The average duration of recent runs, or None before the first.
     * ``elapsed``: How long its current job has been running, or None if it has none.
-    * ``distrust``: Whether jobs were taken back for waiting too long since it last finished one.
+    * ``recently_revoked``: Whether jobs were taken back for waiting too long since it last finished one.
     """
     batch = 0
-    if run_time is not None and not distrust:
+    if run_time is not None and not recently_revoked:
         batch = min(BATCH, int(FILL / max(run_time, elapsed or 0.0, MIN_RUN_TIME)))
     if not batch:
-        return max(0, min(left, 1 - flying))
-    return max(0, min(left, batch)) if flying <= batch else 0
+        return max(0, min(left, 1 - in_flight))
+    return max(0, min(left, batch)) if in_flight <= batch else 0
 
 
 class Opening(NamedTuple):
@@ -75,34 +77,34 @@ class Dispatch:
                     return
                 continue
             share = -(-queue.offered() // len(openings))
-            for slot, child, most in openings:
-                if not self._fill(slot, child, min(most, share), now):
+            for slot, child, maximum in openings:
+                if not self._fill(slot, child, min(maximum, share), now):
                     return
 
     def _openings(self, now: float) -> list[Opening]:
         found = []
         for slot in self._supervisor.slots:
             if slot.child is not None:
-                most = self._room(slot.child, now)
-                if most > 0:
-                    found.append(Opening(slot, slot.child, most))
-        return sorted(found, key=lambda opening: len(opening.child.flying))
+                maximum = self._room(slot.child, now)
+                if maximum > 0:
+                    found.append(Opening(slot, slot.child, maximum))
+        return sorted(found, key=lambda opening: len(opening.child.in_flight))
 
     def _room(self, child: ChildState, now: float) -> int:
         if child.retiring or child.revoking or child.marking is not None or child.process.stuck or child.leaving:
             return 0
         left = BATCH if self._max_tasks is None else self._max_tasks - child.count
-        current = child.flying.get(child.running)
+        current = child.in_flight.get(child.running)
         elapsed = None if current is None else now - current.job.started
-        return room(left, len(child.flying), self._run_time, elapsed, child.distrust)
+        return room(left, len(child.in_flight), self._run_time, elapsed, child.recently_revoked)
 
-    def _fill(self, slot: Slot, child: ChildState, most: int, now: float) -> bool:
-        """Send up to ``most`` jobs. Return False if none was sent because the next one needs an idle child."""
+    def _fill(self, slot: Slot, child: ChildState, maximum: int, now: float) -> bool:
+        """Send up to ``maximum`` jobs. Return False if none was sent because the next one needs an idle child."""
         items: list[protocol.Work] = []
         size = 0
         queue = self._queue
         ahead = True
-        while len(items) < most and size < BATCH_BYTES and (job := queue.take_nowait()) is not None:
+        while len(items) < maximum and size < BATCH_BYTES and (job := queue.take_nowait()) is not None:
             if not job.startable(now):
                 queue.done(job, YIELD)
             elif not job.cleared:
@@ -121,7 +123,7 @@ class Dispatch:
 
     def _work(self, child: ChildState, job: Job, now: float) -> protocol.Work:
         self._number += 1
-        child.flying[self._number] = Flight(job, now)
+        child.in_flight[self._number] = Flight(job, now)
         child.count += 1
         return protocol.work(self._number, job.usable_until, job.delivery)
 

@@ -11,9 +11,9 @@ the local queue like a handler thread and returns their outcomes. Claiming, sett
 other pools. This module contains that thread and handles the children's messages. ``dispatch.py`` distributes jobs,
 ``termination.py`` enforces timeouts and cancels, and ``supervisor.py`` starts and replaces children.
 
-State. ``ChildState.flying`` holds every job that was sent and has not come back, and only this thread changes it. Jobs
-are identified by numbers that increase across all children. Each child records its current job in shared memory that
-survives it (``shared_status.py``).
+State. ``ChildState.in_flight`` holds every job that was sent and has not come back, and only this thread changes it.
+Jobs are identified by numbers that increase across all children. Each child records its current job in shared memory
+that survives it (``shared_status.py``).
 
 Shared memory. When a child dies, the worker must know which task was running, and must not lose the outcomes of earlier
 tasks. A message at every start and end would cost two system calls and a wake-up per task, which is more than a short
@@ -147,7 +147,7 @@ class ProcessesPool(Pool):
             if child is None:
                 continue
             number, at = child.process.box.started()
-            flight = child.flying.get(number)
+            flight = child.in_flight.get(number)
             if flight is None:
                 continue
             job = flight.job
@@ -170,7 +170,7 @@ class ProcessesPool(Pool):
         """Kill every child that has a job, so that a task that is handed back cannot run in two places concurrently."""
         self._enforcement.abandoned = True
         for slot in self._supervisor.slots:
-            if slot.child is not None and slot.child.flying:
+            if slot.child is not None and slot.child.in_flight:
                 slot.child.process.kill()
 
     def report_abandoned(self, jobs: list[Job], run: Callable[[Rest], object]) -> None:
@@ -206,9 +206,9 @@ class ProcessesPool(Pool):
         assert self._waker is not None
         self._waker.clear()
         self._mail.opened()  # after the read, which could consume the byte of a concurrent wake-up
-        letters = self._mail.letters
-        while letters:
-            letters.popleft()()
+        messages = self._mail.messages
+        while messages:
+            messages.popleft()()
 
     def _turn(self, now: float) -> None:
         """Poll the children, replace them as needed, and dispatch jobs."""
@@ -240,7 +240,7 @@ class ProcessesPool(Pool):
                 times.append(now + EXIT_POLL_INTERVAL)
             if child.deadline is not None:
                 times.append(child.deadline)
-            if len(child.flying) > 1 or (child.flying and child.running not in child.flying):
+            if len(child.in_flight) > 1 or (child.in_flight and child.running not in child.in_flight):
                 times.append(now + POLL_INTERVAL)
         return max(0.0, min(times) - now) if times else None
 
@@ -248,24 +248,24 @@ class ProcessesPool(Pool):
 
     def _observe(self, slot: Slot, child: ChildState, now: float) -> None:
         """Read a busy child's shared status, enforce its deadline, and take back jobs that have waited too long."""
-        if not child.flying:
+        if not child.in_flight:
             return
         number, at = child.process.box.started()
-        if number != child.running and number in child.flying:
+        if number != child.running and number in child.in_flight:
             self._has_started(slot, child, number, at)
         if child.deadline is not None and now >= child.deadline:
             self._handle_messages(slot, child, self._enforcement.end(child))
             return
-        if now - child.heard > BATCH_WINDOW and not child.poked and len(child.flying) > 1:
-            child.poked = True
+        if now - child.last_message_at > BATCH_WINDOW and not child.signalled and len(child.in_flight) > 1:
+            child.signalled = True
             child.process.send(protocol.frame(protocol.Flush()))
-        if not child.revoking and len(child.flying) > 1:
-            waiting = next((flight.sent for key, flight in child.flying.items() if key != child.running), now)
+        if not child.revoking and len(child.in_flight) > 1:
+            waiting = next((flight.sent for key, flight in child.in_flight.items() if key != child.running), now)
             if now - waiting > MAX_HOLD:
                 self._take_back(child)
 
     def _has_started(self, slot: Slot, child: ChildState, number: int, at: float) -> None:
-        job = child.flying[number].job
+        job = child.in_flight[number].job
         child.running = number
         job.started = at
         self._queue.running[slot.place] = job
@@ -279,7 +279,7 @@ class ProcessesPool(Pool):
             if child is None:
                 continue
             number, at = child.process.box.started()
-            flight = child.flying.get(number)
+            flight = child.in_flight.get(number)
             if flight is None or flight.job is not job:
                 continue
             if child.running != number:
@@ -307,8 +307,8 @@ class ProcessesPool(Pool):
 
     def _handle_messages(self, slot: Slot, child: ChildState, messages: Iterable[Any]) -> None:
         """Process a child's messages in order."""
-        child.heard = monotonic()
-        child.poked = False
+        child.last_message_at = monotonic()
+        child.signalled = False
         count, time = 0, 0.0
         for message in messages:
             if type(message) is protocol.Ended:
@@ -322,17 +322,17 @@ class ProcessesPool(Pool):
                 self._supervisor.ready(slot, child, message)
             elif type(message) is protocol.Failed:
                 log.error("a child process cannot import the app: %s\n%s", message.error, message.traceback)
-                self._supervisor.complaint = message.error
+                self._supervisor.startup_error = message.error
         if count:
             self._dispatch.learn(time / count, count)
 
     def _ended(self, slot: Slot, child: ChildState, message: protocol.Ended) -> float | None:
         """Record a job's outcome. Return its run time, or None if it never started or was already recorded."""
-        flight = child.flying.pop(message.number, None)
+        flight = child.in_flight.pop(message.number, None)
         if flight is None:
             return None  # reported twice: over the socket and in shared memory
         job = flight.job
-        child.distrust = False
+        child.recently_revoked = False
         if message.number == child.running:
             child.deadline = child.verdict = None
             self._queue.running[slot.place] = None
@@ -351,12 +351,12 @@ class ProcessesPool(Pool):
     # ── taking back ──
 
     def _take_back(self, child: ChildState) -> None:
-        child.revoking = child.distrust = True
+        child.revoking = child.recently_revoked = True
         child.process.send(protocol.frame(protocol.TakeBack()))
 
     def _on_returned(self, child: ChildState, numbers: list[int]) -> None:
         child.revoking = False
-        back = {number: child.flying.pop(number).job for number in numbers if number in child.flying}
+        back = {number: child.in_flight.pop(number).job for number in numbers if number in child.in_flight}
         child.count -= len(back)
         if not self._withdrawing:
             self._queue.put_back(list(back.values()))
@@ -367,7 +367,9 @@ class ProcessesPool(Pool):
             self._give_back()
 
     def _withdraw(self) -> None:
-        self._awaited = {slot.child for slot in self._supervisor.slots if slot.child is not None and slot.child.flying}
+        self._awaited = {
+            slot.child for slot in self._supervisor.slots if slot.child is not None and slot.child.in_flight
+        }
         self._await_until = monotonic() + WITHDRAW_TIMEOUT
         for child in self._awaited:
             self._take_back(child)
@@ -393,16 +395,16 @@ class ProcessesPool(Pool):
 
     def _settle_dead_child(self, slot: Slot, child: ChildState, number: int, at: float, how: str) -> None:
         """Fail the job that a dead child was running, and return its other jobs without consuming an attempt."""
-        victim = child.flying.pop(number, None)
+        crashed = child.in_flight.pop(number, None)
         self._queue.running[slot.place] = None
-        rest = {key: flight.job for key, flight in child.flying.items()}
-        child.flying.clear()
+        rest = {key: flight.job for key, flight in child.in_flight.items()}
+        child.in_flight.clear()
         self._awaited.discard(child)
-        if victim is None:
+        if crashed is None:
             log.warning("child %d %s between two tasks; starting a replacement", child.process.pid, how)
         else:
             child.process.kill()  # after a crash, the handler's subprocesses are still running
-            job = victim.job
+            job = crashed.job
             job.started, job.ended = at, monotonic()
             self._note(child, number, job, child.process.box.noted())
             self._queue.done(job, self._enforcement.outcome(child, number, job, how))

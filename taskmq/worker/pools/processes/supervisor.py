@@ -37,8 +37,8 @@ Listener = Callable[[Slot, ChildState, int], None]
 class Supervisor:
     """The worker slots and their children. Only the children thread modifies them, but other threads read them.
 
-    ``on_line`` is called when a child's socket is ready, and ``on_death`` when a child has exited. ``complaint`` is the
-    error of the last child that could not import the app.
+    ``on_line`` is called when a child's socket is ready, and ``on_death`` when a child has exited. ``startup_error`` is
+    the error of the last child that could not import the app.
     """
 
     on_line: Listener
@@ -54,7 +54,7 @@ class Supervisor:
         max_memory: int | None,
     ) -> None:
         self.slots = [Slot(place) for place in range(len(queue.running))]
-        self.complaint = ""
+        self.startup_error = ""
         queue.places = 0  # until the first child is ready
         self._queue = queue
         self._executor = executor
@@ -193,7 +193,7 @@ class Supervisor:
         slot.failures += 1
         failures = [one.failures for one in self.slots]
         if not self._any_started and all(failures) and sum(failures) >= MAX_START_FAILURES:
-            raise ConfigError(f"no child process could be started: {self.complaint or f'each {how}'}")
+            raise ConfigError(f"no child process could be started: {self.startup_error or f'each {how}'}")
         seconds = pause(slot.failures, MIN_RESTART_DELAY, MAX_RESTART_DELAY)
         slot.not_before = monotonic() + seconds
         log.error("a child process failed to start: it %s; retrying in %.1f s", how, seconds)

@@ -67,7 +67,7 @@ class Enforcement:
         child.deadline = None
         messages, _ = process.receive()
         if self._still_runs(child, messages):
-            child.condemned = True
+            child.killed = True
             process.kill()
         else:
             process.resume()
@@ -76,7 +76,7 @@ class Enforcement:
     def _still_runs(self, child: ChildState, messages: list[Any]) -> bool:
         """Return whether a frozen child is still running the job that it is to be killed for."""
         number = child.running
-        if child.verdict is None or child.verdict.number != number or number not in child.flying:
+        if child.verdict is None or child.verdict.number != number or number not in child.in_flight:
             return False
         return not any(
             type(message) is protocol.Ended and message.number == number
@@ -89,7 +89,7 @@ class Enforcement:
         if self.abandoned:
             if verdict is None or verdict.stop is not Stop.CANCEL:
                 verdict = KillReason(number, interrupted("its process was ended"), Stop.SHUTDOWN)
-        elif verdict is None or not child.condemned or not child.process.was_killed:
+        elif verdict is None or not child.killed or not child.process.was_killed:
             verdict = KillReason(number, ProcessDied(f"the process that ran it {how}"), None)
         if verdict.stop is not Stop.SHUTDOWN:
             log.error("child %d %s in task %s (%s)", child.process.pid, how, job.delivery.id, job.delivery.handler)

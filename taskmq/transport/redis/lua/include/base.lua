@@ -143,11 +143,11 @@ end
 
 -- Create a cache of parsed strings that persists across calls. Values must depend only on the string and must not be
 -- modified. The cache is cleared when it is full. Returns two functions: get and put.
-local function new_cache(most)
+local function new_cache(maximum)
   local known, n = {}, 0
   return function(text) return known[text] end, function(text, meaning)
     n = n + 1
-    if n > most then known, n = {}, 1 end
+    if n > maximum then known, n = {}, 1 end
     known[text] = meaning
     return meaning
   end

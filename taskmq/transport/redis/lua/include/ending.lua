@@ -37,10 +37,10 @@ function task_key.holder(name)
   local held = held_keys[name]
   if held == nil then held = redis.call('GET', name) end
   if not held then return nil end
-  local id, digest, till = match(held, '^([^\n]*)\n([^\n]*)\n(%d*)$')
-  till = tonumber(till)
-  if till and till <= now then id = nil end
-  return id, digest, till
+  local id, digest, until_us = match(held, '^([^\n]*)\n([^\n]*)\n(%d*)$')
+  until_us = tonumber(until_us)
+  if until_us and until_us <= now then id = nil end
+  return id, digest, until_us
 end
 
 -- Return whether two lists of digests have one in common.
@@ -51,13 +51,13 @@ function task_key.alike(digests, others)
   return false
 end
 
-function task_key.hold(q, key, id, digest, till)
+function task_key.hold(q, key, id, digest, until_us)
   local name = task_key.name(q.name, key)
   local _, _, had = task_key.holder(name)
-  held_keys[name] = id .. '\n' .. digest .. '\n' .. (till and I(till) or '')
+  held_keys[name] = id .. '\n' .. digest .. '\n' .. (until_us and I(until_us) or '')
   write('SET', name, held_keys[name])
-  if till then
-    zadd(queue_set(q, 'keys'), key, till)
+  if until_us then
+    zadd(queue_set(q, 'keys'), key, until_us)
   elseif had then
     zrem(queue_set(q, 'keys'), key)
   end
@@ -141,10 +141,10 @@ end
 
 -- ── deliveries ──
 
-function set_lease(q, t, till)
-  t.lease_until = till
-  zadd(queue_set(q, 'leases'), lease_member.of_task(t), till)
-  falls_due(q, till)
+function set_lease(q, t, until_us)
+  t.lease_until = until_us
+  zadd(queue_set(q, 'leases'), lease_member.of_task(t), until_us)
+  falls_due(q, until_us)
   change(t)
 end
 
@@ -231,24 +231,24 @@ local function lose(q, t, guessed)
   return among
 end
 
--- Return the first `most` expired leases as {member, expiry}, plus those that expire with the last one, and whether
+-- Return the first `maximum` expired leases as {member, expiry}, plus those that expire with the last one, and whether
 -- there may be more.
 --
 -- The first task of a group is assumed to have started, so a group whose leases expire together must be handled in one
 -- call. A group that does not fit waits for the next call. If it fits in no call, all its tasks except the first are
 -- returned first, without consuming an attempt.
-local function ended_leases(q, most)
+local function ended_leases(q, maximum)
   local page, n = {}, 0
   local entries, last = walk({queue_set(q, 'leases')}, 1, HALF + 1), nil
-  local m, till = entries()
-  while m and till <= now and n < HALF and (n < most or till == last) do
-    n, last = n + 1, till
-    page[n] = {m, till}
-    m, till = entries()
+  local m, until_us = entries()
+  while m and until_us <= now and n < HALF and (n < maximum or until_us == last) do
+    n, last = n + 1, until_us
+    page[n] = {m, until_us}
+    m, until_us = entries()
   end
-  if not m or till > now then return page, false end
+  if not m or until_us > now then return page, false end
   local group = lease_member.group(m)
-  if till == last and group == lease_member.group(page[n][1]) then
+  if until_us == last and group == lease_member.group(page[n][1]) then
     local k = n
     while k > 0 and lease_member.group(page[k][1]) == group do k = k - 1 end
     if k > 0 then
@@ -282,9 +282,9 @@ local function first_ones(q, page)
 end
 
 -- Take back tasks whose leases have expired. Returns the count, and whether there may be more.
-function reap(q, most)
+function reap(q, maximum)
   if not q.due or q.due > now then return 0, false end
-  local page, more = ended_leases(q, most)
+  local page, more = ended_leases(q, maximum)
   if #page == 0 then return 0, more end
   local guessed, ids = first_ones(q, page), {}
   table.sort(page, function(a, b) -- by expiry time, then seq
@@ -304,12 +304,12 @@ function reap(q, most)
 end
 
 -- Expire waiting tasks that did not start in time. They use no turn. Returns the count, and whether there may be more.
-function expire(q, most)
+function expire(q, maximum)
   if not q.due or q.due > now then return 0, false end
-  most = min(most, HALF)
+  maximum = min(maximum, HALF)
   local set, late, ids = queue_set(q, 'expiring'), {}, {}
-  local entries = walk({set}, 1, most)
-  while #late < most do
+  local entries = walk({set}, 1, maximum)
+  while #late < maximum do
     local m, at = entries()
     if not m or at > now then break end
     late[#late + 1], ids[#ids + 1] = m, id_in(m)
@@ -327,7 +327,7 @@ function expire(q, most)
       zrem(set, late[i])
     end
   end
-  return #ids, #late == most or #ids < #late
+  return #ids, #late == maximum or #ids < #late
 end
 
 -- Finish an operation on a queue. Every script calls this last for each queue that it changed.

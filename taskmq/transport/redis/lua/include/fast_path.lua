@@ -460,7 +460,7 @@ function fast_path.settle(ARGV)
   local acked, got
   if words <= 7 then acked, got = acked_alone(ARGV[4], ARGV[5], ARGV[6], ARGV[7]) end
   if acked then return '1' end
-  local wanted, ids, agos, ats, of_task = {'MGET', nil, nil, nil}, {nil}, {}, {nil}, H .. 't:'
+  local wanted, ids, start_ages, ats, of_task = {'MGET', nil, nil, nil}, {nil}, {}, {nil}, H .. 't:'
   for i = 1, queues do
     local of = begin_ends(i, ARGV[3 + i])
     wanted[2 * i], wanted[2 * i + 1] = of.conf, of.state
@@ -471,13 +471,13 @@ function fast_path.settle(ARGV)
     if kind ~= 65 and kind ~= 97 then return nil end -- A, a
     ats[n + 1] = at
     for id, ago in gmatch(ARGV[at + 1], pattern.ID_AND_AGO) do
-      if agos[id] or n == MAX_TASKS then return nil end
+      if start_ages[id] or n == MAX_TASKS then return nil end
       if is_step(id) then
         ended_steps = ended_steps or {}
         ended_steps[#ended_steps + 1] = id
       end
       n = n + 1
-      ids[n], agos[id], wanted[before_tasks + n + 1] = id, ago, of_task .. id
+      ids[n], start_ages[id], wanted[before_tasks + n + 1] = id, ago, of_task .. id
     end
     at = at + (kind == 65 and 2 or 3)
   end
@@ -497,7 +497,7 @@ function fast_path.settle(ARGV)
       e, epoch, result = ends[value_of(queue_at)], of_all, kind == 'a' and ARGV[first + 2]
     end
     if not record then return nil end
-    local text, lease, spec, deleted_at, texts = as_text.succeeded(id, record, epoch, agos[id], result)
+    local text, lease, spec, deleted_at, texts = as_text.succeeded(id, record, epoch, start_ages[id], result)
     if lives and is_step(id) then lives[#lives + 1] = match(match(record, pattern.LINES_2_AND_3), 'y(%d+)') or '0' end
     if not text or texts.queue ~= e.name then return nil end
     if texts.partition then

@@ -19,7 +19,7 @@ end
 
 -- A cache, because these rarely change: for a task that finishes at till_at with retention till_of, its deletion time
 -- as a string, and both times as they appear in the record.
-local till_at, till_of, till, end_times
+local till_at, till_of, until_us, end_times
 
 -- Parts of the previous record and their parsed values. Consecutive records usually share them, and comparing takes a
 -- fraction of the time of matching a pattern. (A plain `find` is faster still, but scans the whole body when it fails.)
@@ -45,12 +45,12 @@ function as_text.succeeded(id, record, epoch, ago, result)
     texts = texts_in(line_3)
   end
   if till_at ~= now or till_of ~= retention then
-    till_at, till_of, till = now, retention, I(now + (tonumber(retention) or DAY))
-    end_times = 'f' .. I(now) .. 'z' .. till
+    till_at, till_of, until_us = now, retention, I(now + (tonumber(retention) or DAY))
+    end_times = 'f' .. I(now) .. 'z' .. until_us
   end
   return 'S' .. priority .. seq .. spec .. counters .. claim .. flags .. (ago == '' and started_at or I(now - ago))
     .. worker .. line_2 .. end_times .. lines_3_and_4 .. (result and '"result":' .. result or '')
-    .. sub(record, at + #lines_3_to_5 - 1), claim .. ':' .. seq .. priority .. spec .. id, spec, till, texts
+    .. sub(record, at + #lines_3_to_5 - 1), claim .. ':' .. seq .. priority .. spec .. id, spec, until_us, texts
 end
 
 end

@@ -9,13 +9,13 @@ do
 local function memoized(work_out)
   local known, n = {}, 0
   return function(argument)
-    local answer = known[argument]
-    if not answer then
-      answer, n = work_out(argument), n + 1
+    local reply = known[argument]
+    if not reply then
+      reply, n = work_out(argument), n + 1
       if n > 2000 then known, n = {}, 1 end
-      known[argument] = answer
+      known[argument] = reply
     end
-    return answer
+    return reply
   end
 end
 

@@ -45,7 +45,7 @@ local known_terms, remember_terms = new_cache(200)
 local function terms(of)
   local known = known_terms(of)
   if known then return known end
-  if type(of) == 'number' then return remember_terms(of, {n = of, most = of, label = I(of)}) end
+  if type(of) == 'number' then return remember_terms(of, {n = of, maximum = of, label = I(of)}) end
   local n, count, per, burst = match(of, '^(%d+),(%d+),(%d+),(%d+)$')
   n, count, per, burst = tonumber(n), tonumber(count), tonumber(per), tonumber(burst)
   if n == 0 then n = nil end
@@ -54,7 +54,7 @@ local function terms(of)
   local up = (period or per) + count - 1
   local cost = (up - up % count) / count
   period = period and limits.window.span(count, period)
-  return remember_terms(of, {n = n, most = n or burst, label = of, burst = burst, cost = cost, period = period})
+  return remember_terms(of, {n = n, maximum = n or burst, label = of, burst = burst, cost = cost, period = period})
 end
 
 local function name_of_line(name, spec, n) return name .. '\t' .. I(spec) .. '\t' .. terms(n).label end
@@ -190,7 +190,7 @@ local function nothing_owed(line) zrem(zset(K(line.rated and 'returning' or 'owi
 
 -- If a slot is free, allow one more task of this parked list to be unparked.
 local function owe(k, line)
-  if line and line.owed < terms(line.n).most and free(k, line.n) > 0 then line.owed = line.owed + 1 end
+  if line and line.owed < terms(line.n).maximum and free(k, line.n) > 0 then line.owed = line.owed + 1 end
 end
 
 function limits.start(key, n)
@@ -363,10 +363,10 @@ function limits.owing_lines(q)
   return found
 end
 
--- Credit newly available tokens to at most `most` parked lists of a queue. Returns the number of lists.
-function limits.open(q, most)
+-- Credit newly available tokens to at most `maximum` parked lists of a queue. Returns the number of lists.
+function limits.open(q, maximum)
   local entries, found = walk({zset(K('opening', q.name))}, 1, HALF), {}
-  while #found < most do
+  while #found < maximum do
     local m, at = entries()
     if not m or at > now then break end
     found[#found + 1] = m
@@ -375,8 +375,8 @@ function limits.open(q, most)
     local n, key, spec = match(found[i], pattern.RATED_MEMBER)
     local k, of = limit(key), terms(n)
     local line = k.lines[name_of_line(q.name, tonumber(spec), n)]
-    local came = max(0, tokens_at(k, of, now)) - max(0, tokens_at(k, of, line.seen))
-    line.owed, line.seen = min(of.most, line.owed + came), now
+    local gained = max(0, tokens_at(k, of, now)) - max(0, tokens_at(k, of, line.seen))
+    line.owed, line.seen = min(of.maximum, line.owed + gained), now
     save_limit(k)
   end
   return #found
@@ -419,8 +419,8 @@ end
 
 -- Delete the rate state of some keys whose tokens are all replenished. That state has no TTL, because a full server
 -- with a volatile-… policy would evict it and let too many tasks start.
-function limits.forget(most)
-  local spent = redis.call('ZRANGEBYSCORE', H .. 'booked', '-inf', I(now), 'LIMIT', '0', I(most))
+function limits.forget(maximum)
+  local spent = redis.call('ZRANGEBYSCORE', H .. 'booked', '-inf', I(now), 'LIMIT', '0', I(maximum))
   if #spent == 0 then return end
   local keys = {}
   for i = 1, #spent do keys[i] = H .. 'rated:' .. spent[i] end

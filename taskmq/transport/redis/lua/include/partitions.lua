@@ -229,13 +229,13 @@ function unblock(q, f)
   end
 end
 
--- Block a flow until `till` because of the task with this seq, unless it is already blocked for longer.
-function block(q, f, till, seq_of_task)
-  if f.blocked_until and f.blocked_until >= till then return end
+-- Block a flow until `until_us` because of the task with this seq, unless it is already blocked for longer.
+function block(q, f, until_us, seq_of_task)
+  if f.blocked_until and f.blocked_until >= until_us then return end
   unblock(q, f)
-  f.blocked_until, f.blocked_seq = till, seq_of_task
-  zadd(queue_set(q, 'blocks'), seq_of_task .. f.code, till)
-  falls_due(q, till)
+  f.blocked_until, f.blocked_seq = until_us, seq_of_task
+  zadd(queue_set(q, 'blocks'), seq_of_task .. f.code, until_us)
+  falls_due(q, until_us)
   touch(q, f)
 end
 

@@ -182,10 +182,10 @@ function changes.record_change(name, by)
 end
 
 -- Return the changes that a ranking has not read, including its own marker, or nil if unknown or too many.
-function changes.read(digest, most)
+function changes.read(digest, maximum)
   local since = redis.call('ZSCORE', P .. 'changed', '*' .. digest)
-  local names = since and redis.call('ZRANGEBYSCORE', P .. 'changed', since, '+inf', 'LIMIT', '0', I(most))
-  return names and #names < most and names or nil
+  local names = since and redis.call('ZRANGEBYSCORE', P .. 'changed', since, '+inf', 'LIMIT', '0', I(maximum))
+  return names and #names < maximum and names or nil
 end
 
 -- Return the command that records that a ranking has read all changes, and that these queues have changed since. `kept`
@@ -244,8 +244,8 @@ local function specs_to_run(q, handlers, ARGV, from, limits)
   local specs = redis.call('HGETALL', K('specs', q.name))
   for i = 1, #specs, 2 do
     local handler, limited = match(specs[i], '^(.*)%z(%d)$')
-    local able = (named[handler] or false) == (handlers >= 0)
-    if able and (limits or limited == '0') then runs[tonumber(specs[i + 1])] = true end
+    local can_run = (named[handler] or false) == (handlers >= 0)
+    if can_run and (limits or limited == '0') then runs[tonumber(specs[i + 1])] = true end
   end
   return runs
 end
@@ -292,14 +292,14 @@ end
 
 -- Return how many of the queue's tasks may start now, or nil if there is no limit.
 local function room(q)
-  local most
-  if q.max_running then most = max(0, q.max_running - running(q)) end
+  local maximum
+  if q.max_running then maximum = max(0, q.max_running - running(q)) end
   if q.rate then
     local tokens = q.is_window and limits.window.tokens(limits.window.of_queue(q), now)
       or floor(level_now(q) / q.token_cost)
-    if not most or tokens < most then most = tokens end
+    if not maximum or tokens < maximum then maximum = tokens end
   end
-  return most
+  return maximum
 end
 
 local function count_starts(q, n)

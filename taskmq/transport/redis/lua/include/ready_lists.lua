@@ -135,9 +135,9 @@ end
 
 -- Permanently remove a waiting task that is cancelled, expired or skipped.
 function drop(q, t, f)
-  local stood = t.state == 'W'
+  local was_ready = t.state == 'W'
   leave(q, t, f)
-  if stood then limits.missed(q, t) end
+  if was_ready then limits.missed(q, t) end
   if f.ordered and f.blocked_until and f.blocked_seq == t.seq then unblock(q, f) end -- the block was its delay
 end
 
@@ -201,14 +201,14 @@ end
 
 -- Make due tasks ready and unblock due flows, ordered by due time and then seq. Returns the count, and whether there
 -- may be more.
-function promote(q, most)
-  most = most or BATCH
+function promote(q, maximum)
+  maximum = maximum or BATCH
   if not q.due or q.due > now then return 0, false end
   if effort >= BATCH then return 0, true end
   local delayed, retries, blocks = queue_set(q, 'delayed'), queue_set(q, 'retries'), queue_set(q, 'blocks')
   local entries, done = walk({delayed, retries, blocks}, 1, HALF), 0
-  while done < most and effort < BATCH do
-    local asked = min(HALF, most - done)
+  while done < maximum and effort < BATCH do
+    local asked = min(HALF, maximum - done)
     local page, cut = due_page(q, entries, blocks, asked)
     for i = 1, #page do
       local m, z = page[i][1], page[i][2]
@@ -226,13 +226,13 @@ function promote(q, most)
   return done, true
 end
 
--- Move up to `most` parked tasks that may have a free slot back to their ready lists. Returns the count.
-function return_parked(q, most)
+-- Move up to `maximum` parked tasks that may have a free slot back to their ready lists. Returns the count.
+function return_parked(q, maximum)
   if not q.limited then return 0 end
-  local moved, opened, owing = 0, limits.open(q, most), limits.owing_lines(q)
+  local moved, opened, owing = 0, limits.open(q, maximum), limits.owing_lines(q)
   for i = 1, #owing do
-    load_with_partitions(q, limits.owed_ids(q, owing[i], most - moved))
-    while moved < most do
+    load_with_partitions(q, limits.owed_ids(q, owing[i], maximum - moved))
+    while moved < maximum do
       local m = limits.first_owed(q, owing[i])
       if not m then break end
       local t = task(id_in(m))
