@@ -165,9 +165,9 @@ class Fetch:
         except FAILURES:
             marks.extendleft(reversed(jobs))
             raise
-        for job, answer in zip(jobs, results, strict=True):
-            job.lost = answer.lease_until is None
-            job.cleared = not job.lost and not answer.cancel
+        for job, renewed in zip(jobs, results, strict=True):
+            job.lost = renewed.lease_until is None
+            job.cleared = not job.lost and not renewed.cancel
             if not job.cleared:
                 job.usable_until = NEVER
             self._queue.let_go(job)

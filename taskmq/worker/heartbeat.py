@@ -103,9 +103,8 @@ class Heartbeat:
         return self._shortest / 1e6 / BEATS_PER_LEASE
 
     def _beat(self) -> None:
-        if not self._progress.sending.acquire(
-            blocking=False
-        ):  # final progress is being sent; renew without waiting for it
+        if not self._progress.sending.acquire(blocking=False):
+            # Final progress is being sent. Renew without waiting for it.
             self._send_due({})
             return
         try:
@@ -122,15 +121,8 @@ class Heartbeat:
             self._renew(jobs, now, reports)
             self._last = now
         elif reports:
-            self._renew(
-                [
-                    job
-                    for job in jobs
-                    if id(job.delivery) in reports and now - job.progress_sent_at >= PROGRESS_INTERVAL
-                ],
-                now,
-                reports,
-            )
+            reported = (job for job in jobs if id(job.delivery) in reports)
+            self._renew([job for job in reported if now - job.progress_sent_at >= PROGRESS_INTERVAL], now, reports)
         if reports:
             alive = {id(job.delivery) for job in jobs}
             for key in reports.keys() - alive:
@@ -143,24 +135,24 @@ class Heartbeat:
         if not jobs:
             return
         items = [Renewal(job.delivery, job.started > 0, reports.get(id(job.delivery))) for job in jobs]
-        answers = self._store.extend(Extend(items=items))
-        for job, item, answer in zip(jobs, items, answers, strict=True):
+        results = self._store.extend(Extend(items=items))
+        for job, item, renewed in zip(jobs, items, results, strict=True):
             if item.progress is not None:
                 job.progress_sent_at = sent
                 self._progress.drop(id(job.delivery), item.progress)
-            self._renewed(job, answer, sent)
+            self._renewed(job, renewed, sent)
 
-    def _renewed(self, job: Job, answer: Renewed, sent: float) -> None:
+    def _renewed(self, job: Job, renewed: Renewed, sent: float) -> None:
         if job.outcome is not None:
             return  # the job has finished, and its lease may be gone because it was settled
-        if answer.lease_until is None:
+        if renewed.lease_until is None:
             self._lost(job)
-        elif answer.cancel:
+        elif renewed.cancel:
             job.usable_until = NEVER
             if job.started:
                 self._pool.cancel(job)
         else:
-            job.delivery.lease_until = answer.lease_until
+            job.delivery.lease_until = renewed.lease_until
             job.usable_until = min(sent + job.delivery.lease / 1e6, job.start_by)
 
     def _lost(self, job: Job) -> None:

@@ -75,9 +75,9 @@ class ReceivedMessage:
     Attributes:
         returns: How often the message was requeued before.
         epoch: The epoch of its latest delivery to a worker.
-        will: The delivery tag of the crash guard that has replaced the message, if any (``crash_guard.py``).
+        guard: The delivery tag of the crash guard that has replaced the message, if any (``crash_guard.py``).
         arrived_at: When it left the delay queues, in seconds by the broker's clock.
-        hands: The acknowledgement tracker of the channel on which an unpartitioned task arrived.
+        acks: The acknowledgement tracker of the channel on which an unpartitioned task arrived.
         shown: Whether the state database has a row for the running task.
         marked: Whether it is a last attempt that has started.
 

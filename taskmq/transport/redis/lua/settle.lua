@@ -96,7 +96,7 @@ local function settle(t, kind, ago, ARGV, at)
   return '1'
 end
 
--- Read the flows of these tasks together. Records without a partition need not be parsed for that.
+-- Read the partitions of these tasks together. Records without a partition need not be parsed for that.
 local function load_partitions_of(ids)
   local codes = {}
   for i = 1, #ids do

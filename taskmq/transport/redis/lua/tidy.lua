@@ -5,8 +5,8 @@
 -- reply  {promoted, reaped, expired, deleted, 1 if there may be more}
 
 -- Virtual time grows by one turn in each round, and must stay below the score increment of one priority. Long before it
--- gets there, all tags are reduced by the same amount. They are not reduced to zero, which would make the tags of flows
--- behind virtual time equal.
+-- gets there, all tags are reduced by the same amount. They are not reduced to zero, which would make the tags of
+-- partitions behind virtual time equal.
 local function turn_back(q)
   local by = q.v - 2 ^ 47
   q.v, q.j, q.plain.tag, q.dirty = 2 ^ 47, max(0, q.j - by), max(0, q.plain.tag - by), true

@@ -104,7 +104,7 @@ class ChildMain:
         self._loop = LoopThread()
 
     def serve(self) -> int:
-        """Import the app, run tasks until told to leave, and return the exit code."""
+        """Import the app, run tasks until the worker asks this process to exit, and return the exit code."""
         messages = self._messages()
         hello = next(messages)
         assert isinstance(hello, protocol.Hello)

@@ -1,5 +1,5 @@
--- Partitions. A *flow* is a partition, or all unpartitioned tasks of a queue together. Port of memory/records.py and
--- policy/partition_fairness.py.
+-- Partitions. The unpartitioned tasks of a queue count as one partition. Stored names call either a *flow*. Port of
+-- memory/records.py and policy/partition_fairness.py.
 --
 -- part:<len>:<q>:<code>   ZSET of ready members by score: a partition's ready list
 -- line:<spec>:<q>         the same for unpartitioned tasks
@@ -32,7 +32,7 @@ local function turn_place(q, f, head)
   return zset(K('turns:' .. spec_in(head), q.name)), turn_member(q, f.code, head)
 end
 
--- Return a flow that does not exist yet. Rare fields, from max_running to parked, are omitted until they are set,
+-- Return a partition that does not exist yet. Rare fields, from max_running to parked, are omitted until they are set,
 -- because a table with all of them takes twice as long to create.
 local function new_partition(q, name)
   return {
@@ -41,7 +41,7 @@ local function new_partition(q, name)
   }
 end
 
--- Create, on first use, partition_of (the queue's flows by code) and read_texts (their stored state strings).
+-- Create, on first use, partition_of (the queue's partitions by code) and read_texts (their stored state strings).
 function cache_partitions(q)
   if not q.partition_of then q.partition_of, q.read_texts = {}, {} end
 end
@@ -61,7 +61,7 @@ function load_partitions(q, names)
   end
 end
 
--- Read these tasks and their flows.
+-- Read these tasks and their partitions.
 function load_with_partitions(q, ids)
   load_tasks(ids)
   local codes = {}
@@ -77,7 +77,7 @@ function forget(f)
   f.blocked_until, f.blocked_seq, f.paused, f.held_by, f.parked, f.parked_score = nil, nil, false, nil, nil, nil
 end
 
--- Return the flow for a code. Its `exists` field may be false.
+-- Return the partition for a code. Its `exists` field may be false.
 function get_partition(q, name)
   if name == '' then return q.plain end
   cache_partitions(q)
@@ -147,7 +147,7 @@ local function eligible(q, f)
   return sorts_before(s, m, f.parked_score, f.parked)
 end
 
--- Return the flow for a code, creating it if necessary. Once a queue has a partition, its unpartitioned tasks take
+-- Return the partition for a code, creating it if necessary. Once a queue has a partition, its unpartitioned tasks take
 -- turns too.
 function partition_or_new(q, name)
   local f = get_partition(q, name)
@@ -159,8 +159,8 @@ function partition_or_new(q, name)
   return f
 end
 
--- After a change to a flow, update whether it is in the serving order, and delete it if it is empty. `sync` writes its
--- entry.
+-- After a change to a partition, update whether it is in the serving order, and delete it if it is empty. `sync` writes
+-- its entry.
 function update_eligibility(q, f)
   if f.plain and q.flows == 0 then return end -- there are no partitions to take turns with
   local can = eligible(q, f)
@@ -189,7 +189,7 @@ function update_eligibility(q, f)
   end
 end
 
--- Record the serving-order entries and state strings of the changed flows in this call's tables.
+-- Record the serving-order entries and state strings of the changed partitions in this call's tables.
 function sync(q)
   if #q.touched == 0 then return end
   for i = 1, #q.touched do
@@ -218,7 +218,7 @@ end
 
 -- ── temporary blocks ──
 
--- Return the flow that a member of blocks:<q> refers to.
+-- Return the partition that a member of blocks:<q> refers to.
 function blocked_partition(q, member) return get_partition(q, sub(member, 9)) end
 
 function unblock(q, f)
@@ -229,7 +229,7 @@ function unblock(q, f)
   end
 end
 
--- Block a flow until `until_us` because of the task with this seq, unless it is already blocked for longer.
+-- Block a partition until `until_us` because of the task with this seq, unless it is already blocked for longer.
 function block(q, f, until_us, seq_of_task)
   if f.blocked_until and f.blocked_until >= until_us then return end
   unblock(q, f)

@@ -21,11 +21,11 @@
 
 local PB = 2 ^ 49 -- the score increment of one priority: score = (9 - priority) * PB + seq or tag
 local U = 2 ^ 24 -- the tag increment of one turn (policy/partition_fairness.py)
-local function join(j, v, tag) -- a flow joins the serving order; returns the new j and tag
+local function join(j, v, tag) -- a partition joins the serving order; returns the new j and tag
   j = max(j + 1, v)
   return j, max(tag, j)
 end
-local function take_turn(v, tag, weight) -- a flow takes its turn; returns the new v and tag
+local function take_turn(v, tag, weight) -- a partition takes its turn; returns the new v and tag
   v = max(v, tag)
   return v, v + floor(U / weight + 0.5)
 end

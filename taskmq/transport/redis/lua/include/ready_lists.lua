@@ -40,7 +40,7 @@ local function out_of_place(q, t)
   if t.numbers.retry_at then zrem(queue_set(q, 'inplace'), due_member(t)) end
 end
 
--- Insert a task in its ready list. `update_eligibility` then decides whether its flow may run.
+-- Insert a task in its ready list. `update_eligibility` then decides whether its partition may run.
 function make_ready(q, t, f)
   t.state = 'W'
   zadd(ready_list_of(q, t, f), ready_member(t), score(q, t))
@@ -58,7 +58,7 @@ function wait_until(q, t, state, due)
   change(t)
 end
 
--- Adjust the number of a flow's tasks that wait outside its ready list.
+-- Adjust the number of a partition's tasks that wait outside its ready list.
 local function count_aside(q, f, by)
   if f.plain then return end
   f.aside = f.aside + by
@@ -141,8 +141,8 @@ function drop(q, t, f)
   if f.ordered and f.blocked_until and f.blocked_seq == t.seq then unblock(q, f) end -- the block was its delay
 end
 
--- At the end of a call, give up the limit slots counted for the first ready tasks of the flows that the call stopped or
--- filled, so that other tasks may use them.
+-- At the end of a call, give up the limit slots counted for the first ready tasks of the partitions that the call
+-- stopped or filled, so that other tasks may use them.
 function release_missed_slots(q)
   local list = q.stopped
   if #list == 0 then return end
@@ -166,8 +166,8 @@ end
 local effort -- this call's promotion cost so far: 1 for a task, or 2 if it has a partition or a limit
 resets[#resets + 1] = function() effort = 0 end
 
--- Return the next k due members, each with its set, and load their tasks and flows. The second result is true if the
--- page was cut short because the records are large.
+-- Return the next k due members, each with its set, and load their tasks and partitions. The second result is true if
+-- the page was cut short because the records are large.
 local function due_page(q, entries, blocks, k)
   local page, ids = {}, {}
   while #page < k do
@@ -199,8 +199,8 @@ local function free_due(q, f)
   effort = effort + 2
 end
 
--- Make due tasks ready and unblock due flows, ordered by due time and then seq. Returns the count, and whether there
--- may be more.
+-- Make due tasks ready and unblock due partitions, ordered by due time and then seq. Returns the count, and whether
+-- there may be more.
 function promote(q, maximum)
   maximum = maximum or BATCH
   if not q.due or q.due > now then return 0, false end
