@@ -257,8 +257,8 @@ class StoreMachine(RuleBasedStateMachine):
         """Renew the leases of some claimed deliveries."""
         if not self.held:
             return
-        chosen = [(self.held[index % len(self.held)], started, said) for index, started, said in picks]
-        sides = [[Renewal(pair[side], started, said) for pair, started, said in chosen] for side in (0, 1)]
+        chosen = [(self.held[index % len(self.held)], started, reported) for index, started, reported in picks]
+        sides = [[Renewal(pair[side], started, reported) for pair, started, reported in chosen] for side in (0, 1)]
         assert self.store.extend(Extend(items=sides[1])) == self.model.extend(Extend(items=sides[0]))
 
     @rule(seconds=st.sampled_from([0.5, 1, 4, 11, 60]))

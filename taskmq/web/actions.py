@@ -41,45 +41,45 @@ def _task(form: Mapping[str, str]) -> list[str]:
 
 
 def _paused(paused: bool) -> Do:
-    def pause(look: PageContext, form: Mapping[str, str]) -> bool:
-        look.store.pause_queue(look.queue(_queue(form)).name, paused)
+    def pause(context: PageContext, form: Mapping[str, str]) -> bool:
+        context.store.pause_queue(context.queue(_queue(form)).name, paused)
         return True
 
     return pause
 
 
 def _partition_paused(paused: bool) -> Do:
-    def pause(look: PageContext, form: Mapping[str, str]) -> bool:
-        look.store.pause_partition(look.queue(_queue(form)).name, _code(form), paused)
+    def pause(context: PageContext, form: Mapping[str, str]) -> bool:
+        context.store.pause_partition(context.queue(_queue(form)).name, _code(form), paused)
         return True
 
     return pause
 
 
 def _schedule_paused(paused: bool) -> Do:
-    def pause(look: PageContext, form: Mapping[str, str]) -> bool:
-        schedule = look.app.schedule(form.get("schedule", ""))
+    def pause(context: PageContext, form: Mapping[str, str]) -> bool:
+        schedule = context.app.schedule(form.get("schedule", ""))
         schedule.pause() if paused else schedule.resume()
         return True
 
     return pause
 
 
-def _skip_head(look: PageContext, form: Mapping[str, str]) -> bool:
+def _skip_head(context: PageContext, form: Mapping[str, str]) -> bool:
     """Skip the head only if it is still the task in the form, so that a double click skips one task."""
     queue, code = _queue(form), _code(form)
-    found = look.store.partitions(queue, [code])
-    return bool(found) and [found[0].head] == _task(form) and look.store.skip_head(queue, code)
+    found = context.store.partitions(queue, [code])
+    return bool(found) and [found[0].head] == _task(form) and context.store.skip_head(queue, code)
 
 
-def _run_schedule(look: PageContext, form: Mapping[str, str]) -> bool:
-    look.app.schedule(form.get("schedule", "")).run()
+def _run_schedule(context: PageContext, form: Mapping[str, str]) -> bool:
+    context.app.schedule(form.get("schedule", "")).run()
     return True
 
 
-def _delete_queue(look: PageContext, form: Mapping[str, str]) -> bool:
-    check_deletable(look.store, _queue(form))
-    return look.store.delete_queue(_queue(form))
+def _delete_queue(context: PageContext, form: Mapping[str, str]) -> bool:
+    check_deletable(context.store, _queue(form))
+    return context.store.delete_queue(_queue(form))
 
 
 ACTIONS: Mapping[str, Do] = {
@@ -88,14 +88,14 @@ ACTIONS: Mapping[str, Do] = {
     "delete_queue": _delete_queue,
     "pause_partition": _partition_paused(True),
     "resume_partition": _partition_paused(False),
-    "release_head": lambda look, form: look.store.release_partition(_queue(form), _code(form)),
+    "release_head": lambda context, form: context.store.release_partition(_queue(form), _code(form)),
     "skip_head": _skip_head,
     "pause_schedule": _schedule_paused(True),
     "resume_schedule": _schedule_paused(False),
     "run_schedule": _run_schedule,
-    "retry_task": lambda look, form: look.store.replay(_task(form))[0],
-    "cancel_task": lambda look, form: cancel_tasks(look.store, _task(form))[0] is not None,
-    "delete_task": lambda look, form: look.store.purge(_task(form)) > 0,
+    "retry_task": lambda context, form: context.store.replay(_task(form))[0],
+    "cancel_task": lambda context, form: cancel_tasks(context.store, _task(form))[0] is not None,
+    "delete_task": lambda context, form: context.store.purge(_task(form)) > 0,
 }
 NOTICES: Mapping[str, tuple[str, str | None]] = {
     "pause_queue": ("Queue {queue} is paused.", "resume_queue"),
@@ -121,26 +121,28 @@ ON = ("queue", "code", "schedule", "task")
 """The form fields that identify an action's target."""
 
 
-def act(look: PageContext, name: str) -> Response | Page:
+def act(context: PageContext, name: str) -> Response | Page:
     """Perform the action of a submitted form."""
-    form = look.request.form
+    form = context.request.form
     if name == "settings":
-        return _settings(look, form)
+        return _settings(context, form)
     if name.startswith("bulk/"):
-        return _bulk(look, name.removeprefix("bulk/"), form)
+        return _bulk(context, name.removeprefix("bulk/"), form)
     if name not in ACTIONS:
         raise Refused(404, f"there is no action {name}")
-    done = ACTIONS[name](look, form)
+    done = ACTIONS[name](context, form)
     on = {field: form[field] for field in ON if form.get(field)}
-    _log_action(look, name, on, int(done))
+    _log_action(context, name, on, int(done))
     if not done:
         raise Refused(409, "there was nothing to do: the state changed after the page was loaded")
     message = {f"done_{field}": value for field, value in on.items()}
-    return redirect(return_url(look.request, form.get("back") or "/", done=name, **message))
+    return redirect(return_url(context.request, form.get("back") or "/", done=name, **message))
 
 
-def _log_action(look: PageContext, name: str, on: Mapping[str, Any], tasks: int) -> None:
-    log.info("%s: %s %s, %d", look.access.user, name, " ".join(f"{key}={value!r}" for key, value in on.items()), tasks)
+def _log_action(context: PageContext, name: str, on: Mapping[str, Any], tasks: int) -> None:
+    log.info(
+        "%s: %s %s, %d", context.access.user, name, " ".join(f"{key}={value!r}" for key, value in on.items()), tasks
+    )
 
 
 class Notice(NamedTuple):
@@ -163,10 +165,10 @@ def notice(query: Mapping[str, str]) -> Notice | None:
     return Notice(message, undo, {field: value for field, value in on.items() if value})
 
 
-def _settings(look: PageContext, form: Mapping[str, str]) -> Response | Page:
+def _settings(context: PageContext, form: Mapping[str, str]) -> Response | Page:
     """Save the settings that the user edited, unless another user has changed the same settings since."""
-    queue = look.queue(_queue(form))
-    (config,) = (one.config for one in look.store.stats([queue.name]))
+    queue = context.queue(_queue(form))
+    (config,) = (one.config for one in context.store.stats([queue.name]))
     changes: dict[str, Any] = {}
     conflicts = []
     for setting in SETTINGS:
@@ -182,11 +184,11 @@ def _settings(look: PageContext, form: Mapping[str, str]) -> Response | Page:
         if conflicts:
             raise InvalidArgument(f"another user changed the settings: {'; '.join(conflicts)}. Nothing was saved")
         if changes:
-            look.store.change_queue(queue.name, changes)
+            context.store.change_queue(queue.name, changes)
     except InvalidArgument as error:
-        return settings_form(look, queue, config, form, str(error))
-    _log_action(look, "settings", {"queue": queue.name, **changes}, len(changes))
-    return redirect(link(look.request, queue_path(queue.name), done="settings", done_queue=queue.name))
+        return settings_form(context, queue, config, form, str(error))
+    _log_action(context, "settings", {"queue": queue.name, **changes}, len(changes))
+    return redirect(link(context.request, queue_path(queue.name), done="settings", done_queue=queue.name))
 
 
 def _value(setting: Setting, text: str) -> Any:
@@ -198,30 +200,30 @@ def _value(setting: Setting, text: str) -> Any:
     return int(text) if text.isascii() and text.isdigit() and len(text) < 10 else text
 
 
-def _bulk(look: PageContext, what: str, form: Mapping[str, str]) -> Response:
+def _bulk(context: PageContext, what: str, form: Mapping[str, str]) -> Response:
     """Apply a bulk action to one batch."""
     action = BULK_ACTIONS.get(what)
     if action is None:
         raise Refused(404, f"there is no action {what}")
-    selection = Selection.of(form, look.now)
-    look.queue(selection.queue)
+    selection = Selection.of(form, context.now)
+    context.queue(selection.queue)
     first = form.get("n") == "first"
     pace = number_of(form.get("pace") or str(PACE), "the pace", 1, MAX_PACE)
     sofar = number_of(form.get("sofar") or "0", "sofar", 0, 1_000_000_000)
-    batch = action.batch(look.store, selection, form.get("after") or None, FIRST if first else min(BATCH, pace))
+    batch = action.batch(context.store, selection, form.get("after") or None, FIRST if first else min(BATCH, pace))
     # The preview names its ten tasks, because the oldest ten would differ if the form were submitted again.
     named = form["ids"].split(",")[:FIRST] if first and "ids" in form else batch.ids
     ids = [task_id for task_id in batch.ids if task_id in named]
     try:
-        done = action.act(look.store, ids) if ids else 0
+        done = action.act(context.store, ids) if ids else 0
     except QueueFull as error:
         raise Refused(409, f"{error}. This batch was not queued; {number(sofar)} were queued earlier") from None
-    _log_action(look, what, selection.words(), done)
+    _log_action(context, what, selection.words(), done)
     if first:
-        more = {"ids": ",".join(named), "pace": pace, "at": look.store.now()}
-        return redirect(link(look.request, "/failures/first", **selection.words(), **more))
+        more = {"ids": ",".join(named), "pace": pace, "at": context.store.now()}
+        return redirect(link(context.request, "/failures/first", **selection.words(), **more))
     if batch.cursor is None:
         back = queue_path(selection.queue) if what == "cancel" else "/failures"
-        return redirect(link(look.request, back, done=what, done_n=sofar + done))
+        return redirect(link(context.request, back, done=what, done_n=sofar + done))
     more = {"after": batch.cursor, "pace": pace, "sofar": sofar + done}
-    return redirect(link(look.request, f"/bulk/{what}/rest", **selection.words(), **more))
+    return redirect(link(context.request, f"/bulk/{what}/rest", **selection.words(), **more))

@@ -179,22 +179,22 @@ class Dashboard:
         for name, value in (*request.query.items(), *request.form.items()):
             if "\0" in value:  # PostgreSQL's error for NUL would look like an outage
                 raise Refused(400, f"{name} contains a NUL character")
-        look = self._look(request, access)
-        result = self._run_action(look) if acts else _page(look)
-        return result if isinstance(result, Response) else self.renderer.page(look, result, self._snapshots.error)
+        context = self._page_context(request, access)
+        result = self._run_action(context) if acts else _page(context)
+        return result if isinstance(result, Response) else self.renderer.page(context, result, self._snapshots.error)
 
-    def _run_action(self, look: PageContext) -> Page | Response:
-        if not look.request.path.startswith("/do/"):
+    def _run_action(self, context: PageContext) -> Page | Response:
+        if not context.request.path.startswith("/do/"):
             raise Refused(405, "this page does not accept forms")
         try:
-            return act(look, look.request.path.removeprefix("/do/"))
+            return act(context, context.request.path.removeprefix("/do/"))
         finally:  # the next page must show the change
             for shared in (self._snapshots, self._findings, self._groups):
                 shared.forget()
-            if "sofar" not in look.request.form:  # not for every batch of a bulk action
+            if "sofar" not in context.request.form:  # not for every batch of a bulk action
                 self._stopped.forget()
 
-    def _look(self, request: Request, access: Access) -> PageContext:
+    def _page_context(self, request: Request, access: Access) -> PageContext:
         snapshot = self._snapshots.get()
         if snapshot is None:
             raise self._snapshots.error or TransportError("the snapshot could not be read")
@@ -215,8 +215,8 @@ class Dashboard:
         )
 
 
-def _page(look: PageContext) -> Page | Response:
+def _page(context: PageContext) -> Page | Response:
     for path, page in PAGES:
-        if (found := path.fullmatch(look.request.path)) is not None:
-            return page(look, *found.groups())
+        if (found := path.fullmatch(context.request.path)) is not None:
+            return page(context, *found.groups())
     raise Refused(404, "there is no such page")

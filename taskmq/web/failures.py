@@ -87,8 +87,10 @@ def failures(store: Store, queues: Sequence[QueueStats], since: int = 0) -> Fail
     groups: list[Group] = []
     looked_at = 0
     for queue in worst:
-        look = MAX_SCANNED if len(worst) == 1 else MAX_SCANNED // 5
-        found = store.line(Line(queue=queue.name, state=TaskState.FAILED, brief=True, limit=look, look=look))
+        scan_limit = MAX_SCANNED if len(worst) == 1 else MAX_SCANNED // 5
+        found = store.line(
+            Line(queue=queue.name, state=TaskState.FAILED, brief=True, limit=scan_limit, look=scan_limit)
+        )
         tasks = [task for task in found.tasks if (task.finished_at or 0) >= since]
         looked_at += len(found.tasks)
         # Counts are exact if the scan reached the start of the period.

@@ -73,7 +73,7 @@ class Fetch:
         self,
         store: Store,
         queue: LocalQueue,
-        settling: OutcomeBuffer,
+        outcome_buffer: OutcomeBuffer,
         shutdown: Shutdown,
         waiter: Waiter,
         subscription: Subscription,
@@ -85,7 +85,7 @@ class Fetch:
         self.turn = Lock()
         self._store = store
         self._queue = queue
-        self._settling = settling
+        self._outcome_buffer = outcome_buffer
         self._shutdown = shutdown
         self._waiter = waiter
         self._subscription = subscription
@@ -131,7 +131,7 @@ class Fetch:
 
     def _poll_events(self, now: float) -> None:
         """Collect outcomes, and process waiter notifications, timers and drain requests."""
-        freed = self._settling.collect()
+        freed = self._outcome_buffer.collect()
         if freed:
             self._freed += freed
             self._prefetch_paused = False
@@ -151,7 +151,7 @@ class Fetch:
         if self._options.prefetch is None:
             self._hand_back(now)
         room = self._room(now)
-        if room or self._settling.pending:
+        if room or self._outcome_buffer.pending:
             self._exchange(room)
 
     # ── before the exchange ──
@@ -170,26 +170,26 @@ class Fetch:
             job.cleared = not job.lost and not renewed.cancel
             if not job.cleared:
                 job.usable_until = NEVER
-            self._queue.let_go(job)
+            self._queue.release_mark(job)
 
     def _hand_back(self, now: float) -> None:
         """Hand back the jobs that have been held too long, last first."""
         level = prefetch.first_held_too_long(self._queue.oldest(), now)
         if level is not None:
             self._prefetch_paused = True
-            self._settling.give_back(self._queue.take_back(level))
+            self._outcome_buffer.give_back(self._queue.take_back(level))
 
     def _room(self, now: float) -> int:
         """Return how many tasks to claim now."""
-        if self._shutdown.asked or not (self._should_claim or self._settling.pending):
+        if self._shutdown.asked or not (self._should_claim or self._outcome_buffer.pending):
             return 0
-        slots = self._queue.places
+        slots = self._queue.slots
         if not slots:
             return 0
         cap = prefetch.max_in_flight(
-            slots, self._options.prefetch, self._settling.run_time, self._elapsed(now), self._prefetch_paused
+            slots, self._options.prefetch, self._outcome_buffer.run_time, self._elapsed(now), self._prefetch_paused
         )
-        return prefetch.room(cap, self._settling.in_flight, min(self._freed, slots))
+        return prefetch.room(cap, self._outcome_buffer.in_flight, min(self._freed, slots))
 
     def _elapsed(self, now: float) -> float | None:
         """Return the mean elapsed time of the running jobs, or None if there are none."""
@@ -200,7 +200,7 @@ class Fetch:
 
     def _exchange(self, room: int) -> None:
         """Settle the pending outcomes and claim up to ``room`` tasks, in one store call."""
-        jobs = self._settling.pending[:]
+        jobs = self._outcome_buffer.pending[:]
         if jobs and self._progress:
             self._progress.send_last(self._store, jobs)
         sent = monotonic()
@@ -217,13 +217,13 @@ class Fetch:
         self._fatal_store_error = False
         self._freed = 0
         if jobs:
-            self._settling.answered(jobs, results)
+            self._outcome_buffer.answered(jobs, results)
         if reserved is not None:
             self._received(reserved, room, sent)
 
     def _claim(self, room: int) -> Reserve:
         """Build a claim for ``room`` tasks that excludes the handlers that this worker has found it cannot run."""
-        options, left = self._options, self._settling.left
+        options, left = self._options, self._outcome_buffer.left
         if left.pairs:
             left.review(self._store.get if self._store.capabilities.records else _no_records)
         self._subscription.refresh(immediately=bool(self._drained))
@@ -243,11 +243,11 @@ class Fetch:
         self._should_claim = reserved.more or len(deliveries) >= room
         if self._should_claim:
             return
-        if not self._settling.ledger:
+        if not self._outcome_buffer.ledger:
             self._notify_drained()
         self._empty_claims = 0 if deliveries else self._empty_claims + 1
         self._due = self._when(reserved.next_due)
-        self._waiter.arm(claim_was_empty=not deliveries, without=self._settling.left.pairs)
+        self._waiter.arm(claim_was_empty=not deliveries, without=self._outcome_buffer.left.pairs)
 
     def _accept(self, reserved: Reserved, sent: float) -> None:
         """Put deliveries on the queue."""
@@ -255,11 +255,11 @@ class Fetch:
         deliveries = reserved.deliveries
         jobs = jobs_of(deliveries, sent, now)
         heads, early = _heads(jobs)
-        self._settling.ledger.update(jobs)
-        self._settling.give_back(early)
+        self._outcome_buffer.ledger.update(jobs)
+        self._outcome_buffer.give_back(early)
         self.on_lease(min([delivery.lease for delivery in deliveries]))
         self._clock_offset = deliveries[-1].lease_until - deliveries[-1].lease - time_ns() // 1000
-        wake = prefetch.threads_to_wake(len(heads), self._settling.short_run_share)
+        wake = prefetch.threads_to_wake(len(heads), self._outcome_buffer.short_run_share)
         self._queue.put(heads, wake)
         self._wake_threads_at = now + prefetch.BATCH_WINDOW if wake < len(heads) else None
 
@@ -282,10 +282,10 @@ class Fetch:
     def _handle_store_error(self, error: TaskMQError) -> None:
         """Handle a store failure: keep all outcomes and schedule a retry."""
         if isinstance(error, OutcomeUnknown):
-            self._settling.unanswered()
+            self._outcome_buffer.unanswered()
         self._should_claim = True
         self._fatal_store_error = not error.retryable
-        kept = len(self._settling.pending)
+        kept = len(self._outcome_buffer.pending)
         self._resume_at = monotonic() + self._outage.failed(error, f"{kept} outcomes kept")
 
     # ── sleep ──
@@ -299,12 +299,12 @@ class Fetch:
         if (
             self._queue.marks
             or self._drain_requests
-            or self._settling.pending
+            or self._outcome_buffer.pending
             or (self._should_claim and self._room(now))
         ):
             return
         timer = self._timer()
-        need = prefetch.outcomes_to_await(self._settling.gap, self._settling.in_flight)
+        need = prefetch.outcomes_to_await(self._outcome_buffer.gap, self._outcome_buffer.in_flight)
         if need is not None:
             window = self._until(
                 now, now + prefetch.BATCH_WINDOW if timer is None else min(timer, now + prefetch.BATCH_WINDOW)

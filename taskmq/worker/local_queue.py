@@ -43,7 +43,7 @@ class LocalQueue:
     """The jobs waiting to run and the finished jobs. ``running[i]`` is handler thread ``i``'s job, or None."""
 
     def __init__(self, handlers: int) -> None:
-        self.places = handlers
+        self.slots = handlers
         """The number of usable worker slots. The process pool changes it as its children start and exit."""
         self.running: list[Job | None] = [None] * handlers
         self.outcomes: deque[Job] = deque()
@@ -201,7 +201,7 @@ class LocalQueue:
         self.marks.append(job)
         self.wake()
 
-    def let_go(self, job: Job) -> None:
+    def release_mark(self, job: Job) -> None:
         """Release the waiter of a job whose mark request has completed."""
         gate, job.gate = job.gate, None  # a gate may refer to its job, and jobs are not tracked by the GC
         if gate is None:

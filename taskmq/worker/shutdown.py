@@ -26,12 +26,12 @@ SETTLE_TIMEOUT = 2.0
 class Shutdown:
     """The state of a shutdown. After ``ask``, each ``step`` does what is due, until ``over`` returns True."""
 
-    def __init__(self, queue: LocalQueue, settling: OutcomeBuffer, pool: Pool, grace: float) -> None:
+    def __init__(self, queue: LocalQueue, outcome_buffer: OutcomeBuffer, pool: Pool, grace: float) -> None:
         self.asked = False
         self.abandoned: list[Job] = []
         """The jobs that were still running after the grace period."""
         self._queue = queue
-        self._settling = settling
+        self._outcome_buffer = outcome_buffer
         self._pool = pool
         self._grace = grace
         self._grace_end = float("inf")
@@ -56,7 +56,7 @@ class Shutdown:
             log.info("stopping: %d running, %d prefetched are handed back", self._running(), self._queue.offered())
             self._queue.close()
             self._pool.withdraw()
-        self._settling.give_back(self._queue.take_back_all())
+        self._outcome_buffer.give_back(self._queue.take_back_all())
         self._reject_unmarked()
         if now >= self._grace_end:
             self._cancel()
@@ -68,13 +68,13 @@ class Shutdown:
 
         ``store_failed`` means that the store has failed permanently, for example because it is closed.
         """
-        if not self._settling.ledger:
+        if not self._outcome_buffer.ledger:
             return True
-        if self._settling.in_flight or not (store_failed or now >= self.latest_end):
+        if self._outcome_buffer.in_flight or not (store_failed or now >= self.latest_end):
             return False
         log.warning(
             "%d outcomes could not be settled because the store is failing. Their leases will expire",
-            len(self._settling.ledger),
+            len(self._outcome_buffer.ledger),
         )
         return True
 
@@ -91,7 +91,7 @@ class Shutdown:
         while self._queue.marks:
             job = self._queue.marks.popleft()
             job.usable_until = NEVER
-            self._queue.let_go(job)
+            self._queue.release_mark(job)
 
     def _cancel(self) -> None:
         for job in self._queue.running:
@@ -99,9 +99,9 @@ class Shutdown:
                 self._pool.cancel(job, Stop.SHUTDOWN)
 
     def _give_up(self) -> None:
-        running = [job for job in self._settling.ledger if job.started and job.outcome is None]
+        running = [job for job in self._outcome_buffer.ledger if job.started and job.outcome is None]
         self._pool.abandon()
-        self._settling.give_up(running)
+        self._outcome_buffer.give_up(running)
         self.abandoned += running
         for job in running:
             task = job.delivery.id, job.delivery.handler

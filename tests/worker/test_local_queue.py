@@ -69,7 +69,7 @@ def test_jobs_marked_started_run_first() -> None:
     queue = LocalQueue(1)
     queue.put([job(9, name="urgent")], wake=0)
     marked = job(0, name="marked")
-    queue.let_go(marked)
+    queue.release_mark(marked)
     assert list(taken(queue)) == ["marked", "urgent"]
 
 
@@ -80,7 +80,7 @@ def test_a_gate_is_forgotten_when_it_is_opened() -> None:
     gate = threading.Lock()
     gate.acquire()
     queue.send_mark(marked, gate)
-    queue.let_go(queue.marks.popleft())
+    queue.release_mark(queue.marks.popleft())
     assert not gate.locked()
     assert marked.gate is None
 

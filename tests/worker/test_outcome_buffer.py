@@ -55,11 +55,11 @@ class Bench:
     def __init__(self) -> None:
         self.stats = Stats()
         self.queue = LocalQueue(1)
-        self.settling = OutcomeBuffer(self.queue, self.stats, UnhandledTasks("w", {}))
+        self.outcome_buffer = OutcomeBuffer(self.queue, self.stats, UnhandledTasks("w", {}))
 
     def job(self, name: str = "", *, partition: str | None = None) -> Job:
         job = jobs_of([delivery(name=name, partition=partition)], SENT, RECEIVED)[0]
-        self.settling.ledger.add(job)
+        self.outcome_buffer.ledger.add(job)
         return job
 
     def end(self, job: Job, outcome: Outcome, *, took: float = 0.01, at: float = 200.0) -> None:
@@ -67,10 +67,10 @@ class Bench:
         self.queue.done(job, outcome)
 
     def pending(self) -> list[tuple[str, str]]:
-        return [(job.delivery.id, type(job.outcome).__name__) for job in self.settling.pending]
+        return [(job.delivery.id, type(job.outcome).__name__) for job in self.outcome_buffer.pending]
 
     def answer(self, *answers: bool) -> None:
-        self.settling.answered(self.settling.pending[: len(answers)], list(answers))
+        self.outcome_buffer.answered(self.outcome_buffer.pending[: len(answers)], list(answers))
 
 
 @pytest.fixture
@@ -82,7 +82,7 @@ def test_outcomes_are_settled_in_the_order_they_ended(bench: Bench) -> None:
     """Collecting keeps the order, over several collects too."""
     for name in "abc":
         bench.end(bench.job(name), Ack())
-        bench.settling.collect()
+        bench.outcome_buffer.collect()
     assert [name for name, _ in bench.pending()] == ["a", "b", "c"]
 
 
@@ -91,14 +91,14 @@ def test_blocked_partition_jobs_are_released_after_blocker(bench: Bench) -> None
     blocker, *held = [bench.job(name, partition="api") for name in ("1", "2", "3")]
     bench.queue.put(held, wake=0)
     bench.end(blocker, Retry(0, partition=True))
-    bench.settling.collect()
+    bench.outcome_buffer.collect()
     assert bench.pending() == [("1", "Retry"), ("3", "Yield"), ("2", "Yield")]
 
 
 def test_rejected_outcome_logs_lease_lost(bench: Bench, caplog: pytest.LogCaptureFixture) -> None:
     """When a lease was lost, a warning says LeaseLost and nothing counts as succeeded."""
     bench.end(bench.job(), Ack())
-    bench.settling.collect()
+    bench.outcome_buffer.collect()
     with caplog.at_level(logging.WARNING):
         bench.answer(False)
     assert "LeaseLost" in caplog.text
@@ -108,7 +108,7 @@ def test_rejected_outcome_logs_lease_lost(bench: Bench, caplog: pytest.LogCaptur
 
 def test_rejected_release_is_not_lost_lease(bench: Bench, caplog: pytest.LogCaptureFixture) -> None:
     """Settling a task that was already requeued returns False and logs no warning."""
-    bench.settling.give_back([bench.job(), bench.job()])
+    bench.outcome_buffer.give_back([bench.job(), bench.job()])
     bench.answer(False, True)
     assert caplog.text == ""
     assert bench.stats.handed_back == 2
@@ -118,8 +118,8 @@ def test_rejected_release_is_not_lost_lease(bench: Bench, caplog: pytest.LogCapt
 def test_rejection_after_lost_response_is_not_reported(bench: Bench, caplog: pytest.LogCaptureFixture) -> None:
     """An outcome that may have been applied the first time is not reported as a lost lease."""
     bench.end(bench.job(), Ack())
-    bench.settling.collect()
-    bench.settling.unanswered()
+    bench.outcome_buffer.collect()
+    bench.outcome_buffer.unanswered()
     with caplog.at_level(logging.WARNING):
         bench.answer(False)
     assert caplog.text == ""
@@ -129,11 +129,11 @@ def test_heartbeats_stop_after_settle_is_confirmed(bench: Bench) -> None:
     """Heartbeats stop for a job when its settle is answered, not before."""
     job = bench.job()
     bench.end(job, Ack())
-    bench.settling.collect()
-    assert job in bench.settling.ledger
-    assert bench.settling.in_flight == 0
+    bench.outcome_buffer.collect()
+    assert job in bench.outcome_buffer.ledger
+    assert bench.outcome_buffer.in_flight == 0
     bench.answer(True)
-    assert job not in bench.settling.ledger
+    assert job not in bench.outcome_buffer.ledger
 
 
 def test_a_job_lost_before_its_start_is_dropped(bench: Bench) -> None:
@@ -141,9 +141,9 @@ def test_a_job_lost_before_its_start_is_dropped(bench: Bench) -> None:
     job = bench.job()
     job.lost, job.usable_until = True, NEVER
     bench.queue.done(job, YIELD)
-    bench.settling.collect()
+    bench.outcome_buffer.collect()
     assert bench.pending() == []
-    assert bench.settling.ledger == set()
+    assert bench.outcome_buffer.ledger == set()
     assert bench.stats.lost == 1
 
 
@@ -151,9 +151,9 @@ def test_late_result_of_abandoned_job_is_dropped(bench: Bench) -> None:
     """What was given back at the end of grace is settled once."""
     job = bench.job("late")
     job.started = 1.0
-    bench.settling.give_up([job])
+    bench.outcome_buffer.give_up([job])
     bench.end(job, Ack())
-    bench.settling.collect()
+    bench.outcome_buffer.collect()
     assert [name for name, _ in bench.pending()] == ["late"]
 
 
@@ -161,8 +161,8 @@ def test_every_kind_of_outcome_is_counted(bench: Bench) -> None:
     """The counters add up to what was settled."""
     for outcome in (Ack(), Retry(0), Defer(0), Dead("failed"), Dead("failed")):
         bench.end(bench.job(), outcome)
-    bench.settling.collect()
-    bench.settling.give_back([bench.job()])
+    bench.outcome_buffer.collect()
+    bench.outcome_buffer.give_back([bench.job()])
     bench.answer(True, True, True, True, True, True)
     assert bench.stats == Stats(started=5, succeeded=1, failed=3, retried=1, deferred=1, dead=2, handed_back=1, lost=0)
 
@@ -171,10 +171,10 @@ def test_run_times_and_gaps_are_learned(bench: Bench) -> None:
     """The averages follow what handlers took and how close together they ended."""
     for at in (200.0, 200.002, 200.004):
         bench.end(bench.job(), Ack(), took=0.5, at=at)
-        bench.settling.collect()
-    assert bench.settling.run_time == pytest.approx(0.5)
-    assert bench.settling.gap == pytest.approx(0.002)
-    assert bench.settling.short_run_share == 0.0
+        bench.outcome_buffer.collect()
+    assert bench.outcome_buffer.run_time == pytest.approx(0.5)
+    assert bench.outcome_buffer.gap == pytest.approx(0.002)
+    assert bench.outcome_buffer.short_run_share == 0.0
 
 
 def test_shutdown_costs_no_attempt_within_bounds() -> None:

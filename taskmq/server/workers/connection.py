@@ -105,7 +105,7 @@ class Connection:
         self.place: str | None = None
         """The id of its slot among the application's connections (``connection_limits.py``)."""
         self.session: Session | None = None
-        self.opened = self.heard = time.monotonic()
+        self.opened = self.last_message_at = time.monotonic()
         self.drained_at: float | None = None
         self._receive = receive
         self._send = send
@@ -210,7 +210,7 @@ class Connection:
         data = text.encode()
         if len(data) > MAX_MESSAGE:
             raise Closed(1009, "TOO_BIG")
-        self.heard = time.monotonic()
+        self.last_message_at = time.monotonic()
         value = None
         environment_id = None if self.session is None else self.session.environment_id
         try:
@@ -232,7 +232,7 @@ class Connection:
             return
         self._last_ref = message.ref
         self.unanswered += 1
-        self.session.seen = self.heard
+        self.session.seen = self.last_message_at
         try:
             await self._dispatch(self.session, message, self.session.identity, len(data))
         except (ApiError, TaskMQError, TimeoutError) as error:

@@ -417,7 +417,7 @@ class Hub:
         elif connection.drained_at is not None:
             if now - connection.drained_at > DRAINED_TIMEOUT:
                 connection.close(1000, "DRAINED")
-        elif now - connection.heard > settings.heartbeat_timeout:
+        elif now - connection.last_message_at > settings.heartbeat_timeout:
             connection.close(1008, "HEARTBEAT_TIMEOUT")
         if connection.outbound.stalled(now, settings.write_stall):
             connection.close(1008, "SLOW_CONSUMER")

@@ -97,11 +97,11 @@ class _CapturedOutbound(Outbound):
 
     def __init__(self, send: Any) -> None:
         super().__init__(send)
-        self.said: asyncio.Queue[bytes] = asyncio.Queue()
+        self.messages: asyncio.Queue[bytes] = asyncio.Queue()
 
     def put(self, data: bytes) -> None:
         """Capture a message."""
-        self.said.put_nowait(data)
+        self.messages.put_nowait(data)
 
 
 class RequestConnection(Connection):
@@ -123,7 +123,7 @@ class RequestConnection(Connection):
         await self._dispatch(self.session, message, self._caller, size)
         tasks: list[msgspec.Raw] = []
         while True:
-            data = await self.outbound.said.get()
+            data = await self.outbound.messages.get()
             answer = _read(data)
             if "ref" not in answer:  # a cancel or drain, which the next renewal also reports
                 continue

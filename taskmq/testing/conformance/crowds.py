@@ -145,9 +145,9 @@ def crowd_keeps_max_queued_beside_claimers(kit: Kit) -> None:
         assert stats.ready + stats.scheduled + stats.retrying <= 9
         return 4 * accepted, []
 
-    told = run_claimers(kit, work)
-    done = [kit.name(task_id) for _, ids in told for task_id in ids] + kit.work_off(n=9)
-    assert len(done) == len(set(done)) == sum(count for count, _ in told)
+    results = run_claimers(kit, work)
+    done = [kit.name(task_id) for _, ids in results for task_id in ids] + kit.work_off(n=9)
+    assert len(done) == len(set(done)) == sum(count for count, _ in results)
     assert len(done) >= 8
 
 
@@ -180,9 +180,9 @@ def crowd_keeps_a_pause(kit: Kit) -> None:
         claims += [(time.monotonic_ns(), claim(store, number)) for _ in range(2)]
         return at, claims
 
-    told = run_claimers(kit, work)
-    answered = max(at for at, _ in told)
-    claims = [one for _, some in told for one in some]
+    results = run_claimers(kit, work)
+    answered = max(at for at, _ in results)
+    claims = [one for _, some in results for one in some]
     late = [holds for began, holds in claims if began > answered]
     assert len(late) >= 2
     assert not any(late)
@@ -197,8 +197,8 @@ def crowd_keeps_ordered_partitions(kit: Kit) -> None:
     codes = [f"!p{number}" for number in range(5)]
     for code in codes:
         kit.publish(*names(f"{code} ", 30), partition=code)
-    told = run_claimers(kit, claim_and_settle("q", limit=1))
-    holds = sorted((hold for mine in told for hold in mine), key=lambda hold: hold.since)
+    results = run_claimers(kit, claim_and_settle("q", limit=1))
+    holds = sorted((hold for mine in results for hold in mine), key=lambda hold: hold.since)
     for code in codes:
         mine = [hold for hold in holds if kit.name(hold.task_id).startswith(f"{code} ")]
         assert peak_concurrency(mine) <= 1

@@ -45,9 +45,9 @@ def processes_share_keys(kit: Kit) -> None:
         (receipt,) = store.publish(Publish(messages=[messages[number]]))
         pipe.send((receipt.id, receipt.duplicate))
 
-    told = answers(kit, 4, job)
-    assert len({task_id for task_id, _ in told}) == 1
-    assert sorted(duplicate for _, duplicate in told) == [False, True, True, True]
+    results = answers(kit, 4, job)
+    assert len({task_id for task_id, _ in results}) == 1
+    assert sorted(duplicate for _, duplicate in results) == [False, True, True, True]
 
 
 @needs("shared")
@@ -130,21 +130,21 @@ def processes_killed_while_publishing_tell_the_truth(kit: Kit) -> None:
             store.publish(Publish(messages=[message]))
             pipe.send(message.id)
 
-    told: list[str] = []
+    results: list[str] = []
     with children(kit, 1, job) as (pipe,):
-        told.append(answer(pipe))
-        while len(told) < 50:
-            told.append(answer(pipe))
+        results.append(answer(pipe))
+        while len(results) < 50:
+            results.append(answer(pipe))
         kit.store.publish(Publish(messages=[]))
         (child,) = multiprocessing.active_children()
         child.kill()
         child.join(TIMEOUT)
         try:
             while pipe.poll(0):
-                told.append(pipe.recv())
+                results.append(pipe.recv())
         except (EOFError, ConnectionError):
             pass
     stored = {kit.id(name) for name in kit.claim(300)}
-    assert set(told) <= stored
+    assert set(results) <= stored
     kit.publish("after")
     assert kit.claim(9) == ["after"]

@@ -10,7 +10,7 @@ from taskmq.testing.conformance.kit import Kit, needs
 HALF = Progress(50, 100, "half")
 
 
-def _say(kit: Kit, name: str, progress: Progress | None) -> None:
+def _report(kit: Kit, name: str, progress: Progress | None) -> None:
     assert kit.renew(name, started=True, progress=progress).lease_until is not None
 
 
@@ -20,7 +20,7 @@ def progress_is_shown_while_a_task_runs(kit: Kit) -> None:
     kit.claim()
     kit.start("A")
     assert kit.info("A").progress is None
-    _say(kit, "A", HALF)
+    _report(kit, "A", HALF)
     assert kit.info("A").progress == HALF
 
 
@@ -28,29 +28,35 @@ def progress_stays_until_there_are_news(kit: Kit) -> None:
     """A renewal without progress keeps the last report; a new report replaces it entirely (base.py, Renewal)."""
     kit.publish("A")
     kit.claim()
-    _say(kit, "A", HALF)
-    _say(kit, "A", None)
+    _report(kit, "A", HALF)
+    _report(kit, "A", None)
     assert kit.info("A").progress == HALF
-    _say(kit, "A", Progress(51))
+    _report(kit, "A", Progress(51))
     assert kit.info("A").progress == Progress(51)
 
 
 def progress_keeps_what_was_said(kit: Kit) -> None:
     """Counts, fractions, an unknown total and any note are returned unchanged (state.py, Progress)."""
-    said = [Progress(0), Progress(0.25, 1.0), Progress(2**53, 2**53), Progress(3, None, "é🙂'\"\\\n" * 36), Progress(7)]
-    for number, progress in enumerate(said):
+    reported = [
+        Progress(0),
+        Progress(0.25, 1.0),
+        Progress(2**53, 2**53),
+        Progress(3, None, "é🙂'\"\\\n" * 36),
+        Progress(7),
+    ]
+    for number, progress in enumerate(reported):
         kit.publish(f"T{number}")
         kit.claim()
-        _say(kit, f"T{number}", progress)
-    assert [kit.info(f"T{number}").progress for number in range(len(said))] == said
+        _report(kit, f"T{number}", progress)
+    assert [kit.info(f"T{number}").progress for number in range(len(reported))] == reported
 
 
 def progress_is_told_apart_in_one_call(kit: Kit) -> None:
     """One extend call stores separate progress for each task (base.py, Extend)."""
     kit.publish("A", "B", "C")
     kit.claim(3)
-    _say(kit, "A", Progress(1))
-    _say(kit, "C", Progress(3))
+    _report(kit, "A", Progress(1))
+    _report(kit, "C", Progress(3))
     assert [kit.info(name).progress for name in "ABC"] == [Progress(1), None, Progress(3)]
 
 
@@ -63,7 +69,7 @@ def progress_begins_anew_with_the_next_claim(kit: Kit) -> None:
     for back in ways:
         kit.claim()
         assert kit.info("A").progress is None
-        _say(kit, "A", HALF)
+        _report(kit, "A", HALF)
         back()
     kit.claim()
     assert kit.info("A").progress is None
@@ -88,7 +94,7 @@ def progress_of_the_last_execution_stays_on_record(kit: Kit) -> None:
     for end, state in ends:
         kit.publish("A", max_attempts=1)
         kit.claim()
-        _say(kit, "A", HALF)
+        _report(kit, "A", HALF)
         end()
         assert (kit.state("A"), kit.info("A").progress) == (state, HALF)
 
@@ -100,7 +106,7 @@ def progress_is_taken_from_the_holder_only(kit: Kit) -> None:
     stale = kit.delivery("A")
     kit.lose_leases()
     kit.claim()
-    _say(kit, "A", Progress(1))
+    _report(kit, "A", Progress(1))
     assert kit.renew(stale, progress=HALF).lease_until is None
     assert kit.info("A").progress == Progress(1)
 
@@ -109,7 +115,7 @@ def progress_is_gone_after_a_replay(kit: Kit) -> None:
     """Replaying a task clears its progress (§2)."""
     kit.publish("A")
     kit.claim()
-    _say(kit, "A", HALF)
+    _report(kit, "A", HALF)
     kit.die("A")
     kit.replay("A")
     assert kit.info("A").progress is None
@@ -129,7 +135,7 @@ def progress_is_seen_by_everybody(kit: Kit) -> None:
     other = kit.open()
     kit.publish("A")
     kit.claim()
-    _say(kit, "A", HALF)
+    _report(kit, "A", HALF)
     (info,) = other.get([kit.id("A")])
     assert info is not None
     assert info.progress == HALF

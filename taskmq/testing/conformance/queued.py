@@ -116,7 +116,7 @@ def publish_counts_what_came_back(kit: Kit) -> None:
 def max_queued_refuses_nobody_who_comes_back(kit: Kit) -> None:
     """A full queue still accepts retries, yields, tasks with expired leases, and replays (§8)."""
     kit.configure(max_queued=1)
-    for number, end in enumerate(_ways_back(kit)):
+    for number, end in enumerate(_requeue_methods(kit)):
         kit.store.flush()
         kit.configure(max_queued=1)
         kit.publish("A", max_attempts=9)
@@ -126,7 +126,7 @@ def max_queued_refuses_nobody_who_comes_back(kit: Kit) -> None:
         assert kit.claim(9) == ["A"], f"after requeueing with method {number}"
 
 
-def _ways_back(kit: Kit) -> list[Callable[[], object]]:
+def _requeue_methods(kit: Kit) -> list[Callable[[], object]]:
     def replay() -> None:
         kit.die("A")
         assert kit.replay("A") == [True]

@@ -1,6 +1,6 @@
 """Schedules: each tick creates one task, however many workers evaluate it and however often (model.md §12).
 
-The clock starts on the hour. ``_look`` does the check that a worker makes when a schedule may be due.
+The clock starts on the hour. ``_fire_due`` does the check that a worker makes when a schedule may be due.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def _definition(kit: Kit, trigger: Cron | Interval | Once = EACH_MINUTE, **optio
     return Definition(task=replace(kit.message("template", **fields), id=""), trigger=trigger, **options)
 
 
-def _look(store: Store, late: int = 0) -> None:
+def _fire_due(store: Store, late: int = 0) -> None:
     while decide_due(store, late).more:
         pass
 
@@ -155,9 +155,9 @@ def tick_makes_one_task(kit: Kit) -> None:
     """A tick that is evaluated repeatedly creates one task, which records the tick's time (§12)."""
     put(kit.store, "s", _definition(kit))
     for _ in range(4):
-        _look(kit.store)
+        _fire_due(kit.store)
         kit.advance(20)
-        _look(kit.store)
+        _fire_due(kit.store)
     assert _ticks(kit) == [-20]
 
 
@@ -166,7 +166,7 @@ def tick_makes_one_task_for_a_crowd(kit: Kit) -> None:
     for number in range(5):
         put(kit.store, f"s{number}", _definition(kit))
     kit.advance(60)
-    run_claimers(kit, lambda store, _: _look(store))
+    run_claimers(kit, lambda store, _: _fire_due(store))
     assert [_ticks(kit, f"s{number}") for number in range(5)] == [[0]] * 5
 
 
@@ -177,7 +177,7 @@ def tick_is_decided_by_whoever_looks(kit: Kit) -> None:
     put(other, "s", _definition(kit))
     other.close()
     kit.advance(60)
-    _look(kit.store)
+    _fire_due(kit.store)
     assert _ticks(kit) == [0]
 
 
@@ -202,7 +202,7 @@ def tick_outlives_who_was_killed_with_it(kit: Kit) -> None:
     with children(kit, 2, job):
         pass
     assert (_ticks(kit, "before"), _ticks(kit, "after")) == ([], [0])
-    _look(kit.store)
+    _fire_due(kit.store)
     assert (_ticks(kit, "before"), _ticks(kit, "after")) == ([0], [0])
 
 
@@ -212,7 +212,7 @@ def tick_that_others_have_decided_is_refused(kit: Kit) -> None:
     kit.advance(60)
     (seen,) = scheduling(kit.store).schedules()
     for _ in range(3):
-        _look(kit.store)
+        _fire_due(kit.store)
         kit.advance(60)
     late = kit.message("late")
     sleeper = WriteSchedule(name="s", seen=seen.revision, queue=seen.queue, row=seen, messages=[late])
@@ -229,11 +229,11 @@ def tick_waits_for_room(kit: Kit) -> None:
     put(kit.store, "t", other)
     kit.publish("A")
     kit.advance(60)
-    _look(kit.store)
+    _fire_due(kit.store)
     assert (_ticks(kit), _ticks(kit, "t")) == ([], [0])
     kit.ack(*kit.claim())
     kit.advance(1)
-    _look(kit.store)
+    _fire_due(kit.store)
     assert _ticks(kit) == [-1]
 
 
@@ -244,13 +244,13 @@ def ticks_are_made_up_as_wanted(kit: Kit) -> None:
         put(kit.store, misfire, _definition(kit, misfire=misfire))
         put(kit.store, f"hourly-{misfire}", _definition(kit, HOURLY, misfire=misfire))
     kit.advance(3600)
-    _look(kit.store)
+    _fire_due(kit.store)
     counts = {name: len(_ticks(kit, name)) for name in ("once", "all", "skip")}
     hourly = {name: len(_ticks(kit, f"hourly-{name}")) for name in ("once", "all", "skip")}
     assert counts == {"once": 1, "all": 60, "skip": 1}
     assert hourly == {"once": 1, "all": 1, "skip": 1}
     kit.advance(1)
-    _look(kit.store)
+    _fire_due(kit.store)
     assert len(_ticks(kit, "all")) == 60
 
 
@@ -258,7 +258,7 @@ def ticks_made_up_are_the_newest_thousand(kit: Kit) -> None:
     """Catching up fires the newest 1,000 ticks in order and counts older ones as missed (§12)."""
     put(kit.store, "s", _definition(kit, Interval(SECOND), misfire="all"))
     kit.advance(1500)
-    _look(kit.store)
+    _fire_due(kit.store)
     first, last = _claim(kit), kit.store.find(Find(limit=1)).tasks
     ticks = [envelope.decode(delivery.body).tick for delivery in first] + [task.tick for task in last]
     assert [tick and (tick.at - kit.now) // SECOND for tick in ticks] == [-999, 0]
@@ -270,11 +270,11 @@ def tick_counts_the_time_that_its_task_has(kit: Kit) -> None:
     task = replace(kit.message("template", expires=60), id="")
     put(kit.store, "s", Definition(task=task, trigger=HOURLY))
     kit.advance(3630)
-    _look(kit.store)
+    _fire_due(kit.store)
     (delivery,) = _claim(kit)
     kit.settle(delivery, Ack())
     kit.advance(3660)
-    _look(kit.store)
+    _fire_due(kit.store)
     assert (_claim(kit), len(_ticks(kit))) == ([], 2)
 
 
@@ -284,7 +284,7 @@ def tick_is_left_out_while_the_last_task_is_unfinished(kit: Kit) -> None:
 
     def tick() -> int:
         kit.advance(60)
-        _look(kit.store)
+        _fire_due(kit.store)
         return len(_ticks(kit))
 
     assert [tick(), tick()] == [1, 1]
@@ -299,7 +299,7 @@ def tick_waits_behind_the_last_one(kit: Kit) -> None:
     put(kit.store, "s", _definition(kit, overlap="queue"))
     for _ in range(3):
         kit.advance(60)
-        _look(kit.store)
+        _fire_due(kit.store)
     assert len(_ticks(kit)) == 2
     got = kit.store.find(Find()).tasks
     assert {task.partition for task in got} == {"!schedule:s"}
@@ -310,10 +310,10 @@ def tick_takes_the_values_of_its_version(kit: Kit) -> None:
     """A task keeps the priority and arguments of the schedule version that created it (§12)."""
     put(kit.store, "s", _definition(kit, overlap="allow", priority=3, args=["old"]))
     kit.advance(60)
-    _look(kit.store)
+    _fire_due(kit.store)
     put(kit.store, "s", _definition(kit, overlap="allow", priority=7, args=["new"]))
     kit.advance(60)
-    _look(kit.store)
+    _fire_due(kit.store)
     found = kit.store.find(Find()).tasks
     assert [(task.priority, task.args) for task in found] == [(7, ["new"]), (3, ["old"])]
     assert [task.tick and task.tick.version for task in found] == [2, 1]
@@ -325,7 +325,7 @@ def tick_may_start_later_by_its_jitter(kit: Kit) -> None:
     (schedule,) = [stored.schedule for stored in read_all(kit.store)]
     (start,) = policy.next_starts(schedule, schedule.versions[0], kit.now, 1)
     kit.advance(60)
-    _look(kit.store)
+    _fire_due(kit.store)
     (task,) = kit.store.find(Find()).tasks
     assert kit.now < task.available_at < kit.now + 3600 * SECOND
     assert task.state is TaskState.SCHEDULED
@@ -336,20 +336,20 @@ def ticks_follow_the_store_s_clock(kit: Kit) -> None:
     """Setting the clock back repeats no tick; after a jump of a year and back, the next is on time (§12, §9)."""
     put(kit.store, "s", _definition(kit, overlap="allow"))
     kit.advance(600)
-    _look(kit.store)
+    _fire_due(kit.store)
     kit.advance(-300)
     change(kit.store, "s", lambda found, now: found)  # force the schedule to be evaluated
     for _ in range(3):
-        _look(kit.store)
+        _fire_due(kit.store)
         kit.advance(60)
     assert _ticks(kit) == [120]
     kit.advance(365 * 86400)
-    _look(kit.store)
+    _fire_due(kit.store)
     kit.advance(-365 * 86400)
     before = len(_ticks(kit))
-    _look(kit.store)
+    _fire_due(kit.store)
     kit.advance(60)
-    _look(kit.store)
+    _fire_due(kit.store)
     assert len(_ticks(kit)) == before + 1
 
 
@@ -379,7 +379,7 @@ def _next_priority(kit: Kit) -> int:
     kit.advance(60)
     for worker in workers:
         kit.store.heartbeat(worker, TTL)
-    _look(kit.store)
+    _fire_due(kit.store)
     return kit.store.find(Find(limit=1)).tasks[0].priority
 
 
@@ -390,16 +390,16 @@ def schedule_rests_while_nobody_declares_it(kit: Kit) -> None:
     declare(kit.store, {"s": definition})
     kit.store.forget("w")
     kit.advance(3600)
-    _look(kit.store)
+    _fire_due(kit.store)
     assert _ticks(kit) == []
     _heartbeat(kit, "w", definition)
     declare(kit.store, {"s": definition})
-    _look(kit.store)
+    _fire_due(kit.store)
     assert _ticks(kit) == [0]
     kit.store.forget("w")
     for _ in range(2):
         kit.advance(UNDECLARED_RETENTION / SECOND)
-        _look(kit.store)
+        _fire_due(kit.store)
     assert read_all(kit.store) == []
 
 
@@ -408,12 +408,12 @@ def schedule_counts_from_its_change(kit: Kit) -> None:
     put(kit.store, "s", _definition(kit))
     change(kit.store, "s", lambda found, now: found and policy.pause(found, now, True))
     kit.advance(630)
-    _look(kit.store)
+    _fire_due(kit.store)
     change(kit.store, "s", lambda found, now: found and policy.pause(found, now, False))
-    _look(kit.store)
+    _fire_due(kit.store)
     assert _ticks(kit) == []
     kit.advance(30)
-    _look(kit.store)
+    _fire_due(kit.store)
     assert _ticks(kit) == [0]
 
 
@@ -434,7 +434,7 @@ def schedule_does_not_notice_a_restart(kit: Kit) -> None:
     for _ in range(2):
         kit.advance(420)
         put(kit.store, "s", definition)
-    _look(kit.store)
+    _fire_due(kit.store)
     assert _ticks(kit) == [-240]
 
 
@@ -458,14 +458,14 @@ def schedule_follows_the_clocks_of_its_zone(kit: Kit) -> None:
     kit.advance((_SPRING - kit.now) / SECOND)
     put(kit.store, "s", _definition(kit, Cron("30 2 * * *", "Europe/Warsaw"), overlap="allow"))
     kit.advance(3600)
-    _look(kit.store)
+    _fire_due(kit.store)
     assert _ticks(kit) == [0]
     kit.advance((_AUTUMN - kit.now) / SECOND)
-    _look(kit.store)
+    _fire_due(kit.store)
     before = len(_ticks(kit))
     for _ in range(4):
         kit.advance(1800)
-        _look(kit.store)
+        _fire_due(kit.store)
     assert _ticks(kit)[before:] == [-5400]
 
 
@@ -473,7 +473,7 @@ def schedule_for_one_moment_fires_once(kit: Kit) -> None:
     """A one-time schedule fires once, then remains as finished until it is deleted (§12)."""
     put(kit.store, "s", _definition(kit, Once(kit.now + 5 * SECOND)))
     for _ in range(4):
-        _look(kit.store)
+        _fire_due(kit.store)
         kit.advance(3)
     assert _ticks(kit) == [-7]
     assert [stored.row.due_at for stored in read_all(kit.store)] == [None]
@@ -505,13 +505,13 @@ def schedule_may_change_its_queue(kit: Kit) -> None:
     """A schedule whose queue changes remains one schedule and sends later tasks to the new queue (§12)."""
     put(kit.store, "s", _definition(kit, overlap="allow"))
     kit.advance(60)
-    _look(kit.store)
+    _fire_due(kit.store)
     elsewhere = replace(kit.message("template", queue="other"), id="")
     put(kit.store, "s", Definition(task=elsewhere, trigger=EACH_MINUTE, overlap="allow"))
     for _ in range(2):
-        _look(kit.store)
+        _fire_due(kit.store)
         kit.advance(60)
-    _look(kit.store)
+    _fire_due(kit.store)
     assert [task.queue for task in kit.store.find(Find()).tasks] == ["other", "other", "q"]
     assert [stored.row.queue for stored in read_all(kit.store)] == ["other"]
     assert delete(kit.store, "s")

@@ -12,7 +12,7 @@ def _fill(kit: Kit, count: int, *codes: str | None, weight: int | None = None, p
         kit.publish(*names(f"{code or 'plain'} ", count), partition=code, weight=weight, priority=priority)
 
 
-def _flows(claimed: list[str]) -> list[str]:
+def _partitions_of(claimed: list[str]) -> list[str]:
     return [name.split()[0] for name in claimed]
 
 
@@ -20,14 +20,14 @@ def reserve_takes_turns_between_partitions(kit: Kit) -> None:
     """Partitions whose heads have equal priority take turns, regardless of enqueue order and backlog size (§6)."""
     _fill(kit, 50, "x")
     _fill(kit, 5, "y")
-    assert Counter(_flows(kit.claim_one_by_one(10))) == {"x": 5, "y": 5}
+    assert Counter(_partitions_of(kit.claim_one_by_one(10))) == {"x": 5, "y": 5}
 
 
 def reserve_takes_turns_by_partition_weight(kit: Kit) -> None:
     """A turn costs 1/weight: weights 3:1 give 30 ± 2 and 10 ± 2 of 40 (§6)."""
     _fill(kit, 50, "x", weight=3)
     _fill(kit, 50, "y")
-    got = Counter(_flows(kit.claim_one_by_one(40)))
+    got = Counter(_partitions_of(kit.claim_one_by_one(40)))
     assert abs(got["x"] - 30) <= 2
     assert abs(got["y"] - 10) <= 2
 
@@ -40,7 +40,7 @@ def reserve_keeps_a_partition_weight_that_is_not_given_again(kit: Kit) -> None:
     info = kit.partition("x")
     assert info is not None
     assert info.weight == 3
-    assert abs(Counter(_flows(kit.claim_one_by_one(40)))["x"] - 30) <= 2
+    assert abs(Counter(_partitions_of(kit.claim_one_by_one(40)))["x"] - 30) <= 2
 
 
 def reserve_takes_over_a_partition_weight_with_its_tasks(kit: Kit) -> None:
@@ -60,7 +60,7 @@ def reserve_decides_by_priority_before_turns(kit: Kit) -> None:
     _fill(kit, 2, "x")
     _fill(kit, 3, "y", priority=5)
     _fill(kit, 1, None, priority=7)
-    assert _flows(kit.claim_one_by_one(6)) == ["plain", "y", "y", "y", "x", "x"]
+    assert _partitions_of(kit.claim_one_by_one(6)) == ["plain", "y", "y", "y", "x", "x"]
 
 
 def reserve_counts_unpartitioned_tasks_as_one_flow(kit: Kit) -> None:
@@ -68,7 +68,7 @@ def reserve_counts_unpartitioned_tasks_as_one_flow(kit: Kit) -> None:
     _fill(kit, 50, None)
     _fill(kit, 10, "x")
     _fill(kit, 10, "y", weight=2)
-    got = Counter(_flows(kit.claim_one_by_one(20)))
+    got = Counter(_partitions_of(kit.claim_one_by_one(20)))
     assert abs(got["plain"] - 5) <= 1
     assert abs(got["x"] - 5) <= 1
     assert abs(got["y"] - 10) <= 1
@@ -79,7 +79,7 @@ def reserve_lets_a_new_partition_join_now(kit: Kit) -> None:
     _fill(kit, 80, "x", "y")
     kit.claim_one_by_one(60)
     _fill(kit, 20, "z")
-    got = Counter(_flows(kit.claim_one_by_one(15)))
+    got = Counter(_partitions_of(kit.claim_one_by_one(15)))
     assert all(abs(got[code] - 5) <= 1 for code in "xyz")
 
 
@@ -89,7 +89,7 @@ def reserve_lets_a_partition_rejoin_now(kit: Kit) -> None:
     _fill(kit, 2, "y")
     kit.claim_one_by_one(50)
     kit.publish(*names("y again ", 20), partition="y")
-    got = Counter(_flows(kit.claim_one_by_one(10)))
+    got = Counter(_partitions_of(kit.claim_one_by_one(10)))
     assert abs(got["y"] - 5) <= 1
 
 
@@ -99,7 +99,7 @@ def reserve_gives_no_burst_to_who_waited_at_a_lower_priority(kit: Kit) -> None:
     _fill(kit, 40, "y")
     kit.claim_one_by_one(40)
     _fill(kit, 40, "z")
-    assert abs(Counter(_flows(kit.claim_one_by_one(20)))["y"] - 10) <= 1
+    assert abs(Counter(_partitions_of(kit.claim_one_by_one(20)))["y"] - 10) <= 1
 
 
 def reserve_serves_late_names_under_new_partitions(kit: Kit) -> None:
@@ -107,7 +107,7 @@ def reserve_serves_late_names_under_new_partitions(kit: Kit) -> None:
     _fill(kit, 1, "zz")
     for number in range(10):
         _fill(kit, 1, f"aa{number}")
-    assert _flows(kit.claim_one_by_one(3))[0] == "zz"
+    assert _partitions_of(kit.claim_one_by_one(3))[0] == "zz"
 
 
 def reserve_breaks_equal_tags_by_the_bytes_of_codes(kit: Kit) -> None:

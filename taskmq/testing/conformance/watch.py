@@ -18,7 +18,7 @@ SOON = TIMEOUT / 2
 SHORT = 0.02
 
 
-def _ended_by(kit: Kit, name: str, change: Callable[[], object], store: Store | None = None) -> None:
+def _assert_woken_by(kit: Kit, name: str, change: Callable[[], object], store: Store | None = None) -> None:
     """Assert that the change promptly makes a ``watch`` of the task report that it has finished."""
     entered = threading.Event()
 
@@ -68,7 +68,7 @@ def watch_is_ended_by_an_ack(kit: Kit) -> None:
     """``watch`` returns as soon as the task succeeds (base.py, watch)."""
     kit.publish("A")
     kit.claim()
-    _ended_by(kit, "A", lambda: kit.ack("A", result=1))
+    _assert_woken_by(kit, "A", lambda: kit.ack("A", result=1))
     assert kit.info("A").result == 1
 
 
@@ -76,7 +76,7 @@ def watch_is_ended_by_a_death(kit: Kit) -> None:
     """``watch`` returns as soon as the task is dead-lettered (base.py, watch)."""
     kit.publish("A")
     kit.claim()
-    _ended_by(kit, "A", lambda: kit.die("A"))
+    _assert_woken_by(kit, "A", lambda: kit.die("A"))
 
 
 def watch_is_ended_by_a_lost_lease(kit: Kit) -> None:
@@ -84,21 +84,21 @@ def watch_is_ended_by_a_lost_lease(kit: Kit) -> None:
     kit.publish("A", max_attempts=1)
     kit.claim()
     kit.start("A")
-    _ended_by(kit, "A", kit.lose_leases)
+    _assert_woken_by(kit, "A", kit.lose_leases)
     assert kit.state("A") is TaskState.FAILED
 
 
 def watch_is_ended_by_a_skip(kit: Kit) -> None:
     """``watch`` returns as soon as an operator skips the watched partition head (base.py, watch, skip_head)."""
     kit.publish("A", partition="!x")
-    _ended_by(kit, "A", lambda: kit.store.skip_head("q", "!x"))
+    _assert_woken_by(kit, "A", lambda: kit.store.skip_head("q", "!x"))
 
 
 def watch_is_ended_when_nothing_is_kept(kit: Kit) -> None:
     """``watch`` returns when a task without retention finishes and is deleted (base.py, watch)."""
     kit.publish("A", retention=0)
     kit.claim()
-    _ended_by(kit, "A", lambda: kit.ack("A"))
+    _assert_woken_by(kit, "A", lambda: kit.ack("A"))
     assert kit.look("A") is None
 
 
@@ -113,7 +113,7 @@ def watch_goes_on_over_retries(kit: Kit) -> None:
         kit.claim()
         kit.ack("A")
 
-    _ended_by(kit, "A", fail_then_succeed)
+    _assert_woken_by(kit, "A", fail_then_succeed)
     assert kit.state("A") is TaskState.SUCCEEDED
 
 
@@ -125,7 +125,7 @@ def watch_of_a_replayed_task_waits_again(kit: Kit) -> None:
     kit.replay("A")
     assert not kit.store.watch(kit.id("A"), SHORT)
     kit.claim()
-    _ended_by(kit, "A", lambda: kit.ack("A"))
+    _assert_woken_by(kit, "A", lambda: kit.ack("A"))
 
 
 def watch_lets_each_watcher_have_his_own_task(kit: Kit) -> None:
@@ -147,7 +147,7 @@ def watch_sees_what_another_store_does(kit: Kit) -> None:
     other = kit.open()
     kit.publish("A")
     kit.claim()
-    _ended_by(kit, "A", lambda: kit.ack("A"), store=other)
+    _assert_woken_by(kit, "A", lambda: kit.ack("A"), store=other)
 
 
 def close_ends_a_watch(kit: Kit) -> None:
@@ -198,7 +198,7 @@ def checkup_changes_nothing(kit: Kit) -> None:
 def watch_is_ended_by_a_cancel(kit: Kit) -> None:
     """``watch`` returns as soon as a waiting task is cancelled (base.py, watch)."""
     kit.publish("A")
-    _ended_by(kit, "A", lambda: kit.cancel("A"))
+    _assert_woken_by(kit, "A", lambda: kit.cancel("A"))
 
 
 def watch_is_ended_by_an_expiry(kit: Kit) -> None:
@@ -209,7 +209,7 @@ def watch_is_ended_by_an_expiry(kit: Kit) -> None:
         kit.advance(5)
         kit.claim()
 
-    _ended_by(kit, "A", expire)
+    _assert_woken_by(kit, "A", expire)
     assert kit.state("A") is TaskState.EXPIRED
 
 
@@ -221,11 +221,11 @@ def watch_is_ended_by_housekeeping(kit: Kit) -> None:
         kit.advance(5)
         kit.maintain()
 
-    _ended_by(kit, "A", expire)
+    _assert_woken_by(kit, "A", expire)
     assert kit.state("A") is TaskState.EXPIRED
 
 
 def watch_is_ended_by_a_flush(kit: Kit) -> None:
     """``watch`` returns when a flush deletes the task (base.py, watch, flush)."""
     kit.publish("A")
-    _ended_by(kit, "A", kit.store.flush)
+    _assert_woken_by(kit, "A", kit.store.flush)

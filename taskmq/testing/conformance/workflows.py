@@ -27,7 +27,7 @@ Graph = Mapping[str, Sequence[tuple[When, str]]]
 """The dependencies of each step, by name. Steps without dependencies come first."""
 
 
-def _flows(kit: Kit) -> Workflows:
+def _workflow_store(kit: Kit) -> Workflows:
     assert isinstance(kit.store, Workflows)
     return kit.store
 
@@ -60,7 +60,9 @@ class _Workflow:
             self.messages.insert(0, kit.message("root", task_id=root, run_after=LATER, **root_options))
 
     def start(self) -> _Workflow:
-        receipts = _flows(self.kit).start_steps(Start(workflow=self.id, messages=self.messages, stages=self.stages))
+        receipts = _workflow_store(self.kit).start_steps(
+            Start(workflow=self.id, messages=self.messages, stages=self.stages)
+        )
         assert [receipt.id for receipt in receipts] == [message.id for message in self.messages]
         return self
 
@@ -345,7 +347,7 @@ def await_keeps_an_ordered_partition_waiting(kit: Kit) -> None:
     _Workflow(kit, {"a": []}, gated="t", a={"queue": "p"}).start().wait_for("t")
     assert kit.claim(5) == []
     assert kit.work_off("p") == ["a"]
-    while _flows(kit).open_steps(workflow=_workflow(kit, "a")):
+    while _workflow_store(kit).open_steps(workflow=_workflow(kit, "a")):
         pass
     assert kit.work_off() == ["t", "behind"]
 
@@ -371,10 +373,10 @@ def start_of_a_taken_key_stores_nothing(kit: Kit) -> None:
     """Starting a workflow with the same key and content returns the first root and stores no steps (§13)."""
     first = _Workflow(kit, {"a": []}, root={"key": "k"}).start()
     again = _Workflow(kit, {"b": []}, root={"key": "k"})
-    receipts = _flows(kit).start_steps(Start(workflow=again.id, messages=again.messages, stages=again.stages))
+    receipts = _workflow_store(kit).start_steps(Start(workflow=again.id, messages=again.messages, stages=again.stages))
     assert (receipts[0].id, receipts[0].duplicate) == (step_id(first.id, 0), True)
     assert kit.state("b") is None
-    assert _flows(kit).stages(again.id) == []
+    assert _workflow_store(kit).stages(again.id) == []
 
 
 def start_that_is_refused_stores_nothing(kit: Kit) -> None:
@@ -393,7 +395,7 @@ def start_that_is_refused_stores_nothing(kit: Kit) -> None:
         else:
             raise AssertionError(f"{refused.__name__} was expected")
         assert kit.states("b", "c") == [None, None]
-        assert _flows(kit).stages(workflow.id) == []
+        assert _workflow_store(kit).stages(workflow.id) == []
 
 
 def start_that_is_sent_again_changes_nothing(kit: Kit) -> None:
@@ -408,20 +410,20 @@ def start_that_is_sent_again_changes_nothing(kit: Kit) -> None:
 def stages_tell_how_a_workflow_stands(kit: Kit) -> None:
     """Until they are deleted, a workflow's stages show how many dependencies each step waits for (§13)."""
     workflow = _Workflow(kit, {"a": [], "b": [], "c": [("ok", "a"), ("ok", "b")]}).start()
-    assert _flows(kit).stages(workflow.id) == workflow.stages
+    assert _workflow_store(kit).stages(workflow.id) == workflow.stages
     kit.claim()
     kit.ack("a")
-    assert [stage.waits for stage in _flows(kit).stages(workflow.id)] == [1, 0, 1]
-    _flows(kit).forget_workflow(workflow.id)
-    assert _flows(kit).stages(workflow.id) == []
+    assert [stage.waits for stage in _workflow_store(kit).stages(workflow.id)] == [1, 0, 1]
+    _workflow_store(kit).forget_workflow(workflow.id)
+    assert _workflow_store(kit).stages(workflow.id) == []
 
 
 def stale_workflows_are_named_once(kit: Kit) -> None:
     """A workflow is reported to one caller as stale after an interval, and when its root finishes (§13)."""
     workflow = _Workflow(kit, _chain("a", "b")).start()
-    assert _flows(kit).stale_workflows(10) == []
+    assert _workflow_store(kit).stale_workflows(10) == []
     kit.advance(3601)
-    assert _flows(kit).stale_workflows(10) == [workflow.id]
-    assert _flows(kit).stale_workflows(10) == []
+    assert _workflow_store(kit).stale_workflows(10) == [workflow.id]
+    assert _workflow_store(kit).stale_workflows(10) == []
     kit.cancel("root")
-    assert _flows(kit).stale_workflows(10) == [workflow.id]
+    assert _workflow_store(kit).stale_workflows(10) == [workflow.id]

@@ -18,25 +18,31 @@ class Question(NamedTuple):
     happens: tuple[str, ...]
 
 
-def confirm(look: PageContext, action: str) -> Page:
+def confirm(context: PageContext, action: str) -> Page:
     """Ask for confirmation before cancelling or deleting a task, skipping a head, or deleting a queue."""
-    asked = look.asked("queue", "code", "task", "back")
+    asked = context.asked("queue", "code", "task", "back")
     if action in ("cancel_task", "delete_task"):
-        question, here = _task(look, action, asked.get("task", "")), "/"
+        question, here = _task(context, action, asked.get("task", "")), "/"
     elif action == "skip_head":
-        question, asked["task"] = _head(look, asked.get("queue", ""), asked.get("code", ""))
+        question, asked["task"] = _head(context, asked.get("queue", ""), asked.get("code", ""))
         here = "/partitions"
     elif action == "delete_queue":
-        question, here = _queue(look, asked.get("queue", "")), "/"
+        question, here = _queue(context, asked.get("queue", "")), "/"
     else:
         raise Refused(404, f"there is no action {action}")
     back = asked.pop("back", "/")
-    words = {"question": question, "action": action, "to": back, "leave": return_url(look.request, back), "on": asked}
+    words = {
+        "question": question,
+        "action": action,
+        "to": back,
+        "leave": return_url(context.request, back),
+        "on": asked,
+    }
     return Page("confirm.html", question.title, words, here)
 
 
-def _task(look: PageContext, action: str, task_id: str) -> Question:
-    task = find(look, task_id)
+def _task(context: PageContext, action: str, task_id: str) -> Question:
+    task = find(context, task_id)
     what = f"{task.handler} {short_id(task.id)}"
     if action == "delete_task":
         gone = "The arguments, result and attempts are deleted permanently."
@@ -45,11 +51,11 @@ def _task(look: PageContext, action: str, task_id: str) -> Question:
     return Question(f"Cancel {what}", "Cancel task", ("The task will not start.", runs))
 
 
-def _head(look: PageContext, queue: str, code: str) -> tuple[Question, str]:
-    found = next(iter(look.store.partitions(look.queue(queue).name, [code])), None)
+def _head(context: PageContext, queue: str, code: str) -> tuple[Question, str]:
+    found = next(iter(context.store.partitions(context.queue(queue).name, [code])), None)
     if found is None or found.head is None:
         raise Refused(404, f"there is no longer a task at the head of {code or 'this partition'}")
-    head = find(look, found.head)
+    head = find(context, found.head)
     happens = (
         "The task is listed under Failures and does not run unless it is retried.",
         f"{count(found.waiting, 'task')} of {code} can start, the first one immediately.",
@@ -57,8 +63,8 @@ def _head(look: PageContext, queue: str, code: str) -> tuple[Question, str]:
     return Question(f"Skip {head.handler} {short_id(head.id)}", "Skip task", happens), head.id
 
 
-def _queue(look: PageContext, name: str) -> Question:
-    queue = look.queue(name)
+def _queue(context: PageContext, name: str) -> Question:
+    queue = context.queue(name)
     left = queue.ready + queue.scheduled + queue.retrying + queue.running
     if left:
         raise Refused(409, f"{name} has {count(left, 'unfinished task')}: cancel them or let them finish")

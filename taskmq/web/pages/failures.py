@@ -25,24 +25,24 @@ SHOWN = 100
 WHICH = ("queue", "handler", "error", "message", "until")
 
 
-def failures(look: PageContext) -> Page:
+def failures(context: PageContext) -> Page:
     """Show the failure groups of one queue or all queues."""
-    asked = look.asked("queue", "since")
-    queue = look.queue(asked["queue"]).name if "queue" in asked else None
+    asked = context.asked("queue", "since")
+    queue = context.queue(asked["queue"]).name if "queue" in asked else None
     since = number_of(asked.get("since", "0"), "since", 0, LATEST)
-    times = [(f"Since {text}", look.now // MINUTE * MINUTE - length) for text, length in SINCE.items()]
+    times = [(f"Since {text}", context.now // MINUTE * MINUTE - length) for text, length in SINCE.items()]
     if since and since not in dict(times).values():  # selected some minutes ago, or from a shared link
-        times.append((f"Since {clock(since, look.zone, look.now)}", since))
-    found = look.groups.get(look.snapshot, queue, since)
+        times.append((f"Since {clock(since, context.zone, context.now)}", since))
+    found = context.groups.get(context.snapshot, queue, since)
     words = {
         "groups": found.groups[:SHOWN],
         "more": max(0, len(found.groups) - SHOWN),
         "found": found,
         "queue": queue,
-        "names": [(one.name, one.name) for one in look.snapshot.queues if one.dead or one.name == queue],
+        "names": [(one.name, one.name) for one in context.snapshot.queues if one.dead or one.name == queue],
         "since": since,
         "times": times,
-        "bars": [_bars(group, look.now) for group in found.groups[:SHOWN]],
+        "bars": [_bars(group, context.now) for group in found.groups[:SHOWN]],
     }
     return Page("failures.html", "Failures", words, "/failures")
 
@@ -54,14 +54,14 @@ def _bars(group: Group, now: int) -> list[tuple[int, int]]:
     return [(min(place, 29), math.ceil(number / most * 20)) for place, number in sorted(places.items())]
 
 
-def preview(look: PageContext, what: str) -> Page:
+def preview(context: PageContext, what: str) -> Page:
     """Preview a bulk action: the number of tasks, three examples, and the consequences."""
     action = BULK_ACTIONS.get(what)
     if action is None:
         raise Refused(404, f"there is no action {what}")
-    selection = Selection.of(look.asked(*WHICH), look.now)
-    queue = look.queue(selection.queue)
-    examples, tasks, about = _selected(look, selection, queue, what)
+    selection = Selection.of(context.asked(*WHICH), context.now)
+    queue = context.queue(selection.queue)
+    examples, tasks, about = _selected(context, selection, queue, what)
     told = f"{'about ' if about else ''}{count(tasks, 'task')}"
     words = {
         "what": what,
@@ -70,34 +70,34 @@ def preview(look: PageContext, what: str) -> Page:
         "tasks": tasks,
         "told": told,
         "examples": examples,
-        "arguments": {task.id: as_call(look.args(task), task.kwargs, look.hide) for task in examples},
+        "arguments": {task.id: as_call(context.args(task), task.kwargs, context.hide) for task in examples},
         "pace": PACE,
         "first": FIRST,
-        "ids": action.batch(look.store, selection, None, FIRST).ids if what == "retry" and tasks > FIRST else [],
-        "happens": list(_retry_effects(look, queue, examples, tasks)) if what == "retry" else [],
+        "ids": action.batch(context.store, selection, None, FIRST).ids if what == "retry" and tasks > FIRST else [],
+        "happens": list(_retry_effects(context, queue, examples, tasks)) if what == "retry" else [],
     }
     return Page("preview.html", f"{action.does} {told} of {selection.handler or selection.queue}", words, "/failures")
 
 
 def _selected(
-    look: PageContext, selection: Selection, queue: QueueStats, what: str
+    context: PageContext, selection: Selection, queue: QueueStats, what: str
 ) -> tuple[list[TaskInfo], int, bool]:
     """Return example tasks, the number of selected tasks, and whether that number is an estimate."""
     if what == "cancel":
-        waiting = BULK_ACTIONS[what].batch(look.store, selection, None, 3).ids
+        waiting = BULK_ACTIONS[what].batch(context.store, selection, None, 3).ids
         tasks = queue.ready + queue.scheduled + queue.retrying
-        return [task for task in look.store.get(waiting) if task is not None], tasks, True
-    groups = [one for one in look.groups.get(look.snapshot, queue.name).groups if selection.includes(one.kind)]
+        return [task for task in context.store.get(waiting) if task is not None], tasks, True
+    groups = [one for one in context.groups.get(context.snapshot, queue.name).groups if selection.includes(one.kind)]
     ids = [task_id for group in groups for task_id in group.examples][:3]
-    examples = [task for task in look.store.get(ids) if task is not None and task.state is TaskState.FAILED]
+    examples = [task for task in context.store.get(ids) if task is not None and task.state is TaskState.FAILED]
     if selection.error is None and selection.handler is None:
         return examples, queue.dead, False
     return examples, sum(group.tasks for group in groups), any(group.about for group in groups)
 
 
-def _retry_effects(look: PageContext, queue: QueueStats, examples: list[TaskInfo], tasks: int) -> list[str]:
+def _retry_effects(context: PageContext, queue: QueueStats, examples: list[TaskInfo], tasks: int) -> list[str]:
     """Describe the effect of retrying this many tasks on the queue."""
-    rate = look.history.rates().get(queue.name)
+    rate = context.history.rates().get(queue.name)
     pace = None if rate is None or rate.succeeded < 1 else rate.succeeded
     ahead = queue.ready
     if examples and queue.config.order == "strict":
@@ -114,15 +114,15 @@ def _retry_effects(look: PageContext, queue: QueueStats, examples: list[TaskInfo
     return effects
 
 
-def first(look: PageContext) -> Page:
+def first(context: PageContext) -> Page:
     """Show the outcomes of the first retried tasks, and the form for the rest."""
-    asked = look.asked(*WHICH, "ids", "pace", "at")
-    selection = Selection.of(asked, look.now)
+    asked = context.asked(*WHICH, "ids", "pace", "at")
+    selection = Selection.of(asked, context.now)
     ids = asked.get("ids", "").split(",")[:FIRST]
-    tried = [task for task in look.store.get([one for one in ids if one]) if task is not None]
+    tried = [task for task in context.store.get([one for one in ids if one]) if task is not None]
     ended = Counter(task.state for task in tried)
     good, bad = ended[TaskState.SUCCEEDED], ended[TaskState.FAILED]
-    left = [one for one in look.groups.get(look.snapshot, selection.queue).groups if selection.includes(one.kind)]
+    left = [one for one in context.groups.get(context.snapshot, selection.queue).groups if selection.includes(one.kind)]
     words = {
         "selection": selection,
         "tried": tried,
@@ -136,9 +136,9 @@ def first(look: PageContext) -> Page:
     return Page("first.html", f"{good} of {len(tried)} succeeded, {again}", words, "/failures")
 
 
-def rest(look: PageContext, what: str) -> Page:
+def rest(context: PageContext, what: str) -> Page:
     """Show a bulk action's progress and the form for its next batch, which the page's script submits."""
-    asked = look.asked(*WHICH, "after", "pace", "sofar")
+    asked = context.asked(*WHICH, "after", "pace", "sofar")
     action = BULK_ACTIONS.get(what)
     if action is None:
         raise Refused(404, f"there is no action {what}")
@@ -147,7 +147,7 @@ def rest(look: PageContext, what: str) -> Page:
     words = {
         "what": what,
         "action": action,
-        "selection": Selection.of(asked, look.now),
+        "selection": Selection.of(asked, context.now),
         "sofar": sofar,
         "after": asked.get("after"),
         "pace": pace,

@@ -20,14 +20,14 @@ class Remedy(NamedTuple):
     command: str | None = None
 
 
-def remedies(look: PageContext, task: TaskInfo, rules: Sequence[Reason]) -> list[Remedy]:
+def remedies(context: PageContext, task: TaskInfo, rules: Sequence[Reason]) -> list[Remedy]:
     """Return a suggestion for each blocking rule that an operator can resolve."""
     holding = [rule.rule for rule in rules if rule.rule is not None]
-    queue = look.url(queue_path(task.queue))
-    partition = look.url("/partitions", queue=task.queue, code=task.partition)
+    queue = context.url(queue_path(task.queue))
+    partition = context.url("/partitions", queue=task.queue, code=task.partition)
     start = f"taskmq worker module:app --queues {shlex.quote(task.queue)}"
     if holding == ["turn"]:
-        return [Remedy(f"A worker for {task.queue} alone", command=start), *_outranked(look, task)]
+        return [Remedy(f"A worker for {task.queue} alone", command=start), *_outranked(context, task)]
     known = {
         "paused": Remedy(f"Resuming queue {task.queue}", queue),
         "max_running": Remedy(f"A higher max_running for {task.queue}", queue),
@@ -43,13 +43,13 @@ def remedies(look: PageContext, task: TaskInfo, rules: Sequence[Reason]) -> list
     return [known[rule] for rule in holding if rule in known]
 
 
-def _outranked(look: PageContext, task: TaskInfo) -> Iterator[Remedy]:
+def _outranked(context: PageContext, task: TaskInfo) -> Iterator[Remedy]:
     """Suggest aging for the largest queue whose higher-priority tasks use the same workers."""
-    workers = look.snapshot.serving(task.queue)
-    for queue in sorted(look.snapshot.queues, key=lambda queue: -queue.ready):
+    workers = context.snapshot.serving(task.queue)
+    for queue in sorted(context.snapshot.queues, key=lambda queue: -queue.ready):
         urgent = any(ready and priority > task.priority for priority, ready in queue.by_priority.items())
         strict = queue.config.order == "strict" and not queue.config.paused
         if urgent and strict and any(covers(worker.queues, queue.name) for worker in workers):
             text = f"Sorting {queue.name} by waiting time, so that its urgent tasks do not always go first"
-            yield Remedy(text, look.url(queue_path(queue.name)))
+            yield Remedy(text, context.url(queue_path(queue.name)))
             return

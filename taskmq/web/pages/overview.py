@@ -28,18 +28,18 @@ WHERE = {
 """The doctor checks that have a page with more detail."""
 
 
-def overview(look: PageContext) -> Page:
+def overview(context: PageContext) -> Page:
     """Show the overview."""
-    asked = look.asked("sort")
+    asked = context.asked("sort")
     sort = asked.get("sort", "turn")
     if sort not in SORTS:
         raise Refused(400, f"sort must be one of {', '.join(SORTS)}")
-    served = _sorted(order(look.snapshot), sort)
-    samples = look.history.samples(HOURS)
+    served = _sorted(order(context.snapshot), sort)
+    samples = context.history.samples(HOURS)
     rates = samples[-1].queues if samples else {}
-    findings = look.findings.get()
-    if look.findings.error is not None:
-        look.missing.append(f"the latest findings could not be read: {look.findings.error}")
+    findings = context.findings.get()
+    if context.findings.error is not None:
+        context.missing.append(f"the latest findings could not be read: {context.findings.error}")
     total = sum(rates.values(), Point()) if rates else None
     return Page(
         "overview.html",
@@ -48,32 +48,32 @@ def overview(look: PageContext) -> Page:
             "findings": findings,
             "queues": served[:SHOWN],
             "more": max(0, len(served) - SHOWN),
-            "ready": sum(queue.ready for queue in look.snapshot.queues),
-            "lagging": any(queue.lagging for queue in look.snapshot.queues),
-            "longest": _longest(look),
-            "running": sum(queue.running for queue in look.snapshot.queues),
-            "slots": sum(worker.concurrency for worker in look.snapshot.workers),
+            "ready": sum(queue.ready for queue in context.snapshot.queues),
+            "lagging": any(queue.lagging for queue in context.snapshot.queues),
+            "longest": _longest(context),
+            "running": sum(queue.running for queue in context.snapshot.queues),
+            "slots": sum(worker.concurrency for worker in context.snapshot.workers),
             "total": total,
-            "dead": sum(queue.dead for queue in look.snapshot.queues),
+            "dead": sum(queue.dead for queue in context.snapshot.queues),
             "rates": rates,
-            "priorities": priorities(look.snapshot.queues),
-            "charts": charts(samples, look.now, None),
-            "sparks": _sparks([one for one in samples if one.at > look.now - HOUR], look.now, served[:SHOWN]),
+            "priorities": priorities(context.snapshot.queues),
+            "charts": charts(samples, context.now, None),
+            "sparks": _sparks([one for one in samples if one.at > context.now - HOUR], context.now, served[:SHOWN]),
             "sort": sort,
             "sorts": SORTS,
-            "where": lambda finding: _where(look, finding),
-            "change": _change(samples, look),
+            "where": lambda finding: _where(context, finding),
+            "change": _change(samples, context),
             "long": LONG,
         },
     )
 
 
-def _where(look: PageContext, finding: Finding) -> tuple[str, str] | None:
+def _where(context: PageContext, finding: Finding) -> tuple[str, str] | None:
     """Return the text and URL of a link with details of a finding."""
     if finding.check in WHERE:
         text, path = WHERE[finding.check]
-        return text, look.url(path, queue=finding.queue)
-    return None if finding.queue is None else ("See the queue", look.url(queue_path(finding.queue)))
+        return text, context.url(path, queue=finding.queue)
+    return None if finding.queue is None else ("See the queue", context.url(queue_path(finding.queue)))
 
 
 def _title(findings: int | None) -> str:
@@ -96,17 +96,17 @@ def _sorted(served: list[Served], sort: str) -> list[Served]:
     return served
 
 
-def _change(samples: Sequence[Sample], look: PageContext) -> int | None:
+def _change(samples: Sequence[Sample], context: PageContext) -> int | None:
     """Return the change in the number of ready tasks over the last ten minutes."""
-    before = [one for one in samples if look.now - 11 * MINUTE < one.at <= look.now - 10 * MINUTE]
-    return sum(queue.ready for queue in look.snapshot.queues) - before[-1].total().ready if before else None
+    before = [one for one in samples if context.now - 11 * MINUTE < one.at <= context.now - 10 * MINUTE]
+    return sum(queue.ready for queue in context.snapshot.queues) - before[-1].total().ready if before else None
 
 
-def _longest(look: PageContext) -> tuple[int, str, int] | None:
+def _longest(context: PageContext) -> tuple[int, str, int] | None:
     """Return the longest wait with its queue and priority. Paused queues are excluded."""
     waits = [
         (age, queue.name, priority)
-        for queue in look.snapshot.queues
+        for queue in context.snapshot.queues
         if not queue.config.paused
         for priority, age in queue.oldest.items()
     ]

@@ -19,7 +19,7 @@ class State(NamedTuple):
     looks: str
 
 
-def _state(one: PartitionInfo, look: PageContext) -> State:
+def _state(one: PartitionInfo, context: PageContext) -> State:
     if one.held_by is not None:
         return State("Dead head", "bad")
     if one.paused:
@@ -28,25 +28,25 @@ def _state(one: PartitionInfo, look: PageContext) -> State:
         return State("Running" if one.running else "Ready", "")
     if one.blocked_until >= UNKNOWN:
         return State("Waiting for steps", "")
-    return State(f"Retry at {clock(one.blocked_until, look.zone, look.now)}", "")
+    return State(f"Retry at {clock(one.blocked_until, context.zone, context.now)}", "")
 
 
-def partitions(look: PageContext) -> Page:
+def partitions(context: PageContext) -> Page:
     """Show the partitions of one queue."""
-    asked = look.asked("queue", "code", "after", "turn")
-    names = [queue.name for queue in look.snapshot.queues if queue.partitions]
+    asked = context.asked("queue", "code", "after", "turn")
+    names = [queue.name for queue in context.snapshot.queues if queue.partitions]
     name = asked.get("queue") or (names[0] if names else None)
     if name is None:
         return Page("partitions.html", "Partitions", {"queue": None, "names": []}, "/partitions")
-    queue = look.queue(name)
+    queue = context.queue(name)
     if "code" in asked:
-        stopped = look.store.partitions(name, [asked["code"]])
+        stopped = context.store.partitions(name, [asked["code"]])
         turns: list[PartitionInfo] = []
     else:
-        stopped = look.store.partitions(name, stopped=True, after=asked.get("after"), limit=SHOWN)
-        turns = look.store.partitions(name, by="turn", after=asked.get("turn"), limit=SHOWN)
+        stopped = context.store.partitions(name, stopped=True, after=asked.get("after"), limit=SHOWN)
+        turns = context.store.partitions(name, by="turn", after=asked.get("turn"), limit=SHOWN)
     wanted = list(dict.fromkeys(one.head for one in (*stopped, *turns) if one.head is not None))
-    heads: dict[str, TaskInfo] = {task.id: task for task in look.store.get(wanted) if task is not None}
+    heads: dict[str, TaskInfo] = {task.id: task for task in context.store.get(wanted) if task is not None}
     words = {
         "queue": queue,
         "names": [(one, one) for one in dict.fromkeys([*names, name])],
@@ -54,7 +54,7 @@ def partitions(look: PageContext) -> Page:
         "stopped": stopped,
         "turns": turns,
         "heads": heads,
-        "states": {one.code: _state(one, look) for one in stopped},
+        "states": {one.code: _state(one, context) for one in stopped},
         "more_stopped": stopped[-1].code if len(stopped) == SHOWN else None,
         "more_turns": turns[-1].turn if len(turns) == SHOWN else None,
     }

@@ -26,18 +26,18 @@ class Row(NamedTuple):
     last: TaskInfo | None
 
 
-def schedules(look: PageContext) -> Page:
+def schedules(context: PageContext) -> Page:
     """Show the schedules."""
-    asked = look.asked("after")
+    asked = context.asked("after")
     try:
-        infos = list_schedules(look.store)
+        infos = list_schedules(context.store)
     except ConfigError as error:
         return Page("schedules.html", "Schedules", {"rows": [], "missing": str(error)}, "/schedules")
     after = asked.get("after", "")
     shown = [info for info in infos if info.name > after][:SHOWN]
-    tasks = _tasks(look, shown)
+    tasks = _tasks(context, shown)
     words = {
-        "rows": [_row(look, info, tasks) for info in shown],
+        "rows": [_row(context, info, tasks) for info in shown],
         "all": len(infos),
         "waiting": sum(info.status != "waiting" or info.late or info.block is not None for info in infos),
         "more": shown[-1].name if shown and shown[-1].name != infos[-1].name else None,
@@ -46,16 +46,16 @@ def schedules(look: PageContext) -> Page:
     return Page("schedules.html", "Schedules", words, "/schedules")
 
 
-def _tasks(look: PageContext, infos: Sequence[ScheduleInfo]) -> Mapping[str, TaskInfo]:
+def _tasks(context: PageContext, infos: Sequence[ScheduleInfo]) -> Mapping[str, TaskInfo]:
     ids = [one.task for info in infos for one in info.decisions[-LAST:] if one.task is not None]
-    found = [task for at in range(0, len(ids), LAST * LAST) for task in look.store.get(ids[at : at + LAST * LAST])]
+    found = [task for at in range(0, len(ids), LAST * LAST) for task in context.store.get(ids[at : at + LAST * LAST])]
     return {task.id: task for task in found if task is not None}
 
 
-def _row(look: PageContext, info: ScheduleInfo, tasks: Mapping[str, TaskInfo]) -> Row:
+def _row(context: PageContext, info: ScheduleInfo, tasks: Mapping[str, TaskInfo]) -> Row:
     fired = [one.task for one in info.decisions if one.task is not None]
     runs = "".join(_run(one, tasks) for one in info.decisions[-LAST:])
-    return Row(info, when(info.version.definition.trigger, look), runs, tasks.get(fired[-1]) if fired else None)
+    return Row(info, when(info.version.definition.trigger, context), runs, tasks.get(fired[-1]) if fired else None)
 
 
 def _run(decision: Decision, tasks: Mapping[str, TaskInfo]) -> str:
@@ -65,12 +65,12 @@ def _run(decision: Decision, tasks: Mapping[str, TaskInfo]) -> str:
     return "y" if task.state is TaskState.SUCCEEDED else "x"
 
 
-def when(trigger: Cron | Interval | Once, look: PageContext) -> str:
+def when(trigger: Cron | Interval | Once, context: PageContext) -> str:
     """Describe a trigger briefly."""
     if isinstance(trigger, Interval):
         return f"every {span(trigger.every)}"
     if isinstance(trigger, Once):
-        return f"once, {clock(trigger.at, look.zone, look.now)}"
+        return f"once, {clock(trigger.at, context.zone, context.now)}"
     zone = "" if trigger.zone == "UTC" else f" in {trigger.zone}"
     return cron(trigger.expression) + zone
 

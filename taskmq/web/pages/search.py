@@ -13,15 +13,15 @@ SHOWN = 100
 _ID = re.compile(r"[0-9a-f]{32}")
 
 
-def search(look: PageContext) -> Page | Response:
+def search(context: PageContext) -> Page | Response:
     """Redirect to the only match, or list the matches."""
-    text = look.asked("q").get("q", "").strip()
+    text = context.asked("q").get("q", "").strip()
     if _ID.fullmatch(task_id := text.lower().replace("-", "")):
-        return redirect(look.url(f"/tasks/{task_id}"))
-    names = [queue.name for queue in look.snapshot.queues]
+        return redirect(context.url(f"/tasks/{task_id}"))
+    names = [queue.name for queue in context.snapshot.queues]
     found = [text] if text in names else [name for name in names if name.lower().startswith(text.lower())]
     if len(found) == 1:
-        return redirect(look.url(queue_path(found[0])))
+        return redirect(context.url(queue_path(found[0])))
     queues = counted(len(found), "queue begins", "queues begin")
     title = f"{queues} with {plain(text, 60)}" if found else f"No results for {plain(text, 60)}"
     return Page("search.html", title, {"found": found[:SHOWN], "more": max(0, len(found) - SHOWN)}, "")

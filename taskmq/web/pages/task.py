@@ -31,16 +31,16 @@ class Stretch(NamedTuple):
     width: float
 
 
-def task(look: PageContext, task_id: str) -> Page:
+def task(context: PageContext, task_id: str) -> Page:
     """Show one task."""
-    look.asked()
-    found = find(look, task_id)
+    context.asked()
+    found = find(context, task_id)
     rules = []
     if not found.state.terminal:
-        with look.part("what it waits for"):
-            rules = reasons(look.store, found)
+        with context.part("what it waits for"):
+            rules = reasons(context.store, found)
     holding = next((rule for rule in rules if rule.rule is not None), None)
-    parts = list(stretches(found, look.now))
+    parts = list(stretches(found, context.now))
     trace = found.headers.get("traceparent", "").split("-")
     return Page(
         "task.html",
@@ -48,28 +48,28 @@ def task(look: PageContext, task_id: str) -> Page:
         {
             "task": found,
             "rules": rules,
-            "remedies": remedies(look, found, rules),
-            "alike": _alike(look, found) if found.state is TaskState.FAILED else None,
+            "remedies": remedies(context, found, rules),
+            "alike": _alike(context, found) if found.state is TaskState.FAILED else None,
             "holding": holding,
-            "sentence": _ended(found, look) if holding is None else sentence(holding.text),
+            "sentence": _ended(found, context) if holding is None else sentence(holding.text),
             "stretches": parts,
             "kinds": {part.kind for part in parts},
-            "end": found.finished_at or look.now,
-            "arguments": as_call(look.args(found), found.kwargs, look.hide, "\n"),
-            "result": None if found.result is None else as_json(found.result, look.hide),
+            "end": found.finished_at or context.now,
+            "arguments": as_call(context.args(found), found.kwargs, context.hide, "\n"),
+            "result": None if found.result is None else as_json(found.result, context.hide),
             "workflow": _workflow(found),
             "trace": trace[1] if len(trace) == 4 else None,
-            "trace_url": look.trace_url,
+            "trace_url": context.trace_url,
         },
         "/failures" if found.state is TaskState.FAILED else "/",
     )
 
 
-def _alike(look: PageContext, found: TaskInfo) -> Group | None:
+def _alike(context: PageContext, found: TaskInfo) -> Group | None:
     """Return the group of other tasks that failed in the same way, from the shared cache."""
     kind = kind_of(found)
-    with look.part("similar failures"):
-        for group in look.groups.get(look.snapshot, found.queue).groups:
+    with context.part("similar failures"):
+        for group in context.groups.get(context.snapshot, found.queue).groups:
             if group.kind in (kind, kind._replace(message=None)):
                 counted = (found.finished_at or 0) <= group.last
                 return replace(group, tasks=group.tasks - counted)
@@ -84,29 +84,29 @@ _ENDS = {
 }
 
 
-def _ended(found: TaskInfo, look: PageContext) -> str:
+def _ended(found: TaskInfo, context: PageContext) -> str:
     if not found.state.terminal:  # its rules could not be read
         return f"It is {found.state.lower()}."
     tries = f", after {count(found.attempt, 'attempt')}" if found.state is TaskState.FAILED else ""
     error = "" if found.error is None else f": {found.error}"
-    at = clock(found.finished_at, look.zone, look.now)
+    at = clock(found.finished_at, context.zone, context.now)
     return f"{_ENDS[found.state]} at {at}{tries}{error}"
 
 
-def find(look: PageContext, task_id: str) -> TaskInfo:
+def find(context: PageContext, task_id: str) -> TaskInfo:
     """Return the task with this id. Raise Refused if it does not exist."""
-    found = look.store.get([check_id(task_id)])[0]
+    found = context.store.get([check_id(task_id)])[0]
     if found is None:
         raise Refused(404, GONE)
     return found
 
 
-def part(look: PageContext, task_id: str, name: str) -> Response:
+def part(context: PageContext, task_id: str, name: str) -> Response:
     """Return a task's complete arguments or result as a text download."""
-    found = find(look, task_id)
-    value = {"args": look.args(found), "kwargs": found.kwargs} if name == "arguments" else found.result
+    found = find(context, task_id)
+    value = {"args": context.args(found), "kwargs": found.kwargs} if name == "arguments" else found.result
     headers = {"content-disposition": f'attachment; filename="{found.id}-{name}.txt"'}
-    return Response(body=as_json(value, look.hide).encode(), kind="text/plain; charset=utf-8", headers=headers)
+    return Response(body=as_json(value, context.hide).encode(), kind="text/plain; charset=utf-8", headers=headers)
 
 
 def _workflow(found: TaskInfo) -> str | None:

@@ -9,15 +9,15 @@ LATE = 15_000_000
 """Microseconds without a heartbeat after which a worker is marked as silent."""
 
 
-def workers(look: PageContext) -> Page:
+def workers(context: PageContext) -> Page:
     """Show the workers."""
-    look.asked()
-    snapshot = look.snapshot
+    context.asked()
+    snapshot = context.snapshot
     words = {
         "workers": sorted(snapshot.workers, key=lambda worker: (worker.host, worker.id)),
         "slots": sum(worker.concurrency for worker in snapshot.workers),
         "running": sum(worker.running for worker in snapshot.workers),
-        "paces": look.history.paces,
+        "paces": context.history.paces,
         "late": LATE,
         "queues": [one for one in order(snapshot) if one.queue.running or one.queue.ready],
     }

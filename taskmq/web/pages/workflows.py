@@ -50,13 +50,13 @@ class Graph(NamedTuple):
     height: int
 
 
-def workflows(look: PageContext) -> Page:
+def workflows(context: PageContext) -> Page:
     """List the unfinished and failed workflows."""
-    look.asked()
-    places = [(queue.name, TaskState.WAITING) for queue in look.snapshot.queues if ROOT in queue.by_handler]
-    places += [(queue.name, TaskState.FAILED) for queue in look.snapshot.queues if queue.dead]
+    context.asked()
+    places = [(queue.name, TaskState.WAITING) for queue in context.snapshot.queues if ROOT in queue.by_handler]
+    places += [(queue.name, TaskState.FAILED) for queue in context.snapshot.queues if queue.dead]
     found = [
-        look.store.line(Line(queue=queue, state=state, handler=ROOT, limit=SHOWN, look=COUNTED, brief=True))
+        context.store.line(Line(queue=queue, state=state, handler=ROOT, limit=SHOWN, look=COUNTED, brief=True))
         for queue, state in places[:MAX_LISTINGS]
     ]
     roots = sorted((task for page in found for task in page.tasks), key=lambda task: task.created_at, reverse=True)
@@ -64,24 +64,24 @@ def workflows(look: PageContext) -> Page:
     return Page("workflows.html", "Workflows", {"roots": roots[:SHOWN], "more": more}, "/workflows")
 
 
-def workflow(look: PageContext, task_id: str) -> Page:
+def workflow(context: PageContext, task_id: str) -> Page:
     """Show one workflow, given the id of its root, one of its steps, or a task whose handler returned steps."""
-    look.asked()
+    context.asked()
     try:
-        root = root_of(look.store, find(look, task_id))
+        root = root_of(context.store, find(context, task_id))
         if root.returned is None:
             raise Refused(404, "this task is not part of a workflow")
-        stages = workflows_in(look.store).stages(root.returned.workflow)[1:]
-        boxes = [_box(look, root.returned.workflow, stage) for stage in stages[:MAX_STAGES]]
+        stages = workflows_in(context.store).stages(root.returned.workflow)[1:]
+        boxes = [_box(context, root.returned.workflow, stage) for stage in stages[:MAX_STAGES]]
     except (TaskNotFound, ConfigError) as error:
         raise Refused(404, str(error)) from None
     words = {"root": root, "graph": arranged(boxes), "more": max(0, len(stages) - MAX_STAGES)}
     return Page("workflow.html", f"Workflow {root.key or root.id}", words, "/workflows")
 
 
-def _box(look: PageContext, workflow: str, stage: Stage) -> Box:
+def _box(context: PageContext, workflow: str, stage: Stage) -> Box:
     numbers = range(stage.first, min(stage.last + 1, stage.first + COUNTED))
-    steps = list(tasks_of(look.store, workflow, numbers))
+    steps = list(tasks_of(context.store, workflow, numbers))
     states = Counter(step.state for step in steps)
     counts = ", ".join(f"{count:,} {state.lower()}" for state, count in states.most_common())
     worst = next(state for state in _WORST if states[state])
@@ -94,8 +94,8 @@ def _box(look: PageContext, workflow: str, stage: Stage) -> Box:
         steps=f"step {stage.first:,}" if stage.first == stage.last else f"steps {stage.first:,} to {stage.last:,}",
         looks=worst,
         counts=counts if stage.last - stage.first < COUNTED else f"{counts} of the first {COUNTED:,}",
-        link=look.url(f"/tasks/{shown.id}"),
-        waits=None if waiting is None else why(look.store, waiting),
+        link=context.url(f"/tasks/{shown.id}"),
+        waits=None if waiting is None else why(context.store, waiting),
         x=0,
         y=0,
     )

@@ -38,16 +38,16 @@ MAX_ADMIN_OVERLAP_MS = DAY_MS
 
 async def whoami(call: Call) -> Reply:
     """Return the caller's identity and scopes."""
-    who = call.identity
+    identity = call.identity
     shown = {
-        "token_id": who.token_id,
-        "application": who.application,
-        "namespace": who.namespace,
-        "environment": who.environment,
-        "environment_id": who.environment_id,
-        "scopes": msgspec.to_builtins(list(who.grants)),
+        "token_id": identity.token_id,
+        "application": identity.application,
+        "namespace": identity.namespace,
+        "environment": identity.environment,
+        "environment_id": identity.environment_id,
+        "scopes": msgspec.to_builtins(list(identity.grants)),
     }
-    return Reply(shown | _times({"expires_at": who.expires_at}))
+    return Reply(shown | _times({"expires_at": identity.expires_at}))
 
 
 async def list_tokens(call: Call) -> Reply:

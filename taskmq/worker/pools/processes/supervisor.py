@@ -55,7 +55,7 @@ class Supervisor:
     ) -> None:
         self.slots = [Slot(place) for place in range(len(queue.running))]
         self.startup_error = ""
-        queue.places = 0  # until the first child is ready
+        queue.slots = 0  # until the first child is ready
         self._queue = queue
         self._executor = executor
         self._make_hello = hello
@@ -149,7 +149,7 @@ class Supervisor:
         self._promote(slot)
 
     def _change_slots(self, change: int) -> None:
-        self._queue.places += change
+        self._queue.slots += change
         self._queue.wake()
 
     def ready(self, slot: Slot, child: ChildState, message: protocol.Ready) -> None:
