@@ -117,7 +117,7 @@ def test_recovered_host_is_used_immediately(
     for module in (timeouts, pipeline, drivers):
         monkeypatch.setattr(module, "PROBE_INTERVAL", 0.02)
     with closing(open_store(_url(side, place, proxy.port, read_timeout="600"))) as store:
-        lookout = store._engine._lookout  # type: ignore[attr-defined]
+        lookout = store._engine._failover_detector  # type: ignore[attr-defined]
         ask, silences = lookout._is_silent, [True]
         monkeypatch.setattr(lookout, "_is_silent", lambda: silences.pop() if silences else ask())
         engine = store._engine  # type: ignore[attr-defined]

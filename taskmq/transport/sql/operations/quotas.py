@@ -8,7 +8,7 @@ seeing one late only understates the remaining room.
 Only the rates' bookings are written. Waiting and running tasks are already counted for each queue, and the sum is
 correct however tasks finish and whenever the quota was set.
 
-A store enforces only the quotas passed to ``Serving.heed``.
+A store enforces only the quotas passed to ``Serving.enforce_quotas``.
 """
 
 from __future__ import annotations
