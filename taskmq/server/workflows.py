@@ -44,7 +44,7 @@ def completed(store: ServingStore, deliveries: Sequence[Delivery]) -> list[Deliv
     ready, ended = [], []
     for delivery in deliveries:
         if is_step(delivery.id) or _RETURNED in delivery.body:
-            found = _look(store, delivery)
+            found = _resolve(store, delivery)
             if isinstance(found, Delivery):
                 ready.append(found)
             else:
@@ -56,7 +56,7 @@ def completed(store: ServingStore, deliveries: Sequence[Delivery]) -> list[Deliv
     return ready
 
 
-def _look(store: ServingStore, delivery: Delivery) -> Delivery | Outcome:
+def _resolve(store: ServingStore, delivery: Delivery) -> Delivery | Outcome:
     try:
         envelope = codec.decode(delivery.body)
         if not envelope.needs_store:
@@ -83,7 +83,7 @@ class Workflows:
     def __init__(self, stores: Stores, node: str) -> None:
         self._stores = stores
         self._owner = f"server {node}"
-        self._looked: dict[str, float] = {}
+        self._checked_at: dict[str, float] = {}
         self._blocked: dict[str, BlockedQueueLog] = {}
         self._concluded: dict[str, float] = {}
 
@@ -104,8 +104,8 @@ class Workflows:
     def tidy(self, environment_id: str) -> list[str]:
         """Periodically repair interrupted workflows, and finish ready roots that no notification announced."""
         now = monotonic()
-        if now - self._looked.setdefault(environment_id, now) > WORKFLOW_CHECK_INTERVAL:
-            self._looked[environment_id] = now
+        if now - self._checked_at.setdefault(environment_id, now) > WORKFLOW_CHECK_INTERVAL:
+            self._checked_at[environment_id] = now
             store = self._stores.of(environment_id)
             recover_workflows(store)
             self._blocked.setdefault(environment_id, BlockedQueueLog(only_partitions=True)).check_if_due(store)

@@ -50,7 +50,7 @@ class Pushes:
 
     def start(self) -> None:
         """Start polling for targets."""
-        self._looking = asyncio.create_task(self._look())
+        self._looking = asyncio.create_task(self._poll())
 
     async def stop(self, grace: float) -> None:
         """Stop claiming, wait for running requests, and release the targets to other nodes."""
@@ -59,7 +59,7 @@ class Pushes:
             await asyncio.gather(self._looking, *(place.stop(grace) for place in self._places.values()),
                                  return_exceptions=True)  # fmt: skip
 
-    async def _look(self) -> None:
+    async def _poll(self) -> None:
         warned = False
         while True:
             try:

@@ -529,7 +529,7 @@ class Claims:
             buffer = self._turns.next(candidates)
             held = self._take_ready(buffer)
             if held is None and not buffer.is_fully_buffered:
-                yield from self._look(buffer)
+                yield from self._poll_one(buffer)
                 held = self._take_ready(buffer)
             if held is None:
                 buffers.remove(buffer)
@@ -544,7 +544,7 @@ class Claims:
         self._consume(self._buffers if missing else empty, missing)
         return found
 
-    def _look(self, buffer: ReadyListBuffer) -> Steps[None]:
+    def _poll_one(self, buffer: ReadyListBuffer) -> Steps[None]:
         """Poll a ready list for one task. Messages that its consumer received earlier stay ahead of that task."""
         consumers = self.link.consumers.of(buffer.name)
         self._unanswered[buffer.name] = None

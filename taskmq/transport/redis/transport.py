@@ -276,11 +276,11 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
     def wait(self, params: Wait) -> bool:
         """Block until a task of these queues can be claimed."""
 
-        def look() -> tuple[bool, float | None]:
+        def poll() -> tuple[bool, float | None]:
             work, due = self._has_work(params)
             return bool(work), (int(due) - self.now()) / 1e6 if due else None
 
-        return self._wakeup.wait(params.queues, params.timeout, look, filtered=bool(params.without))
+        return self._wakeup.wait(params.queues, params.timeout, poll, filtered=bool(params.without))
 
     def _has_work(self, params: Wait) -> Any:
         if len(params.queues) >= self.many:

@@ -59,13 +59,13 @@ class Watching:
                 self._again_at = time.monotonic() + TRACKING_RETRY_DELAY
             finally:
                 self._slots.release()
-        return self._look(key, now + timeout, ended)
+        return self._poll(key, now + timeout, ended)
 
     def _listen(self, key: bytes, deadline: float, ended: Ended) -> bool:
         server = self._runner.server_of(key)
         with server.listening() as connection:
-            _ask(server, connection, "CLIENT", "TRACKING", "ON")
-            while not ended(_ask(server, connection, "GETRANGE", key, 0, 0)):
+            _query(server, connection, "CLIENT", "TRACKING", "ON")
+            while not ended(_query(server, connection, "GETRANGE", key, 0, 0)):
                 left = deadline - time.monotonic()
                 if left <= 0:
                     return False
@@ -74,7 +74,7 @@ class Watching:
                     raise TransportError("this store is closed")
         return True
 
-    def _look(self, key: bytes, deadline: float, ended: Ended) -> bool:
+    def _poll(self, key: bytes, deadline: float, ended: Ended) -> bool:
         pause = MIN_POLL_INTERVAL
         while True:
             left = deadline - time.monotonic()
@@ -86,7 +86,7 @@ class Watching:
                 return True
 
 
-def _ask(server: Server, connection: Any, *command: Any) -> Any:
+def _query(server: Server, connection: Any, *command: Any) -> Any:
     (reply,) = exchange(server.settings.shown, connection, [command])
     if isinstance(reply, Exception):
         raise server.error(reply)

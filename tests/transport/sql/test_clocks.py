@@ -150,7 +150,7 @@ def test_repeated_dst_hour_is_unambiguous(monkeypatch: pytest.MonkeyPatch) -> No
         monkeypatch.setattr(connection, "SETUP", (*SETUP, f"SET timestamp={moment}"))
         with closing(App(Config(url=url))) as app:
             engine = app.store._engine  # type: ignore[attr-defined]
-            local = engine._look(
+            local = engine._on_reader(
                 lambda line, engine=engine: engine._rows(line, "SELECT hour(now()), minute(now())", {})
             )
             assert list(local) == [(2, 30)]  # or the server has no summer time, and this says nothing

@@ -179,7 +179,7 @@ def _rows(engine: Any, statement: str, values: dict[str, Any]) -> list[Any]:
     if engine.name == "sqlite":
         with engine.reader() as connection:
             return [*connection.execute(statement, values)]
-    return [*engine._look(lambda connection: engine._rows(connection, statement, values))]
+    return [*engine._on_reader(lambda connection: engine._rows(connection, statement, values))]
 
 
 @pytest.mark.parametrize(

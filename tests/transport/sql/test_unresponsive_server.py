@@ -127,7 +127,7 @@ def test_recovered_host_is_used_immediately(
                 proxy.forget()
             return engine._rows(connection, "SELECT 1", {})
 
-        assert engine._look(look) == [(1,)]
+        assert engine._on_reader(look) == [(1,)]
 
 
 def test_the_second_host_takes_over() -> None:
@@ -167,7 +167,9 @@ def test_slow_response_from_live_host_is_awaited(monkeypatch: pytest.MonkeyPatch
             publish(store)
             before = len(first._pairs)
             engine = store._engine  # type: ignore[attr-defined]
-            assert engine._look(lambda connection: engine._rows(connection, "SELECT 1 FROM pg_sleep(1)", {})) == [(1,)]
+            assert engine._on_reader(lambda connection: engine._rows(connection, "SELECT 1 FROM pg_sleep(1)", {})) == [
+                (1,)
+            ]
             assert len(first._pairs) > before + 1
             assert not second._pairs
 

@@ -313,7 +313,7 @@ class RedisClusterTransport(ClusterWorkflows):
         queues, wanted = list(dict.fromkeys(reserve.queues)), reserve
         if reserve.limit > self._claim_limit:
             reserve = msgspec.structs.replace(reserve, limit=self._claim_limit)
-        looks = [self._look(reserve, queue, reserve.limit, alone=len(queues) == 1) for queue in queues]
+        looks = [self._first_step(reserve, queue, reserve.limit, alone=len(queues) == 1) for queue in queues]
         asked = _requests(looks)
         replies = iter(self._each([*calls, *notes.values(), *asked], optional=len(asked) if len(queues) > 1 else 0))
         answers = _spread(parts, map(accepted, all_or_error([*islice(replies, len(calls))])))
@@ -331,7 +331,7 @@ class RedisClusterTransport(ClusterWorkflows):
             for queue, part in parts.items()
         ]
 
-    def _look(self, params: Reserve, queue: str, n: int, *, alone: bool = False, simple: bool = True) -> Peek:
+    def _first_step(self, params: Reserve, queue: str, n: int, *, alone: bool = False, simple: bool = True) -> Peek:
         """Return the first step of a claim: a peek at the queue, or the claim itself if it is the only queue."""
         if simple and not alone and params.takes_all:
             look = self._peeks.simple(self._home(queue), n)
@@ -356,7 +356,7 @@ class RedisClusterTransport(ClusterWorkflows):
             queue_plans = plans(peeked, picks, left)
             if not queue_plans and (any(look.lines for look in looks) or (errors and optional)):
                 optional = False  # nothing is ready: check the timers, and wait for nodes that did not reply
-                looks = [self._look(params, look.queue, left, simple=False) for look in looks]
+                looks = [self._first_step(params, look.queue, left, simple=False) for look in looks]
                 replies = self._each(_requests(looks))
                 continue
             if not queue_plans:
@@ -375,7 +375,7 @@ class RedisClusterTransport(ClusterWorkflows):
             left -= len(found)
             if len(found) == len(picks) or errors:
                 break
-            looks = [self._look(params, look.queue, left) for look in looks]
+            looks = [self._first_step(params, look.queue, left) for look in looks]
             asked = _requests(looks)
             replies = self._each(asked, optional=len(asked) if optional else 0)
         else:
@@ -401,7 +401,7 @@ class RedisClusterTransport(ClusterWorkflows):
             elif (simple := self._peeks.of_lines(look, reply, n)) is not None:
                 peeked.append(simple)
             else:
-                again.append(self._look(params, look.queue, n, simple=False))
+                again.append(self._first_step(params, look.queue, n, simple=False))
         if again:
             asked = _requests(again)
             for look, reply in zip(again, self._each(asked, optional=len(asked) if optional else 0), strict=True):

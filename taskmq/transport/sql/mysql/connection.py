@@ -127,7 +127,7 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
         return translate(error)
 
     def _schema_version(self) -> int:
-        return int(self._look(lambda connection: self._rows(connection, VERSION, {}))[0][0] or 0)
+        return int(self._on_reader(lambda connection: self._rows(connection, VERSION, {}))[0][0] or 0)
 
     def _new_ranker(self, namespace: str) -> MysqlRanker:
         return MysqlRanker(namespace)

@@ -231,7 +231,7 @@ class ServerEngine(ABC, Generic[C]):
             server_time = int(self._rows(connection, self.clock_text, {})[0][0])
             return server_time, before, time.monotonic_ns()
 
-        return self._look(query)
+        return self._on_reader(query)
 
     def _held(self) -> int | None:
         """Return the test clock's time for a new transaction, or None if there is no test clock."""
@@ -289,12 +289,12 @@ class ServerEngine(ABC, Generic[C]):
         def query(connection: C) -> T:
             return work(Queries(partial(self._rows, connection), self.dialect, self.namespace))
 
-        return self._look(query, long)
+        return self._on_reader(query, long)
 
     def read_committed(self, work: Callable[[Session], T]) -> T:
-        return self._look(lambda connection: work(self._autocommit_session(connection)))
+        return self._on_reader(lambda connection: work(self._autocommit_session(connection)))
 
-    def _look(self, query: Callable[[C], T], long: bool = False) -> T:
+    def _on_reader(self, query: Callable[[C], T], long: bool = False) -> T:
         """Run ``query`` on a read connection. If the connection was lost, retry once on a new one."""
         self._check()
         for last in (False, True):
@@ -318,13 +318,13 @@ class ServerEngine(ABC, Generic[C]):
 
     def rank_queues(self, queues: Sequence[str], maximum: int, now: int, *, sure: bool) -> Found:
 
-        def look(connection: C) -> Found:
+        def read(connection: C) -> Found:
             query = partial(self._rows, connection)
             if sure:
                 return self._ranker.first(query, queues, maximum, now)
             return self._ranker.rank(query, queues, maximum, sure=False)
 
-        return self._look(look)
+        return self._on_reader(read)
 
     def wait(self, queues: Sequence[str], timeout: float, now: Callable[[], int], without: Sequence[int]) -> bool:
         names = list(queues)
@@ -332,7 +332,7 @@ class ServerEngine(ABC, Generic[C]):
         if without:
             statement = self.dialect.text(claimable(self.dialect.counts, without=True))
 
-        def look(connection: C) -> int:
+        def read(connection: C) -> int:
             some = self._ranker.names(partial(self._rows, connection), names, sure=not without)
             if not some:
                 return NEVER
@@ -342,7 +342,7 @@ class ServerEngine(ABC, Generic[C]):
                 return FOUND
             return int(self._rows(connection, self.next_due, parameters)[0][0])
 
-        return self._waiters.wait(partial(self._look, look), names, timeout, now, self._pause)
+        return self._waiters.wait(partial(self._on_reader, read), names, timeout, now, self._pause)
 
     def watch(self, task_id: str, timeout: float) -> bool:
         parameters = {"id": task_id, "namespace": self.namespace}
@@ -350,7 +350,9 @@ class ServerEngine(ABC, Generic[C]):
         def ended(connection: C) -> bool:
             return not self._rows(connection, self._unfinished, parameters)
 
-        return self._waiters.watch(lambda: retry_while_unreachable(partial(self._look, ended), self.restart), timeout)
+        return self._waiters.watch(
+            lambda: retry_while_unreachable(partial(self._on_reader, ended), self.restart), timeout
+        )
 
     def wake(self) -> None:
         self._waiters.wake()

@@ -142,7 +142,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
         return translate(error)
 
     def _schema_version(self) -> int:
-        ((version, self._schema),) = self._look(lambda connection: self._rows(connection, VERSION, {}))
+        ((version, self._schema),) = self._on_reader(lambda connection: self._rows(connection, VERSION, {}))
         return version or 0
 
     # ── notifications ──

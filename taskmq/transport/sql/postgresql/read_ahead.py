@@ -22,7 +22,7 @@ class ReadAhead:
 
     def clear(self) -> None:
         """Invalidate everything, after a ready list has changed."""
-        self._look = 0
+        self._on_reader = 0
         self._lines: dict[int, list[Key]] = {}
         self._partitions: dict[int, list[tuple[Any, ...]]] = {}
 
@@ -41,7 +41,7 @@ class ReadAhead:
 
         Rows of a queue that another session created during the read are ignored.
         """
-        self._look = look
+        self._on_reader = look
         self._lines = {-row[0]: [] for queue in queues for row in msgspec.json.decode(queue.handlers)}
         for lane, s1, s2, seq, handler in lines:
             if lane in self._lines:
@@ -64,4 +64,4 @@ class ReadAhead:
         return [PartitionRow(*row) for row in partitions[offset : offset + limit]]
 
     def _knows(self, known: int, offset: int, limit: int) -> bool:
-        return known < self._look or offset + limit <= known
+        return known < self._on_reader or offset + limit <= known

@@ -183,9 +183,9 @@ class Migrator:
     def status(self) -> SchemaStatus:
         """Return the database's schema version and the version that this taskmq needs."""
         with self._connect() as backend:
-            return self._look(backend)
+            return self._inspect(backend)
 
-    def _look(self, backend: MigrationBackend) -> SchemaStatus:
+    def _inspect(self, backend: MigrationBackend) -> SchemaStatus:
         plan = self._plan
         found = None if backend.lacks([plan.book]) else backend.query(f"SELECT max(version) FROM {plan.book}")
         if found is None:
@@ -203,7 +203,7 @@ class Migrator:
         plan = self._plan
         with self._connect() as backend:
             backend.lock()
-            status = self._look(backend)
+            status = self._inspect(backend)
             if status.found is None:
                 reject_foreign_tables(backend)
                 backend.together(self.sql())
@@ -235,7 +235,7 @@ class Migrator:
             if to == 0:
                 backend.together(drops(plan.make(plan.tables)))
                 return
-            found = self._look(backend).found or 0
+            found = self._inspect(backend).found or 0
             for step in reversed(plan.steps):
                 if to < step.version <= found:
                     backend.together([*step.back, *drops(plan.make(step.tables)), plan.undone(step)])

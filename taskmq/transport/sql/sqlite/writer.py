@@ -92,7 +92,7 @@ class _Wait:
         self._database = database
         self._timeout = timeout
         self._end = time.monotonic() + timeout
-        self._look = time.monotonic() + HOLDER_CHECK_INTERVAL
+        self._next_holder_check = time.monotonic() + HOLDER_CHECK_INTERVAL
         self._stopped = 0
 
     def pause(self) -> None:
@@ -100,8 +100,8 @@ class _Wait:
         now = time.monotonic()
         if now > self._end:
             self._give_up(holder(self._database))
-        if now > self._look:
-            self._look = now + HOLDER_CHECK_INTERVAL
+        if now > self._next_holder_check:
+            self._next_holder_check = now + HOLDER_CHECK_INTERVAL
             found = holder(self._database)
             self._stopped = self._stopped + 1 if found is not None and found.stopped else 0
             if self._stopped > 1:
