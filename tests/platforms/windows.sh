@@ -62,6 +62,9 @@ export PYTHONTZPATH=C:/none  # conda-forge's Python includes time zones, and pyt
 unset PYTHONDONTWRITEBYTECODE
 END
 # Tests use a virtual environment, as users do: its python.exe is a launcher with a separate process id.
+# The venv module of newer Pythons crashes Wine 8, so its two files are created here.
+install -D "$folder/cpython/Lib/venv/scripts/nt/python.exe" "$folder/venv/Scripts/python.exe"
+printf 'home = Z:%s\ninclude-system-site-packages = true\n' "${folder//\//\\}\\cpython" >"$folder/venv/pyvenv.cfg"
 cat >"$folder/python" <<END
 #!/usr/bin/env bash
 # Under Wine 8, Python cannot use a regular file as a standard stream.
@@ -76,10 +79,7 @@ chmod +x "$folder/python"
 with_wine() { (. "$folder/environment" && "$@" </dev/null >/dev/null 2>&1); }
 with_wine wineserver -p || true  # keep this folder's server running between commands
 trap 'with_wine wineserver -k' EXIT
-with_wine wineboot -i
-with_wine winecfg -v win10
-[[ -e $folder/venv ]] ||
-  with_wine wine "$folder/cpython/python.exe" -m venv --without-pip --system-site-packages "Z:$folder/venv"
+with_wine wineboot -i && with_wine winecfg -v win10 || { echo "Wine cannot set up $folder/wine" >&2; exit 1; }
 
 status=0
 WINE_PYTHON=$folder/python TASKMQ_TEST_ALL=1 "$python" -m pytest tests/platforms/test_smoke.py "${@:2}" || status=1
