@@ -22,7 +22,7 @@ from taskmq._handlers.redefinition import is_redefinition, qualified_name
 from taskmq._utils.durations import Duration
 from taskmq._utils.fork_safety import renew_in_forks
 from taskmq._utils.urls import sqlite_file
-from taskmq._utils.validation import check_code, check_id, check_name, short
+from taskmq._utils.validation import as_text, check_code, check_id, check_name, short
 from taskmq._workflows.builder import Plan, decoder
 from taskmq.control import DeadLetters, PartitionControl, QueueControl, TaskQuery, task_query
 from taskmq.errors import ConfigError, InvalidArgument, TransportError
@@ -38,6 +38,8 @@ from taskmq.transport.reconnect import RESTART_TIMEOUT, retry_while_unreachable
 from taskmq.transport.registry import open_store
 
 if TYPE_CHECKING:
+    from asyncio import AbstractEventLoop
+
     from taskmq.policy.schedule import Cron, Definition, Interval
     from taskmq.schedules import Declaration, DeclareOptions, Schedule, ScheduleOptions
     from taskmq.worker.worker import Worker
@@ -500,7 +502,7 @@ class App:
         queue: str | None = None,
         state: TaskState | str | Iterable[TaskState | str] = (),
         handler: str | None = None,
-        partition: str | None = None,
+        partition: str | int | UUID | None = None,
         tag: str | None = None,
     ) -> TaskQuery:
         """Return a lazy query for the tasks that match all the given filters, newest first.
@@ -520,6 +522,7 @@ class App:
             InvalidArgument: A filter is invalid.
 
         """
+        partition = as_text(partition)
         return task_query(self._open_store, queue=queue, state=state, handler=handler, partition=partition, tag=tag)
 
     def queue(self, name: str) -> QueueControl:
@@ -531,7 +534,7 @@ class App:
         """
         return QueueControl(self._open_store, check_name("queue", name))
 
-    def partition(self, queue: str, code: str) -> PartitionControl:
+    def partition(self, queue: str, code: str | int | UUID) -> PartitionControl:
         """Return an object for inspecting, pausing, releasing and purging a partition.
 
         Args:
@@ -542,7 +545,7 @@ class App:
             InvalidArgument: The queue name or the code is invalid.
 
         """
-        return PartitionControl(self._open_store, check_name("queue", queue), check_code(code))
+        return PartitionControl(self._open_store, check_name("queue", queue), check_code(as_text(code)))
 
     def why(self, task_id: str | UUID) -> str:
         """Return a sentence that explains what a task is waiting for, which worker runs it, or how it finished.
@@ -609,6 +612,11 @@ class App:
 
     # ── internals ────────────────────────────────────────────────────────────────────────────────────────────────────
 
+    def _apply(self, message: Message, loop: AbstractEventLoop | None = None) -> Any:
+        from taskmq.worker.eager import apply  # imported lazily to keep startup fast
+
+        return apply(self, message, loop)
+
     def _open_store(self) -> Store:
         return self.store
 
@@ -622,6 +630,11 @@ class App:
             if self._closed:
                 raise TransportError("this app is closed: create a new App")
             if self._store is not None:
+                return self._store
+            if self.config.eager:
+                from taskmq.worker.eager import EagerStore  # imported lazily to keep startup fast
+
+                self._store = EagerStore(self)
                 return self._store
             _log_sqlite_path(self.config.url)
             store = open_store(self.config.url, namespace=self.config.namespace, credentials=self.config.credentials)

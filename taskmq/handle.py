@@ -6,11 +6,12 @@ import logging
 import math
 import time
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any, Generic, NoReturn, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeVar, cast
 from uuid import UUID
 
 from taskmq._async import StoreUser, async_iterator_variant, async_variant, run_in_thread, under_async_to_sync
 from taskmq._handlers.context import about_to_block, about_to_wait
+from taskmq._utils.celery_terms import celery_attribute
 from taskmq._utils.durations import TEN_YEARS, Duration, seconds
 from taskmq._utils.validation import check_id
 from taskmq._workflows.runtime import cancel_steps, filled, steps_of
@@ -211,6 +212,11 @@ class Handle(StoreUser, Generic[R]):
     acancel = async_variant(cancel)
     aretry = async_variant(retry)
     asteps = async_iterator_variant(steps)
+
+    if not TYPE_CHECKING:
+        get = celery_attribute("get", "handle.result(timeout=…)")
+        ready = celery_attribute("ready", "handle.state().terminal")
+        revoke = celery_attribute("revoke", "handle.cancel()")
 
 
 class _Outage:

@@ -8,9 +8,10 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Literal, TypedDict
 
+from taskmq._utils.celery_terms import advice_for_option
 from taskmq._utils.durations import Duration, Moment, microseconds, moment
 from taskmq._utils.envelope import RetryWire
-from taskmq._utils.validation import check_code, check_key, check_name, check_priority, has_control, short
+from taskmq._utils.validation import Key, as_text, check_code, check_key, check_name, check_priority, has_control, short
 from taskmq.errors import InvalidArgument, PayloadTooLarge
 from taskmq.policy.retry import Retry
 from taskmq.queue import Limit, Partition
@@ -31,7 +32,8 @@ class PublishOptions(TypedDict, total=False):
     """The options of ``task.using(...)``.
 
     A duration is a number of seconds, a string such as ``"5m"``, or a timedelta. ``run_after``, ``expires`` and
-    ``deadline`` take a duration from now or an aware datetime.
+    ``deadline`` take a duration from now or an aware datetime. An integer or UUID as a key or partition code means its
+    ``str()``.
 
     * ``queue``: A queue to use instead of the handler's.
     * ``priority``: From 0 to 9 (the most urgent).
@@ -62,9 +64,9 @@ class PublishOptions(TypedDict, total=False):
     priority: int
     run_after: Duration | datetime | None
     delay: Duration | None
-    partition: str | Partition | None
-    ordered_by: str | None
-    key: str | None
+    partition: Key | Partition | None
+    ordered_by: Key | None
+    key: Key | None
     key_ttl: Duration | None
     key_until: Literal["retention", "finished"]
     expires: Duration | datetime | None
@@ -94,6 +96,8 @@ class TaskOptions(TypedDict, total=False):
       task's arguments, such as ``lambda account, **_: Limit(account, 1)``.
     * ``partition``: A partition code (``"!x"`` is ordered, ``"x"`` is parallel), a ``Partition``, or a function that
       computes either from the arguments.
+    * ``ordered_by``: The code of an ordered partition without its ``!``, or a function that computes it, such as
+      ``lambda account: account``.
     * ``key``: An idempotency key, or a function that computes one from the arguments. It does not apply to workflow
       steps and schedule ticks, each of which always creates a task.
     * ``key_ttl``, ``key_until``: When the key is released. See ``PublishOptions``.
@@ -110,8 +114,9 @@ class TaskOptions(TypedDict, total=False):
     expires: Duration
     retention: Duration
     limit: Limit | Callable[..., Limit | None]
-    partition: str | Partition | Callable[..., str | Partition | None]
-    key: str | Callable[..., str | None]
+    partition: Key | Partition | Callable[..., Key | Partition | None]
+    ordered_by: Key | Callable[..., Key | None]
+    key: Key | Callable[..., Key | None]
     key_ttl: Duration
     key_until: Literal["retention", "finished"]
     pool: Pool
@@ -173,7 +178,8 @@ def refuse_unknown(
     for name in given:
         if name not in known:
             near = difflib.get_close_matches(name, known, n=1)
-            raise error(f"there is no {what} {name!r}" + (f": did you mean {near[0]!r}?" if near else ""))
+            advice = advice_for_option(name) or (f": did you mean {near[0]!r}?" if near else "")
+            raise error(f"there is no {what} {name!r}{advice}")
 
 
 def _reject_conflicts(given: Mapping[str, Any], keyed: bool) -> None:
@@ -195,13 +201,13 @@ def _delay(value: Any) -> Moment:
 
 
 def _partition(value: Any) -> Partition:
-    return value if isinstance(value, Partition) else Partition(check_code(value))
+    return value if isinstance(value, Partition) else Partition(value)
 
 
 def _ordered_by(value: Any) -> Partition:
-    if not isinstance(value, str):
-        raise InvalidArgument(f"ordered_by {short(value)} is not a string")
-    return Partition("!" + check_code(value))
+    if not isinstance(as_text(value), str):
+        raise InvalidArgument(f"ordered_by {short(value)} is not a string, an integer or a UUID")
+    return Partition("!" + check_code(as_text(value)))
 
 
 def _key_until(value: Any) -> str:
@@ -223,7 +229,7 @@ _MESSAGE: dict[str, tuple[str, Callable[[Any], Any]]] = {
     "delay": ("run_after", _delay),
     "partition": ("partition", _partition),
     "ordered_by": ("partition", _ordered_by),
-    "key": ("key", lambda value: check_key("key", value)),
+    "key": ("key", lambda value: check_key("key", as_text(value))),
     "key_ttl": ("key_ttl", lambda value: microseconds("key_ttl", value, 0.0, YEAR)),
     "key_until": ("key_until", _key_until),
     "expires": ("expires", lambda value: moment("expires", value)),

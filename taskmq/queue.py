@@ -7,10 +7,10 @@ it is written and not later during an enqueue.
 from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
 from taskmq._utils.durations import Duration, microseconds, seconds
-from taskmq._utils.validation import check_code, check_int, check_key, short
+from taskmq._utils.validation import Key, as_text, check_code, check_int, check_key, short
 from taskmq.errors import InvalidArgument
 
 Order = Literal["strict", "aging"]
@@ -19,7 +19,14 @@ OnDead = Literal["continue", "hold"]
 MAX_WEIGHT = 1_000_000
 MAX_COUNT = 1_000_000
 MAX_RATED_KEY = 470
-_PERIODS = {"s": 1.0, "m": 60.0, "h": 3600.0}
+_PERIODS = {
+    **dict.fromkeys(("s", "sec", "second"), 1.0),
+    **dict.fromkeys(("m", "min", "minute"), 60.0),
+    **dict.fromkeys(("h", "hour"), 3600.0),
+    **dict.fromkeys(("d", "day"), 86400.0),
+}
+MAX_WINDOW_MS = 86_399_999
+"""A window of one day is stored a millisecond shorter, because with its mark it would exceed the range of ``per``."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,7 +48,7 @@ class Rate:
 
     @classmethod
     def parse(cls, text: str) -> Rate:
-        """Parse ``"100/s"``, ``"5/m"`` or ``"20/h"`` as a sliding window.
+        """Parse ``"100/s"``, ``"5/m"``, ``"20/h"`` or ``"100/d"`` as a sliding window. Units may be written out.
 
         Raises:
             InvalidArgument: The string has any other form.
@@ -49,15 +56,16 @@ class Rate:
         """
         count, slash, unit = text.partition("/")
         if not slash or not count.isascii() or not count.isdigit() or len(count) > 9 or unit not in _PERIODS:
-            raise InvalidArgument(f'rate {short(text)} is not of the form "N/s", "N/m" or "N/h"')
+            raise InvalidArgument(f'rate {short(text)} is not of the form "N/s", "N/m", "N/h" or "N/d"')
         return cls.window(int(count), _PERIODS[unit])
 
     @classmethod
     def window(cls, count: int, per: float) -> Rate:
-        """Return a rate of at most ``count`` starts in any ``per`` seconds (whole milliseconds, less than a day)."""
+        """Return a rate of at most ``count`` starts in any ``per`` seconds (whole milliseconds, at most a day)."""
         # One extra microsecond marks the window. Every stored format can carry it, and workers and stores that know no
         # windows read a token bucket of practically the same rate.
-        return cls(count=count, per=(round(seconds("rate per", per, 0.001, 86399.999) * 1000) * 1000 + 1) / 1e6)
+        milliseconds = min(round(seconds("rate per", per, 0.001, 86400.0) * 1000), MAX_WINDOW_MS)
+        return cls(count=count, per=(milliseconds * 1000 + 1) / 1e6)
 
     @property
     def is_window(self) -> bool:
@@ -196,8 +204,14 @@ class Partition:
     max_running: int | None = None
     ordered: bool | None = None
 
+    if TYPE_CHECKING:  # the constructor accepts more types than the attribute has
+
+        def __init__(
+            self, code: Key, weight: int | None = None, max_running: int | None = None, ordered: bool | None = None
+        ) -> None: ...
+
     def __post_init__(self) -> None:
-        check_code(self.code)
+        object.__setattr__(self, "code", check_code(as_text(self.code)))
         if self.code == "!":
             raise InvalidArgument('partition "!" is an ordered partition without a code: add one, as in "!acct-42"')
         ordered = self.code.startswith("!")
@@ -237,8 +251,12 @@ class Limit:
     n: int | None = None
     rate: Rate | str | None = None
 
+    if TYPE_CHECKING:  # the constructor accepts more types than the attribute has
+
+        def __init__(self, key: Key, n: int | None = None, rate: Rate | str | None = None) -> None: ...
+
     def __post_init__(self) -> None:
-        check_key("limit key", self.key)
+        object.__setattr__(self, "key", check_key("limit key", as_text(self.key)))
         if self.n is None and self.rate is None:
             raise InvalidArgument(f'limit {short(self.key)} needs n, a rate such as "100/m", or both')
         if self.n is not None or self.rate is None:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
 from functools import cached_property
 from pathlib import Path
 from types import CodeType
-from typing import Any, Generic, ParamSpec, Protocol, TypeVar, Unpack, cast, get_args
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, TypeVar, Unpack, cast, get_args
 
 from msgspec.structs import replace
 
@@ -17,6 +17,7 @@ from taskmq._config.app_config import Config
 from taskmq._handlers.computed_options import DERIVED, Derived
 from taskmq._handlers.signature import Signature
 from taskmq._utils import envelope
+from taskmq._utils.celery_terms import celery_attribute
 from taskmq._utils.envelope import Envelope
 from taskmq._utils.ids import new_id
 from taskmq._utils.validation import check_name, short
@@ -56,6 +57,10 @@ class Publisher(Protocol):
 
     def enqueue_many(self, messages: Iterable[Message], *, connection: Any = None) -> list[Handle[Any]]:
         """Enqueue messages, in the transaction of ``connection`` if given, and return their handles in order."""
+        ...
+
+    def _apply(self, message: Message, loop: Any = None) -> Any:
+        """Run a task in the caller and return its result."""
         ...
 
 
@@ -189,6 +194,31 @@ class BoundTask(Generic[P, R]):
         """
         return self._app.enqueue_many([self.message(*args, **kwargs)], connection=self._options.get("connection"))[0]
 
+    def apply(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Run a task in this thread, without a store or a worker, and return its result.
+
+        Unlike a direct call, this converts the arguments and the result, provides ``current()``, calls the hooks, and
+        applies the retry policy. Retries follow immediately, and delays and limits are ignored.
+
+        Args:
+            *args: Positional arguments for the handler.
+            **kwargs: Keyword arguments for the handler.
+
+        Raises:
+            InvalidArgument: The arguments do not match the handler's signature.
+            Exception: The exception of the last attempt.
+            TaskFailed: The task failed in another way, for example by raising ``Dead``.
+
+        """
+        return cast(R, self._app._apply(self.message(*args, **kwargs)))
+
+    async def aapply(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Async variant of ``apply``. A coroutine handler runs on the caller's event loop, any other in a thread."""
+        import asyncio  # imported lazily: it would add 35 ms to every import of taskmq
+
+        message, loop = self.message(*args, **kwargs), asyncio.get_running_loop()
+        return cast(R, await run_in_thread(lambda _: self._app._apply(message, loop), None))
+
     def step(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """Create a workflow step, to be passed to other steps or to ``app.start``.
 
@@ -219,6 +249,12 @@ class BoundTask(Generic[P, R]):
             return (self if own is connection else self.using(connection=own)).enqueue(*args, **kwargs)
 
         return await run_in_thread(publish, connection)
+
+    if not TYPE_CHECKING:
+        delay = celery_attribute("delay", "task.enqueue(…)")
+        apply_async = celery_attribute("apply_async", "task.using(…).enqueue(…)")
+        s = celery_attribute("s", "task.step(…) in a workflow, or task.message(…) in a batch")
+        si = celery_attribute("si", "task.using(after=…).step(…)")
 
 
 Ref = BoundTask[..., Any]
@@ -267,8 +303,10 @@ class Task(BoundTask[P, R]):
         self.pool = options.get("pool")
         if self.pool is not None and self.pool not in get_args(Pool):
             raise InvalidArgument(f"pool {short(self.pool)} is not one of {', '.join(get_args(Pool))}")
+        if options.get("partition") is not None and options.get("ordered_by") is not None:
+            raise InvalidArgument("partition and ordered_by are mutually exclusive: pass only one of them")
         functions = {option: options[option] for option in DERIVED if callable(options.get(option))}  # type: ignore[literal-required]
-        derived = {option: Derived(option, made, name, function) for option, made in functions.items()}
+        derived = {DERIVED[option]: Derived(option, made, name, function) for option, made in functions.items()}
         super().__init__(app, name, lambda: self.signature, self._base_fields(options, derived), {}, derived)
         self.can_be_cancelled = gives_coroutine(inspect.unwrap(function))
         self.__name__ = getattr(function, "__name__", name)
@@ -299,7 +337,9 @@ class Task(BoundTask[P, R]):
 
     def _base_fields(self, options: TaskOptions, derived: Collection[str]) -> Mapping[str, Any]:
         published: dict[str, Any] = {"queue": options.get("queue", DEFAULT_QUEUE)}
-        published |= {name: options[name] for name in TASK_DEFAULTS if name in options and name not in derived}  # type: ignore[literal-required]
+        published |= {
+            name: options[name] for name in TASK_DEFAULTS if name in options and DERIVED.get(name) not in derived
+        }  # type: ignore[literal-required]
         fields = check_options(published, keyed="key" in derived)
         return {**fields.message, "max_attempts": self.retry.max_attempts}
 

@@ -35,6 +35,7 @@ class ConfigSettings(TypedDict, total=False):
     max_result: int
     grace: Duration
     misfit_wait: Duration
+    eager: bool
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, repr=False)
@@ -59,6 +60,7 @@ class Config:
             before it fails. From 0 to 7 days; defaults to 1 hour.
         credentials: For a server URL (``https://…``), the path of a credentials file or a
             ``taskmq.client.Credentials``. Defaults to the file named by ``TASKMQ_CREDENTIALS_FILE``.
+        eager: Whether each enqueue runs its task in the caller, without a store or a worker. Defaults to False.
 
     Raises:
         ConfigError: The settings are invalid. The message lists every problem.
@@ -74,6 +76,7 @@ class Config:
     grace: Duration = field(default_factory=partial(find, "grace"))
     misfit_wait: Duration = field(default_factory=partial(find, "misfit_wait"))
     credentials: Credentials | str | None = None
+    eager: bool = field(default_factory=partial(find, "eager"))
 
     def __post_init__(self) -> None:
         checks: tuple[Callable[[], object], ...] = (
@@ -86,6 +89,7 @@ class Config:
             lambda: check_int("max_payload", self.max_payload, 1, MAX_BODY),
             lambda: check_int("max_result", self.max_result, 1, MAX_BODY),
             lambda: _check_queues(self.queues),
+            lambda: _check_eager(self.eager),
         )
         errors = [error for error in map(_error_of, checks) if error is not None]
         if errors:
@@ -146,6 +150,11 @@ def _check_credentials(credentials: Any, url: Any) -> None:
         raise InvalidArgument(f"credentials are for a server, https://…, and not for {without_secrets(str(url))!r}")
     if not isinstance(credentials, (str, PathLike, Credentials)):
         raise InvalidArgument(f"credentials must be a file path or Credentials, not {type(credentials).__name__}")
+
+
+def _check_eager(eager: Any) -> None:
+    if not isinstance(eager, bool):
+        raise InvalidArgument(f"eager must be True or False, not {short(eager)}")
 
 
 def _check_namespace(namespace: Any) -> None:

@@ -116,6 +116,7 @@ APP = {
     "max_result": Setting(_number, 256 * KIB),
     "grace": Setting(_duration, 25.0),
     "misfit_wait": Setting(_duration, 3600.0),
+    "eager": Setting(_flag, False),
 }
 """The settings of ``Config``."""
 WORKER = {

@@ -13,8 +13,8 @@ from typing import Any
 from taskmq.errors import InvalidArgument
 from taskmq.options import check_options
 
-DERIVED = ("key", "limit", "partition")
-"""The options that may be given as functions."""
+DERIVED = {"key": "key", "limit": "limit", "partition": "partition", "ordered_by": "partition"}
+"""The options that may be given as functions, and the field of the message that each one sets."""
 
 
 class Derived:
@@ -55,7 +55,7 @@ class Derived:
                 f"set it with using({self._option}=…)"
             ) from error
         try:
-            return check_options({self._option: value}).message[self._option]
+            return check_options({self._option: value}).message[DERIVED[self._option]]
         except InvalidArgument as error:
             raise InvalidArgument(f"{self._where}: {error}") from None
 

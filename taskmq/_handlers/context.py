@@ -39,6 +39,8 @@ class Host(Protocol):
         ...
 
 
+IN_CALLER = "in-caller"
+"""The worker name of a task that runs in its caller, through ``task.apply()`` or the ``eager`` setting."""
 MAX_NOTE = 256
 """The maximum length of a progress note, in characters."""
 

@@ -66,6 +66,8 @@ def _to_data(value: Any) -> Any:
         return str(value)
     if (base := base_value(value)) is not value:
         return base
+    if hasattr(kind, "_sa_class_manager") or (hasattr(kind, "_meta") and hasattr(kind, "save")):
+        raise TypeError(f"{kind.__name__} is a database model: pass its primary key, and load it in the handler")
     raise TypeError(f"Object of type {kind.__name__} is not JSON serializable")
 
 

@@ -26,6 +26,7 @@ from taskmq._handlers.conversion import Converter, base_value, changes, lower_fi
 from taskmq._handlers.conversion import decode_any as _decode_any
 from taskmq._handlers.conversion import encode as _encode
 from taskmq._handlers.unwrap import may_fit
+from taskmq._utils.celery_terms import advice_for_option
 from taskmq._utils.envelope import EMPTY_ARGS, EMPTY_KWARGS
 from taskmq._utils.validation import short
 from taskmq.errors import InvalidArgument
@@ -320,7 +321,10 @@ class Signature:
         except TypeError as error:
             if self._function is not None and may_fit(self._function, args, kwargs):
                 return False
-            raise InvalidArgument(f"{self._handler}{self._signature} cannot be called this way: {error}") from None
+            advice = "".join(advice_for_option(name) for name in kwargs if name not in self._signature.parameters)
+            raise InvalidArgument(
+                f"{self._handler}{self._signature} cannot be called this way: {error}{advice}"
+            ) from None
         return True
 
     def _pairs(self, args: Sequence[Any], shown: bool) -> Iterable[tuple[Parameter | _Movable, Any]]:

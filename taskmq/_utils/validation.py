@@ -13,10 +13,22 @@ from taskmq.errors import InvalidArgument
 
 _NAME = re.compile(r"[A-Za-z0-9_.:/{}-]{1,128}\Z")
 _ID = re.compile(r"[0-9a-f]{32}\Z")
+_DASHED_ID = re.compile(r"(?i)[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}\Z")
 _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 MAX_PRIORITY = 9
 MAX_CODE_BYTES = 255
 MAX_KEY_BYTES = 512
+
+
+Key = str | int | UUID
+"""A key or partition code as users may write it."""
+
+
+def as_text(value: Any) -> Any:
+    """Return an integer or UUID as a string, and any other value unchanged."""
+    if isinstance(value, int) and not isinstance(value, bool) and value.bit_length() <= 8 * MAX_KEY_BYTES:
+        return int.__repr__(value)
+    return str(value) if isinstance(value, UUID) else value
 
 
 def check_name(what: str, value: Any) -> str:
@@ -51,9 +63,14 @@ def check_key(what: str, value: Any) -> str:
 
 
 def check_id(value: Any) -> str:
-    """Return a task id as 32 lowercase hex digits, or raise InvalidArgument. A UUID object is also accepted."""
+    """Return a task id as 32 lowercase hex digits, or raise InvalidArgument.
+
+    A UUID is also accepted, as an object or as a string with dashes.
+    """
     if isinstance(value, UUID):
         return value.hex
+    if isinstance(value, str) and _DASHED_ID.match(value):
+        return UUID(value).hex
     if not isinstance(value, str) or not _ID.match(value):
         raise InvalidArgument(f"{short(value)} is not a task id: expected 32 hex digits, as shown by taskmq task list")
     return value

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict
 from typing import Any
@@ -10,14 +10,14 @@ from typing import Any
 import click
 
 from taskmq._utils.text import counted
-from taskmq._utils.validation import check_code, check_name
+from taskmq._utils.validation import MAX_CODE_BYTES, check_code, check_name
 from taskmq.cli.completion import complete_queues
 from taskmq.cli.errors import FAILED, NOT_FOUND, CliError
 from taskmq.cli.output import echo_json, echo_table, iso, json_option, short_time
 from taskmq.cli.target import Target, opened_store, target_options
 from taskmq.cli.terminal import echo
 from taskmq.control import PartitionControl
-from taskmq.transport.base import MAX_PAGE_SIZE, PartitionInfo
+from taskmq.transport.base import MAX_PAGE_SIZE, PartitionInfo, Store
 
 _queue = click.argument("queue", metavar="QUEUE", shell_complete=complete_queues)
 _code = click.argument("code", metavar="CODE")
@@ -29,13 +29,25 @@ def command() -> None:
     """List, pause, resume, release, skip and purge partitions.
 
     The CODE of an ordered partition starts with "!".
+    You can omit the "!" while only the ordered partition of that name is active.
     """
 
 
 @contextmanager
 def _opened(target: Target, queue: str, code: str) -> Iterator[PartitionControl]:
     with opened_store(target) as store:
-        yield PartitionControl(store, check_name("queue", queue), check_code(code))
+        yield PartitionControl(store, check_name("queue", queue), intended_code(store, [queue], code))
+
+
+def intended_code(store: Store, queues: Sequence[str], code: str) -> str:
+    """Return ``!code`` if that partition is active in one of the queues and ``code`` is not, and otherwise ``code``."""
+    if check_code(code).startswith("!") or len(code.encode()) == MAX_CODE_BYTES:
+        return code
+    active = {found.code for queue in queues for found in store.partitions(queue, [code, f"!{code}"])}
+    if active != {f"!{code}"}:
+        return code
+    echo(f"taskmq: using the ordered partition !{code}", err=True)
+    return f"!{code}"
 
 
 @command.command("list")

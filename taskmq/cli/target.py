@@ -140,6 +140,8 @@ def opened_store(target: Target) -> Iterator[Store]:
     """
     require_store(target)
     with closing(open_app(target)) as app:
+        if app.config.eager:
+            raise ConfigError("the app is eager, so it keeps no tasks in a store: turn off eager, or give --url")
         file = sqlite_file(app.config.url)
         new = file is not None and not file.exists()
         yield app.store
@@ -161,4 +163,4 @@ def open_app(target: Target) -> App:
         return load_app(target.app)
     from taskmq.app import App
 
-    return App(**{name: value for name, value in target._asdict().items() if value is not None})
+    return App(eager=False, **{name: value for name, value in target._asdict().items() if value is not None})

@@ -18,6 +18,7 @@ from taskmq.cli.formatters import (
     task_json,
 )
 from taskmq.cli.output import echo_json, json_option
+from taskmq.cli.partition import intended_code
 from taskmq.cli.target import Target, opened_store, target_options
 from taskmq.control import task_query
 from taskmq.handle import find_task
@@ -58,6 +59,8 @@ def list_tasks(
 ) -> None:
     """List the tasks that match all filters, newest first."""
     with opened_store(target) as store:
+        if partition is not None:
+            partition = intended_code(store, [queue] if queue else store.queue_names(), partition)
         found = task_query(store, queue=queue, state=states, handler=handler, partition=partition, tag=tag)
         echo_tasks(islice(found, limit), as_json)
 

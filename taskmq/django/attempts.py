@@ -15,7 +15,7 @@ import msgspec
 from asgiref.sync import AsyncToSync, ThreadSensitiveContext, sync_to_async
 from django.db import connections
 
-from taskmq._handlers.context import Context
+from taskmq._handlers.context import IN_CALLER, Context
 from taskmq.app import App
 from taskmq.django.framework import Task, TaskContext, task_backends, task_finished, task_started
 from taskmq.django.mapping import info_of_message, to_result
@@ -101,9 +101,10 @@ class _Attempts:
             await sync_to_async(self._end)(context, outcome)
 
     def _begin(self, context: Context) -> None:
-        _close_connections()
+        if _in_worker(context):
+            _close_connections()
         _running.set(self._describe(context))
-        if (connection := self._sqlite()) is not None:
+        if _in_worker(context) and (connection := self._sqlite()) is not None:
             guard_commits(connection)
         if (info := _running.get()) is not None:
             self._send_signal(task_started, info)
@@ -114,7 +115,8 @@ class _Attempts:
             if isinstance(outcome, Ack | Dead) and (info := _running.get() or self._describe(context)) is not None:
                 self._send_signal(task_finished, _ended(info, outcome))
         finally:
-            _close_connections()
+            if _in_worker(context):
+                _close_connections()
 
     def _describe(self, context: Context) -> TaskInfo | None:
         """Describe a running Django task from its delivery. Only the errors of earlier attempts need the store."""
@@ -139,6 +141,11 @@ class _Attempts:
     @cached_property
     def _sender(self) -> type:
         return type(task_backends[self._backend])
+
+
+def _in_worker(context: Context) -> bool:
+    """Return False if the task runs in its caller, which may be using this thread's connections."""
+    return context._host is None or context._host.worker != IN_CALLER
 
 
 def _connections() -> list[Any]:

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Literal, get_args
 
 from taskmq._utils.backoff import DEFAULT_BACKOFF, DEFAULT_BASE, DEFAULT_CAP, exponential
+from taskmq._utils.celery_terms import with_celery_advice
 from taskmq._utils.durations import Duration, seconds
 from taskmq._utils.validation import check_int
 from taskmq.errors import InvalidArgument
@@ -20,6 +21,7 @@ MAX_ATTEMPTS = 1000
 MAX_DELAY = 86400.0
 
 
+@with_celery_advice
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Retry:
     """A retry policy, which decides whether and when a failed attempt is retried.

@@ -64,6 +64,7 @@ from taskmq.worker.auto_reset_event import AutoResetEvent
 from taskmq.worker.backoff import FAILURES, SharedFailures
 from taskmq.worker.blocking_guard import BlockingGuard
 from taskmq.worker.counters import Meter
+from taskmq.worker.eager import EagerStore
 from taskmq.worker.executor import Executor
 from taskmq.worker.fetch import Fetch
 from taskmq.worker.health import Health, app_label, name_label
@@ -237,6 +238,8 @@ class Worker:
                 log.info("worker %s stopped before its store became available", self.name)
                 self._finished.set()
                 return
+            if isinstance(store, EagerStore):
+                raise ConfigError("the app is eager and runs each task in its caller: turn off eager to use a worker")
             if self.app.declared:
                 scheduling(store)  # raises if the store does not support schedules
             self._schedules = {name: define() for name, define in self.app.declared.items()}

@@ -123,3 +123,12 @@ def test_partition_pause_and_resume(shell: Shell) -> None:
     assert "paused" in shell("partition", "info", "q", "p").output
     shell("partition", "resume", "q", "p")
     assert shell("partition", "info", "q", "p").exit_code == 3
+
+
+def test_ordered_partition_is_found_without_its_mark_unless_that_is_ambiguous(shell: Shell) -> None:
+    shell.put(partition="!customer-42")
+    assert "using the ordered partition !customer-42" in shell("partition", "pause", "q", "customer-42").output
+    assert "paused" in shell("partition", "info", "q", "!customer-42").output
+    assert '"!customer-42"' in shell("task", "list", "--partition", "customer-42", "--json").output
+    shell.put(partition="customer-42")
+    assert json.loads(shell("partition", "info", "q", "customer-42", "--json").output)["code"] == "customer-42"

@@ -587,3 +587,21 @@ def test_database_options_are_passed_on_or_rejected(
     except ImproperlyConfigured as error:
         found = str(error)
     assert expected in found
+
+
+def test_eager_task_runs_after_the_commit_and_keeps_the_connection(site: Any, tasks: Any, backend: Settings) -> None:
+    from django.db import connection, transaction
+
+    with backend(eager=True) as app:
+        with transaction.atomic():
+            result, opened = tasks.add.enqueue(1, other=2), connection.connection
+            assert app.handlers[tasks.add.module_path].apply(3) == 4
+            assert not site.User.objects.filter(username="unknown").exists()
+            assert app.get(result.id).state is TaskState.QUEUED
+        result.refresh()
+        assert (result.return_value, connection.connection) == (3, opened)
+
+
+def test_model_instance_as_argument_gets_advice(site: Any, backend: Settings) -> None:
+    with backend(url="memory://") as app, pytest.raises(TaskMQError, match="User is a database model"):
+        app.ref("h").enqueue(site.User(username="ada"))

@@ -169,7 +169,9 @@ def _publish(body: store_api.Publish, max_payload: int) -> None:
 
 
 def _message(message: Message, max_payload: int) -> None:
-    if is_step(_at("id", check_id, message.id)):
+    if _at("id", check_id, message.id) != message.id:
+        raise invalid("a task id must be 32 hex digits without dashes", "id")
+    if is_step(message.id):
         raise invalid("the id is that of a workflow step: start workflows with POST /v1/workflows", "id")
     for name in ("content", "bare_content", "origin"):
         if getattr(message, name) is not None:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Protocol
 
 import psycopg
@@ -111,7 +111,11 @@ class _Asyncpg:
         return rows, len(rows)
 
 
-_DRIVERS: dict[str, Any] = {"psycopg": _Psycopg, "psycopg2": _Psycopg2, "asyncpg": _Asyncpg}
+_DRIVERS: dict[str, Callable[[Any], CallerConnection]] = {
+    "psycopg": _Psycopg,
+    "psycopg2": _Psycopg2,
+    "asyncpg": _Asyncpg,
+}
 
 
 def _with_typed_placeholders(statement: str, parameters: Parameters) -> tuple[str, list[Any]]:

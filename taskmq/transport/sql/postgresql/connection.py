@@ -222,7 +222,7 @@ def plain_connection(settings: Settings, kind: type[K], options: Mapping[str, st
 
     def connect() -> K:
         try:
-            return kind.connect(**parameters, **settings.password(), autocommit=True)
+            return kind.connect(**(parameters | settings.password()), autocommit=True)
         except psycopg.Error as error:
             settings.probe.known |= "FATAL: " in str(error)  # only a PostgreSQL server reports this
             raise refused(error, settings.where) from error
