@@ -8,9 +8,12 @@ import logging
 import threading
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from datetime import datetime
+from functools import partial
 from types import MappingProxyType, TracebackType
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar, Unpack, cast, overload
 from uuid import UUID
+
+from msgspec.structs import replace
 
 from taskmq._async import async_variant
 from taskmq._config.app_config import Config, ConfigSettings
@@ -22,7 +25,7 @@ from taskmq._handlers.redefinition import is_redefinition, qualified_name
 from taskmq._utils.durations import Duration
 from taskmq._utils.fork_safety import renew_in_forks
 from taskmq._utils.urls import sqlite_file
-from taskmq._utils.validation import as_text, check_code, check_id, check_name, short
+from taskmq._utils.validation import as_text, check_code, check_id, check_key, check_name, short
 from taskmq._workflows.builder import Plan, decoder
 from taskmq.control import DeadLetters, PartitionControl, QueueControl, TaskQuery, task_query
 from taskmq.errors import ConfigError, InvalidArgument, TransportError
@@ -32,8 +35,8 @@ from taskmq.message import Message
 from taskmq.options import PublishOptions, refuse_unknown
 from taskmq.state import TaskInfo, TaskState
 from taskmq.task import DEFAULT_QUEUE, AsyncTask, P, R, Ref, Task, TaskOptions, gives_coroutine, ref
-from taskmq.transport import batching, idempotency
-from taskmq.transport.base import Finding, Publish, Receipt, Store, Transactional
+from taskmq.transport import aborted, batching, external_ids, idempotency
+from taskmq.transport.base import Finding, Publish, Receipt, Store, Transactional, WorkerInfo
 from taskmq.transport.reconnect import RESTART_TIMEOUT, retry_while_unreachable
 from taskmq.transport.registry import open_store
 
@@ -59,6 +62,23 @@ class TaskDecorator(Protocol):
     def __call__(self, function: Callable[P, R], /) -> Task[P, R]: ...
 
 
+class Extension(Protocol):
+    """Code that adds another framework's tasks to an app, as ``taskmq.celery`` does."""
+
+    @property
+    def uses_store(self) -> bool:
+        """Whether the framework is configured to use the app's store."""
+        ...
+
+    def findings(self) -> list[Finding]:
+        """Return findings for ``doctor``."""
+        ...
+
+    def worker_defaults(self) -> dict[str, Any]:
+        """Return defaults for the options of a worker. Raise ConfigError if no worker can run."""
+        ...
+
+
 class App:
     """A set of handlers and the store that holds their tasks.
 
@@ -81,13 +101,17 @@ class App:
 
     """
 
+    _default_priority_level = 0
+
     def __init__(self, config: Config | str | None = None, /, **settings: Unpack[ConfigSettings]) -> None:
         self.config = _as_config(config, settings)
         self.hooks = Hooks()
+        self._extensions: list[Extension] = []
         self._carriers: tuple[Carrier, ...] = ()
         self._handlers: dict[str, Task[..., Any]] = {}
         self._typed = typed_by(self._handlers)
         self._declared: dict[str, Declaration] = {}
+        self._declared_messages: dict[str, Callable[[], Definition]] = {}
         self._created_on_import: dict[str, str] = {}
         self._registered_by_schedule: set[Task[..., Any]] = set()
         """Handlers that ``cron`` or ``every`` registered with default options; ``task`` may still replace them."""
@@ -197,6 +221,9 @@ class App:
         * ``before_run``: the ``Context``.
         * ``after_run``, ``dead``: the ``Context`` and the ``Outcome``.
         * ``failed``: the ``Context`` and the exception that the attempt raised.
+        * ``aborted``: the ``TaskInfo`` of a task that was cancelled, has expired, or failed because its last lease was
+          lost. A worker of its queue calls the hook at least once, usually within a second or two. The app that
+          enqueues the task must have the hook too. Workflows have ``failed(…)`` and ``ended(…)`` instead.
 
         Raises:
             InvalidArgument: The event is unknown.
@@ -310,7 +337,7 @@ class App:
         check_name("schedule", name)
         if message is not None or options:
             trigger = take_trigger(options)
-            definition = make_definition(self._without_handler_key(message), trigger, options)
+            definition = self._reporting(make_definition(self._without_handler_key(message), trigger, options))
             put(self.store, name, definition)
             if not isinstance(trigger, Once) and _is_importing():
                 self._created_on_import[name] = definition.digest()
@@ -324,7 +351,42 @@ class App:
     @property
     def declared(self) -> Mapping[str, Callable[[], Definition]]:
         """The schedules declared with ``cron`` and ``every``, as functions that build their definitions, by name."""
-        return MappingProxyType(self._declared)
+        declared: dict[str, Callable[[], Definition]] = {**self._declared, **self._declared_messages}
+        return MappingProxyType({name: partial(self._build, define) for name, define in declared.items()})
+
+    def declare(self, name: str, message: Message, /, **options: Any) -> None:
+        """Declare a schedule that enqueues a message, as ``cron`` and ``every`` do for a handler.
+
+        Use this for schedules that come from configuration. Unlike ``schedule``, the call does not use the store, and
+        the schedule stops when no worker declares it any more::
+
+            app.declare("open-pl", open_shop.message("pl"), cron="0 9 * * *")
+
+        Args:
+            name: The schedule's name.
+            message: The task to enqueue at each tick, as returned by ``task.message(...)``.
+            **options: Either ``cron`` (optionally with ``tz``) or ``every``, plus any ``ScheduleOptions``.
+
+        Raises:
+            InvalidArgument: An argument is invalid.
+            ConfigError: Another declared schedule has the same name.
+
+        """
+        from taskmq.schedules import make_definition, take_trigger
+
+        if "at" in options:
+            raise InvalidArgument("a declared schedule takes cron= or every=: use app.schedule for at=")
+        definition = make_definition(self._without_handler_key(message), take_trigger(options), options)
+        if check_name("schedule", name) in self._declared or name in self._declared_messages:
+            raise ConfigError(f"two schedules are named {name!r}: rename one of them")
+        self._declared_messages[name] = lambda: definition
+
+    def _build(self, define: Callable[[], Definition]) -> Definition:
+        return self._reporting(define())
+
+    def _reporting(self, definition: Definition) -> Definition:
+        """Tag a schedule's task if the app has an ``aborted`` hook."""
+        return replace(definition, task=aborted.tagged(definition.task)) if self.hooks.aborted else definition
 
     def _declare(self, trigger: Cron | Interval, options: DeclareOptions) -> TaskDecorator:
         from taskmq.schedules import Declaration, check_declare_options
@@ -347,7 +409,8 @@ class App:
 
     def _add_declaration(self, declaration: Declaration) -> None:
         old, task = self._declared.get(declaration.name), declaration.task
-        if old is not None and (old.task is task or not is_redefinition(old.task.function, task.function)):
+        clashes = old is not None and (old.task is task or not is_redefinition(old.task.function, task.function))
+        if clashes or declaration.name in self._declared_messages:
             raise ConfigError(f"two schedules are named {declaration.name!r}: rename one of them with name=…")
         self._declared[declaration.name] = declaration
 
@@ -406,6 +469,8 @@ class App:
         for message in batch:
             if not isinstance(message, Message):
                 raise InvalidArgument(f"{short(message)} is not a message: pass the result of task.message(…)")
+        if self.hooks.aborted:
+            batch = [aborted.tagged(message) for message in batch]
         if self.hooks.before_enqueue:
             for message in batch:
                 self.hooks.fire("before_enqueue", message)
@@ -433,8 +498,13 @@ class App:
                 return store.publish_within(params, connection)
             raise InvalidArgument(f"connection= requires a SQL store; {store.name} cannot join your transaction")
 
-        published, typed = zip(messages, idempotency.publish(store, messages, send)), self._typed  # noqa: B905  # strict is slow
-        return [Handle(store, receipt.id, message.queue, receipt.duplicate, typed) for message, receipt in published]
+        handles: list[Handle[Any]] = []
+        for message, receipt in zip(messages, idempotency.publish(store, messages, send)):  # noqa: B905  # strict is slow
+            if receipt.duplicate:
+                again = partial(idempotency.publish, store, send=send)
+                receipt = external_ids.resolve_collision(self._open_store(), message, receipt, again)
+            handles.append(Handle(store, receipt.id, message.queue, receipt.duplicate, self._typed))
+        return handles
 
     def start(self, value: R, /, *also: object, **options: Unpack[PublishOptions]) -> Handle[R]:
         """Start a workflow.
@@ -495,6 +565,22 @@ class App:
 
         """
         return find_task(self.store, task_id)
+
+    def by_external_id(self, external_id: str | int | UUID, /) -> list[TaskInfo]:
+        """Return the tasks that were enqueued with this ``external_id``, oldest first.
+
+        A UUID matches with or without its dashes. The cost does not depend on the size of the store.
+
+        Raises:
+            InvalidArgument: ``external_id`` is not a valid external id.
+            TransportError: The store failed.
+
+        """
+        return external_ids.find(self._open_store(), check_key("external_id", as_text(external_id)))
+
+    def workers(self) -> list[WorkerInfo]:
+        """Return the live workers of the store, ordered by id."""
+        return self.store.workers()
 
     def tasks(
         self,
@@ -570,7 +656,10 @@ class App:
         """
         from taskmq._diagnostics.doctor import examine  # imported lazily to keep startup fast
 
-        return examine(self, write)
+        findings = [finding for extension in self._extensions for finding in extension.findings()]
+        if all(extension.uses_store for extension in self._extensions):
+            findings = examine(self, write) + findings
+        return sorted(findings, key=lambda finding: finding.level != "error")
 
     def dead_letters(self, queue: str) -> DeadLetters:
         """Return an object for listing, replaying and purging the FAILED tasks of a queue.
@@ -596,6 +685,8 @@ class App:
         from taskmq.worker.worker import Worker  # imported lazily to keep startup fast
 
         refuse_unknown("worker option", options, list(inspect.signature(Worker).parameters)[1:])
+        for extension in self._extensions:
+            options = _with_defaults(options, extension.worker_defaults())
         return Worker(self, **options)
 
     def run_worker(self, **options: Any) -> int:
@@ -687,9 +778,18 @@ class App:
     astart = async_variant(start)
     aschedule = async_variant(schedule)
     aget = async_variant(get)
+    aby_external_id = async_variant(by_external_id)
+    aworkers = async_variant(workers)
     awhy = async_variant(why)
     adoctor = async_variant(doctor)
     aclose = async_variant(close)
+
+
+def _with_defaults(options: dict[str, Any], defaults: dict[str, Any]) -> dict[str, Any]:
+    """Fill in the worker options that are neither given nor configured. Defaults for another pool do not apply."""
+    if (options.get("pool") or named("pool") or defaults["pool"]) != defaults["pool"]:
+        defaults = {"queues": defaults["queues"]}
+    return options | {name: one for name, one in defaults.items() if options.get(name) is None and named(name) is None}
 
 
 def _wrapped_options(function: Any) -> TaskOptions:

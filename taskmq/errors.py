@@ -149,3 +149,7 @@ class StoreFull(TransportError):
     """The store is out of disk space, memory or quota. Nothing was stored."""
 
     retryable = True
+
+
+class SoftTimeout(Exception):
+    """Raised inside a handler whose ``soft_timeout`` has passed. The handler may catch it, clean up and return."""

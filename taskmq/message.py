@@ -24,6 +24,7 @@ class Labels(NamedTuple):
     headers: Mapping[str, str]
     tags: Sequence[str]
     timeout: int | None
+    soft_timeout: int | None = None
 
 
 NO_LABELS = Labels({}, (), None)
@@ -97,7 +98,7 @@ class Message(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=
         """Whether the message may have labels. This is a cheap test that is almost always false."""
         if self.content is not None:
             return self.bare_content is not None
-        return bool(self.tags) or b'"headers":' in self.body or b'"timeout":' in self.body
+        return bool(self.tags) or b'"headers":' in self.body or b'timeout":' in self.body
 
     def bare_digest(self) -> str:
         """Return the digest that the message would have without labels."""
@@ -107,9 +108,9 @@ class Message(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=
 
     def digest_with(self, labels: Labels) -> str:
         """Return the digest that the message would have with these labels instead of its own."""
-        headers, tags, timeout = labels
+        headers, tags, timeout, soft_timeout = labels
         envelope = msgspec.structs.replace(
-            codec.decode(self.body), headers=dict(headers), tags=list(tags), timeout=timeout
+            codec.decode(self.body), headers=dict(headers), tags=list(tags), timeout=timeout, soft_timeout=soft_timeout
         )
         return msgspec.structs.replace(self, body=codec.encode(envelope), tags=tuple(tags), origin=None).digest()
 

@@ -11,7 +11,17 @@ from typing import Any, Literal, TypedDict
 from taskmq._utils.celery_terms import advice_for_option
 from taskmq._utils.durations import Duration, Moment, microseconds, moment
 from taskmq._utils.envelope import RetryWire
-from taskmq._utils.validation import Key, as_text, check_code, check_key, check_name, check_priority, has_control, short
+from taskmq._utils.validation import (
+    Key,
+    as_text,
+    check_attachment,
+    check_code,
+    check_key,
+    check_name,
+    check_priority,
+    has_control,
+    short,
+)
 from taskmq.errors import InvalidArgument, PayloadTooLarge
 from taskmq.policy.retry import Retry
 from taskmq.queue import Limit, Partition
@@ -22,7 +32,7 @@ MIN_TIMEOUT = 0.001
 MAX_TAGS = 16
 MAX_LABELS = 4096
 """The maximum combined size of headers and tags, in bytes."""
-ATTEMPT_LIMITS = {"timeout": (MIN_TIMEOUT, WEEK)}
+ATTEMPT_LIMITS = {"timeout": (MIN_TIMEOUT, WEEK), "soft_timeout": (MIN_TIMEOUT, WEEK)}
 """The durations that limit one attempt, with their ranges in seconds. Each is an envelope field of the same name."""
 
 Pool = Literal["threads", "solo", "asyncio", "processes"]
@@ -42,13 +52,18 @@ class PublishOptions(TypedDict, total=False):
     * ``partition``: A partition code (``"!x"`` is ordered, ``"x"`` is parallel) or a ``Partition``.
     * ``ordered_by``: ``ordered_by="x"`` is short for ``partition="!x"``.
     * ``key``: An idempotency key of 1 to 512 bytes. Enqueueing the same content with the same key again returns the
-      original task. Headers, tags and the timeout do not count as content.
+      original task. Headers, tags and the timeouts do not count as content.
     * ``key_ttl``: Release the key this long after the task was enqueued, at most 365 days.
     * ``key_until``: ``"finished"`` releases the key when the task finishes. The default, ``"retention"``, keeps it
       until the task's record is deleted.
     * ``expires``: The task becomes EXPIRED if it has not started by then.
     * ``deadline``: The task becomes EXPIRED if it has not finished by then.
     * ``timeout``: The time limit for one attempt, at most 7 days.
+    * ``soft_timeout``: Raise ``SoftTimeout`` inside the handler after this long. See ``TaskOptions``.
+    * ``external_id``: Your own id for the task, of 1 to 512 bytes, for ``app.by_external_id``. Several tasks may share
+      one. Enqueueing the same handler, arguments and attachment under it again returns the original task.
+    * ``attachment``: A string that the handler reads from ``current().attachment``, such as arguments in another
+      serialization format. It counts toward ``max_payload``, and the dashboard does not show it.
     * ``retry``: Attempts and backoff to use instead of the handler's. ``on`` and ``never`` can be set only in
       ``@app.task``.
     * ``limit``: A concurrency or rate ``Limit`` shared by all tasks with the same limit key.
@@ -72,6 +87,9 @@ class PublishOptions(TypedDict, total=False):
     expires: Duration | datetime | None
     deadline: Duration | datetime | None
     timeout: Duration | None
+    soft_timeout: Duration | None
+    external_id: Key | None
+    attachment: str | None
     retry: Retry
     limit: Limit | None
     retention: Duration | None
@@ -90,6 +108,9 @@ class TaskOptions(TypedDict, total=False):
     * ``priority``: From 0 (the default) to 9 (the most urgent).
     * ``retry``: When to retry a failed attempt. Defaults to ``Retry()``.
     * ``timeout``: The time limit for one attempt, at most 7 days.
+    * ``soft_timeout``: Raise an exception inside the handler after this long, so that it can clean up. A function needs
+      the ``processes`` pool for this; an ``async def`` is interrupted in every pool.
+    * ``soft_timeout_error``: The class of that exception. Defaults to ``SoftTimeout``.
     * ``expires``: A task that has not started this long after it was enqueued never runs.
     * ``retention``: How long to keep the record and result of a finished task, from 0 to 365 days.
     * ``limit``: A ``Limit`` shared by all tasks with the same limit key, or a function that computes one from the
@@ -111,6 +132,8 @@ class TaskOptions(TypedDict, total=False):
     priority: int
     retry: Retry
     timeout: Duration
+    soft_timeout: Duration
+    soft_timeout_error: type[Exception]
     expires: Duration
     retention: Duration
     limit: Limit | Callable[..., Limit | None]
@@ -269,10 +292,20 @@ def _tags(value: Any, message: dict[str, Any], envelope: dict[str, Any]) -> None
     message["tags"] = tuple(value)
 
 
+def _external_id(value: Any, _message: dict[str, Any], envelope: dict[str, Any]) -> None:
+    envelope["external_id"] = check_key("external_id", as_text(value))
+
+
+def _attachment(value: Any, _message: dict[str, Any], envelope: dict[str, Any]) -> None:
+    envelope["attachment"] = check_attachment(value)
+
+
 _ENVELOPE: dict[str, Callable[[Any, dict[str, Any], dict[str, Any]], None]] = {
     "retry": _retry,
     "headers": _headers,
     "tags": _tags,
+    "external_id": _external_id,
+    "attachment": _attachment,
 }
 
 

@@ -37,6 +37,13 @@ class Retry(msgspec.Struct, frozen=True, tag="retry"):
         _make_storable(self, "error", "traceback")
 
 
+class Rerun(Retry, frozen=True, tag="rerun"):
+    """Retry the task with another body. The store replaces ``body`` and ``max_attempts`` in the same write."""
+
+    body: bytes = b""
+    max_attempts: int = 1
+
+
 class Defer(msgspec.Struct, frozen=True, tag="defer"):
     """Run the task again later, like ``Retry``, but without consuming an attempt."""
 
@@ -87,7 +94,7 @@ class Dead(msgspec.Struct, frozen=True, tag="dead"):
         _make_storable(self, "reason", "error", "traceback")
 
 
-Outcome = Ack | Retry | Defer | Yield | Dead | Await | Leave
+Outcome = Ack | Retry | Defer | Yield | Dead | Await | Leave | Rerun
 
 
 def blocked_by(outcome: Outcome, partition: str | None) -> bool:

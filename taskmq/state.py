@@ -141,6 +141,7 @@ class TaskInfo(Record, frozen=True, kw_only=True):
     * ``progress``: The latest progress report of the current or final attempt.
     * ``parked``: Whether the task is set aside until its limit key has a free slot.
     * ``timeout``: The time limit for one attempt in microseconds, if the task was enqueued with one.
+    * ``soft_timeout``, ``external_id``, ``attachment``: The options of these names, if the task was enqueued with them.
     * ``places``: For a step, the positions in its arguments that receive the results of other steps. The arguments show
       None there.
     * ``returned``: The steps that make up the task's result, if it is a workflow root or its handler returned steps.
@@ -165,6 +166,9 @@ class TaskInfo(Record, frozen=True, kw_only=True):
     headers: dict[str, str] = msgspec.field(default_factory=dict)
     tags: list[str] = msgspec.field(default_factory=list)
     timeout: int | None = None
+    soft_timeout: int | None = None
+    external_id: str | None = None
+    attachment: str | None = None
     result: Any = None
     reason: str | None = None
     error: str | None = None

@@ -22,7 +22,7 @@ from taskmq._utils.envelope import Envelope
 from taskmq._utils.ids import new_id
 from taskmq._utils.validation import check_name, short
 from taskmq._workflows.builder import Call, Step, reject_steps
-from taskmq.errors import InvalidArgument, PayloadTooLarge
+from taskmq.errors import InvalidArgument, PayloadTooLarge, SoftTimeout
 from taskmq.handle import Handle
 from taskmq.message import Message
 from taskmq.options import (
@@ -37,6 +37,7 @@ from taskmq.options import (
     refuse_unknown,
 )
 from taskmq.policy.retry import Retry
+from taskmq.transport.external_ids import slot_id
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -114,7 +115,7 @@ class BoundTask(Generic[P, R]):
         merged: PublishOptions = {**self._options, **options}
         return BoundTask(self._app, self.name, self._get_signature, self._base, merged, self._derived)
 
-    def message(self, *args: P.args, **kwargs: P.kwargs) -> Message:
+    def message(self, /, *args: P.args, **kwargs: P.kwargs) -> Message:
         """Build a message without enqueueing it, for ``app.enqueue_many`` or ``app.schedule``.
 
         Args:
@@ -145,7 +146,8 @@ class BoundTask(Generic[P, R]):
             arguments = signature.by_name(wire_args, wire_kwargs)
             derived = {name: option.make(arguments) for name, option in self._derived.items()}
         self._check_size(len(body))
-        return replace(self._blank, id=new_id(), body=body, **derived)
+        external_id = self._fields.envelope.get("external_id")
+        return replace(self._blank, id=new_id() if external_id is None else slot_id(external_id), body=body, **derived)
 
     def _make_step(self, call: Call) -> None:
         """Compute a step's options from the arguments that are already known, and remove its idempotency key."""
@@ -235,6 +237,8 @@ class BoundTask(Generic[P, R]):
             PayloadTooLarge: The encoded arguments exceed ``max_payload``.
 
         """
+        if "external_id" in self._fields.envelope:
+            raise InvalidArgument(f"a step of {self.name} takes no external_id, because its workflow assigns its id")
         call = Call.of(self.name, self._get_signature(), self._fields, self._options, args, kwargs)
         self._check_size(len(call.args) + len(call.kwargs))
         if self._derived or self._keyed:
@@ -300,6 +304,9 @@ class Task(BoundTask[P, R]):
             if option in ATTEMPT_LIMITS and value is not None
         }
         self.timeout = self.attempt_limits.get("timeout")
+        self.soft_timeout_error = options.get("soft_timeout_error", SoftTimeout)
+        if not (isinstance(self.soft_timeout_error, type) and issubclass(self.soft_timeout_error, Exception)):
+            raise InvalidArgument(f"soft_timeout_error {short(self.soft_timeout_error)} is not an exception class")
         self.pool = options.get("pool")
         if self.pool is not None and self.pool not in get_args(Pool):
             raise InvalidArgument(f"pool {short(self.pool)} is not one of {', '.join(get_args(Pool))}")
@@ -338,8 +345,10 @@ class Task(BoundTask[P, R]):
     def _base_fields(self, options: TaskOptions, derived: Collection[str]) -> Mapping[str, Any]:
         published: dict[str, Any] = {"queue": options.get("queue", DEFAULT_QUEUE)}
         published |= {
-            name: options[name] for name in TASK_DEFAULTS if name in options and DERIVED.get(name) not in derived
-        }  # type: ignore[literal-required]
+            name: options[name]  # type: ignore[literal-required]
+            for name in TASK_DEFAULTS
+            if name in options and DERIVED.get(name) not in derived
+        }
         fields = check_options(published, keyed="key" in derived)
         return {**fields.message, "max_attempts": self.retry.max_attempts}
 

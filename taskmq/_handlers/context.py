@@ -151,6 +151,16 @@ class Context:
         return self._envelope.tags
 
     @property
+    def external_id(self) -> str | None:
+        """The external id that the task was enqueued with, or None."""
+        return self._envelope.external_id
+
+    @property
+    def attachment(self) -> str | None:
+        """The task's attachment, or None."""
+        return self._envelope.attachment
+
+    @property
     def tick(self) -> datetime | None:
         """The scheduled time of this run, in the schedule's time zone, or None if no schedule created the task."""
         tick = self._envelope.tick

@@ -6,7 +6,11 @@ them outside such a block.
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
+from typing import Any
+
 from taskmq._utils.durations import TEN_YEARS, Duration, microseconds
+from taskmq._utils.validation import check_attachment
 from taskmq.errors import InvalidArgument
 
 
@@ -21,16 +25,35 @@ class RetryLater(Signal):
         delay: Seconds, a string such as ``"5m"``, or a timedelta. At most ten years.
         partition: Whether to block the task's whole parallel partition during the delay. An ordered partition is always
             blocked.
+        args: New positional arguments for the next attempts. The task keeps its id and its position.
+        kwargs: New keyword arguments. If only one of ``args`` and ``kwargs`` is given, the other becomes empty.
+        attachment: A new attachment.
+        extra_attempt: Whether to raise the task's ``max_attempts`` by one, up to 1,000, so that this retry does not use
+            up an attempt that was meant for failures.
 
     Raises:
-        InvalidArgument: ``delay`` is not a valid duration.
+        InvalidArgument: ``delay`` is not a valid duration, or another argument has the wrong type.
 
     """
 
-    def __init__(self, delay: Duration, partition: bool = False) -> None:
+    def __init__(
+        self,
+        delay: Duration,
+        partition: bool = False,
+        *,
+        args: Sequence[Any] | None = None,
+        kwargs: Mapping[str, Any] | None = None,
+        attachment: str | None = None,
+        extra_attempt: bool = False,
+    ) -> None:
         super().__init__(delay)
         self.delay = microseconds("RetryLater delay", delay, 0.0, TEN_YEARS)
         self.partition = partition
+        if not isinstance(args, list | tuple | None) or not isinstance(kwargs, Mapping | None):
+            raise InvalidArgument("RetryLater takes args as a list or tuple, and kwargs as a mapping")
+        self.call = None if args is None and kwargs is None else (tuple(args or ()), dict(kwargs or {}))
+        self.attachment = None if attachment is None else check_attachment(attachment)
+        self.extra_attempt = extra_attempt
 
 
 class Defer(Signal):

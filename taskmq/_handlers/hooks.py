@@ -16,7 +16,7 @@ from typing import Any, Literal, get_args
 from taskmq._handlers.redefinition import is_redefinition
 from taskmq.errors import InvalidArgument
 
-Event = Literal["worker_start", "worker_stop", "before_enqueue", "before_run", "after_run", "failed", "dead"]
+Event = Literal["worker_start", "worker_stop", "before_enqueue", "before_run", "after_run", "failed", "dead", "aborted"]
 Hook = Callable[..., Any]
 
 _log = logging.getLogger("taskmq.hooks")
@@ -34,6 +34,7 @@ class Hooks:
     after_run: tuple[Hook, ...]
     failed: tuple[Hook, ...]
     dead: tuple[Hook, ...]
+    aborted: tuple[Hook, ...]
 
     def __init__(self) -> None:
         for event in get_args(Event):

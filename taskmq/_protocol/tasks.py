@@ -62,6 +62,7 @@ class TaskFields(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
     expires_ms: Positive | UnsetType = UNSET
     deadline_ms: Positive | UnsetType = UNSET
     timeout_ms: Annotated[int, Meta(ge=1, le=WEEK_MS)] | UnsetType = UNSET
+    soft_timeout_ms: Annotated[int, Meta(ge=1, le=WEEK_MS)] | UnsetType = UNSET
     max_attempts: Annotated[int, Meta(ge=1, le=MAX_ATTEMPTS)] = DEFAULT_MAX_ATTEMPTS
     retry: RetryPolicy = msgspec.field(default_factory=RetryPolicy)
     partition: Text255 | UnsetType = UNSET
@@ -88,6 +89,7 @@ class DispatchedOptions(msgspec.Struct, kw_only=True):
     """The options that remote workers receive exactly as they were submitted."""
 
     timeout_ms: int | None = None
+    soft_timeout_ms: int | None = None
     traceparent: str | None = None
 
 
@@ -97,11 +99,11 @@ class ShownOptions(DispatchedOptions, kw_only=True):
     resource_max_running: int | None = None
 
 
-ENVELOPE_FIELDS = {"timeout_ms": "timeout"}
+ENVELOPE_FIELDS = {"timeout_ms": "timeout", "soft_timeout_ms": "soft_timeout"}
 """The options that are copied to the envelope, with their names there."""
 MESSAGE_FIELDS = {"key_ttl_ms": "key_ttl", "key_until": "key_until"}
 """The options of ``Submit`` that are copied to the message, with their names there."""
-NOT_CONTENT = frozenset({"queue_id", "queue", "idempotency_key", "key_until", "traceparent"})
+NOT_CONTENT = frozenset({"queue_id", "queue", "idempotency_key", "key_until", "traceparent", "soft_timeout_ms"})
 """The fields that may differ between two submissions with the same idempotency key."""
 
 SHOWN_FIELDS = tuple(name for name in Submit.__struct_fields__ if name in ShownOptions.__struct_fields__)

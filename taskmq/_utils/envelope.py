@@ -102,6 +102,8 @@ class Envelope(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     kwargs: msgspec.Raw = EMPTY_KWARGS
     timeout: int | None = None
     """The time limit for one attempt, in microseconds."""
+    soft_timeout: int | None = None
+    """The time after which an exception is raised inside the handler, in microseconds."""
     retry: RetryWire | None = None
     headers: dict[str, str] = {}
     tags: list[str] = []
@@ -115,6 +117,10 @@ class Envelope(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The positions in ``places`` whose steps need not succeed."""
     guards: tuple[str, ...] = ()
     """For a step, the ids of the enclosing tasks that have a deadline. It does not start once one has expired."""
+    external_id: str | None = None
+    attachment: str | None = None
+    extra_attempts: int = 0
+    """The part of the task's ``max_attempts`` that its handler added with ``RetryLater``."""
 
     @property
     def needs_store(self) -> bool:

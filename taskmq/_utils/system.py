@@ -12,14 +12,14 @@ import signal
 import socket
 import sys
 import time
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
 from taskmq.errors import ConfigError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
     from subprocess import Popen
 
 if sys.platform == "win32":
@@ -52,6 +52,7 @@ class Feature:
 
 HEALTH_PROBES = Feature(LINUX, "taskmq health can find workers on Linux only: use taskmq status to list the workers")
 UNIX_SOCKETS = Feature(not WINDOWS, "Unix sockets are not available on Windows: give a host and a port in the URL")
+TIMER_SIGNALS = Feature(not WINDOWS, "Windows cannot interrupt a function: use timeout, or make it an async def")
 FORK = Feature(not WINDOWS, "fork() is not available on Windows: use Linux, macOS or WSL")
 
 # ── time ──
@@ -335,6 +336,22 @@ def block_signals(signals: Iterable[int]) -> Callable[[], object]:
     if sys.platform == "win32":
         return lambda: None
     return partial(signal.pthread_sigmask, signal.SIG_SETMASK, signal.pthread_sigmask(signal.SIG_BLOCK, signals))
+
+
+@contextmanager
+def timer_signal(seconds: float, callback: Callable[[], None]) -> Iterator[None]:
+    """Interrupt the main thread with ``callback`` if the block is still running after ``seconds``."""
+    TIMER_SIGNALS.require()
+    if sys.platform != "win32":
+        previous = signal.signal(signal.SIGALRM, lambda *_: callback())
+        try:
+            try:
+                signal.setitimer(signal.ITIMER_REAL, seconds)
+                yield
+            finally:
+                signal.setitimer(signal.ITIMER_REAL, 0)
+        finally:  # a separate block, because the callback may raise until the timer is stopped
+            signal.signal(signal.SIGALRM, previous)
 
 
 def add_signal_handler(loop: Any, number: int, callback: Callable[[], object]) -> None:

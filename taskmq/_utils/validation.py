@@ -62,6 +62,16 @@ def check_key(what: str, value: Any) -> str:
     return _check_text(what, value, MAX_KEY_BYTES)
 
 
+def check_attachment(value: Any) -> str:
+    """Return a string that can be encoded as UTF-8, or raise InvalidArgument."""
+    if not isinstance(value, str):
+        raise InvalidArgument(f"attachment {short(value)} is not a string: encode it, for example as JSON or Base64")
+    try:
+        return str(value) if value.isascii() else value.encode().decode()
+    except UnicodeEncodeError as error:
+        raise InvalidArgument(f"attachment must be valid Unicode: {error}") from None
+
+
 def check_id(value: Any) -> str:
     """Return a task id as 32 lowercase hex digits, or raise InvalidArgument.
 

@@ -142,6 +142,7 @@ def _limit_text(limit: Limit) -> str:
 def echo_task(task: TaskInfo) -> None:
     """Print all non-empty fields of a task."""
     fields = task_json(task)
+    del fields["attachment"]
     traceback, attempts = fields.pop("traceback"), fields.pop("attempts")
     fields["attempt"] = f"{fields['attempt']} of {fields.pop('max_attempts')}"
     fields["limit"] = None if task.limit is None else _limit_text(task.limit)

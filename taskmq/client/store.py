@@ -107,7 +107,7 @@ class ServerStore:
     """A thread-safe store that calls a server. ``transport/base.py`` specifies the operations."""
 
     name = "server"
-    capabilities = Capabilities(durable=True, shared=True)
+    capabilities = Capabilities(durable=True, shared=True, reruns=True)
     limitations: Mapping[str, str] = LIMITATIONS
     max_batch_bytes = MAX_REQUEST_BYTES
     _client: Client

@@ -27,6 +27,7 @@ import threading
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
+from taskmq._handlers.control_flow import Dead
 from taskmq._utils.clock import monotonic
 from taskmq.client.aio import AsyncClient
 from taskmq.client.client import Client
@@ -343,4 +344,7 @@ class Worker:
     def _call(self, function: Handler | None, execution: Execution) -> Any:
         if function is None:
             raise LookupError(f"this worker has no handler {execution.task.handler}")
+        if execution.task.soft_timeout_ms is not None:
+            problem = "this worker runs handlers in threads: use timeout_ms, or a library worker with pool processes"
+            raise Dead("soft_timeout") from ConfigError(f"the task has a soft_timeout_ms, but {problem}")
         return function(execution)

@@ -55,6 +55,8 @@ class DjangoApp(App):
     * ``options``: Default options for Django's tasks.
     """
 
+    _default_priority_level = NORMAL
+
     def __init__(
         self,
         alias: str,
@@ -94,7 +96,7 @@ class DjangoApp(App):
 
     def worker(self, **options: Any) -> Worker:
         """Return a worker in this process, for all queues unless others are named."""
-        if options.get("queues") is None and named("queues") is None:
+        if not self._extensions and options.get("queues") is None and named("queues") is None:
             options["queues"] = sorted({*(self._queues or ["default"]), *(one.queue for one in self.handlers.values())})
         return super().worker(**options)
 

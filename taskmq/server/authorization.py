@@ -108,7 +108,10 @@ class Authorizer:
         """
         if not self.allows(READ, task.queue):
             task = replace(_without_errors(task), result=None, reason=None, progress=None, returned=None)
-            return task if sent else replace(task, args=[], kwargs={}, tags=[], partition=None, limit=None, key=None)
+            if sent:
+                return task
+            task = replace(task, args=[], kwargs={}, attachment=None, external_id=None)
+            return replace(task, tags=[], partition=None, limit=None, key=None)
         has_errors = task.error is not None or task.attempts
         return _without_errors(task) if has_errors and not self.allows_steps(READ, task) else task
 

@@ -11,6 +11,7 @@ from taskmq import outcome
 OUTCOME_LABELS: dict[type[outcome.Outcome], str] = {
     outcome.Ack: "ack",
     outcome.Retry: "retry",
+    outcome.Rerun: "retry",
     outcome.Defer: "defer",
     outcome.Await: "await",
     outcome.Yield: "yield",

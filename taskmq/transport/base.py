@@ -58,6 +58,8 @@ class Capabilities:
     """Waiting tasks can be inspected."""
     keys: bool = True
     """Idempotency keys are supported."""
+    reruns: bool = False
+    """The store applies the new body and budget of a ``Rerun`` outcome."""
 
 
 # ── publish ──────────────────────────────────────────────────────────────────────────────────────────────────────────

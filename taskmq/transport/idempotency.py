@@ -43,8 +43,8 @@ def _digest(message: Message, task: TaskInfo) -> str | None:
 
 
 def labels(task: TaskInfo) -> Labels:
-    """Return the headers, tags and timeout of a stored task."""
-    return Labels(task.headers, task.tags, task.timeout)
+    """Return the headers, tags and timeouts of a stored task."""
+    return Labels(task.headers, task.tags, task.timeout, task.soft_timeout)
 
 
 def publish(

@@ -52,6 +52,8 @@ class Execution(msgspec.Struct, eq=False):
     failure: BaseException | None = None
     coroutine: Any = None
     """The CoroutineRun or Drive through which an awaited handler can be cancelled."""
+    soft_timeout: float | None = None
+    """The seconds after which an exception is raised inside the handler, or None."""
 
     @property
     def envelope(self) -> Envelope:

@@ -19,6 +19,7 @@ import logging
 import math
 from collections.abc import Callable
 from contextvars import copy_context
+from functools import partial
 from os import _exit, getpid
 from random import Random
 from typing import TYPE_CHECKING, Any, Protocol
@@ -38,9 +39,10 @@ from taskmq.message import Delivery
 from taskmq.outcome import Outcome
 from taskmq.policy.retry import Retry
 from taskmq.task import Publisher, Task
-from taskmq.worker import workflows
+from taskmq.worker import soft_timeout, workflows
 from taskmq.worker.attempt import Execution, Pause, Stop
 from taskmq.worker.failure import Interrupted, after_shutdown, describe, interrupted, timed_out, trace, write_trace
+from taskmq.worker.retries import retry_later, retry_or_dead
 from taskmq.worker.unhandled import version_for_others
 
 if TYPE_CHECKING:
@@ -93,7 +95,9 @@ class Executor:
         rng: Random | None = None,
         report: Report | None = None,
         host: Host | None = None,
+        pool: str | None = None,
     ) -> None:
+        self._pool = pool
         self._app = app
         self._handlers = app.handlers
         self._root: Task[..., Any] = Task(app, workflows.root, {"name": ROOT})
@@ -150,7 +154,7 @@ class Executor:
         self._running.pop(id(delivery), None)
         text, frames = describe(error), trace(error)
         log.critical("task %s (%s) broke its attempt: %s\n%s", delivery.id, delivery.handler, text, frames)
-        return _retry_or_dead(delivery, INTERNAL_ERROR_DELAY, text, frames)
+        return retry_or_dead(delivery, INTERNAL_ERROR_DELAY, text, frames)
 
     def on_child_died(self, delivery: Delivery, error: BaseException, stop: Stop | None, started: float) -> Outcome:
         """Return the outcome of an attempt whose child process has died, and call its hooks. Never raises.
@@ -228,7 +232,11 @@ class Executor:
     def start(self, delivery: Delivery) -> Outcome | Pause:
         """Start an attempt in its own context, and run it until it finishes or has to await something."""
         task = self._handlers.get(delivery.handler)
-        if task is not None and not task.timeout and (args := task.signature.plain_args(delivery.body)) is not None:
+        if (
+            task is not None
+            and not task.attempt_limits
+            and (args := task.signature.plain_args(delivery.body)) is not None
+        ):
             return self._enter(Execution(task, delivery, Context(delivery, None, self._report, self._host), args, {}))
         attempt = self._prepare(delivery)
         if type(attempt) is not Execution:
@@ -290,7 +298,10 @@ class Executor:
             except InvalidArgument as error:
                 return self._misfit(task, delivery, envelope, error)
         context = Context(delivery, envelope, self._report, self._host)
-        return Execution(task, delivery, context, args, kwargs, _timeout(envelope, task))
+        attempt = Execution(task, delivery, context, args, kwargs, _timeout(envelope, task))
+        if soft := envelope.soft_timeout or task.attempt_limits.get("soft_timeout"):
+            attempt.soft_timeout = soft / SECOND
+        return attempt
 
     def _run(self, attempt: Execution, _: Any = None, __: Any = None) -> Outcome | Pause:
         """Call the handler. From here on the attempt can be cancelled."""
@@ -298,6 +309,8 @@ class Executor:
         task = attempt.task
         if attempt.timeout:
             attempt.ends_at = monotonic() + attempt.timeout
+        if attempt.soft_timeout:
+            return self._run_interruptibly(attempt, attempt.soft_timeout)
         if task.is_coroutine:
             return Pause(self._ended, attempt)
         attempt.overdue_at = attempt.ends_at
@@ -306,6 +319,26 @@ class Executor:
         except BaseException as error:  # even SystemExit ends only this task
             return self._ended(attempt, None, error)
         return self._ended(attempt, result, None)
+
+    def _run_interruptibly(self, attempt: Execution, seconds: float) -> Outcome | Pause:
+        """Call a handler that has a soft timeout. Fail the task if this pool cannot enforce it."""
+        task = attempt.task
+        call = partial(task.function, *attempt.args, **attempt.kwargs)
+        if task.can_be_cancelled:
+            return Pause(self._ended, attempt, soft_timeout.await_within(seconds, task.soft_timeout_error, call))
+        attempt.overdue_at = attempt.ends_at
+        try:
+            result = self._call_within(seconds, task.soft_timeout_error, call)
+        except BaseException as error:
+            return self._ended(attempt, None, error)
+        return self._ended(attempt, result, None)
+
+    def _call_within(self, seconds: float, error: type[Exception], call: Callable[[], Any]) -> Any:
+        if self._pool is None:  # a sandbox or an eager app, which enforces no time limit on functions
+            return call()
+        if problem := soft_timeout.problem_with(self._pool):
+            raise control_flow.Dead("soft_timeout") from ConfigError(f"the task has a soft_timeout, but {problem}")
+        return soft_timeout.call_within(seconds, error, call)
 
     def _ended(self, attempt: Execution, result: Any, error: BaseException | None) -> Outcome | Pause:
         """Handle the handler's result or exception. An awaitable result is awaited first."""
@@ -409,11 +442,9 @@ class Executor:
         """Return the outcome that the handler requested by raising RetryLater, Defer or Dead."""
         if isinstance(signal, control_flow.Defer):
             return outcome.Defer(signal.delay, partition=signal.partition)
-        cause = signal.__cause__ or signal
         if isinstance(signal, control_flow.RetryLater):
-            return _retry_or_dead(
-                attempt.delivery, signal.delay, describe(cause), trace(cause), partition=signal.partition
-            )
+            return retry_later(attempt, signal, self._app.config.max_payload)
+        cause = signal.__cause__ or signal
         log.error(
             "task %s (%s) is dead: %s",
             attempt.delivery.id,
@@ -436,7 +467,7 @@ class Executor:
             ended: Outcome = outcome.Dead(reason, text, trace(error))
         else:
             delay = 0 if isinstance(error, Interrupted) else _policy(attempt).delay(delivery.attempt, self._rng)
-            ended = _retry_or_dead(delivery, delay, text, trace(error))
+            ended = retry_or_dead(delivery, delay, text, trace(error))
         task = delivery.id, delivery.handler
         if attempt.stop is Stop.CANCEL:
             log.info("task %s (%s) stopped on request: %s", *task, text)
@@ -478,13 +509,6 @@ def _stopped_early(attempt: Execution, error: BaseException | None) -> bool:
     if isinstance(error, control_flow.RetryLater | control_flow.Defer | control_flow.Dead):
         return False
     return attempt.context._cancel_seen or isinstance(error, Interrupted)
-
-
-def _retry_or_dead(delivery: Delivery, delay: int, error: str, traceback: str, *, partition: bool = False) -> Outcome:
-    """Return a retry, or a dead letter if no attempts are left."""
-    if delivery.attempt >= delivery.max_attempts:
-        return outcome.Dead("max_attempts", error, traceback)
-    return outcome.Retry(delay, error, traceback, partition=partition)
 
 
 def _timeout(envelope: Envelope, task: Task[..., Any] | None) -> float | None:

@@ -8,6 +8,8 @@ from collections.abc import Iterable
 from itertools import groupby
 from types import TracebackType
 
+from taskmq._utils import envelope as codec
+from taskmq.errors import InvalidArgument
 from taskmq.logs import safe_traceback
 from taskmq.message import Delivery
 from taskmq.outcome import Dead, Defer, Outcome, Retry, storable
@@ -40,9 +42,18 @@ def interrupted(note: str = "") -> Interrupted:
 
 def after_shutdown(delivery: Delivery) -> Outcome:
     """Return the outcome of an attempt that its worker's shutdown has interrupted."""
-    if shutdown_is_free(attempt=delivery.attempt, max_attempts=delivery.max_attempts, epoch=delivery.epoch):
+    extra = _extra_attempts(delivery)  # they must not make a task that never runs twice repeatable
+    attempt, max_attempts, epoch = delivery.attempt - extra, delivery.max_attempts - extra, delivery.epoch - extra
+    if shutdown_is_free(attempt=attempt, max_attempts=max_attempts, epoch=epoch):
         return Defer(0)
     return Retry(0, STOPPED) if delivery.attempt < delivery.max_attempts else Dead(MAX_ATTEMPTS, STOPPED)
+
+
+def _extra_attempts(delivery: Delivery) -> int:
+    try:
+        return codec.decode(delivery.body).extra_attempts
+    except InvalidArgument:
+        return 0
 
 
 def _with(note: str, text: str) -> str:

@@ -12,7 +12,7 @@ import logging
 from itertools import groupby
 from operator import attrgetter
 
-from taskmq.outcome import Ack, Await, Dead, Defer, Leave, Retry, Yield
+from taskmq.outcome import Ack, Await, Dead, Defer, Leave, Rerun, Retry, Yield
 from taskmq.worker.counters import DEAD, DEFERRED, FAILED, HANDED_BACK, LOST, SUCCEEDED, Meter
 from taskmq.worker.failure import after_shutdown
 from taskmq.worker.jobs import Job
@@ -23,6 +23,7 @@ from taskmq.worker.unhandled import UnhandledTasks
 
 log = logging.getLogger("taskmq.worker")
 
+_WITH_BODY = frozenset({Leave, Rerun})
 YIELD = Yield()
 
 
@@ -48,6 +49,7 @@ class OutcomeBuffer:
         self._last_end = 0.0
         self._queue = queue
         self._stats = stats
+        self.store_reruns = True
 
     @property
     def in_flight(self) -> int:
@@ -69,12 +71,19 @@ class OutcomeBuffer:
                 self._stats.lost += 1
                 self.meter.ended([job], LOST)
             else:
-                if type(job.outcome) is Leave:
-                    self.left.add(job)
+                if type(job.outcome) in _WITH_BODY:
+                    self._check_body(job)
                 self.pending.append(job)
         if self._queue.stopped:
             self.give_back(self._queue.take_back_stopped())
         return self._update_averages(jobs)
+
+    def _check_body(self, job: Job) -> None:
+        """Handle an outcome that replaces the task's body."""
+        if type(job.outcome) is Leave:
+            self.left.add(job)
+        elif not self.store_reruns:
+            job.outcome = Dead("arguments", "this store cannot change a task in a retry: enqueue a new task instead")
 
     def _update_averages(self, jobs: list[Job]) -> int:
         """Update the averages of run time and of the gap between outcomes. Return the number of jobs that ran."""
@@ -140,7 +149,7 @@ class OutcomeBuffer:
             elif kind is Defer or kind is Await:
                 stats.deferred += len(batch)
                 ended(batch, DEFERRED)
-            elif kind is Retry:
+            elif kind is Retry or kind is Rerun:
                 stats.retried += len(batch)
                 stats.failed += len(batch)
                 ended(batch, FAILED)

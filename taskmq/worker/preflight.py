@@ -8,12 +8,13 @@ from dataclasses import replace
 from typing import Any
 
 from taskmq._utils.validation import covers
-from taskmq.errors import TransportError
+from taskmq.errors import ConfigError, TransportError
 from taskmq.queue import QueueConfig
 from taskmq.task import Task
 from taskmq.transport.base import Store
 from taskmq.transport.queue_config import set_queues
 from taskmq.transport.reordering import ORDER_KEPT, ORDER_SETTINGS
+from taskmq.worker import soft_timeout
 from taskmq.worker.options import Options, unenforced_timeouts
 
 log = logging.getLogger("taskmq.worker")
@@ -50,6 +51,18 @@ def _config_in(store: Store, queue: str) -> QueueConfig:
     """Return the queue's stored settings, so that setting a weight leaves the others unchanged."""
     found = store.stats([queue])
     return found[0].config if found else QueueConfig()
+
+
+def reject_soft_timeouts(registered: Iterable[Task[..., Any]], options: Options) -> None:
+    """Raise ConfigError if the pool cannot enforce the soft timeout of a handler whose queue the worker serves."""
+    problem = soft_timeout.problem_with(options.pool)
+    names = {
+        task.name
+        for task in registered
+        if "soft_timeout" in task.attempt_limits and not task.can_be_cancelled and covers(options.queues, task.queue)
+    }
+    if problem and names:
+        raise ConfigError(f"soft_timeout is set for {', '.join(sorted(names))}, but {problem}")
 
 
 def warn_about_mismatches(store: Store, safe_url: str, registered: Iterable[Task[..., Any]], options: Options) -> None:

@@ -43,6 +43,7 @@ import socket
 import sys
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
+from functools import partial
 from threading import Event, Lock, Thread
 from time import time_ns
 from types import TracebackType
@@ -60,6 +61,7 @@ from taskmq.logs import mark_records
 from taskmq.transport.base import Store, WorkerInfo
 from taskmq.transport.reconnect import check_writable
 from taskmq.transport.scheduling import keeps_schedules, scheduling
+from taskmq.worker.aborted import AbortedReporter, require_support
 from taskmq.worker.auto_reset_event import AutoResetEvent
 from taskmq.worker.backoff import FAILURES, SharedFailures
 from taskmq.worker.blocking_guard import BlockingGuard
@@ -78,7 +80,7 @@ from taskmq.worker.os_signals import SignalWaiter
 from taskmq.worker.outcome_buffer import OutcomeBuffer
 from taskmq.worker.pools import Pool
 from taskmq.worker.pools.processes.app_loader import locate_app, reject_in_child
-from taskmq.worker.preflight import configure_queues, warn_about_mismatches
+from taskmq.worker.preflight import configure_queues, reject_soft_timeouts, warn_about_mismatches
 from taskmq.worker.progress import ProgressBuffer
 from taskmq.worker.scheduler import SchedulerThread
 from taskmq.worker.shutdown import Shutdown
@@ -174,7 +176,7 @@ class Worker:
         self._loop = LoopThread()
         self._progress = ProgressBuffer()
         waits = BlockingGuard(self.name, self.options.queues, self._loop)
-        self._executor = Executor(app, self._loop, report=self._progress.report, host=waits)
+        self._executor = Executor(app, self._loop, report=self._progress.report, host=waits, pool=self.options.pool)
         self._queue = LocalQueue(self.options.concurrency)
         self._left = UnhandledTasks(self.name, app.handlers)
         self._settling = OutcomeBuffer(self._queue, self._stats, self._left)
@@ -229,6 +231,7 @@ class Worker:
             if self._started_at or self._finished.is_set():
                 raise TaskMQError(f"worker {self.name} has been started or stopped before: create a new worker")
             reject_in_child()
+            reject_soft_timeouts(self.app.handlers.values(), self.options)
             if self.options.pool == "processes":
                 self._home = locate_app(self.app, self._import_as)
             mark_records()
@@ -240,6 +243,8 @@ class Worker:
                 return
             if isinstance(store, EagerStore):
                 raise ConfigError("the app is eager and runs each task in its caller: turn off eager to use a worker")
+            if self.app.hooks.aborted:
+                require_support(store)
             if self.app.declared:
                 scheduling(store)  # raises if the store does not support schedules
             self._schedules = {name: define() for name, define in self.app.declared.items()}
@@ -423,6 +428,9 @@ class Worker:
             store, self._settling.ledger, self._pool, self._row, options.lease, self._progress, shared_failures
         )
         self._maintenance = Maintenance(store, self.name, shared_failures)
+        report = partial(self.app.hooks.fire, "aborted", run=self._loop.run)
+        self._aborted = AbortedReporter(store, self.name, lambda: self._subscription.queues, report)
+        self._settling.store_reruns = store.capabilities.reruns
         self._digests = {name: definition.digest() for name, definition in self._schedules.items()}
         self._digests |= self.app.created_on_import
         self._ticks = SchedulerThread(
@@ -451,6 +459,8 @@ class Worker:
         ]
         if keeps_schedules(self._store):
             self._threads.append(start("ticks", self._ticks.run))
+        if self.app.hooks.aborted:
+            self._threads.append(start("aborted", partial(self._aborted.run, self._shared_failures)))
         start("fetch", self._work)
 
     def _register(self) -> None:
@@ -493,6 +503,7 @@ class Worker:
         self._heartbeat.stop()
         self._maintenance.stop()
         self._ticks.stop()
+        self._aborted.stop()
         deadline = monotonic() + JOIN_TIMEOUT
         for thread in self._threads:
             thread.join(max(0.0, deadline - monotonic()))

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from taskmq._protocol import store_api, strict_json
 from taskmq._utils.ids import is_step
 from taskmq.errors import TaskMQError
-from taskmq.outcome import Ack, Dead, Leave, Outcome, Retry
+from taskmq.outcome import Ack, Dead, Leave, Outcome, Rerun, Retry
 from taskmq.server.authorization import CONSUME
 from taskmq.server.claims.driver import AllBut, Claim, ClaimRefused, Draining
 from taskmq.server.errors import ApiError
@@ -68,7 +68,7 @@ async def exchange(call: Call) -> Reply:
 async def _settle(call: Call, ended: Sequence[store_api.Ended]) -> list[bool]:
     held, items = await call.by_size(_settlements, call, ended)
     for index, (one, told) in enumerate(zip(held, ended, strict=True)):
-        if one is not None and isinstance(told.outcome, Leave):
+        if one is not None and isinstance(told.outcome, Leave | Rerun):
             await call.on_thread(_check_left, call, one, told.outcome, f"ended[{index}].outcome.body")
     node, environment = call.node, call.identity.environment_id
     store = node.store_of(call.identity)
@@ -119,11 +119,11 @@ def _checked(call: Call, outcome: Outcome) -> Outcome:
     return replace(outcome, reason=cut(outcome.reason, MAX_REASON_BYTES)) if isinstance(outcome, Dead) else outcome
 
 
-def _check_left(call: Call, held: SignedDelivery, outcome: Leave, field: str) -> None:
-    """Raise ApiError if a worker changes a task that it leaves to other workers. Blocking."""
+def _check_left(call: Call, held: SignedDelivery, outcome: Leave | Rerun, field: str) -> None:
+    """Raise ApiError if the body in an outcome changes more of a task than the outcome allows. Blocking."""
     (info,) = call.node.store_of(call.identity).get([held.task_id])
     if info is not None:
-        check_left_body(outcome.body, info, field)
+        check_left_body(outcome.body, info, field, new_arguments=isinstance(outcome, Rerun))
 
 
 async def _claim(call: Call, request: Reserve) -> Reserved:

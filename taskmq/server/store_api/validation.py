@@ -30,14 +30,14 @@ from taskmq._utils.validation import (
 from taskmq.errors import InvalidArgument, PayloadTooLarge
 from taskmq.message import Message
 from taskmq.options import ATTEMPT_LIMITS, MAX_TAGS, YEAR, check_attempt_limit, check_labels
-from taskmq.outcome import Await, Defer, Leave, Retry
+from taskmq.outcome import Await, Defer, Leave, Rerun, Retry
 from taskmq.policy.retry import MAX_ATTEMPTS
 from taskmq.server.errors import ApiError, invalid, too_large
 from taskmq.server.http.params import ID
 from taskmq.server.http.submissions import EXTRAS
 from taskmq.server.workers.session import policy_of
 from taskmq.state import UNKNOWN, Progress, TaskInfo, TaskState
-from taskmq.transport import listing
+from taskmq.transport import aborted, listing
 from taskmq.transport.base import WAITS, Reserve
 
 MAX_INTEGER = 2**53
@@ -194,6 +194,8 @@ def _message(message: Message, max_payload: int) -> None:
             _integer(name, moment.us, 0, MAX_DURATION if moment.relative else UNKNOWN - 1)
     _each("same", _lookup_id, message.same, MAX_DIGESTS)
     _each("tags", _key, message.tags, MAX_TAGS)
+    if aborted.TAG in message.tags:
+        raise invalid('a server cannot call the hook "aborted": remove the hook, or use a store directly', "tags")
     envelope = _envelope(message.body, max_payload, "body")
     if any(getattr(envelope, name) != getattr(_EMPTY, name) for name in _SERVER_FIELDS) or EXTRAS in envelope.headers:
         raise invalid(f"only a server writes {', '.join(_SERVER_FIELDS)} and the header {EXTRAS} of a task", "body")
@@ -212,7 +214,7 @@ def _envelope(body: bytes, max_payload: int, field: str) -> codec.Envelope:
         raise invalid(f"a task has no field {short(name)}: remove it, or upgrade the server", field)
     if not isinstance(sent.get("args", []), list) or not isinstance(sent.get("kwargs", {}), dict):
         raise invalid("args must be an array and kwargs an object", field)
-    if len(envelope.args) + len(envelope.kwargs) > max_payload:
+    if len(envelope.args) + len(envelope.kwargs) + len(envelope.attachment or "") > max_payload:
         raise too_large("payload", max_payload, field)
     for name in ATTEMPT_LIMITS:
         if (limit := getattr(envelope, name)) is not None:
@@ -239,6 +241,9 @@ def _ended(ended: store_api.Ended, max_payload: int) -> None:
         raise invalid("a server does not accept workflow steps from handlers", "outcome")
     if isinstance(outcome, (Retry, Defer)):
         _integer("outcome.delay", outcome.delay, 0, MAX_DURATION)
+    if isinstance(outcome, Rerun):
+        _integer("outcome.max_attempts", outcome.max_attempts, 1, MAX_ATTEMPTS)
+        _envelope(outcome.body, max_payload, "outcome.body")
     if isinstance(outcome, Leave):
         _at("outcome.version", _version, outcome.version)
         misfit = _envelope(outcome.body, max_payload, "outcome.body").misfit
@@ -247,14 +252,20 @@ def _ended(ended: store_api.Ended, max_payload: int) -> None:
             _integer("outcome.body.misfit.epoch", misfit.epoch, 0, 2**31 - 1)
 
 
-def check_left_body(body: bytes, task: TaskInfo, field: str) -> None:
-    """Raise ApiError if a worker changes the arguments or options of a task that it leaves to others.
+def check_left_body(body: bytes, task: TaskInfo, field: str, *, new_arguments: bool = False) -> None:
+    """Raise ApiError if a worker changes a task's options, or without ``new_arguments`` its arguments.
 
     A forged ``returned`` would make the server fill the task with the results of another workflow's steps.
     """
     envelope = codec.decode(body)
     sent = {"args": codec.decode_value(envelope.args), "kwargs": codec.decode_value(envelope.kwargs)}
-    sent |= {name: getattr(envelope, name) for name in ("tags", "timeout", "tick", "places", "returned")}
+    sent |= {"attachment": envelope.attachment}
+    if new_arguments:
+        sent = {}
+    fixed = ("tags", *ATTEMPT_LIMITS, "external_id", "tick", "returned")
+    sent |= {name: getattr(envelope, name) for name in fixed}
+    if envelope.places or not new_arguments:
+        sent["places"] = envelope.places
     changed = [name for name, value in sent.items() if value != getattr(task, name)]
     if envelope.headers.get(EXTRAS) != task.headers.get(EXTRAS):
         changed.append(f"the header {EXTRAS}")

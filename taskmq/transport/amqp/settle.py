@@ -11,7 +11,7 @@ from dataclasses import dataclass
 import msgspec
 
 from taskmq.message import Delivery
-from taskmq.outcome import Ack, Await, Defer, Leave, Outcome, Retry, Yield
+from taskmq.outcome import Ack, Await, Defer, Leave, Outcome, Rerun, Retry, Yield
 from taskmq.policy import transitions
 from taskmq.policy.lease import forced_state
 from taskmq.state import Attempt, TaskState
@@ -72,6 +72,8 @@ def end(held: ReceivedMessage, settlement: Settlement, now: int, worker: str) ->
     if isinstance(outcome, Retry):
         _log(task, settlement, now, worker)
         task.attempt += 1
+    if isinstance(outcome, Rerun):
+        task.body, task.max_attempts = outcome.body, outcome.max_attempts
     task.available_at, task.expires_at = now + outcome.delay, task.deadline_at  # it was started in time
     return SettleResult(held, task, delay=outcome.delay)
 

@@ -51,7 +51,7 @@ class StatefulAmqpTransport(AmqpTransport):
 
     def __init__(self, settings: Settings, url: str, namespace: str, clock: Clock | None) -> None:
         super().__init__(settings, namespace, clock)
-        self.capabilities = Capabilities(durable=True, shared=True, waiting=False)
+        self.capabilities = Capabilities(durable=True, shared=True, waiting=False, reruns=True)
         self._state_db = StateDatabase(url, namespace, self.now)
         self._dead_letter_counts: dict[str, int] = {}
         self._lost_checked_at = 0

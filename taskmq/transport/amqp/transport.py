@@ -85,7 +85,9 @@ class AmqpTransport(AmqpInspect):
     limitations: Mapping[str, str] = BROKER_ONLY
 
     def __init__(self, settings: Settings, namespace: str, clock: Clock | None) -> None:
-        self.capabilities = Capabilities(durable=True, shared=True, records=False, waiting=False, keys=False)
+        self.capabilities = Capabilities(
+            durable=True, shared=True, records=False, waiting=False, keys=False, reruns=True
+        )
         self._settings = settings
         self._clock = clock
         self._names = names = Names(namespace)

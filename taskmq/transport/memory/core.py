@@ -13,6 +13,7 @@ from taskmq._utils.ids import is_step
 from taskmq.errors import TransportError
 from taskmq.policy.workflow import Ledger
 from taskmq.state import TaskState
+from taskmq.transport import aborted
 from taskmq.transport.base import WorkerInfo
 from taskmq.transport.memory.limits import Limits
 from taskmq.transport.memory.records import BATCH, QueueRecord, TaskRecord
@@ -71,6 +72,8 @@ class MemoryCore:
         task.place, task.state, task.finished_at = task.ENDED, state, now
         del task.queue.tasks[task.seq]
         task.delete_at = now + task.retention(state)
+        if aborted.TAG in task.message.tags and aborted.is_aborted(state, task.error):
+            task.delete_at = aborted.HELD + task.retention(state)
         if task.message.key_until == "finished" and task.message.key_ttl is None:
             self._free_key(task)
         if is_step(task.id):

@@ -17,6 +17,7 @@ from taskmq.policy.order import Key
 from taskmq.queue import QueueConfig
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
 from taskmq.transport import reordering
+from taskmq.transport.aborted import HELD, visible_deletion
 from taskmq.transport.base import (
     Find,
     Finding,
@@ -177,7 +178,7 @@ class MemoryInspect(MemoryWorkflows):
             started_at=task.started_at,
             finished_at=task.finished_at,
             lease_until=task.lease_until if running else None,
-            delete_at=task.delete_at,
+            delete_at=visible_deletion(task.delete_at),
             worker=task.worker,
             cancel_requested=running and task.cancel_requested,
             replays=task.replays,
@@ -265,6 +266,20 @@ class MemoryInspect(MemoryWorkflows):
         task.available_at = available_at
         task.queue.tasks[seq] = task
         task.queue.enter(task)
+
+    def aborted(self, queues: Sequence[str], limit: int) -> list[TaskInfo]:
+        with self._lock:
+            held = (task_id for _, task_id in self._ended.irange((HELD, "")))
+            ids = list(islice((task_id for task_id in held if self._tasks[task_id].queue.name in queues), limit))
+            return [info for info in self.get(ids) if info is not None]
+
+    def mark_reported(self, task_ids: Sequence[str]) -> None:
+        with self._lock:
+            for task in map(self._tasks.get, task_ids):
+                if task is not None and task.delete_at is not None and task.delete_at >= HELD:
+                    self._ended.remove((task.delete_at, task.id))
+                    task.delete_at += (task.finished_at or 0) - HELD
+                    self._ended.add((task.delete_at, task.id))
 
     def purge(self, task_ids: Sequence[str]) -> int:
         with self._lock:

@@ -55,7 +55,7 @@ class MemoryTransport(MemorySettle, MemoryMoving):
     """A store in this process. ``clock`` overrides the wall clock in tests."""
 
     name = "memory"
-    capabilities = Capabilities(durable=False, shared=False)
+    capabilities = Capabilities(durable=False, shared=False, reruns=True)
     limitations: Mapping[str, str] = {}
 
     # ── publish ──

@@ -18,6 +18,7 @@ from taskmq.policy.window import Window
 from taskmq.queue import QueueConfig
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport import reordering
+from taskmq.transport.aborted import HELD
 from taskmq.transport.base import Finding, LimitInfo, QueueStats, WorkerInfo
 from taskmq.transport.queue_config import Difference, StoredConfig, change, follow
 from taskmq.transport.redis import records
@@ -28,6 +29,7 @@ from taskmq.transport.redis.keys import WORKERS, Keys, namespaced
 from taskmq.transport.redis.records import Record
 from taskmq.transport.redis.watch import Watching
 
+REPORTED = script("reported")
 PAGE_SIZE = 1000
 """Number of items read in one round trip."""
 
@@ -176,6 +178,17 @@ class RedisInspect:
     def replay(self, task_ids: Sequence[str], queue: str | None = None) -> list[bool]:
         """Requeue dead letters with a new retry budget and a new position."""
         return [reply == 49 for reply in self._each_home(REPLAY, (queue or "",), task_ids, 48)]
+
+    def aborted(self, queues: Sequence[str], limit: int) -> list[TaskInfo]:
+        """Return unreported tasks of these queues."""
+        keys = [self._at_queue(queue).of_queue("done", queue) for queue in queues]
+        found = self._commands([("ZRANGEBYSCORE", key, HELD, "+inf", "LIMIT", 0, limit) for key in keys])
+        ids = [task_id.decode() for members in found for task_id in members][:limit]
+        return [info for info in self.get(ids) if info is not None] if ids else []
+
+    def mark_reported(self, task_ids: Sequence[str]) -> None:
+        """Give unreported tasks their normal deletion time."""
+        self._each_home(REPORTED, (), list(dict.fromkeys(task_ids)), 0, again=True)
 
     def purge(self, task_ids: Sequence[str]) -> int:
         """Delete the records of finished tasks."""

@@ -15,7 +15,7 @@ import msgspec
 from taskmq._utils import envelope as codec
 from taskmq._utils.durations import Moment
 from taskmq.message import DEFAULT_MAX_ATTEMPTS, Delivery, Message, Origin
-from taskmq.outcome import Ack, Await, Dead, Defer, Leave, Retry
+from taskmq.outcome import Ack, Await, Dead, Defer, Leave, Rerun, Retry
 from taskmq.queue import Limit, Partition, QueueConfig, Rate
 from taskmq.state import Attempt, Progress, TaskInfo, TaskState, state_in_wait
 from taskmq.transport.base import Settlement
@@ -201,7 +201,8 @@ def _outcome(outcome: object) -> tuple[str, tuple[bytes | str, ...]]:
     if isinstance(outcome, Ack):
         return ("A", ()) if outcome.result is None else ("a", (_one_line(outcome.result),))
     if isinstance(outcome, Retry):
-        return "r", (f"{outcome.delay},{int(outcome.partition)}", _text(outcome.error), _text(outcome.traceback))
+        retry = (f"{outcome.delay},{int(outcome.partition)}", _text(outcome.error), _text(outcome.traceback))
+        return ("n", (*retry, outcome.body, str(outcome.max_attempts))) if isinstance(outcome, Rerun) else ("r", retry)
     if isinstance(outcome, Await):
         return "w", (outcome.workflow, outcome.body)
     if isinstance(outcome, Defer):

@@ -89,7 +89,7 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
     """A store in Redis or Valkey."""
 
     name = "redis"
-    capabilities = Capabilities(durable=True, shared=True)
+    capabilities = Capabilities(durable=True, shared=True, reruns=True)
     limitations: Mapping[str, str] = {}
 
     max_batch_bytes = 4 << 20

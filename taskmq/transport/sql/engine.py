@@ -43,6 +43,10 @@ class Queries(Protocol):
         """Return these tasks as rows for ``inspect.task_info``."""
         ...
 
+    def unreported(self, queues: Sequence[str], limit: int) -> list[str]:
+        """Return the ids of aborted tasks that have not been reported."""
+        ...
+
     def newest(self) -> int:
         """Return the highest seq of an unfinished task, or 0 if there is none."""
         ...

@@ -16,6 +16,7 @@ from taskmq.message import Message
 from taskmq.queue import QueueConfig
 from taskmq.state import Progress, TaskInfo, TaskState, state_in_wait
 from taskmq.transport import reordering
+from taskmq.transport.aborted import visible_deletion
 from taskmq.transport.attempts import decode_log
 from taskmq.transport.base import (
     Find,
@@ -95,6 +96,14 @@ class SqlInspect:
         done = self._engine.write(lambda session: control.replay(session, task_ids, queue))
         self._engine.signal()
         return done
+
+    def aborted(self, queues: Sequence[str], limit: int) -> list[TaskInfo]:
+        ids = self._engine.read(lambda queries: queries.unreported(queues, limit))
+        return [info for info in self.get(ids) if info is not None] if ids else []
+
+    def mark_reported(self, task_ids: Sequence[str]) -> None:
+        if task_ids:
+            self._engine.write(lambda session: session.mark_reported(task_ids))
 
     def purge(self, task_ids: Sequence[str]) -> int:
         done = self._engine.write(lambda session: control.purge(session, task_ids), long=True)
@@ -256,7 +265,7 @@ def task_info(row: dict[str, Any], now: int, *, brief: bool = False) -> TaskInfo
         started_at=row["started_at"],
         finished_at=row["finished_at"],
         lease_until=row["due_at"] if running else None,
-        delete_at=row["delete_at"],
+        delete_at=visible_deletion(row["delete_at"]),
         worker=row["worker"],
         cancel_requested=running and bool(row["cancel_requested"]),
         replays=row["replays"],

@@ -400,6 +400,18 @@ class Session(Protocol):
         """Like ``open_tasks``, for a task that blocks an ordered partition from within its ready list."""
         ...
 
+    def rerun(self, seq: int, body: str, max_attempts: int) -> None:
+        """Replace a task's body and retry budget."""
+        ...
+
+    def with_tag(self, seqs: Sequence[int], tag: str) -> set[int]:
+        """Return the seqs of those unfinished tasks that have the tag."""
+        ...
+
+    def mark_reported(self, task_ids: Sequence[str]) -> None:
+        """Give unreported tasks their normal deletion time."""
+        ...
+
     def write_body(self, seq: int, body: str) -> None:
         """Replace a task's body."""
         ...

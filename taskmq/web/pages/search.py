@@ -1,10 +1,11 @@
-"""Search by task id, queue name or queue name prefix."""
+"""Search by task id, external id, queue name or queue name prefix."""
 
 from __future__ import annotations
 
 import re
 
 from taskmq._utils.text import counted
+from taskmq.transport import external_ids
 from taskmq.web.context import Page, PageContext, queue_path
 from taskmq.web.formatting import plain
 from taskmq.web.http import Response, redirect
@@ -20,6 +21,9 @@ def search(context: PageContext) -> Page | Response:
         return redirect(context.url(f"/tasks/{task_id}"))
     names = [queue.name for queue in context.snapshot.queues]
     found = [text] if text in names else [name for name in names if name.lower().startswith(text.lower())]
+    searchable = text and not found and context.store.capabilities.waiting and text.isprintable()
+    if searchable and (tasks := external_ids.find(context.store, text)):
+        return redirect(context.url(f"/tasks/{tasks[-1].id}"))
     if len(found) == 1:
         return redirect(context.url(queue_path(found[0])))
     queues = counted(len(found), "queue begins", "queues begin")

@@ -6,6 +6,7 @@
 --          A  ack without a result
 --          a  ack              result
 --          r  retry            "delay,whole", error, traceback     whole: block the whole partition
+--          n  retry with a new body: the arguments of r, then the body and max_attempts
 --          d  defer            "delay,whole"
 --          y  yield
 --          l  leave            version, new body
@@ -14,7 +15,7 @@
 -- reply  a character for each delivery, "1" or "0" if the lease was lost, then "+" if steps remain to be opened
 --        (open.lua)
 
-local ARGUMENTS = {A = 0, a = 1, r = 3, d = 1, y = 0, x = 3, w = 2, l = 2}
+local ARGUMENTS = {A = 0, a = 1, r = 3, n = 5, d = 1, y = 0, x = 3, w = 2, l = 2}
 
 -- Retry or defer a task. It blocks an ordered partition, or any partition if `whole` is set. Otherwise it waits outside
 -- its ready list.
@@ -57,6 +58,8 @@ end
 local function settle(t, kind, ago, ARGV, at)
   local q = queue(t.texts.queue)
   local f = get_partition(q, code(t))
+  local rerun = kind == 'n'
+  if rerun then kind = 'r' end
   local back = kind == 'y' or kind == 'l'
   if f.ordered and f.run[1][2] ~= ready_member(t) and not back then return '0' end -- a run is settled in order
   if ago ~= '' then t.started_at = now - ago end
@@ -89,6 +92,10 @@ local function settle(t, kind, ago, ARGV, at)
     t.text, t.body = ARGV[at + 1], 1
     put_off(q, t, f, steps.begin(ARGV[at], t) and steps.UNKNOWN - now or 0, false)
   else
+    if rerun then
+      t.text, t.body = ARGV[at + 3], 1
+      set(t, 'max_attempts', tonumber(ARGV[at + 4]))
+    end
     local delay, whole = match(ARGV[at], '^(%d+),(%d)$')
     put_off(q, t, f, tonumber(delay), whole == '1')
   end

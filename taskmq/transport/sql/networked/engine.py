@@ -69,7 +69,7 @@ class ServerEngine(ABC, Generic[C]):
     """
 
     name: str
-    capabilities = Capabilities(durable=True, shared=True)
+    capabilities = Capabilities(durable=True, shared=True, reruns=True)
     batch: ClassVar[int] = SHARED_BATCH
     plain: ClassVar[bool] = True
     fast: ClassVar[bool] = False

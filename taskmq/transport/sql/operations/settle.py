@@ -12,11 +12,12 @@ import msgspec
 
 from taskmq._utils.ids import is_step
 from taskmq.message import DEFAULT_RETENTION_BAD, DEFAULT_RETENTION_OK, Delivery
-from taskmq.outcome import Ack, Await, Dead, Defer, Leave, Outcome, Retry, Yield
+from taskmq.outcome import Ack, Await, Dead, Defer, Leave, Outcome, Rerun, Retry, Yield
 from taskmq.policy import transitions
 from taskmq.policy.lease import forced_state
 from taskmq.policy.order import is_aging
 from taskmq.state import UNKNOWN, Attempt, TaskState
+from taskmq.transport import aborted
 from taskmq.transport.attempts import append_attempt, decode_log
 from taskmq.transport.base import Settlement
 from taskmq.transport.sql.constants import (
@@ -37,6 +38,8 @@ from taskmq.transport.sql.operations.queue_state import QueueState
 from taskmq.transport.sql.operations.workflows import Opened, count_ends, let_go, promote_opened
 from taskmq.transport.sql.rows import Ending, Success, TaskRow, TaskUpdate
 from taskmq.transport.sql.session import Session
+
+_STATE_OF = {code: state for state, code in CODE_OF.items()}
 
 
 def settle(
@@ -91,6 +94,7 @@ class Endings:
         self._updated: list[TaskUpdate] = []
         self._succeeded: list[Success] = []
         self._finished: list[Ending] = []
+        self._aborted: list[tuple[TaskRow, Ending]] = []
         self._freed: list[tuple[int, str, str]] = []
         self._ends: list[tuple[str, bool]] = []
         """The workflow steps that have finished, and whether each succeeded."""
@@ -149,6 +153,8 @@ class Endings:
             self.log(task, kind, outcome.error, outcome.traceback, again_at)
         elif isinstance(outcome, Defer) and self.receipt is not None:
             self.log(task, "defer", again_at=again_at)
+        if isinstance(outcome, Rerun) and forced is None:
+            self.session.rerun(task.seq, outcome.body.decode(), outcome.max_attempts)
         if type(outcome) is Await and forced is None:
             self.session.write_body(task.seq, outcome.body.decode())
             waits = let_go(self.session, outcome.workflow, self.now, self.opened)
@@ -320,6 +326,8 @@ class Endings:
             self.queue_states[task.queue_id].count(task.handler_id, task.priority, into=COUNT_DEAD)
         details = (reason, error, traceback)
         self._finished.append(Ending(task.seq, state, task.attempts, text, delete_at, *details, task.started_at))
+        if aborted.is_aborted(_STATE_OF[state], error):
+            self._aborted.append((task, self._finished[-1]))
         if task.idem_key is not None:
             self._free_key(task, task.idem_key, keep)
 
@@ -327,8 +335,20 @@ class Endings:
         if task.key_mode == KEY_UNTIL_END or (task.key_mode == KEY_WITH_RECORD and keep <= 0):
             self._freed.append((task.queue_id, key, task.id))
 
+    def _hold_unreported(self) -> None:
+        """Postpone the deletion of the aborted tasks that must be reported."""
+        tagged = self.session.with_tag([task.seq for task, _ in self._aborted], aborted.TAG)
+        for task, ending in self._aborted:
+            if task.seq in tagged:
+                if ending.delete_at is None and task.state == FAILED:
+                    self.queue_states[task.queue_id].count(task.handler_id, task.priority, into=COUNT_DEAD)
+                ending.delete_at = aborted.HELD + (ending.delete_at or self.now) - self.now
+        self._aborted = []
+
     def flush(self) -> None:
         """Write the task changes. ``locked_queues`` writes the queues."""
+        if self._aborted:
+            self._hold_unreported()
         if self._ends:
             count_ends(self.session, self.queue_states, self._ends, self.now, self.opened)
             self._ends = []

@@ -17,7 +17,7 @@ from taskmq.transport.server_store import Keyed
 from taskmq.transport.sql.constants import COUNT_DEAD, COUNT_QUEUED, COUNT_RUNNING, DUE, READY, RUNNING
 from taskmq.transport.sql.queue_config import QUEUE_CONFIGS, stored_configs
 from taskmq.transport.sql.rows import Due, QuotaRow, RateRow, Row
-from taskmq.transport.sql.statements import due, purge, schedules, transfer
+from taskmq.transport.sql.statements import aborted, due, purge, schedules, transfer
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import IN_LINE, JOIN_HANDLERS, TASK, any_due, exists
 from taskmq.transport.sql.statements.listing import Listings
@@ -200,6 +200,10 @@ class Queries:
     def by_id(self, task_ids: Sequence[str]) -> list[Row]:
         """Return the tasks with these ids, finished or not."""
         return tasks_by_id(partial(self._query, ids=task_ids)) if task_ids else []
+
+    def unreported(self, queues: Sequence[str], limit: int) -> list[str]:
+        """Return the ids of aborted tasks that have not been reported."""
+        return [row[0] for row in self._query(aborted.UNREPORTED, queues=queues, limit=limit)] if queues else []
 
     def find(self, params: Find, now: int) -> tuple[list[Row], str | None]:
         return find(self._query, self._dialect, params, now)

@@ -10,11 +10,14 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any, ClassVar
 
+import msgspec
+
 from taskmq.message import Message
 from taskmq.transport.queue_config import StoredConfig
 from taskmq.transport.sql.constants import DUE, FAILED, PARKED, READY, RUNNING, SUCCEEDED
 from taskmq.transport.sql.queue_config import QUEUE_CONFIGS, config_columns, stored_configs
 from taskmq.transport.sql.rows import DeadLetter, InsertTarget, Position, QueueRow, Record, Row
+from taskmq.transport.sql.statements import aborted
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import in_namespace
 from taskmq.transport.sql.statements.queries import tasks_by_id
@@ -29,6 +32,7 @@ UPDATE taskmq_queues SET aging_us=:aging_us, weight=:weight, max_running=:max_ru
   level=CASE WHEN rate {same} :rate THEN level END, open_at=CASE WHEN rate {same} :rate THEN open_at END, rate=:rate
 WHERE queue_id=:queue
 """
+RERUN = "UPDATE taskmq_tasks SET body=:body, max_attempts=:max_attempts WHERE seq=:seq"
 FLOW_IDS = "SELECT flow_id FROM taskmq_flows WHERE queue_id=:queue"
 # Each state has its own index. An UPDATE that scanned them would wait for rows in callers' open transactions.
 SEQS_OF_QUEUE = "SELECT seq FROM taskmq_tasks WHERE queue_id=:queue AND state={}"
@@ -147,6 +151,15 @@ class SharedStatements(StageStatements, ScheduleStatements, QuotaStatements):
 
     def configure(self, queue_id: int, stored: StoredConfig) -> None:
         self._execute(CONFIGURE.format(same=self.dialect.same), queue=queue_id, **config_columns(stored))
+
+    def rerun(self, seq: int, body: str, max_attempts: int) -> None:
+        self._execute(RERUN, seq=seq, body=body, max_attempts=max_attempts)
+
+    def with_tag(self, seqs: Sequence[int], tag: str) -> set[int]:
+        return {seq for seq, tags in self._query(aborted.TAGS, seqs=seqs) if tags and tag in msgspec.json.decode(tags)}
+
+    def mark_reported(self, task_ids: Sequence[str]) -> None:
+        self._execute(aborted.MARK_REPORTED, ids=task_ids)
 
     def flow_ids(self, queue_id: int) -> list[int]:
         return [row[0] for row in self._query(FLOW_IDS, queue=queue_id)]

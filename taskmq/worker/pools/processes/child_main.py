@@ -121,7 +121,7 @@ class ChildMain:
         log_to_stderr(hello.log_level, hello.log_format)
         mark_records()
         waits = BlockingGuard(hello.worker, hello.queues, self._loop)
-        self._executor = Executor(app, self._loop, report=self._report, host=waits)
+        self._executor = Executor(app, self._loop, report=self._report, host=waits, pool="processes")
         me = ChildWorker(app, hello.worker, os.getpid())
         app.hooks.fire("worker_start", me, run=self._loop.run)
         # Imported before the app, so this starts a native thread even after gevent's monkey patching.

@@ -1,7 +1,8 @@
 -- Finishing tasks, and ending deliveries by a settle or an expired lease. Port of transport/memory/settle.py and
 -- core.py. policy/lease.py explains which expiries consume an attempt.
 --
--- done:<q>             ZSET of the ids of finished tasks, by the end of their retention
+-- done:<q>             ZSET of the ids of finished tasks, by the end of their retention, or at HELD until they are
+--                      reported (transport/aborted.py)
 -- dead:<q>             ZSET of the ids of dead letters, by the time of failure
 -- leases:<q>           ZSET of lease members (format.lua), by expiry time
 -- key:<len>:<q>:<key>  an idempotency key: "task id\ncontent digest\nexpiry time, or nothing"
@@ -19,6 +20,7 @@ do
 
 local MAX_BLAMED, MAX_EXPIRIES = 10, 100
 local DIED = '"the worker died or froze: its lease ended"'
+local REPORT, HELD = '"taskmq:report"', 8e15
 local FIRST, LAST = 5, 20 -- how many of the first and last failed attempts a history keeps
 local LEASES = 500 -- how many unexpired leases are read to find the first task of each group
 
@@ -94,6 +96,13 @@ function delete(q, t)
   task_key.free(t, true)
 end
 
+-- Return whether a task that finishes like this must be reported. Port of aborted.is_aborted.
+local function must_report(t, state, outcome)
+  if not string.find(t.texts.tags or '', REPORT, 1, true) then return false end
+  if state == 'F' then return sub(outcome, -#DIED) == DIED end
+  return not outcome
+end
+
 function finish(q, t, state, outcome)
   if is_step(t.id) then
     steps.ended[#steps.ended + 1] = {id = t.id, succeeded = state == 'S', life = t.numbers.replays or 0}
@@ -105,10 +114,11 @@ function finish(q, t, state, outcome)
   if outcome then t.outcome = outcome end
   count(q, 'h' .. t.spec, -1)
   if t.numbers.key_life == 1 then task_key.free(t) end
-  zadd(queue_set(q, 'done'), t.id, t.numbers.delete_at)
+  local delete_at = state ~= 'S' and must_report(t, state, outcome) and HELD or t.numbers.delete_at
+  zadd(queue_set(q, 'done'), t.id, delete_at)
   if state == 'F' then zadd(queue_set(q, 'dead'), t.id, now) end
   change(t)
-  if t.numbers.delete_at <= now then delete(q, t) end
+  if delete_at <= now then delete(q, t) end
 end
 
 -- Return the state that a cancel request or a passed deadline forces on an unsuccessful task, if any.

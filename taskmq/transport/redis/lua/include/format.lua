@@ -258,6 +258,7 @@ function as_text.parked(text) return 'P' .. sub(text, 2) end
 -- an expiry, a retry, a custom retention or a key with a lifetime other than the record's.
 function as_text.cancelled(text, times)
   local line_2_ends = match(text, '^W[^\n]*\nc[^\nefkrtz]*()\n')
+  if line_2_ends and string.find(text, '"taskmq:report"', line_2_ends, true) then return nil end -- see ending.lua
   return line_2_ends and 'C' .. sub(text, 2, line_2_ends - 1) .. times .. sub(text, line_2_ends)
 end
 

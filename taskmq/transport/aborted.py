@@ -1,0 +1,54 @@
+"""Keep the records of aborted tasks until a worker has reported them to its ``aborted`` hooks (model.md §2).
+
+A task is aborted if the store finishes it instead of a handler: it was cancelled, it expired, or its last lease was
+lost. An app with such a hook tags its tasks. When a store aborts a tagged task, it moves the record's deletion time to
+``HELD`` or later. The index of deletion times then finds the unreported tasks, and retention cannot delete them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Protocol, runtime_checkable
+
+from msgspec.structs import replace
+
+from taskmq._utils import envelope as codec
+from taskmq.message import Message
+from taskmq.policy.lease import DIED
+from taskmq.state import UNKNOWN, TaskInfo, TaskState
+
+TAG = "taskmq:report"
+"""The tag of a task that is reported if it is aborted. ``redis/lua/include/ending.lua`` has a copy."""
+HELD = UNKNOWN
+"""The deletion time of an unreported task is this value plus its retention."""
+
+
+@runtime_checkable
+class ReportsAborted(Protocol):
+    """A store that keeps aborted tasks until they are reported. This protocol is optional for third-party stores."""
+
+    def aborted(self, queues: Sequence[str], limit: int) -> list[TaskInfo]:
+        """Return up to ``limit`` unreported tasks of these queues."""
+        ...
+
+    def mark_reported(self, task_ids: Sequence[str]) -> None:
+        """Give unreported tasks their normal deletion time. Ignore any other id."""
+        ...
+
+
+def is_aborted(state: TaskState, error: str | None) -> bool:
+    """Return whether a task that finishes like this is aborted. One that moves to another store is not."""
+    return error == DIED if state is TaskState.FAILED else state is not TaskState.SUCCEEDED and error is None
+
+
+def visible_deletion(delete_at: int | None) -> int | None:
+    """Return the deletion time to show, which is None while a task is unreported."""
+    return None if delete_at is None or delete_at >= HELD else delete_at
+
+
+def tagged(message: Message) -> Message:
+    """Return the message with the tag that makes a store report it."""
+    if TAG in message.tags:
+        return message
+    tags = (*message.tags, TAG)
+    return replace(message, tags=tags, body=codec.encode(replace(codec.decode(message.body), tags=list(tags))))

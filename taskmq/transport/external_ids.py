@@ -1,0 +1,79 @@
+"""Find tasks by an id that the caller chose, using only the index that every store has on task ids.
+
+An external id determines a sequence of ``SLOTS`` task ids. A task takes the first one that is free, and a lookup reads
+them all. If the external id is a UUID, the first slot is that UUID itself.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+from collections.abc import Callable, Sequence
+from uuid import UUID
+
+from msgspec.structs import replace
+
+from taskmq._utils import envelope as codec
+from taskmq._utils.ids import is_step, new_id
+from taskmq.message import Message
+from taskmq.state import TaskInfo
+from taskmq.transport.base import Inspect, Receipt
+
+log = logging.getLogger("taskmq.app")
+
+SLOTS = 100
+"""The maximum number of stored tasks that can be found by one external id."""
+
+
+def slot_id(external_id: str, slot: int = 0) -> str:
+    """Return the task id of a slot. The slots of a UUID begin like it, so they keep its position in listings."""
+    uuid = _as_uuid(external_id)
+    if uuid is not None and slot == 0 and not is_step(uuid):
+        return uuid
+    digest = hashlib.blake2b(f"{slot}:{uuid or external_id}".encode(), digest_size=16).hexdigest()
+    return f"{(uuid or digest)[:12]}4{digest[13:]}"
+
+
+def _as_uuid(text: str) -> str | None:
+    """Return the hex digits of a UUID that is written with or without dashes, or None for any other string."""
+    try:
+        uuid = UUID(text)
+    except ValueError:
+        return None
+    return uuid.hex if text.lower() in (uuid.hex, str(uuid)) else None
+
+
+def find(store: Inspect, external_id: str) -> list[TaskInfo]:
+    """Return the tasks with this external id, oldest first."""
+    tasks = store.get([slot_id(external_id, slot) for slot in range(SLOTS)])
+    return sorted((task for task in tasks if task is not None), key=lambda task: (task.created_at, task.seq))
+
+
+def resolve_collision(
+    store: Inspect, message: Message, receipt: Receipt, publish: Callable[[Sequence[Message]], list[Receipt]]
+) -> Receipt:
+    """Store a message in a free slot if another task has its id, and return the final receipt.
+
+    A message with the same handler, arguments and attachment as a stored task stays a duplicate of that task. This also
+    recognizes a message that was sent again after a lost response.
+    """
+    envelope = codec.decode(message.body)
+    if envelope.external_id is None:
+        return receipt
+    ids = [slot_id(envelope.external_id, slot) for slot in range(SLOTS)]
+    args, kwargs = codec.decode_value(envelope.args), codec.decode_value(envelope.kwargs)
+    content = (message.handler, args, kwargs, envelope.attachment)
+    tried = set()
+    while receipt.duplicate and receipt.id == message.id and message.id in ids:
+        tried.add(message.id)
+        tasks = store.get(ids)
+        for task in tasks:
+            if task is not None and (task.handler, task.args, task.kwargs, task.attachment) == content:
+                return Receipt(task.id, duplicate=True)
+        free = next((one for one, task in zip(ids, tasks, strict=True) if task is None and one not in tried), None)
+        if free is None:
+            text = "%d stored tasks have the external id %r, so the next one cannot be found by it: use unique ids"
+            log.warning(text, SLOTS, envelope.external_id)
+        message = replace(message, id=free or new_id())
+        (receipt,) = publish([message])
+    return receipt
