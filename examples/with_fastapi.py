@@ -14,9 +14,8 @@ from contextlib import asynccontextmanager, nullcontext
 from typing import Annotated
 
 from fastapi import Depends, FastAPI, HTTPException
-from pydantic import BaseModel
 
-from taskmq import App, InvalidArgument, Retry, TaskInfo, TaskNotFound, TaskState, current
+from taskmq import App, InvalidArgument, Retry, TaskInfo, TaskNotFound, TaskStatus, current
 
 tasks = App()  # at the top level, where workers find it; its store is opened when it is first used
 
@@ -45,13 +44,6 @@ async def order_invoice(order: int) -> dict[str, str]:
     return {"status": f"/tasks/{task.id}"}
 
 
-class Status(BaseModel):
-    """What clients may know of a task."""
-
-    state: TaskState
-    result: str | None
-
-
 async def find_task(task_id: str) -> TaskInfo:
     try:
         return await tasks.aget(task_id)
@@ -60,5 +52,5 @@ async def find_task(task_id: str) -> TaskInfo:
 
 
 @api.get("/tasks/{task_id}")
-async def show_task(task: Annotated[TaskInfo, Depends(find_task)]) -> Status:
-    return Status(state=task.state, result=task.result)
+async def show_task(task: Annotated[TaskInfo, Depends(find_task)]) -> TaskStatus:
+    return task.status()  # without the arguments and tracebacks

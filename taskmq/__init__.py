@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from taskmq.message import Message
     from taskmq.policy.retry import Retry
     from taskmq.queue import Limit, Partition, QueueConfig, Rate
-    from taskmq.state import TaskInfo, TaskState
+    from taskmq.state import TaskInfo, TaskState, TaskStatus
     from taskmq.task import Task
     from taskmq.worker.worker import Worker
 
@@ -91,6 +91,7 @@ __all__ = [
     "TaskMQError",
     "TaskNotFound",
     "TaskState",
+    "TaskStatus",
     "TransportError",
     "TransportUnavailable",
     "UnknownHandler",

@@ -590,6 +590,9 @@ class App:
         handler: str | None = None,
         partition: str | int | UUID | None = None,
         tag: str | None = None,
+        search: str | None = None,
+        since: datetime | None = None,
+        until: datetime | None = None,
     ) -> TaskQuery:
         """Return a lazy query for the tasks that match all the given filters, newest first.
 
@@ -603,13 +606,29 @@ class App:
             handler: The name of a handler.
             partition: A partition code, including the ``!`` of an ordered partition.
             tag: A tag that the task must have.
+            search: Literal text in the task's arguments, errors, tags, partition, key or handler name, or at least six
+                digits of its id. ASCII letters match in either case. The values of arguments with names such as
+                ``password`` and ``token`` are not searched.
+            since: The earliest time at which the task was enqueued, as an aware datetime.
+            until: A time before which the task was enqueued.
 
         Raises:
             InvalidArgument: A filter is invalid.
 
         """
         partition = as_text(partition)
-        return task_query(self._open_store, queue=queue, state=state, handler=handler, partition=partition, tag=tag)
+        return task_query(
+            self._open_store,
+            queue=queue,
+            state=state,
+            handler=handler,
+            partition=partition,
+            tag=tag,
+            search=search,
+            since=since,
+            until=until,
+            handlers=self.handlers,
+        )
 
     def queue(self, name: str) -> QueueControl:
         """Return an object for inspecting, pausing, configuring and purging a queue.

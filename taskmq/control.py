@@ -6,11 +6,15 @@ Every method that calls the store has an async variant, such as ``await app.queu
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
+from datetime import UTC, datetime, timedelta
+from re import Pattern
 from typing import Any
 
 from taskmq._async import StoreUser, async_iterator_variant, async_variant
+from taskmq._search import SCAN_SIZE, HasFunction, Matcher
 from taskmq._utils.ids import is_step
+from taskmq._utils.redaction import HIDE
 from taskmq._utils.validation import check_code, check_id, check_key, check_name, short
 from taskmq._workflows import purge as purging
 from taskmq._workflows.runtime import cancel_tasks
@@ -37,9 +41,12 @@ class TaskQuery(StoreUser):
     Iteration is lazy and reads one page at a time. In a coroutine, use ``async for task in app.tasks(queue="mail")``.
     """
 
-    def __init__(self, store: Store | Callable[[], Store], find: Find) -> None:
+    def __init__(
+        self, store: Store | Callable[[], Store], find: Find, selects: Callable[[TaskInfo], bool] = lambda task: True
+    ) -> None:
         super().__init__(store)
         self._find = find
+        self._selects = selects
 
     def __iter__(self) -> Iterator[TaskInfo]:
         for page in self.pages():
@@ -50,8 +57,9 @@ class TaskQuery(StoreUser):
         find: Find | None = self._find
         while find is not None:
             found = self._store.find(find)
-            if found.tasks or found.cursor is None:
-                yield found.tasks
+            tasks = list(filter(self._selects, found.tasks))
+            if tasks or found.cursor is None:
+                yield tasks
             more = min(2 * find.limit, MAX_PAGE_SIZE)
             find = None if found.cursor is None else dataclasses.replace(find, after=found.cursor, limit=more)
 
@@ -281,8 +289,23 @@ def task_query(
     handler: str | None = None,
     partition: str | None = None,
     tag: str | None = None,
+    search: str | None = None,
+    since: datetime | None = None,
+    until: datetime | None = None,
+    handlers: Mapping[str, HasFunction] = {},
+    hide: Pattern[str] = HIDE,
 ) -> TaskQuery:
-    """Return a query for the tasks that match all the given filters. Raise InvalidArgument for an invalid filter."""
+    """Return a query for the tasks that match all the given filters. Raise InvalidArgument for an invalid filter.
+
+    The search ignores the values of arguments whose names match ``hide``. ``handlers`` names positional arguments.
+    """
+    matcher = None if search is None else Matcher(search, handlers, hide)
+    first, end = _timestamp("since", since), _timestamp("until", until)
+
+    def selects(task: TaskInfo) -> bool:
+        in_time = (first is None or task.created_at >= first) and (end is None or task.created_at < end)
+        return in_time and (matcher is None or matcher(task))
+
     states = tuple(state) if isinstance(state, Iterable) and not isinstance(state, str) else (state,)
     return TaskQuery(
         store,
@@ -293,9 +316,27 @@ def task_query(
             partition=None if partition is None else check_code(partition),
             tag=None if tag is None else check_key("tag", tag),
             limit=PAGE,
-            look=MAX_SCANNED,
+            look=MAX_SCANNED if matcher is None else SCAN_SIZE,
+            text=None if matcher is None else matcher.stored_text,
+            created_from=first,
+            created_to=end,
         ),
+        selects,
     )
+
+
+def workflow_query(store: Store, states: Iterable[TaskState] = ()) -> TaskQuery:
+    """Return a query for the roots of workflows, and for the tasks whose handlers have returned steps."""
+    find = Find(states=tuple(states), text="returned", limit=PAGE, look=SCAN_SIZE)  # a field of their envelopes
+    return TaskQuery(store, find, lambda task: task.returned is not None)
+
+
+def _timestamp(name: str, value: datetime | None) -> int | None:
+    if value is None:
+        return None
+    if not isinstance(value, datetime) or value.utcoffset() is None:
+        raise InvalidArgument(f"{name} {short(value)} is not a datetime with a time zone")
+    return max(0, (value - datetime(1970, 1, 1, tzinfo=UTC)) // timedelta(microseconds=1))
 
 
 def check_deletable(store: Store, queue: str) -> None:

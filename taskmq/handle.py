@@ -6,17 +6,19 @@ import logging
 import math
 import time
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeVar, cast
 from uuid import UUID
 
 from taskmq._async import StoreUser, async_iterator_variant, async_variant, run_in_thread, under_async_to_sync
+from taskmq._diagnostics.explain import why
 from taskmq._handlers.context import about_to_block, about_to_wait
 from taskmq._utils.celery_terms import celery_attribute
 from taskmq._utils.durations import TEN_YEARS, Duration, seconds
 from taskmq._utils.validation import check_id
 from taskmq._workflows.runtime import cancel_steps, filled, steps_of
-from taskmq.errors import OutcomeUnknown, ResultTimeout, TaskFailed, TaskNotFound, TransportUnavailable
-from taskmq.state import TaskInfo, TaskState
+from taskmq.errors import OutcomeUnknown, ResultTimeout, TaskFailed, TaskMQError, TaskNotFound, TransportUnavailable
+from taskmq.state import TaskInfo, TaskState, TaskStatus
 from taskmq.transport.base import AsyncWatch, Store
 from taskmq.transport.reconnect import RESTART_TIMEOUT
 
@@ -91,6 +93,10 @@ class Handle(StoreUser, Generic[R]):
         """Return the task's current state."""
         return self.info().state
 
+    def status(self) -> TaskStatus:
+        """Return the task's state, progress and result, without its arguments and errors. A route can return this."""
+        return self.info().status()
+
     def cancel(self) -> TaskState:
         """Cancel the task.
 
@@ -137,7 +143,7 @@ class Handle(StoreUser, Generic[R]):
 
         Raises:
             TaskFailed: The task finished as FAILED, CANCELLED or EXPIRED.
-            ResultTimeout: The timeout passed. The task is not cancelled.
+            ResultTimeout: The timeout passed. The message says why the task has not finished. It is not cancelled.
             TaskMQError: The call would block a worker's event loop. In an ``async def`` handler, use ``await
                 handle.aresult()``.
 
@@ -149,7 +155,7 @@ class Handle(StoreUser, Generic[R]):
                 while (info := self._known()) is None or not info.state.terminal:
                     left = end - time.monotonic()
                     if left <= 0:
-                        raise self._timed_out(timeout)
+                        raise self._timed_out(timeout, info)
                     about_to_block(*_BLOCKING)
                     about_to_wait(info.queue if info else self._queue or "")
                     self._store.watch(
@@ -183,7 +189,7 @@ class Handle(StoreUser, Generic[R]):
                 while (info := await run_in_thread(poll, None)) is None or not info.state.terminal:
                     pause = next(pauses, None)
                     if pause is None:
-                        raise self._timed_out(timeout)
+                        raise await run_in_thread(lambda _: self._timed_out(timeout, info), None)
                     about_to_wait(info.queue if info else self._queue or "")
                     store = self._store
                     await (store.awatch(self.id, pause) if isinstance(store, AsyncWatch) else asyncio.sleep(pause))
@@ -191,15 +197,19 @@ class Handle(StoreUser, Generic[R]):
                 return self._result(info)
             await asyncio.sleep(next(pauses, 0.0))
 
-    def _timed_out(self, timeout: Duration | None) -> ResultTimeout:
+    def _timed_out(self, timeout: Duration | None, info: TaskInfo | None) -> ResultTimeout:
+        reason = ""
+        if timeout and info is not None:  # a timeout of 0 is a poll, which must stay cheap
+            with suppress(TaskMQError):
+                reason = f". Reason: {why(self._store, info)}"
         waited = timeout if isinstance(timeout, str) else f"{timeout} s"
-        return ResultTimeout(f"task {self.id} has not finished within {waited}; it was not cancelled")
+        return ResultTimeout(f"task {self.id} has not finished within {waited}; it was not cancelled{reason}")
 
     def _result(self, info: TaskInfo) -> R:
         if info.state is not TaskState.SUCCEEDED:
-            why = ": ".join(text for text in (info.reason, info.error) if text)
+            cause = ": ".join(text for text in (info.reason, info.error) if text)
             raise TaskFailed(
-                f"task {info.id} ({info.handler}) ended {info.state}" + (f": {why}" if why else ""),
+                f"task {info.id} ({info.handler}) ended {info.state}" + (f": {cause}" if cause else ""),
                 task_id=info.id,
                 state=info.state,
                 reason=info.reason,
@@ -208,6 +218,7 @@ class Handle(StoreUser, Generic[R]):
         return cast(R, info.result if info.result is None or self._typed is None else self._typed(info))
 
     ainfo = async_variant(info)
+    astatus = async_variant(status)
     astate = async_variant(state)
     acancel = async_variant(cancel)
     aretry = async_variant(retry)

@@ -200,3 +200,23 @@ class TaskInfo(Record, frozen=True, kw_only=True):
     def when(us: int | None) -> datetime | None:
         """Convert microseconds since the epoch to an aware UTC datetime. None stays None."""
         return None if us is None else datetime.fromtimestamp(us / 1e6, tz=UTC)
+
+    def status(self) -> TaskStatus:
+        """Return the fields that are safe to show to the user who requested the task."""
+        return TaskStatus(**{name: getattr(self, name) for name in TaskStatus.__struct_fields__})
+
+
+class TaskStatus(Record, frozen=True, kw_only=True):
+    """A task's state, progress and result, for a status route.
+
+    Unlike ``TaskInfo``, it has no arguments, headers, errors, tracebacks or names of workers. Times are microseconds
+    since the epoch.
+    """
+
+    id: str
+    state: TaskState
+    attempt: int
+    progress: Progress | None
+    result: Any
+    created_at: int
+    finished_at: int | None

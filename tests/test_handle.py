@@ -249,3 +249,19 @@ def test_decode_converts_the_result() -> None:
         made = app.task(name="seven")(lambda: 7).enqueue()
         handle: Handle[str] = Handle(app.store, made.id, "default", duplicate=False, decode=str)
         assert handle.result(timeout=30) == "7"
+
+
+def test_result_timeout_says_why_the_task_has_not_run() -> None:
+    with App("memory://") as app:
+        handle = app.ref("h", queue="mail").enqueue()
+        with pytest.raises(ResultTimeout, match="no worker subscribes to its queue mail"):
+            handle.result(timeout=0.01)
+        app.queue("mail").pause()
+        with pytest.raises(ResultTimeout, match="paused"):
+            asyncio.run(handle.aresult(timeout=0.01))
+
+
+def test_status_omits_arguments_and_errors() -> None:
+    with App("memory://", eager=True) as app:
+        status = app.task(name="h")(lambda password: {}[password]).enqueue("hunter2").status()
+    assert (status.state, "hunter2" in repr(status)) == ("FAILED", False)

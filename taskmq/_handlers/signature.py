@@ -17,6 +17,7 @@ import sys
 import types
 import typing
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import cached_property, partial
 from typing import Any
 
@@ -49,11 +50,12 @@ class Parameter:
     * ``atoms``: The types whose values need no check, because they arrive unchanged.
     """
 
-    __slots__ = ("_classes", "_encode", "_fix", "_named", "_where", "atoms", "decode")
+    __slots__ = ("_classes", "_encode", "_fix", "_named", "_typed", "_where", "atoms", "decode")
 
     def __init__(self, name: str, handler: str, annotation: Any) -> None:
         converter = Converter(annotation)
         self._encode, self.decode, self._named = converter.encode, converter.decode, converter.named
+        self._typed = converter.typed
         if not converter.typed:
             self._where = f"argument {name!r} of {handler}"
             self._fix = "annotate the parameter with its type"
@@ -74,6 +76,15 @@ class Parameter:
         if type(value) not in self.atoms:  # atoms are always valid
             self._check(value, data)
         return data
+
+    def parse(self, text: str) -> Any:
+        """Convert typed text, which is JSON or a string without quotes. A ``str`` parameter takes it as it is."""
+        readings = [_encode(text), text.encode()]
+        for data in readings if str in self.atoms and self._typed else reversed(readings):
+            with suppress(Exception):  # see explain
+                return self.decode(data)
+        self.explain(readings[text.lstrip().startswith(("[", "{"))])
+        raise AssertionError(text)
 
     def explain(self, data: msgspec.Raw | bytes) -> None:
         """Raise InvalidArgument, naming the parameter, if this JSON does not match the annotation."""
@@ -180,6 +191,17 @@ class Signature:
             for name, parameter in self._signature.parameters.items()
         ]
         return hashlib.blake2b(repr(parameters).encode("utf-8", "replace"), digest_size=3).hexdigest()
+
+    @property
+    def named_parameters(self) -> list[inspect.Parameter]:
+        """The handler's parameters, except ``*args`` and ``**kwargs``."""
+        parameters = self._signature.parameters.values()
+        return [one for one in parameters if one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD)]
+
+    def parse(self, name: str, text: str) -> Any:
+        """Convert text that a person has typed to a value for one of the ``named_parameters``."""
+        parameter = self._named.get(name) or self._positional[list(self._signature.parameters).index(name)]
+        return parameter.parse(text)
 
     def body(self, args: Sequence[Any]) -> bytes | None:
         """Return the body for a simple positional call, or None if the arguments need the full checks of ``encode``."""

@@ -131,6 +131,14 @@ def root_of(store: Inspect, task: TaskInfo) -> TaskInfo:
     return root
 
 
+def names_of(store: Inspect, roots: Sequence[TaskInfo]) -> dict[str, str]:
+    """Return a name for each workflow by id: the handler that returned it, or else the handler of its first step."""
+    started = [root.id for root in roots if root.handler == ROOT and is_step(root.id)]
+    first_steps = store.get([step_id(workflow_of(root), 1) for root in started]) if started else []
+    handlers = {root: step.handler for root, step in zip(started, first_steps, strict=True) if step is not None}
+    return {root.id: handlers.get(root.id, root.handler) for root in roots}
+
+
 def steps_of(store: Store, task: TaskInfo) -> Iterator[TaskInfo]:
     """Yield, in order, the steps that a task has returned or is the root of."""
     if task.returned is not None:

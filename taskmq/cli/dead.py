@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 
 import click
 
+from taskmq._search import full_id
 from taskmq.cli.completion import complete_handlers, complete_queues
 from taskmq.cli.errors import FAILED, OK, CliError
 from taskmq.cli.formatters import (
@@ -15,6 +16,7 @@ from taskmq.cli.formatters import (
     echo_dead,
     echo_outcomes,
     echo_task,
+    full_ids,
     purge_outcomes,
     replay_outcomes,
     task_json,
@@ -83,7 +85,7 @@ def list_dead(
 def show(target: Target, task_id: str, as_json: bool) -> None:
     """Show a dead letter with its errors and tracebacks."""
     with opened_store(target) as store:
-        task = find_task(store, task_id)
+        task = find_task(store, full_id(store, task_id))
     if task.state is not TaskState.FAILED:
         raise CliError(f"task {task_id} is not a dead letter: {task.state} (see: taskmq task show {task_id})", FAILED)
     if as_json:
@@ -110,7 +112,7 @@ def replay(
     _check_selection(task_ids, everything, queue, handler)
     with opened_store(target) as store:
         if task_ids:
-            return echo_outcomes(replay_outcomes(store, task_ids, to), as_json)
+            return echo_outcomes(replay_outcomes(store, full_ids(store, task_ids), to), as_json)
         _echo_count("queued again", "replayed", _find(store, queue, handler).retry_all(to), as_json)
     return OK
 
@@ -133,7 +135,7 @@ def purge(
     _check_selection(task_ids, everything, queue, handler)
     with opened_store(target) as store:
         if task_ids:
-            return echo_outcomes(purge_outcomes(store, task_ids), as_json)
+            return echo_outcomes(purge_outcomes(store, full_ids(store, task_ids)), as_json)
         if not yes:
             click.confirm("Delete all of these dead letters permanently?", abort=True, err=True)
         _echo_count("deleted", "purged", _find(store, queue, handler).purge_all(), as_json)

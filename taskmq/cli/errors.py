@@ -6,6 +6,8 @@ problem and the next step. The traceback is printed only with ``--debug``.
 
 from __future__ import annotations
 
+import difflib
+import re
 import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -111,7 +113,7 @@ def one_line(ctx: click.Context | None = None) -> Iterator[None]:
         raise
     except click.UsageError as error:
         path = error.ctx.command_path if error.ctx else "taskmq"
-        raise CliError(f"{error.format_message()} (see: {path} --help)", USAGE) from error
+        raise CliError(f"{_with_suggestion(error)} (see: {path} --help)", USAGE) from error
     except click.ClickException as error:
         raise CliError(error.format_message(), error.exit_code) from error
     except click.Abort as error:
@@ -126,6 +128,15 @@ def one_line(ctx: click.Context | None = None) -> Iterator[None]:
     except Exception as error:
         _trace(ctx)
         raise CliError(f"unexpected {type(error).__name__}: {error} (--debug shows where)", BUG) from error
+
+
+def _with_suggestion(error: click.UsageError) -> str:
+    """Return a usage error's message. For an unknown command, suggest the closest one."""
+    unknown = re.match(r"No such command '(.*?)'", error.message)
+    if unknown is None or error.ctx is None or not isinstance(error.ctx.command, click.Group):
+        return error.format_message()
+    near = difflib.get_close_matches(unknown[1], error.ctx.command.list_commands(error.ctx), n=1)
+    return f"{unknown[0]}." + (f" Did you mean '{near[0]}'?" if near else "")
 
 
 def _trace(ctx: click.Context | None) -> None:

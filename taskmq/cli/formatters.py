@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 import click
 import msgspec
 
+from taskmq._search import check_id_part, full_id
 from taskmq._utils.envelope import Place
-from taskmq._utils.validation import check_id, check_name
+from taskmq._utils.redaction import call_of
+from taskmq._utils.urls import mask_secrets
+from taskmq._utils.validation import check_name
 from taskmq.cli.errors import FAILED, NOT_FOUND, OK
 from taskmq.cli.output import duration, echo_json, echo_table, iso, short_time
 from taskmq.cli.terminal import echo
@@ -18,6 +21,7 @@ from taskmq.state import Attempt, Progress, TaskInfo, TaskState
 from taskmq.transport.base import Inspect, QueueStats, Store, WorkerInfo
 
 _TIMES = ("created_at", "available_at", "dispatch_at", "started_at", "finished_at", "lease_until", "delete_at")
+MAX_CELL = 200
 _LIST = ("id", "state", "queue", "handler", "priority", "partition", "attempt", "created")
 _DEAD = ("id", "queue", "handler", "partition", "attempt", "died", "reason", "error")
 
@@ -27,7 +31,12 @@ _NOT_FOUND_MESSAGE = "not found: it was never enqueued, or its retention period 
 
 def check_ids(ctx: click.Context, param: click.Parameter, ids: tuple[str, ...]) -> tuple[str, ...]:
     """Validate task ids as a click callback, so that an invalid id is rejected before anything is changed."""
-    return tuple(check_id(task_id) for task_id in ids)
+    return tuple(map(check_id_part, ids))
+
+
+def full_ids(store: Inspect, ids: Iterable[str]) -> list[str]:
+    """Return the complete id for each id or part of one. Raise if a part matches no task, or several."""
+    return [full_id(store, task_id) for task_id in ids]
 
 
 def task_json(task: TaskInfo) -> dict[str, Any]:
@@ -110,6 +119,27 @@ def echo_tasks(tasks: Iterable[TaskInfo], as_json: bool) -> None:
         for task in tasks
     )
     echo_table(_LIST, rows, numbers=("priority", "attempt"))
+
+
+def echo_matches(tasks: Iterable[TaskInfo], handlers: Mapping[str, Any]) -> None:
+    """Print the results of a search with their arguments and errors. ``handlers`` provides the arguments' names."""
+    rows = (
+        (
+            task.id,
+            task.state,
+            task.handler,
+            short_time(task.created_at),
+            _cut(call_of(task, handlers.get(task.handler))),
+            _cut(task.error or ""),
+        )
+        for task in tasks
+    )
+    echo_table(("id", "state", "handler", "created", "arguments", "error"), rows)
+
+
+def _cut(text: str) -> str:
+    text = mask_secrets(text)  # before the cut, which could separate a password from its @
+    return text if len(text) <= MAX_CELL else f"{text[: MAX_CELL - 1]}…"
 
 
 def echo_dead(tasks: Iterable[TaskInfo], as_json: bool) -> None:

@@ -6,6 +6,8 @@ Workers and the server share one schema: the store's tables, plus a few that onl
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
+from functools import wraps
 from typing import Any
 
 import click
@@ -13,12 +15,31 @@ import click
 from taskmq._config.sources import find, named
 from taskmq.cli.database import database_or_url_option, database_url, protocol_exits
 from taskmq.cli.output import echo_json, json_option
+from taskmq.cli.target import load_app
 from taskmq.cli.terminal import echo
 from taskmq.transport.registry import open_broker_migrator
 
 namespace_option = click.option(
     "--namespace", metavar="NAME", help="Namespace to migrate, on RabbitMQ only. [default: default]"
 )
+
+
+def _database_options(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Add ``--database``, and ``--app``, whose URL and namespace are passed on in its place."""
+
+    @wraps(function)
+    def with_app(app: str | None, **options: Any) -> Any:
+        if app is not None:
+            if options["database"] is not None or options.get("namespace") is not None:
+                raise click.UsageError("--app cannot be combined with --database, --url or --namespace")
+            config = load_app(app).config
+            options["database"] = config.url
+            if "namespace" in options:
+                options["namespace"] = config.namespace
+        return function(**options)
+
+    option = click.option("--app", metavar="MODULE:NAME", help="Use the store of this app instead of --database.")
+    return database_or_url_option(option(with_app))
 
 
 @click.group("migrate")
@@ -33,7 +54,7 @@ def command() -> None:
 
 
 @command.command()
-@database_or_url_option
+@_database_options
 @click.option("--to", metavar="N", type=click.IntRange(0), help="Stop after this migration. [default: the latest]")
 @namespace_option
 @json_option
@@ -54,7 +75,7 @@ def up(database: str | None, to: int | None, namespace: str | None, as_json: boo
 
 
 @command.command()
-@database_or_url_option
+@_database_options
 @namespace_option
 @json_option
 def status(database: str | None, namespace: str | None, as_json: bool) -> int:
@@ -77,7 +98,7 @@ def status(database: str | None, namespace: str | None, as_json: bool) -> int:
 
 
 @command.command()
-@database_or_url_option
+@_database_options
 @click.option("--to", metavar="N", type=click.IntRange(0), required=True, help="Undo all migrations after this one.")
 @click.option("--yes", is_flag=True, help="Confirm that the data in the dropped tables is deleted.")
 @json_option
@@ -95,7 +116,7 @@ def down(database: str | None, to: int, yes: bool, as_json: bool) -> None:
 
 
 @command.command()
-@database_or_url_option
+@_database_options
 @click.option("--to", metavar="N", type=click.IntRange(0), help="Stop after this migration. [default: the latest]")
 def sql(database: str | None, to: int | None) -> None:
     """Print the SQL that creates a new database.

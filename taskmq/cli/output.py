@@ -17,6 +17,16 @@ from taskmq.state import UNKNOWN
 
 _Command = TypeVar("_Command", bound=Callable[..., Any])
 
+_NEVER_WRAPPED = ("id",)
+_COLOURED = ("state", "level")
+_COLOURS = {
+    "SUCCEEDED": "green",
+    "RUNNING": "cyan",
+    **dict.fromkeys(("FAILED", "EXPIRED", "error", "held"), "red"),
+    **dict.fromkeys(("RETRYING", "warning", "paused", "blocked"), "yellow"),
+}
+"""The colour for the first word of a cell in the ``_COLOURED`` columns. rich omits it if NO_COLOR is set."""
+
 
 def json_option(command: _Command) -> _Command:
     """Add ``--json`` to a command, as ``as_json``."""
@@ -51,9 +61,14 @@ def echo_table(columns: Sequence[str], rows: Iterable[Sequence[str]], numbers: C
 
     table = Table(box=None, pad_edge=False, header_style="bold")
     for column in columns:
-        table.add_column(column, justify="right" if column in numbers else "left", overflow="fold")
+        whole: dict[str, Any] = {"no_wrap": True} if column in _NEVER_WRAPPED else {"overflow": "fold"}
+        table.add_column(column, justify="right" if column in numbers else "left", **whole)
     for row in rows:
-        table.add_row(*(Text(sanitize(cell, multiline=True)) for cell in row))
+        styles = (
+            _COLOURS.get(cell.partition(" ")[0], "") if name in _COLOURED else ""
+            for name, cell in zip(columns, row, strict=False)
+        )
+        table.add_row(*(Text(sanitize(cell, multiline=True), style) for cell, style in zip(row, styles, strict=True)))
     Console().print(table)
 
 

@@ -138,13 +138,20 @@ def opened_store(target: Target) -> Iterator[Store]:
     Raise ConfigError instead of creating an empty default database, which would give misleading results. If any other
     SQLite file is created, warn that the user may have meant a file in a different directory.
     """
+    with opened_app(target) as app:
+        yield app.store
+
+
+@contextmanager
+def opened_app(target: Target) -> Iterator[App]:
+    """Like ``opened_store``, for a command that also uses the app's handlers."""
     require_store(target)
     with closing(open_app(target)) as app:
         if app.config.eager:
             raise ConfigError("the app is eager, so it keeps no tasks in a store: turn off eager, or give --url")
         file = sqlite_file(app.config.url)
         new = file is not None and not file.exists()
-        yield app.store
+        yield app
         if new:
             echo(f"taskmq: {file} is new: there was no such file", err=True)
 

@@ -2,32 +2,53 @@
 
 from __future__ import annotations
 
+from datetime import UTC, datetime, timedelta
 from itertools import islice
 
 import click
 
+from taskmq._search import full_id
+from taskmq._utils.durations import TEN_YEARS, seconds
 from taskmq._workflows.runtime import cancel_tasks
 from taskmq.cli.completion import complete_handlers, complete_queues
 from taskmq.cli.formatters import (
     cancel_outcome,
     check_ids,
+    echo_matches,
     echo_outcomes,
     echo_task,
     echo_tasks,
+    full_ids,
     replay_outcomes,
     task_json,
 )
 from taskmq.cli.output import echo_json, json_option
 from taskmq.cli.partition import intended_code
-from taskmq.cli.target import Target, opened_store, target_options
-from taskmq.control import task_query
+from taskmq.cli.target import Target, opened_app, opened_store, target_options
 from taskmq.handle import find_task
 from taskmq.state import TaskState
 
 
 @click.group("task")
 def command() -> None:
-    """List, show, cancel and retry tasks."""
+    """List, show, cancel and retry tasks.
+
+    An ID may be shortened to six or more of its digits, if only one task has them. Use its last digits, because ids
+    begin with a timestamp.
+    """
+
+
+def _time(ctx: click.Context, param: click.Parameter, text: str | None) -> datetime | None:
+    """Parse a duration before now, or an ISO 8601 time, which is in UTC unless it has an offset."""
+    if text is None:
+        return None
+    if "-" not in text:
+        return datetime.now(UTC) - timedelta(seconds=seconds(f"--{param.name}", text, 0.0, TEN_YEARS))
+    try:
+        given = datetime.fromisoformat(text)
+    except ValueError:
+        raise click.BadParameter("expected a duration such as 2h, or a time such as 2026-03-04T09:30") from None
+    return given if given.tzinfo else given.replace(tzinfo=UTC)
 
 
 @command.command("list")
@@ -43,6 +64,9 @@ def command() -> None:
 @click.option("--handler", metavar="NAME", shell_complete=complete_handlers, help="Filter by handler.")
 @click.option("--partition", metavar="CODE", help='Filter by partition. An ordered partition starts with "!".')
 @click.option("--tag", metavar="TAG", help="Filter by tag.")
+@click.option("--search", metavar="TEXT", help="Filter by literal text in arguments, errors or tags, or part of an id.")
+@click.option("--since", metavar="TIME", callback=_time, help="Enqueued since: a duration ago (2h), or an ISO time.")
+@click.option("--until", metavar="TIME", callback=_time, help="Enqueued before this time, in the same form.")
 @click.option(
     "--limit", metavar="N", type=click.IntRange(min=1), default=50, show_default=True, help="Show at most N tasks."
 )
@@ -54,15 +78,30 @@ def list_tasks(
     handler: str | None,
     partition: str | None,
     tag: str | None,
+    search: str | None,
+    since: datetime | None,
+    until: datetime | None,
     limit: int,
     as_json: bool,
 ) -> None:
     """List the tasks that match all filters, newest first."""
-    with opened_store(target) as store:
+    with opened_app(target) as app:
         if partition is not None:
-            partition = intended_code(store, [queue] if queue else store.queue_names(), partition)
-        found = task_query(store, queue=queue, state=states, handler=handler, partition=partition, tag=tag)
-        echo_tasks(islice(found, limit), as_json)
+            partition = intended_code(app.store, [queue] if queue else app.store.queue_names(), partition)
+        found = app.tasks(
+            queue=queue,
+            state=states,
+            handler=handler,
+            partition=partition,
+            tag=tag,
+            search=search,
+            since=since,
+            until=until,
+        )
+        if search is None or as_json:
+            echo_tasks(islice(found, limit), as_json)
+        else:
+            echo_matches(islice(found, limit), app.handlers)
 
 
 @command.command("show")
@@ -72,7 +111,7 @@ def list_tasks(
 def show(target: Target, task_id: str, as_json: bool) -> None:
     """Show a task's times, arguments, result and attempts."""
     with opened_store(target) as store:
-        task = find_task(store, task_id)
+        task = find_task(store, full_id(store, task_id))
     if as_json:
         echo_json(task_json(task))
     else:
@@ -89,8 +128,9 @@ def cancel(target: Target, task_ids: tuple[str, ...], as_json: bool) -> int:
     Waiting tasks are cancelled immediately, and running tasks are asked to stop.
     """
     with opened_store(target) as store:
-        states = cancel_tasks(store, task_ids)
-    return echo_outcomes(map(cancel_outcome, task_ids, states), as_json)
+        ids = full_ids(store, task_ids)
+        states = cancel_tasks(store, ids)
+    return echo_outcomes(map(cancel_outcome, ids, states), as_json)
 
 
 @command.command("retry")
@@ -100,4 +140,4 @@ def cancel(target: Target, task_ids: tuple[str, ...], as_json: bool) -> int:
 def retry(target: Target, task_ids: tuple[str, ...], as_json: bool) -> int:
     """Enqueue failed tasks again with a new retry budget."""
     with opened_store(target) as store:
-        return echo_outcomes(replay_outcomes(store, task_ids, None), as_json)
+        return echo_outcomes(replay_outcomes(store, full_ids(store, task_ids), None), as_json)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import click
 
 from taskmq._diagnostics.explain import why
+from taskmq._search import full_id
 from taskmq.cli.output import echo_json, json_option
 from taskmq.cli.target import Target, opened_store, target_options
 from taskmq.cli.terminal import echo
@@ -18,7 +19,7 @@ from taskmq.handle import find_task
 def command(target: Target, task_id: str, as_json: bool) -> None:
     """Explain what a task is waiting for, which worker runs it, or how it finished."""
     with opened_store(target) as store:
-        task = find_task(store, task_id)
+        task = find_task(store, full_id(store, task_id))
         text = why(store, task)
     if as_json:
         echo_json({"id": task.id, "state": task.state, "why": text})

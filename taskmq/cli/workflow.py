@@ -9,12 +9,21 @@ from itertools import islice
 import click
 
 from taskmq._diagnostics.blockers import WorkflowView
-from taskmq._workflows.runtime import ROOT, cancel_tasks, root_of, waits_for
-from taskmq.cli.formatters import cancel_outcome, check_ids, echo_outcomes, echo_tasks, replay_outcomes, task_json
+from taskmq._search import full_id
+from taskmq._workflows.runtime import cancel_tasks, names_of, root_of, waits_for
+from taskmq.cli.formatters import (
+    cancel_outcome,
+    check_ids,
+    echo_outcomes,
+    echo_tasks,
+    full_ids,
+    replay_outcomes,
+    task_json,
+)
 from taskmq.cli.output import duration, echo_json, echo_table, json_option, short_time
 from taskmq.cli.target import Target, opened_store, target_options
 from taskmq.cli.terminal import echo
-from taskmq.control import task_query
+from taskmq.control import workflow_query
 from taskmq.handle import find_task
 from taskmq.policy.workflow import Stage
 from taskmq.state import TaskInfo, TaskState
@@ -46,7 +55,15 @@ def command() -> None:
 def list_workflows(target: Target, states: tuple[TaskState, ...], limit: int, as_json: bool) -> None:
     """List workflows, newest first."""
     with opened_store(target) as store:
-        echo_tasks(islice(task_query(store, handler=ROOT, state=states), limit), as_json)
+        roots = list(islice(workflow_query(store, states), limit))
+        if as_json:
+            echo_tasks(roots, as_json)
+            return
+        names = names_of(store, roots)
+    rows = [
+        (root.id, root.state, root.queue, names[root.id], root.key or "", short_time(root.created_at)) for root in roots
+    ]
+    echo_table(("id", "state", "queue", "name", "key", "created"), rows)
 
 
 @command.command("show")
@@ -59,7 +76,7 @@ def show(target: Target, task_id: str, as_json: bool) -> None:
     ID is the id of the workflow, of one of its steps, or of a task whose handler returned steps.
     """
     with opened_store(target) as store:
-        root = root_of(store, find_task(store, task_id))
+        root = root_of(store, find_task(store, full_id(store, task_id)))
         if root.returned is None:
             raise click.UsageError(f"task {root.id} has no steps; use taskmq task show instead")
         view = WorkflowView(store, root.returned.workflow)
@@ -113,7 +130,7 @@ def retry(target: Target, task_ids: tuple[str, ...], as_json: bool) -> int:
     Each gets a new retry budget. Steps that succeeded are not run again.
     """
     with opened_store(target) as store:
-        return echo_outcomes(replay_outcomes(store, task_ids, None), as_json)
+        return echo_outcomes(replay_outcomes(store, full_ids(store, task_ids), None), as_json)
 
 
 @command.command("cancel")
@@ -126,5 +143,6 @@ def cancel(target: Target, task_ids: tuple[str, ...], as_json: bool) -> int:
     Running steps are asked to stop.
     """
     with opened_store(target) as store:
-        states = cancel_tasks(store, task_ids)
-    return echo_outcomes(map(cancel_outcome, task_ids, states), as_json)
+        ids = full_ids(store, task_ids)
+        states = cancel_tasks(store, ids)
+    return echo_outcomes(map(cancel_outcome, ids, states), as_json)

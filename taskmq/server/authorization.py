@@ -115,6 +115,10 @@ class Authorizer:
         has_errors = task.error is not None or task.attempts
         return _without_errors(task) if has_errors and not self.allows_steps(READ, task) else task
 
+    def stored_text(self, text: str | None) -> str | None:
+        """Return the value for ``Find.text``. Selecting by it could reveal errors that ``redacted`` removes."""
+        return text if self.allows_all(READ) else None
+
     def without_step_errors(self, tasks: Sequence[TaskInfo]) -> list[TaskInfo]:
         """Return a brief listing without the errors that quote steps which the token may not read. Blocking.
 

@@ -70,6 +70,11 @@ class Find:
     short, or even empty, and still have a cursor. With None, the store scans until the page is full. If there are more
     than ``look`` tasks, a store without an index of ids may use an order of its own, and may list a task twice if the
     task changes state between pages.
+
+    The other fields only allow a store to omit tasks, so the caller must check them again. A store may omit a task if
+    it was enqueued outside ``created_from <= created_at < created_to``, or if ``text`` occurs in none of its id,
+    handler, body, errors, reason, partition and key. ``text`` has no character that JSON escapes, and its ASCII letters
+    are lowercase and match in either case.
     """
 
     queue: str | None = None
@@ -80,6 +85,9 @@ class Find:
     after: str | None = None
     limit: int = 100
     look: int | None = None
+    text: str | None = None
+    created_from: int | None = None
+    created_to: int | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

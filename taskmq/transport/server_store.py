@@ -155,8 +155,6 @@ class Search(Find):
     queues: Sequence[str] | None = None
     priority: int | None = None
     limit_key: str | None = None
-    created_from: int | None = None
-    created_to: int | None = None
     oldest_first: bool = False
 
 

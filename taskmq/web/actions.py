@@ -13,10 +13,13 @@ from taskmq._workflows.runtime import cancel_tasks
 from taskmq.control import check_deletable
 from taskmq.errors import InvalidArgument, QueueFull
 from taskmq.queue import QueueConfig
+from taskmq.transport.base import Store
 from taskmq.web.bulk import BULK_ACTIONS
 from taskmq.web.context import Page, PageContext, link, number_of, queue_path, return_url
 from taskmq.web.formatting import number
 from taskmq.web.http import Refused, Response, redirect
+from taskmq.web.pages.confirm import confirm_cancellation
+from taskmq.web.pages.enqueue import InvalidFields, enqueue_form, handler_named, message_from
 from taskmq.web.pages.failures import FIRST, MAX_PACE, PACE
 from taskmq.web.pages.queue import as_text, settings_form
 from taskmq.web.selection import BATCH, Selection
@@ -97,14 +100,15 @@ ACTIONS: Mapping[str, Do] = {
     "cancel_task": lambda context, form: cancel_tasks(context.store, _task(form))[0] is not None,
     "delete_task": lambda context, form: context.store.purge(_task(form)) > 0,
 }
+ACTIONS = {**ACTIONS, "retry_workflow": ACTIONS["retry_task"], "cancel_workflow": ACTIONS["cancel_task"]}
 NOTICES: Mapping[str, tuple[str, str | None]] = {
     "pause_queue": ("Queue {queue} is paused.", "resume_queue"),
     "resume_queue": ("Queue {queue} is resumed.", "pause_queue"),
     "delete_queue": ("Queue {queue} is deleted.", None),
     "pause_partition": ("Partition {code} is paused.", "resume_partition"),
     "resume_partition": ("Partition {code} is resumed.", "pause_partition"),
-    "release_head": ("The head of {code} is retried in its original position.", None),
-    "skip_head": ("Partition {code} continues without its head.", None),
+    "release_head": ("The first task of {code} is retried in its original position.", None),
+    "skip_head": ("Partition {code} continues without its first task.", None),
     "pause_schedule": ("Schedule {schedule} is paused.", "resume_schedule"),
     "resume_schedule": ("Schedule {schedule} is resumed.", "pause_schedule"),
     "run_schedule": ("The task of schedule {schedule} is queued.", None),
@@ -112,6 +116,12 @@ NOTICES: Mapping[str, tuple[str, str | None]] = {
     "cancel_task": ("The task is cancelled, or has been asked to stop.", None),
     "delete_task": ("The task's record is deleted.", None),
     "settings": ("The settings of {queue} are changed.", None),
+    "retry_workflow": ("The failed steps are queued again.", None),
+    "cancel_workflow": ("The workflow is cancelled. Running steps have been asked to stop.", None),
+    "enqueue": ("The task is enqueued.", None),
+    "enqueue_duplicate": ("Nothing was enqueued, because this task has the same key.", None),
+    "retry_selected": ("Retried {n}. Only failed tasks can be retried.", None),
+    "cancel_selected": ("Cancelled {n}. Running tasks have been asked to stop.", None),
     "retry": ("Retried {n}; none are left.", None),
     "delete": ("Deleted the records of {n}; none are left.", None),
     "cancel": ("Cancelled {n}; none are left.", None),
@@ -126,6 +136,10 @@ def act(context: PageContext, name: str) -> Response | Page:
     form = context.request.form
     if name == "settings":
         return _settings(context, form)
+    if name == "enqueue":
+        return _enqueue(context, form)
+    if name == "selected":
+        return _selected(context, form)
     if name.startswith("bulk/"):
         return _bulk(context, name.removeprefix("bulk/"), form)
     if name not in ACTIONS:
@@ -137,6 +151,45 @@ def act(context: PageContext, name: str) -> Response | Page:
         raise Refused(409, "there was nothing to do: the state changed after the page was loaded")
     message = {f"done_{field}": value for field, value in on.items()}
     return redirect(return_url(context.request, form.get("back") or "/", done=name, **message))
+
+
+def _enqueue(context: PageContext, form: Mapping[str, str]) -> Response | Page:
+    """Enqueue the task that the form describes. The log omits its arguments, which may be secret."""
+    task = handler_named(context, form.get("handler", ""))
+    try:
+        (handle,) = context.app.enqueue_many([message_from(task, form)])
+    except InvalidFields as invalid:
+        return enqueue_form(context, task, form, invalid.errors)
+    _log_action(context, "enqueue", {"handler": task.name, "task": handle.id}, int(not handle.duplicate))
+    page = f"/tasks/{handle.id}" if context.store.capabilities.waiting else queue_path(handle.queue)
+    return redirect(link(context.request, page, done="enqueue_duplicate" if handle.duplicate else "enqueue"))
+
+
+def _cancel_unfinished(store: Store, task_ids: list[str]) -> int:
+    unfinished = [task.id for task in store.get(task_ids) if task is not None and not task.state.terminal]
+    return sum(state is not None for state in cancel_tasks(store, unfinished))
+
+
+SELECTION_ACTIONS: Mapping[str, Callable[[Store, list[str]], int]] = {
+    "retry": lambda store, task_ids: sum(store.replay(task_ids)),
+    "cancel": _cancel_unfinished,
+}
+"""The actions for the tasks that are selected on the Tasks page. Each returns the number of tasks that it changed."""
+
+
+def _selected(context: PageContext, form: Mapping[str, str]) -> Response | Page:
+    """Apply an action to the selected tasks. Cancelling cannot be undone, so it is confirmed first."""
+    action, back = form.get("do", ""), form.get("back") or "/tasks"
+    task_ids = [check_id(name.removeprefix("task_")) for name in form if name.startswith("task_")]
+    if action not in SELECTION_ACTIONS:
+        raise Refused(404, f"there is no action {action}")
+    if not task_ids:
+        raise Refused(400, "no task is selected: go back and select at least one")
+    if action == "cancel" and "confirmed" not in form:
+        return confirm_cancellation(context, task_ids, back)
+    done = SELECTION_ACTIONS[action](context.store, task_ids)
+    _log_action(context, f"{action}_selected", {"tasks": ",".join(task_ids)}, done)
+    return redirect(return_url(context.request, back, done=f"{action}_selected", done_n=done))
 
 
 def _log_action(context: PageContext, name: str, on: Mapping[str, Any], tasks: int) -> None:

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 from urllib.parse import parse_qsl, quote, urlencode
 from zoneinfo import ZoneInfo
 
+from taskmq._utils.redaction import call_of, redacted_by_position
 from taskmq._utils.validation import check_name
 from taskmq.app import App
 from taskmq.errors import ConfigError, TransportError
@@ -21,7 +22,6 @@ from taskmq.web.access import Access
 from taskmq.web.failures import Groups
 from taskmq.web.history import History
 from taskmq.web.http import Refused, Request
-from taskmq.web.redaction import redacted_by_position
 from taskmq.web.snapshot import Shared, Snapshot
 
 
@@ -102,6 +102,10 @@ class PageContext:
         """Return a task's positional arguments, with secrets hidden if the app defines its handler."""
         handler = self.app.handlers.get(task.handler)
         return task.args if handler is None else redacted_by_position(task.args, handler.function, self.hide)
+
+    def arguments(self, task: TaskInfo, between: str = ", ") -> str:
+        """Format a task's arguments with secrets hidden, and with their names if the app defines its handler."""
+        return call_of(task, self.app.handlers.get(task.handler), self.hide, between)
 
     def url(self, path: str, **query: object) -> str:
         """Return a dashboard link that keeps the current time zone."""

@@ -14,6 +14,7 @@ from re import Pattern
 from typing import TYPE_CHECKING, Any
 
 from taskmq._diagnostics.doctor import examine
+from taskmq._utils.redaction import HIDE
 from taskmq.errors import InvalidArgument, ScheduleNotFound, TaskMQError, TaskNotFound, TransportError
 from taskmq.web import adapters
 from taskmq.web.access import Access, Rule, check_origin
@@ -23,16 +24,18 @@ from taskmq.web.failures import Groups
 from taskmq.web.history import History
 from taskmq.web.http import Refused, Request, Response
 from taskmq.web.pages.confirm import confirm
+from taskmq.web.pages.enqueue import enqueue
 from taskmq.web.pages.failures import failures, first, preview, rest
+from taskmq.web.pages.handlers import handlers
 from taskmq.web.pages.overview import overview
 from taskmq.web.pages.partitions import partitions
 from taskmq.web.pages.queue import queue, settings
 from taskmq.web.pages.schedules import schedules
 from taskmq.web.pages.search import search
 from taskmq.web.pages.task import part, task
+from taskmq.web.pages.tasks import tasks
 from taskmq.web.pages.workers import workers
 from taskmq.web.pages.workflows import workflow, workflows
-from taskmq.web.redaction import HIDE
 from taskmq.web.rendering import Renderer, static
 from taskmq.web.snapshot import Shared, Snapshot, stopped
 from taskmq.web.timeouts import CallTimeouts
@@ -48,6 +51,9 @@ PAGES: list[tuple[Pattern[str], Callable[..., Page | Response]]] = [
         (r"/queues/(.+)/settings", settings),
         (r"/queues/(.+)", queue),
         (r"/partitions", partitions),
+        (r"/tasks", tasks),
+        (r"/handlers", handlers),
+        (r"/enqueue", enqueue),
         (r"/tasks/([0-9a-f]+)", task),
         (r"/tasks/([0-9a-f]+)/(arguments|result)", part),
         (r"/failures", failures),

@@ -24,7 +24,8 @@ MAX_KEY_LENGTH = 200
 """Number of characters of an error type or message that distinguish groups."""
 MAX_QUEUES = 10
 """Number of queues that are scanned, in equal parts, when no queue is selected."""
-_DIGITS = re.compile(r"(?<!\S)[^\s\d]*\d\S*")
+_DIGITS = re.compile(r"(?<!\S)(?![45]\d\d[:,.]?(?!\S))[^\s\d]*\d\S*")
+"""A word that contains a digit, except a status code of HTTP or SMTP."""
 
 
 class Kind(NamedTuple):

@@ -6,6 +6,7 @@ import re
 from datetime import datetime, tzinfo
 
 from taskmq._utils.escaping import escape_controls
+from taskmq._utils.ids import is_step
 from taskmq._utils.text import counted
 from taskmq._utils.urls import mask_secrets
 from taskmq.state import UNKNOWN
@@ -41,6 +42,13 @@ def span(us: float | None) -> str:
             rest = us % size // _UNITS[place + 1][0] if place + 1 < len(_UNITS) else 0
             return f"{us // size} {name}" + (f" {rest} {_UNITS[place + 1][1]}" if rest else "")
     raise AssertionError(us)
+
+
+def bound(us: int) -> str:
+    """Format the bound of a histogram bucket without rounding it down: ``1.5 ms``, ``250 ms``, ``2.5 s``."""
+    if us < SECOND:
+        return f"{us / 1000:g} ms"
+    return f"{us / SECOND:g} s" if us < 10 * MINUTE else span(us + MINUTE - 1)
 
 
 def clock(us: int | None, zone: tzinfo, now: int) -> str:
@@ -85,5 +93,5 @@ def sentence(text: str) -> str:
 
 
 def short_id(task_id: str) -> str:
-    """Abbreviate an id to its first and last characters."""
-    return task_id if len(task_id) < 20 else f"{task_id[:8]}…{task_id[-6:]}"
+    """Abbreviate an id to its end, which the search and the commands accept. A step's id ends with its number."""
+    return task_id if len(task_id) < 20 else f"…{task_id[-14 if is_step(task_id) else -8 :]}"

@@ -52,7 +52,9 @@ def _band(queue: QueueStats) -> int:
 def _idle(queue: QueueStats) -> str:
     if queue.config.paused:
         return "Paused"
-    return "All ready tasks are in blocked partitions" if queue.ready else "Nothing is ready"
+    if not queue.ready:
+        return "Nothing is ready"
+    return "Blocked by partitions or limits" if queue.partitions else "Blocked by a concurrency or rate limit"
 
 
 def _held(queue: QueueStats, snapshot: Snapshot) -> str | None:

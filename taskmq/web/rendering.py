@@ -34,8 +34,10 @@ FILES = {
 }
 PAGES = {
     "/": "Overview",
-    "/partitions": "Partitions",
+    "/tasks": "Tasks",
     "/failures": "Failures",
+    "/handlers": "Handlers",
+    "/partitions": "Partitions",
     "/schedules": "Schedules",
     "/workflows": "Workflows",
     "/workers": "Workers",
@@ -80,6 +82,7 @@ def _templates() -> Environment:
     templates.filters |= {
         "number": formatting.number,
         "span": formatting.span,
+        "bound": formatting.bound,
         "say": say,
         "short": formatting.short_id,
         "cut": formatting.plain,

@@ -9,8 +9,10 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterable
+from itertools import pairwise
 from math import inf
 
+from taskmq._diagnostics.handler_stats import Attempts
 from taskmq.transport.base import WAITS, Totals
 from taskmq.worker.jobs import Job
 
@@ -20,18 +22,29 @@ OTHERS = ""
 ENDS = ("succeeded", "failed", "dead", "deferred", "handed_back", "lost")
 SUCCEEDED, FAILED, DEAD, DEFERRED, HANDED_BACK, LOST = range(len(ENDS))
 BOUNDS = tuple(bound / 1e6 for bound in WAITS)
+DURATIONS = sorted(
+    {*WAITS, *(step * 10**power for step in (10, 12, 15, 20, 25, 30, 40, 50, 60, 80) for power in range(2, 10))}
+)
+"""The upper bounds of the histogram of run times, in microseconds: from 1 ms to 22 hours, at most a third apart."""
+_DURATION_SECONDS = [bound / 1e6 for bound in DURATIONS]
 _EDGES = (-inf, *map(float, WAITS), inf)
 
 
 class Counts:
-    """The counters of one handler in one queue: ``ends`` by outcome, and ``runs`` by run time (``BOUNDS``)."""
+    """The counters of one handler in one queue: ``ends`` by outcome, and ``durations`` by run time (``DURATIONS``)."""
 
-    __slots__ = ("ends", "runs", "seconds")
+    __slots__ = ("durations", "ends", "seconds")
 
     def __init__(self) -> None:
         self.ends = [0] * len(ENDS)
-        self.runs = [0] * (len(BOUNDS) + 1)
+        self.durations = [0] * (len(DURATIONS) + 1)
         self.seconds = 0.0
+
+    @property
+    def runs(self) -> list[int]:
+        """The histogram of run times with the coarser ``BOUNDS``."""
+        ends = [0, *(DURATIONS.index(bound) + 1 for bound in WAITS), len(self.durations)]
+        return [sum(self.durations[start:end]) for start, end in pairwise(ends)]
 
 
 class WaitHistogram:
@@ -54,7 +67,7 @@ class Meter:
     def ended(self, jobs: Iterable[Job], how: int) -> None:
         """Count settled attempts with the outcome ``how``. Consecutive jobs reuse lookups where they can."""
         queue = handler = priority = None
-        shortest, above, up_to = BOUNDS[0], 0.0, 0.0  # above and up_to bound the last wait's bucket
+        shortest, above, up_to = _DURATION_SECONDS[0], 0.0, 0.0  # above and up_to bound the last wait's bucket
         for job in jobs:
             delivery, started = job.delivery, job.started
             if delivery.handler != handler or delivery.queue != queue:
@@ -64,7 +77,7 @@ class Meter:
             if not started:
                 continue
             ran = job.ended - started
-            counts.runs[0 if ran <= shortest else bisect_left(BOUNDS, ran)] += 1
+            counts.durations[0 if ran <= shortest else bisect_left(_DURATION_SECONDS, ran)] += 1
             counts.seconds += ran
             if delivery.attempt == 1 and how <= DEAD:
                 if delivery.priority != priority:
@@ -80,6 +93,17 @@ class Meter:
 
     def _begin(self, pair: tuple[str, str]) -> Counts:
         return self.handlers.setdefault(pair if len(self.handlers) < MAX_PAIRS else (OTHERS, OTHERS), Counts())
+
+    def attempts(self) -> dict[str, Attempts]:
+        """Return the attempts of each handler that has succeeded or failed."""
+        found: dict[str, Attempts] = {}
+        for (_, handler), counts in self.handlers.copy().items():
+            bounds = (*DURATIONS, 10 * DURATIONS[-1])
+            durations = {bound: count for bound, count in zip(bounds, counts.durations, strict=True) if count}
+            attempts = Attempts(counts.ends[SUCCEEDED], counts.ends[FAILED] + counts.ends[DEAD], durations)
+            if attempts.total:
+                found[handler] = found.get(handler, Attempts()) + attempts
+        return found
 
     def totals(self) -> dict[str, Totals]:
         """Return the current totals for each queue."""

@@ -1,12 +1,13 @@
 """Store maintenance: promote due tasks, reap expired leases, delete old records and check workflows.
 
 Any worker can do this, and a named lease ensures that only one does at a time. It has its own thread, so that a slow
-round delays neither heartbeats nor claims.
+round delays neither heartbeats nor claims. In every worker, that thread also reports the handler statistics.
 """
 
 from __future__ import annotations
 
 import random
+import time
 from contextlib import suppress
 from threading import Event
 
@@ -15,6 +16,8 @@ from taskmq._workflows.runtime import recover_workflows
 from taskmq.transport.base import Maintain, Store
 from taskmq.worker.backoff import FAILURES, Outage, SharedFailures
 from taskmq.worker.blocked_queues import BlockedQueueLog
+from taskmq.worker.counters import Meter
+from taskmq.worker.handler_stats import HandlerStatsReporter
 
 LOCK = "maintenance"
 LEASE = 15_000_000
@@ -24,6 +27,7 @@ RENEW_INTERVAL = 5.0
 """Seconds between attempts to acquire or renew the maintenance lease. Each attempt writes to the store."""
 WORKFLOW_CHECK_INTERVAL = 2.0
 """Seconds between two checks for workflows that need maintenance."""
+LAST_REPORT_TRIES = 10
 MAX_ROUNDS = 100
 """The maximum number of consecutive full rounds before the lease is renewed."""
 
@@ -54,8 +58,9 @@ class MaintenanceLease:
 class Maintenance:
     """The thread that calls ``Transport.maintain`` about once a second while it holds the maintenance lease."""
 
-    def __init__(self, store: Store, owner: str, shared_failures: SharedFailures) -> None:
+    def __init__(self, store: Store, owner: str, shared_failures: SharedFailures, meter: Meter) -> None:
         self._store = store
+        self._handler_stats = HandlerStatsReporter(store, owner, meter)
         self.right = MaintenanceLease(store, owner)
         self._blocked = BlockedQueueLog()
         self._stopped = Event()
@@ -78,10 +83,16 @@ class Maintenance:
                     last_check = monotonic()
                     recover_workflows(self._store)
                     self._blocked.check_if_due(self._store)
+                self._handler_stats.report_if_due()
                 self._outage.over()
             except FAILURES as error:
                 pause = self._outage.failed(error)
         self.right.give_up()
+        with suppress(*FAILURES):
+            for _ in range(LAST_REPORT_TRIES):  # workers that stop together wait for each other's lock
+                if self._handler_stats.report():
+                    break
+                time.sleep(0.05 * _period())
 
     def _rounds(self) -> None:
         for _ in range(MAX_ROUNDS):

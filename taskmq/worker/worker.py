@@ -427,7 +427,7 @@ class Worker:
         self._heartbeat = Heartbeat(
             store, self._settling.ledger, self._pool, self._row, options.lease, self._progress, shared_failures
         )
-        self._maintenance = Maintenance(store, self.name, shared_failures)
+        self._maintenance = Maintenance(store, self.name, shared_failures, self.meter)
         report = partial(self.app.hooks.fire, "aborted", run=self._loop.run)
         self._aborted = AbortedReporter(store, self.name, lambda: self._subscription.queues, report)
         self._settling.store_reruns = store.capabilities.reruns

@@ -133,7 +133,7 @@ def test_dead_partition_head_can_be_retried_or_skipped(app: App) -> None:
         assert "2 tasks of !acct-<script> can start" in text(question)
         ((action, fields),) = forms(question)
         page = visitor.follow(visitor.post(action, **fields))
-        assert "continues without its head" in text(page)
+        assert "continues without its first task" in text(page)
         assert visitor.post(action, **fields).status == 409
     assert app.store.partitions("orders", stopped=True) == []
 

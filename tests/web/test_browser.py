@@ -105,6 +105,25 @@ def test_bulk_retry_works_with_keyboard_only(browser: Browser, shop: tuple[App, 
     assert app.queue("mail").stats().dead == 0
 
 
+def test_search_and_retry_work_with_keyboard_only(browser: Browser, shop: tuple[App, str]) -> None:
+    app, address = shop
+    handle = app.ref("shop.send", queue="letters").enqueue("customer-42@example.com")
+    end(app, "letters", Dead("failed", "mailbox is full"), 1)
+    with signed_in(browser, address, viewport={"width": 390, "height": 800}) as page:
+        page.keyboard.press("/")
+        page.keyboard.type("customer-42")
+        page.keyboard.press("Enter")
+        page.wait_for_url("**/tasks?q=customer-42")
+        assert "mailbox is full" in page.inner_text("tbody")
+        tab_to(page, "Cancel…")
+        page.keyboard.press("Tab")
+        page.keyboard.press("Space")  # select all
+        tab_to(page, "Retry")
+        page.keyboard.press("Enter")
+        page.wait_for_url("**done=retry_selected**")
+    assert handle.state() == "QUEUED"
+
+
 def test_focus_and_selection_survive_a_refresh(browser: Browser, shop: tuple[App, str]) -> None:
     """While a page renews itself, what has the focus keeps it, and details that were opened stay open."""
     app, address = shop
@@ -163,7 +182,15 @@ def test_pages_pass_accessibility_checks(browser: Browser, shop: tuple[App, str]
     flow = app.start(step(step(step())))
     size = {"width": width, "height": 900}
     with signed_in(browser, address, viewport=size, color_scheme=scheme, bypass_csp=True) as page:
-        for link in (*PAGES, f"/tasks/{task.id}", "/schedules", "/workflows", "/search?q=x", f"/workflows/{flow.id}"):
+        for link in (
+            *PAGES,
+            f"/tasks/{task.id}",
+            "/schedules",
+            "/workflows",
+            "/tasks?queue=mail",
+            "/handlers",
+            f"/workflows/{flow.id}",
+        ):
             page.goto(link)
             found = Axe().run(page)
             assert found.violations_count == 0, f"{link}: {found.generate_report()}"

@@ -24,7 +24,7 @@ from taskmq.web.pages.task import NARROWEST, WIDTH, stretches
 from taskmq.web.pages.workflows import COUNTED
 from taskmq.web.rendering import HERE
 from taskmq.web.snapshot import Shared, Snapshot
-from tests.web.shop import EVIL, Visitor, end, fill, links, make_app, opened, text, worker
+from tests.web.shop import Visitor, end, fill, links, make_app, opened, text, worker
 
 
 @pytest.fixture
@@ -268,8 +268,9 @@ def test_search_finds_queues_and_tasks(app: App) -> None:
     with opened(app) as visitor:
         task = next(iter(app.tasks(queue="mail")))
         assert visitor.get(f"/search?q={task.id.upper()}").headers["location"] == f"/tasks/{task.id}"
-        assert visitor.get("/search?q=impo").headers["location"] == "/queues/imports"
-        assert "No results for " + EVIL[:10] in text(visitor.get(f"/search?q={EVIL[:10]}"))
+        assert visitor.get("/search?q=imports").headers["location"] == "/queues/imports"
+        assert "/queues/imports" in links(visitor.follow(visitor.get("/search?q=impo")))
+        assert "No task matches" in text(visitor.follow(visitor.get("/search?q=unknown")))
 
 
 @pytest.mark.parametrize("name", ["a/../b", "..", ".a//b/", "x/settings", "{a}:b"])
@@ -277,7 +278,7 @@ def test_each_queue_has_a_page(app: App, name: str) -> None:
     """Whatever a queue is called, its link leads to it, also after a browser has resolved the path."""
     app.ref("shop.send", queue=name).enqueue()
     with opened(app) as visitor:
-        for page in (visitor.get("/"), visitor.get(f"/search?q={name[:-1] or name}")):
+        for page in (visitor.get("/"), visitor.get(f"/tasks?q={name[:-1] or name}")):
             found = [*links(page), page.headers.get("location", "")]
             pages = [visitor.get(urljoin("http://dash.example/", link)) for link in found if "/queues/" in link]
             assert any(f"<h1>{name}</h1>" in page.body.decode() for page in pages)
@@ -342,7 +343,7 @@ def test_a_finding_leads_to_its_queue(app: App) -> None:
     with opened(app) as visitor:
         found = re.findall(r'class="do" href="([^"]+)">([^<]+)', visitor.get("/").body.decode())
         places = {label: link for link, label in found}
-        assert "Dead head" in text(visitor.get(places["See the heads"]))
+        assert "Blocked by a failed task" in text(visitor.get(places["Show blocked partitions"]))
     assert places["See the queue"] == "/queues/imports"
 
 
@@ -375,16 +376,16 @@ def test_the_badge_counts_stopped_partitions(app: App) -> None:
     """The navigation shows the number of partitions with a dead head until they are released."""
     (held,) = app.store.partitions("orders", stopped=True)
     with opened(app) as visitor:
-        assert "Partitions 1 Failures" in text(visitor.get("/workers"))
+        assert "Partitions 1 Schedules" in text(visitor.get("/workers"))
         visitor.post("/do/release_head", queue="orders", code=held.code)
-        assert "Partitions Failures" in text(visitor.get("/workers"))
+        assert "Partitions Schedules" in text(visitor.get("/workers"))
 
 
 @pytest.mark.parametrize(
     ("queue", "state", "said"),
     [
         ("imports", "QUEUED", "How to unblock it Resuming queue imports"),
-        ("orders", "QUEUED", "How to unblock it Retrying or skipping the dead head"),
+        ("orders", "QUEUED", "How to unblock it Retrying or skipping the failed task"),
         ("mail", "QUEUED", "How to unblock it A worker for mail alone"),
         ("mail", "FAILED", "2 other tasks failed the same way since"),
         ("orders", "FAILED", "Other failures in orders"),

@@ -245,11 +245,11 @@ def dead_letters(facts: Facts) -> Iterator[Finding]:
 
 
 def settings(facts: Facts) -> Iterator[Finding]:
-    """Report queues whose stored settings differ from the app's."""
+    """Report queues whose stored settings differ from the app's. Pausing or resuming a queue does not count."""
     stored = {queue.name: queue.config for queue in facts.queues}
     for name, wanted in facts.config.queues.items():
         known = stored.get(name)
-        for field in config_drift(wanted, known, known.paused) if known is not None else ():
+        for field in config_drift(wanted, known, wanted.paused) if known is not None else ():
             there, here = getattr(known, field), getattr(wanted, field)
             yield _warning(
                 "settings",

@@ -34,6 +34,8 @@ _LIST_TASKS = p.table(
     p.text("resource_key", 255),
     p.integer("priority", 0, 9),
     p.matching("schedule_id", p.ID, "an id of 32 hex digits"),
+    p.text("tag", 512),
+    p.text("search", 512),
     p.time("created_from"),
     p.time("created_to"),
     *_PAGE,

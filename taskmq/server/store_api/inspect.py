@@ -66,6 +66,9 @@ async def find(call: Call) -> Reply:
         after=_position(call, wanted.after),
         limit=wanted.limit,
         look=wanted.look,
+        text=call.access.stored_text(wanted.text),
+        created_from=wanted.created_from,
+        created_to=wanted.created_to,
     )
 
     def work() -> Reply:

@@ -337,7 +337,9 @@ def _find(body: store_api.Search, _: int) -> None:
     _count("find.states", wanted.states, 0, 2 * len(TaskState))
     _optional("find.queue", _name, wanted.queue)
     _optional("find.after", _cursor, wanted.after)
-    for name in ("handler", "partition", "tag"):
+    for name in ("created_from", "created_to"):
+        _integer(f"find.{name}", getattr(wanted, name), 0, 2**62)
+    for name in ("handler", "partition", "tag", "text"):
         _optional(f"find.{name}", _filter, getattr(wanted, name))
 
 

@@ -86,15 +86,17 @@ class RedisListings(RedisInspect):
         self, entries: Iterator[Entry[Any]], fits: Callable[[Record], bool], params: Line | Find, now: int
     ) -> Found:
         """Scan a bounded number of entries and return a page of those that satisfy ``fits``."""
+        text = params.text.encode() if isinstance(params, Find) and params.text is not None else None
 
         def meant(seen: tuple[str, str, Record | None]) -> bool:
-            return seen[2] is not None and fits(seen[2])
+            return seen[2] is not None and (text is None or seen[2].may_contain(seen[1], text)) and fits(seen[2])
 
         shows_all = isinstance(params, Line) and params.handler is None and params.partition is None
+        whole = shows_all or text is not None
         some = islice(entries, params.look and params.look + 1)
-        found, after = page(self._seen_at(some, params.handler, None if shows_all else HEADER_BYTES), meant, params)
+        found, after = page(self._seen_at(some, params.handler, None if whole else HEADER_BYTES), meant, params)
         shown = [record for _, _, record in found]
-        if not shows_all:
+        if not whole:
             shown = self._stored([(queue, task_id) for queue, task_id, _ in found])
         brief = isinstance(params, Line) and params.brief
         infos = self._infos([task_id for _, task_id, _ in found], shown, now, brief=brief)

@@ -264,9 +264,10 @@ def _string_fields(texts: bytes) -> Mapping[bytes, str]:
 class Record:
     """A parsed task record."""
 
-    __slots__ = ("body", "cold", "head", "outcome", "progress", "texts", "worker")
+    __slots__ = ("_stored", "body", "cold", "head", "outcome", "progress", "texts", "worker")
 
     def __init__(self, record: bytes) -> None:
+        self._stored = record
         head, cold, texts, self.progress, self.outcome, self.body = record.split(b"\n", 5)
         *self.head, self.worker = head.decode().split(",", 6)
         self.cold = _number_fields(cold)
@@ -309,6 +310,11 @@ class Record:
         if letter == RUNNING:
             return TaskState.RUNNING
         return state_in_wait(self.available_at(), self.cold.get(b"r"), now)
+
+    def may_contain(self, task_id: str, text: bytes) -> bool:
+        """Return False if the task cannot match ``Find.text``. The errors of earlier attempts are in another key."""
+        may_have_failed = self.head[1] not in ("0", "1") or (self.head[1] == "1" and self.state != "S")
+        return may_have_failed or text in self._stored.lower() or text in task_id.encode()
 
     def message(self, task_id: str, held: bytes | None, now: int) -> Message:
         """Return the message that recreates this task in another store. ``held`` is its idempotency key's value."""

@@ -105,4 +105,6 @@ def _fits(params: Find, now: int, record: Record) -> bool:
         and (params.handler is None or texts[b"h"] == params.handler)
         and (params.partition is None or texts.get(b"p", "") == params.partition)
         and (params.tag is None or params.tag in msgspec.json.decode(texts.get(b"g", "[]")))
+        and (params.created_from is None or record.cold[b"c"] >= params.created_from)
+        and (params.created_to is None or record.cold[b"c"] < params.created_to)
     )

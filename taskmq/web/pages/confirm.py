@@ -22,7 +22,14 @@ def confirm(context: PageContext, action: str) -> Page:
     """Ask for confirmation before cancelling or deleting a task, skipping a head, or deleting a queue."""
     asked = context.asked("queue", "code", "task", "back")
     if action in ("cancel_task", "delete_task"):
-        question, here = _task(context, action, asked.get("task", "")), "/"
+        question, here = _task(context, action, asked.get("task", "")), "/tasks"
+    elif action == "cancel_workflow":
+        happens = (
+            "Steps that have not started are cancelled.",
+            "Running steps are asked to stop but may finish first.",
+        )
+        title = f"Cancel workflow {short_id(find(context, asked.get('task', '')).id)}"
+        question, here = Question(title, "Cancel workflow", happens), "/workflows"
     elif action == "skip_head":
         question, asked["task"] = _head(context, asked.get("queue", ""), asked.get("code", ""))
         here = "/partitions"
@@ -30,14 +37,19 @@ def confirm(context: PageContext, action: str) -> Page:
         question, here = _queue(context, asked.get("queue", "")), "/"
     else:
         raise Refused(404, f"there is no action {action}")
-    back = asked.pop("back", "/")
-    words = {
-        "question": question,
-        "action": action,
-        "to": back,
-        "leave": return_url(context.request, back),
-        "on": asked,
-    }
+    return _page(context, question, action, asked.pop("back", "/"), asked, here)
+
+
+def confirm_cancellation(context: PageContext, task_ids: list[str], back: str) -> Page:
+    """Ask for confirmation before cancelling the selected tasks."""
+    happens = ("Waiting tasks will not start.", "Running tasks are asked to stop. Finished ones are not changed.")
+    question = Question(f"Cancel {count(len(task_ids), 'task')}", "Cancel tasks", happens)
+    fields = {"do": "cancel", "confirmed": "yes", **{f"task_{task_id}": "on" for task_id in task_ids}}
+    return _page(context, question, "selected", back, fields, "/tasks")
+
+
+def _page(context: PageContext, question: Question, action: str, back: str, on: dict[str, str], here: str) -> Page:
+    words = {"question": question, "action": action, "to": back, "leave": return_url(context.request, back), "on": on}
     return Page("confirm.html", question.title, words, here)
 
 

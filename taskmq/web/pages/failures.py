@@ -12,7 +12,6 @@ from taskmq.web.context import Page, PageContext, number_of
 from taskmq.web.failures import Group
 from taskmq.web.formatting import DAY, HOUR, MINUTE, clock, count, number, span
 from taskmq.web.http import Refused
-from taskmq.web.redaction import as_call
 from taskmq.web.selection import BATCH, LATEST, Selection
 
 SINCE = {"an hour ago": HOUR, "a day ago": DAY}
@@ -70,7 +69,7 @@ def preview(context: PageContext, what: str) -> Page:
         "tasks": tasks,
         "told": told,
         "examples": examples,
-        "arguments": {task.id: as_call(context.args(task), task.kwargs, context.hide) for task in examples},
+        "arguments": {task.id: context.arguments(task) for task in examples},
         "pace": PACE,
         "first": FIRST,
         "ids": action.batch(context.store, selection, None, FIRST).ids if what == "retry" and tasks > FIRST else [],

@@ -33,7 +33,7 @@ def remedies(context: PageContext, task: TaskInfo, rules: Sequence[Reason]) -> l
         "max_running": Remedy(f"A higher max_running for {task.queue}", queue),
         "start_rate": Remedy(f"A higher rate for {task.queue}", queue),
         "partition_paused": Remedy("Resuming its partition", partition),
-        "partition_held": Remedy("Retrying or skipping the dead head of its partition", partition),
+        "partition_held": Remedy("Retrying or skipping the failed task that blocks its partition", partition),
         "no_worker": Remedy(f"A worker for {task.queue}", command=start),
         "handler_unknown": Remedy(f"A worker whose app defines {task.handler}", command=start),
         "arguments": Remedy(f"A worker whose version of {task.handler} accepts these arguments"),

@@ -20,7 +20,7 @@ LONG = 10 * MINUTE
 QUARTER = 15 * MINUTE
 WHERE = {
     "dead-letters": ("See the groups", "/failures"),
-    "partitions": ("See the heads", "/partitions"),
+    "partitions": ("Show blocked partitions", "/partitions"),
     "schedules": ("See schedules", "/schedules"),
     "workflows": ("See workflows", "/workflows"),
     **dict.fromkeys(("workers", "handlers", "misfits", "versions", "heartbeat", "waits"), ("See workers", "/workers")),

@@ -21,7 +21,7 @@ class State(NamedTuple):
 
 def _state(one: PartitionInfo, context: PageContext) -> State:
     if one.held_by is not None:
-        return State("Dead head", "bad")
+        return State("Blocked by a failed task", "bad")
     if one.paused:
         return State("Paused", "warn")
     if one.blocked_until is None:

@@ -7,11 +7,11 @@ from collections.abc import Mapping
 from typing import Any
 
 from taskmq._config.queue_settings import SETTINGS, Setting
-from taskmq._diagnostics.explain import standing
+from taskmq._diagnostics.explain import standing, why
 from taskmq.errors import ConfigError, TransportError
 from taskmq.queue import QueueConfig, Rate
 from taskmq.state import TaskState
-from taskmq.transport.base import WAITS, Found, Line, QueueStats
+from taskmq.transport.base import WAITS, Find, Found, Line, QueueStats
 from taskmq.web.context import Page, PageContext, queue_in
 from taskmq.web.formatting import MINUTE, number, sentence, span
 from taskmq.web.history import HOURS, WEEK, Point
@@ -44,18 +44,25 @@ def queue(look: PageContext, part: str) -> Page:
     line = Line(
         queue=name, state=TABS[state], handler=asked.get("handler"), after=asked.get("after"), limit=PAGE, brief=True
     )
-    found, missing = Found(tasks=[]), None
+    found, missing, blocked = Found(tasks=[]), None, False
     try:
         found = look.store.line(line)
+        if state == "ready" and stats.ready and not found.tasks and not stats.oldest and line.after is None:
+            found, blocked = _blocked(look, line), True
     except (ConfigError, TransportError) as error:
         missing = str(error)
+    reason = standing(stats, look.snapshot.workers)
+    if blocked and found.tasks and not stats.config.paused:
+        with look.part("what blocks it"):
+            reason = f"no ready task can start. For example, {why(look.store, found.tasks[0])}"
     rate = look.history.rates().get(name)
     return Page(
         "queue.html",
         name,
         {
             "queue": stats,
-            "why": sentence(standing(stats, look.snapshot.workers).removeprefix(f"its queue {name} ")),
+            "why": sentence(reason.removeprefix(f"its queue {name} ")),
+            "blocked": blocked,
             "settings": _summary(stats.config),
             "forecast": _forecast(stats, rate),
             "workers": look.snapshot.serving(name),
@@ -72,6 +79,12 @@ def queue(look: PageContext, part: str) -> Page:
             "columns": COLUMNS,
         },
     )
+
+
+def _blocked(look: PageContext, line: Line) -> Found:
+    """Return some ready tasks of a queue in which limits or partitions keep all of them from starting."""
+    find = Find(queue=line.queue, states=[TaskState.QUEUED], handler=line.handler, limit=PAGE, look=line.look)
+    return Found(tasks=sorted(look.store.find(find).tasks, key=lambda task: task.seq))
 
 
 def _summary(config: QueueConfig) -> list[tuple[str, str]]:

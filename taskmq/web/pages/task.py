@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from taskmq._diagnostics.explain import reasons
 from taskmq._utils.ids import is_step, workflow_of
+from taskmq._utils.redaction import as_json
 from taskmq._utils.validation import check_id
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
 from taskmq.web.context import Page, PageContext
@@ -15,7 +16,6 @@ from taskmq.web.failures import Group, kind_of
 from taskmq.web.formatting import clock, count, sentence
 from taskmq.web.http import Refused, Response
 from taskmq.web.pages.hints import remedies
-from taskmq.web.redaction import as_call, as_json
 
 NARROWEST = 4.0
 """Minimum width of an attempt on the timeline."""
@@ -55,13 +55,13 @@ def task(context: PageContext, task_id: str) -> Page:
             "stretches": parts,
             "kinds": {part.kind for part in parts},
             "end": found.finished_at or context.now,
-            "arguments": as_call(context.args(found), found.kwargs, context.hide, "\n"),
+            "arguments": context.arguments(found, "\n"),
             "result": None if found.result is None else as_json(found.result, context.hide),
             "workflow": _workflow(found),
             "trace": trace[1] if len(trace) == 4 else None,
             "trace_url": context.trace_url,
         },
-        "/failures" if found.state is TaskState.FAILED else "/",
+        "/tasks",
     )
 
 

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from itertools import islice
 from typing import NamedTuple
 
 from taskmq._diagnostics.explain import why
-from taskmq._workflows.runtime import ROOT, root_of, tasks_of, workflows_in
+from taskmq._search import scan
+from taskmq._utils.ids import number_of
+from taskmq._workflows.runtime import ROOT, names_of, root_of, tasks_of, workflows_in
+from taskmq.control import workflow_query
 from taskmq.errors import ConfigError, TaskNotFound
 from taskmq.policy.workflow import Stage
 from taskmq.state import TaskState
-from taskmq.transport.base import Line
+from taskmq.transport.base import Line, Workflows
 from taskmq.web.context import Page, PageContext
 from taskmq.web.http import Refused
 from taskmq.web.pages.task import find
@@ -19,6 +23,9 @@ from taskmq.web.pages.task import find
 SHOWN = 50
 MAX_LISTINGS = 40
 """Maximum number of listings per page: one per queue with unfinished workflows, and one per queue with failures."""
+SCAN_SECONDS = 0.1
+MAX_FAILED, MAX_SEARCHED = 1000, 20_000
+"""Maximum number of failed steps that are listed, and of steps that are read to find them."""
 MAX_STAGES = 60
 """Maximum number of stages that are drawn, because a larger graph is unreadable."""
 COUNTED = 1000
@@ -59,9 +66,20 @@ def workflows(context: PageContext) -> Page:
         context.store.line(Line(queue=queue, state=state, handler=ROOT, limit=SHOWN, look=COUNTED, brief=True))
         for queue, state in places[:MAX_LISTINGS]
     ]
-    roots = sorted((task for page in found for task in page.tasks), key=lambda task: task.created_at, reverse=True)
-    more = len(places) > MAX_LISTINGS or len(roots) > SHOWN or any(page.cursor is not None for page in found)
-    return Page("workflows.html", "Workflows", {"roots": roots[:SHOWN], "more": more}, "/workflows")
+    tasks = {task.id: task for page in found for task in page.tasks}
+    more = len(places) > MAX_LISTINGS or any(page.cursor is not None for page in found)
+    if isinstance(context.store, Workflows) and context.store.capabilities.waiting:
+        query = workflow_query(context.store, (TaskState.WAITING, TaskState.FAILED))
+        returned = scan(context.store, query._find, query._selects, SCAN_SECONDS)  # no index has these
+        tasks |= {task.id: task for task in returned.tasks}
+        more |= returned.cursor is not None
+    roots = sorted(tasks.values(), key=lambda task: task.created_at, reverse=True)
+    words = {
+        "roots": roots[:SHOWN],
+        "names": names_of(context.store, roots[:SHOWN]),
+        "more": more or len(roots) > SHOWN,
+    }
+    return Page("workflows.html", "Workflows", words, "/workflows")
 
 
 def workflow(context: PageContext, task_id: str) -> Page:
@@ -73,10 +91,15 @@ def workflow(context: PageContext, task_id: str) -> Page:
             raise Refused(404, "this task is not part of a workflow")
         stages = workflows_in(context.store).stages(root.returned.workflow)[1:]
         boxes = [_box(context, root.returned.workflow, stage) for stage in stages[:MAX_STAGES]]
+        last = max((stage.last for stage in stages), default=0)
+        steps = tasks_of(context.store, root.returned.workflow, range(1, min(last, MAX_SEARCHED) + 1))
+        failed = list(islice((step for step in steps if step.state is TaskState.FAILED), MAX_FAILED + 1))
     except (TaskNotFound, ConfigError) as error:
         raise Refused(404, str(error)) from None
-    words = {"root": root, "graph": arranged(boxes), "more": max(0, len(stages) - MAX_STAGES)}
-    return Page("workflow.html", f"Workflow {root.key or root.id}", words, "/workflows")
+    words: dict[str, object] = {"root": root, "graph": arranged(boxes), "more": max(0, len(stages) - MAX_STAGES)}
+    words |= {"failed": failed[:MAX_FAILED], "more_failed": len(failed) > MAX_FAILED or last > MAX_SEARCHED}
+    words |= {"arguments": {step.id: context.arguments(step) for step in failed}, "number_of": number_of}
+    return Page("workflow.html", f"Workflow {names_of(context.store, [root])[root.id]}", words, "/workflows")
 
 
 def _box(context: PageContext, workflow: str, stage: Stage) -> Box:

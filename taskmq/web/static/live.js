@@ -103,6 +103,11 @@ function ready() {
     hold.textContent = held ? "Resume updates" : "Pause updates";
     hold.onclick = () => { held = !held; ready(); refresh(); };
   }
+  const all = document.getElementById("all");
+  if (all) {
+    all.hidden = false;
+    all.onchange = () => { for (const box of all.form.querySelectorAll("input[name^=task_]")) box.checked = all.checked; };
+  }
   const form = document.querySelector("form[data-again]");
   if (form) setTimeout(() => { if (!leaving && form.isConnected) again(form); }, Number(form.dataset.again));
   for (const choice of document.querySelectorAll("input[type=radio][name=n]")) {

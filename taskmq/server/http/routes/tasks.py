@@ -12,6 +12,7 @@ from typing import Any
 from msgspec import UNSET
 
 from taskmq._protocol.times import parse_time
+from taskmq._search import Matcher
 from taskmq._utils.ids import is_step
 from taskmq._workflows.runtime import cancel_steps
 from taskmq.outcome import storable
@@ -98,8 +99,11 @@ async def list_tasks(call: Call) -> Reply:
     after = call.after(filters)
     queues = await _queues(call)
     store = node.store_of(call.identity)
-    tag = None
+    tag = query["tag"]
+    matcher = None if query["search"] is None else Matcher(query["search"])
     if query["schedule_id"] is not None:
+        if tag is not None:
+            raise invalid("give only one of tag and schedule_id", "query.tag")
         name = await call.on_thread(node.schedules.name, environment, query["schedule_id"])
         tag = None if name is None else f"schedule:{name}"
     if queues == [] or (query["schedule_id"] is not None and tag is None):
@@ -118,22 +122,24 @@ async def list_tasks(call: Call) -> Reply:
         after=after,
         limit=query["limit"],
         look=SCAN_LIMIT,
+        text=None if matcher is None else call.access.stored_text(matcher.stored_text),
     )
 
     def work() -> Reply:
-        found = _page(store, search)
+        found = _page(store, search, lambda task: matcher is None or matcher(call.access.redacted(task)))
         return call.page(call.task_objects(_of_states(found.tasks, query), full=False), found.cursor, filters)
 
     return await call.on_thread(work)
 
 
-def _page(store: ServingStore, search: Search) -> Found:
+def _page(store: ServingStore, search: Search, selects: Callable[[TaskInfo], bool]) -> Found:
     """Return a page, which may be short. It is empty only at the end, or if nothing was found before the timeout."""
     until = time.monotonic() + SCAN_TIMEOUT
     while True:
         found = store.search(search)
-        if found.tasks or found.cursor is None or time.monotonic() > until:
-            return found
+        tasks = list(filter(selects, found.tasks))
+        if tasks or found.cursor is None or time.monotonic() > until:
+            return Found(tasks=tasks, cursor=found.cursor)
         search = replace(search, after=found.cursor)
 
 

@@ -18,6 +18,7 @@ DIALECT = Dialect(
     lock=" FOR UPDATE",
     skip=" FOR UPDATE SKIP LOCKED",
     has_tag="JSON_CONTAINS(t.tags, JSON_QUOTE(%(tag)s))",
+    has_text="LOCATE(LOWER(:text), LOWER(CONVERT({} USING utf8mb4)) COLLATE utf8mb4_bin)>0",
     least="least",
     given=lambda name: f"JSON_TABLE(:{name}, '$[*]' COLUMNS(n BIGINT PATH '$')) g",
     pack_given=lambda values: f"[{','.join(map(str, values))}]",

@@ -39,6 +39,7 @@ DIALECT = Dialect(
     lock=" FOR UPDATE",
     skip=" FOR UPDATE SKIP LOCKED",
     has_tag="t.tags::jsonb @> to_jsonb(%(tag)s::text)",
+    has_text='strpos(lower({} COLLATE "C"), :text)>0',
     least="least",
     given=lambda name: f"unnest(:{name}::bigint[]) g(n)",
     pack_given=integers,

@@ -31,6 +31,7 @@ DIALECT = Dialect(
     lock="",
     skip="",
     has_tag="EXISTS (SELECT 1 FROM json_each(t.tags) WHERE value=:tag)",
+    has_text="instr(lower({}), :text)>0",
     least="min",
     given=lambda name: f"(SELECT value AS n FROM json_each(:{name})) g",
     pack_given=as_json_list,

@@ -35,6 +35,7 @@ class Dialect:
     * ``same``: the NULL-safe equality operator.
     * ``lock`` and ``skip``: SELECT suffixes that lock all rows, or only the rows that are not already locked.
     * ``has_tag``: the condition that the JSON array ``t.tags`` contains ``:tag``.
+    * ``has_text``: the condition that the column ``{}`` contains ``:text``, ignoring the case of ASCII letters.
     * ``counts``: the tables whose sum is a handler's task count.
     * ``least``: the function that returns the smallest of its arguments.
     * ``given``: renders a parameter, packed by ``pack_given``, as a table ``g`` with the numeric column ``n``.
@@ -49,6 +50,7 @@ class Dialect:
     lock: str
     skip: str
     has_tag: str
+    has_text: str
     least: str
     given: Callable[[str], str]
     pack_given: Callable[[Iterable[int]], str]

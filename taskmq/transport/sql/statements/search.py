@@ -64,9 +64,15 @@ _SEARCH = {
     "created_from": "t.created_at>=:created_from",
     "created_to": "t.created_at<:created_to",
 }
-"""The SQL condition for each field of Search."""
+"""The SQL condition for each field of Search, some of which Find has too."""
+_TEXTS = ("t.id", "t.handler", "t.code", "t.body", "t.attempt_log", "t.idem_key")
+_TEXTS_OF_HISTORY = (*_TEXTS, "t.error", "t.reason")
+"""The columns in which ``Find.text`` is searched."""
 BY_ID = f" WHERE t.id IN @ids AND {in_namespace('t')}"
-_ASKED = "t.id, t.queue_id, t.state, t.handler, t.code, t.priority, t.created_at, t.available_at, t.limit_key, t.tags"
+_ASKED = (
+    *("t.id", "t.queue_id", "t.state", "t.handler", "t.code", "t.priority", "t.created_at", "t.available_at"),
+    *("t.limit_key", "t.tags"),
+)
 _WITHOUT_JOIN = (
     ("q.namespace=:namespace", in_namespace("t")),
     ("q.name", "(SELECT name FROM taskmq_queues m WHERE m.queue_id=t.queue_id)"),
@@ -78,7 +84,7 @@ def find(query: Query, dialect: Dialect, params: Find, now: int) -> tuple[list[R
     """Return one page of tasks and the cursor of the next page."""
     backwards = not (isinstance(params, Search) and params.oldest_first)
     where, values = _conditions(params, dialect.has_tag)
-    values |= {"now": now, "limit": params.limit + 1, "look": params.look}
+    values |= {"now": now, "limit": params.limit + 1, "look": params.look, "text": params.text}
     id_range = []
     if params.after is not None:
         id_range = ["t.id<:after" if backwards else "t.id>:after"]
@@ -97,12 +103,14 @@ def find(query: Query, dialect: Dialect, params: Find, now: int) -> tuple[list[R
             values["last"] = last
     rows: list[Row] = []
     for part in parts:
-        conditions = " AND ".join(filter(None, [*where, part.states, *([] if params.look else id_range)]))
+        texts = () if params.text is None else part.texts
+        has_text = f"({' OR '.join(map(dialect.has_text.format, texts))})" if texts else ""
+        conditions = " AND ".join(filter(None, [*where, part.states, has_text, *([] if params.look else id_range)]))
         if params.look is None:
             rows += as_rows(query(f"{part.select} WHERE {conditions} {order} :limit", **values))
             continue
         # Select the id range first, without joins. A planner without statistics would otherwise scan a whole queue.
-        scanned = _ids(part, id_range).replace("t.id", part.asked, 1)
+        scanned = _ids(part, id_range).replace("t.id", ", ".join(dict.fromkeys([*part.asked, *texts])), 1)
         for column, same in _WITHOUT_JOIN:
             conditions = conditions.replace(column, same)
         found = query(f"SELECT t.id FROM ({scanned} {order} :look) t WHERE {conditions} {order} :limit", **values)
@@ -119,12 +127,14 @@ class _Part(NamedTuple):
     * ``states``: the condition for the requested states.
     * ``ids``: the FROM and WHERE clauses that find candidate ids.
     * ``asked``: the columns that the conditions use.
+    * ``texts``: the columns in which text is searched.
     """
 
     select: str
     states: str
     ids: str
-    asked: str
+    asked: Sequence[str]
+    texts: Sequence[str]
 
 
 def _parts(params: Find) -> list[_Part]:
@@ -137,14 +147,17 @@ def _parts(params: Find) -> list[_Part]:
                 TASKS,
                 f"({' OR '.join(waiting)})" if waiting else "",
                 "taskmq_tasks t WHERE 1=1",
-                f"{_ASKED}, t.retry_at",
+                (*_ASKED, "t.retry_at"),
+                _TEXTS,
             )
         )
     if ended or not params.states:
         ids = "taskmq_history t WHERE 1=1"
         if ended == [str(FAILED)] and params.queue is not None:
             ids = f"taskmq_history t ALONG ix_taskmq_history_dead WHERE t.state={FAILED} AND t.queue_id={_QUEUE}"
-        parts.append(_Part(HISTORY, f"t.state IN ({', '.join(ended)})" if ended else "", ids, _ASKED))
+        parts.append(
+            _Part(HISTORY, f"t.state IN ({', '.join(ended)})" if ended else "", ids, _ASKED, _TEXTS_OF_HISTORY)
+        )
     return parts
 
 
@@ -163,12 +176,11 @@ def _conditions(params: Find, has_tag: str) -> tuple[list[str], dict[str, Any]]:
     if params.tag is not None:
         conditions.append(has_tag)
         values["tag"] = params.tag
-    if isinstance(params, Search):
-        for name, condition in _SEARCH.items():
-            value = getattr(params, name)
-            if value is not None:
-                conditions.append(condition)
-                values[name] = value
-        if params.limit_key is not None:  # the stored key may be followed by rate terms
-            values |= {"limit_key_marked": params.limit_key + MARK, "limit_key_next": params.limit_key + " "}
+    for name, condition in _SEARCH.items():
+        value = getattr(params, name, None)
+        if value is not None:
+            conditions.append(condition)
+            values[name] = value
+    if "limit_key" in values:  # the stored key may be followed by rate terms
+        values |= {"limit_key_marked": values["limit_key"] + MARK, "limit_key_next": values["limit_key"] + " "}
     return conditions, values

@@ -23,15 +23,30 @@ def redacted(value: Any, hide: Pattern[str]) -> Any:
     return value
 
 
-def redacted_by_position(args: list[Any], function: Callable[..., Any], hide: Pattern[str]) -> list[Any]:
+def redacted_by_position(
+    args: list[Any], function: Callable[..., Any], hide: Pattern[str], mask: str | None = MASK
+) -> list[Any]:
     """Mask secret positional arguments. They are stored without names, so the function's parameter names are used."""
+    names, rest = _positional_names(function)
+    return [
+        mask if hide.search(name) else value for name, value in zip([*names, *[rest] * len(args)], args, strict=False)
+    ]
+
+
+def by_name(args: list[Any], kwargs: dict[str, Any], function: Callable[..., Any]) -> tuple[list[Any], dict[str, Any]]:
+    """Return a call with its positional arguments turned into keyword arguments, if each of them has a name."""
+    named = dict(zip(_positional_names(function)[0], args, strict=False))
+    return ([], named | kwargs) if len(named) == len(args) and named.keys().isdisjoint(kwargs) else (args, kwargs)
+
+
+def _positional_names(function: Callable[..., Any]) -> tuple[list[str], str]:
+    """Return the names of a function's positional parameters, and the name of its ``*args`` or an empty string."""
     try:
         parameters = inspect.signature(function).parameters.values()
     except (TypeError, ValueError):  # some C callables have no signature
-        return args
+        return [], ""
     names = [one.name for one in parameters if one.kind in (one.POSITIONAL_ONLY, one.POSITIONAL_OR_KEYWORD)]
-    names += [next((one.name for one in parameters if one.kind is one.VAR_POSITIONAL), "")] * len(args)
-    return [MASK if hide.search(name) else value for name, value in zip(names, args, strict=False)]
+    return names, next((one.name for one in parameters if one.kind is one.VAR_POSITIONAL), "")
 
 
 def as_call(args: list[Any], kwargs: dict[str, Any], hide: Pattern[str], between: str = ", ") -> str:
@@ -44,3 +59,11 @@ def as_call(args: list[Any], kwargs: dict[str, Any], hide: Pattern[str], between
 def as_json(value: Any, hide: Pattern[str]) -> str:
     """Format a value as indented JSON, with secrets masked."""
     return msgspec.json.format(msgspec.json.encode(redacted(value, hide)), indent=2).decode()
+
+
+def call_of(task: Any, handler: Any, hide: Pattern[str] = HIDE, between: str = ", ") -> str:
+    """Format a ``TaskInfo``'s arguments with secrets masked. ``handler`` provides their names, and may be None."""
+    args, kwargs = task.args, task.kwargs
+    if handler is not None:
+        args, kwargs = by_name(redacted_by_position(args, handler.function, hide), kwargs, handler.function)
+    return as_call(args, kwargs, hide, between)

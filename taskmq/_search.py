@@ -1,0 +1,148 @@
+"""Search tasks for text, and resolve short task ids.
+
+A store may use ``Find.text`` to skip records whose stored form cannot match, which makes a scan fast. ``Matcher`` then
+decides on the decoded task, so that a search gives the same result on every store and never finds a hidden value.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import re
+import string
+import time
+from collections.abc import Callable, Iterator, Mapping
+from re import Pattern
+from typing import Any, NamedTuple, Protocol
+
+import msgspec
+
+from taskmq._utils.redaction import HIDE, redacted_by_position
+from taskmq._utils.validation import check_id, check_key, short
+from taskmq.errors import InvalidArgument, TaskNotFound
+from taskmq.state import TaskInfo
+from taskmq.transport.base import Find, Inspect
+
+MIN_ID_PART = 6
+"""The number of digits from which text is also compared with task ids. Fewer would match many ids by chance."""
+SCAN_SIZE = 5000
+"""The number of tasks that one store call examines."""
+MAX_CANDIDATES = 10
+_ID_PART = re.compile(rf"…?([0-9a-fA-F]{{{MIN_ID_PART},32}})")
+_DASHED_ID = re.compile(r"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
+_ESCAPED_IN_JSON = re.compile(r'["\\]')
+_ASCII_LOWER = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
+
+
+class HasFunction(Protocol):
+    """The part of a handler that names its positional arguments."""
+
+    @property
+    def function(self) -> Callable[..., Any]: ...
+
+
+class Matcher:
+    """A test for text in a task's id, handler, arguments, errors, tags, partition or key.
+
+    The text is literal, and ASCII letters match in either case. Values whose names match ``hide`` are ignored.
+    ``handlers`` provides the names of positional arguments.
+    """
+
+    def __init__(self, text: str, handlers: Mapping[str, HasFunction] = {}, hide: Pattern[str] = HIDE) -> None:
+        self._text = _folded(check_key("search text", text))
+        self._id = id_part(text)
+        self._handlers = handlers
+        self._hide = hide
+        pieces = self._text.removeprefix("…").split("-") if self._id else _ESCAPED_IN_JSON.split(self._text)
+        self.stored_text = max(pieces, key=len) or None
+        """The value for ``Find.text``: a piece that the stored form of every match contains."""
+
+    def __call__(self, task: TaskInfo) -> bool:
+        """Return whether the task matches."""
+        if self._id is not None and self._id in task.id:
+            return True
+        return any(text is not None and self._text in _folded(text) for text in self._texts(task))
+
+    def _texts(self, task: TaskInfo) -> Iterator[str | None]:
+        yield from (task.handler, task.error, task.reason, task.partition, task.key, task.external_id, *task.tags)
+        yield from (attempt.error for attempt in task.attempts)
+        handler = self._handlers.get(task.handler)
+        args = task.args if handler is None else redacted_by_position(task.args, handler.function, self._hide, None)
+        values: list[Any] = [*args, task.kwargs]
+        while values:
+            value = values.pop()
+            if isinstance(value, dict):
+                yield from value
+                values += (inner for name, inner in value.items() if not self._hide.search(name))
+            elif isinstance(value, list):
+                values += value
+            elif value is not None:
+                yield value if isinstance(value, str) else msgspec.json.encode(value).decode()
+
+
+def _folded(text: str) -> str:
+    return text.lower() if text.isascii() else text.translate(_ASCII_LOWER)
+
+
+def id_part(text: str) -> str | None:
+    """Return the hex digits if the text could be a task id or a part of one, and otherwise None."""
+    if _DASHED_ID.fullmatch(text):
+        return check_id(text)
+    found = _ID_PART.fullmatch(text)
+    return None if found is None else found[1].lower()
+
+
+class Scan(NamedTuple):
+    """The matches of a bounded scan, the cursor that continues it, and a lower bound of the tasks it examined."""
+
+    tasks: list[TaskInfo]
+    cursor: str | None
+    examined: int
+
+
+def scan(store: Inspect, find: Find, selects: Callable[[TaskInfo], bool], seconds: float) -> Scan:
+    """Scan until at least ``find.limit`` tasks are selected, the time has passed, or no task is left."""
+    end, tasks, examined = time.monotonic() + seconds, list[TaskInfo](), 0
+    find = dataclasses.replace(find, look=SCAN_SIZE)
+    while True:
+        found = store.find(find)
+        tasks += filter(selects, found.tasks)
+        examined += SCAN_SIZE if found.cursor is not None and len(found.tasks) < find.limit else len(found.tasks)
+        if found.cursor is None or len(tasks) >= find.limit or time.monotonic() >= end:
+            return Scan(tasks, found.cursor, examined)
+        find = dataclasses.replace(find, after=found.cursor)
+
+
+def full_id(store: Inspect, text: str) -> str:
+    """Return the id of the only task whose id contains these digits. A part of an id requires a scan of all tasks.
+
+    Raises:
+        InvalidArgument: The text is not a part of an id, or several tasks match. The message lists them.
+        TaskNotFound: No task matches.
+
+    """
+    part = check_id_part(text)
+    if len(part) == 32:
+        return part
+    found: dict[str, TaskInfo] = {}
+    find: Find | None = Find(text=part, limit=MAX_CANDIDATES + 1)
+    while find is not None and len(found) <= MAX_CANDIDATES:
+        page = scan(store, find, lambda task: part in task.id, 1.0)
+        found |= {task.id: task for task in page.tasks}
+        find = None if page.cursor is None else dataclasses.replace(find, after=page.cursor)
+    if not found:
+        raise TaskNotFound(f"no task has an id that contains {part}")
+    if len(found) > 1:
+        listed = ", ".join(f"{task.id} ({task.handler})" for task in list(found.values())[:MAX_CANDIDATES])
+        more = " and more" if len(found) > MAX_CANDIDATES else ""
+        raise InvalidArgument(f"the id {part} is ambiguous; use one of {listed}{more}")
+    return next(iter(found))
+
+
+def check_id_part(text: str) -> str:
+    """Return the digits of a task id or of a part of one. Raise InvalidArgument for any other text."""
+    part = id_part(text)
+    if part is None:
+        raise InvalidArgument(
+            f"{short(text)} is not a task id: expected {MIN_ID_PART} to 32 hex digits, as shown by taskmq task list"
+        )
+    return part

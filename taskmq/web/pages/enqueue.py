@@ -1,0 +1,102 @@
+"""The form that enqueues a task. Its fields come from the handler's signature."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+from taskmq._utils.validation import short
+from taskmq.errors import InvalidArgument
+from taskmq.message import Message
+from taskmq.task import BoundTask, Task
+from taskmq.web.context import Page, PageContext
+from taskmq.web.http import Refused
+
+OPTIONS = {"priority": "0 to 9", "delay": "For example 30s, 5m or 2h"}
+_PREFIX = "arg_"
+
+
+class Field(NamedTuple):
+    """An input of the form. The value of a ``secret`` one is never sent back to the browser."""
+
+    name: str
+    label: str
+    help: str
+    secret: bool = False
+
+
+class InvalidFields(Exception):
+    """The error messages for a submitted form, by field name. The empty name is for the form as a whole."""
+
+    def __init__(self, errors: Mapping[str, str]) -> None:
+        super().__init__(errors)
+        self.errors = errors
+
+
+def enqueue(context: PageContext) -> Page:
+    """Show the empty form for a handler."""
+    return enqueue_form(context, handler_named(context, context.asked("handler").get("handler", "")), {}, {})
+
+
+def handler_named(context: PageContext, name: str) -> Task[..., Any]:
+    """Return one of the app's handlers. Raise Refused if there is none with this name."""
+    if name not in context.app.handlers:
+        raise Refused(404, f"this dashboard's app has no handler {short(name)}; start taskmq web with --app")
+    return context.app.handlers[name]
+
+
+def enqueue_form(
+    context: PageContext, task: Task[..., Any], values: Mapping[str, str], errors: Mapping[str, str]
+) -> Page:
+    """Show the form with the user's input and the errors."""
+    fields = [
+        Field(_PREFIX + one.name, one.name, _describe(one, secret := bool(context.hide.search(one.name))), secret)
+        for one in task.signature.named_parameters
+    ]
+    options = [Field(name, name.capitalize(), text) for name, text in OPTIONS.items()]
+    words = {"task": task, "fields": fields, "options": options, "values": values, "errors": errors}
+    return Page("enqueue.html", f"Enqueue {task.name}", words, "/handlers", 400 if errors else 200)
+
+
+def _describe(parameter: inspect.Parameter, secret: bool) -> str:
+    annotation = parameter.annotation
+    kind = "Any value" if annotation is parameter.empty else annotation
+    kind = kind if isinstance(kind, str) else inspect.formatannotation(kind)
+    if parameter.default is parameter.empty:
+        return f"{kind}, required"
+    return f"{kind}, optional" if secret else f"{kind}, default {short(parameter.default)}"
+
+
+def message_from(task: Task[..., Any], form: Mapping[str, str]) -> Message:
+    """Build the message that a submitted form describes. Raise InvalidFields with every error."""
+    errors: dict[str, str] = {}
+    args: list[Any] = []
+    kwargs: dict[str, Any] = {}
+    for parameter in task.signature.named_parameters:
+        name, value = _PREFIX + parameter.name, parameter.default
+        try:
+            if form.get(name):
+                value = task.signature.parse(parameter.name, form[name].replace("\r\n", "\n"))
+            elif value is parameter.empty:
+                errors[name] = "enter a value"
+        except InvalidArgument as error:
+            errors[name] = str(error)
+        if parameter.kind is parameter.POSITIONAL_ONLY:
+            args.append(value)
+        elif form.get(name):
+            kwargs[parameter.name] = value
+    bound: BoundTask[..., Any] = task
+    for name in OPTIONS:
+        text = form.get(name, "").strip()
+        option: Any = {name: int(text) if text.isascii() and text.isdigit() and len(text) < 10 else text}
+        try:
+            bound = bound.using(**option) if text else bound
+        except InvalidArgument as error:
+            errors[name] = str(error)
+    if errors:
+        raise InvalidFields(errors)
+    try:
+        return bound.message(*args, **kwargs)
+    except InvalidArgument as error:
+        raise InvalidFields({"": str(error)}) from None

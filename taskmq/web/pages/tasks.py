@@ -1,0 +1,78 @@
+"""The Tasks page: tasks in any state, with filters and a text search."""
+
+from __future__ import annotations
+
+import dataclasses
+from datetime import datetime
+
+from taskmq._search import scan
+from taskmq._workflows.runtime import ROOT
+from taskmq.control import task_query
+from taskmq.errors import ConfigError
+from taskmq.state import TaskInfo, TaskState
+from taskmq.web.context import Page, PageContext
+from taskmq.web.http import Refused
+
+FILTERS = ("q", "state", "queue", "handler", "tag", "partition", "since", "until")
+PAGE_SIZE = 50
+FIRST_SCAN_SECONDS, NEXT_SCAN_SECONDS = 0.15, 1.0
+"""How long a request keeps scanning for matches. The first page appears quickly, and further ones cover more."""
+MAX_CHOICES = 500
+"""Maximum number of queues and handlers that the form suggests."""
+
+
+def tasks(context: PageContext) -> Page:
+    """List the tasks that match the filters, as far as one bounded scan gets."""
+    asked = context.asked(*FILTERS, "after", "examined")
+    filters = {name: asked[name].strip() for name in FILTERS if asked.get(name, "").strip()}
+    query = task_query(
+        context.store,
+        state=filters.get("state", ()),
+        queue=filters.get("queue"),
+        handler=filters.get("handler"),
+        tag=filters.get("tag"),
+        partition=filters.get("partition"),
+        search=filters.get("q"),
+        since=_time(context, filters, "since"),
+        until=_time(context, filters, "until"),
+        handlers=context.app.handlers,
+        hide=context.hide,
+    )
+    find = dataclasses.replace(query._find, limit=PAGE_SIZE, after=asked.get("after"))
+    found: list[TaskInfo] = []
+    cursor, examined, unavailable = None, 0, None
+    try:
+        found, cursor, examined = scan(
+            context.store, find, query._selects, NEXT_SCAN_SECONDS if find.after else FIRST_SCAN_SECONDS
+        )
+    except ConfigError as error:  # RabbitMQ without a state database
+        unavailable = str(error)
+    text = filters.get("q", "").lower()
+    before = asked.get("examined", "")
+    names = {name for queue in context.snapshot.queues for name in queue.by_handler} | {*context.app.handlers}
+    words = {
+        "filters": filters,
+        "tasks": sorted(found, key=lambda task: (task.created_at, task.id), reverse=True),
+        "arguments": {task.id: context.arguments(task) for task in found},
+        "cursor": cursor,
+        "full": len(found) >= PAGE_SIZE,
+        "first": find.after is None,
+        "examined": examined + (int(before) if before.isascii() and before.isdigit() and len(before) < 16 else 0),
+        "unavailable": unavailable,
+        "states": [(state.capitalize(), state.lower()) for state in TaskState],
+        "queues": [queue.name for queue in context.snapshot.queues[:MAX_CHOICES]],
+        "similar": [queue.name for queue in context.snapshot.queues if text and queue.name.lower().startswith(text)],
+        "handlers": sorted(names - {ROOT})[:MAX_CHOICES],
+    }
+    return Page("tasks.html", "Tasks", words, "/tasks")
+
+
+def _time(context: PageContext, filters: dict[str, str], name: str) -> datetime | None:
+    """Parse the value of a ``datetime-local`` field in the page's time zone."""
+    if name not in filters:
+        return None
+    try:
+        given = datetime.fromisoformat(filters[name])
+    except ValueError:
+        raise Refused(400, f"{name} is not a time such as 2026-03-04T09:30") from None
+    return given if given.tzinfo else given.replace(tzinfo=context.zone)
