@@ -81,7 +81,7 @@ def message_from(task: Task[..., Any], form: Mapping[str, str]) -> Message:
             elif value is parameter.empty:
                 errors[name] = "enter a value"
         except InvalidArgument as error:
-            errors[name] = str(error)
+            errors[name] = str(error).rpartition(f" of {task.name}: ")[2]  # the label names the argument
         if parameter.kind is parameter.POSITIONAL_ONLY:
             args.append(value)
         elif form.get(name):
