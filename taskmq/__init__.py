@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from taskmq._handlers.control_flow import Dead, Defer, RetryLater
     from taskmq._workflows.builder import ended, failed, optional
     from taskmq.app import App
+    from taskmq.debounce import Debounce
     from taskmq.errors import (
         ConfigError,
         IdempotencyConflict,
@@ -66,6 +67,7 @@ __all__ = [
     "ConfigError",
     "Context",
     "Dead",
+    "Debounce",
     "Defer",
     "Handle",
     "IdempotencyConflict",
@@ -110,6 +112,7 @@ _MODULES = (
     "errors",
     "policy.retry",
     "queue",
+    "debounce",
     "_handlers.control_flow",
     "state",
     "_workflows.builder",

@@ -28,6 +28,7 @@ from taskmq._utils.urls import sqlite_file
 from taskmq._utils.validation import as_text, check_code, check_id, check_key, check_name, short
 from taskmq._workflows.builder import Plan, decoder
 from taskmq.control import DeadLetters, PartitionControl, QueueControl, TaskQuery, task_query
+from taskmq.debounce import for_store
 from taskmq.errors import ConfigError, InvalidArgument, TransportError
 from taskmq.handle import Handle, find_task, typed_by
 from taskmq.logs import sanitize_own_records
@@ -35,7 +36,7 @@ from taskmq.message import Message
 from taskmq.options import PublishOptions, refuse_unknown
 from taskmq.state import TaskInfo, TaskState
 from taskmq.task import DEFAULT_QUEUE, AsyncTask, P, R, Ref, Task, TaskOptions, gives_coroutine, ref
-from taskmq.transport import aborted, batching, external_ids, idempotency
+from taskmq.transport import aborted, batching, debouncing, external_ids, idempotency
 from taskmq.transport.base import Finding, Publish, Receipt, Store, Transactional, WorkerInfo
 from taskmq.transport.reconnect import RESTART_TIMEOUT, retry_while_unreachable
 from taskmq.transport.registry import open_store
@@ -466,9 +467,15 @@ class App:
 
         """
         batch = list(messages)
+        until_started = False
         for message in batch:
             if not isinstance(message, Message):
                 raise InvalidArgument(f"{short(message)} is not a message: pass the result of task.message(…)")
+            if message.debounce is not None or message.key_until == "started":
+                until_started = True
+        if until_started:
+            batch = [for_store(message) for message in batch]
+            debouncing.require_support(self._patient_store, batch, in_transaction=connection is not None)
         if self.hooks.aborted:
             batch = [aborted.tagged(message) for message in batch]
         if self.hooks.before_enqueue:

@@ -47,6 +47,14 @@ HERE = Origin(created_at=0)
 """The origin of a task that was not moved. Its creation time is the time at which this store accepts it."""
 
 
+class Debouncing(msgspec.Struct, frozen=True):
+    """A validated ``Debounce``. Durations are microseconds."""
+
+    key: str
+    wait: int
+    max_wait: int
+
+
 class Message(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     """A task that is ready to be enqueued. Create one with ``task.message(...)``.
 
@@ -78,6 +86,8 @@ class Message(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=
     same: tuple[str, ...] = ()
     """Further digests that count as the same content. See transport/idempotency.py."""
     origin: Origin | None = None
+    debounce: Debouncing | None = None
+    """The app derives the key, delay and partition from this before a store sees the message (debounce.py)."""
 
     def digests(self) -> tuple[str, ...]:
         """Return the digest to store with the key, followed by other digests that count as the same content.

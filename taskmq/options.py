@@ -22,6 +22,7 @@ from taskmq._utils.validation import (
     has_control,
     short,
 )
+from taskmq.debounce import Debounce, check_debounce
 from taskmq.errors import InvalidArgument, PayloadTooLarge
 from taskmq.policy.retry import Retry
 from taskmq.queue import Limit, Partition
@@ -54,8 +55,9 @@ class PublishOptions(TypedDict, total=False):
     * ``key``: An idempotency key of 1 to 512 bytes. Enqueueing the same content with the same key again returns the
       original task. Headers, tags and the timeouts do not count as content.
     * ``key_ttl``: Release the key this long after the task was enqueued, at most 365 days.
-    * ``key_until``: ``"finished"`` releases the key when the task finishes. The default, ``"retention"``, keeps it
-      until the task's record is deleted.
+    * ``key_until``: ``"started"`` releases the key when a worker claims the task, and ``"finished"`` when the task
+      finishes. The default, ``"retention"``, keeps it until the task's record is deleted.
+    * ``debounce``: A ``Debounce``. Calls with the same debounce key collapse into one task with the latest arguments.
     * ``expires``: The task becomes EXPIRED if it has not started by then.
     * ``deadline``: The task becomes EXPIRED if it has not finished by then.
     * ``timeout``: The time limit for one attempt, at most 7 days.
@@ -83,7 +85,8 @@ class PublishOptions(TypedDict, total=False):
     ordered_by: Key | None
     key: Key | None
     key_ttl: Duration | None
-    key_until: Literal["retention", "finished"]
+    key_until: Literal["retention", "finished", "started"]
+    debounce: Debounce | None
     expires: Duration | datetime | None
     deadline: Duration | datetime | None
     timeout: Duration | None
@@ -122,6 +125,8 @@ class TaskOptions(TypedDict, total=False):
     * ``key``: An idempotency key, or a function that computes one from the arguments. It does not apply to workflow
       steps and schedule ticks, each of which always creates a task.
     * ``key_ttl``, ``key_until``: When the key is released. See ``PublishOptions``.
+    * ``debounce``: A ``Debounce``, or a function that computes one from the arguments, such as
+      ``lambda user: Debounce(user, wait="5s")``. Like ``key``, it does not apply to workflow steps and schedule ticks.
     * ``pool``: The worker pool that the handler needs: ``"threads"``, ``"solo"``, ``"asyncio"`` or ``"processes"``. A
       worker with a different pool logs a warning when it starts.
     """
@@ -141,7 +146,8 @@ class TaskOptions(TypedDict, total=False):
     ordered_by: Key | Callable[..., Key | None]
     key: Key | Callable[..., Key | None]
     key_ttl: Duration
-    key_until: Literal["retention", "finished"]
+    key_until: Literal["retention", "finished", "started"]
+    debounce: Debounce | Callable[..., Debounce | None]
     pool: Pool
 
 
@@ -206,7 +212,7 @@ def refuse_unknown(
 
 
 def _reject_conflicts(given: Mapping[str, Any], keyed: bool) -> None:
-    for one, other in (("run_after", "delay"), ("partition", "ordered_by")):
+    for one, other in (("run_after", "delay"), ("partition", "ordered_by"), ("key", "debounce")):
         if given.get(one) is not None and given.get(other) is not None:
             raise InvalidArgument(f"{one} and {other} are mutually exclusive: pass only one of them")
     for name in ("key_ttl", "key_until"):
@@ -234,8 +240,8 @@ def _ordered_by(value: Any) -> Partition:
 
 
 def _key_until(value: Any) -> str:
-    if value not in ("retention", "finished"):
-        raise InvalidArgument(f'key_until {short(value)} is neither "retention" nor "finished"')
+    if value not in ("retention", "finished", "started"):
+        raise InvalidArgument(f'key_until {short(value)} is not one of "retention", "finished" and "started"')
     return str(value)
 
 
@@ -255,6 +261,7 @@ _MESSAGE: dict[str, tuple[str, Callable[[Any], Any]]] = {
     "key": ("key", lambda value: check_key("key", as_text(value))),
     "key_ttl": ("key_ttl", lambda value: microseconds("key_ttl", value, 0.0, YEAR)),
     "key_until": ("key_until", _key_until),
+    "debounce": ("debounce", check_debounce),
     "expires": ("expires", lambda value: moment("expires", value)),
     "deadline": ("deadline", lambda value: moment("deadline", value)),
     "limit": ("limit", _limit),

@@ -129,6 +129,8 @@ def _check_message(message: Message, overlap: str) -> None:
         raise InvalidArgument("a schedule's task takes no key, because every tick creates its own task")
     if codec.decode(message.body).external_id is not None:
         raise InvalidArgument("a schedule's task takes no external_id, because every tick creates its own task")
+    if message.debounce is not None:
+        raise InvalidArgument("a schedule's task takes no debounce, because every tick creates its own task")
     if message.run_after is not None:
         raise InvalidArgument("a schedule's task takes no run_after or delay, because the schedule sets its start time")
     for name, end in (("expires", message.expires), ("deadline", message.deadline)):

@@ -17,6 +17,9 @@ UNKNOWN = 8_000_000_000_000_000
 A delay, expiry or deadline that counts from the end of those steps is stored as an offset from this value.
 """
 
+DEBOUNCE_MARK = "\x1f"
+"""The first character of a stored debounce key. The handler's name, a space and the user's key follow."""
+
 
 class TaskState(StrEnum):
     """The state of a task (model.md §2). A terminal state changes only when an operator replays the task.
@@ -139,6 +142,7 @@ class TaskInfo(Record, frozen=True, kw_only=True):
     * ``started_at``, ``worker``: When and on which worker the current or final attempt started.
     * ``attempts``: The failed attempts, oldest first. A long history keeps only the first and last entries.
     * ``progress``: The latest progress report of the current or final attempt.
+    * ``debounce``: The task's debounce key, if it has one.
     * ``parked``: Whether the task is set aside until its limit key has a free slot.
     * ``timeout``: The time limit for one attempt in microseconds, if the task was enqueued with one.
     * ``soft_timeout``, ``external_id``, ``attachment``: The options of these names, if the task was enqueued with them.
@@ -159,6 +163,7 @@ class TaskInfo(Record, frozen=True, kw_only=True):
     version: str = ""
     partition: str | None = None
     key: str | None = None
+    debounce: str | None = None
     limit: Limit | None = None
     parked: bool = False
     args: list[Any] = msgspec.field(default_factory=list)
@@ -195,6 +200,11 @@ class TaskInfo(Record, frozen=True, kw_only=True):
     """The signature mismatch that last made a worker leave the task to other workers."""
     damaged: bool = False
     """Its stored body cannot be read in full, so ``args`` and ``kwargs`` may be missing."""
+
+    def __post_init__(self) -> None:
+        if self.key is not None and self.key.startswith(DEBOUNCE_MARK):
+            msgspec.structs.force_setattr(self, "debounce", self.key.partition(" ")[2])
+            msgspec.structs.force_setattr(self, "key", None)
 
     @staticmethod
     def when(us: int | None) -> datetime | None:

@@ -45,7 +45,7 @@ R = TypeVar("R")
 DEFAULT_QUEUE = "default"
 
 
-_KEY_OPTIONS = ("key", "key_ttl", "key_until")
+_KEY_OPTIONS = ("key", "key_ttl", "key_until", "debounce")
 
 
 class Publisher(Protocol):
@@ -154,17 +154,19 @@ class BoundTask(Generic[P, R]):
         fields = {name: value for name, value in call.fields.message.items() if name not in _KEY_OPTIONS}
         if self._derived:
             arguments = self._get_signature().by_name(call.args, call.kwargs, {gap.path[0] for gap in call.gaps})
-            fields |= {name: option.make(arguments) for name, option in self._derived.items() if name != "key"}
+            fields |= {
+                name: option.make(arguments) for name, option in self._derived.items() if name not in _KEY_OPTIONS
+            }
         call.fields = Fields(fields, call.fields.envelope)
 
     @property
     def _keyed(self) -> bool:
-        """Whether the handler gives its tasks an idempotency key."""
-        return "key" in self._derived or "key" in self._base
+        """Whether the handler gives its tasks an idempotency key or a debounce key."""
+        return any(name in self._derived or name in self._base for name in ("key", "debounce"))
 
     def keyless(self, message: Message) -> Message:
-        """Return the message without its idempotency key if this handler sets one, and otherwise unchanged."""
-        return replace(message, key=None) if self._keyed else message
+        """Return the message without its idempotency or debounce key, if this handler sets one."""
+        return replace(message, key=None, key_until="retention", debounce=None) if self._keyed else message
 
     def _check_size(self, size: int) -> None:
         limit = self._app.config.max_payload

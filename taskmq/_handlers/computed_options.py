@@ -13,7 +13,7 @@ from typing import Any
 from taskmq.errors import InvalidArgument
 from taskmq.options import check_options
 
-DERIVED = {"key": "key", "limit": "limit", "partition": "partition", "ordered_by": "partition"}
+DERIVED = {"key": "key", "limit": "limit", "partition": "partition", "ordered_by": "partition", "debounce": "debounce"}
 """The options that may be given as functions, and the field of the message that each one sets."""
 
 

@@ -82,7 +82,7 @@ class Submit(TaskFields, forbid_unknown_fields=True, kw_only=True):
     expires_at: Time | UnsetType = UNSET
     deadline: Time | UnsetType = UNSET
     key_ttl_ms: Keep | UnsetType = UNSET
-    key_until: Literal["retention", "finished"] = "retention"
+    key_until: Literal["retention", "finished", "started"] = "retention"
 
 
 class DispatchedOptions(msgspec.Struct, kw_only=True):

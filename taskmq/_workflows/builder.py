@@ -100,6 +100,8 @@ class Call:
         for option in _ROOT_ONLY_OPTIONS:
             if options.get(option) is not None:
                 raise InvalidArgument(f"a step takes no {option}: pass it to app.start")
+        if options.get("debounce") is not None:
+            raise InvalidArgument("a step takes no debounce: debounce a task that starts the workflow")
         run_after = fields.message.get("run_after")
         if run_after is not None and not run_after.relative:
             raise InvalidArgument("a step takes no datetime as run_after: use delay, which counts from its turn")
@@ -473,6 +475,8 @@ class Plan:
         for name, value in options.items():
             if name not in _ROOT_OPTIONS and value is not None:
                 raise InvalidArgument(f"start takes no {name}: set it on a step, shop.ship.using({name}=…).step(…)")
+        if options.get("key_until") == "started":
+            raise InvalidArgument('start takes no key_until="started": set it on a task that starts the workflow')
         calls = self._gaps[0].calls if self._gaps else self.calls
         first = calls[0].fields.message if calls else {"queue": self._queue}
         message = fields.over({"queue": first["queue"], "priority": first.get("priority", 0)}).message

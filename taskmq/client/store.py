@@ -107,7 +107,7 @@ class ServerStore:
     """A thread-safe store that calls a server. ``transport/base.py`` specifies the operations."""
 
     name = "server"
-    capabilities = Capabilities(durable=True, shared=True, reruns=True)
+    capabilities = Capabilities(durable=True, shared=True, reruns=True, debounce=True, batches=True)
     limitations: Mapping[str, str] = LIMITATIONS
     max_batch_bytes = MAX_REQUEST_BYTES
     _client: Client

@@ -37,6 +37,7 @@ from taskmq.state import TaskInfo
 from taskmq.task import Task as Handler
 from taskmq.task import TaskOptions, default_name
 from taskmq.transport.base import Store
+from taskmq.transport.debouncing import held_until_started
 from taskmq.transport.sql.transport import SqlTransport
 
 if TYPE_CHECKING:
@@ -156,6 +157,13 @@ class DjangoApp(App):
         enqueue = partial(super().enqueue_many, batch)
         if connection is None and self.defers() and all(isinstance(message, Message) for message in batch):
             return self._defer(enqueue, batch, self._typed)
+        late = [message for message in batch if isinstance(message, Message) and held_until_started(message)]
+        if late and connection is None and must_defer(connections[self._database]):
+            # A waiting task could start before the commit and miss its changes, so these cannot join the transaction.
+            ids = {message.id for message in late}
+            joined = iter(self.enqueue_many([one for one in batch if getattr(one, "id", None) not in ids]))
+            deferred = iter(self._defer(partial(super().enqueue_many, late), late, self._typed))
+            return [next(deferred if message.id in ids else joined) for message in batch]
         handles = enqueue(connection=self._driver_connection() if connection is None else connection)
         return self._following_transactions(handles)
 

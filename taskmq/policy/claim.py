@@ -25,6 +25,10 @@ A batch equals n single claims
     next tasks of the ordered partitions claimed in this batch, one from each in rotation. Followers take no turn, but
     count as served.
 
+Batch handlers
+    ``take_batches`` then adds followers beyond n: each ordered head of a batch handler brings the next tasks of that
+    handler in its partition. The heads have competed as usual, so a batch is one turn of its partition.
+
 Lazy reads
     A queue may have a million partitions, so flows and their keys are read lazily, in order, through ``read``
     callables. An unread flow sorts after every flow that has been read, and a turn only increases a flow's key. The
@@ -52,6 +56,9 @@ from taskmq.policy.partition_fairness import after_turn
 
 CATCH_UP = 10.0
 """The maximum number of turns that a queue may catch up on the leader of its priority level (defaults.md)."""
+
+MAX_BATCH_FOLLOWERS = 1000
+"""The maximum number of followers that ``take_batches`` adds to one claim."""
 
 UNPARTITIONED = ""
 """The code of the flow of all unpartitioned tasks. It sorts before every real code."""
@@ -355,6 +362,28 @@ def choose(
         if runs and unopened is None:
             _take_followers(picks, claimed, n, prefetch)
     return picks
+
+
+def take_batches(
+    picks: list[Pick],
+    size_of: Callable[[Queue, Key], int],
+    spec_of: Callable[[Queue, Key], object],
+    maximum: int = MAX_BATCH_FOLLOWERS,
+) -> None:
+    """Append to the picked heads the followers that complete their batches, one partition after another.
+
+    ``size_of`` returns the batch size of a task's handler, or 1. A batch ends before a task with another ``spec_of``.
+    """
+    end = len(picks) + maximum
+    for queue, flow, head in [pick for pick in picks if pick[1].ordered]:
+        wanted, spec = min(size_of(queue, head) - 1, end - len(picks)), spec_of(queue, head)
+        missing = flow.position + wanted - len(flow.keys)
+        if missing > 0 and flow.read is not None:
+            flow.keys += flow.read(missing)
+        for key in flow.keys[flow.position : flow.position + wanted]:
+            if queue.room == 0 or spec_of(queue, key) != spec or queue.follow(flow) is None:
+                break
+            picks.append((queue, flow, key))
 
 
 def _take_heads(

@@ -7,7 +7,8 @@ expired by the store's clock but has not been reaped can still be settled or ren
 rejecting it would only repeat work.
 
 Blame. When a worker dies, some of its tasks were running and others were only prefetched. Heartbeats report which have
-started. Between heartbeats, the store assumes that the first unsettled task of each batch and of each run has started.
+started. Between heartbeats, the store assumes that the first unsettled task of each batch and of each run has started,
+and so has every task of a run that was claimed for a batch handler.
 Those tasks consume an attempt and the rest do not, so a task that kills its worker does not use up the attempts of
 others. A last attempt is never assumed to have started. Workers mark it in the store before they start it, so an
 unmarked one has not run.

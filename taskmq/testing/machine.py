@@ -19,8 +19,9 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 from taskmq._utils.durations import Moment
 from taskmq._utils.envelope import Envelope, encode
 from taskmq._utils.ids import new_id
+from taskmq.debounce import for_store
 from taskmq.errors import IdempotencyConflict, QueueFull
-from taskmq.message import Delivery, Message
+from taskmq.message import Debouncing, Delivery, Message
 from taskmq.outcome import Ack, Dead, Defer, Leave, Outcome, Retry, Yield
 from taskmq.queue import Limit, Partition, QueueConfig, Rate
 from taskmq.state import Progress, TaskInfo, TaskState
@@ -89,7 +90,8 @@ contents = st.fixed_dictionaries(
         "run_after": later,
         "key": st.sampled_from([None, None, None, "k1", "k2"]),
         "key_ttl": st.sampled_from([None, None, 3 * SECOND]),
-        "key_until": st.sampled_from(["retention", "finished"]),
+        "key_until": st.sampled_from(["retention", "finished", "started"]),
+        "debounce": st.sampled_from([None] * 6 + [Debouncing(key, 2 * SECOND, 5 * SECOND) for key in "dde"]),
         "expires": st.sampled_from([None, None, None, Moment(3 * SECOND, True), Moment(20 * SECOND, True)]),
         "deadline": st.sampled_from([None, None, None, Moment(15 * SECOND, True)]),
         "max_attempts": st.sampled_from([1, 2, 3, 50]),
@@ -98,7 +100,7 @@ contents = st.fixed_dictionaries(
         "odd": st.sampled_from([False] * 9 + [True]),
     }
 )
-ODDITIES = ("code", "limit", "run_after", "key", "expires", "deadline")
+ODDITIES = ("code", "limit", "run_after", "key", "expires", "deadline", "debounce")
 """The options that make a task ineligible for the stores' fast paths."""
 
 progress_reports = st.sampled_from([None, None, Progress(3, 10, "rows"), Progress(4)])
@@ -167,11 +169,18 @@ class StoreMachine(RuleBasedStateMachine):
         if self.apart and values["limit"]:
             values["limit"] = replace(values["limit"], key=f"{values['queue']}:{values['limit'].key}")
         code, weight, most = values.pop("code"), values.pop("weight"), values.pop("max_running")
-        if values["key"] is None:
+        if not self.store.capabilities.debounce:
+            values |= {"debounce": None, "key_until": values["key_until"].replace("started", "finished")}
+        if values["debounce"] is not None:
+            values |= dict.fromkeys(("key", "run_after", "expires", "deadline"))
+            code = code if code and code.startswith("!") else None
+        if values["key"] is None or values["key_until"] == "started":
             values["key_ttl"] = None
         most = None if code and code.startswith("!") else most
         partition = Partition(code, weight=weight, max_running=most) if code else None
-        return Message(id=new_id(), body=encode(Envelope()), partition=partition, **values)
+        task_id = new_id()
+        envelope = Envelope(headers={"call": task_id} if values["debounce"] else {})
+        return for_store(Message(id=task_id, body=encode(envelope), partition=partition, **values))
 
     @rule(
         queues=queue_sets,
@@ -194,6 +203,13 @@ class StoreMachine(RuleBasedStateMachine):
         if self.plain:
             can, keys = None, True
         params = Reserve(queues=queues, limit=n, worker=worker, lease=LEASE, handlers=can, keys=keys, without=without)
+        self._claimed(queues, self.model.reserve(params), self.store.reserve(params))
+
+    @rule(queues=queue_sets, n=st.integers(1, 3), size=st.integers(2, 4), can=capabilities)
+    def reserve_batches(self, queues: list[str], n: int, size: int, can: list[tuple[str, str]] | None) -> None:
+        """Claim as a worker whose handler ``h`` is a batch handler."""
+        batches = [("h", size)] if self.store.capabilities.batches else []
+        params = Reserve(queues=queues, limit=n, worker="w2", lease=LEASE, handlers=can, runs=False, batches=batches)
         self._claimed(queues, self.model.reserve(params), self.store.reserve(params))
 
     def _claimed(self, queues: list[str], want: Reserved, got: Reserved) -> None:

@@ -43,8 +43,12 @@ class SandboxStore(MemoryTransport):
 
     def publish(self, params: Publish) -> list[Receipt]:
         receipts = super().publish(Publish(messages=[_by_own_clock(message) for message in params.messages]))
-        stored = zip(params.messages, receipts, strict=True)
-        self.published += [message for message, receipt in stored if not receipt.duplicate]
+        for message, receipt in zip(params.messages, receipts, strict=True):
+            if not receipt.duplicate:
+                self.published.append(message)
+            elif message.debounce is not None and receipt.id != message.id:  # it has replaced the task's arguments
+                at = next(at for at in reversed(range(len(self.published))) if self.published[at].id == receipt.id)
+                self.published[at] = replace(message, id=receipt.id)
         return receipts
 
     def publish_within(self, params: Publish, connection: Any) -> list[Receipt]:

@@ -60,6 +60,10 @@ class Capabilities:
     """Idempotency keys are supported."""
     reruns: bool = False
     """The store applies the new body and budget of a ``Rerun`` outcome."""
+    debounce: bool = False
+    """The store supports ``Message.debounce`` and ``key_until="started"`` (debouncing.py)."""
+    batches: bool = False
+    """The store applies ``Reserve.batches``."""
 
 
 # ── publish ──────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -90,6 +94,9 @@ class Reserve(msgspec.Struct, frozen=True, kw_only=True):
     * ``keys``: whether to claim tasks that have a concurrency limit.
     * ``runs``: whether to fill spare slots with further tasks of the ordered partitions just claimed (model.md §6). The
       worker must not start such a task until the outcome of its predecessor is stored.
+    * ``batches``: (handler, size) pairs of batch handlers. A task of such a handler that is claimed from an ordered
+      partition brings the handler's next tasks there, up to ``size`` in all and beyond ``limit`` (model.md §6). If this
+      is not empty, ``runs`` must be false.
     * ``reservation``: whether this is a server's claim (server_store.py). If so, ``lease`` overrides the queue's
     setting,
       and its expiry consumes no attempt.
@@ -104,6 +111,7 @@ class Reserve(msgspec.Struct, frozen=True, kw_only=True):
     runs: bool = True
     reservation: bool = False
     without: Sequence[tuple[str, str]] = ()
+    batches: Sequence[tuple[str, int]] = ()
 
     @property
     def takes_all(self) -> bool:

@@ -17,6 +17,7 @@ from taskmq.testing.conformance import FAMILIES, conformance, run, scenarios
 from taskmq.transport.memory import MemoryTransport
 from tests.conformance import (  # noqa: F401
     claim_mutants,
+    debounce_mutants,
     inspection_mutants,
     limit_mutants,
     queue_limit_mutants,

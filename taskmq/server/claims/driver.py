@@ -79,7 +79,7 @@ class Claim:
         capabilities: The handler versions that the worker can run. Empty means all.
         room: Returns how many tasks the worker can take at the time of the call.
         waits: If false, an empty result is returned immediately.
-        runs: As in ``Reserve``.
+        runs, batches: As in ``Reserve``.
         lease: The lease in microseconds, counted from the claim. If None, the tasks are only reserved.
 
     """
@@ -93,6 +93,7 @@ class Claim:
     room: Callable[[], int]
     waits: bool = True
     runs: bool = True
+    batches: tuple[tuple[str, int], ...] = ()
     lease: int | None = None
     future: asyncio.Future[list[Delivery]] = field(default_factory=asyncio.Future)
     found: Reserved | None = None
@@ -334,6 +335,7 @@ class Claims:
             without=pairs if takes_all else (),
             keys=claim.keys,
             runs=claim.runs,
+            batches=claim.batches,
             reservation=claim.lease is None,
         )
 

@@ -130,6 +130,8 @@ def check_submission(body: Submit) -> None:
     for time, duration in _TIME_FIELDS:
         if getattr(body, time) is not UNSET and getattr(body, duration) is not UNSET:
             raise invalid(f"{time} and {duration} are mutually exclusive: give one of them", duration)
+    if body.key_until == "started" and body.key_ttl_ms is not UNSET:
+        raise invalid("key_until started and key_ttl_ms are mutually exclusive: give one of them", "key_ttl_ms")
     check_fields(body)
 
 

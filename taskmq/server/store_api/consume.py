@@ -145,6 +145,7 @@ async def _claim(call: Call, request: Reserve) -> Reserved:
         room=lambda: limit,
         waits=False,
         runs=request.runs,
+        batches=tuple(request.batches),
         lease=request.lease,
     )
     began = time.monotonic()
@@ -170,7 +171,7 @@ async def _claim(call: Call, request: Reserve) -> Reserved:
         for delivery in found
     ]
     whole = claim.found or Reserved(deliveries=[])
-    return replace(whole, deliveries=named, more=whole.more or len(found) == limit < request.limit)
+    return replace(whole, deliveries=named, more=whole.more or len(found) >= limit < request.limit)
 
 
 async def extend(call: Call) -> Reply:

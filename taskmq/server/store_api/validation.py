@@ -27,8 +27,9 @@ from taskmq._utils.validation import (
     check_queues,
     short,
 )
+from taskmq.debounce import Debounce, for_store
 from taskmq.errors import InvalidArgument, PayloadTooLarge
-from taskmq.message import Message
+from taskmq.message import Debouncing, Message
 from taskmq.options import ATTEMPT_LIMITS, MAX_TAGS, YEAR, check_attempt_limit, check_labels
 from taskmq.outcome import Await, Defer, Leave, Rerun, Retry
 from taskmq.policy.retry import MAX_ATTEMPTS
@@ -183,9 +184,12 @@ def _message(message: Message, max_payload: int) -> None:
         _at("version", _version, message.version)
     _at("priority", check_priority, message.priority)
     _integer("max_attempts", message.max_attempts, 1, MAX_ATTEMPTS)
-    _optional("key", _key, message.key)
-    if message.key_until not in ("retention", "finished"):
-        raise invalid(f"key_until {short(message.key_until)} is neither retention nor finished", "key_until")
+    if message.debounce is None:
+        _optional("key", _key, message.key)
+    else:
+        _at("debounce", _debounce, message, message.debounce)
+    if message.key_until not in ("retention", "finished", "started"):
+        raise invalid(f"key_until {short(message.key_until)} is not retention, finished or started", "key_until")
     for name in ("key_ttl", "retention"):
         _integer(name, getattr(message, name), 0, round(YEAR * 1e6))
     for name in ("run_after", "expires", "deadline"):
@@ -202,6 +206,14 @@ def _message(message: Message, max_payload: int) -> None:
     if tuple(envelope.tags) != message.tags:
         raise invalid("the tags differ from those in the task's body", "tags")
     _at("body.headers", check_labels, msgspec.structs.asdict(envelope))
+
+
+def _debounce(message: Message, terms: Debouncing) -> None:
+    for name in ("wait", "max_wait"):
+        check_int(name, getattr(terms, name), 0, MAX_DURATION)
+    Debounce(terms.key, terms.wait / 1e6, max_wait=terms.max_wait / 1e6)
+    if for_store(msgspec.structs.replace(message, key=None, run_after=None)) != message:
+        raise InvalidArgument("the key, delay or partition of the task does not match its debounce")
 
 
 def _envelope(body: bytes, max_payload: int, field: str) -> codec.Envelope:
@@ -281,6 +293,14 @@ def _claim(claim: Reserve) -> None:
     _each("claim.queues", _name, claim.queues)
     _each("claim.handlers", _handler_and_version, claim.handlers or ())
     _each("claim.without", _handler_and_version, claim.without)
+    _each("claim.batches", _handler_and_size, claim.batches)
+    if claim.batches and claim.runs:
+        raise invalid("batches and runs are mutually exclusive: set runs to false", "claim.batches")
+
+
+def _handler_and_size(pair: tuple[str, int]) -> None:
+    check_name("handler", pair[0])
+    check_int("batch size", pair[1], 1, store_api.MAX_TASKS)
 
 
 def _extend(body: store_api.Extend, _: int) -> None:

@@ -20,12 +20,14 @@ FAMILIES = (
     *(
         "publish",
         "idempotency",
+        "debounce",
         "delays",
         "order",
         "fairness",
         "turns",
         "partitions",
         "runs",
+        "batches",
         "settle",
         "retries",
         "results",
@@ -60,6 +62,7 @@ FAMILIES = (
     *("control", "lifecycle", "schedules", "concurrency", "processes", "crowds"),
 )
 """The scenario families. Each is a module of this package."""
+_ADJECTIVES = ("durable", "shared")
 
 pytest.register_assert_rewrite(f"{__package__}.claimers", *(f"{__package__}.{family}" for family in FAMILIES))
 
@@ -105,7 +108,11 @@ def run(scenario: Scenario, factory: Factory, folder: Path) -> None:
             raise Skipped(reason)
         for capability in getattr(scenario, "needs", ()):
             if not getattr(kit.store.capabilities, capability):
-                raise Skipped(f"this store is not {capability}")
+                raise Skipped(
+                    f"this store is not {capability}"
+                    if capability in _ADJECTIVES
+                    else f"this store has no {capability}"
+                )
         try:
             scenario(kit)
         except system.MissingFeature as error:

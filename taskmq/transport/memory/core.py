@@ -74,7 +74,7 @@ class MemoryCore:
         task.delete_at = now + task.retention(state)
         if aborted.TAG in task.message.tags and aborted.is_aborted(state, task.error):
             task.delete_at = aborted.HELD + task.retention(state)
-        if task.message.key_until == "finished" and task.message.key_ttl is None:
+        if task.message.key_until != "retention" and task.message.key_ttl is None:
             self._free_key(task)
         if is_step(task.id):
             self._ends.append((task.id, state is TaskState.SUCCEEDED))

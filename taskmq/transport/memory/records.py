@@ -69,6 +69,7 @@ class TaskRecord:
         "started",
         "started_at",
         "state",
+        "together",
         "traceback",
         "worker",
     )
@@ -100,6 +101,8 @@ class TaskRecord:
         self.lease_until = 0
         self.batch = self.position = 0
         self.run = False
+        self.together = False
+        """Whether the task's run was claimed for a batch handler, which starts all its tasks at once."""
         self.started = False
         self.started_at: int | None = None
         self.cancel_requested = False

@@ -34,8 +34,8 @@ class MemoryMoving(MemoryInspect):
     def _as_message(self, task: TaskRecord, now: int) -> Message:
         message = task.message
         holder, digest, until = self._keys.get((task.queue.name, message.key or ""), (None, None, None))
-        life = 2 if message.key_ttl is not None else int(message.key_until == "finished")
-        none = {"key": None, "key_ttl": None, "key_until": "retention"}
+        life = 2 if message.key_ttl is not None else int(message.key_until != "retention")
+        none = {"key": None, "key_ttl": None, "key_until": "retention", "debounce": None}
         return replace(
             message,
             queue=task.queue.name,

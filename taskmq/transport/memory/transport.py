@@ -24,6 +24,7 @@ from taskmq.errors import ConfigError, InvalidArgument
 from taskmq.message import Delivery, Message
 from taskmq.policy import claim
 from taskmq.policy.limits import MAX_PARKED, Parking
+from taskmq.policy.order import Key
 from taskmq.policy.workflow import Ledger, next_review
 from taskmq.queue import QueueConfig
 from taskmq.state import TaskState
@@ -41,6 +42,7 @@ from taskmq.transport.base import (
     Wait,
     WorkerInfo,
 )
+from taskmq.transport.debouncing import Collapsed, Holder, claim_releases, key_expiry
 from taskmq.transport.idempotency import refusal
 from taskmq.transport.memory.eligibility import MemoryGate
 from taskmq.transport.memory.ready_lists import Runs, Spec
@@ -55,7 +57,7 @@ class MemoryTransport(MemorySettle, MemoryMoving):
     """A store in this process. ``clock`` overrides the wall clock in tests."""
 
     name = "memory"
-    capabilities = Capabilities(durable=False, shared=False, reruns=True)
+    capabilities = Capabilities(durable=False, shared=False, reruns=True, debounce=True, batches=True)
     limitations: Mapping[str, str] = {}
 
     # ── publish ──
@@ -63,16 +65,41 @@ class MemoryTransport(MemorySettle, MemoryMoving):
     def publish(self, params: Publish) -> list[Receipt]:
         with self._lock:
             now = self._now()
-            accepted, receipts = self._check_keys(params.messages, now)
-            self._check_room(accepted)
+            messages, collapsed = params.messages, None
+            if any(message.debounce for message in messages):
+                collapsed = Collapsed(messages, self._tasks, self._unfinished_holder, now)
+                messages = collapsed.messages
+            accepted, receipts = self._check_keys(messages, now)
+            self._check_room([one for one in accepted if one.id not in collapsed.replaced] if collapsed else accepted)
             for message in params.messages:
                 self._promote(self._queue(message.queue), now)
+            if collapsed is not None:
+                self._replace(collapsed)
+                receipts = collapsed.receipts(receipts)
             for message in accepted:
                 self._accept(message, now)
             for message in params.messages:
                 self._queue(message.queue).release_missed_slots()
             self._work.notify_all()
             return receipts
+
+    def _unfinished_holder(self, message: Message) -> Holder | None:
+        """Return the task that holds this message's key until it starts or finishes, if there is one."""
+        stored = self._keys.get((message.queue, message.key or ""))
+        task = None if stored is None else self._tasks.get(stored[0])
+        if task is None or task.message.key_ttl is not None or task.message.key_until == "retention":
+            return None
+        return Holder(task.id, task.epoch > 0, task.message.priority, task.created_at, task.available_at)
+
+    def _replace(self, collapsed: Collapsed) -> None:
+        """Store the new bodies of debounced tasks, and delete the tasks that are about to be stored again."""
+        for task_id, body in collapsed.bodies.items():
+            self._tasks[task_id].body = body
+        for task in [self._tasks.pop(one.id) for one in collapsed.messages if one.id in collapsed.replaced]:
+            task.queue.drop(task)
+            del task.queue.tasks[task.seq]
+            if task.partition is not None:
+                task.queue.update_eligibility(task.partition)
 
     def _check_keys(self, messages: Iterable[Message], now: int) -> tuple[list[Message], list[Receipt]]:
         """Return the new messages and a receipt for every message. Nothing is stored until the whole batch passes."""
@@ -107,17 +134,23 @@ class MemoryTransport(MemorySettle, MemoryMoving):
         self, message: Message, in_batch: Mapping[tuple[str, str], tuple[str, list[str]]], now: int
     ) -> tuple[str | None, bool]:
         """Return the id of the task that holds this message's key, if any, and whether it has the same content."""
+        if message.debounce is not None:  # already matched with the holder of its key
+            return None, False
         if message.id in self._tasks:
             return message.id, True
         if message.key is None:
             return None, False
         stored = self._keys.get((message.queue, message.key))
-        if stored is not None and (stored[2] is None or stored[2] > now):
-            task_id, digests = stored[0], [stored[1]]
-        elif (message.queue, message.key) in in_batch:
+        if (message.queue, message.key) in in_batch:
             task_id, digests = in_batch[message.queue, message.key]
-        else:
+        elif (
+            stored is None
+            or (stored[2] is not None and stored[2] <= now)
+            or (claim_releases(stored[2], message) and (holder := self._unfinished_holder(message)) and holder.claimed)
+        ):
             return None, False
+        else:
+            task_id, digests = stored[0], [stored[1]]
         return task_id, not set(digests).isdisjoint(message.digests())
 
     def _accept(self, message: Message, now: int) -> None:
@@ -125,8 +158,7 @@ class MemoryTransport(MemorySettle, MemoryMoving):
         task = TaskRecord(message, queue, next(self._seq), now)
         self._tasks[task.id] = queue.tasks[task.seq] = task
         if message.key is not None:
-            expires = now + message.key_ttl if message.key_ttl is not None else None
-            self._keys[message.queue, message.key] = (message.id, message.digests()[0], expires)
+            self._keys[message.queue, message.key] = (message.id, message.digests()[0], key_expiry(message, now))
         if task.available_at > now:
             queue.wait_until(task, task.available_at)
         else:
@@ -214,6 +246,8 @@ class MemoryTransport(MemorySettle, MemoryMoving):
                 self._candidate(queue, MemoryGate(queue, params, parking), now) for queue in queues if not queue.paused
             ]
             picks = claim.choose(candidates, params.limit, runs=params.runs)
+            if params.batches:
+                _take_batches(picks, dict(params.batches))
             deliveries = self._deliver(picks, params, now)
             for candidate in candidates:
                 self._write_back(candidate, now)
@@ -274,6 +308,7 @@ class MemoryTransport(MemorySettle, MemoryMoving):
             task.place = task.RUNNING
             task.epoch += 1
             task.batch, task.position, task.run = batch, position, partition.ordered and partition.taken > 1
+            task.together = task.run and bool(params.batches)
             task.started = False
             task.worker = params.worker
             self._lease(task, now + lease)
@@ -470,6 +505,14 @@ class MemoryTransport(MemorySettle, MemoryMoving):
         with self._work:
             self._closed = True
             self._work.notify_all()
+
+
+def _take_batches(picks: list[claim.Pick], sizes: Mapping[str, int]) -> None:
+    def spec_of(queue: claim.Queue, key: Key) -> Spec:
+        record: QueueRecord = queue.ref
+        return record.tasks[key[2]].spec
+
+    claim.take_batches(picks, lambda queue, key: sizes.get(spec_of(queue, key).handler, 1), spec_of)
 
 
 def open_url(url: str, *, namespace: str = "default", clock: Clock | None = None) -> MemoryTransport:

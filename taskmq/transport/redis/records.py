@@ -147,10 +147,12 @@ def _special(message: Message, spec: int, texts: bytes) -> Args:
         cold += b"n%d" % partition.max_running if partition.max_running is not None else b""
         texts += b"\tp" + partition.code.encode()
     if message.key is not None:
-        mode = 2 if message.key_ttl is not None else 1 if message.key_until == "finished" else 0
+        mode = 2 if message.key_ttl is not None else 0 if message.key_until == "retention" else 1
         cold += b"k%d" % mode if mode else b""
         texts += b"\tk" + message.key.encode()
         digest = f"{' '.join(message.digests())};{'' if message.key_ttl is None else message.key_ttl}"
+        if message.key_until == "started":
+            digest += f";{'' if message.debounce is None else message.debounce.max_wait}"
     if limit is not None:
         terms = terms_of(limit)
         cold += b"" if limit.n is None or terms else b"l%d" % limit.n

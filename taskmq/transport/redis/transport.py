@@ -89,7 +89,7 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
     """A store in Redis or Valkey."""
 
     name = "redis"
-    capabilities = Capabilities(durable=True, shared=True, reruns=True)
+    capabilities = Capabilities(durable=True, shared=True, reruns=True, debounce=True, batches=True)
     limitations: Mapping[str, str] = {}
 
     max_batch_bytes = 4 << 20
@@ -200,6 +200,9 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
         """Return the arguments of ``lua/reserve.lua``, without the queues at the end."""
         named = params.handlers is not None
         pairs = [pair for pair in params.handlers or () if pair not in params.without] if named else params.without
+        how = plan or ("" if params.runs else "heads")
+        if params.batches and plan != "peek":
+            how += "".join(f" {handler}={min(size, self._claim_limit)};" for handler, size in params.batches)
         return [
             limit,
             params.lease,
@@ -208,7 +211,7 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
             int(params.keys),
             len(pairs) if named else -1 - len(pairs),
             look,
-            plan or ("" if params.runs else "heads"),
+            how,
             *(f"{handler}\0{version}" for handler, version in pairs),
         ]
 

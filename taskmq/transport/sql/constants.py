@@ -50,6 +50,10 @@ COUNT_QUEUED = (COUNT_SCHEDULED, COUNT_READY, COUNT_RETRYING)
 KEY_WITH_RECORD, KEY_UNTIL_END, KEY_WITH_TTL = 0, 1, 2
 
 
+STARTS_TOGETHER = 1 << 62
+"""Added to the ``batch`` value of runs that are claimed for a batch handler. All their tasks count as started."""
+
+
 def reservation_of(now: int) -> int:
     """Return the ``batch`` value of a reserved task. It is negative, so expiry consumes no attempt
     (operations/leases.py).

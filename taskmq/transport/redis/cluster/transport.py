@@ -347,6 +347,7 @@ class RedisClusterTransport(ClusterWorkflows):
         if len(looks) == 1:
             return reserved(all_or_error(replies)[0])
         deliveries: list[Any] = []
+        followers: list[Any] = []  # those of batch handlers, which the scripts add to the chosen tasks
         errors: list[Exception] = []
         batch = secrets.token_hex(6)  # shared by all queues, because reaping considers tasks claimed together
         more, due, left, optional = False, None, params.limit, True
@@ -372,6 +373,7 @@ class RedisClusterTransport(ClusterWorkflows):
             given = {name: iter(answers[name].deliveries if name in answers else ()) for name in queue_plans}
             found = [delivery for pick in picks if (delivery := next(given[pick.name], None)) is not None]
             deliveries += found
+            followers += [delivery for rest in given.values() for delivery in rest]
             left -= len(found)
             if len(found) == len(picks) or errors:
                 break
@@ -382,6 +384,9 @@ class RedisClusterTransport(ClusterWorkflows):
             more = True
         if not deliveries:  # raising after a partial claim would strand those tasks until their leases expire
             all_or_error(errors)
+        if followers:
+            heads = {(head.queue, head.partition): at for at, head in enumerate(deliveries)}
+            deliveries += sorted(followers, key=lambda one: heads.get((one.queue, one.partition), 0))
         return Reserved(deliveries=deliveries, more=more, next_due=None if deliveries else due)
 
     def _read(

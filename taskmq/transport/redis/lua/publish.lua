@@ -10,7 +10,8 @@
 --             a task moved from another store adds ";created_at,epoch,attempts"
 --          x  its partition code, or ""
 --          x  its idempotency key, or ""
---          x  "digests;the key's TTL, or nothing". The first digest is stored, and any counts as the same content
+--          x  "digests;the key's TTL, or nothing". The first digest is stored, and any counts as the same content.
+--             A key that is held until its task starts adds ";", and a debounced message ";max_wait"
 --          x  its limit key, or ""
 -- reply  for each message, "" if it was stored or the existing task's id if it is a duplicate (the fast path
 --        replies {} if all were stored); or the reason why nothing was stored:
@@ -47,15 +48,59 @@ local function queue_full_reply(q, more)
   if queued + more > q.max_queued then return {'!full', q.name, I(q.max_queued), I(queued), I(more)} end
 end
 
+-- Return the task with this id if it holds its key until it starts or finishes.
+local function unfinished_holder(id)
+  local t = id and task(id)
+  return t and t.numbers.key_life == 1 and t or nil
+end
+
 -- Return the id of the task that holds this key, and whether its content differs. If the key is free, the message takes
 -- it. in_batch has the keys of this call's messages by name, each with id and digests.
 local function holder_of(key, q, id, digests_and_life, in_batch)
   local name = task_key.name(q.name, key)
   local digests = match(digests_and_life, '^[^;]*')
-  local holder, others = task_key.holder(name)
+  local holder, others, until_us = task_key.holder(name)
+  if holder and (until_us == task_key.UNTIL_STARTED or match(digests_and_life, ';.*;')) then
+    local t = unfinished_holder(holder)
+    if t and t.epoch > 0 then holder = nil end
+  end
   if not holder and in_batch[name] then holder, others = in_batch[name][1], in_batch[name][2] end
   if holder then return holder, not task_key.alike(digests, others) end
   in_batch[name] = {id, digests}
+end
+
+-- Record that message i is the latest call for its debounce key. Port of Collapsed in transport/debouncing.py. Returns
+-- the state of the key in this batch, which `calls` keeps by name:
+--   id        the task that receives the arguments
+--   holder    the task that holds the key, if any
+--   replaces  whether these are the same
+local function debounce_call(calls, q, key, id, i, max_wait)
+  local name = task_key.name(q.name, key)
+  local call = calls[name]
+  if not call then
+    local holder = unfinished_holder((task_key.holder(name)))
+    local replaces = holder and holder.epoch == 0
+    call = {id = replaces and holder.id or id, holder = holder, replaces = replaces}
+    calls[name] = call
+  end
+  call.latest, call.max_wait = i, tonumber(max_wait)
+  return call
+end
+
+-- Apply a debounced message to the unclaimed task of its key. Either replace only the body, or remove the task and set
+-- `due` for its new version.
+local function replace_holder(q, call, text, times)
+  local t = call.holder
+  local due = max(now, min(moment(match(times, '^[^;]*')) or now, t.numbers.created_at + call.max_wait))
+  if due == now and available_at(t) <= now then
+    t.text, t.body = text, match(text, pattern.BODY_OF_NEW)
+    return change(t)
+  end
+  local f, in_partition = get_partition(q, code(t)), t.state ~= 'D'
+  drop(q, t, f)
+  count(q, 'h' .. t.spec, -1)
+  if in_partition then update_eligibility(q, f) end
+  call.due = due
 end
 
 -- Store a plain message directly in its ready list. If this call does not read the list again, the member goes straight
@@ -80,9 +125,10 @@ local function store_plain(kind, id, text, as_new)
 end
 
 -- Store a message with a partition, key, limit, times or origin. ARGV[at] is its "run_after;expires;deadline".
-local function store_special(kind, id, text, as_new, ARGV, at)
-  local q = kind.q
-  local t = new_task(id, 'W' .. kind.priority .. next_seq() .. kind.spec_letters .. as_new .. text)
+-- `call` is set for a debounced message.
+local function store_special(kind, id, text, as_new, ARGV, at, call)
+  local q, holder = kind.q, call and call.holder
+  local t = new_task(id, 'W' .. (holder and holder.priority or kind.priority) .. next_seq() .. kind.spec_letters .. as_new .. text)
   local run_after, expires, deadline, origin = match(ARGV[at], '^([^;]*);([^;]*);([^;]*);?(.*)$')
   run_after, expires, deadline = moment(run_after), moment(expires), moment(deadline)
   if origin ~= '' then
@@ -90,6 +136,9 @@ local function store_special(kind, id, text, as_new, ARGV, at)
     set(t, 'created_at', tonumber(created_at))
     set(t, 'available_at', run_after)
     t.epoch, t.attempts = tonumber(epoch), tonumber(attempts)
+  elseif call and call.due then
+    set(t, 'created_at', holder.numbers.created_at)
+    set(t, 'available_at', call.due)
   elseif run_after and run_after > now then
     set(t, 'available_at', run_after)
   end
@@ -97,8 +146,8 @@ local function store_special(kind, id, text, as_new, ARGV, at)
   if expires or deadline then set(t, 'expires_at', min(expires or deadline, deadline or expires)) end
   local key = ARGV[at + 2]
   if key ~= '' then
-    local digest, life = match(ARGV[at + 3], '^(%x*)[^;]*;(%d*)')
-    task_key.hold(q, key, id, digest, life ~= '' and now + life or nil)
+    local digest, life, started = match(ARGV[at + 3], '^(%x*)[^;]*;(%d*)(;?)')
+    task_key.hold(q, key, id, digest, life ~= '' and now + life or started ~= '' and task_key.UNTIL_STARTED or nil)
   end
   count(q, 'h' .. kind.spec, 1)
   if available_at(t) > now then
@@ -136,13 +185,18 @@ while ARGV[at] do
 end
 
 -- `out` is the reply, `more` counts each queue's new tasks, and `order` lists the queues by their first new task.
-local known = stored(ids, n)
+-- `call_of` has the debounce_call of each debounced message.
+local known, calls, call_of = stored(ids, n), {}, {}
 local out, more, order, in_batch, conflicts = {}, {}, {}, {}, {'!key'}
 for i = 1, n do
   local q, id = kind_of[i].q, ids[i]
   local holder = known[id] and id
   local key = not holder and kind_of[i].special and ARGV[ats[i] + 3]
-  if key and key ~= '' then
+  local max_wait = key and match(ARGV[ats[i] + 4], ';.*;(%d+)$')
+  if max_wait then
+    call_of[i] = debounce_call(calls, q, key, id, i, max_wait)
+    holder = call_of[i].id ~= id and call_of[i].id
+  elseif key and key ~= '' then
     local conflict
     holder, conflict = holder_of(key, q, id, ARGV[ats[i] + 4], in_batch)
     if conflict then
@@ -169,6 +223,11 @@ end
 
 for i = 1, #names do promote(Q[names[i]]) end
 
+for i = 1, next(calls) and n or 0 do
+  local call = call_of[i]
+  if call and call.replaces and call.latest == i then replace_holder(kind_of[i].q, call, ARGV[ats[i]], ARGV[ats[i] + 1]) end
+end
+
 if any_special then
   local codes = {}
   for i = 1, n do
@@ -184,7 +243,9 @@ end
 
 local as_new = as_text.new_task()
 for i = 1, n do
-  if out[i] == '' then
+  local call, is_stored = call_of[i], out[i] == ''
+  if call then is_stored = call.latest == i and (call.due or not call.replaces) end
+  if is_stored then
     local kind = kind_of[i]
     if not kind.spec then
       local of, q = kind.of, kind.q
@@ -193,7 +254,7 @@ for i = 1, n do
       if not any_special and q.flows == 0 then kind.command = {'ZADD', kind.line.key} end
     end
     if kind.special then
-      store_special(kind, ids[i], ARGV[ats[i]], as_new, ARGV, ats[i] + 1)
+      store_special(kind, call and call.id or ids[i], ARGV[ats[i]], as_new, ARGV, ats[i] + 1, call)
     else
       store_plain(kind, ids[i], ARGV[ats[i]], as_new)
     end

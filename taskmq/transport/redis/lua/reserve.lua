@@ -5,7 +5,8 @@
 --        7 "1" if tasks with a limit may be claimed
 --        8 the number of handlers that the worker runs; "-1" for all, "-2" for all but the one that follows, etc.
 --        9 "0", or "1" if a digest replaces the names of many queues (subscribe.lua)
---        10 the plan: "", or "heads" for no runs; in a cluster also "peek", or the choice made (claim.lua)
+--        10 the plan: "", or "heads" for no runs; in a cluster also "peek", or the choice made (claim.lua).
+--           " handler=size;" follows for each batch handler
 --        then the handlers, each "handler\0version", then the queues
 -- reply  "1" if the claim stopped early; the next due time or ""; for each queue that supplied tasks, its name,
 --        its lease and "1" if it is an aging queue; ""; each task's record and id.
@@ -67,7 +68,7 @@ end
 local function peek(names, candidates, n, more)
   if steps.ended[1] then steps.count_ends() end -- steps that expired or lost their last lease
   collect()
-  local picks, heads = choose(candidates, n, true)
+  local picks, heads = choose(candidates, n, '')
   local bands, followers, position = {}, {}, {}
   for i = 1, #picks / 2 do
     local m, v = picks[2 * i - 1], picks[2 * i]
@@ -126,7 +127,7 @@ for i = 1, #names do
   end
 end
 if ARGV[10] == 'peek' then return peek(names, candidates, n, more) end
-local picks = choose(candidates, n, ARGV[10] ~= 'heads', plan)
+local picks = choose(candidates, n, ARGV[10], plan)
 
 for i = 1, plan and #candidates or 0 do
   candidates[i].served = plans.served(plan, candidates[i].q.served, candidates[i].taken)

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from taskmq.message import Message
 from taskmq.transport.base import Receipt
+from taskmq.transport.debouncing import claim_releases, key_expiry
 from taskmq.transport.idempotency import refusal
 from taskmq.transport.sql.rows import KeyRow
 
@@ -44,19 +45,28 @@ def _is_expired(row: KeyRow, now: int) -> bool:
 
 
 def check_batch(
-    messages: Sequence[Message], queue_ids: Mapping[str, int], known: Collection[str], holders: Holders, now: int
+    messages: Sequence[Message],
+    queue_ids: Mapping[str, int],
+    known: Collection[str],
+    holders: Holders,
+    now: int,
+    claimed: Mapping[At, int | None] = {},
 ) -> CheckedBatch:
     """Separate new messages from duplicates. Raise IdempotencyConflict if a key is taken by different content.
 
-    ``known`` has the task ids that already exist, because a batch may be resent.
+    ``known`` has the task ids that already exist, because a batch may be resent. ``claimed`` has the expiry times of
+    the keys that a claim may have released. Debounced messages must have been collapsed, and are all accepted.
     """
-    known, holders = set(known), dict(holders)
+    known, holders, claimed = set(known), dict(holders), dict(claimed)
     batch, taken = CheckedBatch([], [], []), []
     for message in messages:
-        if message.id in known:
+        if message.id in known and message.debounce is None:
             batch.receipts.append(Receipt(message.id, duplicate=True))
             continue
         at = (queue_ids[message.queue], message.key or "")
+        if message.debounce is not None or (at in claimed and claim_releases(claimed[at], message)):
+            holders.pop(at, None)
+            claimed.pop(at, None)
         holder = holders.get(at) if message.key is not None else None
         digests = message.digests() if message.key is not None else ()
         if holder is not None:
@@ -69,8 +79,7 @@ def check_batch(
         batch.receipts.append(Receipt(message.id, duplicate=False))
         if message.key is not None:
             holders[at] = (message.id, digests)
-            until = None if message.key_ttl is None else now + message.key_ttl
-            batch.keys.append(KeyRow(*at, message.id, digests[0], until))
+            batch.keys.append(KeyRow(*at, message.id, digests[0], key_expiry(message, now)))
     if taken:
         raise refusal(taken)
     return batch

@@ -11,19 +11,16 @@ from taskmq.policy.lease import consumes_attempt
 from taskmq.transport.base import Maintained, Renewed
 from taskmq.transport.base import Renewal as RenewalRequest
 from taskmq.transport.sql.constants import (
-    COUNT_READY,
-    COUNT_RETRYING,
-    COUNT_SCHEDULED,
-    DUE,
     EXPIRED,
-    PARKED,
     RATED,
     READY,
     RUNNING,
+    STARTS_TOGETHER,
 )
 from taskmq.transport.sql.operations.queue_state import QueueState, locked_queues
+from taskmq.transport.sql.operations.removal import removing
 from taskmq.transport.sql.operations.settle import Endings, held_tasks
-from taskmq.transport.sql.rows import PartitionRow, Renewal, TaskRow
+from taskmq.transport.sql.rows import Renewal, TaskRow
 from taskmq.transport.sql.session import Session
 
 
@@ -83,7 +80,7 @@ def lose(endings: Endings, task: TaskRow, guessed: set[int], now: int) -> None:
             endings.hand_back(member)
     for member in run[first:]:
         if member.due_at <= now:
-            _count(endings, member, member.seq in guessed)
+            _count(endings, member, member.seq in guessed or (member.batch or 0) >= STARTS_TOGETHER)
     queue_state = endings.queue_states[task.queue_id]
     queue_state.update_eligibility(queue_state.lane(task.lane))
 
@@ -132,39 +129,10 @@ def drop(
 ) -> None:
     """Finish waiting tasks of one queue without running them."""
     endings = Endings(session, now, [queue_state])
-    queue_state.load_ids(sorted({task.lane for task in tasks}))
-    queue_state.limits.load(task.limit for task in tasks)
-    changed_heads = {}
-    for task in tasks:
-        if task.lane:
-            partition = queue_state.lane(task.lane)
-            _remove_waiting(queue_state, partition, task)
-            changed_heads[partition.flow_id] = partition
-        else:
-            queue_state.count(task.handler_id, task.priority, out=COUNT_SCHEDULED)
-        endings.finish(task, state, reason=reason, error=error)
-    endings.flush()
-    queue_state.reread_heads(
-        [partition for partition in changed_heads.values() if not (partition.ordered and partition.n_run)]
-    )
-
-
-def _remove_waiting(queue_state: QueueState, partition: PartitionRow, task: TaskRow) -> None:
-    """Permanently remove a waiting task from whichever list holds it."""
-    limit = task.limit
-    if task.state == DUE:
-        queue_state.count(task.handler_id, task.priority, out=COUNT_RETRYING)
-        if partition is not queue_state.plain:
-            partition.n_wait, partition.dirty = partition.n_wait - 1, True
-        return
-    queue_state.count(task.handler_id, task.priority, out=COUNT_READY)
-    if partition.ordered and partition.blocked_seq == task.seq:  # the block was this task's delay
-        partition.blocked_until, partition.blocked_seq, partition.dirty = None, None, True
-    if task.state == PARKED and limit is not None:
-        queue_state.session.move([task.seq], READY)
-        queue_state.unpark(partition, limit, task)
-    elif limit is not None:
-        queue_state.limits.change(limit).missed(task.handler_id, limit)
+    with removing(queue_state, tasks):
+        for task in tasks:
+            endings.finish(task, state, reason=reason, error=error)
+        endings.flush()
 
 
 def return_parked(session: Session, queue_state: QueueState, limit: int) -> int:

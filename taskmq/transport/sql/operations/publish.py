@@ -34,7 +34,8 @@ from taskmq.transport.sql.constants import (
     READY,
 )
 from taskmq.transport.sql.fast_session import Unlocked
-from taskmq.transport.sql.operations.idempotency import check_batch, expired_keys, holders_of, wanted_keys
+from taskmq.transport.sql.operations.debouncing import KeyHolders
+from taskmq.transport.sql.operations.idempotency import check_batch, holders_of, wanted_keys
 from taskmq.transport.sql.operations.queue_state import QueueState, known_handlers, locked_queues
 from taskmq.transport.sql.operations.quotas import Quota
 from taskmq.transport.sql.rows import CountRow, InsertTarget, NewTask, PlainTask, Position, QueueRow
@@ -47,10 +48,7 @@ def publish(session: Session, messages: Sequence[Message], quota: Quota | None =
         return [Receipt(messages[0].id, duplicate=False)]
     with locked_queues(session, (message.queue for message in messages)) as queues:
         now = session.now()
-        accepted, receipts = _check(session, messages, queues, now)
-        _check_room(queues, accepted)
-        if quota is not None:
-            quota.submit(len(accepted), now)
+        accepted, receipts = _admit(session, messages, queues, now, quota)
         _load_partitions(queues, accepted)
         seqs = session.next_seqs(len(accepted))
         session.insert_tasks(
@@ -181,11 +179,13 @@ def add_unlocked(session: Unlocked, messages: Sequence[Message], queues: Mapping
     session.add_counts([CountRow(*at, more) for at, more in sorted(locked.items())])
 
 
-def _check_room(queues: dict[str, QueueState], messages: Sequence[Message]) -> None:
-    """Raise QueueFull if a queue would have more than ``max_queued`` waiting tasks."""
+def _check_room(queues: dict[str, QueueState], messages: Sequence[Message], quota: Quota | None, now: int) -> None:
+    """Raise QueueFull if these new tasks would exceed a queue's ``max_queued`` or the quota, and charge the quota."""
     if any(queue_state.row.max_queued is not None for queue_state in queues.values()):
         for name, more in Counter(message.queue for message in messages).items():
             check_room(name, queues[name].row.max_queued, queues[name].row.queued, more)
+    if quota is not None:
+        quota.submit(len(messages), now)
 
 
 def _load_partitions(queues: dict[str, QueueState], messages: Sequence[Message]) -> None:
@@ -267,21 +267,27 @@ def _earlier(one: int | None, other: int | None) -> int | None:
 def _key_mode(message: Message) -> int:
     if message.key is None or message.key_ttl is not None:
         return KEY_WITH_TTL if message.key is not None else KEY_WITH_RECORD
-    return KEY_UNTIL_END if message.key_until == "finished" else KEY_WITH_RECORD
+    return KEY_WITH_RECORD if message.key_until == "retention" else KEY_UNTIL_END
 
 
-def _check(
-    session: Session, messages: Sequence[Message], queues: dict[str, QueueState], now: int
+def _admit(
+    session: Session, messages: Sequence[Message], queues: dict[str, QueueState], now: int, quota: Quota | None
 ) -> tuple[list[Message], list[Receipt]]:
-    """Return the new messages and a receipt for every message, and take the new messages' keys."""
+    """Return the messages to insert and a receipt for every message. Check for room, and take the keys."""
     ids = [message.id for message in messages]
     known = session.known_ids(ids)
     queue_ids = {name: queue_state.row.queue_id for name, queue_state in queues.items()}
     wanted = wanted_keys(messages, queue_ids)
     if not wanted and not known and len(set(ids)) == len(ids):
+        _check_room(queues, messages, quota, now)
         return list(messages), [Receipt(message.id, duplicate=False) for message in messages]
     found = session.find_keys(wanted)
-    batch = check_batch(messages, queue_ids, known, holders_of(found, now), now)
-    session.free_keys(expired_keys(found, now))
+    holders = KeyHolders(session, queues, messages, found)
+    collapsed = holders.collapse(messages, known, now)
+    batch = check_batch(collapsed.messages, queue_ids, known, holders_of(found, now), now, holders.claimed())
+    _check_room(queues, [message for message in batch.accepted if message.id not in collapsed.replaced], quota, now)
+    holders.replace(collapsed, now)
+    taken = {(row.queue_id, row.idem_key) for row in batch.keys}
+    session.free_keys([(*at, row.task_id) for row in found if (at := (row.queue_id, row.idem_key)) in taken])
     session.write_keys(batch.keys)
-    return batch.accepted, batch.receipts
+    return batch.accepted, collapsed.receipts(batch.receipts)

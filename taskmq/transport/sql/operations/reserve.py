@@ -8,7 +8,7 @@ because its ready list is the result.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import lru_cache, partial
 from heapq import merge
 from itertools import accumulate, chain, islice, repeat
@@ -23,7 +23,7 @@ from taskmq.policy.order import Key, priority_of
 from taskmq.policy.queue_ranking import QueueRank
 from taskmq.transport.base import Reserve, Reserved
 from taskmq.transport.limit_encoding import plain_key
-from taskmq.transport.sql.constants import COUNT_READY, COUNT_RUNNING, PARKED, RATED, reservation_of
+from taskmq.transport.sql.constants import COUNT_READY, COUNT_RUNNING, PARKED, RATED, STARTS_TOGETHER, reservation_of
 from taskmq.transport.sql.fast_session import Promise
 from taskmq.transport.sql.operations import leases
 from taskmq.transport.sql.operations.eligibility import SqlGate
@@ -69,7 +69,8 @@ def reserve(
     for queue_state in queue_states:
         more |= leases.return_parked(session, queue_state, MAX_PARKED) >= MAX_PARKED
     parking = Parking()
-    limit = params.limit if quota is None else min(params.limit, _free(quota, queue_states, now))
+    allowed = params.limit + claim.MAX_BATCH_FOLLOWERS if quota is None else _free(quota, queue_states, now)
+    limit = min(params.limit, allowed)
     candidates = [
         _candidate(session, queue_state, SqlGate(queue_state, params, parking), limit, now)
         for queue_state in queue_states
@@ -77,8 +78,10 @@ def reserve(
     ]
     followers = partial(_prefetch_followers, session)
     picks = claim.choose(candidates, limit, followers, runs=params.runs, unopened=unopened)
+    if params.batches:
+        _take_batches(picks, dict(params.batches), min(claim.MAX_BATCH_FOLLOWERS, allowed - len(picks)))
     _read_next_heads(session, candidates)
-    deliveries = _mark(session, picks, params, now, shares or [(params.worker, params.limit)])
+    deliveries = _mark(session, picks, params, now, shares or [(params.worker, len(picks))])
     for candidate in candidates:
         _park(session, candidate)
         _write_back(session, candidate, now)
@@ -86,7 +89,7 @@ def reserve(
     more |= parking.over
     if quota is not None and picks:
         quota.take(len(picks), now)
-    if len(picks) == params.limit:
+    if len(picks) >= params.limit:
         return lambda: Reserved(deliveries=deliveries(), more=more)
     for queue_state in queue_states:
         queue_state.flush()  # so that unblocked partitions no longer count as due
@@ -268,6 +271,13 @@ def _prefetch_followers(session: Session, pairs: Sequence[tuple[claim.Queue, cla
                 partition.read = None
 
 
+def _take_batches(picks: list[claim.Pick], sizes: Mapping[str, int], maximum: int) -> None:
+    def size_of(queue: claim.Queue, key: Key) -> int:
+        return next(sizes.get(name, 1) for (name, _, _), number in queue.ref.handlers.items() if number == key[3])
+
+    claim.take_batches(picks, size_of, lambda _, key: key[3], maximum)
+
+
 # ── storing the result ──
 
 
@@ -298,15 +308,18 @@ def _mark(
 ) -> Promise[list[Delivery]]:
     """Mark the picks as running, with one statement for each worker and lease. Deliveries are in pick order."""
     batch = reservation_of(now) if params.reservation else random.getrandbits(62)
-    marks: dict[tuple[str, int], list[tuple[int, int | None]]] = {}
+    marks: dict[tuple[str, int, int], list[tuple[int, int | None]]] = {}
     workers = chain.from_iterable(repeat(worker, limit) for worker, limit in shares)
     for (queue, partition, key), worker in zip(picks, workers, strict=False):
         queue.ref.count(key[3], priority_of(key), out=COUNT_READY, into=COUNT_RUNNING)
         run = partition.ref.flow_id if partition.ordered and partition.taken > 1 else None
         lease = params.lease if params.reservation else queue.ref.row.lease_us or params.lease
-        marks.setdefault((worker, lease), []).append((key[2], run))
+        group = batch + STARTS_TOGETHER if run is not None and params.batches else batch
+        marks.setdefault((worker, lease, group), []).append((key[2], run))
     queues: dict[int, QueueRow] = {queue.ref.row.queue_id: queue.ref.row for queue, _, _ in picks}
-    answers = [(session.claim(seqs, worker, now + lease, batch), lease) for (worker, lease), seqs in marks.items()]
+    answers = [
+        (session.claim(seqs, worker, now + lease, group), lease) for (worker, lease, group), seqs in marks.items()
+    ]
 
     def deliveries() -> list[Delivery]:
         made: dict[int, Delivery] = {}

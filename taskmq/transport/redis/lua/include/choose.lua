@@ -9,7 +9,8 @@
 --   taken                     how many of its tasks were picked
 --   best(c)                   returns whether there is a next head, and sets `band` to its priority (0 if aging)
 --   take(c)                   picks that head, and returns its ready member and its view
---   follow(c, v)              picks the next task of an ordered partition whose head was picked; returns it or nil
+--   follow(c, v, spec, n)     picks the next task of an ordered partition whose head was picked; returns it or nil.
+--                             For a batch, the task must have this spec, and n more are wanted
 --   is_line, take_line(c, n)  if the queue is alone, its first n ready tasks are the result; returns the picks
 --
 -- A view is one partition in one claim. `choose` reads its candidate `c` and its `ordered` flag. If the list of
@@ -19,7 +20,7 @@ local choose
 local halted = false -- set by a candidate to end the claim; `choose` then returns the picks so far
 do
 
-local CATCH_UP = 10 -- policy/claim.py
+local CATCH_UP, MAX_BATCH_FOLLOWERS = 10, 1000 -- policy/claim.py
 
 -- Return whether the best unopened queue (`unopened`), or another unopened one, may precede a queue with this key and
 -- name. If the floor differs from the one used for ranking and a queue is below it, any of them may.
@@ -136,10 +137,33 @@ local function take_followers(picks, claimed, n)
   end
 end
 
+-- Return the batch size of a task's handler in `sizes` (" handler=size;" for each), or 1.
+local function batch_size(m, sizes)
+  local handler = match(redis.call('GET', H .. 't:' .. id_in(m)) or '', pattern.HANDLER)
+  local _, last = string.find(sizes, ' ' .. (handler or '') .. '=', 1, true)
+  return last and tonumber(match(sizes, '%d+', last)) or 1
+end
+
+-- Add the followers that complete the batches of ordered heads, one partition after another.
+local function take_batches(picks, sizes)
+  local at, left = #picks, MAX_BATCH_FOLLOWERS
+  for i = 2, at, 2 do
+    local head, v = picks[i - 1], picks[i]
+    local c, spec = v.c, spec_in(head)
+    for wanted = v.ordered and min(batch_size(head, sizes) - 1, left) or 0, 1, -1 do
+      local m = c.room ~= 0 and c:follow(v, spec, wanted)
+      if not m then break end
+      picks[at + 1], picks[at + 2], v.together = m, v, true
+      count_pick(c)
+      at, left, c.served = at + 2, left - 1, c.served + 1
+    end
+  end
+end
+
 -- Return the next n tasks as a flat list of ready member, view, ready member, view, …, and the number of heads among
--- them. If `runs` is set, followers fill the remaining slots. `plan` is the choice made among a cluster's queues
--- (claim.lua).
-function choose(candidates, n, runs, plan)
+-- them. `how` is the plan argument of reserve.lua, which says which followers to add. `plan` is the choice made among a
+-- cluster's queues (claim.lua).
+function choose(candidates, n, how, plan)
   if plan then n = plan.heads end
   local only = not candidates[2] and candidates[1]
   if only and only.is_line and not candidates.unopened then
@@ -151,7 +175,12 @@ function choose(candidates, n, runs, plan)
   local picks = {nil, nil}
   local claimed = take_heads(picks, candidates, n, plan and plan.look)
   local heads = #picks / 2
-  if runs and not halted and not candidates.unopened then take_followers(picks, claimed, plan and heads + plan.followers or n) end
+  if claimed == NONE then return picks, heads end
+  if byte(how, -1) == 59 then -- ';'
+    take_batches(picks, how)
+  elseif how ~= 'heads' and not halted and not candidates.unopened then
+    take_followers(picks, claimed, plan and heads + plan.followers or n)
+  end
   return picks, heads
 end
 

@@ -192,9 +192,9 @@ function Candidate.take(c)
   return m, v
 end
 
-function Candidate.follow(c, v)
+function Candidate.follow(c, v, spec)
   local m = view_head(v)
-  if not m or (c.gated and (hides(c, m) or full(c, m))) then return nil end
+  if not m or (spec and spec_in(m) ~= spec) or (c.gated and (hides(c, m) or full(c, m))) then return nil end
   return take_next(c, v)
 end
 
@@ -235,7 +235,7 @@ local function start(v, t, m, position, worker, batch, default_lease)
   if v.ordered and v.taken > 1 then -- a run is its own group when leases are reaped
     if not v.group then
       groups = groups + 1
-      v.group = groups
+      v.group = v.together and lease_member.TOGETHER + groups or groups
     end
     group = v.group
   end
@@ -314,7 +314,7 @@ end
 --   seen, served      the queue's service count at the time of the peek, and after this claim
 local plans = {}
 function plans.of(text)
-  local heads, followers, look, seen, served = match(text, '^(%d+),(%d+),(%d),([^,]*),([^,]*)$')
+  local heads, followers, look, seen, served = match(text, '^(%d+),(%d+),(%d),([^,]*),([^, ]*)')
   return heads and {
     heads = tonumber(heads), followers = tonumber(followers), look = look == '1', seen = tonumber(seen),
     served = tonumber(served)

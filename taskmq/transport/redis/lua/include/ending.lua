@@ -13,7 +13,7 @@ local steps = {ended = {}} -- see steps.lua; `ended` has the workflow steps that
 resets[#resets + 1] = function()
   if steps.ended[1] then steps.ended = {} end
 end
-local task_key = {}
+local task_key = {UNTIL_STARTED = 8e15} -- the expiry time of a key that a claim releases (transport/debouncing.py)
 local delete, finish, forced_state, log_attempt
 local set_lease, release, hand_back, reap, expire, finish_operation
 do
@@ -58,7 +58,7 @@ function task_key.hold(q, key, id, digest, until_us)
   local _, _, had = task_key.holder(name)
   held_keys[name] = id .. '\n' .. digest .. '\n' .. (until_us and I(until_us) or '')
   write('SET', name, held_keys[name])
-  if until_us then
+  if until_us and until_us ~= task_key.UNTIL_STARTED then
     zadd(queue_set(q, 'keys'), key, until_us)
   elseif had then
     zrem(queue_set(q, 'keys'), key)
@@ -235,7 +235,7 @@ local function lose(q, t, guessed)
   end
   for i = first, #ids do
     local mate = task(ids[i])
-    if mate.state == 'R' then count_expiry(q, mate, f, guessed[mate.id]) end
+    if mate.state == 'R' then count_expiry(q, mate, f, guessed[mate.id] or lease_member.starts_together(mate.claim)) end
   end
   update_eligibility(q, f)
   return among

@@ -174,14 +174,15 @@ function Candidate.take(c)
   return m, v
 end
 
-function Candidate.follow(c, v)
+function Candidate.follow(c, v, spec, wanted)
   local n = #v.line
   if v.taken == n and n > 1 then
-    local more = redis.call('ZRANGE', v.key, I(n), I(n + c.page - 1))
+    local more = redis.call('ZRANGE', v.key, I(n), I(n + (wanted or c.page) - 1))
     for i = 1, #more do v.line[n + i] = more[i] end
   end
   local m = v.line[v.taken + 1]
-  if m then v.taken = v.taken + 1 end
+  if not m or (spec and spec_in(m) ~= spec) then return nil end
+  v.taken = v.taken + 1
   return m
 end
 

@@ -291,7 +291,7 @@ local function start_tasks(picks, out, worker, batch)
     if v ~= c and v.taken > 1 then -- a run
       if not v.group then
         groups = groups + 1
-        v.group = five_digits(groups)
+        v.group = five_digits(v.together and lease_member.TOGETHER + groups or groups)
       end
       group = v.group
     end
@@ -396,7 +396,7 @@ function fast_path.reserve(ARGV, opened, unopened)
   local candidates = candidates_of(names, got, names[2] and min(n, floor(n / #names) + 2) or n)
   if not candidates then return nil end
   if unopened then candidates.unopened = unopened end
-  local picks = choose(candidates, n, ARGV[10] ~= 'heads', plan)
+  local picks = choose(candidates, n, ARGV[10], plan)
   if halted or not picks[1] then
     halted = false
     return nil

@@ -19,7 +19,7 @@
 --                    S succeeded, F failed, C cancelled, E expired
 --            claim   identifies the tasks claimed together: batch (12 hex digits), then group and position in the
 --                    batch (5 digits each). Each run of a partition is a group, and all other tasks are group 0
---                    (policy/lease.py)
+--                    (policy/lease.py). The group of a run for a batch handler is above 50000
 --            flags   1 started, 2 cancel requested, 3 both
 --            worker  JSON
 -- line 2   numbers, each preceded by its letter (NUMBERS)
@@ -78,6 +78,7 @@ local TEXTS = {
 
 pattern.TASK = '^(.)(%d)(........)(..),(%d+),(%d+),(%d*),([^,]*),(%d),(%d*),([^\n]*)\n' -- line 1
   .. '([^\n]*)\n([^\n]*)\n([^\n]*)\n([^\n]*)\n()' -- lines 2 to 5, and the offset of the body
+pattern.HANDLER = '^[^\n]*\n[^\n]*\n\th([^\t]*)'
 pattern.MAYBE_PARTITIONED = '\tp'
 pattern.LINES_2_AND_3 = '^[^\n]*\n([^\n]*)\n([^\n]*)\n'
 
@@ -102,6 +103,8 @@ pattern.ONE_ID_AND_AGO = '^' .. pattern.ID_AND_AGO .. '$'
 
 -- The producer's part of a record that sets no partition weight or max_running, key lifetime or limit.
 pattern.NO_PARTITION_SETTINGS = '^[mt%d]*\n'
+-- Captures the offset of the body in the producer's part of a record.
+pattern.BODY_OF_NEW = '^[^\n]*\n[^\n]*\n\n\n()'
 
 -- ── base-64 numbers ──
 
@@ -346,7 +349,8 @@ local function spec_in(member) return number(sub(member, 10, 11)) end
 local function turn_member(q, code, head) return q.aging > 0 and sub(head, 1, 9) .. code or code end
 local function code_in_turn(aging, member) return aging and sub(member, 10) or member end
 
-local lease_member = {}
+local lease_member = {TOGETHER = 50000}
+function lease_member.starts_together(claim) return tonumber(sub(claim, 13, 17)) > lease_member.TOGETHER end
 function lease_member.of_task(t) return t.claim .. ':' .. due_member(t) end
 function lease_member.ready_member(lease) return sub(lease, 32, 32) .. sub(lease, 24, 31) .. sub(lease, 33) end
 function lease_member.due_member(lease) return sub(lease, 24) end

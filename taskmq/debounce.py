@@ -1,0 +1,123 @@
+"""The ``Debounce`` option, and its translation into what stores already support (model.md §7).
+
+A debounced task is a delayed task with a key that is held until the task is claimed. It is in an ordered partition,
+which makes the next task of its key wait while it runs or retries. Stores only add the replacement of the key's
+unclaimed task (transport/debouncing.py).
+"""
+
+from __future__ import annotations
+
+import hashlib
+from dataclasses import KW_ONLY, dataclass
+
+from msgspec.structs import replace
+
+from taskmq._utils.durations import TEN_YEARS, Duration, Moment, microseconds
+from taskmq._utils.envelope import decode
+from taskmq._utils.validation import Key, as_text, check_key, short
+from taskmq.errors import InvalidArgument
+from taskmq.message import Debouncing, Message
+from taskmq.queue import Partition
+from taskmq.state import DEBOUNCE_MARK
+
+MAX_KEY_BYTES = 255
+MAX_CODE_BYTES = 255
+MIN_WAIT = 0.001
+
+_EXCLUDED = {
+    "key": "debounce has its own key",
+    "run_after": "debounce sets the start time, so delay and run_after cannot",
+    "expires": "the last call would be dropped",
+    "deadline": "the last call would be dropped",
+}
+"""The fields of a message that exclude debouncing, with the reasons."""
+
+
+@dataclass(frozen=True, slots=True)
+class Debounce:
+    """Collapse calls with the same key into one task, which runs with the latest arguments.
+
+    A call that arrives after the task was claimed creates one more task, which starts when that one has finished::
+
+        reindex.using(debounce=Debounce(f"user:{user}", wait="5s", max_wait="1m")).enqueue(user)
+
+    Args:
+        key: A string of 1 to 255 bytes, an integer or a UUID. Each queue and handler has its own keys.
+        wait: How long after the latest call the task becomes due.
+        max_wait: How long after the first call the task becomes due at the latest. With None, calls that keep
+            arriving postpone it indefinitely.
+
+    Raises:
+        InvalidArgument: An argument is out of range, or ``max_wait`` is shorter than ``wait``.
+
+    """
+
+    key: Key
+    wait: Duration
+    _: KW_ONLY
+    max_wait: Duration | None = None
+
+    def __post_init__(self) -> None:
+        self._terms()
+
+    def _terms(self) -> Debouncing:
+        """Validate the arguments and return them in the form that a message holds."""
+        key = check_key("debounce key", as_text(self.key))
+        if (size := len(key.encode())) > MAX_KEY_BYTES:
+            raise InvalidArgument(f"debounce key {short(key)} is {size} bytes; {MAX_KEY_BYTES} are allowed")
+        wait = microseconds("debounce wait", self.wait, MIN_WAIT, TEN_YEARS)
+        max_wait = microseconds(
+            "debounce max_wait", TEN_YEARS if self.max_wait is None else self.max_wait, 0, TEN_YEARS
+        )
+        if max_wait < wait:
+            raise InvalidArgument(f"debounce max_wait {short(self.max_wait)} is shorter than wait {short(self.wait)}")
+        return Debouncing(key, wait, max_wait)
+
+
+def check_debounce(value: object) -> Debouncing:
+    """Validate the ``debounce`` option and return the field of the message."""
+    if not isinstance(value, Debounce):
+        raise InvalidArgument(f"debounce {short(value)} is not a Debounce, e.g. Debounce('user:7', wait='5s')")
+    return value._terms()
+
+
+def stored_key(handler: str, key: str) -> str:
+    """Return the key under which stores keep a debounce key. No idempotency key can have its control character."""
+    return f"{DEBOUNCE_MARK}{handler} {key}"
+
+
+def for_store(message: Message) -> Message:
+    """Return a message with the key, delay and partition that its ``debounce`` stands for.
+
+    Raises:
+        InvalidArgument: The message has an option that excludes debouncing.
+
+    """
+    terms, partition = message.debounce, message.partition
+    if terms is None:
+        return message
+    for name, reason in _EXCLUDED.items():
+        if getattr(message, name) is not None:
+            raise InvalidArgument(f"{message.handler} has both debounce and {name}, but {reason}: remove one of them")
+    if b'"external_id":' in message.body and decode(message.body).external_id is not None:
+        raise InvalidArgument("debounce and external_id are mutually exclusive, because several calls share one task")
+    if partition is not None and not partition.ordered:
+        raise InvalidArgument(
+            f"debounce needs an ordered partition to run the tasks of a key one at a time, and {partition.code!r} is "
+            "parallel: use ordered_by, or no partition"
+        )
+    return replace(
+        message,
+        key=stored_key(message.handler, terms.key),
+        key_until="started",
+        key_ttl=None,
+        run_after=Moment(terms.wait, relative=True),
+        partition=partition or Partition(_partition_code(message.handler, terms.key)),
+    )
+
+
+def _partition_code(handler: str, key: str) -> str:
+    code = f"!debounce:{handler}:{key}"
+    if len(code.encode()) <= MAX_CODE_BYTES:
+        return code
+    return f"!debounce:{handler}:{hashlib.blake2b(key.encode(), digest_size=16).hexdigest()}"

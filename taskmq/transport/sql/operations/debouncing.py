@@ -1,0 +1,60 @@
+"""Read and replace the tasks that hold keys until they start. transport/debouncing.py has the rules."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+
+from taskmq.message import Message
+from taskmq.transport.debouncing import UNTIL_STARTED, Collapsed, Holder
+from taskmq.transport.sql.constants import CANCELLED, KEY_UNTIL_END
+from taskmq.transport.sql.operations.idempotency import At
+from taskmq.transport.sql.operations.queue_state import QueueState
+from taskmq.transport.sql.operations.removal import removing
+from taskmq.transport.sql.rows import Ending, KeyRow, TaskRow
+from taskmq.transport.sql.session import Session
+
+
+class KeyHolders:
+    """The unfinished tasks whose claim may release one of a batch's keys. Their queues must be locked."""
+
+    def __init__(
+        self, session: Session, queues: Mapping[str, QueueState], messages: Sequence[Message], keys: Sequence[KeyRow]
+    ) -> None:
+        self._session = session
+        self._queues = queues
+        started = {self._at(message) for message in messages if message.key_until == "started"}
+        rows = [row for row in keys if row.expires_at == UNTIL_STARTED or (row.queue_id, row.idem_key) in started]
+        found = session.unfinished([row.task_id for row in rows]) if rows else {}
+        tasks = session.tasks_by_seq([seq for seq, _ in found.values()]) if found else ()
+        self._tasks: dict[str, TaskRow] = {task.id: task for task in tasks if task.key_mode == KEY_UNTIL_END}
+        self._keys = {(row.queue_id, row.idem_key): row for row in rows if row.task_id in self._tasks}
+
+    def _at(self, message: Message) -> At:
+        return self._queues[message.queue].row.queue_id, message.key or ""
+
+    def claimed(self) -> dict[At, int | None]:
+        """Return the expiry time of each key whose holder has been claimed."""
+        return {at: row.expires_at for at, row in self._keys.items() if self._tasks[row.task_id].epoch}
+
+    def collapse(self, messages: Sequence[Message], known: Collection[str], now: int) -> Collapsed:
+        """Match the debounced messages with the holders of their keys."""
+        unclaimed = [task.id for task in self._tasks.values() if not task.epoch]
+        created = {row["id"]: row["created_at"] for row in self._session.tasks_by_id(unclaimed)} if unclaimed else {}
+
+        def holder_of(message: Message) -> Holder | None:
+            if (row := self._keys.get(self._at(message))) is None:
+                return None
+            task = self._tasks[row.task_id]
+            return Holder(task.id, task.epoch > 0, task.priority, created.get(task.id, now), task.available_at)
+
+        return Collapsed(messages, known, holder_of, now)
+
+    def replace(self, collapsed: Collapsed, now: int) -> None:
+        """Store the new bodies, and delete the tasks that are about to be stored again."""
+        for task_id, body in collapsed.bodies.items():
+            self._session.write_body(self._tasks[task_id].seq, body.decode())
+        replaced = [self._tasks[message.id] for message in collapsed.messages if message.id in collapsed.replaced]
+        for queue_state in self._queues.values():
+            if own := [task for task in replaced if task.queue_id == queue_state.row.queue_id]:
+                with removing(queue_state, own):  # an ending without a deletion time leaves no record
+                    self._session.finish([Ending(task.seq, CANCELLED, 0, *(None,) * 6) for task in own], now)

@@ -1,0 +1,47 @@
+"""Take waiting tasks out of a locked queue's lists and counts."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+
+from taskmq.transport.sql.constants import COUNT_READY, COUNT_RETRYING, COUNT_SCHEDULED, DUE, PARKED, READY
+from taskmq.transport.sql.operations.queue_state import QueueState
+from taskmq.transport.sql.rows import PartitionRow, TaskRow
+
+
+@contextmanager
+def removing(queue_state: QueueState, tasks: Sequence[TaskRow]) -> Iterator[None]:
+    """Update a queue for the removal of these waiting tasks, whose rows the block must delete."""
+    queue_state.load_ids(sorted({task.lane for task in tasks}))
+    queue_state.limits.load(task.limit for task in tasks)
+    changed_heads = {}
+    for task in tasks:
+        if task.lane:
+            partition = queue_state.lane(task.lane)
+            _remove_waiting(queue_state, partition, task)
+            changed_heads[partition.flow_id] = partition
+        else:
+            queue_state.count(task.handler_id, task.priority, out=COUNT_SCHEDULED)
+    yield
+    queue_state.reread_heads(
+        [partition for partition in changed_heads.values() if not (partition.ordered and partition.n_run)]
+    )
+
+
+def _remove_waiting(queue_state: QueueState, partition: PartitionRow, task: TaskRow) -> None:
+    """Permanently remove a waiting task from whichever list holds it."""
+    limit = task.limit
+    if task.state == DUE:
+        queue_state.count(task.handler_id, task.priority, out=COUNT_RETRYING)
+        if partition is not queue_state.plain:
+            partition.n_wait, partition.dirty = partition.n_wait - 1, True
+        return
+    queue_state.count(task.handler_id, task.priority, out=COUNT_READY)
+    if partition.ordered and partition.blocked_seq == task.seq:  # the block was this task's delay
+        partition.blocked_until, partition.blocked_seq, partition.dirty = None, None, True
+    if task.state == PARKED and limit is not None:
+        queue_state.session.move([task.seq], READY)
+        queue_state.unpark(partition, limit, task)
+    elif limit is not None:
+        queue_state.limits.change(limit).missed(task.handler_id, limit)
