@@ -89,12 +89,12 @@ class RedisListings(RedisInspect):
         text = params.text.encode() if isinstance(params, Find) and params.text is not None else None
 
         def meant(seen: tuple[str, str, Record | None]) -> bool:
-            return seen[2] is not None and (text is None or seen[2].may_contain(seen[1], text)) and fits(seen[2])
+            return seen[2] is not None and fits(seen[2])
 
         shows_all = isinstance(params, Line) and params.handler is None and params.partition is None
         whole = shows_all or text is not None
         some = islice(entries, params.look and params.look + 1)
-        found, after = page(self._seen_at(some, params.handler, None if whole else HEADER_BYTES), meant, params)
+        found, after = page(self._seen_at(some, params.handler, None if whole else HEADER_BYTES, text), meant, params)
         shown = [record for _, _, record in found]
         if not whole:
             shown = self._stored([(queue, task_id) for queue, task_id, _ in found])
@@ -103,9 +103,9 @@ class RedisListings(RedisInspect):
         return Found(tasks=[info for info in infos if info is not None], cursor=after)
 
     def _seen_at(
-        self, entries: Iterator[Entry[P]], handler: str | None, maximum: int | None
+        self, entries: Iterator[Entry[P]], handler: str | None, maximum: int | None, text: bytes | None
     ) -> Iterator[tuple[P, tuple[str, str, Record | None]]]:
-        """Yield each entry with queue, id and record. The record is None if deleted or of another handler."""
+        """Yield each entry with queue, id and record. The record is None if it is deleted or cannot match."""
         specs: dict[str, set[bytes]] = {}
         chunk = FIRST_CHUNK
         while some := list(islice(entries, chunk)):
@@ -117,7 +117,7 @@ class RedisListings(RedisInspect):
                 for _, queue, tail in some
                 if handler is None or len(tail) == 32 or tail[:2] in specs[queue]
             ]
-            known = dict(zip(tasks, self._stored(tasks, maximum), strict=True))
+            known = dict(zip(tasks, self._stored(tasks, maximum, text), strict=True))
             for place, queue, tail in some:
                 task_id = tail[-32:].decode()
                 yield place, (queue, task_id, known.get((queue, task_id)))
@@ -131,8 +131,13 @@ class RedisListings(RedisInspect):
             encode_spec(int(spec)) for name, spec in zip(names[::2], names[1::2], strict=True) if name.startswith(start)
         }
 
-    def _stored(self, tasks: Sequence[tuple[str, str]], maximum: int | None = None) -> list[Record | None]:
-        """Return the records of (queue, id) pairs. With ``maximum``, read only that many leading bytes of each."""
+    def _stored(
+        self, tasks: Sequence[tuple[str, str]], maximum: int | None = None, wanted: bytes | None = None
+    ) -> list[Record | None]:
+        """Return the records of (queue, id) pairs. With ``maximum``, read only that many leading bytes of each.
+
+        With ``wanted``, return None for a record that cannot contain that text, without parsing it.
+        """
         commands: list[Command] = []
         for queue, some in groupby(tasks, itemgetter(0)):
             keys = map(self._at_queue(queue).task, map(itemgetter(1), some))
@@ -140,6 +145,9 @@ class RedisListings(RedisInspect):
         texts = self._commands(commands)
         if maximum is None:
             texts = list(chain.from_iterable(texts))
+        if wanted is not None:
+            pairs = zip(texts, tasks, strict=True)
+            texts = [text if text and records.may_contain(text, task[1], wanted) else None for text, task in pairs]
         found = [_record(text, maximum) if text else None for text in texts]
         # Read the whole record if its header is longer, or if the task may have moved to another queue.
         unsure = [at for at, text in enumerate(texts) if text and (found[at] is None or records.moves(text))]

@@ -26,6 +26,8 @@ from taskmq.transport.task_info import envelope_fields
 from taskmq.transport.transfer import key_fields, tags_of
 
 _COLD = re.compile(rb"([a-z])(\d+)")
+_WITHOUT_FAILURES = re.compile(rb"S[^,]*,1,|[^,]*,0,")
+"""The start of a record whose task succeeded in its first epoch, or was never claimed."""
 _json = msgspec.json.Encoder().encode
 _progress = msgspec.json.Decoder(Progress).decode
 _log = msgspec.json.Decoder(list[Attempt]).decode
@@ -266,10 +268,9 @@ def _string_fields(texts: bytes) -> Mapping[bytes, str]:
 class Record:
     """A parsed task record."""
 
-    __slots__ = ("_stored", "body", "cold", "head", "outcome", "progress", "texts", "worker")
+    __slots__ = ("body", "cold", "head", "outcome", "progress", "texts", "worker")
 
     def __init__(self, record: bytes) -> None:
-        self._stored = record
         head, cold, texts, self.progress, self.outcome, self.body = record.split(b"\n", 5)
         *self.head, self.worker = head.decode().split(",", 6)
         self.cold = _number_fields(cold)
@@ -312,11 +313,6 @@ class Record:
         if letter == RUNNING:
             return TaskState.RUNNING
         return state_in_wait(self.available_at(), self.cold.get(b"r"), now)
-
-    def may_contain(self, task_id: str, text: bytes) -> bool:
-        """Return False if the task cannot match ``Find.text``. The errors of earlier attempts are in another key."""
-        may_have_failed = self.head[1] not in ("0", "1") or (self.head[1] == "1" and self.state != "S")
-        return may_have_failed or text in self._stored.lower() or text in task_id.encode()
 
     def message(self, task_id: str, held: bytes | None, now: int) -> Message:
         """Return the message that recreates this task in another store. ``held`` is its idempotency key's value."""
@@ -399,6 +395,11 @@ def _absolute(us: int | None) -> Moment | None:
 
 def _limit(key: str, n: int | None, terms: str | None) -> Limit:
     return Limit(key, n) if terms is None else with_terms(key, terms)
+
+
+def may_contain(record: bytes, task_id: str, text: bytes) -> bool:
+    """Return False if a task cannot match ``Find.text``. The errors of its earlier attempts are in another key."""
+    return not _WITHOUT_FAILURES.match(record) or text in record.lower() or text in task_id.encode()
 
 
 def moves(record: bytes) -> bool:

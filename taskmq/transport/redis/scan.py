@@ -90,6 +90,7 @@ class TaskScan:
     def __init__(self, store: RedisListings, queues: Sequence[str], params: Find, start: ScanCursor) -> None:
         self._store = store
         self._start = start
+        self._part = start.part
         self._partition = params.partition
         self._states = set(params.states or TaskState)
         self._queues = list(self._read(sorted(queues), params.handler))
@@ -137,10 +138,9 @@ class TaskScan:
         ]
         for part in range(self._start.part, len(parts)):
             asked, entries = parts[part]
-            for position, queue, tail in (
-                entries(self._start if part == self._start.part and self._start.member else None) if asked else ()
-            ):
-                yield msgspec.structs.replace(position, began=self._start.began, part=part), queue, tail
+            if asked:
+                self._part = part
+                yield from entries(self._start if part == self._start.part and self._start.member else None)
 
     # ── parts of the scan ──
 
@@ -214,7 +214,7 @@ class TaskScan:
             begun.append((one, min(edge, place) if backwards else max(edge, place)))
         each = map(_placed, ranges, self._members(begun, backwards=backwards))
         for at, member, queue in merge(*each, reverse=backwards):
-            yield ScanCursor(0, at=at, member=member.decode()), queue, member[begins:]
+            yield ScanCursor(self._start.began, self._part, at, member.decode()), queue, member[begins:]
 
     def _one_by_one(
         self, sets: Iterable[tuple[str, str, bytes]], start: ScanCursor | None
@@ -230,7 +230,11 @@ class TaskScan:
                 begun.append((_Range(queue, key), place))
             for (queue, name, _), found in zip(some, self._members(begun), strict=True):
                 for at, member in found:
-                    yield ScanCursor(0, at=at, member=member.decode(), queue=queue, name=name), queue, member[SPEC:]
+                    yield (
+                        ScanCursor(self._start.began, self._part, at, member.decode(), queue, name),
+                        queue,
+                        member[SPEC:],
+                    )
 
     def _members(self, begun: Sequence[tuple[_Range, Member]], *, backwards: bool = True) -> list[Iterator[Member]]:
         """Return iterators over each range after its position. The first members are read in one round trip."""
