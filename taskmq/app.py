@@ -27,6 +27,7 @@ from taskmq._utils.fork_safety import renew_in_forks
 from taskmq._utils.urls import sqlite_file
 from taskmq._utils.validation import as_text, check_code, check_id, check_key, check_name, short
 from taskmq._workflows.builder import Plan, decoder
+from taskmq.batch import BatchDecorator, Batching, batch_task
 from taskmq.control import DeadLetters, PartitionControl, QueueControl, TaskQuery, task_query
 from taskmq.debounce import for_store
 from taskmq.errors import ConfigError, InvalidArgument, TransportError
@@ -49,6 +50,9 @@ if TYPE_CHECKING:
     from taskmq.worker.worker import Worker
 
 H = TypeVar("H", bound=Hook)
+
+_BATCHING = "batching"
+"""The entry by which ``App.batch`` passes its settings to ``_register``, among the options."""
 
 log = logging.getLogger("taskmq.app")
 sanitize_own_records()
@@ -190,6 +194,32 @@ class App:
         if function is not None:
             return self._register(function, options)
         return lambda function: self._register(function, options)
+
+    def batch(self, /, *, size: int, wait: Duration = 1.0, **options: Unpack[TaskOptions]) -> BatchDecorator:
+        """Return a decorator that registers a batch handler, which a worker calls with the items of several tasks.
+
+        Each item is enqueued by itself, and is a task with its own attempts and result::
+
+            @app.batch(size=500, wait="1s")
+            def index(documents: list[int]) -> None: ...
+
+            index.enqueue(7)
+
+        The handler returns None, or a list with one result or exception per item. If it raises, the worker repeats the
+        call with smaller batches to find the item that fails, so the handler must be idempotent.
+
+        Args:
+            size: The maximum number of items in one call, from 1 to 1,000.
+            wait: How long a worker may wait for more items after it has claimed the first, at most an hour.
+            **options: See ``TaskOptions``. An option that is a function receives one item.
+
+        Raises:
+            InvalidArgument: An option is unknown or out of range, or ``retry`` has ``max_attempts=1``.
+            ConfigError: Another handler has the same name.
+
+        """
+        with_batching = cast(TaskOptions, {**options, _BATCHING: Batching.of(size, wait)})
+        return cast(BatchDecorator, lambda function: self._register(function, with_batching))
 
     def ref(self, name: str, /, **options: Unpack[PublishOptions]) -> Ref:
         """Refer to a handler by name, so that you can enqueue tasks without importing its code.
@@ -773,8 +803,7 @@ class App:
             inner = inspect.unwrap(function, stop=lambda one: isinstance(one, Task))
             if isinstance(inner, Task) and inner in self._registered_by_schedule:
                 return self._replace_scheduled(inner, function, options)
-        kind = AsyncTask if gives_coroutine(function) else Task
-        task: Task[..., Any] = kind(self, function, options)
+        task = _make_task(self, function, options)
         names = (task.name, *task.aliases)
         with self._lock:
             existing = {name: self._handlers[name] for name in names if name in self._handlers}
@@ -816,6 +845,13 @@ def _with_defaults(options: dict[str, Any], defaults: dict[str, Any]) -> dict[st
     if (options.get("pool") or named("pool") or defaults["pool"]) != defaults["pool"]:
         defaults = {"queues": defaults["queues"]}
     return options | {name: one for name, one in defaults.items() if options.get(name) is None and named(name) is None}
+
+
+def _make_task(app: App, function: Callable[..., Any], options: TaskOptions) -> Task[..., Any]:
+    rest = cast(TaskOptions, {name: value for name, value in options.items() if name != _BATCHING})
+    if isinstance(settings := options.get(_BATCHING), Batching):
+        return batch_task(app, function, rest, settings)
+    return (AsyncTask if gives_coroutine(function) else Task)(app, function, options)
 
 
 def _wrapped_options(function: Any) -> TaskOptions:

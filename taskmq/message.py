@@ -202,3 +202,17 @@ class Delivery(msgspec.Struct):
     def ordered(self) -> bool:
         """Whether the task belongs to an ordered partition."""
         return self.partition is not None and self.partition.startswith("!")
+
+
+class BatchDelivery(Delivery, kw_only=True):
+    """The deliveries of one call of a batch handler. The inherited fields are those of the first."""
+
+    items: list[Delivery]
+
+    @classmethod
+    def of(cls, items: list[Delivery]) -> BatchDelivery:
+        """Combine deliveries. Only those of an ordered partition share their partition."""
+        batch = cls(*msgspec.structs.astuple(items[0]), items=items)
+        if not batch.ordered:
+            batch.partition = None
+        return batch

@@ -160,9 +160,9 @@ class Declaration:
     def __post_init__(self) -> None:
         args, kwargs = self.options.get("args", ()), self.options.get("kwargs", {})
         try:
-            inspect.signature(self.task.function).bind(*args, **kwargs)
+            inspect.signature(self.task.prototype).bind(*args, **kwargs)
         except TypeError as error:
-            if not may_fit(self.task.function, tuple(args), dict(kwargs)):
+            if not may_fit(self.task.prototype, tuple(args), dict(kwargs)):
                 raise InvalidArgument(
                     f"the schedule cannot call {self.task.name} ({error}): pass the handler's arguments to the "
                     "decorator as args=(…) or kwargs={…}"
@@ -172,7 +172,7 @@ class Declaration:
         values = [*args, *kwargs.values()]
         if values and all(type(value) in _SCALARS for value in values):  # others may need types defined further down
             with self._named_in_errors():
-                Signature(self.task.name, self.task.function).encode(args, kwargs)
+                Signature(self.task.name, self.task.prototype).encode(args, kwargs)
 
     @property
     def name(self) -> str:

@@ -10,6 +10,7 @@ from pathlib import Path
 from types import CodeType
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, TypeVar, Unpack, cast, get_args
 
+from msgspec import Raw
 from msgspec.structs import replace
 
 from taskmq._async import run_in_thread
@@ -113,7 +114,14 @@ class BoundTask(Generic[P, R]):
 
         """
         merged: PublishOptions = {**self._options, **options}
-        return BoundTask(self._app, self.name, self._get_signature, self._base, merged, self._derived)
+        self._check_using(options)
+        bound: BoundTask[P, R] = BoundTask(self._app, self.name, self._get_signature, self._base, merged, self._derived)
+        bound._check_using = self._check_using  # type: ignore[method-assign]
+        return bound
+
+    @staticmethod
+    def _check_using(options: Mapping[str, Any]) -> None:
+        """Raise InvalidArgument for options that this kind of handler does not take."""
 
     def message(self, /, *args: P.args, **kwargs: P.kwargs) -> Message:
         """Build a message without enqueueing it, for ``app.enqueue_many`` or ``app.schedule``.
@@ -287,6 +295,8 @@ class Task(BoundTask[P, R]):
     """
 
     is_coroutine = False
+    batch_size = 0
+    batch_wait = 0.0
 
     def __init__(self, app: Publisher, function: Callable[P, Any], options: TaskOptions) -> None:
         refuse_unknown("option", options, TaskOptions.__annotations__)
@@ -315,7 +325,7 @@ class Task(BoundTask[P, R]):
         if options.get("partition") is not None and options.get("ordered_by") is not None:
             raise InvalidArgument("partition and ordered_by are mutually exclusive: pass only one of them")
         functions = {option: options[option] for option in DERIVED if callable(options.get(option))}  # type: ignore[literal-required]
-        derived = {DERIVED[option]: Derived(option, made, name, function) for option, made in functions.items()}
+        derived = {DERIVED[option]: self._derive(option, made, name) for option, made in functions.items()}
         super().__init__(app, name, lambda: self.signature, self._base_fields(options, derived), {}, derived)
         self.can_be_cancelled = gives_coroutine(inspect.unwrap(function))
         self.__name__ = getattr(function, "__name__", name)
@@ -339,6 +349,18 @@ class Task(BoundTask[P, R]):
     def signature(self) -> Signature:
         """The compiled signature. It is built lazily because annotations may name types that are defined later."""
         return Signature(self.name, self.function)
+
+    @property
+    def prototype(self) -> Callable[..., Any]:
+        """The function whose parameters are the arguments of one task."""
+        return self.function
+
+    def decode_call(self, args: Raw, kwargs: Raw) -> tuple[list[Any], dict[str, Any]]:
+        """Decode a task's stored arguments into those of a call of ``function``."""
+        return self.signature.decode(args, kwargs)
+
+    def _derive(self, option: str, made: Callable[..., Any], name: str) -> Derived:
+        return Derived(option, made, name, self.function)
 
     def decode_result(self, value: Any) -> Any:
         """Convert a stored result, already decoded from JSON, to the type of the return annotation."""

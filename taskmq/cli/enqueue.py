@@ -318,5 +318,5 @@ def _cells(app: App, task: BoundTask[..., Any], options: dict[str, Any]) -> Cell
     return (
         None
         if registered is None
-        else Cells(registered.name, registered.function, options["decimal"], options["dates"])
+        else Cells(registered.name, registered.prototype, options["decimal"], options["dates"])
     )

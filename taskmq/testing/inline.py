@@ -21,6 +21,8 @@ from socket import gethostname
 from threading import Event, Thread
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
+from msgspec.structs import replace
+
 from taskmq import __version__, outcome
 from taskmq._diagnostics.explain import why
 from taskmq._handlers import control_flow
@@ -32,16 +34,18 @@ from taskmq._workflows.runtime import ROOT
 from taskmq.errors import ResultTimeout, TaskFailed, TaskMQError
 from taskmq.handle import find_task
 from taskmq.logs import mark_records
-from taskmq.message import Delivery
+from taskmq.message import BatchDelivery, Delivery
 from taskmq.outcome import Outcome
 from taskmq.state import Progress, TaskState
 from taskmq.testing.sandbox_store import INLINE, POLL_INTERVAL, SandboxStore
 from taskmq.transport.base import Extend, Renewal, Reserve, Settle, Settlement, WorkerInfo
 from taskmq.worker.attempt import Execution, Pause
+from taskmq.worker.batch_plan import BatchPlan
 from taskmq.worker.blocking_guard import BlockingGuard
 from taskmq.worker.coroutines import CoroutineRun
 from taskmq.worker.executor import Executor
 from taskmq.worker.failure import from_handler
+from taskmq.worker.jobs import Job, jobs_of
 
 if TYPE_CHECKING:
     from taskmq.app import App
@@ -96,10 +100,25 @@ class InlineWorker:
             looked = decide_due(self._store)
             reserved = self._store.reserve(self._claim())
             if reserved.deliveries:
-                return reserved.deliveries[0]
+                return self._with_batch(reserved.deliveries)
             if not (looked.more or reserved.more):
                 times = [reserved.next_due, *(row.due_at for row in self._store.schedules())]
                 return min((max(self._store.now() + 1, time) for time in times if time is not None), default=None)
+
+    def _with_batch(self, deliveries: list[Delivery]) -> Delivery:
+        """Return the claimed task, or for a batch handler a batch of the tasks that are due now."""
+        first = deliveries[0]
+        task = self._executor.handler(first)
+        if task is None or not task.batch_size:
+            return first
+        if not first.ordered:
+            claim = replace(self._claim(), queues=[first.queue], handlers=[(first.handler, first.version)])
+            while len(deliveries) < task.batch_size and (found := self._store.reserve(claim).deliveries):
+                if found[0].ordered:
+                    self._store.settle(Settle(items=[Settlement(one, outcome.Yield()) for one in found]))
+                    break
+                deliveries += found
+        return BatchDelivery.of(deliveries)
 
     def _claim(self) -> Reserve:
         """Return a claim for one task of any queue whose handler the app has."""
@@ -110,6 +129,7 @@ class InlineWorker:
             lease=round(self.app.config.lease_s * 1e6),
             handlers=[(name, "") for name in (*self.app.handlers, ROOT)],
             runs=False,
+            batches=[(name, task.batch_size) for name, task in self.app.handlers.items() if task.batch_size],
         )
 
     def attempt(self, delivery: Delivery) -> Work[BaseException | None]:
@@ -117,12 +137,35 @@ class InlineWorker:
         __tracebackhide__ = True
         self._check_for_loop()
         yield from self._start()
+        if type(delivery) is BatchDelivery:
+            return (yield from self._attempt_batch(delivery))
         self._busy.add(delivery.id)
         try:
             ended = yield from self._execute(delivery)
         finally:
             self._busy.discard(delivery.id)
         self._store.settle(Settle(items=[Settlement(delivery, ended, started_ago=0)]))
+        return self._failure_of(delivery, ended)
+
+    def _attempt_batch(self, batch: BatchDelivery) -> Work[BaseException | None]:
+        """Run the calls of a batch, store the outcomes, and return the exception of the first task that failed."""
+        __tracebackhide__ = True
+        plan, ids = BatchPlan(jobs_of(batch.items, monotonic(), monotonic())), {item.id for item in batch.items}
+        decided: list[Job] = []
+        self._busy |= ids
+        try:
+            while plan.calls:
+                call = plan.begin(monotonic())
+                call.outcome = yield from self._execute(call.delivery)
+                jobs = plan.end()
+                self._store.settle(Settle(items=[Settlement(job.delivery, _outcome(job), 0) for job in jobs]))
+                decided += jobs
+        finally:
+            self._busy -= ids
+        return next(filter(None, [self._failure_of(job.delivery, _outcome(job)) for job in decided]), None)
+
+    def _failure_of(self, delivery: Delivery, ended: Outcome) -> BaseException | None:
+        __tracebackhide__ = True
         raised = self._executor.raised.pop(delivery.id, None)
         if raised is not None:
             raised.__traceback__ = from_handler(raised.__traceback__)
@@ -269,6 +312,11 @@ async def _in_thread(call: Callable[[], Any]) -> Any:
     """Run a call in a thread. With Django, use the thread that owns the test's database connections."""
     asgiref = sys.modules.get("asgiref.sync")
     return await (asgiref.sync_to_async(call)() if asgiref is not None else asyncio.to_thread(call))
+
+
+def _outcome(job: Job) -> Outcome:
+    assert job.outcome is not None
+    return job.outcome
 
 
 def _in_coroutine() -> bool:

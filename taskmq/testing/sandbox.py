@@ -15,7 +15,7 @@ from taskmq._workflows.runtime import ROOT
 from taskmq.app import App
 from taskmq.errors import InvalidArgument, TaskMQError
 from taskmq.handle import Handle
-from taskmq.message import Delivery
+from taskmq.message import BatchDelivery, Delivery
 from taskmq.task import BoundTask
 from taskmq.testing.clock import FakeClock
 from taskmq.testing.enqueued import MAX_LISTED, Enqueued, Published, call_text, check_task
@@ -118,7 +118,7 @@ class Sandbox:
             found = self._worker.next()
             if isinstance(found, Delivery):
                 failure = yield from self._worker.attempt(found)
-                ran += found.handler != ROOT
+                ran += len(found.items) if isinstance(found, BatchDelivery) else found.handler != ROOT
                 if failure is not None and raise_errors:
                     raise failure
             elif found is not None and found <= end:

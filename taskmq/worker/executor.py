@@ -35,11 +35,11 @@ from taskmq._utils.envelope import Envelope, Misfit
 from taskmq._workflows.builder import has_steps
 from taskmq._workflows.runtime import ROOT, STEPS
 from taskmq.errors import ConfigError, InvalidArgument, PayloadTooLarge, TaskMQError, TransportError
-from taskmq.message import Delivery
+from taskmq.message import BatchDelivery, Delivery
 from taskmq.outcome import Outcome
 from taskmq.policy.retry import Retry
 from taskmq.task import Publisher, Task
-from taskmq.worker import soft_timeout, workflows
+from taskmq.worker import batch_calls, soft_timeout, workflows
 from taskmq.worker.attempt import Execution, Pause, Stop
 from taskmq.worker.failure import Interrupted, after_shutdown, describe, interrupted, timed_out, trace, write_trace
 from taskmq.worker.retries import retry_later, retry_or_dead
@@ -263,7 +263,7 @@ class Executor:
             )
             return outcome.Defer(SECOND)
         try:
-            attempt.args, attempt.kwargs = attempt.task.signature.decode(found.args, found.kwargs)
+            attempt.args, attempt.kwargs = attempt.task.decode_call(found.args, found.kwargs)
         except InvalidArgument as misfit:
             return self._misfit(attempt.task, delivery, attempt.envelope, misfit)
         return self._enter(attempt)
@@ -287,14 +287,19 @@ class Executor:
         try:
             envelope = codec.decode(delivery.body)
         except InvalidArgument as error:
-            return self._unusable(delivery, error)
+            return outcome.Retry(0) if type(delivery) is BatchDelivery else self._unusable(delivery, error)
         args: list[Any]
         kwargs: dict[str, Any]
-        if envelope.needs_store:  # the arguments are not known yet, or no longer needed
+        if type(delivery) is BatchDelivery:
+            try:
+                args, kwargs = [batch_calls.decode_items(task, delivery.items)], {}
+            except InvalidArgument as error:  # the batch is split until the task that does not fit is alone
+                return outcome.Retry(0, describe(error))
+        elif envelope.needs_store:  # the arguments are not known yet, or no longer needed
             args, kwargs = [], {}
         else:
             try:
-                args, kwargs = task.signature.decode(envelope.args, envelope.kwargs)
+                args, kwargs = task.decode_call(envelope.args, envelope.kwargs)
             except InvalidArgument as error:
                 return self._misfit(task, delivery, envelope, error)
         context = Context(delivery, envelope, self._report, self._host)
@@ -346,6 +351,12 @@ class Executor:
             attempt.overdue_at = math.inf  # an awaitable can be cancelled
             return Pause(self._ended, attempt, result)
         self._running.pop(id(attempt.delivery), None)
+        if attempt.task.batch_size:
+            stopped = attempt.stop is not None and _stopped_early(attempt, error)
+            if type(attempt.delivery) is BatchDelivery:
+                return batch_calls.BatchEnd(self, attempt).outcome(result, error, stopped=stopped)
+            if result is not None and not stopped:
+                result, error = batch_calls.only_entry(attempt, result)
         ended: Outcome | Pause
         if attempt.stop is not None and _stopped_early(attempt, error):
             return self._call_end_hooks(attempt, self._stopped(attempt, error))
@@ -401,6 +412,8 @@ class Executor:
     def _raised(self, attempt: Execution, error: BaseException) -> Outcome:
         if isinstance(error, control_flow.RetryLater | control_flow.Defer | control_flow.Dead):
             return self._signal_outcome(attempt, error)
+        if isinstance(error, batch_calls.InvalidBatchResult):
+            return batch_calls.invalid_result(attempt.delivery, error)
         return self._failure(attempt, error, "failed")
 
     def _success(self, attempt: Execution, result: Any) -> Outcome | Pause:

@@ -42,6 +42,8 @@ from collections.abc import Callable, Sequence
 from threading import Lock
 from time import time_ns
 
+from msgspec.structs import replace
+
 from taskmq._utils.backoff import exponential
 from taskmq._utils.clock import monotonic
 from taskmq.errors import OutcomeUnknown, TaskMQError
@@ -86,6 +88,8 @@ class Fetch:
         self._store = store
         self._queue = queue
         self._outcome_buffer = outcome_buffer
+        self._batcher = outcome_buffer.batcher
+        self._claims_batches = store.capabilities.batches
         self._shutdown = shutdown
         self._waiter = waiter
         self._subscription = subscription
@@ -153,6 +157,8 @@ class Fetch:
         room = self._room(now)
         if room or self._outcome_buffer.pending:
             self._exchange(room)
+        if self._batcher.held:
+            self._advance_batches()
 
     # ── before the exchange ──
 
@@ -186,10 +192,13 @@ class Fetch:
         slots = self._queue.slots
         if not slots:
             return 0
+        if self._batcher.held and self._batcher.batches:  # run times do not predict the end of a batch
+            return min(max(0, slots - self._outcome_buffer.in_flight), self._batcher.max_heads or slots)
         cap = prefetch.max_in_flight(
             slots, self._options.prefetch, self._outcome_buffer.run_time, self._elapsed(now), self._prefetch_paused
         )
-        return prefetch.room(cap, self._outcome_buffer.in_flight, min(self._freed, slots))
+        room = prefetch.room(cap, self._outcome_buffer.in_flight, min(self._freed, slots))
+        return room if self._batcher.max_heads is None else min(room, slots, self._batcher.max_heads)
 
     def _elapsed(self, now: float) -> float | None:
         """Return the mean elapsed time of the running jobs, or None if there are none."""
@@ -234,13 +243,14 @@ class Fetch:
             lease=options.lease,
             runs=False,
             without=left.pairs,
+            batches=self._batcher.sizes if self._claims_batches else (),
         )
 
     def _received(self, reserved: Reserved, room: int, sent: float) -> None:
         deliveries = reserved.deliveries
+        self._should_claim = reserved.more or len(deliveries) >= room
         if deliveries:
             self._accept(reserved, sent)
-        self._should_claim = reserved.more or len(deliveries) >= room
         if self._should_claim:
             return
         if not self._outcome_buffer.ledger:
@@ -254,14 +264,40 @@ class Fetch:
         now = monotonic()
         deliveries = reserved.deliveries
         jobs = jobs_of(deliveries, sent, now)
-        heads, early = _heads(jobs)
         self._outcome_buffer.ledger.update(jobs)
-        self._outcome_buffer.give_back(early)
         self.on_lease(min([delivery.lease for delivery in deliveries]))
         self._clock_offset = deliveries[-1].lease_until - deliveries[-1].lease - time_ns() // 1000
-        wake = prefetch.threads_to_wake(len(heads), self._outcome_buffer.short_run_share)
-        self._queue.put(heads, wake)
-        self._wake_threads_at = now + prefetch.BATCH_WINDOW if wake < len(heads) else None
+        heads, early = _heads(jobs)
+        if self._batcher.sizes:
+            heads, early = self._batcher.gather(heads, early, more=self._should_claim)
+        self._outcome_buffer.give_back(early)
+        try:
+            if self._batcher.held:  # first, because these jobs could take the slots that the batches need
+                self._advance_batches()
+        finally:
+            wake = prefetch.threads_to_wake(len(heads), self._outcome_buffer.short_run_share)
+            self._queue.put(heads, wake)
+            self._wake_threads_at = now + prefetch.BATCH_WINDOW if wake < len(heads) else None
+
+    def _advance_batches(self) -> None:
+        """Claim more tasks for the gatherings that have grown, and start the batches that are ready."""
+        batcher, buffer = self._batcher, self._outcome_buffer
+        if self._shutdown.asked:
+            return
+        while self._claims_batches and (wanted := batcher.next_to_fill()) is not None:
+            (queue, handler, version), missing = wanted
+            sent = monotonic()
+            found = self._store.reserve(replace(self._claim(missing), queues=[queue], handlers=[(handler, version)]))
+            jobs = jobs_of(found.deliveries, sent, monotonic())
+            buffer.ledger.update(jobs)
+            others, early = batcher.gather(*_heads(jobs), more=found.more)
+            buffer.give_back(early + others)
+        is_drained = bool(self._drained) and not self._should_claim
+        batcher.close_gatherings(monotonic(), 0 if is_drained else self._queue.slots - buffer.in_flight)
+        calls, dropped = batcher.begin_calls(self._store.extend)
+        buffer.give_back(dropped)
+        if calls:
+            self._queue.put(calls, len(calls))
 
     def _when(self, next_due: int | None) -> float | None:
         """Return the monotonic time of the next poll, or None if the waiter's one-second timeout comes first."""
@@ -322,6 +358,8 @@ class Fetch:
     def _timer(self) -> float | None:
         """Return the next time at which the loop must wake without being notified, or None."""
         times = [time for time in (self._due, self._wake_threads_at) if time is not None]
+        if self._batcher.held and (due := self._batcher.due) is not None:
+            times.append(due)
         if self._options.prefetch is None:
             oldest = self._queue.oldest_held()
             if oldest is not None:
@@ -337,7 +375,7 @@ def _no_records(task_ids: Sequence[str]) -> list[TaskInfo | None]:
 
 
 def _heads(jobs: list[Job]) -> tuple[list[Job], list[Job]]:
-    """Split jobs into those that may start and, last first, the followers from a store that ignores ``runs``."""
+    """Split jobs into those that may start and, last first, the followers in ordered partitions."""
     early: dict[Job, None] = {}
     partitions: set[tuple[str, str]] = set()
     for job in jobs:

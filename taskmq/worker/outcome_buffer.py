@@ -13,6 +13,7 @@ from itertools import groupby
 from operator import attrgetter
 
 from taskmq.outcome import Ack, Await, Dead, Defer, Leave, Rerun, Retry, Yield
+from taskmq.worker.batcher import Batcher
 from taskmq.worker.counters import DEAD, DEFERRED, FAILED, HANDED_BACK, LOST, SUCCEEDED, Meter
 from taskmq.worker.failure import after_shutdown
 from taskmq.worker.jobs import Job
@@ -35,10 +36,12 @@ class OutcomeBuffer:
     * ``gap``: The average seconds between recent outcomes, or None before the second.
     * ``short_run_share``: The share of recent runs that were too short to have blocked on anything.
     * ``left``: The tasks that this worker leaves to others.
+    * ``batcher``: The tasks of batch handlers, whose outcomes come from the calls that they share.
     * ``meter``: The outcome counters.
     """
 
-    def __init__(self, queue: LocalQueue, stats: Stats, left: UnhandledTasks) -> None:
+    def __init__(self, queue: LocalQueue, stats: Stats, left: UnhandledTasks, batcher: Batcher) -> None:
+        self.batcher = batcher
         self.left = left
         self.meter = Meter()
         self.ledger: set[Job] = set()
@@ -53,8 +56,12 @@ class OutcomeBuffer:
 
     @property
     def in_flight(self) -> int:
-        """The number of jobs that are held or running, excluding those that only wait to be settled."""
-        return len(self.ledger) - len(self.pending)
+        """The number of jobs that are held or running, excluding those that only wait to be settled.
+
+        A batch counts as one job, and tasks that wait for their batch to fill as none.
+        """
+        count, batcher = len(self.ledger) - len(self.pending), self.batcher
+        return count - batcher.held + batcher.batches if batcher.held else count
 
     def collect(self) -> int:
         """Collect the outcomes from the handler threads and return how many handlers have finished."""
@@ -63,7 +70,7 @@ class OutcomeBuffer:
         if not count:
             return 0
         jobs = [outcomes.popleft() for _ in range(count)]
-        for job in jobs:
+        for job in self._tasks_of(jobs) if self.batcher.held else jobs:
             if job.given_up:
                 continue  # handed back while still running, so discard the late result
             if job.lost and not job.started:
@@ -77,6 +84,12 @@ class OutcomeBuffer:
         if self._queue.stopped:
             self.give_back(self._queue.take_back_stopped())
         return self._update_averages(jobs)
+
+    def _tasks_of(self, jobs: list[Job]) -> list[Job]:
+        """Replace the calls of batches by the tasks that they have decided, and count those as started instead."""
+        tasks = self.batcher.finished(jobs)
+        self._stats.started += len([task for task in tasks if task.started]) - len([job for job in jobs if job.started])
+        return tasks
 
     def _check_body(self, job: Job) -> None:
         """Handle an outcome that replaces the task's body."""
@@ -106,13 +119,14 @@ class OutcomeBuffer:
         """Hand back unstarted jobs, in the given order."""
         for job in jobs:
             job.outcome = YIELD
-        self.pending += jobs
+        self.pending += self.batcher.finished(jobs) if self.batcher.held else jobs
 
     def give_up(self, jobs: list[Job]) -> None:
         """Hand back jobs that are still running. Their handlers' later results are discarded."""
         for job in jobs:
             job.given_up = True
             job.outcome = after_shutdown(job.delivery)
+        self.batcher.abandon()
         self.pending += jobs
 
     def unanswered(self) -> None:

@@ -57,6 +57,7 @@ class Shutdown:
             self._queue.close()
             self._pool.withdraw()
         self._outcome_buffer.give_back(self._queue.take_back_all())
+        self._outcome_buffer.give_back(self._outcome_buffer.batcher.release())
         self._reject_unmarked()
         if now >= self._grace_end:
             self._cancel()

@@ -64,6 +64,7 @@ from taskmq.transport.scheduling import keeps_schedules, scheduling
 from taskmq.worker.aborted import AbortedReporter, require_support
 from taskmq.worker.auto_reset_event import AutoResetEvent
 from taskmq.worker.backoff import FAILURES, SharedFailures
+from taskmq.worker.batcher import Batcher
 from taskmq.worker.blocking_guard import BlockingGuard
 from taskmq.worker.counters import Meter
 from taskmq.worker.eager import EagerStore
@@ -179,7 +180,7 @@ class Worker:
         self._executor = Executor(app, self._loop, report=self._progress.report, host=waits, pool=self.options.pool)
         self._queue = LocalQueue(self.options.concurrency)
         self._left = UnhandledTasks(self.name, app.handlers)
-        self._settling = OutcomeBuffer(self._queue, self._stats, self._left)
+        self._settling = OutcomeBuffer(self._queue, self._stats, self._left, Batcher(app.handlers))
         self._pool = self._make_pool()
         self._shutdown = Shutdown(self._queue, self._settling, self._pool, self.options.grace)
         self._services = ThreadSupervisor(self.name, self._stop_after_failure)

@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from taskmq.message import Delivery
+from taskmq.message import BatchDelivery, Delivery
 from taskmq.outcome import Outcome
 from taskmq.state import Progress
 from taskmq.worker.attempt import Stop
@@ -59,6 +59,8 @@ class Work(msgspec.Struct, array_like=True, gc=False):
     deadline_at: int | None
     created_at: int
     version: str = ""
+    items: list[Work] | None = None
+    """The deliveries of a ``BatchDelivery``."""
 
 
 class Batch(msgspec.Struct, array_like=True, tag=1):
@@ -184,11 +186,14 @@ def work(number: int, usable_until: float, delivery: Delivery) -> Work:
         delivery.deadline_at,
         delivery.created_at,
         delivery.version,
+        [work(number, usable_until, item) for item in delivery.items] if type(delivery) is BatchDelivery else None,
     )
 
 
 def delivery(work: Work) -> Delivery:
     """Convert a received message back to a delivery."""
+    if work.items is not None:
+        return BatchDelivery.of([delivery(item) for item in work.items])
     return Delivery(
         id=work.id,
         queue=work.queue,
