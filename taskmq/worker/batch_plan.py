@@ -41,12 +41,12 @@ class BatchPlan:
             self.job = jobs[0]
             self.job.claimed = now  # waiting for other items does not count as being held too long
             return self.job
-        for job in jobs:
-            job.started = now
         until, band = min([job.usable_until for job in jobs]), max([job.band for job in jobs])
         self.job = Job(
             BatchDelivery.of([job.delivery for job in jobs]), band, jobs[0].at, now, until, until, cleared=True
         )
+        for job in jobs:
+            job.started, job.call = now, self.job
         return self.job
 
     def end(self) -> list[Job]:
@@ -58,7 +58,7 @@ class BatchPlan:
             return jobs + self.release() if self.ordered and type(call.outcome) is not Ack else jobs
         if type(call.outcome) is not Ack:
             for job in jobs:
-                job.started = 0.0
+                job.started, job.call = 0.0, None
             self.calls.extendleft((jobs[len(jobs) // 2 :], jobs[: len(jobs) // 2]))
             return self.release() if type(call.outcome) is Yield else []
         encoded, started, ended = call.outcome.result, call.started, call.ended

@@ -416,16 +416,21 @@ class Executor:
             return batch_calls.invalid_result(attempt.delivery, error)
         return self._failure(attempt, error, "failed")
 
+    def _encode_result(self, task: Task[..., Any], result: Any) -> bytes | None:
+        """Encode a task's result. Raise InvalidArgument if it cannot be stored."""
+        data = task.signature.encode_result(result)
+        if data is not None and len(data) > self._max_result:
+            raise PayloadTooLarge(
+                f"the result of {task.name} is {len(data):,} bytes; {self._max_result:,} are allowed "
+                "(max_result): store the data elsewhere and return a reference to it",
+                size=len(data),
+                limit=self._max_result,
+            )
+        return data
+
     def _success(self, attempt: Execution, result: Any) -> Outcome | Pause:
         try:
-            data = attempt.task.signature.encode_result(result)
-            if data is not None and len(data) > self._max_result:
-                raise PayloadTooLarge(
-                    f"the result of {attempt.task.name} is {len(data):,} bytes; {self._max_result:,} are allowed "
-                    "(max_result): store the data elsewhere and return a reference to it",
-                    size=len(data),
-                    limit=self._max_result,
-                )
+            data = self._encode_result(attempt.task, result)
         except InvalidArgument as error:  # no retry: it would repeat the side effects and fail again
             if has_steps(result):
                 stored = workflows.keep_publishing(self._app, attempt.delivery, attempt.envelope, result)

@@ -164,4 +164,4 @@ class Heartbeat:
         delivery = job.delivery
         log.warning("task %s (%s, epoch %d): LeaseLost %s", delivery.id, delivery.handler, delivery.epoch, what)
         if job.started:
-            self._pool.cancel(job)
+            self._pool.cancel(job.call or job)

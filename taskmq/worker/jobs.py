@@ -43,6 +43,7 @@ class Job(msgspec.Struct, eq=False, gc=False):
     * ``lost``: Whether the store has reported the lease lost, so that another worker may have the task.
     * ``given_up``: Whether it was returned to the store while still running. Its late result is discarded.
     * ``settle_unconfirmed``: Whether its settle has been sent once without a response.
+    * ``call``: The job that a pool runs in its place, while it shares a call of a batch handler with other tasks.
     """
 
     delivery: Delivery
@@ -60,6 +61,7 @@ class Job(msgspec.Struct, eq=False, gc=False):
     lost: bool = False
     given_up: bool = False
     settle_unconfirmed: bool = False
+    call: Job | None = None
 
     def startable(self, now: float) -> bool:
         """Return whether the handler may still be started."""

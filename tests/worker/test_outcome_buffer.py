@@ -10,6 +10,7 @@ import pytest
 from taskmq.message import Delivery
 from taskmq.outcome import Ack, Dead, Defer, Outcome, Retry, Yield
 from taskmq.transport.base import WAITS, Totals
+from taskmq.worker.batcher import Batcher
 from taskmq.worker.counters import DEAD, FAILED, SUCCEEDED, Meter
 from taskmq.worker.failure import STOPPED, after_shutdown
 from taskmq.worker.jobs import NEVER, Job, jobs_of
@@ -55,7 +56,7 @@ class Bench:
     def __init__(self) -> None:
         self.stats = Stats()
         self.queue = LocalQueue(1)
-        self.outcome_buffer = OutcomeBuffer(self.queue, self.stats, UnhandledTasks("w", {}))
+        self.outcome_buffer = OutcomeBuffer(self.queue, self.stats, UnhandledTasks("w", {}), Batcher({}))
 
     def job(self, name: str = "", *, partition: str | None = None) -> Job:
         job = jobs_of([delivery(name=name, partition=partition)], SENT, RECEIVED)[0]
