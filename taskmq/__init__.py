@@ -35,6 +35,7 @@ if TYPE_CHECKING:
         IdempotencyConflict,
         InvalidArgument,
         LeaseLost,
+        MessageConflict,
         OutcomeUnknown,
         PayloadTooLarge,
         QueueFull,
@@ -43,6 +44,7 @@ if TYPE_CHECKING:
         SoftTimeout,
         StoreFull,
         TaskFailed,
+        TaskFinished,
         TaskMQError,
         TaskNotFound,
         TransportError,
@@ -53,7 +55,7 @@ if TYPE_CHECKING:
     from taskmq.message import Message
     from taskmq.policy.retry import Retry
     from taskmq.queue import Limit, Partition, QueueConfig, Rate
-    from taskmq.state import TaskInfo, TaskState, TaskStatus
+    from taskmq.state import Checkpoint, TaskInfo, TaskState, TaskStatus
     from taskmq.task import Task
     from taskmq.worker.worker import Worker
 
@@ -63,6 +65,7 @@ sys.meta_path.insert(0, _compat.MovedModuleFinder())
 
 __all__ = [
     "App",
+    "Checkpoint",
     "Config",
     "ConfigError",
     "Context",
@@ -75,6 +78,7 @@ __all__ = [
     "LeaseLost",
     "Limit",
     "Message",
+    "MessageConflict",
     "OutcomeUnknown",
     "Partition",
     "PayloadTooLarge",
@@ -89,6 +93,7 @@ __all__ = [
     "StoreFull",
     "Task",
     "TaskFailed",
+    "TaskFinished",
     "TaskInfo",
     "TaskMQError",
     "TaskNotFound",

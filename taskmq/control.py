@@ -12,6 +12,7 @@ from re import Pattern
 from typing import Any
 
 from taskmq._async import StoreUser, async_iterator_variant, async_variant
+from taskmq._handlers import messages
 from taskmq._search import SCAN_SIZE, HasFunction, Matcher
 from taskmq._utils.ids import is_step
 from taskmq._utils.redaction import HIDE
@@ -88,16 +89,18 @@ class TaskQuery(StoreUser):
         plain = sum(state is not None for ids in self._ids(is_plain) for state in self._store.cancel(ids))
         return plain + sum(state is not None for state in cancel_tasks(self._store, of_workflows))
 
-    def retry_all(self, queue: str | None = None) -> int:
+    def retry_all(self, queue: str | None = None, *, start_over: bool = False) -> int:
         """Enqueue the FAILED tasks again, each with a new retry budget, and return how many there were.
 
         Args:
             queue: The queue to move them to. By default each task stays in its own queue.
+            start_over: Whether to discard the tasks' checkpoints and messages. By default they resume from them.
 
         """
         target = _target(queue)
         # Pagination is by id, so a task that fails again in the meantime is not retried twice.
-        return sum(sum(self._store.replay(ids, target)) for ids in self._ids(lambda task: task.state is _DEAD))
+        pages = self._ids(lambda task: task.state is _DEAD)
+        return sum(sum(messages.replay(self._store, ids, target, start_over=start_over)) for ids in pages)
 
     def purge_all(self) -> int:
         """Delete the records of the finished tasks and return how many there were.
@@ -251,22 +254,24 @@ class DeadLetters(StoreUser):
         """Return up to ``limit`` dead letters, newest first."""
         return [task for task, _ in zip(self._all, range(limit), strict=False)]
 
-    def replay(self, *task_ids: str, queue: str | None = None) -> Replayed:
+    def replay(self, *task_ids: str, queue: str | None = None, start_over: bool = False) -> Replayed:
         """Enqueue dead letters again, each with a new retry budget.
 
         Args:
             *task_ids: The tasks to replay.
             queue: The queue to move them to. By default each task stays in its own queue.
+            start_over: Whether to discard the tasks' checkpoints and messages. By default they resume from them.
 
         Returns:
             For each id, True if the task was replayed and False if it is not a dead letter.
 
         """
-        return self._store.replay([check_id(task_id) for task_id in task_ids], _target(queue))
+        ids = [check_id(task_id) for task_id in task_ids]
+        return messages.replay(self._store, ids, _target(queue), start_over=start_over)
 
-    def replay_all(self, queue: str | None = None) -> int:
+    def replay_all(self, queue: str | None = None, *, start_over: bool = False) -> int:
         """Replay all dead letters, into ``queue`` if given, and return how many there were."""
-        return self._all.retry_all(queue)
+        return self._all.retry_all(queue, start_over=start_over)
 
     def purge(self) -> int:
         """Delete all dead letters and return how many there were."""

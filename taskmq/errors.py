@@ -10,6 +10,8 @@ TaskMQError
 ├── TaskNotFound                the task was never enqueued, or its retention has passed
 ├── ScheduleNotFound            no schedule has that name
 ├── LeaseLost                   the delivery's lease is no longer valid; nothing was changed
+├── TaskFinished                a message was sent to a task that has finished
+├── MessageConflict             the task has another message of that name, or has timed out waiting for it
 ├── TaskFailed                  ``result()`` was called on a task that finished without success
 ├── ResultTimeout               (also TimeoutError) ``result(timeout=…)`` timed out; the task continues
 └── TransportError              the store returned an error
@@ -107,6 +109,14 @@ class ScheduleNotFound(TaskMQError, LookupError):
 
 class LeaseLost(TaskMQError):
     """The delivery's lease has ended and the task has changed state since. The call changed nothing."""
+
+
+class TaskFinished(TaskMQError):
+    """The task has finished, so it cannot receive a message. Nothing was stored."""
+
+
+class MessageConflict(TaskMQError):
+    """The task already has another message of that name, or has timed out waiting for it. Nothing was stored."""
 
 
 class TaskFailed(TaskMQError):

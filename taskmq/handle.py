@@ -12,13 +12,14 @@ from uuid import UUID
 
 from taskmq._async import StoreUser, async_iterator_variant, async_variant, run_in_thread, under_async_to_sync
 from taskmq._diagnostics.explain import why
+from taskmq._handlers import messages
 from taskmq._handlers.context import about_to_block, about_to_wait
 from taskmq._utils.celery_terms import celery_attribute
 from taskmq._utils.durations import TEN_YEARS, Duration, seconds
 from taskmq._utils.validation import check_id
 from taskmq._workflows.runtime import cancel_steps, filled, steps_of
 from taskmq.errors import OutcomeUnknown, ResultTimeout, TaskFailed, TaskMQError, TaskNotFound, TransportUnavailable
-from taskmq.state import TaskInfo, TaskState, TaskStatus
+from taskmq.state import Checkpoint, TaskInfo, TaskState, TaskStatus
 from taskmq.transport.base import AsyncWatch, Store
 from taskmq.transport.reconnect import RESTART_TIMEOUT
 
@@ -113,16 +114,41 @@ class Handle(StoreUser, Generic[R]):
         cancel_steps(self._store, [self.id])
         return state
 
-    def retry(self) -> bool:
+    def send(self, name: str, value: object = None) -> None:
+        """Deliver a message that the task gets from ``current().receive(name)``, before or after it asks for it.
+
+        The first value for a name wins. Sending the same value again is harmless, even after the task has finished.
+
+        Args:
+            name: The message's name, of up to 200 bytes.
+            value: Any value that can be a task's argument, of up to 256 KiB as JSON.
+
+        Raises:
+            MessageConflict: The task has another value for this name, or has timed out waiting for it.
+            TaskFinished: The task has finished.
+            InvalidArgument: The name is invalid, or the value cannot be stored or exceeds a limit.
+            ConfigError: The store does not keep checkpoints.
+
+        """
+        messages.send(self._store, self.id, name, value)
+
+    def checkpoints(self) -> list[Checkpoint]:
+        """Return the task's checkpoints, cursors, sleeps and messages, in the order in which the task reached them."""
+        return messages.list_checkpoints(self._store, self.info())
+
+    def retry(self, *, start_over: bool = False) -> bool:
         """Enqueue a FAILED task again with a new retry budget.
 
         For a workflow, the failed steps are enqueued again, and the steps that depend on them continue.
+
+        Args:
+            start_over: Whether to discard the task's checkpoints and messages. By default it resumes from them.
 
         Returns:
             False if the task was not FAILED, in which case nothing changes.
 
         """
-        return self._store.replay([self.id])[0]
+        return messages.replay(self._store, [self.id], None, start_over=start_over)[0]
 
     def steps(self) -> Iterator[TaskInfo]:
         """Iterate in order over the steps of the workflow, or the steps that the handler returned, if any."""
@@ -221,6 +247,8 @@ class Handle(StoreUser, Generic[R]):
     astatus = async_variant(status)
     astate = async_variant(state)
     acancel = async_variant(cancel)
+    asend = async_variant(send)
+    acheckpoints = async_variant(checkpoints)
     aretry = async_variant(retry)
     asteps = async_iterator_variant(steps)
 

@@ -62,6 +62,15 @@ class Await(Defer, frozen=True, tag="await"):
     body: bytes = b""
 
 
+class Suspend(Defer, frozen=True, tag="suspend"):
+    """Defer a task that sleeps or waits for a message, and record the ``key`` of the value that it waits for.
+
+    If that is a message that has already arrived, the delay is 0. A later message ends the delay.
+    """
+
+    key: str = ""
+
+
 class Yield(msgspec.Struct, frozen=True, tag="yield"):
     """Return a delivery that was never started. The task is available immediately, in its original position.
 
@@ -94,7 +103,7 @@ class Dead(msgspec.Struct, frozen=True, tag="dead"):
         _make_storable(self, "reason", "error", "traceback")
 
 
-Outcome = Ack | Retry | Defer | Yield | Dead | Await | Leave | Rerun
+Outcome = Ack | Retry | Defer | Yield | Dead | Await | Leave | Rerun | Suspend
 
 
 def blocked_by(outcome: Outcome, partition: str | None) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 from enum import StrEnum
-from typing import Any
+from typing import Any, Literal
 
 import msgspec
 
@@ -129,6 +129,23 @@ def _inline(schema: Any, parts: dict[str, Any]) -> Any:
     if "$ref" in schema:
         return _inline(parts[schema["$ref"]], parts)
     return {name: _inline(one, parts) for name, one in schema.items()}
+
+
+class Checkpoint(Record, frozen=True, kw_only=True):
+    """A value that a long task has stored, as ``Handle.checkpoints`` returns it.
+
+    * ``kind``: ``checkpoint``, ``cursor``, ``sleep`` or ``message``. A ``receive`` has no message yet, and a
+      ``timeout`` got none in time.
+    * ``value``: The result, position or message, as JSON data.
+    * ``until``: When a sleep ends or a receive times out, in microseconds since the epoch.
+    * ``waiting``: Whether the task is now suspended in this sleep or receive.
+    """
+
+    name: str
+    kind: Literal["checkpoint", "cursor", "sleep", "receive", "message", "timeout"]
+    value: Any = None
+    until: int | None = None
+    waiting: bool = False
 
 
 class TaskInfo(Record, frozen=True, kw_only=True):

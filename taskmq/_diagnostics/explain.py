@@ -6,10 +6,13 @@ that blocks the task, the server's API returns all that do, and the dashboard al
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from taskmq._diagnostics.blockers import WorkflowView, describe_deadlock, find_deadlock, partition_holder
+from taskmq._diagnostics.suspensions import awaited, finished_text
+from taskmq._handlers.messages import list_checkpoints
 from taskmq._utils.ids import number_of
 from taskmq._utils.text import counted
 from taskmq._utils.validation import covers
@@ -19,7 +22,7 @@ from taskmq.policy import key_rate
 from taskmq.policy.order import Key, sort_key
 from taskmq.policy.quota import Allowance
 from taskmq.queue import Rate
-from taskmq.state import UNKNOWN, TaskInfo, TaskState
+from taskmq.state import UNKNOWN, Checkpoint, TaskInfo, TaskState
 from taskmq.transport.base import Line, PartitionInfo, QueueStats, Store, WorkerInfo
 
 MAX_NESTING = 20
@@ -77,17 +80,22 @@ def _reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
     if task.state.terminal:
         yield Reason("state", _ended(task), "ended")
         return
+    checkpoints = list_checkpoints(store, task) if task.epoch else []
+    finished = finished_text(checkpoints)
     if task.state is TaskState.RUNNING:
-        yield Reason("state", _runs(task), "runs", task.lease_until)
+        yield Reason("state", _runs(task) + finished, "runs", task.lease_until)
         return
     if task.state is TaskState.WAITING:
         yield Reason("state", _waits(store, task), "steps")
         return
     due = _time(task.available_at)
-    if task.state is TaskState.SCHEDULED:
+    suspension = awaited(checkpoints)
+    if suspension is not None:
+        yield _suspended(task, suspension, finished)
+    elif task.state is TaskState.SCHEDULED:
         yield Reason("due", f"it is not due before {due}", "not_due", task.available_at)
     elif task.state is TaskState.QUEUED:
-        yield Reason("due", f"it has been due since {due}")
+        yield Reason("due", f"it has been due since {due}{finished}")
     (queue,) = store.stats([task.queue])
     yield _queue_paused(queue)
     partition = next(iter(store.partitions(task.queue, [task.partition])), None) if task.partition else None
@@ -95,8 +103,8 @@ def _reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
     workers = [worker for worker in store.workers() if covers(worker.queues, task.queue)]
     if workers:
         yield _handler_known(task, workers)
-    if task.state is TaskState.RETRYING:
-        yield Reason("due", _retried(task), "not_due", task.available_at)
+    if task.state is TaskState.RETRYING and suspension is None:
+        yield Reason("due", _retried(task) + finished, "not_due", task.available_at)
     yield from _limited(store, task)
     if partition is not None and partition.max_running is not None:
         yield _full_partition(partition)
@@ -241,6 +249,18 @@ def _handler_known(task: TaskInfo, workers: Sequence[WorkerInfo]) -> Reason:
     names = ", ".join(worker.id for worker in workers)
     text = f"no worker of its queue knows the handler {task.handler}: {names}{_similar_handlers(task.handler, workers)}"
     return Reason("handler", text, "handler_unknown")
+
+
+def _suspended(task: TaskInfo, awaits: Checkpoint, finished: str) -> Reason:
+    if awaits.kind == "sleep":
+        return Reason(
+            "due", f"it sleeps in {awaits.name!r} until {_time(awaits.until)}{finished}", "sleep", awaits.until
+        )
+    timeout = "" if awaits.until is None else f" until {_time(awaits.until)}"
+    command = f"taskmq task send {task.id} {shlex.quote(awaits.name)} VALUE"
+    return Reason(
+        "due", f"it waits for message {awaits.name!r}{timeout} ({command}){finished}", "message", awaits.until
+    )
 
 
 def _retried(task: TaskInfo) -> str:

@@ -9,6 +9,8 @@ from contextvars import ContextVar
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Protocol
 
+from taskmq._handlers.journal import Runtime
+from taskmq._handlers.long_tasks import Guard, LongTaskMethods
 from taskmq._utils.durations import as_datetime
 from taskmq._utils.envelope import Envelope, decode
 from taskmq.errors import InvalidArgument, TaskMQError
@@ -25,14 +27,10 @@ Report = Callable[[Delivery, Progress], None]
 """A callback that receives a handler's progress reports."""
 
 
-class Host(Protocol):
+class Host(Guard, Protocol):
     """The part of the worker that calls made inside a handler use."""
 
     worker: str
-
-    def may_block(self, call: str, instead: str) -> None:
-        """Raise TaskMQError if a blocking call here would stall other handlers."""
-        ...
 
     def waits_for(self, context: Context, queue: str) -> None:
         """Record that the handler is about to wait for a task in this queue."""
@@ -45,15 +43,24 @@ MAX_NOTE = 256
 """The maximum length of a progress note, in characters."""
 
 
-class Context:
-    """Information about the running task. Call ``current()`` inside a handler to get it."""
+class Context(LongTaskMethods):
+    """Information about the running task, and its checkpoints. Call ``current()`` inside a handler to get it."""
 
     # One is created for every task, so nothing is copied: the properties read the delivery and the envelope.
-    __slots__ = ("_cancel_seen", "_cancelled", "_delivery", "_host", "_log", "_opened", "_report")
+    __slots__ = ("_cancel_seen", "_cancelled", "_log", "_opened", "_report")
+
+    _host: Host | None
 
     def __init__(
-        self, delivery: Delivery, envelope: Envelope | None, report: Report | None = None, host: Host | None = None
+        self,
+        delivery: Delivery,
+        envelope: Envelope | None,
+        report: Report | None = None,
+        host: Host | None = None,
+        runtime: Runtime | None = None,
     ) -> None:
+        self._runtime = runtime
+        self._journal = None
         self._delivery = delivery
         self._opened = envelope
         self._log: _Adapter | None = None

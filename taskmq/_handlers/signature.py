@@ -18,7 +18,7 @@ import types
 import typing
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from functools import cached_property, partial
+from functools import cached_property, lru_cache, partial
 from typing import Any
 
 import msgspec
@@ -169,6 +169,7 @@ class Signature:
         if self._complete == len(self._positional) and self._rest is None:
             self._make_decoders(hints)
         self._result = Converter(hints.get("return", Any))
+        self._result_error = f"the result of {self._handler} cannot be sent as JSON"
 
     def _make_decoders(self, hints: Mapping[str, Any]) -> None:
         """Build one-step decoders, with and without the envelope, for calls that pass every argument by position."""
@@ -313,14 +314,7 @@ class Signature:
         """Encode a handler's result as JSON, or return None for None. A wrong return annotation is not an error."""
         if value is None:
             return None
-        try:
-            data = self._result.encode(value)
-        except _ENCODE_ERRORS as error:
-            raise InvalidArgument(f"the result of {self._handler} cannot be sent as JSON: {error}") from error
-        problem = _not_finite(value) if b"null" in data else None
-        if problem is not None:
-            raise InvalidArgument(f"the result of {self._handler} cannot be sent as JSON: {problem}")
-        return data
+        return encode_value(self._result, value, self._result_error)
 
     def decode_result(self, value: Any) -> Any:
         """Convert a stored result to the annotated return type, or return it unchanged if it does not match."""
@@ -384,6 +378,34 @@ def _signature(function: Callable[..., Any] | None) -> inspect.Signature:
         return inspect.signature(function) if function is not None else _ANYTHING
     except (TypeError, ValueError):  # some callables written in C have no signature
         return _ANYTHING
+
+
+def encode_value(converter: Converter, value: Any, error_prefix: str) -> bytes:
+    """Encode a value as JSON, or raise InvalidArgument with a message that begins with ``error_prefix``."""
+    try:
+        data = converter.encode(value)
+    except _ENCODE_ERRORS as error:
+        raise InvalidArgument(f"{error_prefix}: {error}") from error
+    problem = _not_finite(value) if b"null" in data else None
+    if problem is not None:
+        raise InvalidArgument(f"{error_prefix}: {problem}")
+    return data
+
+
+def return_annotation(function: Callable[..., Any]) -> Any:
+    """Return the type of a function's result, or Any if it is unknown. A class returns its own instances."""
+    function = _innermost(function)
+    if isinstance(function, type):
+        return function
+    annotation = getattr(function, "__annotations__", {}).get("return", Any)
+    if annotation is Any or type(annotation) is type:
+        return annotation
+    return _resolved_return(getattr(function, "__func__", function))
+
+
+@lru_cache(512)
+def _resolved_return(function: Callable[..., Any]) -> Any:
+    return _hints(function).get("return", Any)
 
 
 def _hints(function: Callable[..., Any]) -> dict[str, Any]:

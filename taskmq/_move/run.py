@@ -32,6 +32,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from taskmq._move import checkpoints
 from taskmq._move.order import Entry, PartitionKey, created_at, ordered_partition, to_append_again
 from taskmq._move.schedules import stop_schedules, transfer_schedules
 from taskmq._utils import envelope
@@ -45,6 +46,7 @@ from taskmq.state import TaskInfo, TaskState
 from taskmq.transport import idempotency
 from taskmq.transport.base import Line, Publish, QueueStats, Receipt
 from taskmq.transport.batching import batches
+from taskmq.transport.checkpoints import has_checkpoints
 from taskmq.transport.reordering import check_reorder
 from taskmq.transport.transfer import BATCH, MOVED, MovingStore
 
@@ -64,7 +66,8 @@ class Left(NamedTuple):
     """The number of tasks that remain at the source, by reason.
 
     * ``behind``: Tasks in partitions that are blocked there by a running task, a delay or a dead task.
-    * ``steps``: Workflow steps, which finish in the store where they started.
+    * ``steps``: Workflow steps, which finish in the store where they started, and tasks with checkpoints if the target
+      cannot keep those.
     * ``conflicts``: Tasks whose idempotency key belongs to a different task at the target.
     * ``full``: Tasks that did not fit into the target's queue.
     """
@@ -344,6 +347,7 @@ class Move:
         for page in reversed(pages):  # after a crash, the tasks that are left must be the first ones
             self._renew_lock()
             self.target.let_go([message.id for message in reversed(page)])
+            checkpoints.forward_messages(self.target, self.source, page)
         for page in pages:
             self._transfer(page)
         return True
@@ -351,12 +355,15 @@ class Move:
     def _back_up(self, messages: Sequence[Message]) -> bool:
         """Copy the target's tasks to the source, without keys if one is taken there. Return whether it worked."""
         self._renew_lock()
+        values = checkpoints.read(self.target, messages)
+        if values and not has_checkpoints(self.source):
+            return False
         with suppress(IdempotencyConflict, QueueFull):
-            if _copy(self.source, messages) == len(messages):
+            if _copy(self.source, messages, values) == len(messages):
                 return True
         _delete(self.source, [message.id for message in messages])
         with suppress(QueueFull):
-            return _copy(self.source, [_without_key(message) for message in messages]) == len(messages)
+            return _copy(self.source, [_without_key(message) for message in messages], values) == len(messages)
         return False
 
     def _stopped(self, queue: str) -> set[str]:
@@ -390,17 +397,21 @@ class Move:
             progress(count)
         return self.moved - before
 
-    def _why_it_stays(self, message: Message) -> str | None:
+    def _why_it_stays(self, message: Message, values: checkpoints.Values) -> str | None:
         """Return the field of ``Left`` that counts a task, or None if the task can move."""
         if _belongs_to_workflow(message):
             return "steps"
         if message.partition is not None and (message.queue, message.partition.code) in self._blocked:
             return "behind"
+        if message.id in values and not has_checkpoints(self.target):
+            self._reject([message])
+            return "steps"
         return "full" if message.queue in self._full else None
 
     def _transfer(self, batch: Sequence[Message]) -> int:
         """Move tasks in order and return how many moved. A batch that the target rejects is split to find the cause."""
-        why = [self._why_it_stays(message) for message in batch]
+        values = checkpoints.read(self.source, batch)
+        why = [self._why_it_stays(message, values) for message in batch]
         self._stay.update(filter(None, why))
         self._reject([message for message, reason in zip(batch, why, strict=True) if reason == "full"])
         messages = [message for message, reason in zip(batch, why, strict=True) if reason is None]
@@ -408,7 +419,7 @@ class Move:
             return 0
         self._renew_lock()
         try:
-            _copy(self.target, messages)
+            _copy(self.target, messages, values)
         except (IdempotencyConflict, QueueFull) as error:
             if half := len(messages) // 2:
                 return self._transfer(messages[:half]) + self._transfer(messages[half:])
@@ -422,7 +433,9 @@ class Move:
         for message in messages:
             if (key := ordered_partition(message)) is not None:
                 self._appended[key].add(message.id)
-        return self._let_go([message.id for message in messages])
+        moved = self._let_go([message.id for message in messages])
+        checkpoints.forward_messages(self.source, self.target, messages)
+        return moved
 
     def _reject(self, messages: Sequence[Message]) -> None:
         """Keep the tasks behind these at the source, where they are in ordered partitions."""
@@ -444,11 +457,12 @@ class Move:
         return len(stay)
 
 
-def _copy(store: MovingStore, messages: Sequence[Message]) -> int:
-    """Store these tasks and return how many now wait there under their own id.
+def _copy(store: MovingStore, messages: Sequence[Message], values: checkpoints.Values) -> int:
+    """Store these tasks with their checkpoints, and return how many now wait there under their own id.
 
     Tasks that have moved away from this store before come back in the given order.
     """
+    checkpoints.write(store, messages, values)
     pairs = list(zip(messages, _send(store, messages), strict=True))
     own = [message for message, receipt in pairs if receipt.id == message.id]  # else another task has its key
     known = [receipt.id for message, receipt in pairs if receipt.duplicate and receipt.id == message.id]
@@ -457,6 +471,7 @@ def _copy(store: MovingStore, messages: Sequence[Message]) -> int:
     back = [message for message in own if message.id not in ran]
     if any(info is None or info.reason == MOVED for info in infos):
         _delete(store, [message.id for message in back])
+        checkpoints.write(store, back, values)
         # A key with its own lifetime has outlived the record and still belongs to the task.
         _send(store, [message if message.key_ttl is None else _without_key(message) for message in back])
     return len(back)

@@ -71,6 +71,28 @@ class Extend(msgspec.Struct, frozen=True):
     items: Sequence[Renewal]
 
 
+class SaveCheckpoints(msgspec.Struct, frozen=True):
+    """A request to store values under a delivery's lease."""
+
+    token: str
+    values: dict[str, str]
+
+
+class LoadCheckpoints(msgspec.Struct, frozen=True):
+    """A request for all values of a task, or for that of ``key``."""
+
+    task_id: str
+    key: str | None = None
+
+
+class SendMessage(msgspec.Struct, frozen=True):
+    """A request to deliver a message."""
+
+    task_id: str
+    key: str
+    data: str
+
+
 class Wait(msgspec.Struct, frozen=True):
     """A request to wait until these queues may have work, for at most ``timeout`` seconds."""
 

@@ -54,12 +54,12 @@ def covers(queues: Iterable[str], queue: str) -> bool:
 
 def check_code(value: Any) -> str:
     """Return a valid partition code, or raise InvalidArgument."""
-    return _check_text("partition code", value, MAX_CODE_BYTES)
+    return check_text("partition code", value, MAX_CODE_BYTES)
 
 
 def check_key(what: str, value: Any) -> str:
     """Return a valid idempotency or limit key, or raise InvalidArgument."""
-    return _check_text(what, value, MAX_KEY_BYTES)
+    return check_text(what, value, MAX_KEY_BYTES)
 
 
 def check_attachment(value: Any) -> str:
@@ -102,7 +102,8 @@ def check_int(what: str, value: Any, low: int, high: int) -> int:
     return value
 
 
-def _check_text(what: str, value: Any, max_bytes: int) -> str:
+def check_text(what: str, value: Any, max_bytes: int) -> str:
+    """Return a string of 1 to ``max_bytes`` bytes without control characters, or raise InvalidArgument."""
     if not isinstance(value, str):
         raise InvalidArgument(f"{what} {short(value)} is not a string")
     try:

@@ -9,17 +9,16 @@ from typing import Any, TypeVar
 import click
 
 from taskmq._search import full_id
+from taskmq.cli.checkpoints import show_task, start_over_option
 from taskmq.cli.completion import complete_handlers, complete_queues
 from taskmq.cli.errors import FAILED, OK, CliError
 from taskmq.cli.formatters import (
     check_ids,
     echo_dead,
     echo_outcomes,
-    echo_task,
     full_ids,
     purge_outcomes,
     replay_outcomes,
-    task_json,
 )
 from taskmq.cli.output import echo_json, json_option
 from taskmq.cli.target import Target, opened_store, target_options
@@ -86,18 +85,17 @@ def show(target: Target, task_id: str, as_json: bool) -> None:
     """Show a dead letter with its errors and tracebacks."""
     with opened_store(target) as store:
         task = find_task(store, full_id(store, task_id))
-    if task.state is not TaskState.FAILED:
-        raise CliError(f"task {task_id} is not a dead letter: {task.state} (see: taskmq task show {task_id})", FAILED)
-    if as_json:
-        echo_json(task_json(task))
-    else:
-        echo_task(task)
+        if task.state is not TaskState.FAILED:
+            hint = f"see: taskmq task show {task_id}"
+            raise CliError(f"task {task_id} is not a dead letter: {task.state} ({hint})", FAILED)
+        show_task(store, task, as_json)
 
 
 @command.command("replay")
 @target_options
 @_selection
 @click.option("--to", metavar="QUEUE", help="Replay into this queue instead of the original one.")
+@start_over_option
 @json_option
 def replay(
     target: Target,
@@ -106,14 +104,16 @@ def replay(
     queue: str | None,
     handler: str | None,
     to: str | None,
+    start_over: bool,
     as_json: bool,
 ) -> int:
     """Enqueue dead letters again with a new retry budget."""
     _check_selection(task_ids, everything, queue, handler)
     with opened_store(target) as store:
         if task_ids:
-            return echo_outcomes(replay_outcomes(store, full_ids(store, task_ids), to), as_json)
-        _echo_count("queued again", "replayed", _find(store, queue, handler).retry_all(to), as_json)
+            return echo_outcomes(replay_outcomes(store, full_ids(store, task_ids), to, start_over=start_over), as_json)
+        replayed = _find(store, queue, handler).retry_all(to, start_over=start_over)
+        _echo_count("queued again", "replayed", replayed, as_json)
     return OK
 
 

@@ -8,6 +8,7 @@ from typing import Any
 import click
 import msgspec
 
+from taskmq._handlers import messages
 from taskmq._search import check_id_part, full_id
 from taskmq._utils.envelope import Place
 from taskmq._utils.redaction import call_of
@@ -260,9 +261,13 @@ def purge_outcomes(store: Inspect, task_ids: Sequence[str]) -> Iterator[tuple[st
             yield task_id, OK, "deleted"
 
 
-def replay_outcomes(store: Store, task_ids: Sequence[str], queue: str | None) -> Iterator[tuple[str, int, str]]:
+def replay_outcomes(
+    store: Store, task_ids: Sequence[str], queue: str | None, *, start_over: bool = False
+) -> Iterator[tuple[str, int, str]]:
     """Replay dead letters and yield the outcome for each."""
-    replayed = store.replay(task_ids, None if queue is None else check_name("queue", queue))
+    replayed = messages.replay(
+        store, task_ids, None if queue is None else check_name("queue", queue), start_over=start_over
+    )
     found = store.get(task_ids) if store.capabilities.records else [None] * len(task_ids)
     for task_id, done, task in zip(task_ids, replayed, found, strict=True):
         if done:

@@ -1,4 +1,4 @@
-"""``taskmq task``: list, show, cancel and retry tasks."""
+"""``taskmq task``: list, show, cancel and retry tasks, and send them messages."""
 
 from __future__ import annotations
 
@@ -7,22 +7,23 @@ from itertools import islice
 
 import click
 
+from taskmq._handlers import messages
 from taskmq._search import full_id
 from taskmq._utils.durations import TEN_YEARS, seconds
 from taskmq._workflows.runtime import cancel_tasks
+from taskmq.cli.checkpoints import parse_value, show_task, start_over_option
 from taskmq.cli.completion import complete_handlers, complete_queues
+from taskmq.cli.errors import OK
 from taskmq.cli.formatters import (
     cancel_outcome,
     check_ids,
     echo_matches,
     echo_outcomes,
-    echo_task,
     echo_tasks,
     full_ids,
     replay_outcomes,
-    task_json,
 )
-from taskmq.cli.output import echo_json, json_option
+from taskmq.cli.output import json_option
 from taskmq.cli.partition import intended_code
 from taskmq.cli.target import Target, opened_app, opened_store, target_options
 from taskmq.handle import find_task
@@ -31,7 +32,7 @@ from taskmq.state import TaskState
 
 @click.group("task")
 def command() -> None:
-    """List, show, cancel and retry tasks.
+    """List, show, cancel, retry and send messages to tasks.
 
     An ID may be shortened to six or more of its digits, if only one task has them. Use its last digits, because ids
     begin with a timestamp.
@@ -109,13 +110,28 @@ def list_tasks(
 @click.argument("task_id", metavar="ID")
 @json_option
 def show(target: Target, task_id: str, as_json: bool) -> None:
-    """Show a task's times, arguments, result and attempts."""
+    """Show a task's times, arguments, result, attempts and checkpoints."""
     with opened_store(target) as store:
         task = find_task(store, full_id(store, task_id))
-    if as_json:
-        echo_json(task_json(task))
-    else:
-        echo_task(task)
+        show_task(store, task, as_json)
+
+
+@command.command("send")
+@target_options
+@click.argument("task_id", metavar="ID")
+@click.argument("name")
+@click.argument("value", default="null")
+@json_option
+def send(target: Target, task_id: str, name: str, value: str, as_json: bool) -> int:
+    """Send a message to a task that receives it by NAME.
+
+    VALUE is JSON, such as true, 42, '"text"' or '{"by": "ada"}'. The default is null.
+    """
+    parsed = parse_value(value)
+    with opened_store(target) as store:
+        task_id = full_id(store, task_id)
+        is_new = messages.send(store, task_id, name, parsed)
+    return echo_outcomes([(task_id, OK, f"{'was sent' if is_new else 'already has'} message {name!r}")], as_json)
 
 
 @command.command("cancel")
@@ -136,8 +152,9 @@ def cancel(target: Target, task_ids: tuple[str, ...], as_json: bool) -> int:
 @command.command("retry")
 @target_options
 @click.argument("task_ids", metavar="ID...", nargs=-1, required=True, callback=check_ids)
+@start_over_option
 @json_option
-def retry(target: Target, task_ids: tuple[str, ...], as_json: bool) -> int:
+def retry(target: Target, task_ids: tuple[str, ...], start_over: bool, as_json: bool) -> int:
     """Enqueue failed tasks again with a new retry budget."""
     with opened_store(target) as store:
-        return echo_outcomes(replay_outcomes(store, full_ids(store, task_ids), None), as_json)
+        return echo_outcomes(replay_outcomes(store, full_ids(store, task_ids), None, start_over=start_over), as_json)

@@ -102,6 +102,10 @@ class AsyncClient(Configured):
         """Cancel a waiting task, or ask a running task to stop. Return the task."""
         return await self._run(requests.cancel_task(task_id, reason))
 
+    async def send_message(self, task_id: str, name: str, value: Any = None) -> dict[str, Any]:
+        """Deliver a message to a long task. The result's ``duplicate`` says whether the task had it already."""
+        return await self._run(requests.send_message(task_id, name, value))
+
     async def replay_task(
         self, task_id: str, *, expected_replay_count: int | None = None, available_at: datetime | None = None
     ) -> Task:

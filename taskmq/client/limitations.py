@@ -31,6 +31,8 @@ LIMITATIONS: Mapping[str, str] = {
     "places_know_nothing_of_each_other": _RECORDS,
     "delete_queue_forgets_its_numbers": _RECORDS,
     "delete_queue_waits_for_its_tasks": _RECORDS,
+    "checkpoints_are_purged_with_their_task": _RECORDS,
+    "checkpoints_can_precede_a_moved_task": "tasks are moved to a server's database, not through its API",
     "samples_replace_one_another": _SAMPLES,
     "locks": _LOCKS,
     "lock_is_taken_by_one_of_many": _LOCKS,

@@ -304,6 +304,13 @@ def cancel_task(task_id: str, reason: str | None) -> Call[Task]:
     return call
 
 
+def send_message(task_id: str, name: str, value: Any) -> Call[dict[str, Any]]:
+    """``POST /v1/tasks/{id}/messages``."""
+    body = {"name": name, "value": value}
+    call: Call[dict[str, Any]] = _json("POST", f"/v1/tasks/{_id(task_id)}/messages", data_of, body, again=True)
+    return call
+
+
 def replay_task(task_id: str, expected: int | None, available_at: datetime | None) -> Call[Task]:
     """``POST /v1/tasks/{id}/replay``; repeatable only with the expected count."""
     body = fields_of({"expected_replay_count": expected, "available_at": available_at})

@@ -24,6 +24,7 @@ from taskmq._utils.clock import Clock
 from taskmq._utils.fork_safety import renew_in_forks
 from taskmq._utils.urls import without_secrets
 from taskmq.client import requests
+from taskmq.client.checkpoints import ServerCheckpoints
 from taskmq.client.client import Client
 from taskmq.client.config import resolve, trust
 from taskmq.client.errors import (
@@ -103,7 +104,7 @@ def open_url(
     return ServerStore(partial(Client, where, found, insecure=insecure, verify=trust(options.get("verify", True))))
 
 
-class ServerStore:
+class ServerStore(ServerCheckpoints):
     """A thread-safe store that calls a server. ``transport/base.py`` specifies the operations."""
 
     name = "server"

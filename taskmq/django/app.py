@@ -41,6 +41,7 @@ from taskmq.transport.debouncing import held_until_started
 from taskmq.transport.sql.transport import SqlTransport
 
 if TYPE_CHECKING:
+    from taskmq._handlers.journal import Runtime
     from taskmq.worker.worker import Worker
 
 R = TypeVar("R")
@@ -256,6 +257,12 @@ class DjangoApp(App):
         if connection.connection is None or (connection.autocommit and not connection.in_atomic_block):
             return None
         return None if self._shared_store() is None else connection.connection
+
+    def _configure_long_tasks(self, runtime: Runtime) -> None:
+        """Let ``complete()`` use the current transaction. On SQLite, checkpoints inside it must join it too."""
+        runtime.store, runtime.implied_connection = self._open_store, self._driver_connection
+        is_substitute = runtime.assumes_commit
+        runtime.assumes_commit = lambda: is_substitute() or self.config is self._test_config
 
     def _sqlite_connection(self) -> Any:
         """Return Django's connection if the store is in its SQLite file."""

@@ -33,6 +33,7 @@ Scopes = tuple[str, ...]
 READ: Scopes = ("tasks:read",)
 SUBMIT: Scopes = ("tasks:submit",)
 CANCEL: Scopes = ("tasks:manage", "tasks:submit")
+SEND: Scopes = CANCEL
 REPLAY: Scopes = ("tasks:manage",)
 CONSUME: Scopes = ("workers:consume",)
 MANAGE_QUEUE: Scopes = ("queues:manage",)

@@ -8,15 +8,18 @@ from datetime import datetime
 from typing import Any
 
 from taskmq._handlers.context import Context, _current
+from taskmq._handlers.conversion import encode
+from taskmq._handlers.journal import Runtime
 from taskmq._utils import envelope as codec
+from taskmq._utils.clock import SystemClock
 from taskmq._utils.envelope import Envelope, Tick
 from taskmq._utils.ids import new_id
 from taskmq._utils.validation import check_int
 from taskmq.message import Message
 from taskmq.task import BoundTask
 from taskmq.testing.enqueued import check_task
+from taskmq.testing.sandbox_store import SandboxStore
 from taskmq.transport.base import Publish, Reserve
-from taskmq.transport.memory.transport import MemoryTransport
 
 
 @contextmanager
@@ -45,11 +48,11 @@ def running(task: BoundTask[..., Any], /, *, attempt: int = 1, tick: datetime | 
     envelope = Envelope(tick=scheduled, **task._fields.envelope)
     fields = {**task._fields.message, "run_after": None}
     message = Message(id=new_id(), handler=task.name, body=codec.encode(envelope), **fields)
-    store = MemoryTransport()
+    store = SandboxStore(SystemClock())
     store.publish(Publish(messages=[message]))
     (delivery,) = store.reserve(Reserve(queues=[message.queue], limit=1, worker="")).deliveries
     delivery.attempt = check_int("attempt", attempt, 1, 1_000_000)
-    context = Context(delivery, envelope)
+    context = Context(delivery, envelope, runtime=Runtime(lambda: store, lambda _, value: encode(value)))
     token = _current.set(context)
     try:
         yield context

@@ -22,7 +22,7 @@ from taskmq._utils.ids import new_id
 from taskmq.debounce import for_store
 from taskmq.errors import IdempotencyConflict, QueueFull
 from taskmq.message import Debouncing, Delivery, Message
-from taskmq.outcome import Ack, Dead, Defer, Leave, Outcome, Retry, Yield
+from taskmq.outcome import Ack, Dead, Defer, Leave, Outcome, Retry, Suspend, Yield
 from taskmq.queue import Limit, Partition, QueueConfig, Rate
 from taskmq.state import Progress, TaskInfo, TaskState
 from taskmq.testing.clock import FakeClock
@@ -39,6 +39,7 @@ from taskmq.transport.base import (
     Store,
     WorkerInfo,
 )
+from taskmq.transport.checkpoints import checkpoints_of, has_checkpoints, stored_values
 from taskmq.transport.memory import MemoryTransport
 
 SECOND = 1_000_000
@@ -108,6 +109,7 @@ outcomes: st.SearchStrategy[Outcome] = st.one_of(
     st.sampled_from([Ack(), Ack(b'{"n":1}'), Yield()]),
     st.builds(Retry, delays, st.sampled_from([None, "E: boom"]), st.none(), st.booleans()),
     st.builds(Defer, delays, st.booleans()),
+    st.builds(Suspend, delays, key=st.sampled_from(["message:m", "message:m", "sleep:s"])),
     st.builds(Leave, st.sampled_from(["!", "!", "", "v2"]), st.just(encode(Envelope(headers={"left": "once"})))),
     st.builds(Dead, st.just("failed"), st.just("E: gone"), st.sampled_from([None, "Traceback"])),
 )
@@ -261,6 +263,8 @@ class StoreMachine(RuleBasedStateMachine):
         self.held.clear()
 
     def _settlements(self, picks: list[tuple[int, Outcome]]) -> tuple[Settle, Settle]:
+        if not has_checkpoints(self.store):
+            picks = [(index, Defer(one.delay) if isinstance(one, Suspend) else one) for index, one in picks]
         pairs = [(self.held[index % len(self.held)], outcome) for index, outcome in picks] if self.held else []
         sides = [
             [Settlement(pair[side], outcome, 1000 * number) for number, (pair, outcome) in enumerate(pairs)]
@@ -276,6 +280,35 @@ class StoreMachine(RuleBasedStateMachine):
         chosen = [(self.held[index % len(self.held)], started, reported) for index, started, reported in picks]
         sides = [[Renewal(pair[side], started, reported) for pair, started, reported in chosen] for side in (0, 1)]
         assert self.store.extend(Extend(items=sides[1])) == self.model.extend(Extend(items=sides[0]))
+
+    @rule(index=st.integers(0, 30), keys=st.sets(st.sampled_from(["step:a", "step:b", "message:m"]), min_size=1))
+    def save_checkpoints(self, index: int, keys: set[str]) -> None:
+        """Store values under a claimed delivery, which may be stale."""
+        if self.held and has_checkpoints(self.store):
+            want, got = self.held[index % len(self.held)]
+            values = dict.fromkeys(sorted(keys), f'{{"value":{index}}}')
+            saved = checkpoints_of(self.store, "this rule").save_checkpoints(got, values)
+            assert saved == self.model.save_checkpoints(want, values)
+
+    @rule(picks=st.lists(st.integers(0, 200), max_size=2), key=st.sampled_from(["message:m", "message:m", "message:n"]))
+    def send_messages(self, picks: list[int], key: str) -> None:
+        """Send a message to some tasks, and to those that were claimed last."""
+        ids = [*self._ids(picks), *(delivery.id for delivery, _ in self.held[-3:])]
+        if has_checkpoints(self.store):
+            self.both(lambda store: [checkpoints_of(store, "this rule").send_message(one, key, "{}") for one in ids])
+
+    @rule(picks=st.lists(st.integers(0, 200), min_size=1, max_size=6))
+    def clear_checkpoints(self, picks: list[int]) -> None:
+        """Discard the values of those of some tasks that are dead letters."""
+        empty: dict[str, dict[str, str]] = {task_id: {} for task_id in self._ids(picks)}
+        if has_checkpoints(self.store):
+            self.both(lambda store: checkpoints_of(store, "this rule").replace_checkpoints("", empty))
+
+    @invariant()
+    def checkpoints_agree(self) -> None:
+        """Check that every task that exists has the same values in both stores."""
+        if self.model._checkpoints:
+            self.both(lambda store: stored_values(store, [one for one in self.ids if one in self.model._tasks]))
 
     @rule(seconds=st.sampled_from([0.5, 1, 4, 11, 60]))
     def advance(self, seconds: float) -> None:

@@ -36,6 +36,8 @@ class SandboxStore(MemoryTransport):
     """
 
     inline: Inline
+    assumes_commit = True
+    """``complete()`` counts unless the handler raises, because this store cannot see the transaction."""
 
     def __init__(self, clock: Clock) -> None:
         super().__init__(clock)

@@ -29,6 +29,7 @@ from taskmq.message import Delivery, Message
 from taskmq.outcome import Outcome
 from taskmq.state import Progress
 from taskmq.transport.base import Extend, Maintain, Publish, Receipt, Renewal, Reserve, Settle, Settlement, Start
+from taskmq.transport.checkpoints import Sent
 from taskmq.transport.memory.transport import MemoryTransport
 from taskmq.worker.attempt import Execution
 from taskmq.worker.blocking_guard import BlockingGuard
@@ -53,8 +54,13 @@ renew_in_forks(LoopThread, lambda _: _idle_loops.clear())
 class EagerStore(MemoryTransport):
     """A memory store that runs each task before the call that made it ready returns.
 
-    Delays, limits and the backoff of retries are ignored. ``loop`` runs coroutine handlers instead of a separate loop.
+    Delays, sleeps, limits and the backoff of retries are ignored. ``loop`` runs coroutine handlers instead of a
+    separate loop.
     """
+
+    assumes_commit = skips_sleep = True
+    has_senders = True
+    """Whether other code can reach the tasks to send them messages."""
 
     def __init__(self, app: RunnableApp, loop: AbstractEventLoop | None = None) -> None:
         super().__init__()
@@ -84,6 +90,10 @@ class EagerStore(MemoryTransport):
     def replay(self, task_ids: Sequence[str], queue: str | None = None) -> list[bool]:
         """Run failed tasks again."""
         return self._run_after(partial(super().replay, task_ids, queue))
+
+    def send_message(self, task_id: str, key: str, data: str) -> Sent:
+        """Store a message, and run its task if that was waiting for it."""
+        return self._run_after(partial(super().send_message, task_id, key, data))
 
     def watch(self, task_id: str, timeout: float) -> bool:
         """Run the tasks that have become due, then wait briefly for this one to finish."""
@@ -183,6 +193,7 @@ class _Executor(Executor):
         self, app: RunnableApp, loop: Callable[[], AbstractEventLoop], report: Callable[[Delivery, Progress], None]
     ) -> None:
         super().__init__(app, loop, None, report, BlockingGuard(IN_CALLER, (), loop))
+        self.runtime.store = lambda: app.store  # even if the real app follows a framework's transactions
         self._misfit_wait = 0
         self.error: BaseException | None = None
 
@@ -195,7 +206,7 @@ def apply(app: RunnableApp, message: Message, loop: AbstractEventLoop | None = N
     """Run a task to its end in a temporary store. Return its result, or raise the exception of its last attempt."""
     errors: dict[str, BaseException] = {}
     store = EagerStore(app, loop)
-    store.on_error = errors.__setitem__
+    store.on_error, store.has_senders = errors.__setitem__, False
     try:
         store.publish(Publish(messages=[replace(message, retention=None)]))
         return Handle(store, message.id, message.queue, False, typed_by(app.handlers)).result()

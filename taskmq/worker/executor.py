@@ -29,6 +29,7 @@ import msgspec
 from taskmq import outcome
 from taskmq._handlers import control_flow
 from taskmq._handlers.context import Context, Host, Report, enter, killed_after
+from taskmq._handlers.journal import Journal, Runtime
 from taskmq._utils import envelope as codec
 from taskmq._utils.clock import SECOND, monotonic
 from taskmq._utils.envelope import Envelope, Misfit
@@ -39,7 +40,7 @@ from taskmq.message import BatchDelivery, Delivery
 from taskmq.outcome import Outcome
 from taskmq.policy.retry import Retry
 from taskmq.task import Publisher, Task
-from taskmq.worker import batch_calls, soft_timeout, workflows
+from taskmq.worker import batch_calls, long_tasks, soft_timeout, workflows
 from taskmq.worker.attempt import Execution, Pause, Stop
 from taskmq.worker.failure import Interrupted, after_shutdown, describe, interrupted, timed_out, trace, write_trace
 from taskmq.worker.retries import retry_later, retry_or_dead
@@ -108,6 +109,8 @@ class Executor:
         self._report = report
         self._host = host
         self._misfit_wait = round(app.config.misfit_wait_s * SECOND)
+        self.runtime = Runtime(lambda: app.store, lambda name, value: self._encode_result(app.handlers[name], value))
+        getattr(app, "_configure_long_tasks", lambda _: None)(self.runtime)
         self._pid = getpid()
         self._running: dict[int, Execution] = {}  # keyed by id(delivery); the value keeps the delivery alive
         self._shutdown_deaths: dict[tuple[str, int], object] = {}
@@ -237,7 +240,8 @@ class Executor:
             and not task.attempt_limits
             and (args := task.signature.plain_args(delivery.body)) is not None
         ):
-            return self._enter(Execution(task, delivery, Context(delivery, None, self._report, self._host), args, {}))
+            context = Context(delivery, None, self._report, self._host, self.runtime)
+            return self._enter(Execution(task, delivery, context, args, {}))
         attempt = self._prepare(delivery)
         if type(attempt) is not Execution:
             return attempt  # type: ignore[return-value]
@@ -302,7 +306,7 @@ class Executor:
                 args, kwargs = task.decode_call(envelope.args, envelope.kwargs)
             except InvalidArgument as error:
                 return self._misfit(task, delivery, envelope, error)
-        context = Context(delivery, envelope, self._report, self._host)
+        context = Context(delivery, envelope, self._report, self._host, None if task.batch_size else self.runtime)
         attempt = Execution(task, delivery, context, args, kwargs, _timeout(envelope, task))
         if soft := envelope.soft_timeout or task.attempt_limits.get("soft_timeout"):
             attempt.soft_timeout = soft / SECOND
@@ -350,6 +354,8 @@ class Executor:
         if result is not None and type(result) not in _DATA and hasattr(type(result), "__await__"):
             attempt.overdue_at = math.inf  # an awaitable can be cancelled
             return Pause(self._ended, attempt, result)
+        if attempt.context._journal is not None and not attempt.context._journal.closed:
+            return self._close_journal(attempt, attempt.context._journal, result, error)
         self._running.pop(id(attempt.delivery), None)
         if attempt.task.batch_size:
             stopped = attempt.stop is not None and _stopped_early(attempt, error)
@@ -369,6 +375,25 @@ class Executor:
         if self._hooks.after_run or type(ended) is outcome.Dead or attempt.failure is not None:
             return self._call_end_hooks(attempt, ended)
         return ended
+
+    def _close_journal(
+        self, attempt: Execution, journal: Journal, result: Any, error: BaseException | None
+    ) -> Outcome | Pause:
+        """Store the last cursors of a long task, and find out whether it has suspended or completed itself."""
+        self._running.pop(id(attempt.delivery), None)
+        close = partial(long_tasks.close, journal, attempt.delivery, result, error)
+        then = partial(self._journal_closed, result, error)
+        if long_tasks.would_block_loop(journal):
+            return Pause(then, attempt, long_tasks.in_thread(close), handler=False)
+        return then(attempt, close(), None)
+
+    def _journal_closed(
+        self, result: Any, error: BaseException | None, attempt: Execution, ended: Any, failure: BaseException | None
+    ) -> Outcome | Pause:
+        """Continue after the last checkpoints are stored. ``ended`` is None if the handler's end decides."""
+        if failure is not None:
+            raise failure
+        return self._ended(attempt, result, error) if ended is None else self._call_end_hooks(attempt, ended)
 
     def _call_end_hooks(self, attempt: Execution, ended: Outcome | Pause) -> Outcome | Pause:
         """Call the ``failed``, ``dead`` and ``after_run`` hooks once the outcome is known."""

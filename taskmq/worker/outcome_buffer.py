@@ -160,7 +160,7 @@ class OutcomeBuffer:
             elif kind is Yield or kind is Leave:
                 stats.handed_back += len(batch)
                 ended(batch, HANDED_BACK)
-            elif kind is Defer or kind is Await:
+            elif kind is Await or issubclass(kind, Defer):
                 stats.deferred += len(batch)
                 ended(batch, DEFERRED)
             elif kind is Retry or kind is Rerun:

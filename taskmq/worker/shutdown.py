@@ -13,6 +13,7 @@ from taskmq.worker.local_queue import LocalQueue
 from taskmq.worker.outcome_buffer import OutcomeBuffer
 
 if TYPE_CHECKING:
+    from taskmq._handlers.journal import Runtime
     from taskmq.worker.pools import Pool
 
 log = logging.getLogger("taskmq.worker")
@@ -26,7 +27,10 @@ SETTLE_TIMEOUT = 2.0
 class Shutdown:
     """The state of a shutdown. After ``ask``, each ``step`` does what is due, until ``over`` returns True."""
 
-    def __init__(self, queue: LocalQueue, outcome_buffer: OutcomeBuffer, pool: Pool, grace: float) -> None:
+    def __init__(
+        self, queue: LocalQueue, outcome_buffer: OutcomeBuffer, pool: Pool, grace: float, runtime: Runtime
+    ) -> None:
+        self._runtime = runtime
         self.asked = False
         self.abandoned: list[Job] = []
         """The jobs that were still running after the grace period."""
@@ -41,7 +45,7 @@ class Shutdown:
         """Start the shutdown, or shorten its grace period. Safe to call from any thread or a signal handler."""
         self._grace_end = min(self._grace_end, monotonic() + (self._grace if grace is None else grace))
         self._queue.closed = True  # nothing starts from now on, even the results of a claim in progress
-        self.asked = True
+        self.asked = self._runtime.draining = True
         self._queue.wake()
 
     @property

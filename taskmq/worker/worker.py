@@ -182,7 +182,7 @@ class Worker:
         self._left = UnhandledTasks(self.name, app.handlers)
         self._settling = OutcomeBuffer(self._queue, self._stats, self._left, Batcher(app.handlers))
         self._pool = self._make_pool()
-        self._shutdown = Shutdown(self._queue, self._settling, self._pool, self.options.grace)
+        self._shutdown = Shutdown(self._queue, self._settling, self._pool, self.options.grace, self._executor.runtime)
         self._services = ThreadSupervisor(self.name, self._stop_after_failure)
         self._threads: list[Thread] = []
         self._started_at = 0

@@ -26,6 +26,7 @@ from taskmq.server.database import tables, tenants
 from taskmq.server.http.endpoint import Route
 from taskmq.server.permissions import ADMIN, MATRIX, SCOPES, WORKER, Grant
 from taskmq.server.workers.messages import KINDS
+from taskmq.transport.checkpoints import stored_values
 from taskmq.transport.server_store import Search
 from tests.server.kit import Running, Socket, running
 from tests.server.targets import IN_A_YEAR, MESSAGES, REQUESTS, Target, encoded, message, worker_row
@@ -109,6 +110,7 @@ def state(target: Target, *, with_directory: bool = False) -> Any:
     schedules = target.admin.http.get(target.schedule).json()
     workers = [row.id for row in store.workers() if row.pool != "server" and target.queue_id in row.queues]
     found = [tasks, schedules, store.stats([target.queue_id])[0].config, workers]
+    found.append(stored_values(store, [task.id for task in tasks]))
     if with_directory:
         with target.admin.database.read() as connection:
             found.append(tenants.list_tokens(connection, environment))

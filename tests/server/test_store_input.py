@@ -77,6 +77,7 @@ def examples(target: Target, operation: str) -> list[Any]:
             ended(type="ack", result=encoded(1)),
             ended(type="retry", delay=1, error="e", traceback="t", partition=False),
             ended(type="defer", delay=1, partition=False),
+            ended(type="suspend", delay=1, partition=False, key="message:m"),
             ended(type="dead", reason="r", error="e", traceback="t"),
             ended(type="leave", version="!a", body=left),
         ],
@@ -91,6 +92,10 @@ def examples(target: Target, operation: str) -> list[Any]:
         "line": [{"line": {**line, "state": state}} for state in ("QUEUED", "FAILED", "RUNNING", "SCHEDULED")],
         "cancel": [{"ids": ["0" * 32]}],
         "replay": [{"ids": [target.failed], "queue": queue}],
+        "save_checkpoints": [{"token": target.delivery, "values": {"step:s": '{"value":1,"position":1}'}}],
+        "load_checkpoints": [{"task_id": target.queued, "key": "step:s"}],
+        "send_message": [{"task_id": target.queued, "key": "message:m", "data": '{"value":1}'}],
+        "clear_checkpoints": [{"ids": [target.failed]}],
         "stats": [{"names": [queue]}],
         "partitions": [
             {"queue": queue, "codes": ["p"], "stopped": False},

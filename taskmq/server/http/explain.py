@@ -24,6 +24,8 @@ from taskmq.transport.server_store import ServingStore
 
 Holds = list[dict[str, Any]]
 RULES = {
+    "message": ("not_due", "it waits for a message"),
+    "sleep": ("not_due", "it sleeps"),
     "not_due": ("not_due", "it is not due yet"),
     "paused": ("paused", "its queue is paused"),
     "max_running": ("max_running", "its queue is running {}, which is its limit"),

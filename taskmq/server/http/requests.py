@@ -46,6 +46,13 @@ class Cancel(msgspec.Struct, forbid_unknown_fields=True):
     reason: Annotated[str, Meta(max_length=256)] = ""
 
 
+class SendMessage(msgspec.Struct, forbid_unknown_fields=True):
+    """A message for a long task, with a name of at most 200 bytes and any JSON value of at most 256 KiB."""
+
+    name: Annotated[str, Meta(min_length=1, max_length=200)]
+    value: Any = None
+
+
 class Replay(msgspec.Struct, forbid_unknown_fields=True):
     """A replay. With ``expected_replay_count``, repeating the request replays the task only once."""
 

@@ -160,6 +160,30 @@ class Why(msgspec.Struct):
     holds: list[Hold]
 
 
+class MessageSent(msgspec.Struct):
+    """A delivered message. ``duplicate`` means that the task already had it."""
+
+    task_id: str
+    name: str
+    duplicate: bool
+
+
+class CheckpointObject(msgspec.Struct, omit_defaults=True):
+    """A value of a long task. ``waiting`` marks the sleep or receive in which it is suspended, ``until`` its end."""
+
+    name: str
+    kind: Literal["checkpoint", "cursor", "sleep", "receive", "message", "timeout"]
+    value: Any
+    waiting: bool
+    until: str | None = None
+
+
+class Checkpoints(msgspec.Struct):
+    """The values of a long task, in the order in which it reached them."""
+
+    items: list[CheckpointObject]
+
+
 class Replayed(msgspec.Struct):
     """The numbers of replayed tasks and of remaining failed tasks."""
 

@@ -10,6 +10,7 @@ from taskmq.server.http import responses as a
 from taskmq.server.http.endpoint import Route
 from taskmq.server.http.routes import (
     audit,
+    checkpoints,
     environments,
     limits,
     meta,
@@ -71,6 +72,16 @@ ROUTES = (
         operation_id="tasks.cancel",
         method="POST", path="/v1/tasks/{task_id}/cancel", handler=tasks.cancel, summary="Cancel a task", body=b.Cancel,
         body_optional=True, answers={200: a.TaskObject}, errors=(404,), conflicts=_STATE,
+    ),
+    Route(
+        operation_id="tasks.send",
+        method="POST", path="/v1/tasks/{task_id}/messages", handler=checkpoints.send, body=b.SendMessage,
+        summary="Send a message to a task", answers={200: a.MessageSent}, errors=(404,), conflicts=_STATE,
+    ),
+    Route(
+        operation_id="tasks.checkpoints",
+        method="GET", path="/v1/tasks/{task_id}/checkpoints", handler=checkpoints.list_checkpoints,
+        summary="List a task's checkpoints", answers={200: a.Checkpoints}, errors=(404,),
     ),
     Route(
         operation_id="tasks.replay",

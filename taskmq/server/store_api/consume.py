@@ -93,10 +93,10 @@ def _settlements(call: Call, ended: Sequence[store_api.Ended]) -> tuple[list[Sig
 
 
 def _all_held(call: Call, tokens: Sequence[str]) -> list[SignedDelivery | None]:
-    return [_held(call, token) for token in tokens]
+    return [held_delivery(call, token) for token in tokens]
 
 
-def _held(call: Call, token: str) -> SignedDelivery | None:
+def held_delivery(call: Call, token: str) -> SignedDelivery | None:
     """Return a token's delivery, or None if it is not from this environment or the caller may not consume it."""
     found = deliveries.read(call.node.cursor_key, call.identity.environment_id, token)
     return found if found is not None and call.access.allows(CONSUME, found.queue_id) else None

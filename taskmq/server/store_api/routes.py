@@ -7,7 +7,7 @@ from typing import Any
 
 from taskmq._protocol import store_api
 from taskmq.server.http.endpoint import Call, Handler, Reply, Route
-from taskmq.server.store_api import consume, inspect, publish, validation
+from taskmq.server.store_api import checkpoints, consume, inspect, publish, validation
 
 
 def _route(name: str, handler: Handler, body: type[Any], *, batch: bool = False) -> Route:
@@ -43,6 +43,10 @@ ROUTES = (
     _route("line", inspect.line, store_api.Listing),
     _route("cancel", inspect.cancel, store_api.Tasks),
     _route("replay", inspect.replay, store_api.Tasks),
+    _route("save_checkpoints", checkpoints.save_checkpoints, store_api.SaveCheckpoints),
+    _route("load_checkpoints", checkpoints.load_checkpoints, store_api.LoadCheckpoints),
+    _route("send_message", checkpoints.send_message, store_api.SendMessage),
+    _route("clear_checkpoints", checkpoints.clear_checkpoints, store_api.Tasks),
     _route("stats", inspect.stats, store_api.Names),
     _route("partitions", inspect.partitions, store_api.Partitions),
     _route("limits", inspect.limits, store_api.Names),

@@ -13,6 +13,7 @@ from typing import Any
 
 import msgspec
 
+from taskmq._handlers.checkpoint_values import OWN_PREFIXES, SLEEP, check_entry, check_stored_key
 from taskmq._protocol import store_api, strict_json
 from taskmq._utils import envelope as codec
 from taskmq._utils.durations import TEN_YEARS
@@ -31,7 +32,8 @@ from taskmq.debounce import Debounce, for_store
 from taskmq.errors import InvalidArgument, PayloadTooLarge
 from taskmq.message import Debouncing, Message
 from taskmq.options import ATTEMPT_LIMITS, MAX_TAGS, YEAR, check_attempt_limit, check_labels
-from taskmq.outcome import Await, Defer, Leave, Rerun, Retry
+from taskmq.outcome import Await, Defer, Leave, Rerun, Retry, Suspend
+from taskmq.policy.checkpoints import MAX_CHECKPOINTS, MESSAGE
 from taskmq.policy.retry import MAX_ATTEMPTS
 from taskmq.server.errors import ApiError, invalid, too_large
 from taskmq.server.http.params import ID
@@ -253,6 +255,8 @@ def _ended(ended: store_api.Ended, max_payload: int) -> None:
         raise invalid("a server does not accept workflow steps from handlers", "outcome")
     if isinstance(outcome, (Retry, Defer)):
         _integer("outcome.delay", outcome.delay, 0, MAX_DURATION)
+    if isinstance(outcome, Suspend):
+        _at("outcome.key", check_stored_key, outcome.key, (SLEEP, MESSAGE))
     if isinstance(outcome, Rerun):
         _integer("outcome.max_attempts", outcome.max_attempts, 1, MAX_ATTEMPTS)
         _envelope(outcome.body, max_payload, "outcome.body")
@@ -308,6 +312,25 @@ def _extend(body: store_api.Extend, _: int) -> None:
     for index, item in enumerate(body.items):
         if item.progress is not None:
             _at(f"items[{index}].progress", _progress, item.progress)
+
+
+def _save_checkpoints(body: store_api.SaveCheckpoints, _: int) -> None:
+    _count("values", body.values, 1, MAX_CHECKPOINTS)
+    for key, data in body.values.items():
+        _at("values", check_stored_key, key, (*OWN_PREFIXES, MESSAGE))
+        _at("values", check_entry, data)
+
+
+def _load_checkpoints(body: store_api.LoadCheckpoints, _: int) -> None:
+    _at("task_id", _lookup_id, body.task_id)
+    _optional("key", _text, body.key)
+
+
+def _send_message(body: store_api.SendMessage, _: int) -> None:
+    _at("task_id", _lookup_id, body.task_id)
+    _at("key", check_stored_key, body.key, (MESSAGE,))
+    if _at("data", check_entry, body.data).timed_out:
+        raise invalid("a message cannot be a timeout", "data")
 
 
 def _progress(progress: Progress) -> None:
@@ -405,6 +428,10 @@ VALIDATORS: Mapping[str, Callable[[Any, int], None]] = {
     "line": _line,
     "cancel": _tasks,
     "replay": _tasks,
+    "save_checkpoints": _save_checkpoints,
+    "load_checkpoints": _load_checkpoints,
+    "send_message": _send_message,
+    "clear_checkpoints": _tasks,
     "stats": _names(_name),
     "partitions": _partitions,
     "limits": _names(_key),

@@ -13,6 +13,7 @@ import pytest
 
 from taskmq._utils import system
 from taskmq.testing.conformance.kit import Factory, Kit
+from taskmq.transport.checkpoints import has_checkpoints
 
 Scenario = Callable[[Kit], None]
 
@@ -58,6 +59,7 @@ FAMILIES = (
         "locks",
         "workflows",
         "steps",
+        "checkpoints",
     ),
     *("control", "lifecycle", "schedules", "concurrency", "processes", "crowds"),
 )
@@ -106,6 +108,8 @@ def run(scenario: Scenario, factory: Factory, folder: Path) -> None:
         reason = limitations.get(scenario.__name__) or limitations.get(family_of(scenario))
         if reason is not None:
             raise Skipped(reason)
+        if family_of(scenario) == "checkpoints" and not has_checkpoints(kit.store):
+            raise Skipped("this store does not implement the optional protocol Checkpoints")
         for capability in getattr(scenario, "needs", ()):
             if not getattr(kit.store.capabilities, capability):
                 raise Skipped(

@@ -30,6 +30,7 @@ _FAMILIES = {
     f"a broker cannot replace a waiting task; {OTHERS}": "debounce",
     "a dead task never holds its partition": "hold",
     f"a step cannot wait for others on a broker; {OTHERS}": "workflows steps",
+    f"a broker cannot keep values with a task; {OTHERS}": "checkpoints",
     f"ticks are decided in a database: {STATE}": "schedules",
     KEYS: "idempotency",
 }

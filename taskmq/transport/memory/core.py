@@ -45,6 +45,7 @@ class MemoryCore:
         self._workers: dict[str, tuple[WorkerInfo, int]] = {}
         self._schedules: dict[str, ScheduleRow] = {}
         self._ledgers: dict[str, Ledger] = {}
+        self._checkpoints: dict[str, dict[str, str]] = {}
         self._samples: dict[int, str] = {}
         self._review_times: dict[str, int] = {}
         """The time of each workflow's next check."""
@@ -85,6 +86,7 @@ class MemoryCore:
 
     def _delete(self, task: TaskRecord) -> None:
         del self._tasks[task.id]
+        self._checkpoints.pop(task.id, None)
         self._ended.remove((task.delete_at or 0, task.id))
         self._free_key(task, delete=True)
 

@@ -44,16 +44,16 @@ from taskmq.transport.base import (
 )
 from taskmq.transport.debouncing import Collapsed, Holder, claim_releases, key_expiry
 from taskmq.transport.idempotency import refusal
+from taskmq.transport.memory.checkpoints import MemoryCheckpoints
 from taskmq.transport.memory.eligibility import MemoryGate
 from taskmq.transport.memory.ready_lists import Runs, Spec
 from taskmq.transport.memory.records import BATCH, PartitionRecord, QueueRecord, TaskRecord
-from taskmq.transport.memory.settle import MemorySettle
 from taskmq.transport.memory.transfer import MemoryMoving
 from taskmq.transport.queue_config import Difference, check_room, config_drift, follow
 from taskmq.transport.scheduling import DueSchedules, LookForDue, ScheduleRow, WriteSchedule
 
 
-class MemoryTransport(MemorySettle, MemoryMoving):
+class MemoryTransport(MemoryCheckpoints, MemoryMoving):
     """A store in this process. ``clock`` overrides the wall clock in tests."""
 
     name = "memory"

@@ -5,6 +5,7 @@
 
     {p}t:<id>                 a task
     {p}log:<id>               the task's failed attempts
+    {p}values:<id>            the task's checkpoints and messages
     {p}state:<q>              a queue; its other keys also end with its name (lua/include/queue.lua)
     {p}part:<n>:<q>:<code>    a partition; n is the byte length of q, because both names may contain colons
     {p}key:<n>:<q>:<key>      an idempotency key
@@ -34,13 +35,13 @@ ALONE = (
     *("schedules", "versions", "ticks", "looks", "booked", "samples"),
 )
 NAMED = (
-    *("t", "log", "part", "key", "parked", "limit", "lock", "wake", "line", "turns"),
+    *("t", "log", "values", "part", "key", "parked", "limit", "lock", "wake", "line", "turns"),
     *("conf", "state", "served", "specs", "flows", "counts", "delayed", "retries", "inplace", "blocks", "leases"),
     *("expiring", "done", "dead", "keys", "owing", "heads", "theirs", "tags", "waiting", "moved", "set"),
     *("stages", "waits", "seen", "ends", "rated", "opening", "returning", "rank", "ranked"),
 )
 """The fixed words after the prefix. ``ALONE`` are complete keys, and ``NAMED`` are followed by a name."""
-_IDS = ("t", "log", "moved", "set", "ranked")
+_IDS = ("t", "log", "values", "moved", "set", "ranked")
 _WORKFLOWS = ("stages", "waits", "seen")
 _NUMBERED = ("part", "key", "parked", "line", "turns", "heads", "theirs", "tags", "rank")
 """On a single server, the words followed by an id or digest, by a workflow id, or by a number and a name."""
@@ -102,6 +103,10 @@ class Keys:
     def log(self, task_id: str | bytes) -> bytes:
         """Return the key of a task's attempt history."""
         return self._start + b"log:" + _bytes(task_id)
+
+    def values(self, task_id: str) -> bytes:
+        """Return the key of a task's checkpoints and messages."""
+        return self._start + b"values:" + task_id.encode()
 
     def workflow(self, what: str, workflow: str) -> bytes:
         """Return the key of a workflow's ``stages`` or ``waits``."""

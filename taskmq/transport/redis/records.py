@@ -15,7 +15,7 @@ import msgspec
 from taskmq._utils import envelope as codec
 from taskmq._utils.durations import Moment
 from taskmq.message import DEFAULT_MAX_ATTEMPTS, Delivery, Message, Origin
-from taskmq.outcome import Ack, Await, Dead, Defer, Leave, Rerun, Retry
+from taskmq.outcome import Ack, Await, Dead, Defer, Leave, Rerun, Retry, Suspend
 from taskmq.queue import Limit, Partition, QueueConfig, Rate
 from taskmq.state import Attempt, Progress, TaskInfo, TaskState, state_in_wait
 from taskmq.transport.base import Settlement
@@ -209,6 +209,8 @@ def _outcome(outcome: object) -> tuple[str, tuple[bytes | str, ...]]:
         return ("n", (*retry, outcome.body, str(outcome.max_attempts))) if isinstance(outcome, Rerun) else ("r", retry)
     if isinstance(outcome, Await):
         return "w", (outcome.workflow, outcome.body)
+    if isinstance(outcome, Suspend):
+        return "s", (f"{outcome.delay},0", outcome.key)
     if isinstance(outcome, Defer):
         return "d", (f"{outcome.delay},{int(outcome.partition)}",)
     if isinstance(outcome, Dead):

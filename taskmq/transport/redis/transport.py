@@ -59,6 +59,7 @@ from taskmq.transport.group_commit import Group, GroupCall
 from taskmq.transport.queue_config import config_drift
 from taskmq.transport.reconnect import RESTART_TIMEOUT, until_stored
 from taskmq.transport.redis import records
+from taskmq.transport.redis.checkpoints import RedisCheckpoints
 from taskmq.transport.redis.client.runner import OnServer, Runner
 from taskmq.transport.redis.client.scripts import ScriptCall, script
 from taskmq.transport.redis.inspect import CONFIGURE, WORKER
@@ -85,7 +86,7 @@ TIDY, HAS_WORK, LOCK, SCHEDULE = script("tidy"), script("has_work"), script("loc
 SUBSCRIBE, SET_HAS_WORK, UNTIDY = script("subscribe"), script("set_has_work"), script("untidy")
 
 
-class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying):
+class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying):
     """A store in Redis or Valkey."""
 
     name = "redis"

@@ -6,7 +6,7 @@ from taskmq._utils.validation import MAX_PRIORITY
 from taskmq.state import TaskState
 
 SCHEMA_VERSION = 2
-ADDED_TABLES = ("taskmq_schedules", "taskmq_stages", "taskmq_rates", "taskmq_samples")
+ADDED_TABLES = ("taskmq_schedules", "taskmq_stages", "taskmq_rates", "taskmq_samples", "taskmq_checkpoints")
 """Tables that an older database may lack (tables.py)."""
 ADDED_TO_FILES = ("taskmq_changes",)
 """Added tables that only SQLite has."""
@@ -20,6 +20,9 @@ STOPPED = "held_by IS NOT NULL OR paused=1 OR blocked_until IS NOT NULL"
 
 # states of an unfinished task
 DUE, READY, RUNNING, PARKED = 0, 1, 2, 3
+
+COMPLETING = 2
+"""The ``started`` value of a running task that has called ``complete()`` (operations/completion.py)."""
 
 # expressions that SHORTLIST_INDEXES use on PostgreSQL
 URGENT = f"state={READY} AND s1<{MAX_PRIORITY}"

@@ -111,6 +111,18 @@ class Queries(Protocol):
         """Return the samples in these slots."""
         ...
 
+    def checkpoints(self, task_ids: Sequence[str], key: str | None) -> Sequence[Sequence[str]]:
+        """Return task id, key and data of these tasks' values, or only of those with ``key``."""
+        ...
+
+    def checkpoint_owners(self, task_ids: Sequence[str]) -> dict[str, bool]:
+        """Return whether each task exists, for those of these tasks that have values."""
+        ...
+
+    def checkpoint_owners_after(self, after: str, limit: int) -> dict[str, bool]:
+        """Return the same for the next tasks that have values, in id order, across all namespaces."""
+        ...
+
     def limits(self, keys: Sequence[str]) -> list[LimitInfo]:
         """Return the limit keys that have running or parked tasks, or only ``keys``."""
         ...

@@ -34,6 +34,7 @@ from taskmq.transport.listing import check_page, check_samples
 from taskmq.transport.sql.constants import ENDED, PARKED, RUNNING
 from taskmq.transport.sql.engine import Engine, Queries
 from taskmq.transport.sql.operations import control
+from taskmq.transport.sql.operations.checkpoints import SqlCheckpoints
 from taskmq.transport.sql.rows import Row
 from taskmq.transport.sql.statements import transfer
 from taskmq.transport.task_info import envelope_fields
@@ -45,7 +46,7 @@ _decode_worker = msgspec.json.Decoder(WorkerInfo).decode
 _decode_progress = msgspec.json.Decoder(Progress).decode
 
 
-class SqlInspect:
+class SqlInspect(SqlCheckpoints):
     """``Inspect`` over the tables."""
 
     def __init__(self, engine: Engine) -> None:
@@ -107,6 +108,7 @@ class SqlInspect:
 
     def purge(self, task_ids: Sequence[str]) -> int:
         done = self._engine.write(lambda session: control.purge(session, task_ids), long=True)
+        self._delete_checkpoints(task_ids if done else ())
         self._engine.signal()
         return done
 
@@ -187,6 +189,7 @@ class SqlInspect:
         self._engine.signal()
 
     def delete_queue(self, queue: str) -> bool:
+        self._scan_at = 0  # the next maintenance deletes the checkpoints of the queue's tasks
         return self._engine.write(lambda session: session.delete_queue(queue), long=True)
 
     def pause_partition(self, queue: str, code: str, paused: bool) -> None:
@@ -210,6 +213,7 @@ class SqlInspect:
             self._engine.write(lambda session: session.forget_workflow(None), long=True)
             self._engine.write(lambda session: session.flush_rates(), long=True)
             self._engine.write(lambda session: session.flush_samples(), long=True)
+            self._engine.write(lambda session: session.flush_values(), long=True)
 
 
 def _in_wait(queue: str, partition: str | None, until: int, queries: Queries) -> list[int]:
@@ -245,7 +249,7 @@ def task_info(row: dict[str, Any], now: int, *, brief: bool = False) -> TaskInfo
         state=_visible_state(row, now),
         priority=row["priority"],
         seq=row["seq"],
-        attempt=row["attempts"] + (running and row["started"]),
+        attempt=row["attempts"] + (running and bool(row["started"])),
         max_attempts=row["max_attempts"],
         epoch=row["epoch"],
         version=row["version"] or "",

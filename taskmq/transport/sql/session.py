@@ -21,6 +21,7 @@ from taskmq.policy.workflow import Stage
 from taskmq.queue import Limit
 from taskmq.transport.queue_config import StoredConfig
 from taskmq.transport.scheduling import ScheduleRow
+from taskmq.transport.sql.checkpoint_session import CheckpointSession
 from taskmq.transport.sql.fast_session import FastSession, PlainPublish, Promise, Unlocked
 from taskmq.transport.sql.rows import (
     ClaimedTask,
@@ -50,7 +51,7 @@ from taskmq.transport.sql.rows import (
 T = TypeVar("T")
 
 
-class Session(Protocol):
+class Session(CheckpointSession, Protocol):
     """The statements of one transaction. A statement given an empty list sends nothing."""
 
     namespace: str

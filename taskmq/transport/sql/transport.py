@@ -298,8 +298,10 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
             self._maintenance_cursor = due.last
         deleted = 0
         if due.records:
-            deleted, left = self._engine.write(lambda session: delete_old(session, limit))
-            more |= left
+            task_ids, left = self._engine.write(lambda session: delete_old(session, limit))
+            self._delete_checkpoints(task_ids)
+            deleted, more = len(task_ids), more or left
+        more |= self._scan_checkpoints()
         more |= self._forget_rates(limit)
         if promoted or reaped:
             self._engine.signal()

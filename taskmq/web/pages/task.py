@@ -7,10 +7,11 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from taskmq._diagnostics.explain import reasons
+from taskmq._handlers.messages import list_checkpoints
 from taskmq._utils.ids import is_step, workflow_of
-from taskmq._utils.redaction import as_json
+from taskmq._utils.redaction import MASK, as_call, as_json
 from taskmq._utils.validation import check_id
-from taskmq.state import UNKNOWN, TaskInfo, TaskState
+from taskmq.state import UNKNOWN, Checkpoint, TaskInfo, TaskState
 from taskmq.web.context import Page, PageContext
 from taskmq.web.failures import Group, kind_of
 from taskmq.web.formatting import clock, count, sentence
@@ -20,6 +21,8 @@ from taskmq.web.pages.hints import remedies
 NARROWEST = 4.0
 """Minimum width of an attempt on the timeline."""
 WIDTH = 1000
+MAX_CHECKPOINTS = 50
+"""The number of latest checkpoints that the page shows."""
 GONE = "there is no such task: it was never enqueued, or its retention has ended"
 
 
@@ -39,6 +42,9 @@ def task(context: PageContext, task_id: str) -> Page:
     if not found.state.terminal:
         with context.part("what it waits for"):
             rules = reasons(context.store, found)
+    checkpoints: list[Checkpoint] = []
+    with context.part("its checkpoints"):
+        checkpoints = list_checkpoints(context.store, found)
     holding = next((rule for rule in rules if rule.rule is not None), None)
     parts = list(stretches(found, context.now))
     trace = found.headers.get("traceparent", "").split("-")
@@ -57,12 +63,19 @@ def task(context: PageContext, task_id: str) -> Page:
             "end": found.finished_at or context.now,
             "arguments": context.arguments(found, "\n"),
             "result": None if found.result is None else as_json(found.result, context.hide),
+            "checkpoints": [(one, _value(one, context)) for one in checkpoints[-MAX_CHECKPOINTS:]],
+            "checkpoint_count": len(checkpoints),
             "workflow": _workflow(found),
             "trace": trace[1] if len(trace) == 4 else None,
             "trace_url": context.trace_url,
         },
         "/tasks",
     )
+
+
+def _value(checkpoint: Checkpoint, context: PageContext) -> str:
+    """Format a checkpoint's value. Its name counts as a key, so a checkpoint named like a secret is masked."""
+    return MASK if context.hide.search(checkpoint.name) else as_call([checkpoint.value], {}, context.hide)
 
 
 def _alike(context: PageContext, found: TaskInfo) -> Group | None:

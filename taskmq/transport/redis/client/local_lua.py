@@ -359,7 +359,7 @@ def _given(name: str, args: Sequence[bytes], start: bytes) -> list[Read]:
         if name == "publish":
             at += 8 if args[at].endswith(b"x") else 3
         else:
-            at += 2 + {b"a": 1, b"r": 3, b"n": 5, b"d": 1, b"x": 3, b"w": 2, b"l": 2}.get(args[at][:1], 0)
+            at += 2 + {b"a": 1, b"r": 3, b"n": 5, b"d": 1, b"s": 2, b"x": 3, b"w": 2, b"l": 2}.get(args[at][:1], 0)
     keys = [start + b"t:" + task_id for task_id in ids]
     if name == "settle":
         return [*clock, (b"MGET", *keys)]

@@ -519,6 +519,7 @@ class RedisClusterTransport(ClusterWorkflows):
             return False
         target, record, log, life, end = reply
         to = target.decode()
+        self._copy_checkpoints(task_id, home, to)
         arrived = self._run(ARRIVE, to, task_id, record, log, life, end, home=to, again=True)
         self._run(DEPART, home, task_id, "", life, home=home, again=True)
         self._remember(to, (task_id,))

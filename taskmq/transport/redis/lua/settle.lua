@@ -8,6 +8,7 @@
 --          r  retry            "delay,whole", error, traceback     whole: block the whole partition
 --          n  retry with a new body: the arguments of r, then the body and max_attempts
 --          d  defer            "delay,whole"
+--          s  suspend          the argument of d, then the key that the task waits for (save.lua)
 --          y  yield
 --          l  leave            version, new body
 --          x  dead             reason, error, traceback
@@ -15,7 +16,7 @@
 -- reply  a character for each delivery, "1" or "0" if the lease was lost, then "+" if steps remain to be opened
 --        (open.lua)
 
-local ARGUMENTS = {A = 0, a = 1, r = 3, n = 5, d = 1, y = 0, x = 3, w = 2, l = 2}
+local ARGUMENTS = {A = 0, a = 1, r = 3, n = 5, d = 1, s = 2, y = 0, x = 3, w = 2, l = 2}
 
 -- Retry or defer a task. It blocks an ordered partition, or any partition if `whole` is set. Otherwise it waits outside
 -- its ready list.
@@ -54,12 +55,22 @@ local function relabel(q, t, version)
   count(q, 'h' .. t.spec, 1)
 end
 
+-- Record what a task waits for. Returns false if that is a message that has already arrived.
+local function suspend(t, awaited)
+  local key = H .. 'values:' .. t.id
+  local arrived = match(awaited, pattern.MESSAGE) and redis.call('HGET', key, awaited)
+  write('HSET', key, 'suspended', I(t.epoch) .. ' ' .. awaited)
+  return not arrived
+end
+
 -- Settle one delivery. The arguments of its kind begin at ARGV[at]. Port of policy/transitions.py.
 local function settle(t, kind, ago, ARGV, at)
   local q = queue(t.texts.queue)
   local f = get_partition(q, code(t))
   local rerun = kind == 'n'
   if rerun then kind = 'r' end
+  local awaited = kind == 's' and ARGV[at + 1]
+  if awaited then kind = 'd' end
   local back = kind == 'y' or kind == 'l'
   if f.ordered and f.run[1][2] ~= ready_member(t) and not back then return '0' end -- a run is settled in order
   if ago ~= '' then t.started_at = now - ago end
@@ -97,6 +108,7 @@ local function settle(t, kind, ago, ARGV, at)
       set(t, 'max_attempts', tonumber(ARGV[at + 4]))
     end
     local delay, whole = match(ARGV[at], '^(%d+),(%d)$')
+    if awaited and not suspend(t, awaited) then delay = 0 end
     put_off(q, t, f, tonumber(delay), whole == '1')
   end
   update_eligibility(q, f)

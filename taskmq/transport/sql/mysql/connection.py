@@ -90,7 +90,9 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
         return False
 
     def _transaction(self, connection: MysqlConnection) -> MysqlSession:
-        return MysqlSession(self.driver.cursor(connection), self.namespace, [BEGIN], self._held())
+        session = MysqlSession(self.driver.cursor(connection), self.namespace, [BEGIN], self._held())
+        session.own = self
+        return session
 
     def _autocommit_session(self, connection: MysqlConnection) -> MysqlSession:
         return MysqlSession(self.driver.cursor(connection), self.namespace, (), self._held())

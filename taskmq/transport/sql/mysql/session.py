@@ -27,10 +27,11 @@ from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import part
 from taskmq.transport.sql.fast_session import FastSession, PlainPublish, Promise, Unlocked
 from taskmq.transport.sql.mysql import statements
+from taskmq.transport.sql.mysql.checkpoints import MysqlCheckpoints
 from taskmq.transport.sql.mysql.dialect import DIALECT, NEXT_DUE, listed, numbers, records
 from taskmq.transport.sql.mysql.drivers import MysqlCursor, Parameters
 from taskmq.transport.sql.mysql.packet import Sent
-from taskmq.transport.sql.networked.session import NetworkedSession, Statements
+from taskmq.transport.sql.networked.session import Statements
 from taskmq.transport.sql.operations.publish import publish_plain
 from taskmq.transport.sql.rows import (
     RARELY_SET,
@@ -57,7 +58,7 @@ LIMITS, NEW_QUEUES_GUARD = "", "*"
 """The guards for all limits and for queues created after a transaction's snapshot. No queue has these names."""
 
 
-class MysqlSession(NetworkedSession):
+class MysqlSession(MysqlCheckpoints):
     """One transaction. ``begin`` has the statements that open it, and ``held`` overrides its time in tests."""
 
     dialect: ClassVar[Dialect] = DIALECT

@@ -183,7 +183,7 @@ SET {", ".join(f"t.{name}=r.{name}" for name in UPDATE_NAMES[:-2])},
 # A multi-table UPDATE does not guarantee the order of assignments, so the one that needs the old value runs first.
 RENEW = (
     "UPDATE {} STRAIGHT_JOIN taskmq_tasks t FORCE INDEX (PRIMARY) ON t.seq=r.seq SET t.started_at=%s WHERE t.started=0",
-    "UPDATE {} STRAIGHT_JOIN taskmq_tasks t FORCE INDEX (PRIMARY) ON t.seq=r.seq SET t.started=1",
+    "UPDATE {} STRAIGHT_JOIN taskmq_tasks t FORCE INDEX (PRIMARY) ON t.seq=r.seq SET t.started=1 WHERE t.started=0",
     """UPDATE {} STRAIGHT_JOIN taskmq_tasks t FORCE INDEX (PRIMARY) ON t.seq=r.seq
     SET t.due_at=r.due_at, t.progress=coalesce(r.progress, t.progress)""",
 )

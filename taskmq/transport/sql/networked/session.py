@@ -78,6 +78,10 @@ class NetworkedSession(ServerTime, SharedStatements):
     def _query(self, statement: str, /, **parameters: Any) -> list[tuple[Any, ...]]:
         return self._rows(self.dialect.text(statement), self.dialect.values(parameters))
 
+    def _query_later(self, statement: str, /, **parameters: Any) -> Promise[Sequence[Sequence[Any]]]:
+        sent = self._later(self.dialect.text(statement), self.dialect.values(parameters))
+        return lambda: sent.rows
+
     def lock_later(self, names: Sequence[str]) -> None:
         self._later(self.statements.LOCK, {"namespace": self.namespace, "names": list(names)})
 

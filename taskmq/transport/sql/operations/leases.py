@@ -11,12 +11,14 @@ from taskmq.policy.lease import consumes_attempt
 from taskmq.transport.base import Maintained, Renewed
 from taskmq.transport.base import Renewal as RenewalRequest
 from taskmq.transport.sql.constants import (
+    COMPLETING,
     EXPIRED,
     RATED,
     READY,
     RUNNING,
     STARTS_TOGETHER,
 )
+from taskmq.transport.sql.operations.completion import RECHECK_DELAY, Undecided, completion_of
 from taskmq.transport.sql.operations.queue_state import QueueState, locked_queues
 from taskmq.transport.sql.operations.removal import removing
 from taskmq.transport.sql.operations.settle import Endings, held_tasks
@@ -60,11 +62,21 @@ def reap(session: Session, queue_state: QueueState, now: int, limit: int) -> int
     batches = sorted({task.batch for task in ended if task.batch is not None and task.batch > 0})
     guessed = set(session.first_running(queue_state.row.queue_id, batches))
     for task in ended:
-        if task.state == RUNNING:
+        if task.state == RUNNING and not (task.started == COMPLETING and _keep_completion(endings, task)):
             lose(endings, task, guessed, now)
     endings.flush()
     queue_state.row.lease_end = None
     return len(ended)
+
+
+def _keep_completion(endings: Endings, task: TaskRow) -> bool:
+    """Let a task succeed if its transaction has committed, or wait while that is open. Return False otherwise."""
+    completion = completion_of(endings.session, task)
+    if completion is Undecided.OPEN:
+        task.due_at = endings.now + RECHECK_DELAY
+        endings.session.renew([Renewal(task.seq, task.due_at, True, None)], endings.now)
+        return True
+    return completion is not None and endings.settle(task, completion, None)
 
 
 def lose(endings: Endings, task: TaskRow, guessed: set[int], now: int) -> None:

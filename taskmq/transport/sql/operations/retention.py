@@ -10,15 +10,15 @@ from taskmq.transport.sql.rows import CountRow, Record
 from taskmq.transport.sql.session import Session
 
 
-def delete_old(session: Session, limit: int) -> tuple[int, bool]:
-    """Delete up to ``limit`` expired rows of each kind. Return the record count and whether more remain."""
+def delete_old(session: Session, limit: int) -> tuple[list[str], bool]:
+    """Delete up to ``limit`` expired rows of each kind. Return the deleted tasks' ids, and whether more remain."""
     now = session.now()
     records = session.take_old_records(now, limit)
     forget(session, records)
     keys = session.delete_old_keys(now, limit)
     session.delete_old_workers(now)
     session.fold_deltas(limit)
-    return len(records), max(len(records), keys) >= limit
+    return [record.id for record in records], max(len(records), keys) >= limit
 
 
 def forget(session: Session, records: Sequence[Record]) -> None:

@@ -12,8 +12,9 @@ import msgspec
 
 from taskmq._utils.ids import is_step
 from taskmq.message import DEFAULT_RETENTION_BAD, DEFAULT_RETENTION_OK, Delivery
-from taskmq.outcome import Ack, Await, Dead, Defer, Leave, Outcome, Rerun, Retry, Yield
+from taskmq.outcome import Ack, Await, Dead, Defer, Leave, Outcome, Rerun, Retry, Suspend, Yield
 from taskmq.policy import transitions
+from taskmq.policy.checkpoints import SUSPENDED, is_write_once, suspension
 from taskmq.policy.lease import forced_state
 from taskmq.policy.order import is_aging
 from taskmq.state import UNKNOWN, Attempt, TaskState
@@ -22,6 +23,7 @@ from taskmq.transport.attempts import append_attempt, decode_log
 from taskmq.transport.base import Settlement
 from taskmq.transport.sql.constants import (
     CODE_OF,
+    COMPLETING,
     COUNT_DEAD,
     COUNT_READY,
     COUNT_RETRYING,
@@ -34,6 +36,7 @@ from taskmq.transport.sql.constants import (
     RUNNING,
     SUCCEEDED,
 )
+from taskmq.transport.sql.operations.completion import Undecided, completion_of
 from taskmq.transport.sql.operations.queue_state import QueueState
 from taskmq.transport.sql.operations.workflows import Opened, count_ends, let_go, promote_opened
 from taskmq.transport.sql.rows import Ending, Success, TaskRow, TaskUpdate
@@ -133,9 +136,14 @@ class Endings:
     # ── decisions ──
 
     def settle(self, task: TaskRow, outcome: Outcome, started_ago: int | None) -> bool:
-        """Apply one outcome. Return False if an earlier task of the same run is still unsettled."""
+        """Apply one outcome. Return False if an earlier task of its run, or its own completion, is still unsettled."""
         if self._mates and not isinstance(outcome, Yield) and self._is_follower(task):
             return False  # settling a follower before its head is rejected like a stale epoch
+        if task.started == COMPLETING and not isinstance(outcome, Ack):
+            completion = completion_of(self.session, task)
+            if completion is Undecided.OPEN:
+                return False  # the task is reaped when that transaction has ended
+            outcome = completion or outcome
         if started_ago is not None:
             task.started_at = self.now - started_ago
         if task.lane < 0 and isinstance(outcome, Ack):  # unpartitioned, so no partition needs an update
@@ -159,6 +167,8 @@ class Endings:
             self.session.write_body(task.seq, outcome.body.decode())
             waits = let_go(self.session, outcome.workflow, self.now, self.opened)
             outcome = Defer(UNKNOWN - self.now if waits else 0)
+        elif type(outcome) is Suspend and forced is None:
+            outcome = self._suspend(task, outcome)
         end = transitions.settled(
             outcome,
             self.now,
@@ -185,6 +195,12 @@ class Endings:
             self.carry_out(task, end)
         queue_state.update_eligibility(partition)
         return True
+
+    def _suspend(self, task: TaskRow, outcome: Suspend) -> Defer:
+        """Record what a task waits for, and return its delay. The queue's lock keeps messages out meanwhile."""
+        arrived = is_write_once(outcome.key) and self.session.read_values(task.id, [outcome.key])
+        self.session.write_values(task.id, {SUSPENDED: suspension(task.epoch, outcome.key)})
+        return Defer(0 if arrived else outcome.delay)
 
     def _relabel(self, task: TaskRow, outcome: Leave) -> None:
         """Move a released task to another version of its handler."""

@@ -35,8 +35,9 @@ from taskmq.policy.order import Key
 from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import part
 from taskmq.transport.sql.fast_session import FastSession, PlainPublish, Promise, Unlocked
-from taskmq.transport.sql.networked.session import SLOTS, NetworkedSession, Statements
+from taskmq.transport.sql.networked.session import SLOTS, Statements
 from taskmq.transport.sql.postgresql import statements
+from taskmq.transport.sql.postgresql.checkpoints import PgCheckpoints
 from taskmq.transport.sql.postgresql.dialect import DIALECT, NEXT_DUE, integers
 from taskmq.transport.sql.postgresql.fast_statements import PlainStatements
 from taskmq.transport.sql.postgresql.pipeline import NotSent, Parameters, PipelineConnection, Sent
@@ -71,7 +72,7 @@ def key_columns(rows: Sequence[KeyRow]) -> Parameters:
     return (integers(queues), list(keys), list(tasks), list(digests), integers(ends))
 
 
-class PgSession(PlainStatements, NetworkedSession):
+class PgSession(PlainStatements, PgCheckpoints):
     """One transaction. ``begin`` has the statements that open it, and ``held`` overrides its time in tests."""
 
     dialect: ClassVar[Dialect] = DIALECT

@@ -250,7 +250,7 @@ RENEW = f"""
 {given_tasks(records(Renewal))}
 UPDATE taskmq_tasks t SET due_at=r.due_at,
   started_at=CASE WHEN t.started=0 AND r.started THEN %s ELSE t.started_at END,
-  started=CASE WHEN r.started THEN 1 ELSE t.started END, progress=coalesce(r.progress, t.progress)
+  started=greatest(t.started, r.started::int), progress=coalesce(r.progress, t.progress)
 FROM r WHERE t.ctid=r.place
 """
 KEPT = (

@@ -282,6 +282,15 @@ CREATE TABLE IF NOT EXISTS taskmq_samples (
     PRIMARY KEY (namespace, slot)
 ) COMMENT='dashboard samples of recent days' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
 
+CREATE TABLE IF NOT EXISTS taskmq_checkpoints (
+    task_id VARCHAR(32) NOT NULL,
+    name VARCHAR(255) NOT NULL COMMENT 'kind and name of the value (policy/checkpoints.py)',
+    namespace VARCHAR(64) NOT NULL,
+    keep_until BIGINT COMMENT 'for a task that is being moved here: keep the value until then without the task',
+    data MEDIUMTEXT NOT NULL,
+    PRIMARY KEY (task_id, name)
+) COMMENT='checkpoints, cursors and messages of long tasks' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
+
 CREATE TABLE IF NOT EXISTS taskmq_schema (
     version INTEGER NOT NULL,
     PRIMARY KEY (version)

@@ -432,6 +432,18 @@ CREATE TABLE IF NOT EXISTS taskmq_samples (
 COMMENT ON TABLE taskmq_samples IS 'dashboard samples of recent days';
 COMMENT ON COLUMN taskmq_samples.slot IS 'position in the ring buffer';
 
+CREATE TABLE IF NOT EXISTS taskmq_checkpoints (
+    task_id VARCHAR(32) COLLATE "C" NOT NULL,
+    name VARCHAR(255) COLLATE "C" NOT NULL,
+    namespace VARCHAR(64) COLLATE "C" NOT NULL,
+    keep_until BIGINT,
+    data TEXT NOT NULL,
+    PRIMARY KEY (task_id, name)
+);
+COMMENT ON TABLE taskmq_checkpoints IS 'checkpoints, cursors and messages of long tasks';
+COMMENT ON COLUMN taskmq_checkpoints.name IS 'kind and name of the value (policy/checkpoints.py)';
+COMMENT ON COLUMN taskmq_checkpoints.keep_until IS 'for a task that is being moved here: keep the value until then without the task';
+
 CREATE TABLE IF NOT EXISTS taskmq_schema (
     version INTEGER NOT NULL,
     PRIMARY KEY (version)

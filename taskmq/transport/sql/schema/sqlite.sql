@@ -296,6 +296,16 @@ CREATE TABLE IF NOT EXISTS taskmq_samples (
     PRIMARY KEY (namespace, slot)
 ) WITHOUT ROWID, STRICT;
 
+-- checkpoints, cursors and messages of long tasks
+CREATE TABLE IF NOT EXISTS taskmq_checkpoints (
+    task_id TEXT NOT NULL,
+    name TEXT NOT NULL,  -- kind and name of the value (policy/checkpoints.py)
+    namespace TEXT NOT NULL,
+    keep_until INTEGER,  -- for a task that is being moved here: keep the value until then without the task
+    data TEXT NOT NULL,
+    PRIMARY KEY (task_id, name)
+) WITHOUT ROWID, STRICT;
+
 -- schema version of this database
 CREATE TABLE IF NOT EXISTS taskmq_schema (
     version INTEGER NOT NULL,

@@ -572,6 +572,19 @@ samples = Table(
     sqlite_with_rowid=False,
 )
 
+checkpoints = Table(
+    "taskmq_checkpoints",
+    metadata,
+    Column("task_id", _bytes(32), primary_key=True),
+    Column("name", _bytes(255), primary_key=True, comment="kind and name of the value (policy/checkpoints.py)"),
+    Column("namespace", _bytes(64), nullable=False),
+    _big("keep_until", "for a task that is being moved here: keep the value until then without the task"),
+    Column("data", Text, nullable=False),
+    comment="checkpoints, cursors and messages of long tasks",
+    sqlite_strict=True,
+    sqlite_with_rowid=False,
+)
+
 ADDED = tuple(metadata.tables[name] for name in ADDED_TABLES)
 """Tables that were added later and that earlier versions can ignore."""
 

@@ -17,7 +17,7 @@ from taskmq.transport.server_store import Keyed
 from taskmq.transport.sql.constants import COUNT_DEAD, COUNT_QUEUED, COUNT_RUNNING, DUE, READY, RUNNING
 from taskmq.transport.sql.queue_config import QUEUE_CONFIGS, stored_configs
 from taskmq.transport.sql.rows import Due, QuotaRow, RateRow, Row
-from taskmq.transport.sql.statements import aborted, due, purge, schedules, transfer
+from taskmq.transport.sql.statements import aborted, checkpoints, due, purge, schedules, transfer
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import IN_LINE, JOIN_HANDLERS, TASK, any_due, exists
 from taskmq.transport.sql.statements.listing import Listings
@@ -292,6 +292,17 @@ class Queries:
 
     def samples(self, slots: Sequence[int]) -> dict[int, str]:
         return {row[0]: row[1] for row in self._query(SAMPLES, slots=slots)} if slots else {}
+
+    def checkpoints(self, task_ids: Sequence[str], key: str | None) -> Sequence[Sequence[str]]:
+        if key is None:
+            return self._query(checkpoints.LOAD, ids=task_ids)
+        return self._query(checkpoints.LOAD_ONE, ids=task_ids, name=key)
+
+    def checkpoint_owners(self, task_ids: Sequence[str]) -> dict[str, bool]:
+        return {row[0]: bool(row[1]) for row in self._query(checkpoints.OWNERS_AMONG, ids=task_ids)}
+
+    def checkpoint_owners_after(self, after: str, limit: int) -> dict[str, bool]:
+        return {row[0]: bool(row[1]) for row in self._query(checkpoints.OWNERS_AFTER, after=after, limit=limit)}
 
     def limits(self, keys: Sequence[str]) -> list[LimitInfo]:
         wanted, some = (" AND limit_key IN @keys", {"keys": keys}) if keys else ("", {})

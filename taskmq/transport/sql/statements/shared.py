@@ -18,6 +18,7 @@ from taskmq.transport.sql.constants import DUE, FAILED, PARKED, READY, RUNNING, 
 from taskmq.transport.sql.queue_config import QUEUE_CONFIGS, config_columns, stored_configs
 from taskmq.transport.sql.rows import DeadLetter, InsertTarget, Position, QueueRow, Record, Row
 from taskmq.transport.sql.statements import aborted
+from taskmq.transport.sql.statements.checkpoints import CheckpointStatements
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import in_namespace
 from taskmq.transport.sql.statements.queries import tasks_by_id
@@ -123,7 +124,7 @@ DELETE_QUEUE = tuple(
 )
 
 
-class SharedStatements(StageStatements, ScheduleStatements, QuotaStatements):
+class SharedStatements(StageStatements, ScheduleStatements, QuotaStatements, CheckpointStatements):
     """A session mixin with the statements that are not on the hot path."""
 
     dialect: ClassVar[Dialect]

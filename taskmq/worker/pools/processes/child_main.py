@@ -236,6 +236,8 @@ class ChildMain:
                 self._event.signal()
             elif kind is protocol.TakeBack:
                 self._take_back()
+            elif kind is protocol.Drain:
+                self._executor.runtime.draining = True
             elif kind is protocol.Flush:
                 self._flush()
             elif kind is protocol.Cancel:

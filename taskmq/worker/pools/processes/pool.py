@@ -372,6 +372,7 @@ class ProcessesPool(Pool):
         }
         self._await_until = monotonic() + WITHDRAW_TIMEOUT
         for child in self._awaited:
+            child.process.send(protocol.frame(protocol.Drain()))
             self._take_back(child)
 
     def _give_back(self) -> None:

@@ -61,6 +61,8 @@ class Work(msgspec.Struct, array_like=True, gc=False):
     version: str = ""
     items: list[Work] | None = None
     """The deliveries of a ``BatchDelivery``."""
+    token: int | str | None = None
+    """The store's token, with which the child writes checkpoints. Other types are not sent."""
 
 
 class Batch(msgspec.Struct, array_like=True, tag=1):
@@ -95,7 +97,11 @@ class BlockAcknowledged(msgspec.Struct, array_like=True, tag=6):
     partition: str | None
 
 
-ToChild = Hello | Batch | TakeBack | Cancel | Flush | Leave | BlockAcknowledged
+class Drain(msgspec.Struct, array_like=True, tag=7):
+    """A notice that the worker is shutting down, so that a long task is handed back at its next checkpoint."""
+
+
+ToChild = Hello | Batch | TakeBack | Cancel | Flush | Leave | BlockAcknowledged | Drain
 
 
 # ── to the worker ──
@@ -187,6 +193,7 @@ def work(number: int, usable_until: float, delivery: Delivery) -> Work:
         delivery.created_at,
         delivery.version,
         [work(number, usable_until, item) for item in delivery.items] if type(delivery) is BatchDelivery else None,
+        delivery.token if type(delivery.token) in (int, str) else None,
     )
 
 
@@ -210,4 +217,5 @@ def delivery(work: Work) -> Delivery:
         deadline_at=work.deadline_at,
         created_at=work.created_at,
         version=work.version,
+        token=work.token,
     )

@@ -106,6 +106,7 @@ local function commit_tasks()
     local t = changed[i]
     if t.deleted then
       gone[#gone + 1], gone[#gone + 2] = H .. 't:' .. t.id, H .. 'log:' .. t.id
+      gone[#gone + 1] = H .. 'values:' .. t.id
     else
       sets[#sets + 1], sets[#sets + 2] = H .. 't:' .. t.id, record(t)
       if t.logged then write('SET', H .. 'log:' .. t.id, t.log) end

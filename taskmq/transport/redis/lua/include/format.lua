@@ -90,11 +90,14 @@ pattern.PLAIN_NEW = '^W(.)(........)(..),0,0,,,0,,()\nc%d+m?%d*\n'
 -- Line 1 of a running task. Captures the parts before and after the 22-byte `claim`, which tasks of one claim usually
 -- share: the first with epoch and attempts, and the second with flags, started_at and worker.
 pattern.RUNNING = '^R...........(,(%d+),(%d+),%d+,)......................((,%d,)(%d*)(,[^\n]*\n))'
+pattern.EPOCH_OF_RUNNING = '^R...........,(%d+),'
 pattern.PLACE_OF_RUNNING = '^R(.)(........)(..)'
 -- Line 2 of a task whose success affects only its record, lease and partition. Also captures its retention.
 pattern.PLAIN_LINE_2 = '^(c[^\nfkzt]*t?(%d*))\n'
 -- From the end of line 2 to the end of line 5. Captures all of it, the same without line 5, and line 3.
 pattern.LINES_3_TO_5 = '^((\n([^\n]*)\n[^\n]*\n)[^\n]*\n)'
+
+pattern.MESSAGE = '^message:' -- a field of values:<id> (save.lua)
 
 -- Arguments of settle.lua.
 pattern.KIND_QUEUE_EPOCH = '^(.),(%d+),(%d+)$'

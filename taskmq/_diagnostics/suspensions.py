@@ -1,0 +1,24 @@
+"""Describe the progress of a long task, for ``why``."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from taskmq._utils.text import counted
+from taskmq.state import Checkpoint
+
+MAX_NAMED = 3
+
+
+def awaited(checkpoints: Sequence[Checkpoint]) -> Checkpoint | None:
+    """Return the sleep or receive in which the task is suspended, if any."""
+    return next((one for one in checkpoints if one.waiting), None)
+
+
+def finished_text(checkpoints: Sequence[Checkpoint]) -> str:
+    """Return a clause that names the latest finished checkpoints, or an empty string if there are none."""
+    names = [repr(one.name) for one in checkpoints if one.kind == "checkpoint"]
+    if not names:
+        return ""
+    shown = ["…", *names[-MAX_NAMED:]] if len(names) > MAX_NAMED else names
+    return f"; it has finished {counted(len(names), 'checkpoint')}: {', '.join(shown)}"

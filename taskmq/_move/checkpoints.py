@@ -1,0 +1,39 @@
+"""Move the checkpoints and messages of tasks along with the tasks."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+
+from taskmq.message import Message
+from taskmq.policy.checkpoints import MESSAGE
+from taskmq.transport.checkpoints import checkpoints_of, stored_values
+
+Values = Mapping[str, Mapping[str, str]]
+"""The stored values of tasks, by task id."""
+
+
+def read(store: object, messages: Sequence[Message]) -> Values:
+    """Return the values of those of these tasks that have any."""
+    task_ids = [message.id for message in messages]
+    return {task_id: own for task_id, own in zip(task_ids, stored_values(store, task_ids), strict=True) if own}
+
+
+def write(store: object, messages: Sequence[Message], values: Values) -> None:
+    """Store the values of tasks before the tasks themselves, so that no worker finds a task without them."""
+    by_queue: defaultdict[str, dict[str, Mapping[str, str]]] = defaultdict(dict)
+    for message in messages:
+        if message.id in values:
+            by_queue[message.queue][message.id] = values[message.id]
+    for queue, own in by_queue.items():
+        checkpoints_of(store, "moving a long task").replace_checkpoints(queue, own)
+
+
+def forward_messages(source: object, target: object, messages: Sequence[Message]) -> None:
+    """Deliver the messages that reached tasks at the source after their copy was made. Call it after ``let_go``."""
+    final = read(source, messages)
+    copied = read(target, [message for message in messages if message.id in final]) if final else {}
+    for task_id, own in final.items():
+        for key in sorted(own.keys() - copied.get(task_id, {}).keys()):
+            if key.startswith(MESSAGE):
+                checkpoints_of(target, "moving a long task").send_message(task_id, key, own[key])

@@ -1,0 +1,64 @@
+"""The parts of ``taskmq task`` and ``taskmq dead`` for long tasks."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import click
+import msgspec
+
+from taskmq._handlers.messages import list_checkpoints
+from taskmq._utils.validation import short
+from taskmq.cli.formatters import echo_task, task_json
+from taskmq.cli.output import echo_json, iso
+from taskmq.cli.terminal import echo
+from taskmq.errors import InvalidArgument
+from taskmq.state import Checkpoint, TaskInfo
+from taskmq.transport.base import Store
+
+MAX_LISTED = 50
+"""The number of latest checkpoints that ``show`` prints. ``--json`` has all of them."""
+MAX_VALUE_WIDTH = 100
+
+start_over_option = click.option(
+    "--start-over", is_flag=True, help="Discard the tasks' checkpoints and messages instead of resuming from them."
+)
+
+
+def parse_value(text: str) -> Any:
+    """Return the value of a JSON argument. Raise InvalidArgument if it is not JSON."""
+    try:
+        return msgspec.json.decode(text)
+    except (ValueError, RecursionError):
+        raise InvalidArgument(f"VALUE {short(text)} is not JSON: write a string as '\"text\"'") from None
+
+
+def show_task(store: Store, task: TaskInfo, as_json: bool) -> None:
+    """Print a task and its checkpoints."""
+    checkpoints = list_checkpoints(store, task)
+    if as_json:
+        listed = [msgspec.structs.asdict(one) | {"until": iso(one.until)} for one in checkpoints]
+        echo_json(task_json(task) | ({"checkpoints": listed} if listed else {}))
+    else:
+        echo_task(task)
+        _echo_checkpoints(checkpoints)
+
+
+def _echo_checkpoints(checkpoints: Sequence[Checkpoint]) -> None:
+    if not checkpoints:
+        return
+    echo()
+    if len(checkpoints) > MAX_LISTED:
+        echo(f"({len(checkpoints) - MAX_LISTED:,} earlier checkpoints are shown with --json)")
+    listed = checkpoints[-MAX_LISTED:]
+    width = max(len(one.name) for one in listed)
+    for one in listed:
+        echo(f"{one.kind:<10}  {one.name:<{width}}  {_state(one)}".rstrip())
+
+
+def _state(one: Checkpoint) -> str:
+    if one.kind in ("sleep", "receive", "timeout"):
+        return ("waiting " if one.waiting else "") + ("" if one.until is None else f"until {iso(one.until)}")
+    text = msgspec.json.encode(one.value).decode()
+    return text if len(text) <= MAX_VALUE_WIDTH else f"{text[:MAX_VALUE_WIDTH]}…"

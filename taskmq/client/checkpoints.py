@@ -1,0 +1,50 @@
+"""``Checkpoints`` for the store behind ``App("https://…")``."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+from taskmq._protocol import store_api
+from taskmq.client.errors import FailedPrecondition, NotFound
+from taskmq.errors import ConfigError
+from taskmq.message import Delivery
+from taskmq.transport.checkpoints import Sent
+
+
+class ServerCheckpoints:
+    """A base class of ``ServerStore``."""
+
+    _request: Callable[..., Any]
+
+    def _checkpoint_request(self, operation: str, body: Any, kind: Any) -> Any:
+        try:
+            return self._request(operation, body, kind, again=True)
+        except NotFound as error:
+            raise ConfigError("this server does not keep checkpoints: upgrade it") from error
+        except FailedPrecondition as error:
+            raise ConfigError(str(error)) from error
+
+    def save_checkpoints(self, delivery: Delivery, values: Mapping[str, str]) -> bool:
+        """Store values under the delivery's lease."""
+        body = store_api.SaveCheckpoints(str(delivery.token), dict(values))
+        return bool(self._checkpoint_request("save_checkpoints", body, bool))
+
+    def load_checkpoints(self, task_ids: Sequence[str], key: str | None = None) -> list[dict[str, str]]:
+        """Return the values of each task, with one request for each."""
+        bodies = (store_api.LoadCheckpoints(task_id, key) for task_id in task_ids)
+        return [dict(self._checkpoint_request("load_checkpoints", body, list[tuple[str, str]])) for body in bodies]
+
+    def send_message(self, task_id: str, key: str, data: str) -> Sent:
+        """Store a message, and make its task due if it waits for the message."""
+        sent: Sent = self._checkpoint_request("send_message", store_api.SendMessage(task_id, key, data), Sent)
+        return sent
+
+    def replace_checkpoints(self, queue: str, values: Mapping[str, Mapping[str, str]]) -> None:
+        """Delete the values of dead letters. A server is never the target of a move."""
+        if any(values.values()):
+            raise ConfigError("a token cannot store the checkpoints of a moved task: name the server's database")
+        task_ids = list(values)
+        for start in range(0, len(task_ids), store_api.MAX_TASKS):
+            page = store_api.Tasks(task_ids[start : start + store_api.MAX_TASKS])
+            self._checkpoint_request("clear_checkpoints", page, list[bool])

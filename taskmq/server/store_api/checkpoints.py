@@ -1,0 +1,77 @@
+"""Checkpoints and messages for library clients."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeVar
+
+from taskmq._handlers.checkpoint_values import parse_entry, same_value
+from taskmq._protocol import store_api, strict_json
+from taskmq.errors import ConfigError
+from taskmq.server.authorization import READ, REPLAY, SEND
+from taskmq.server.errors import ApiError
+from taskmq.server.http.endpoint import Call, Reply
+from taskmq.server.store_api.consume import held_delivery
+from taskmq.server.store_api.responses import answer, answer_with_items
+from taskmq.transport.checkpoints import Checkpoints, Sent, checkpoints_of
+
+T = TypeVar("T")
+
+
+def _on_store(call: Call, operation: Callable[[Checkpoints], T]) -> T:
+    """Run an operation, and report a database without the table as such rather than as an outage. Blocking."""
+    try:
+        return operation(checkpoints_of(call.node.store_of(call.identity), "this request"))
+    except ConfigError as error:
+        if "migrate up" not in str(error):
+            raise
+        raise ApiError("FAILED_PRECONDITION", "the server's database needs taskmq migrate up") from error
+
+
+async def save_checkpoints(call: Call) -> Reply:
+    """Store values of a running task."""
+    body: store_api.SaveCheckpoints = call.body
+    held = held_delivery(call, body.token)
+    if held is None:
+        return answer(False)
+    delivery, environment = held.delivery(), call.identity.environment_id
+    return answer(
+        await call.node.on_behalf(
+            environment, "steps", _on_store, call, lambda store: store.save_checkpoints(delivery, body.values)
+        )
+    )
+
+
+async def load_checkpoints(call: Call) -> Reply:
+    """Return the values of tasks."""
+    body: store_api.LoadCheckpoints = call.body
+
+    def work() -> Reply:
+        (info,) = call.access.get(READ, [body.task_id])
+        found = [{}] if info is None else _on_store(call, lambda store: store.load_checkpoints([info.id], body.key))
+        return answer_with_items(strict_json.ITEMS, found[0].items())
+
+    return await call.on_thread(work)
+
+
+async def send_message(call: Call) -> Reply:
+    """Deliver a message to a task."""
+    body: store_api.SendMessage = call.body
+    (info,) = await call.on_thread(call.access.get, SEND, [body.task_id])
+    if info is None:
+        return answer(Sent("missing"))
+    sent = await call.on_thread(_on_store, call, lambda store: store.send_message(info.id, body.key, body.data))
+    call.node.claims.wake(call.identity.environment_id, info.queue)
+    if sent.existing is not None and not call.access.allows(READ, info.queue):
+        existing = parse_entry(sent.existing)
+        if not existing.timed_out and not same_value(existing.value, parse_entry(body.data).value):
+            sent = Sent("conflict")
+    return answer(sent)
+
+
+async def clear_checkpoints(call: Call) -> Reply:
+    """Delete the values of dead letters."""
+    infos = await call.on_thread(call.access.get, REPLAY, call.body.ids)
+    empty: dict[str, dict[str, str]] = {info.id: {} for info in infos if info is not None}
+    await call.on_thread(_on_store, call, lambda store: store.replace_checkpoints("", empty))
+    return answer([info is not None for info in infos])

@@ -1,0 +1,88 @@
+"""The optional store protocols for long tasks. ``policy/checkpoints.py`` describes the stored keys."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Literal, Protocol, cast
+
+import msgspec
+
+from taskmq.errors import ConfigError
+from taskmq.message import Delivery
+
+
+class Sent(msgspec.Struct, frozen=True):
+    """The result of ``send_message``. Nothing has changed unless the status is ``stored``.
+
+    * ``exists``: the key already has the value in ``existing``. This is reported for a finished task too.
+    * ``conflict``: the key has another value, which a server does not show to this caller.
+    * ``finished``, ``missing``: the task has finished, or does not exist.
+    * ``full``: the task has reached its limit of messages.
+    """
+
+    status: Literal["stored", "exists", "conflict", "finished", "missing", "full"]
+    existing: str | None = None
+
+
+class Checkpoints(Protocol):
+    """A store that keeps named values with a task, until it deletes the task. Every operation may be repeated.
+
+    Such a store also accepts the outcome ``Suspend``.
+    """
+
+    def save_checkpoints(self, delivery: Delivery, values: Mapping[str, str]) -> bool:
+        """Store the values atomically. Return False, and store nothing, if the delivery has lost its lease.
+
+        A value replaces an earlier one, unless its key is write-once.
+        """
+        ...
+
+    def load_checkpoints(self, task_ids: Sequence[str], key: str | None = None) -> list[dict[str, str]]:
+        """Return the values of each task, or only the value of ``key``."""
+        ...
+
+    def send_message(self, task_id: str, key: str, data: str) -> Sent:
+        """Store a write-once value for an unfinished task, and make the task due if it is suspended on this key."""
+        ...
+
+    def replace_checkpoints(self, queue: str, values: Mapping[str, Mapping[str, str]]) -> None:
+        """Replace all values of these tasks, by task id. Skip a task that exists and is not FAILED.
+
+        A task that does not exist is about to be moved to ``queue`` from another store.
+        """
+        ...
+
+
+class Completing(Protocol):
+    """A store with ``Checkpoints`` that lets a task succeed in the caller's database transaction."""
+
+    def complete_within(self, delivery: Delivery, result: str, connection: Any) -> bool:
+        """Write ``completed`` in the open transaction of ``connection``. Return False if the lease is lost.
+
+        Once that transaction commits, every end of the delivery is a success with the JSON ``result``. While it is
+        open, the delivery cannot end in any other way. Raises InvalidArgument for an unsuitable connection.
+        """
+        ...
+
+
+def has_checkpoints(store: object) -> bool:
+    """Return whether the store implements ``Checkpoints``."""
+    return hasattr(store, "save_checkpoints")
+
+
+def checkpoints_of(store: object, call: str) -> Checkpoints:
+    """Return the store as ``Checkpoints``, or raise ConfigError that names the unsupported ``call``."""
+    if not has_checkpoints(store):
+        raise ConfigError(
+            f"{call} needs a store that keeps checkpoints, and {getattr(store, 'name', 'this store')} does not: "
+            "use redis://, postgresql://, mysql:// or sqlite://"
+        )
+    return cast(Checkpoints, store)
+
+
+def stored_values(store: object, task_ids: Sequence[str]) -> list[dict[str, str]]:
+    """Return the values of each task. They are empty if the store, or its older schema or server, keeps none."""
+    try:
+        return checkpoints_of(store, "reading checkpoints").load_checkpoints(task_ids)
+    except ConfigError:
+        return [{} for _ in task_ids]

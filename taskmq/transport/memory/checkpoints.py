@@ -1,0 +1,78 @@
+"""Checkpoints and messages in the memory store."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from taskmq.message import Delivery
+from taskmq.policy.checkpoints import SENT, awaited_key, count_message, is_write_once
+from taskmq.state import TaskState
+from taskmq.transport.checkpoints import Sent
+from taskmq.transport.memory.records import TaskRecord
+from taskmq.transport.memory.settle import MemorySettle
+
+
+class MemoryCheckpoints(MemorySettle):
+    """``Checkpoints`` with one dictionary for each task that has values."""
+
+    def save_checkpoints(self, delivery: Delivery, values: Mapping[str, str]) -> bool:
+        with self._lock:
+            self._now()
+            if self._held(delivery) is None:
+                return False
+            stored = self._checkpoints.setdefault(delivery.id, {})
+            stored.update({key: data for key, data in values.items() if not (is_write_once(key) and key in stored)})
+            return True
+
+    def load_checkpoints(self, task_ids: Sequence[str], key: str | None = None) -> list[dict[str, str]]:
+        with self._lock:
+            self._now()
+            found = [self._checkpoints.get(task_id, {}) for task_id in task_ids]
+            return [dict(values) if key is None else {key: values[key]} if key in values else {} for values in found]
+
+    def send_message(self, task_id: str, key: str, data: str) -> Sent:
+        with self._lock:
+            now = self._now()
+            task, values = self._tasks.get(task_id), self._checkpoints.get(task_id, {})
+            if task is None:
+                return Sent("missing")
+            if key in values:
+                return Sent("exists", values[key])
+            if task.place == task.ENDED:
+                return Sent("finished")
+            sent = count_message(values.get(SENT), data)
+            if sent is None:
+                return Sent("full")
+            if awaited_key(values, task.epoch) == key:
+                self._resume(task, now)
+            self._checkpoints.setdefault(task_id, {}).update({key: data, SENT: sent})
+            return Sent("stored")
+
+    def _resume(self, task: TaskRecord, now: int) -> None:
+        """End the delay of a suspended task now."""
+        if task.place == task.RUNNING or max(task.available_at, task.retry_at or 0) <= now:
+            return
+        queue, partition = task.queue, task.partition
+        self._promote(queue, now)
+        if task.place == task.DUE:
+            queue.leave(task)
+            task.available_at, task.retry_at = now, task.retry_at and now
+            queue.enter(task)
+        else:  # the task is in the ready list of an ordered partition that it blocks
+            assert partition is not None
+            task.retry_at = now
+            if partition.blocked_seq == task.seq:
+                queue.unblock(partition)
+                queue.update_eligibility(partition)
+        queue.release_missed_slots()
+        self._work.notify_all()
+
+    def replace_checkpoints(self, queue: str, values: Mapping[str, Mapping[str, str]]) -> None:
+        with self._lock:
+            self._now()
+            for task_id, own in values.items():
+                task = self._tasks.get(task_id)
+                if task is None or task.state is TaskState.FAILED:
+                    self._checkpoints.pop(task_id, None)
+                    if own:
+                        self._checkpoints[task_id] = dict(own)

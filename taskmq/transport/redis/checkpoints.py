@@ -1,0 +1,65 @@
+"""Checkpoints and messages on Redis. The values of a task are one hash in the slot of its record."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from itertools import chain
+
+from taskmq.message import Delivery
+from taskmq.policy.checkpoints import MAX_MESSAGES, MAX_TOTAL_BYTES
+from taskmq.transport.checkpoints import Sent
+from taskmq.transport.redis.client.scripts import script
+from taskmq.transport.redis.inspect import RedisInspect
+
+SAVE, SEND, RESTORE = script("save"), script("send"), script("restore")
+
+
+class RedisCheckpoints(RedisInspect):
+    """``Checkpoints`` for Redis."""
+
+    def save_checkpoints(self, delivery: Delivery, values: Mapping[str, str]) -> bool:
+        """Store values under the delivery's lease."""
+        args = (delivery.id, delivery.epoch, *chain.from_iterable(values.items()))
+        return bool(self._run(SAVE, *args, home=self._home(delivery.queue), again=True))
+
+    def load_checkpoints(self, task_ids: Sequence[str], key: str | None = None) -> list[dict[str, str]]:
+        """Return the values of each task."""
+        found: list[dict[str, str]] = [{} for _ in task_ids]
+        for home, positions in self._by_home(task_ids).items():
+            for position, values in zip(
+                positions, self._values(home, [task_ids[i] for i in positions], key), strict=True
+            ):
+                found[position] = values
+        return found
+
+    def _values(self, home: str, task_ids: Sequence[str], key: str | None = None) -> list[dict[str, str]]:
+        hashes = [self._at(home).values(task_id) for task_id in task_ids]
+        if key is not None:
+            replies = self._commands([("HGET", name, key) for name in hashes])
+            return [{} if data is None else {key: data.decode()} for data in replies]
+        return [
+            {field.decode(): data.decode() for field, data in zip(reply[::2], reply[1::2], strict=True)}
+            for reply in self._commands([("HGETALL", name) for name in hashes])
+        ]
+
+    def send_message(self, task_id: str, key: str, data: str) -> Sent:
+        """Store a message, and make its task due if it waits for the message."""
+        (home,) = self._homes_of([task_id])
+        if home is None:
+            return Sent("missing")
+        reply = self._run(SEND, task_id, key, data, MAX_MESSAGES, MAX_TOTAL_BYTES, home=home, again=True)
+        return Sent(*(word.decode() for word in reply))
+
+    def replace_checkpoints(self, queue: str, values: Mapping[str, Mapping[str, str]]) -> None:
+        """Replace the values of tasks that are FAILED or do not exist."""
+        for (task_id, own), home in zip(values.items(), self._homes_of(list(values)), strict=True):
+            if home is not None or own:
+                self._restore(self._home(queue) if home is None else home, task_id, own, dead=True)
+
+    def _restore(self, home: str, task_id: str, values: Mapping[str, str], *, dead: bool) -> None:
+        self._run(RESTORE, task_id, int(dead), *chain.from_iterable(values.items()), home=home, again=True)
+
+    def _copy_checkpoints(self, task_id: str, source: str, target: str) -> None:
+        """Copy the values of a dead letter to the home that it is about to move to."""
+        if values := self._values(source, [task_id])[0]:
+            self._restore(target, task_id, values, dead=False)

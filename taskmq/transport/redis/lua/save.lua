@@ -1,0 +1,19 @@
+-- Store values of a running task under its lease. Port of memory/checkpoints.py.
+--
+-- values:<id>  HASH of a task's checkpoints and messages (policy/checkpoints.py)
+--
+-- ARGV   3 id, 4 epoch, then keys and values
+-- reply  1, or 0 if the lease is lost
+
+local epoch = match(redis.call('GET', H .. 't:' .. ARGV[3]) or '', pattern.EPOCH_OF_RUNNING)
+if epoch ~= ARGV[4] then return 0 end
+local key = H .. 'values:' .. ARGV[3]
+local command = {'HSET', key}
+for i = 5, #ARGV, 2 do
+  if not (match(ARGV[i], pattern.MESSAGE) and redis.call('HGET', key, ARGV[i])) then
+    command[#command + 1], command[#command + 2] = ARGV[i], ARGV[i + 1]
+  end
+end
+in_pieces(command, 2)
+send()
+return 1

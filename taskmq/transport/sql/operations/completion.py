@@ -1,0 +1,60 @@
+"""Complete a task in the caller's transaction (``current().complete``).
+
+That transaction must not touch the task's row. Heartbeats update the row, so a write would fail under snapshot
+isolation, and a lock would block the heartbeats of all tasks of the worker. It therefore only inserts the row
+``completed``, whose primary key lets at most one transaction of a task commit.
+
+A separate short transaction then checks the lease and marks the task's row as ``COMPLETING``. Before a marked task ends
+in any way but success, ``completion_of`` finds out what became of the caller's transaction. Both steps hold the row's
+lock, so either the mark fails because the lease is gone, or the end of the delivery sees the completion.
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+
+from taskmq.errors import InvalidArgument, LeaseLost
+from taskmq.message import Delivery
+from taskmq.outcome import Ack
+from taskmq.policy.checkpoints import COMPLETED
+from taskmq.transport.sql.constants import RUNNING
+from taskmq.transport.sql.rows import TaskRow
+from taskmq.transport.sql.session import Session
+
+RECHECK_DELAY = 1_000_000
+"""Microseconds by which an expired lease is extended while the task's completion is neither committed nor undone."""
+OTHER_DATABASE = "the connection is to another database than the tasks are in: complete() needs the store's database"
+
+
+class Undecided(Enum):
+    """The state of a completion whose transaction is still open."""
+
+    OPEN = "open"
+
+
+def complete(session: Session, delivery: Delivery, result: str) -> None:
+    """Add a completion in the caller's transaction. Raise LeaseLost, so that it is undone, if it must not count."""
+    added = session.add_completion(delivery.id, result)
+
+    def mark(own: Session) -> bool:
+        own.prefetch_time()
+        tasks = own.tasks_by_seq([delivery.token or 0], lock=True)
+        if [(task.state, task.epoch, task.id) for task in tasks] != [(RUNNING, delivery.epoch, delivery.id)]:
+            return False
+        if own.shared and not own.is_completing(delivery.id):  # another database can have taskmq's tables too
+            raise InvalidArgument(OTHER_DATABASE)
+        own.mark_completing(tasks[0].seq, own.now())
+        return True
+
+    held = mark(session) if session.caller is None else session.caller.own.write(mark)
+    if not (held and added):
+        raise LeaseLost(delivery.id)
+
+
+def completion_of(session: Session, task: TaskRow) -> Ack | Undecided | None:
+    """Return the success that a marked and locked task has committed, or None if its transaction was rolled back."""
+    is_open = session.is_completing(task.id)  # read this first, so that a commit between the two reads is not missed
+    result = session.read_values(task.id, [COMPLETED]).get(COMPLETED)
+    if result is None:
+        return Undecided.OPEN if is_open else None
+    return Ack(None if result == "null" else result.encode())

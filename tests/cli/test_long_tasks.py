@@ -1,0 +1,91 @@
+"""Long tasks on the command line and in the dashboard."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from taskmq import App, Dead, Handle, current
+from tests.cli.project import Taskmq
+from tests.support.signals import TIMEOUT
+from tests.support.waiting import until
+from tests.web.shop import opened, text
+
+URL = "sqlite:///long.db?synchronous=off"
+
+
+def fulfil() -> object:
+    task = current()
+    task.checkpoint("charge", lambda: {"payment": "<b>p-1</b>", "token": "hush"})
+    approval = task.receive("approval", timeout="3d")
+    if approval == "fail":
+        raise Dead("rejected")
+    return approval
+
+
+@pytest.fixture
+def app(project: Path) -> Iterator[App]:
+    with App(URL) as made:
+        made.task(name="fulfil")(fulfil)
+        with made.worker():
+            yield made
+
+
+@pytest.fixture
+def waiting(app: App) -> Handle[object]:
+    handle: Handle[object] = app.ref("fulfil", ordered_by="order-7").enqueue()
+    until(lambda: any(one.waiting for one in handle.checkpoints()))
+    return handle
+
+
+def test_why_and_show_name_the_checkpoints_and_the_message(taskmq: Taskmq, waiting: Handle[object]) -> None:
+    why = taskmq("why", "--url", URL, waiting.id).out
+    assert "waits for message 'approval' until" in why
+    assert f"taskmq task send {waiting.id} approval VALUE" in why
+    assert "has finished 1 checkpoint: 'charge'" in why
+    shown = [line.split()[:3] for line in taskmq("task", "show", "--url", URL, waiting.id).out.splitlines()[-2:]]
+    assert [shown[0][:2], shown[1]] == [["checkpoint", "charge"], ["receive", "approval", "waiting"]]
+    listed = json.loads(taskmq("task", "show", "--url", URL, waiting.id, "--json").out)["checkpoints"]
+    assert [(one["name"], one["waiting"]) for one in listed] == [("charge", False), ("approval", True)]
+
+
+def test_dashboard_shows_escaped_and_masked_checkpoints(app: App, waiting: Handle[object]) -> None:
+    with opened(app) as visitor:
+        page = visitor.get(f"/tasks/{waiting.id}")
+    assert "It waits for message 'approval' until" in text(page)
+    assert 'Done charge {"payment":"<b>p-1</b>","token":"•••"} Waiting approval for a message until' in text(page)
+    assert b"<b>p-1" not in page.body
+
+
+def test_send_delivers_json_and_reports_bad_input(taskmq: Taskmq, waiting: Handle[object]) -> None:
+    def send(*words: str) -> tuple[int, str]:
+        ran = taskmq("task", "send", "--url", URL, *words)
+        return ran.code, ran.out + ran.err
+
+    code, said = send(waiting.id, "approval", "yes")
+    assert (code, "is not JSON" in said) == (2, True)
+    assert send(waiting.id, "approval", '{"by": "ada"}')[0] == 0
+    assert waiting.result(TIMEOUT) == {"by": "ada"}
+    for words, expected_code, expected in (
+        ((waiting.id, "approval", '{"by":"ada"}'), 0, "already has"),
+        ((waiting.id, "approval", "false"), 1, "another value"),
+        ((waiting.id, "other"), 1, "has finished"),
+    ):
+        code, said = send(*words)
+        assert (code, expected in said) == (expected_code, True), said
+    assert "there is no task" in send("0" * 32, "approval")[1]
+
+
+@pytest.mark.parametrize("selection", ["id", "--all"])
+def test_dead_replay_can_start_over(taskmq: Taskmq, waiting: Handle[object], selection: str) -> None:
+    waiting.send("approval", "fail")
+    until(lambda: waiting.state().terminal)
+    assert "checkpoint  charge" in taskmq("dead", "show", "--url", URL, waiting.id).out
+    assert (
+        taskmq("dead", "replay", "--url", URL, "--start-over", waiting.id if selection == "id" else selection).code == 0
+    )
+    waiting.send("approval", "yes")
+    assert waiting.result(TIMEOUT) == "yes"

@@ -1,0 +1,62 @@
+"""Long tasks through a server."""
+
+from __future__ import annotations
+
+import pytest
+
+from taskmq import App, MessageConflict, current
+from taskmq.client import Client
+from taskmq.client.errors import FailedPrecondition, InvalidArgument, NotFound, PayloadTooLarge
+from taskmq.server.permissions import Grant
+from tests.server.kit import Running
+from tests.support.signals import TIMEOUT
+from tests.support.waiting import until
+
+
+def test_library_worker_is_resumed_by_a_message_over_http(own: Running) -> None:
+    with App(own.url, credentials=own.credentials()) as app, Client(own.url, own.credentials()) as client:
+        charges: list[int] = []
+
+        @app.task
+        def fulfil() -> object:
+            current().checkpoint("charge", charges.append, 1)
+            current().sleep("pause", 0.01)
+            return current().receive("approval")
+
+        handle = fulfil.enqueue()
+        with app.worker():
+            until(lambda: any(one.waiting and one.kind == "receive" for one in handle.checkpoints()))
+            assert [(hold.rule, hold.text) for hold in client.why_task(handle.id)] == [
+                ("not_due", "it waits for a message")
+            ]
+            items = own.http.get(f"/v1/tasks/{handle.id}/checkpoints").json()["data"]["items"]
+            assert [(one["kind"], one["waiting"]) for one in items] == [
+                ("checkpoint", False),
+                ("sleep", False),
+                ("receive", True),
+            ]
+            with pytest.raises(InvalidArgument, match="control character"):
+                client.send_message(handle.id, "a\nb")
+            with pytest.raises(PayloadTooLarge):
+                client.send_message(handle.id, "approval", "x" * 300_000)
+            assert client.send_message(handle.id, "approval", {"by": "ada"})["duplicate"] is False
+            assert (handle.result(TIMEOUT), charges) == ({"by": "ada"}, [1])
+        assert client.send_message(handle.id, "approval", {"by": "ada"})["duplicate"] is True
+        for name, problem in (("approval", "another value"), ("other", "has finished")):
+            with pytest.raises(FailedPrecondition, match=problem):
+                client.send_message(handle.id, name, 1)
+        with pytest.raises(NotFound):
+            client.send_message("0" * 32, "approval")
+
+
+def test_token_without_read_scope_does_not_learn_an_earlier_message(own: Running) -> None:
+    with App(own.url, credentials=own.credentials()) as app:
+        handle = app.ref("h").enqueue()
+        handle.send("approval", "secret")
+        sender = own.seen_by(*own.grant(Grant("tasks:submit")))
+        with sender.http, App(own.url, credentials=sender.credentials()) as limited:
+            body = {"task_id": handle.id, "key": "message:approval", "data": '{"value":1}'}
+            assert sender.http.post("/v1/store/send_message", json=body).json()["data"]["existing"] is None
+            limited.handle(handle.id).send("approval", "secret")
+            with pytest.raises(MessageConflict):
+                limited.handle(handle.id).send("approval", 1)

@@ -1,0 +1,67 @@
+"""Checkpoints and messages move with their tasks."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack, closing
+from itertools import pairwise
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from taskmq._move.run import Move
+from taskmq.outcome import Suspend
+from taskmq.testing.clock import FakeClock
+from taskmq.transport.base import Settle, Settlement
+from taskmq.transport.memory import MemoryTransport
+from tests.stores import STORES
+from tests.transport.sql.helpers import claim, message, publish_all
+
+STEP, MESSAGE, DATA = "step:charge", "message:approval", '{"value":1}'
+
+
+def suspended_task(store: Any) -> str:
+    publish_all(store, message())
+    (delivery,) = claim(store)
+    store.save_checkpoints(delivery, {STEP: DATA})
+    store.settle(Settle(items=[Settlement(delivery, Suspend(3600 * 10**6, key=MESSAGE))]))
+    return delivery.id
+
+
+@pytest.mark.parametrize("name", ["memory", "sqlite", "redis", "redis-cluster", "postgresql", "mariadb"])
+def test_suspended_task_moves_there_and_back_and_wakes_on_its_message(name: str, tmp_path: Path) -> None:
+    clock = FakeClock()
+    with ExitStack() as stack:
+        first: Any = stack.enter_context(closing(STORES[name](clock, tmp_path)))
+        other: Any = stack.enter_context(closing(MemoryTransport(clock)))
+        task_id = suspended_task(first)
+        for source, target in pairwise((first, other, first)):
+            assert not any(Move(source, target, sleep=clock.advance).run())
+            assert target.load_checkpoints([task_id], STEP) == [{STEP: DATA}]
+            assert claim(target) == []
+        first.send_message(task_id, MESSAGE, DATA)
+        assert [delivery.id for delivery in claim(first)] == [task_id]
+
+
+def test_message_that_arrives_during_the_move_is_forwarded() -> None:
+    class Source(MemoryTransport):
+        def let_go(self, task_ids: Any) -> int:
+            self.send_message(task_id, MESSAGE, DATA)
+            return super().let_go(task_ids)
+
+    source, target = Source(), MemoryTransport()
+    task_id = suspended_task(source)
+    Move(source, target).run()
+    assert [delivery.id for delivery in claim(target)] == [task_id]
+
+
+def test_task_stays_if_the_target_cannot_keep_its_checkpoints() -> None:
+    class Target(MemoryTransport):
+        def __getattribute__(self, name: str) -> Any:
+            return super().__getattribute__("missing" if name == "save_checkpoints" else name)
+
+    source, target = MemoryTransport(), Target()
+    task_id = suspended_task(source)
+    publish_all(source, plain := message())
+    assert Move(source, target).run().steps == 1
+    assert [info is not None for info in target.get([task_id, plain.id])] == [False, True]

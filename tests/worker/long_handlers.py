@@ -1,0 +1,61 @@
+"""Long tasks for ``test_long_tasks.py``. Child processes import this module too."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from pathlib import Path
+
+from taskmq import App, Retry, current
+
+app = App(os.environ["LONG_URL"])
+
+
+def note(word: str) -> str:
+    with Path(os.environ["LONG_NOTES"]).open("a") as notes:
+        notes.write(f"{word}\n")
+    return word
+
+
+@app.task(retry=Retry(max_attempts=1))
+def order() -> list[str]:
+    task = current()
+    charged = task.checkpoint("charge", note, "charge")
+    task.sleep("pause", 0.05)
+    return [charged, task.receive("approval")]
+
+
+@app.task(retry=Retry(max_attempts=1))
+async def async_order() -> list[str]:
+    task = current()
+    charged = await task.acheckpoint("charge", note, "async charge")
+    await task.asleep("pause", 0.05)
+    return [charged, await task.areceive("approval")]
+
+
+@app.task(retry=Retry(max_attempts=1))
+def export() -> int:
+    """Write rows until the first worker stops, and three more on the second."""
+    task = current()
+    row = task.cursor("rows", 0)
+    end = row + 3 if row else None
+    while row != end:
+        row += 1
+        note(str(row))
+        task.advance("rows", row)
+        time.sleep(0.005)
+    return row
+
+
+@app.task(retry=Retry(max_attempts=1))
+async def async_export() -> int:
+    task = current()
+    row = await task.acursor("rows", 0)
+    end = row + 3 if row else None
+    while row != end:
+        row += 1
+        note(str(row))
+        await task.aadvance("rows", row)
+        await asyncio.sleep(0.005)
+    return row

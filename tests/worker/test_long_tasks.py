@@ -1,0 +1,96 @@
+"""Long tasks on real workers, in every pool."""
+
+from __future__ import annotations
+
+import importlib
+import sys
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from taskmq import App, Retry, current
+from tests.support.signals import TIMEOUT
+from tests.support.waiting import until
+
+POOLS = ["threads", "solo", "asyncio", "processes"]
+
+
+@pytest.fixture
+def notes(tmp_path: Path) -> Path:
+    return tmp_path / "notes"
+
+
+@pytest.fixture
+def tasks(tmp_path: Path, notes: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
+    monkeypatch.setenv("LONG_URL", f"sqlite:///{tmp_path / 'q.db'}?synchronous=normal")
+    monkeypatch.setenv("LONG_NOTES", str(notes))
+    sys.modules.pop("tests.worker.long_handlers", None)
+    module: Any = importlib.import_module("tests.worker.long_handlers")
+    with module.app:
+        yield module
+
+
+@pytest.mark.parametrize("pool", POOLS)
+def test_suspended_tasks_share_one_slot_and_continue_on_send(tasks: Any, notes: Path, pool: str) -> None:
+    handles = [tasks.order.enqueue(), tasks.async_order.enqueue()]
+    with tasks.app.worker(pool=pool, concurrency=1):
+        for handle in handles:
+            until(lambda: any(one.waiting and one.kind == "receive" for one in handle.checkpoints()))  # noqa: B023
+        for handle in handles:
+            handle.send("approval", "yes")
+        assert [handle.result(TIMEOUT) for handle in handles] == [["charge", "yes"], ["async charge", "yes"]]
+    assert notes.read_text().splitlines() == ["charge", "async charge"]
+
+
+@pytest.mark.parametrize(
+    ("pool", "handler"), [*((pool, "export") for pool in POOLS), ("asyncio", "async_export"), ("solo", "async_export")]
+)
+def test_shutdown_hands_a_cursor_task_back_without_repeating_a_row(
+    tasks: Any, notes: Path, pool: str, handler: str
+) -> None:
+    """The grace period is long and there is one attempt, so only ``advance`` can end the first run."""
+    handle = getattr(tasks, handler).enqueue()
+    with tasks.app.worker(pool=pool, concurrency=1, grace=3600):
+        until(notes.exists)
+    assert (handle.state(), handle.info().attempt) == ("QUEUED", 0)
+    with tasks.app.worker():
+        last = handle.result(TIMEOUT)
+    assert notes.read_text().split() == [str(row) for row in range(1, last + 1)]
+
+
+def test_cursor_is_stored_while_the_handler_is_busy() -> None:
+    with App("memory://") as app:
+        release = threading.Event()
+
+        @app.task
+        def export() -> None:
+            current().advance("rows", 5)
+            release.wait(TIMEOUT)
+
+        handle = export.enqueue()
+        with app.worker():
+            until(handle.checkpoints)
+            assert (handle.state(), handle.checkpoints()[0].value) == ("RUNNING", 5)
+            release.set()
+
+
+def test_shutdown_hands_a_task_back_after_its_running_checkpoint() -> None:
+    with App("memory://") as app:
+        steps: list[str] = []
+
+        @app.task(retry=Retry(max_attempts=1))
+        def handler() -> None:
+            current().checkpoint("first", lambda: [steps.append("first"), worker.ask_to_stop()])
+            current().checkpoint("second", steps.append, "second")
+
+        handle = handler.enqueue()
+        worker = app.worker()
+        worker.start()
+        worker.join()
+        assert steps == ["first"]
+        with app.worker():
+            handle.result(TIMEOUT)
+        assert steps == ["first", "second"]
