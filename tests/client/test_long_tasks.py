@@ -8,6 +8,7 @@ from taskmq import App, MessageConflict, current
 from taskmq.client import Client
 from taskmq.client.errors import FailedPrecondition, InvalidArgument, NotFound, PayloadTooLarge
 from taskmq.server.permissions import Grant
+from tests.client.test_store import own_name
 from tests.server.kit import Running
 from tests.support.signals import TIMEOUT
 from tests.support.waiting import until
@@ -53,7 +54,7 @@ def test_token_without_read_scope_does_not_learn_an_earlier_message(own: Running
     with App(own.url, credentials=own.credentials()) as app:
         handle = app.ref("h").enqueue()
         handle.send("approval", "secret")
-        sender = own.seen_by(*own.grant(Grant("tasks:submit")))
+        sender = own.seen_by(*own.grant(Grant("tasks:submit"), environment=own_name(own)))
         with sender.http, App(own.url, credentials=sender.credentials()) as limited:
             body = {"task_id": handle.id, "key": "message:approval", "data": '{"value":1}'}
             assert sender.http.post("/v1/store/send_message", json=body).json()["data"]["existing"] is None
