@@ -248,9 +248,9 @@ class Fetch:
 
     def _received(self, reserved: Reserved, room: int, sent: float) -> None:
         deliveries = reserved.deliveries
-        self._should_claim = reserved.more or len(deliveries) >= room
+        self._should_claim = reserved.more
         if deliveries:
-            self._accept(reserved, sent)
+            self._accept(reserved, room, sent)
         if self._should_claim:
             return
         if not self._outcome_buffer.ledger:
@@ -259,7 +259,7 @@ class Fetch:
         self._due = self._when(reserved.next_due)
         self._waiter.arm(claim_was_empty=not deliveries, without=self._outcome_buffer.left.pairs)
 
-    def _accept(self, reserved: Reserved, sent: float) -> None:
+    def _accept(self, reserved: Reserved, room: int, sent: float) -> None:
         """Put deliveries on the queue."""
         now = monotonic()
         deliveries = reserved.deliveries
@@ -268,6 +268,8 @@ class Fetch:
         self.on_lease(min([delivery.lease for delivery in deliveries]))
         self._clock_offset = deliveries[-1].lease_until - deliveries[-1].lease - time_ns() // 1000
         heads, early = _heads(jobs)
+        if len(heads if self._claims_batches else jobs) >= room:  # the followers of a batch come on top of ``room``
+            self._should_claim = True
         if self._batcher.sizes:
             heads, early = self._batcher.gather(heads, early, more=self._should_claim)
         self._outcome_buffer.give_back(early)

@@ -6,6 +6,7 @@ Settling takes the same few statements for one item or a thousand.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterable, Sequence
 
 import msgspec
@@ -92,7 +93,7 @@ class Endings:
         self.session = session
         self.now = now
         self.queue_states = {queue_state.row.queue_id: queue_state for queue_state in queue_states}
-        self._mates: dict[int, list[TaskRow]] = {}
+        self._mates: dict[int, deque[TaskRow]] = {}
         self._logs: dict[int, list[Attempt]] = {}
         self._updated: list[TaskUpdate] = []
         self._succeeded: list[Success] = []
@@ -126,7 +127,7 @@ class Endings:
             queue_state.limits.load(limits)
         lanes_in_runs = sorted({task.run_lane for task in known.values() if task.run_lane is not None})
         for member in self.session.running_in_runs(lanes_in_runs):
-            self._mates.setdefault(member.lane, []).append(known.get(member.seq, member))
+            self._mates.setdefault(member.lane, deque()).append(known.get(member.seq, member))
 
     def load_logs(self, seqs: Sequence[int]) -> None:
         """Load the histories of tasks that will get one more failed attempt."""
@@ -262,7 +263,10 @@ class Endings:
         )
 
     def _is_follower(self, task: TaskRow) -> bool:
-        return any(member.key < task.key for member in self._running_by_run(task))
+        mates = self._mates.get(task.lane)
+        while mates and mates[0].state != RUNNING:
+            mates.popleft()
+        return mates[0].key < task.key if mates else False
 
     def _running_by_run(self, task: TaskRow) -> list[TaskRow]:
         return [member for member in self._mates.get(task.lane, ()) if member.state == RUNNING]

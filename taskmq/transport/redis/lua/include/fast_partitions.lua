@@ -234,26 +234,34 @@ end
 --   joined    the number of partitions that rejoin the serving order
 --   list      the partitions
 function fast_partitions.plan_settle(keys, name, state, codes, members)
-  local texts = redis.call('HMGET', keys.flows, unpack(codes))
+  local distinct, n = {}, 0 -- the state of a partition with a long run is large, so read it once
+  for i = 1, #codes do
+    if codes[i] ~= codes[i - 1] then
+      n = n + 1
+      distinct[n] = codes[i]
+    end
+  end
+  local texts = redis.call('HMGET', keys.flows, unpack(distinct))
   local left = {j = state.j, joined = 0, flows = state.flows, list = {}}
-  local known = {}
+  local known, at = {}, 0
   for i = 1, #codes do
     local code = codes[i]
     local f = known[code]
+    if code ~= codes[i - 1] then at = at + 1 end
     if not f then
-      local live, tag, weight, running, run = match(texts[i] or '', pattern.SIMPLE_PARTITION)
+      local live, tag, weight, running, run = match(texts[at] or '', pattern.SIMPLE_PARTITION)
       if not live then return nil end
       f = {
         code = code, ordered = is_ordered(code), live = live == '1', tag = tag + 0, weight = idle.value_of(weight),
-        running = idle.value_of(running), run = run, head = false
+        running = idle.value_of(running), run = run, run_at = 1, head = false
       }
       known[code], left.list[#left.list + 1] = f, f
     end
     f.running = f.running - 1
     if f.ordered then
-      local first, behind = match(f.run, pattern.FIRST_OF_RUN)
+      local first, behind = match(f.run, pattern.FIRST_OF_RUN, f.run_at)
       if first ~= members[i] then return nil end
-      f.run = sub(f.run, behind)
+      f.run_at = behind
     end
     if f.running == 0 and not f.live then
       f.head = redis.call('ZRANGE', keys.part .. code, '0', '0')[1]
@@ -280,7 +288,8 @@ function fast_partitions.write_settle(keys, name, left)
     if (f.running == 0 and not f.live) or not has_text(f.live, f.running, f.weight) then
       gone[#gone + 1] = f.code
     else
-      texts[#texts + 1], texts[#texts + 2] = f.code, as_text.simple_partition(f.live, f.tag, f.weight, f.running, f.run)
+      local run = sub(f.run, f.run_at)
+      texts[#texts + 1], texts[#texts + 2] = f.code, as_text.simple_partition(f.live, f.tag, f.weight, f.running, run)
     end
   end
   if texts[3] then redis.call(unpack(texts)) end
