@@ -42,7 +42,7 @@ def main() -> int:
     stores = [name for name in PLACES if name in options.words] or list(PLACES)
     faults = [name for name in FAULTS if name in options.words] or list(FAULTS)
     workloads = [name for name in ("tasks", *WORKLOADS) if name in options.words] or list(WORKLOADS)
-    with ThreadPoolExecutor(options.concurrency) as pool:
+    with ThreadPoolExecutor(options.at_once) as pool:
         rows = pool.map(lambda store: [_run(store, fault, workloads, options.times) for fault in faults], stores)
         table = dict(zip(stores, rows, strict=True))
     _print_table(table, faults)

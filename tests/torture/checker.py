@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 
 from tests.torture.history import Event
+from tests.torture.long_tasks import Findings
 from tests.torture.workloads import TICK_SECONDS
 
 SECOND = 1_000_000_000
@@ -113,6 +114,7 @@ class History:
         """For each step of a workflow, the steps that must finish first."""
         self.ticks: defaultdict[str, defaultdict[int, set[str]]] = defaultdict(lambda: defaultdict(set))
         """The ids of the tasks that ran, by schedule and second of the tick."""
+        self.long_events: list[Event] = []
         self._runs: dict[tuple[str, int], Run] = {}
         self._calls: list[Call] = []
         self._open: dict[tuple[int, int | None], Call] = {}
@@ -143,6 +145,9 @@ class History:
 
     def _tick(self, event: Event) -> None:
         self.ticks[event["schedule"]][event["second"]].add(event["task"])
+
+    def _long(self, event: Event) -> None:
+        self.long_events.append(event)
 
     def _start(self, event: Event) -> None:
         self._runs[event["task"], event["epoch"]] = Run(event["ref"], event["pid"], event["at"])
@@ -223,12 +228,13 @@ class History:
 def judge(events: Iterable[Event], lease: float, faults: int = 1) -> Verdict:
     """Return the verdict on a run with the given number of planned faults."""
     history = History(events, lease)
+    long_tasks = Findings(history.long_events, [ref for ref, task in history.tasks.items() if task.acknowledged])
     return Verdict(
         idle=_idle(history, faults),
         published=sum(task.acknowledged is not None for task in history.tasks.values()),
         runs=len(history.runs),
-        lost=[*_lost(history), *_lost_ticks(history)],
-        repeated=[*_repeated(history), *_invented(history), *_repeated_ticks(history)],
+        lost=[*_lost(history), *_lost_ticks(history), *long_tasks.lost()],
+        repeated=[*_repeated(history), *_invented(history), *_repeated_ticks(history), *long_tasks.repeated()],
         disordered=[*_early(history), *_disordered(history), *_early_steps(history)],
         rests=list(_rests(history)),
     )

@@ -11,6 +11,7 @@ tick       a task of a ``schedule`` ran: the ``second`` of its tick, and the id 
 start, end the first and the last line of a handler: ``ref``, ``task``, ``attempt``, ``epoch``
 settle     a worker is about to tell the store how deliveries ended: ``items``, of a task's id and an epoch each
 settled    the store's answer: the same ``items``, and for each whether it counted
+long       an event of the workloads in ``long_tasks.py``
 fault      the fault and its victim: see ``Fault`` in ``checker.py``
 ========== ============================================================================================================
 """

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from tests.torture import clocks, workloads
+from tests.torture import clocks, long_tasks, workloads
 from tests.torture.history import Journal, Scene
 
 if TYPE_CHECKING:
@@ -47,6 +47,7 @@ class Producer:
         self._refs = itertools.count()
         self._keyed = app.store.name == "amqp"
         """A broker knows a task that is published again by its key only."""
+        self._approver = long_tasks.Approver(app, journal)
         self.stopping = False
 
     def run(self) -> None:
@@ -60,6 +61,10 @@ class Producer:
                 self._spread(number)
             if "workflows" in workloads.chosen():
                 self._workflow(number)
+            if "checkpoints" in workloads.chosen():
+                self._approver.enqueue(self._ref(), number)
+            if "credits" in workloads.chosen():
+                self._credits()
             self._rest()
 
     def _rest(self) -> None:
@@ -122,6 +127,12 @@ class Producer:
             else:
                 break
         self._journal.tell("published", refs=list(needs), workflow=root.id)
+
+    def _credits(self) -> None:
+        """Publish three credits."""
+        refs = [f"{long_tasks.CREDIT}.{self._ref()}" for _ in range(3)]
+        handler = self._app.ref("work.credit", queue="plain")
+        self._publish([(ref, None, 0, 0.0) for ref in refs], [handler.message(ref) for ref in refs])
 
     def _ref(self) -> str:
         return f"{self._me}.{next(self._refs)}"

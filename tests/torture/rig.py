@@ -17,7 +17,7 @@ from pathlib import Path
 from taskmq import App, TaskState, TransportError
 from taskmq.transport.base import Line, QueueStats
 from tests.support.guarded import GuardedProcess, freeze
-from tests.torture import clocks, workloads
+from tests.torture import clocks, long_tasks, workloads
 from tests.torture.history import Journal, Scene
 from tests.torture.stores import Place
 from tests.torture.worker import THREADS
@@ -98,6 +98,9 @@ class Rig:
         with self.app() as app:
             if "schedules" in self.extra:
                 workloads.add_schedules(app)
+            if "credits" in self.extra:
+                app.store  # noqa: B018  # a new SQLite file must be created by the store
+                long_tasks.create_ledger(self.place.url)
         for _ in range(WORKERS):
             self.start_worker()
         for _ in range(PRODUCERS):
@@ -191,6 +194,8 @@ class Rig:
         for member in self.workers:
             if member.process.wait(TIMEOUT):
                 raise DidNotHappen(f"worker {member.pid} failed: see {self.folder}")
+        if "credits" in self.extra:
+            long_tasks.record_ledger(self.place.url, self._journal)
 
     def _stop_schedules(self, app: App) -> None:
         """Wait until every schedule has ticked again after the last fault, then pause them."""

@@ -12,7 +12,7 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
-from tests.torture import clocks, workloads
+from tests.torture import clocks, long_tasks, workloads
 from tests.torture.history import Journal
 
 if TYPE_CHECKING:
@@ -84,10 +84,11 @@ def main(url: str, folder: str, clock: str, lease: str) -> int:
         journal.tell("tick", schedule=schedule, second=round(task.tick.timestamp()), task=task.task_id)
 
     retry = Retry(max_attempts=20)
-    for queue in ("orders", "plain", *(workloads.QUEUES if workloads.chosen() else ())):
+    for queue in ("orders", "plain", *(workloads.QUEUES if set(workloads.chosen()) - {"checkpoints"} else ())):
         app.task(name=f"work.{queue}", queue=queue, retry=retry)(work)
     for handler in (fail, expand, tick):
         app.task(name=f"work.{handler.__name__}", queue="plain", retry=retry)(handler)
+    long_tasks.add_handlers(app, url, journal, retry, with_credits="credits" in workloads.chosen())
     return app.run_worker(concurrency=THREADS)
 
 

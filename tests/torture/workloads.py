@@ -3,6 +3,8 @@
 ``queues``     ordered and plain tasks in six more queues, which a Redis Cluster spreads over all its masters
 ``workflows``  a fan-in, returned steps, a failure and a final step, in the same six queues
 ``schedules``  two schedules that tick every second
+``checkpoints``  tasks with four checkpoints, a sleep and a message (long_tasks.py)
+``credits``      tasks that insert a row and complete themselves in the same transaction, on SQL stores
 
 A run passes the names to its processes in the environment variable ``TORTURE_WORKLOADS``.
 """
@@ -18,7 +20,7 @@ if TYPE_CHECKING:
 NO_DELAYS = "no-delays"
 """Passed along with the workloads when a store cannot keep its promises for delayed tasks."""
 VARIABLE = "TORTURE_WORKLOADS"
-WORKLOADS = ("queues", "workflows", "schedules")
+WORKLOADS = ("queues", "workflows", "schedules", "checkpoints", "credits")
 QUEUES = tuple(f"spread{number}" for number in range(6))
 SCHEDULES = ("first", "second")
 TICK_SECONDS = 1
@@ -27,8 +29,10 @@ TICK_SECONDS = 1
 def supported(store: str) -> tuple[str, ...]:
     """Return the workloads that a store can run. A server accepts workflows and schedules only over its own API."""
     if store in ("server", "websocket"):
-        return ()
-    return ("queues", "schedules") if store.startswith("rabbitmq") else WORKLOADS
+        return ("checkpoints",) if store == "server" else ()
+    if store.startswith("rabbitmq"):
+        return ("queues", "schedules")
+    return tuple(name for name in WORKLOADS if name != "credits" or not store.startswith("redis"))
 
 
 def chosen() -> list[str]:
