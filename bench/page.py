@@ -89,6 +89,11 @@ QUESTIONS = (
         stores("ordered", 10_000, 3_000),
     ),
     Question(
+        "What does a batch handler gain in an ordered partition?",
+        "One worker in the measuring process, with handlers that do nothing.",
+        ["batches memory 20000", *stores("batches", 10_000, 5_000)],
+    ),
+    Question(
         "What do workflows and schedules cost?",
         "A workflow here is a batch of steps with a callback that starts when the last of them has ended.",
         [*stores("workflows", 5_000, 2_000), *stores("schedules", 2_000, 1_000)],

@@ -17,6 +17,7 @@ from taskmq._utils.ids import new_workflow
 from taskmq._utils.validation import check_id, check_name
 from taskmq._workflows.builder import Plan, decoder
 from taskmq.app import App
+from taskmq.debounce import for_store
 from taskmq.django.attempts import handler_of, watch
 from taskmq.django.database import IN_MEMORY, store_url
 from taskmq.django.deferred import DeferredHandle, after_commit, find_deferred, must_defer
@@ -155,10 +156,12 @@ class DjangoApp(App):
     def enqueue_many(self, messages: Iterable[Message], *, connection: Any = None) -> list[Handle[Any]]:
         """Enqueue as ``App.enqueue_many`` does. Inside ``atomic()``, the tasks exist only if the block commits."""
         batch = [self._matching_old_keys(message) for message in messages]
+        late = [message for message in batch if isinstance(message, Message) and held_until_started(message)]
+        for message in late:
+            for_store(message)  # reject conflicting options now, and not after the commit
         enqueue = partial(super().enqueue_many, batch)
         if connection is None and self.defers() and all(isinstance(message, Message) for message in batch):
             return self._defer(enqueue, batch, self._typed)
-        late = [message for message in batch if isinstance(message, Message) and held_until_started(message)]
         if late and connection is None and must_defer(connections[self._database]):
             # A waiting task could start before the commit and miss its changes, so these cannot join the transaction.
             ids = {message.id for message in late}

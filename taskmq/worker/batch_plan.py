@@ -1,4 +1,4 @@
-"""The calls that run the tasks of one batch, and what each call's outcome means for them (model.md §14).
+"""The calls that run the tasks of one batch, and what each call's outcome means for them (model.md §15).
 
 A batch is normally one call. A call that fails as a whole is replaced by one for each half, until the failure belongs
 to a single task. The calls of a batch run one after another in one worker slot. In an ordered partition, the first task

@@ -16,7 +16,7 @@ from urllib.parse import unquote_plus
 
 import pytest
 
-from taskmq import App, QueueConfig, Retry, TaskMQError, TaskNotFound, TaskState
+from taskmq import App, Debounce, QueueConfig, Retry, TaskMQError, TaskNotFound, TaskState
 from taskmq.testing import Sandbox
 from tests.support.mariadb_server import mariadb_server
 from tests.support.mysqldb import need_mysqldb
@@ -188,6 +188,22 @@ def test_another_store_gets_a_task_after_the_commit(tasks: Any, backend: Setting
             assert not list(app.tasks())
         alone = tasks.add.enqueue(3)
         assert {task.id for task in app.tasks()} == {kept.id, alone.id}
+
+
+def test_debounced_task_is_enqueued_after_the_commit(tasks: Any, backend: Settings) -> None:
+    """In Django's own database, a debounced task waits for the commit while others join the transaction."""
+    from django.db import transaction
+
+    with backend(namespace="debounce") as app:
+        plain, debounced = app.ref("h"), app.ref("h", debounce=Debounce("k", "1h"))
+        first = debounced.enqueue(1)
+        with suppress(ZeroDivisionError), transaction.atomic():
+            debounced.enqueue(2)
+            _ = 1 / 0
+        with transaction.atomic():
+            second, joined = app.enqueue_many([debounced.message(3), plain.message(4)])
+            assert (first.info().args, joined.info().args) == ([1], [4])
+        assert (second.id, first.info().args) == (first.id, [3])
 
 
 def test_a_test_run_leaves_the_database_alone(tasks: Any, backend: Settings) -> None:

@@ -75,7 +75,19 @@ def test_the_page_of_stores_has_every_key_and_table(site: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    "name", ["limits", "order", "retries", "rq-dramatiq", "rules", "schedules", "transactions", "workflows"]
+    "name",
+    [
+        "batches",
+        "debounce",
+        "limits",
+        "order",
+        "retries",
+        "rq-dramatiq",
+        "rules",
+        "schedules",
+        "transactions",
+        "workflows",
+    ],
 )
 def test_the_examples_print_what_they_say(
     name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]

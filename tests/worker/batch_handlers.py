@@ -5,22 +5,17 @@ from __future__ import annotations
 import json
 import os
 import signal
-import time
 
 from taskmq import App, Retry
 
 app = App(os.environ.get("BATCH_URL", "memory://"), lease=float(os.environ.get("BATCH_LEASE", "30")))
-KILLS, HANGS, RAISES = -1, -2, -3
+KILLS = -1
 
 
-@app.batch(name="double", size=8, wait=0.2, timeout=2, retry=Retry(base=0.01, jitter=False))
+@app.batch(name="double", size=8, wait=0.2, retry=Retry(base=0.01, jitter=False))
 def double(numbers: list[int]) -> list[int]:
     with open(os.environ["BATCH_LOG"], "a") as log:
         print(json.dumps(numbers), file=log)
     if KILLS in numbers:
         os.kill(os.getpid(), signal.SIGKILL)
-    if HANGS in numbers:
-        time.sleep(60)
-    if RAISES in numbers:
-        raise ValueError("bad item")
     return [2 * number for number in numbers]

@@ -15,11 +15,24 @@ from typing import Any
 
 import pytest
 
-from taskmq import App, Dead, Defer, Handle, InvalidArgument, Retry, RetryLater, TaskFailed, TaskState, current
+from taskmq import (
+    App,
+    Dead,
+    Defer,
+    Handle,
+    InvalidArgument,
+    Retry,
+    RetryLater,
+    TaskFailed,
+    TaskMQError,
+    TaskState,
+    current,
+)
 from taskmq._utils.clock import SystemClock
 from taskmq.testing import Sandbox
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Maintain
+from tests.server.suite import SteeredStore, stop_server
 from tests.stores import STORES, remembering
 from tests.support.rabbitmq_server import GROUP
 from tests.support.waiting import until
@@ -107,6 +120,18 @@ def test_batches_are_full_and_ordered_on_every_store(name: str, app: App, tmp_pa
         assert own == [list(range(first, first + 20)), list(range(first + 20, first + 40))]
     assert sorted(item for call in task.calls for item in call if item < 100) == list(range(40))
     assert {len(call) for call in task.calls} == {20}
+
+
+def test_batches_larger_than_one_server_claim_are_full(app: App, tmp_path: Path) -> None:
+    app._store = SteeredStore(FakeClock(SystemClock().now()), tmp_path)
+    try:
+        task = recording(app, size=150, wait=NEVER_FULL)
+        for code in (None, "x"):
+            finish(app, enqueue(task.using(ordered_by=code), range(150), app)[-1:])
+        assert task.calls == [list(range(150))] * 2
+    finally:
+        app.close()
+        stop_server()
 
 
 @GROUP
@@ -421,6 +446,12 @@ def test_workflow_steps_of_a_batch_handler_receive_results(app: App) -> None:
 
 
 # ── bad input ──
+
+
+def test_checkpoint_in_a_batch_handler_is_rejected(app: App) -> None:
+    task = recording(app, lambda items: current().checkpoint("step", int))
+    with pytest.raises(TaskMQError, match="not in a batch handler"):
+        task.apply(1)
 
 
 @pytest.mark.parametrize(
