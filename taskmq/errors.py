@@ -14,6 +14,7 @@ TaskMQError
 ├── MessageConflict             the task has another message of that name, or has timed out waiting for it
 ├── TaskFailed                  ``result()`` was called on a task that finished without success
 ├── ResultTimeout               (also TimeoutError) ``result(timeout=…)`` timed out; the task continues
+├── SoftTimeout                 raised inside a handler whose ``soft_timeout`` has passed
 └── TransportError              the store returned an error
     ├── TransportUnavailable    the store is unreachable or locked; nothing was changed, so it is safe to retry
     ├── OutcomeUnknown          the response was lost; the call may or may not have taken effect
@@ -161,5 +162,5 @@ class StoreFull(TransportError):
     retryable = True
 
 
-class SoftTimeout(Exception):
+class SoftTimeout(TaskMQError):
     """Raised inside a handler whose ``soft_timeout`` has passed. The handler may catch it, clean up and return."""

@@ -26,6 +26,7 @@ ASKS_NOTHING = {
         "task",
         "ref",
         "cron",
+        "declare",
         "every",
         "queue",
         "partition",

@@ -95,4 +95,5 @@ def test_every_outcome_has_its_released_metric_label() -> None:
         "dead",
         "await",
         "leave",
+        "retry",
     ]

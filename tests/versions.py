@@ -55,7 +55,7 @@ _PYTHON = (
     *("tests/conformance/test_sqlite.py", "tests/client/test_client.py", "tests/client/test_worker.py"),
 )
 _TOOLS = (
-    "pytest-timeout pytest-xdist aiomysql aiosqlite greenlet jsonschema-rs pydantic django django-tasks "
+    "django-celery-beat pytest-timeout pytest-xdist aiomysql aiosqlite greenlet jsonschema-rs pydantic django django-tasks "
     "opentelemetry-sdk opentelemetry-exporter-otlp-proto-http"
 )
 """What the next tests need of the extra ``dev``, whose linters ask for newer libraries than taskmq does."""
@@ -109,6 +109,11 @@ def _oldest(tools: str, place: Path) -> None:
     wanted = map(Requirement, project["dependencies"] + extras)
     pins = [f"{one.name}=={bound.version}" for one in wanted for bound in one.specifier if bound.operator == ">="]
     _environment(Path(sys.executable), place, f"{HOME}[all]", *pins, *tools.split())
+
+
+def _celery(packages: str, place: Path) -> None:
+    """The running Python, with one version of Celery."""
+    _environment(Path(sys.executable), place, f"{HOME}[all]", *packages.split(), *_TOOLS.split())
 
 
 def _environment(python: Path, place: Path, project: str, *more: str) -> None:
@@ -188,6 +193,8 @@ VERSIONS = (
     Version("python-3.13", "python=3.13", _PYTHON, bring=_python),
     Version("python-3.14", "python=3.14", _PYTHON, bring=_python),
     Version("oldest", _TOOLS, _LIBRARIES, bring=_oldest),
+    Version("celery-5.3", "celery==5.3.6", ("tests/celery",), bring=_celery),
+    Version("celery-5.7", "celery==5.7.*", ("tests/celery",), bring=_celery),
     Version("go", "go-nocgo", ("tests/examples/test_workers_in_other_languages.py",), "[go]", _go),
 )
 

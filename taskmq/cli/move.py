@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import closing
 from itertools import islice
+from typing import Any
 
 import click
 
@@ -13,6 +14,7 @@ from taskmq._move.run import Left, Move, waiting
 from taskmq._utils.text import counted
 from taskmq._utils.urls import scheme_of, sqlite_file
 from taskmq.cli.errors import FAILED, INTERRUPTED, OK, CliError, explain
+from taskmq.cli.move_celery import move_from_celery
 from taskmq.cli.output import echo_json, echo_table, json_option, progress
 from taskmq.cli.terminal import echo
 from taskmq.errors import ConfigError, TaskMQError
@@ -36,16 +38,19 @@ _MAX_NAMES = 20
 
 
 @click.command("move")
-@click.option("--from", "source", metavar="URL", required=True, help="URL of the old store.")
-@click.option("--to", "target", metavar="URL", required=True, help="URL of the new store.")
+@click.option("--from", "source", metavar="URL", help="URL of the old store.")
+@click.option("--from-celery", "broker", metavar="URL", help="URL of Celery's broker, Redis or RabbitMQ.")
+@click.option("--to", "target", metavar="URL", help="URL of the new store. [default with --from-celery: the app's]")
+@click.option("--app", metavar="MODULE:NAME", help="With --from-celery: the Celery app. [default: TASKMQ_APP]")
+@click.option("--unacknowledged", is_flag=True, help="With --from-celery: also move what killed workers held in Redis.")
 @click.option(
     "--queue", "queues", metavar="NAME", multiple=True, help="Move only this queue. Repeatable. [default: all]"
 )
 @click.option("--namespace", metavar="NAME", default="default", help="Namespace in both stores. [default: default]")
 @click.option("--dry-run", is_flag=True, help="Check both stores and count the tasks; change nothing.")
 @json_option
-def command(source: str, target: str, queues: tuple[str, ...], namespace: str, dry_run: bool, as_json: bool) -> int:
-    """Move waiting tasks from one store to another.
+def command(source: str | None, broker: str | None, target: str | None, **options: Any) -> int:
+    """Move waiting tasks from one store to another, or from Celery's broker to a store.
 
     Tasks keep their ids, order, priorities, partitions, due times, attempts, limits and idempotency keys. Schedules are
     moved too, and so are the settings of queues that the new store does not have yet.
@@ -57,7 +62,22 @@ def command(source: str, target: str, queues: tuple[str, ...], namespace: str, d
     * If the move is interrupted, leave the queues paused and run the same command again to continue.
 
     Exit code 1: tasks other than dead letters remain in the old store, or a partition stays paused in the new one.
+
+    With --from-celery, stop Celery's workers first. The move can be interrupted and repeated, and exits with code 1
+    while the broker has unreadable or unacknowledged messages.
     """  # noqa: D301 - click reads the \b, which keeps the lines as they are
+    if (source is None) == (broker is None):
+        raise click.UsageError("give either --from or --from-celery")
+    if broker is not None:
+        return move_from_celery(broker, target, **options)
+    if any([options.pop("app"), options.pop("unacknowledged")]):
+        raise click.UsageError("--app and --unacknowledged require --from-celery")
+    if source is None or target is None:
+        raise click.UsageError("Missing option '--to'.")
+    return _move(source, target, **options)
+
+
+def _move(source: str, target: str, queues: tuple[str, ...], namespace: str, dry_run: bool, as_json: bool) -> int:
     _require_existing_file(source)
     with closing(_opened(source, namespace)) as old, closing(_opened(target, namespace)) as new:
         _reject_memory(target)

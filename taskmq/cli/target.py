@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 import click
 
 from taskmq._config.sources import DEFAULT_URL, find, named
+from taskmq._utils.app_objects import as_app, is_celery_app
 from taskmq._utils.urls import sqlite_file
 from taskmq.cli.errors import set_debug
 from taskmq.cli.terminal import echo
@@ -91,20 +92,27 @@ def find_app(app: str | None) -> str:
 def load_app(spec: str) -> App:
     """Import the app ``module:name``, with the working directory on the path. The name defaults to ``app``.
 
-    Raise ConfigError if the module is missing, its import fails, or the name does not refer to an App.
+    Raise ConfigError if the module is missing, its import fails, or the name does not refer to an App or a Celery app.
     """
-    module_name, _, attribute = spec.partition(":")
-    module = _import(module_name, spec)
-    found: Any = module
-    for part in (attribute or "app").split("."):
-        found = getattr(found, part, None)
+    found = as_app(import_object(spec))
     from taskmq.app import App
 
     if isinstance(found, App):
         return found
-    apps = [name for name, value in vars(module).items() if isinstance(value, App)]
+    module_name, _, attribute = spec.partition(":")
+    members = vars(sys.modules[module_name]).items()
+    apps = [name for name, value in members if isinstance(value, App) or is_celery_app(value)]
     there = f"; it has {', '.join(f'{module_name}:{name}' for name in apps)}" if apps else " nor any other App"
     raise ConfigError(f"module {module_name} has no App named {attribute or 'app'!r}{there}")
+
+
+def import_object(spec: str) -> Any:
+    """Import ``module:name``, or return None if the module has no such name. Raise ConfigError if the import fails."""
+    module_name, _, attribute = spec.partition(":")
+    found = _import(module_name, spec)
+    for part in (attribute or "app").split("."):
+        found = getattr(found, part, None)
+    return found
 
 
 def _import(name: str, spec: str) -> Any:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from taskmq._utils.app_objects import as_app
 from taskmq.errors import ConfigError
 from taskmq.task import script_name
 
@@ -117,6 +118,7 @@ def import_app(home: AppLocation) -> Any:
     found: Any = importlib.import_module(module)
     for part in attribute.split("."):
         found = getattr(found, part, None)
+    found = as_app(found)
     for other in home.modules:
         importlib.import_module(other)
     return found

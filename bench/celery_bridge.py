@@ -1,0 +1,138 @@
+"""Compare one Celery app on Celery's own prefork worker and on ``taskmq worker``, with the same Redis server.
+
+    python -m bench.celery_bridge [--tasks 10000] [--processes 2] [--rounds 3] [--delayed 100000]
+
+Each round measures ``delay()`` and then the rate at which a warm worker empties the queue, on both sides in turn. The
+last figure is the memory of the taskmq worker and its children before and after tasks are delayed by a day.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from statistics import median
+
+from tests.support.servers import RedisServer
+
+APP = """
+import os, time, warnings
+import taskmq.celery
+from celery import Celery
+
+app = Celery("noop", broker=os.environ["BROKER"])
+warnings.simplefilter("ignore")  # about running as root
+
+@app.task
+def noop():
+    pass
+
+@app.task
+def mark(name):
+    with open(name + ".new", "w") as file:
+        file.write(repr(time.time()))
+    os.rename(name + ".new", name)
+"""
+SEND = """
+import sys, time
+from noop import mark, noop
+count = int(sys.argv[1])
+for _ in range(500):
+    noop.delay()
+mark.delay("first")
+start = time.perf_counter()
+for _ in range(count):
+    noop.delay()
+print((time.perf_counter() - start) / count)
+mark.delay("last")
+"""
+DELAY = "import sys; from noop import noop\nfor _ in range(int(sys.argv[1])): noop.apply_async(countdown=86400)"
+WORKERS = {
+    "celery": "celery -q -A noop worker --pool prefork --loglevel warning --without-mingle --without-gossip",
+    "taskmq": "taskmq worker noop:app --pool processes --log-level warning",
+}
+
+
+class Side:
+    """The app in a folder, with one of the two brokers."""
+
+    def __init__(self, name: str, folder: Path, redis: RedisServer, processes: int) -> None:
+        self._folder = folder
+        self._command = [sys.executable, "-m", *WORKERS[name].split(), "--concurrency", str(processes)]
+        broker = "taskmq://" if name == "taskmq" else f"redis+socket://{redis.socket}"
+        self._environment = {**os.environ, "BROKER": broker, "TASKMQ_URL": redis.url(), "C_FORCE_ROOT": "1"}
+
+    def run(self, code: str, count: int = 0) -> str:
+        command = [sys.executable, "-c", code, str(count)]
+        return subprocess.check_output(command, cwd=self._folder, env=self._environment, text=True)
+
+    @contextmanager
+    def worker(self) -> Iterator[int]:
+        with subprocess.Popen(self._command, cwd=self._folder, env=self._environment) as process:
+            try:
+                yield process.pid
+            finally:
+                process.terminate()
+
+    def marked_at(self, name: str) -> float:
+        """Wait for a ``mark`` task, and return when it ran."""
+        path, deadline = self._folder / name, time.monotonic() + 600
+        while not path.exists():
+            if time.monotonic() > deadline:
+                raise SystemExit(f"the task {name} has not run")
+            time.sleep(0.1)
+        at = float(path.read_text())
+        path.unlink()
+        return at
+
+    def measure(self, tasks: int) -> tuple[float, float]:
+        """Return the microseconds of one ``delay()`` and the tasks per second."""
+        seconds = float(self.run(SEND, tasks))
+        with self.worker():
+            first, last = self.marked_at("first"), self.marked_at("last")
+        return seconds * 1e6, tasks / (last - first)
+
+    def memory_around(self, delayed: int) -> tuple[float, float]:
+        """Return the worker's MiB before and after this many tasks are delayed."""
+        sizes = []
+        with self.worker() as pid:
+            for count in (0, delayed):
+                self.run(DELAY, count)
+                self.run(SEND, 1)
+                self.marked_at("first"), self.marked_at("last")
+                sizes.append(_resident_mib(pid))
+        return sizes[0], sizes[1]
+
+
+def _resident_mib(pid: int) -> float:
+    listing = subprocess.check_output(["ps", "-o", "rss=", "--pid", str(pid), "--ppid", str(pid)], text=True)
+    return sum(map(int, listing.split())) / 1024
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    for name, default in (("tasks", 10_000), ("processes", 2), ("rounds", 3), ("delayed", 100_000)):
+        parser.add_argument(f"--{name}", type=int, default=default)
+    options = parser.parse_args()
+    with tempfile.TemporaryDirectory() as folder:
+        Path(folder, "noop.py").write_text(APP)
+        redis = RedisServer()
+        sides = {name: Side(name, Path(folder), redis, options.processes) for name in WORKERS}
+        rounds = [{name: side.measure(options.tasks) for name, side in sides.items()} for _ in range(options.rounds)]
+        for name in sides if rounds else ():
+            delays, rates = zip(*(one[name] for one in rounds), strict=True)
+            spread = f"{min(rates):,.0f} to {max(rates):,.0f}"
+            print(f"{name}: delay() {median(delays):.0f} µs, {median(rates):,.0f} tasks/s ({spread})", flush=True)
+        if options.delayed:
+            before, after = sides["taskmq"].memory_around(options.delayed)
+            print(f"taskmq: {before:.1f} MiB before and {after:.1f} MiB after {options.delayed:,} delayed tasks")
+
+
+if __name__ == "__main__":
+    main()

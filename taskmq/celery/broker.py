@@ -1,0 +1,195 @@
+"""The kombu transport ``taskmq://``. It turns each message that ``send_task`` publishes into a task, and reads none."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from typing import Any, NoReturn
+from uuid import UUID
+
+import celery
+import kombu
+from celery.backends.rpc import RPCBackend
+from kombu.exceptions import OperationalError
+from kombu.transport import virtual
+from kombu.transport.virtual.exchange import TopicExchange
+from kombu.utils import json as kombu_json
+
+from taskmq._utils.envelope import decode
+from taskmq._utils.ids import new_id
+from taskmq.app import App
+from taskmq.celery.apps import app_for, uses_taskmq
+from taskmq.celery.messages import CeleryMessage, TaskBuilder
+from taskmq.errors import ConfigError, IdempotencyConflict, InvalidArgument, TransportError
+from taskmq.message import Message
+from taskmq.state import TaskInfo
+
+_PRODUCER_ARGUMENT = 7
+"""The position of ``producer`` among the arguments of ``send_task``."""
+RPC_ADVICE = "use a result backend that stores results, such as Redis or a database"
+
+
+@dataclass(slots=True)
+class _Call:
+    """One call of ``send_task``. ``original_id`` is set if its idempotency key belongs to an earlier task."""
+
+    celery_app: Any
+    original_id: str | None = None
+
+
+@dataclass(slots=True)
+class Retries:
+    """The retries that a running task has sent. Its handler stores them when the task has returned."""
+
+    task_id: str
+    count: int
+    sent: list[tuple[CeleryMessage, Message]] = field(default_factory=list)
+
+
+_call: ContextVar[_Call | None] = ContextVar("taskmq.celery.call", default=None)
+retries: ContextVar[Retries | None] = ContextVar("taskmq.celery.retries", default=None)
+
+
+def send_task(original: Callable[..., Any], celery_app: Any, /, *args: Any, **kwargs: Any) -> Any:
+    """Call ``Celery.send_task``, and tell the channel which app is sending. Connections are shared between apps."""
+    if not any(kwargs.get(name) for name in ("producer", "publisher", "connection")) and len(args) < _PRODUCER_ARGUMENT:
+        kwargs["producer"] = _producer_for(celery_app)
+    call = _Call(celery_app)
+    token = _call.set(call)
+    try:
+        result = original(celery_app, *args, **kwargs)
+    finally:
+        _call.reset(token)
+    return result if call.original_id is None else celery_app.AsyncResult(call.original_id)
+
+
+class _Producer(kombu.Producer):  # type: ignore[misc]  # kombu has no types
+    """A producer that all threads share. The store has its own connections and retries, and needs no declarations."""
+
+    def publish(self, body: Any, **options: Any) -> Any:
+        return super().publish(body, **options | {"declare": None, "retry": False})
+
+
+def _producer_for(celery_app: Any) -> _Producer | None:
+    """Return the app's producer, or None if it has another broker. Like Celery's pool, it is created once."""
+    if not hasattr(celery_app, "_taskmq_producer"):
+        connection = celery_app.connection_for_write() if uses_taskmq(celery_app) else None
+        celery_app._taskmq_producer = connection and _Producer(connection, auto_declare=False)
+    producer: _Producer | None = celery_app._taskmq_producer
+    return producer
+
+
+def _builder_for(celery_app: Any) -> TaskBuilder:
+    if not hasattr(celery_app, "_taskmq_builder"):
+        if isinstance(celery_app.backend, RPCBackend):
+            raise ConfigError(f"result_backend rpc:// sends results through the broker: {RPC_ADVICE}")
+        celery_app._taskmq_builder = TaskBuilder(celery_app, app_for(celery_app))
+    builder: TaskBuilder = celery_app._taskmq_builder
+    return builder
+
+
+def celery_id(task_id: str, external_id: str | None) -> str:
+    """Return Celery's id for a task. A task that Celery did not send, such as a schedule's, uses its own id."""
+    return external_id or str(UUID(task_id))
+
+
+def enqueue(app: App, task: Message) -> TaskInfo | None:
+    """Store a task. Return the earlier task that has its idempotency key and arguments, if there is one."""
+    try:
+        if hasattr(app, "defers") and app.defers():
+            App.enqueue_many(
+                app, [task]
+            )  # Django's app would wait for the commit, which Celery's callers do not expect
+        else:
+            app.enqueue_many([task])
+    except IdempotencyConflict as conflict:  # no two Celery messages are equal, because their ids differ
+        holder = app.get(conflict.task_id)
+        if {"handler", "arguments"}.intersection(conflict.differs) or not _same_closed_body(task, holder):
+            raise
+        return holder
+    except TransportError as error:
+        raise OperationalError(str(error)) from error
+    return None
+
+
+def _same_closed_body(task: Message, holder: TaskInfo) -> bool:
+    """Compare the bodies of tasks whose visible arguments are only a summary."""
+    new, old = (kombu_json.loads(text or "{}") for text in (decode(task.body).attachment, holder.attachment))
+    return bool(new.get("body") == old.get("body"))
+
+
+def queue_for(celery_app: Any, exchange: str, routing_key: str) -> str:
+    """Return the queue to which a broker would deliver. Raise InvalidArgument unless there is exactly one."""
+    if not exchange:
+        return routing_key
+    names = {
+        queue.name
+        for queue in celery_app.amqp.queues.values()
+        for binding in (queue, *queue.bindings)
+        if binding.exchange and binding.exchange.name == exchange and _matches(binding, routing_key)
+    }
+    if len(names) != 1:
+        raise InvalidArgument(
+            f"exchange {exchange!r} with routing key {routing_key!r} reaches {len(names)} queues of task_queues, and "
+            "taskmq needs exactly one: pass queue=, once for each queue"
+        )
+    return str(names.pop())
+
+
+def _matches(binding: Any, routing_key: str) -> bool:
+    if binding.exchange.type == "topic":
+        topic = TopicExchange(None)
+        return bool(topic._match(topic.key_to_pattern(binding.routing_key), routing_key))
+    if binding.exchange.type != "direct":
+        raise InvalidArgument(
+            f"exchange {binding.exchange.name!r} has the type {binding.exchange.type}, but a task runs on one worker "
+            "only: pass queue=, once for each queue"
+        )
+    return bool(binding.routing_key == routing_key)
+
+
+def _reject_direct_use(*_: Any, **__: Any) -> NoReturn:
+    raise ConfigError(
+        "the broker taskmq:// only accepts Celery tasks: run them with `taskmq worker`, inspect queues through "
+        "taskmq.celery.app_for(app), and give any other use of kombu or Redis its own connection"
+    )
+
+
+class Channel(virtual.Channel):  # type: ignore[misc]  # kombu has no types
+    """A channel that can only publish tasks."""
+
+    basic_consume = basic_get = _reject_direct_use
+    client = property(_reject_direct_use)
+
+    def basic_publish(self, message: dict[str, Any], exchange: str, routing_key: str, **_: Any) -> None:
+        """Enqueue the message's task, or keep it for the handler if it is a retry of the running task."""
+        call = _call.get()
+        if "task" not in message["headers"] and exchange == celery.current_app.conf.event_exchange:
+            return  # there are no event consumers
+        if call is None:
+            _reject_direct_use()
+        builder = _builder_for(call.celery_app)
+        body, headers, encoding = message["body"], message["headers"], message["content-encoding"]
+        # The delivery tag distinguishes two calls with the same id and arguments from one call that was sent twice.
+        delivery = {"delivery_info": {"exchange": exchange, "routing_key": routing_key}, "delivery_tag": new_id()}
+        data = body.encode(encoding or "utf-8") if isinstance(body, str) else bytes(body)
+        sent = CeleryMessage(data, message["content-type"], encoding, headers, message["properties"] | delivery)
+        task = builder.build(queue_for(call.celery_app, exchange, routing_key), sent)
+        running = retries.get()
+        if running is not None and (headers["id"], headers.get("retries")) == (running.task_id, running.count + 1):
+            running.sent.append((sent, task))
+        elif (original := enqueue(builder.app, task)) is not None:
+            call.original_id = celery_id(original.id, original.external_id)
+
+    def queue_declare(self, queue: str, passive: bool = False, **_: Any) -> Any:
+        """Return the queue's name, and for a passive declaration the number of its ready tasks."""
+        stats = app_for(celery.current_app).store.stats([queue]) if passive else []
+        return virtual.base.queue_declare_ok_t(queue, sum(one.ready for one in stats), 0)
+
+
+class Transport(virtual.Transport):  # type: ignore[misc]  # kombu has no types
+    """The transport for ``broker_url = "taskmq://"``."""
+
+    Channel = Channel
+    driver_type = driver_name = "taskmq"

@@ -1,0 +1,163 @@
+"""Find the parts of a Celery app that do not work on taskmq, or work differently.
+
+``taskmq doctor`` lists the findings. A worker refuses to start if one of them is an error.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any
+
+import celery
+from celery import signals
+from kombu import serialization
+
+from taskmq._utils.validation import check_name
+from taskmq.app import App
+from taskmq.celery import beat
+from taskmq.celery.apps import BROKER_URL, reports_aborted, runs_schedules, uses_taskmq
+from taskmq.celery.broker import RPC_ADVICE
+from taskmq.celery.handlers import default_queue
+from taskmq.celery.messages import PRIORITY_ADVICE, PRIORITY_ORDERS, may_repeat, rate_limit
+from taskmq.errors import InvalidArgument
+from taskmq.transport.base import Finding
+
+OLDEST, NEWEST = (5, 3), (5, 7)
+"""The supported minor versions of Celery. The extra ``celery`` in pyproject.toml has the same bounds."""
+KEEP_BEAT = "set taskmq_beat = False and keep running celery beat, which sends its tasks through taskmq"
+
+_MAX_NAMES = 5
+_UNSENT_SIGNALS = (
+    *("heartbeat_sent", "task_unknown", "task_rejected", "beat_init", "beat_embedded_init"),
+    "worker_before_create_process",
+)
+
+
+def error(check: str, text: str, fix: str) -> Finding:
+    """Return a finding about something that does not work."""
+    return Finding(check=f"celery {check}", level="error", text=text, fix=fix)
+
+
+def _warning(check: str, text: str, fix: str) -> Finding:
+    return Finding(check=f"celery {check}", level="warning", text=text, fix=fix)
+
+
+def _names(names: Iterable[str]) -> str:
+    found = sorted(set(names))
+    return ", ".join(found[:_MAX_NAMES]) + (f" and {len(found) - _MAX_NAMES} more" if len(found) > _MAX_NAMES else "")
+
+
+def _tasks(celery_app: Any, test: Callable[[Any], object]) -> str:
+    """Name the project's tasks that pass the test, or return an empty string."""
+    return _names(name for name, task in celery_app.tasks.items() if not name.startswith("celery.") and test(task))
+
+
+def _has_receivers(name: str) -> bool:
+    """Return whether code outside Celery and taskmq is connected to a signal."""
+    receivers = getattr(signals, name)._live_receivers(None) if hasattr(signals, name) else ()
+    return any(not getattr(one, "__module__", "").startswith(("celery.", "taskmq.")) for one in receivers)
+
+
+def findings(celery_app: Any, app: App) -> Iterator[Finding]:
+    """Yield the findings for a Celery app whose tasks have been imported."""
+    for check in (_setup, _worker, _routing, _priorities, _schedules, _behaviour):
+        yield from check(celery_app)
+    if not reports_aborted(app):
+        text = "this store does not report cancelled tasks or lost workers, so their chords and error links never fire"
+        yield _warning("store", text, "use PostgreSQL, MySQL, SQLite or Redis directly as the store")
+
+
+def _setup(celery_app: Any) -> Iterator[Finding]:
+    conf = celery_app.conf
+    if not OLDEST <= tuple(celery.VERSION[:2]) <= NEWEST:
+        fix = "install Celery {}.{} to {}.{}".format(*OLDEST, *NEWEST)
+        yield error("version", f"Celery {celery.__version__} is not supported", fix)
+    if not uses_taskmq(celery_app):
+        fix = f'to move, import taskmq.celery next to the app and set broker_url = "{BROKER_URL}"'
+        yield _warning("broker", "the app does not use taskmq yet, so no store was checked", fix)
+    if conf.task_protocol != 2:
+        yield error("protocol", f"task_protocol is {conf.task_protocol}", "set task_protocol = 2")
+    if str(conf.result_backend).startswith("rpc"):
+        yield error("results", "result_backend rpc:// sends results through the broker", RPC_ADVICE)
+    accepted = serialization.prepare_accept_content(conf.accept_content)
+    types = serialization.registry.name_to_type
+    if names := _tasks(celery_app, lambda task: types.get(task.serializer) not in accepted):
+        fix = "add the serializer to accept_content if you trust every sender, or use JSON"
+        yield _warning("accept_content", f"accept_content rejects the serializer of {names}", fix)
+    if conf.worker_send_task_events or conf.task_send_sent_event or "flower" in sys.modules:
+        yield _warning("events", "there are no Celery events, so Flower shows nothing", "use `taskmq web`")
+
+
+def _worker(celery_app: Any) -> Iterator[Finding]:
+    conf = celery_app.conf
+    if any(name in str(conf.worker_pool) for name in ("gevent", "eventlet")):
+        fix = "remove the setting and any monkey patching, and use --pool threads with a high --concurrency"
+        yield error("pool", f"worker_pool is {conf.worker_pool}", fix)
+    if steps := _names(getattr(step, "__name__", str(step)) for group in celery_app.steps.values() for step in group):
+        fix = "move their code to the signals worker_ready and worker_shutdown; for probes, use `taskmq health`"
+        yield error("bootsteps", f"bootsteps do not run: {steps}", fix)
+    for attribute in ("Request", "Strategy"):
+        default = getattr(celery.Task, attribute)
+        if names := _tasks(celery_app, lambda task: getattr(task, attribute) != default):  # noqa: B023  # called at once
+            fix = "move its code to on_failure, or to the signals task_failure and task_revoked"
+            yield error("request", f"a custom {attribute} is not used: {names}", fix)
+    if names := _names(name for name in _UNSENT_SIGNALS if _has_receivers(name)):
+        yield _warning("signals", f"these signals are not sent: {names}", "use worker_ready, or `taskmq health`")
+    if names := _names(name for name in ("celeryd_init", "worker_init") if _has_receivers(name)):
+        text = f"child processes are not forked, so each also sends {names}"
+        yield _warning("signals", text, "move work that must happen once to worker_ready")
+    if conf.worker_direct:
+        yield error("routing", "worker_direct is set", "remove it, and give each worker its own queue with --queues")
+
+
+def _routing(celery_app: Any) -> Iterator[Finding]:
+    queues = celery_app.amqp.queues
+    for name in sorted({*(default_queue(celery_app, task) for task in celery_app.tasks.values()), *queues}):
+        exchange = queues[name].exchange if name in queues else None
+        if exchange and exchange.type not in ("direct", "topic"):
+            text = f"queue {queues[name].alias or name} is bound to the {exchange.type} exchange {exchange.name}"
+            yield error("routing", text, "a task runs on one worker only: send it once to each of several queues")
+        try:
+            check_name("queue", name)
+        except InvalidArgument as invalid:
+            yield error("routing", str(invalid), "rename the queue")
+
+
+def _priorities(celery_app: Any) -> Iterator[Finding]:
+    order = celery_app.conf.get("taskmq_priorities")
+    if order is not None and order not in PRIORITY_ORDERS:
+        yield error("priority", f"taskmq_priorities is {order!r}", PRIORITY_ADVICE)
+    elif order is None and (names := _tasks(celery_app, lambda task: task.priority)):
+        yield error("priority", f"brokers disagree on what the priorities of {names} mean", PRIORITY_ADVICE)
+
+
+def _schedules(celery_app: Any) -> Iterator[Finding]:
+    if not runs_schedules(celery_app):
+        return
+    kind = beat.scheduler_kind(celery_app)
+    if kind == "custom":
+        yield error("beat", f"beat_scheduler {celery_app.conf.beat_scheduler} cannot run in taskmq", KEEP_BEAT)
+    elif kind == "default" and "django_celery_beat.models" in sys.modules:
+        text = "django_celery_beat is installed, but beat_scheduler does not name it, so its schedules would not run"
+        fix = f'set beat_scheduler = "django_celery_beat.schedulers:DatabaseScheduler", or {KEEP_BEAT}'
+        yield error("beat", text, fix)
+    elif kind == "database" or celery_app.conf.beat_schedule:
+        fix = "stop celery beat; set taskmq_beat = False wherever schedules must not run"
+        yield _warning("beat", "workers run the schedules, in every environment", fix)
+
+
+def _behaviour(celery_app: Any) -> Iterator[Finding]:
+    for name, task in celery_app.tasks.items():
+        try:
+            rate_limit(name, task.rate_limit)
+        except (ValueError, KeyError) as invalid:
+            yield error("rate_limit", f"{name} has rate_limit {task.rate_limit!r}: {invalid}", 'write it like "10/m"')
+    if names := _tasks(celery_app, lambda task: task.rate_limit):
+        text = f"the rate_limit of {names} holds for all workers together, not for each"
+        yield _warning("rate_limit", text, "multiply it by the number of workers")
+    if names := _tasks(celery_app, lambda task: task.soft_time_limit or task.time_limit):
+        yield _warning("time limits", f"the time limits of {names} need the pool processes", "keep the default pool")
+    if names := _tasks(celery_app, lambda task: not may_repeat(celery_app, task)):
+        text = f"a stopping worker waits only for its grace period, and then fails the tasks without acks_late: {names}"
+        yield _warning("shutdown", text, "set --grace above the time of the longest task")

@@ -1,0 +1,210 @@
+"""Answer ``app.control`` and ``app.control.inspect()`` from the store, without a broadcast to the workers.
+
+Celery also revokes tasks that are not sent yet, such as the later tasks of a chain. For such an id, ``revoke`` stores a
+cancelled *marker* task. A task that is sent later cannot have the first slot of that external id, so its handler knows
+that it must look for a marker. Other tasks need no lookup.
+"""
+
+from __future__ import annotations
+
+import signal as os_signal
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
+from fnmatch import fnmatchcase
+from itertools import islice
+from typing import Any
+
+from celery import states
+from celery.backends.base import DisabledBackend
+from kombu.utils.functional import maybe_list
+
+from taskmq._utils.validation import covers, short
+from taskmq.app import App
+from taskmq.celery.apps import app_for, uses_taskmq
+from taskmq.celery.broker import celery_id
+from taskmq.celery.messages import decode_body, from_task
+from taskmq.errors import ConfigError
+from taskmq.state import TaskInfo, TaskState
+from taskmq.transport import external_ids
+from taskmq.transport.base import Publish, WorkerInfo
+
+MARKER = "celery.revoked"
+MARKER_LIFETIME = "3h"
+"""How long a revoked id stays revoked. Celery's workers forget it after the same time."""
+MAX_LISTED = 10_000
+"""The maximum number of tasks in the reply to one inspect command."""
+
+_STOP_SIGNALS = (None, "TERM", "KILL", "SIGTERM", "SIGKILL", int(os_signal.SIGTERM), 9)
+_LISTINGS = {
+    "active": (TaskState.RUNNING,),
+    "reserved": (TaskState.QUEUED,),
+    "scheduled": (TaskState.SCHEDULED, TaskState.RETRYING),
+}
+_ALTERNATIVES = {
+    "revoke_by_stamped_headers": "revoke the tasks by id",
+    "rate_limit": "use `taskmq queue configure --rate`, or change the task's rate_limit",
+    "add_consumer": "start a worker with --queues, which accepts patterns",
+    "cancel_consumer": "use `taskmq queue pause`",
+    "shutdown": "send SIGTERM to the worker",
+}
+
+
+def broadcast(
+    original: Callable[..., Any], control: Any, command: str, arguments: Any = None, *rest: Any, **options: Any
+) -> Any:
+    """Run a remote control command. Raise ConfigError if taskmq has no equivalent."""
+    if not uses_taskmq(control.app):
+        return original(control, command, arguments, *rest, **options)
+    celery_app, arguments = control.app, {**options, **(arguments or {})}
+    app = app_for(celery_app)
+    if command == "revoke":
+        revoke(celery_app, maybe_list(arguments["task_id"]), arguments.get("terminate"), arguments.get("signal"))
+        if not options.get("reply"):
+            return None
+    workers = _addressed(app, maybe_list(options.get("destination") or next(iter(rest), None)), options.get("pattern"))
+    answer = _answers(celery_app, app, command, arguments, workers)
+    replies = [{name: answer(worker)} for name, worker in workers.items()][: options.get("limit")]
+    for reply in replies if options.get("callback") else ():
+        options["callback"](reply)
+    return replies
+
+
+def purge(original: Callable[..., Any], control: Any, connection: Any = None) -> Any:
+    """Cancel the waiting tasks of the app's queues, and return their number."""
+    if not uses_taskmq(control.app):
+        return original(control, connection)
+    app = app_for(control.app)
+    existing = {stats.name for stats in app.store.stats(list(control.app.amqp.queues))}
+    return sum(app.queue(name).purge() for name in sorted(existing))
+
+
+# ── revoke ──
+
+
+def revoke(celery_app: Any, ids: Iterable[str], terminate: bool | None, signal: Any) -> None:
+    """Cancel the waiting tasks with these ids, and with ``terminate`` the running ones too."""
+    if (signal.upper() if isinstance(signal, str) else signal) not in _STOP_SIGNALS:
+        raise ConfigError(f"revoke cannot send the signal {short(signal)}: omit it, and terminate=True kills the task")
+    app = app_for(celery_app)
+    store = app._open_store()
+    if not store.capabilities.waiting:
+        raise ConfigError(f"revoke cannot find waiting tasks in {store.name}: use Redis or a database as the store")
+    for task_id in ids:
+        tasks = app.by_external_id(task_id)
+        unfinished = [task for task in tasks if not task.state.terminal]
+        is_running = any(task.state is TaskState.RUNNING for task in unfinished)
+        if is_running or not tasks:
+            _store_marker(app, celery_app.conf.task_default_queue, task_id)
+        store.cancel([task.id for task in unfinished if terminate or task.state is not TaskState.RUNNING])
+        if not is_running and result_state(celery_app, task_id) in (states.PENDING, states.RETRY):
+            celery_app.backend.mark_as_revoked(task_id, "revoked")  # a worker sends the signal and updates chords
+
+
+def _store_marker(app: App, queue: str, task_id: str) -> None:
+    times: dict[str, Any] = dict.fromkeys(("delay", "expires", "retention"), MARKER_LIFETIME)
+    marker, store = app.ref(MARKER, queue=queue, external_id=task_id, **times).message(), app._open_store()
+
+    def publish(messages: Any) -> Any:
+        return store.publish(Publish(messages=messages))
+
+    store.cancel([external_ids.resolve_collision(store, marker, publish([marker])[0], publish).id])
+
+
+def is_revoked(app: App, task_id: str) -> bool:
+    """Return whether ``revoke`` has stored a marker for this Celery id."""
+    return app.store.capabilities.waiting and any(task.handler == MARKER for task in app.by_external_id(task_id))
+
+
+def result_state(owner: Any, task_id: str) -> str | None:
+    """Return a task's state in the result backend of a Celery app or task, or None if there is no backend."""
+    return None if isinstance(owner.backend, DisabledBackend) else str(owner.backend.get_state(task_id))
+
+
+# ── inspect ──
+
+
+def _addressed(app: App, destinations: list[str] | None, pattern: str | None) -> dict[str, WorkerInfo]:
+    """Return the workers that a command is for, by node name. ``NAME@HOST`` addresses a worker by its id or host."""
+    workers = app.workers()
+    if not destinations:
+        named = {f"celery@{worker.id}": worker for worker in workers}
+        return {name: worker for name, worker in named.items() if fnmatchcase(name, pattern or "*")}
+    return {name: one for name in destinations for one in workers if name.rpartition("@")[2] in (one.id, one.host)}
+
+
+def _answers(
+    celery_app: Any, app: App, command: str, arguments: dict[str, Any], workers: dict[str, WorkerInfo]
+) -> Callable[[WorkerInfo], Any]:
+    """Return a function that gives each worker's reply to a command."""
+    if command in _LISTINGS or command == "query_task":
+        if command == "query_task":
+            found: Iterable[TaskInfo] = [task for one in arguments["ids"] for task in app.by_external_id(one)]
+        else:
+            found = islice(app.tasks(state=_LISTINGS[command]), MAX_LISTED) if workers else ()
+        entries = defaultdict(list)
+        for worker, task in _by_worker(found, list(workers.values())):
+            entries[worker.id].append((task, _describe(celery_app, task, worker, safe=bool(arguments.get("safe")))))
+        return lambda worker: _listing(command, entries[worker.id])
+    answers: dict[str, Callable[[WorkerInfo], Any]] = {
+        "ping": lambda _: {"ok": "pong"},
+        "revoke": lambda _: {"ok": "tasks flagged as revoked"},
+        "registered": lambda one: [name for name in one.handlers if not name.startswith(("celery.", "taskmq."))],
+        "active_queues": lambda one: [{"name": name, "routing_key": name} for name in one.queues],
+        "stats": lambda one: {
+            "pid": one.pid,
+            "uptime": (one.clock - one.started_at) // 1_000_000,
+            "pool": {"implementation": one.pool, "max-concurrency": one.concurrency},
+            "total": {queue: t.succeeded + t.failed + t.dead for queue, t in one.totals.items()},
+        },
+    }
+    if command not in answers:
+        advice = _ALTERNATIVES.get(command, "use `taskmq status` or the dashboard, and restart workers to change them")
+        raise ConfigError(f"the remote control command {command} is not available on taskmq: {advice}")
+    return answers[command]
+
+
+def _by_worker(tasks: Iterable[TaskInfo], workers: list[WorkerInfo]) -> Iterator[tuple[WorkerInfo, TaskInfo]]:
+    """Pair each unfinished task with the worker that runs it, or else with the first worker of its queue."""
+    for task in tasks:
+        if task.state is TaskState.RUNNING:
+            worker = next((one for one in workers if one.id == task.worker), None)
+        else:
+            worker = next((one for one in workers if covers(one.queues, task.queue)), None)
+        if worker is not None and not task.state.terminal:
+            yield worker, task
+
+
+def _describe(celery_app: Any, task: TaskInfo, worker: WorkerInfo, *, safe: bool) -> dict[str, Any]:
+    message = from_task(task.args, task.kwargs, task.attachment)
+    headers, priority = message.headers, message.properties.get("priority")
+    args, kwargs = headers.get("argsrepr"), headers.get("kwargsrepr")
+    if not safe:
+        try:
+            args, kwargs, _ = decode_body(celery_app, message)
+        except Exception:  # accept_content may forbid the body in this process
+            args, kwargs = task.args, task.kwargs
+    return {
+        "id": celery_id(task.id, task.external_id),
+        "name": headers.get("shadow") or headers.get("task", task.handler),
+        "type": headers.get("task", task.handler),
+        "args": args,
+        "kwargs": kwargs,
+        "hostname": f"celery@{worker.id}",
+        "time_start": task.started_at / 1e6 if task.started_at and task.state is TaskState.RUNNING else None,
+        "acknowledged": task.state is TaskState.RUNNING,
+        "delivery_info": {"exchange": "", "routing_key": task.queue, "priority": priority, "redelivered": False},
+        "worker_pid": worker.pid if task.state is TaskState.RUNNING else None,
+    }
+
+
+def _listing(command: str, entries: list[tuple[TaskInfo, dict[str, Any]]]) -> Any:
+    if command == "query_task":
+        return {info["id"]: ["active" if info["acknowledged"] else "reserved", info] for _, info in entries}
+    if command == "scheduled":
+        return [{"eta": _eta(task), "priority": task.priority, "request": info} for task, info in entries]
+    return [info for _, info in entries]
+
+
+def _eta(task: TaskInfo) -> str | None:
+    due = TaskInfo.when(max(task.available_at, (task.attempts[-1].again_at or 0) if task.attempts else 0))
+    return None if due is None else due.isoformat()

@@ -1,0 +1,278 @@
+"""Run Celery's tasks as handlers.
+
+A handler passes its message to Celery's tracer, which calls the task and does the rest: signals, callbacks, chords and
+the result backend. The hooks here report the ends that the tracer cannot see, as Celery's worker would.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable, Mapping, Sequence
+from contextvars import ContextVar
+from datetime import UTC, datetime
+from typing import Any, NoReturn
+
+from billiard.einfo import ExceptionInfo
+from celery import exceptions, signals, states
+from celery.app import trace
+from celery.app.task import Context as Request
+from kombu.exceptions import ContentDisallowed
+from msgspec.structs import replace
+
+from taskmq._handlers.context import Context, current
+from taskmq._handlers.control_flow import Dead, Defer, RetryLater
+from taskmq._utils import envelope as codec
+from taskmq.app import App
+from taskmq.celery import broker, control
+from taskmq.celery.apps import reports_aborted
+from taskmq.celery.messages import (
+    CeleryMessage,
+    as_datetime,
+    as_redelivered,
+    decode_body,
+    from_task,
+    may_repeat,
+    valid_name,
+)
+from taskmq.message import Message
+from taskmq.options import TaskOptions
+from taskmq.outcome import Dead as DeadOutcome
+from taskmq.policy.lease import MAX_BLAMED
+from taskmq.policy.retry import MAX_ATTEMPTS, Retry
+from taskmq.queue import Partition
+from taskmq.state import TaskInfo, TaskState
+from taskmq.transport.external_ids import slot_id
+from taskmq.worker.failure import Interrupted
+from taskmq.worker.pools.processes.child_state import ProcessDied
+
+_reported: ContextVar[bool] = ContextVar("taskmq.celery.reported", default=False)
+"""Whether Celery already knows that the attempt has failed."""
+_error: ContextVar[BaseException | None] = ContextVar("taskmq.celery.error", default=None)
+
+
+def default_queue(celery_app: Any, task: Any) -> str:
+    """Return the queue of a task whose caller names none."""
+    options = {name: value for name, value in task._get_exec_options().items() if value is not None}
+    try:
+        route = celery_app.amqp.router.route(options, task.name, (), {}, task)
+        if route.get("queue") is None or route.get("exchange"):
+            exchange = route.get("exchange") or route["queue"].exchange
+            return broker.queue_for(celery_app, getattr(exchange, "name", exchange), route["routing_key"])
+        return str(route["queue"].name)
+    except Exception:  # a router function may depend on the arguments
+        return str(celery_app.conf.task_default_queue)
+
+
+class Handlers:
+    """The handlers and hooks for one Celery app's tasks."""
+
+    def __init__(self, celery_app: Any, app: App) -> None:
+        self.hostname = f"celery@{socket.gethostname()}"
+        self._celery = celery_app
+        self._app = app
+        self._tasks: dict[str, Any] = {}
+        self._tracers: dict[str, Callable[..., Any]] = {}
+        app.hooks.add("failed", lambda _, error: _error.set(error))
+        app.hooks.add("dead", self._on_dead)
+        if reports_aborted(app):
+            app.hooks.add("aborted", self._on_aborted)
+
+    def register(self) -> None:
+        """Add a handler for each Celery task that has none yet."""
+        for name, task in list(self._celery.tasks.items()):
+            if valid_name(name) not in self._tasks:
+                self._app.task(**self._options(task))(self._handler(task))
+                self._tasks[valid_name(name)] = task
+
+    def _options(self, task: Any) -> TaskOptions:
+        repeat_after: list[type[BaseException]] = []
+        if (task.acks_late and task.reject_on_worker_lost) or getattr(task, "retry_on_worker_lost", False):
+            repeat_after.append(ProcessDied)
+        if task.acks_late and not getattr(task, "acks_on_timeout", task.acks_on_failure_or_timeout):
+            repeat_after.append(TimeoutError)
+        attempts = MAX_BLAMED if may_repeat(self._celery, task) else 1
+        options: TaskOptions = {
+            "name": valid_name(task.name),
+            "queue": default_queue(self._celery, task),
+            "retry": Retry(max_attempts=attempts, backoff="fixed", base=0, on=tuple(repeat_after)),
+            "soft_timeout_error": exceptions.SoftTimeLimitExceeded,
+        }
+        if task.time_limit:
+            options["timeout"] = task.time_limit
+        if task.soft_time_limit:
+            options["soft_timeout"] = task.soft_time_limit
+        return options
+
+    def _handler(self, task: Any) -> Callable[..., None]:
+        def run_celery_task(*args: Any, **kwargs: Any) -> None:
+            self._run(task, args, kwargs)
+
+        return run_celery_task
+
+    # ── an attempt ──
+
+    def _run(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
+        context = current()
+        message = from_task(args, kwargs, context.attachment)
+        request = self._request(message, context)
+        if context.attempt > context._envelope.extra_attempts + 1:
+            request["delivery_info"]["redelivered"] = True
+        try:
+            request["args"], request["kwargs"], embed = decode_body(self._celery, message)
+        except ContentDisallowed as error:
+            advice = f"{task.name} was sent as {message.content_type}: add that to accept_content if you trust senders"
+            self._fail(task, request, ContentDisallowed(advice), "accept_content", cause=error)
+        request.update(embed)
+        if self._discard(task, request, context):
+            return
+        if signals.task_received.receivers:
+            signals.task_received.send(sender=self, request=Request(request, name=task.name, task_id=request["id"]))
+        if task.name not in self._tracers:
+            self._tracers[task.name] = trace.build_tracer(task.name, task, hostname=self.hostname, app=self._celery)
+        retries = broker.Retries(request["id"], request.get("retries") or 0)
+        broker.retries.set(retries)
+        try:
+            info = self._tracers[task.name](request["id"], request["args"], request["kwargs"], request)[1]
+        except exceptions.Reject as error:
+            info = trace.TraceInfo(states.REJECTED, error)
+        finally:
+            broker.retries.set(None)
+        state = states.SUCCESS if info is None else info.state
+        if retries.sent:
+            self._retry(context, message, retries.sent, info.retval if state == states.RETRY else None)
+        if state == states.REJECTED:
+            if info.retval.requeue and task.acks_late:
+                attachment = as_redelivered(context.attachment, request["delivery_info"])
+                raise RetryLater(0, attachment=attachment, extra_attempt=True) from info.retval
+            self._fail(task, request, info.retval, "rejected")
+        if state == states.FAILURE:
+            _reported.set(True)
+            raise Dead("failed") from info.retval
+
+    def _request(self, message: CeleryMessage, source: Context | TaskInfo) -> dict[str, Any]:
+        """Return the fields of ``task.request`` that do not come from the message's body."""
+        properties = message.properties
+        task_id = broker.celery_id(source.id if isinstance(source, TaskInfo) else source.task_id, source.external_id)
+        route = properties.get("delivery_info") or {"exchange": "", "routing_key": source.queue}
+        return {
+            "task": source.handler,
+            **message.headers,
+            "id": task_id,
+            "root_id": message.headers.get("root_id") or task_id,
+            "properties": properties,
+            "reply_to": properties.get("reply_to"),
+            "correlation_id": properties.get("correlation_id") or task_id,
+            "hostname": self.hostname,
+            "is_eager": False,
+            "delivery_info": {"redelivered": False, **route, "priority": properties.get("priority")},
+        }
+
+    def _discard(self, task: Any, request: dict[str, Any], context: Context) -> bool:
+        """Revoke a task that has expired, or whose id was revoked before this task or this retry was stored."""
+        expires = request.get("expires")
+        expired = bool(expires) and as_datetime(self._celery, request["expires"]) <= datetime.now(UTC)
+        may_be_revoked = request.get("retries") or context.task_id != slot_id(request["id"])
+        if not expired and not (may_be_revoked and control.is_revoked(self._app, request["id"])):
+            return False
+        if reports_aborted(self._app):
+            self._app.store.cancel([context.task_id])
+            raise Defer(0)  # the task is now cancelled, and the aborted hook reports it
+        self._announce_revoked(task, request, terminated=False)
+        return True
+
+    def _retry(
+        self, context: Context, old: CeleryMessage, sent: list[tuple[CeleryMessage, Message]], reason: Any
+    ) -> None:
+        """Store the retries that a task has sent. The last one stays the same task unless it needs other options."""
+        message, new = sent[-1]
+        envelope, delivery = codec.decode(new.body), context._delivery
+        same_task = (
+            reason is not None
+            and delivery.max_attempts < MAX_ATTEMPTS
+            and (new.handler, new.queue) == (context.handler, context.queue)
+            and (new.partition is None or new.partition.code == context.partition)
+            and (message.properties.get("priority") or 0) == (old.properties.get("priority") or 0)
+            and list(message.headers["timelimit"]) == list(old.headers.get("timelimit") or message.headers["timelimit"])
+        )
+        partition = None if context.partition is None else Partition(context.partition)
+        for _, task in sent[:-1] if same_task else sent:
+            broker.enqueue(self._app, replace(task, partition=task.partition or partition))
+        if same_task:
+            due = 0.0 if new.run_after is None else new.run_after.us / 1e6 - datetime.now(UTC).timestamp()
+            args, kwargs = codec.decode_value(envelope.args), codec.decode_value(envelope.kwargs)
+            raise RetryLater(
+                max(0.0, due), args=args, kwargs=kwargs, attachment=envelope.attachment, extra_attempt=True
+            ) from (reason.exc if isinstance(reason.exc, BaseException) else reason)
+
+    def _fail(
+        self, task: Any, request: dict[str, Any], error: Exception, reason: str, cause: Exception | None = None
+    ) -> NoReturn:
+        _reported.set(True)
+        error.__cause__ = error.__cause__ or cause
+        self._announce_failure(task, request, error)
+        raise Dead(reason) from error
+
+    # ── ends that the tracer does not see ──
+
+    def _on_dead(self, context: Context, outcome: DeadOutcome) -> None:
+        """Report a task whose process was killed or has died, or that could not be started."""
+        task, error = self._tasks.get(context.handler), _error.get()
+        if task is None or _reported.get():
+            return
+        envelope = context._envelope
+        args, kwargs = codec.decode_value(envelope.args), codec.decode_value(envelope.kwargs)
+        request = self._whole_request(from_task(args, kwargs, envelope.attachment), context)
+        if isinstance(error, TimeoutError):
+            error = exceptions.TimeLimitExceeded((request.get("timelimit") or [None])[0] or task.time_limit)
+        elif not isinstance(error, Exception) or isinstance(error, ProcessDied | Interrupted):
+            error = exceptions.WorkerLostError(outcome.error)
+        self._announce_failure(task, request, error)
+
+    def _on_aborted(self, info: TaskInfo) -> None:
+        """Report a task that was cancelled, has expired, or was lost with its worker."""
+        task = self._tasks.get(info.handler)
+        if task is None:
+            return
+        request = self._whole_request(from_task(info.args, info.kwargs, info.attachment), info)
+        sent_as_once = info.max_attempts - (request.get("retries") or 0) <= 1
+        if info.state is not TaskState.FAILED:
+            was_running = bool(info.attempts) and info.attempts[-1].ended_at == info.finished_at
+            self._announce_revoked(task, request, terminated=was_running, expired=info.state is TaskState.EXPIRED)
+        elif may_repeat(self._celery, task) and sent_as_once and info.replays < MAX_BLAMED:
+            self._app.store.replay([info.id])  # the sender did not have the task's code, and so not its acks_late
+        else:
+            self._announce_failure(task, request, exceptions.WorkerLostError(info.error))
+
+    def _whole_request(self, message: CeleryMessage, source: Context | TaskInfo) -> dict[str, Any]:
+        request = self._request(message, source)
+        try:
+            request["args"], request["kwargs"], embed = decode_body(self._celery, message)
+        except Exception:  # the result backend must learn of the end even if the body is unreadable
+            return request
+        return request | embed
+
+    def _announce_revoked(self, task: Any, fields: dict[str, Any], *, terminated: bool, expired: bool = False) -> None:
+        request = Request(fields)
+        expired = expired or bool(request.expires and as_datetime(self._celery, request.expires) <= datetime.now(UTC))
+        reason = "terminated" if terminated else "expired" if expired else "revoked"
+        task.backend.mark_as_revoked(request.id, reason, request=request, store_result=_stores_errors(task, request))
+        signals.task_revoked.send(task, request=request, terminated=terminated, signum=None, expired=expired)
+
+    def _announce_failure(self, task: Any, fields: dict[str, Any], error: BaseException) -> None:
+        request = Request({"args": (), "kwargs": {}, **fields, "called_directly": False})
+        if isinstance(error, exceptions.WorkerLostError) and control.result_state(task, request.id) == states.SUCCESS:
+            return  # the worker was lost after the task had stored its result and sent its callbacks
+        try:
+            raise error
+        except BaseException:
+            info = ExceptionInfo()
+            store_result = _stores_errors(task, request)
+            task.backend.mark_as_failure(request.id, error, info.traceback, request=request, store_result=store_result)
+        if isinstance(error, exceptions.TimeLimitExceeded):
+            task.on_failure(error, request.id, request.args, request.kwargs, info)
+        call = {"args": request.args, "kwargs": request.kwargs}
+        signals.task_failure.send(task, task_id=request.id, exception=error, traceback=info.tb, einfo=info, **call)
+
+
+def _stores_errors(task: Any, request: Any) -> bool:
+    return bool(task.store_errors_even_if_ignored or not (request.ignore_result or task.ignore_result))

@@ -1,0 +1,68 @@
+"""Every change that importing ``taskmq.celery`` makes to Celery and kombu."""
+
+from __future__ import annotations
+
+import os
+import time
+from functools import partial, wraps
+from typing import Any
+from uuid import UUID
+
+import celery
+import celery.app.base
+import celery.canvas
+import kombu.transport
+import msgspec
+from celery import signals
+from celery.app.control import Control
+from kombu.utils.json import register_type
+
+from taskmq.celery import broker, control
+from taskmq.celery.apps import runs_schedules, uses_taskmq
+from taskmq.queue import Limit, Partition
+
+
+def install() -> None:
+    """Register the broker ``taskmq://``, and route the calls that bypass a broker's publish method to taskmq."""
+    kombu.transport.TRANSPORT_ALIASES["taskmq"] = "taskmq.celery.broker:Transport"
+    celery.Celery.send_task = _with_original(celery.Celery.send_task, broker.send_task)
+    Control.broadcast = _with_original(Control.broadcast, control.broadcast)
+    Control.purge = Control.discard_all = _with_original(Control.purge, control.purge)
+    celery.app.base.uuid = celery.canvas.uuid = _time_ordered_uuid
+    for kind in (Limit, Partition):  # a chain carries the options of its later tasks as JSON
+        register_type(kind, f"taskmq.{kind.__name__}", msgspec.to_builtins, partial(msgspec.convert, type=kind))
+    signals.worker_init.connect(_reject_celery_worker)
+    signals.beat_init.connect(_reject_celery_beat)
+
+
+def _with_original(method: Any, replacement: Any) -> Any:
+    @wraps(method)
+    def call(*args: Any, **kwargs: Any) -> Any:
+        return replacement(method, *args, **kwargs)
+
+    return call
+
+
+def _time_ordered_uuid() -> str:
+    """Return a UUIDv7 with 62 random bits. Celery's ids become task ids, by which listings sort and indexes grow."""
+    ms, ns = divmod(time.time_ns(), 1_000_000)
+    random = int.from_bytes(os.urandom(8)) >> 2
+    return str(UUID(int=ms << 80 | 7 << 76 | ns * 4096 // 1_000_000 << 64 | 2 << 62 | random))
+
+
+# Celery logs and ignores any Exception that a signal receiver raises, so these two raise SystemExit.
+
+
+def _reject_celery_worker(sender: Any, **_: Any) -> None:
+    from celery.worker import WorkController
+
+    if isinstance(sender, WorkController) and uses_taskmq(sender.app):
+        raise SystemExit("celery worker cannot use the broker taskmq://: run `taskmq worker MODULE:app` instead")
+
+
+def _reject_celery_beat(sender: Any, **_: Any) -> None:
+    if uses_taskmq(sender.app) and runs_schedules(sender.app):
+        raise SystemExit(
+            "taskmq's workers run the schedules, so celery beat would send every task twice: stop running it, or set "
+            "taskmq_beat = False"
+        )

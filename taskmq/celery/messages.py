@@ -1,0 +1,184 @@
+"""Convert between Celery's messages (protocol 2) and tasks.
+
+The handler is Celery's task name, and the external id is Celery's task id. A JSON body is split, so that its arguments
+are the task's own and the dashboard shows them. Any other body stays closed until a worker has checked
+``accept_content``, and the task's arguments are then Celery's ``argsrepr`` and ``kwargsrepr``. The attachment holds
+everything else.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import re
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+from functools import lru_cache
+from typing import Any
+
+import msgspec
+from celery.utils.time import maybe_iso8601, maybe_make_aware, rate
+from kombu import compression, serialization
+from kombu.utils import json as kombu_json
+
+from taskmq._utils.validation import MAX_PRIORITY, short
+from taskmq.app import App
+from taskmq.celery.apps import reports_aborted
+from taskmq.errors import ConfigError, InvalidArgument
+from taskmq.message import Message
+from taskmq.policy.lease import MAX_BLAMED
+from taskmq.policy.retry import Retry
+from taskmq.queue import Limit, Rate
+from taskmq.transport import aborted
+
+NATIVE_OPTIONS = ("ordered_by", "partition", "key", "key_ttl", "key_until", "limit", "retention")
+"""The options of ``apply_async`` and of routes that are passed to taskmq."""
+PRIORITY_ORDERS = ("redis", "rabbitmq")
+PRIORITY_ADVICE = 'set taskmq_priorities to "redis" (0 runs first) or "rabbitmq" (the largest runs first)'
+JSON = "application/json"
+
+_ONCE, _REPEATABLE = Retry(max_attempts=1), Retry(max_attempts=MAX_BLAMED)
+_NOT_IN_NAMES = re.compile(r"[^A-Za-z0-9_.:/-]+")
+_MAX_NAME = 128
+_split_body = msgspec.json.Decoder(tuple[list[Any], dict[str, Any], Any]).decode
+
+
+class CeleryMessage(msgspec.Struct):
+    """A serialized Celery message, as kombu passes it to a broker."""
+
+    body: bytes
+    content_type: str
+    content_encoding: str
+    headers: dict[str, Any]
+    properties: dict[str, Any]
+
+
+@lru_cache(maxsize=4096)
+def valid_name(name: str) -> str:
+    """Return a task's or schedule's name unchanged if taskmq allows it, and otherwise a similar, unique one."""
+    if 0 < len(name) <= _MAX_NAME and not _NOT_IN_NAMES.search(name):
+        return name
+    digest = hashlib.blake2b(name.encode(errors="replace"), digest_size=4).hexdigest()
+    return f"{_NOT_IN_NAMES.sub('-', name).strip('-')[:100]}-{digest}"
+
+
+def as_datetime(celery_app: Any, text: str) -> datetime:
+    """Parse an ``eta`` or ``expires`` header as Celery's worker does."""
+    moment: datetime = maybe_make_aware(maybe_iso8601(text), celery_app.timezone)
+    return moment
+
+
+def may_repeat(celery_app: Any, task: Any) -> bool:
+    """Return whether a task runs again after a crash. ``task`` is None if this process does not have its code."""
+    if task is None:
+        return bool(celery_app.conf.task_acks_late)
+    return bool(task.acks_late or getattr(task, "retry_on_worker_lost", False))
+
+
+def rate_limit(name: str, value: Any) -> Limit | None:
+    """Convert Celery's ``rate_limit``, which spaces the starts evenly, to a limit for all workers."""
+    per_second = rate(value)
+    return Limit(f"celery:{valid_name(name)}", rate=Rate(count=1, per=1 / per_second, burst=1)) if per_second else None
+
+
+def priority_of(name: str, priority: Any, order: str | None) -> int | None:
+    """Convert Celery's priority to taskmq's, or to None for the app's default."""
+    if order is None and not priority:
+        return None
+    if order not in PRIORITY_ORDERS:
+        problem = f"{name} has priority {priority}" if order is None else f"taskmq_priorities is {short(order)}"
+        raise ConfigError(f"{problem}: {PRIORITY_ADVICE}")
+    level = max(0, min(MAX_PRIORITY, int(priority or 0)))
+    return MAX_PRIORITY - level if order == "redis" else level
+
+
+class TaskBuilder:
+    """Builds tasks from a Celery app's messages. It reads the settings once, because Celery's lookups are slow."""
+
+    def __init__(self, celery_app: Any, app: App) -> None:
+        conf = celery_app.conf
+        self.app = app
+        self.priority_order: str | None = conf.get("taskmq_priorities")
+        self._celery = celery_app
+        self._rate_limits = not conf.worker_disable_rate_limits
+        self._reports_aborted = reports_aborted(app)
+        self._ref = lru_cache(maxsize=4096)(lambda name: app.ref(valid_name(name)))
+
+    def build(self, queue: str, message: CeleryMessage, **overrides: Any) -> Message:
+        """Return the task for a message. ``overrides`` are options that replace those of the message.
+
+        Raises:
+            InvalidArgument: The message is not a Celery task, an option is invalid, or ``max_payload`` is exceeded.
+            ConfigError: The task has a priority, but the app does not say what priorities mean.
+
+        """
+        headers, properties = message.headers, dict(message.properties)
+        name = headers.get("task")
+        if not isinstance(name, str):
+            raise InvalidArgument("the message is not a Celery task of protocol 2: set task_protocol = 2")
+        task = self._celery._tasks.get(name)
+        hard, soft = headers.get("timelimit") or (None, None)
+        options: dict[str, Any] = {
+            "queue": queue,
+            "external_id": headers.get("id"),
+            "retry": _REPEATABLE if may_repeat(self._celery, task) else _ONCE,
+            "timeout": hard or None,
+            "soft_timeout": soft or None,
+            "tags": (aborted.TAG,) if self._reports_aborted else None,
+        }
+        if headers.get("eta"):
+            options["run_after"] = as_datetime(self._celery, headers["eta"])
+        if headers.get("expires") and self._reports_aborted:  # otherwise the handler finds that the task has expired
+            options["expires"] = as_datetime(self._celery, headers["expires"])
+        limit = self._celery.conf.task_default_rate_limit if task is None else task.rate_limit
+        if limit and self._rate_limits:
+            options["limit"] = rate_limit(name, limit)
+        if "priority" not in overrides:
+            priority = priority_of(name, properties.get("priority"), self.priority_order)
+            options["priority"] = self.app._default_priority_level if priority is None else priority
+        options |= {key: value for key in NATIVE_OPTIONS if (value := properties.pop(key, None)) is not None}
+        args, kwargs, options["attachment"] = _pack(message, properties)
+        return self._ref(name).using(**(options | overrides)).message(*args, **kwargs)
+
+
+def _pack(message: CeleryMessage, properties: dict[str, Any]) -> tuple[list[Any], dict[str, Any], str]:
+    """Return the arguments and the attachment of a message's task."""
+    headers = message.headers
+    rest = {"type": [message.content_type, message.content_encoding], "headers": headers, "properties": properties}
+    is_masked = "argsrepr" in properties or "kwargsrepr" in properties  # the caller hides the real arguments
+    if message.content_type == JSON and not headers.get("compression") and not is_masked:
+        try:
+            args, kwargs, embed = _split_body(message.body)
+            return args, kwargs, kombu_json.dumps(rest | {"embed": msgspec.json.encode(embed).decode()})
+        except (msgspec.DecodeError, UnicodeError):  # such as NaN, which Python's json module accepts
+            pass
+    shown = [str(headers.get(name) or "").encode(errors="replace").decode() for name in ("argsrepr", "kwargsrepr")]
+    return shown, {}, kombu_json.dumps(rest | {"body": base64.b64encode(message.body).decode()})
+
+
+def from_task(args: Sequence[Any], kwargs: Mapping[str, Any], attachment: str | None) -> CeleryMessage:
+    """Restore the Celery message of a task. A task that was enqueued natively has no attachment and no headers."""
+    rest = {} if attachment is None else kombu_json.loads(attachment)
+    if "body" in rest:
+        body = base64.b64decode(rest["body"])
+    else:
+        body = msgspec.json.encode((args, kwargs, msgspec.Raw(rest.get("embed", "null"))))
+    content_type, content_encoding = rest.get("type", (JSON, "utf-8"))
+    return CeleryMessage(body, content_type, content_encoding, rest.get("headers", {}), rest.get("properties", {}))
+
+
+def as_redelivered(attachment: str | None, delivery_info: Mapping[str, Any]) -> str:
+    """Return the attachment with the flag that a broker sets on a message that was returned to its queue."""
+    rest = kombu_json.loads(attachment or "{}")
+    rest.setdefault("properties", {})["delivery_info"] = {**delivery_info, "redelivered": True}
+    return str(kombu_json.dumps(rest))
+
+
+def decode_body(celery_app: Any, message: CeleryMessage) -> tuple[list[Any], dict[str, Any], dict[str, Any]]:
+    """Return a message's arguments, keyword arguments and canvas. Raise if ``accept_content`` forbids its type."""
+    body = message.body
+    if method := message.headers.get("compression"):
+        body = compression.decompress(body, method)
+    accept = serialization.prepare_accept_content(celery_app.conf.accept_content)
+    args, kwargs, embed = serialization.loads(body, message.content_type, message.content_encoding, accept=accept)
+    return args, kwargs, embed or {}

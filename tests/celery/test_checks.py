@@ -1,0 +1,119 @@
+"""What ``doctor`` lists for a Celery app, what a worker rejects, and how schedules are translated."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+import pytest
+from celery import Task, bootsteps, schedules
+from celery.beat import BeatLazyFunc
+from kombu.common import Broadcast
+
+from taskmq import ConfigError
+from taskmq.celery import app_for
+from taskmq.celery.worker import load
+from taskmq.testing import Sandbox
+from tests.celery.project import define
+from tests.support.waiting import until
+
+
+class Probe(bootsteps.StartStopStep):  # type: ignore[misc]
+    pass
+
+
+class Sunrise(schedules.BaseSchedule):  # type: ignore[misc]
+    pass
+
+
+def setting(**values: Any) -> Callable[[Any], object]:
+    return lambda app: app.conf.update(values)
+
+
+def task(**options: Any) -> Callable[[Any], object]:
+    return lambda app: define(app, "job", lambda: None, **options)
+
+
+REJECTED = {
+    "worker_pool is gevent: remove": setting(worker_pool="gevent"),
+    "task_protocol is 1: set task_protocol = 2": setting(task_protocol=1),
+    "rpc:// sends results through the broker: use": lambda app: (
+        setattr(app, "backend_cls", None) or app.conf.update(result_backend="rpc://")
+    ),
+    "bootsteps do not run: Probe": lambda app: app.steps["worker"].add(Probe),
+    "custom Request is not used: job": task(Request="proj:Request"),
+    "custom Strategy is not used: job": task(Strategy="proj:strategy"),
+    "priorities of job mean: set taskmq_priorities": lambda app: (
+        task()(app) and setattr(app.tasks["job"], "priority", 3)
+    ),
+    "job has rate_limit '1/week'": task(rate_limit="1/week"),
+    "everyone is bound to the fanout exchange": setting(task_queues=[Broadcast("everyone")]),
+    "entry 'dawn': its schedule is a Sunrise.* taskmq_beat = False": setting(
+        beat_schedule={"dawn": {"task": "job", "schedule": Sunrise()}}
+    ),
+    "beat_scheduler .*Probe cannot run": setting(beat_scheduler=f"{__name__}:Probe"),
+}
+
+
+@pytest.mark.parametrize("message", REJECTED)
+def test_unsupported_setting_is_a_doctor_error_and_stops_the_worker(app: Any, message: str) -> None:
+    REJECTED[message](app)
+    with pytest.raises(ConfigError, match=message):
+        load(app).worker()
+    assert load(app).doctor()[0].level == "error"
+
+
+def test_soft_time_limit_is_rejected_in_a_thread_pool(app: Any) -> None:
+    task(soft_time_limit=5)(app)
+    with pytest.raises(ConfigError, match=r"job, but pool threads .* use pool processes"):
+        load(app).worker().start()
+
+
+def test_doctor_lists_differences_before_the_move_without_opening_a_store(app: Any) -> None:
+    app.conf.update(broker_url="memory://", worker_send_task_events=True)
+    task(rate_limit="1/s")(app)
+    found = {finding.check: finding.level for finding in load(app).doctor()}
+    assert found == dict.fromkeys(("celery broker", "celery events", "celery rate_limit", "celery shutdown"), "warning")
+    assert app_for(app)._store is None
+    with pytest.raises(ConfigError, match='set broker_url = "taskmq://"'):
+        load(app).worker()
+
+
+def test_interval_entry_enqueues_one_task_for_each_tick(app: Any) -> None:
+    runs: list[tuple[str, str]] = []
+    greet = define(app, "greet", lambda self, text: runs.append((self.request.id, text)), bind=True)
+    app.add_periodic_task(1.0, greet.s("hi"), expires=60)
+    with load(app).worker():
+        until(lambda: len(runs) >= 2)
+    assert len(dict(runs)) == len(runs)
+    assert app.AsyncResult(runs[0][0]).state == "SUCCESS"
+    assert {(task.handler, *task.args) for task in app_for(app).tasks()} == {("greet", "hi")}
+
+
+def test_crontab_entries_follow_celerys_rules(app: Any) -> None:
+    runs: list[str] = []
+
+    class Marking(Task):  # type: ignore[misc]
+        def apply_async(self, args: Any, *rest: Any, **options: Any) -> Any:
+            return super().apply_async([f"marked {args[0]}"], *rest, **options)
+
+    define(app, "note", lambda text: runs.append(text))
+    define(app, "marked", lambda text: runs.append(text), base=Marking)
+    monday = schedules.crontab("0", "9", "mon", "1-7")
+    app.conf.timezone = "Europe/Warsaw"
+    app.conf.beat_schedule = {
+        "first Monday of the month": {"task": "note", "schedule": monday, "args": [BeatLazyFunc(str, "monday")]},
+        "weekend": {"task": "note", "schedule": schedules.crontab("0,1,2,30", "3", "sat,sun"), "args": ["weekend"]},
+        "override": {"task": "marked", "schedule": timedelta(days=7), "args": ["weekly"]},
+    }
+    loaded = load(app)
+    trigger = loaded.declared["weekend"]().trigger
+    assert (trigger.expression, trigger.zone) == ("0-2,30 3 * * 0,6", "Europe/Warsaw")  # type: ignore[union-attr]
+    now = datetime.now(UTC)
+    first = (now.replace(day=1, hour=5) + timedelta(days=63)).replace(day=1)
+    with Sandbox(loaded) as sandbox:
+        sandbox.run(first - now)
+        runs.clear()
+        sandbox.run("14d")
+    assert [runs.count(text) for text in ("monday", "weekend", "marked weekly")] == [1, 16, 2]

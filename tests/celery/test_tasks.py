@@ -1,0 +1,308 @@
+"""Celery's tasks, canvas and control on a taskmq worker in this process."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from datetime import UTC, datetime
+from decimal import Decimal
+from typing import Any
+from uuid import UUID
+
+import pytest
+from celery import Task, chord, exceptions, group, signals
+from kombu import Exchange, Queue
+from kombu.common import Broadcast
+
+from taskmq import App, ConfigError, IdempotencyConflict, InvalidArgument, Limit, PayloadTooLarge, TaskState
+from taskmq.celery import app_for
+from taskmq.celery.worker import load
+from tests.celery.project import define
+from tests.support.waiting import until
+
+native = App("memory://")
+
+
+def get(result: Any) -> Any:
+    return result.get(timeout=30, interval=0.01)
+
+
+def stored(app: Any, result: Any) -> Any:
+    return app_for(app).by_external_id(result.id)[-1]
+
+
+@contextmanager
+def received(signal: Any) -> Iterator[list[dict[str, Any]]]:
+    calls: list[dict[str, Any]] = []
+
+    def receiver(**details: Any) -> None:
+        calls.append(details)
+
+    signal.connect(receiver)
+    try:
+        yield calls
+    finally:
+        signal.disconnect(receiver)
+
+
+@pytest.fixture
+def add(app: Any) -> Any:
+    return define(app, "add", lambda x, y=0: x + y)
+
+
+def test_task_has_celerys_id_and_readable_arguments(app: Any, add: Any) -> None:
+    result = add.delay(1, y=2)
+    info = app_for(app).get(result.id)
+    assert (info.id, info.handler, info.queue) == (UUID(result.id).hex, "add", "celery")
+    assert (info.args, info.kwargs, info.max_attempts) == ([1], {"y": 2}, 1)
+    assert [task.id for task in app_for(app).tasks()] == [info.id]
+    with load(app).worker():
+        assert get(result) == 3
+
+
+def test_arguments_that_the_caller_masks_are_not_shown(app: Any, add: Any) -> None:
+    result = add.apply_async(("pass", "word"), argsrepr="(<hidden>)")
+    assert stored(app, result).args == ["(<hidden>)", "{}"]
+    with load(app).worker():
+        assert get(result) == "password"
+
+
+@pytest.mark.parametrize("options", [{}, {"compression": "zlib"}, {"serializer": "pickle"}])
+def test_arguments_arrive_as_the_serializer_defines(app: Any, options: dict[str, str]) -> None:
+    app.conf.accept_content = ["json", "pickle"]
+    show = define(app, "a task <with> an odd name", lambda *args, **kwargs: repr((args, kwargs)))
+    cases = [(datetime(2027, 1, 1, tzinfo=UTC), Decimal("1.10"), 2**70, "é\0"), (float("nan"),), ("\ud800",)]
+    with load(app).worker():
+        for args in cases:
+            assert get(show.apply_async(args, {"named": 1}, **options)) == repr((args, {"named": 1}))
+
+
+def test_pickle_is_rejected_unless_accept_content_allows_it(app: Any, add: Any) -> None:
+    result = add.apply_async((1, 2), serializer="pickle")
+    with load(app).worker():
+        until(lambda: stored(app, result).state is TaskState.FAILED)
+    assert result.state == "FAILURE"
+    assert "add was sent as application/x-python-serialize: add that to accept_content" in stored(app, result).error
+
+
+def test_subclass_and_signals_see_a_failure_once(app: Any) -> None:
+    calls = []
+
+    class Base(Task):  # type: ignore[misc]
+        def __call__(self, *args: Any) -> Any:
+            calls.append(self.request.id)
+            return super().__call__(*args)
+
+        def on_failure(self, error: Exception, *_: Any) -> None:
+            calls.append(repr(error))
+
+    @app.task(base=Base, bind=True)
+    def fail(self: Any) -> None:
+        raise KeyError(self.request.id)
+
+    result = fail.apply_async(task_id="mine")
+    with received(signals.task_failure) as failures, load(app).worker():
+        until(lambda: stored(app, result).state is TaskState.FAILED)
+    assert (calls, len(failures), result.state) == (["mine", "KeyError('mine')"], 1, "FAILURE")
+    assert stored(app, result).error == "KeyError: 'mine'"
+
+
+def test_retry_is_the_same_task_and_keeps_its_position(app: Any) -> None:
+    runs = []
+
+    @app.task(bind=True, max_retries=2)
+    def flaky(self: Any, name: str, tries: int = 0) -> int:
+        runs.append(f"{name}{self.request.retries}")
+        if name == "a" and tries < 2:
+            raise self.retry(args=(name, tries + 1), exc=OSError("busy"), countdown=0.05)
+        return tries
+
+    first, second = (flaky.apply_async((name,), ordered_by=7) for name in "ab")
+    with load(app).worker():
+        assert (get(first), get(second)) == (2, 0)
+    assert runs == ["a0", "a1", "a2", "b0"]
+    (info,) = app_for(app).by_external_id(first.id)
+    assert (info.attempt, [attempt.error for attempt in info.attempts]) == (3, ["OSError: busy"] * 2)
+
+
+def test_rejected_task_is_redelivered_or_fails(app: Any) -> None:
+    @app.task(bind=True, acks_late=True)
+    def picky(self: Any, requeue: bool) -> str:
+        if not self.request.delivery_info["redelivered"]:
+            raise exceptions.Reject("not now", requeue=requeue)
+        return "again"
+
+    with load(app).worker():
+        assert get(picky.delay(True)) == "again"
+        with pytest.raises(exceptions.Reject):
+            get(picky.delay(False))
+
+
+def test_autoretry_ends_with_the_original_error(app: Any) -> None:
+    @app.task(autoretry_for=(OSError,), max_retries=2, default_retry_delay=0)
+    def broken() -> None:
+        raise OSError("down")
+
+    with load(app).worker(), pytest.raises(OSError, match="down"):
+        get(broken.delay())
+
+
+def test_retry_in_another_queue_is_a_new_task_with_the_same_id(app: Any) -> None:
+    @app.task(bind=True)
+    def move(self: Any) -> str:
+        if not self.request.retries:
+            raise self.retry(queue="slow", countdown=0)
+        return str(self.request.delivery_info["routing_key"])
+
+    result = move.delay()
+    with load(app).worker(queues="celery,slow"):
+        assert get(result) == "slow"
+    assert [task.queue for task in app_for(app).by_external_id(result.id)] == ["celery", "slow"]
+
+
+def test_canvas_runs_with_native_options_and_replacements(app: Any, add: Any) -> None:
+    total, errors = define(app, "total", lambda numbers: sum(numbers)), []
+    note = define(app, "note", lambda request, error, traceback: errors.append(type(error)))
+
+    @app.task(bind=True)
+    def double(self: Any, x: int) -> None:
+        raise self.replace(add.s(x, x))
+
+    limited = add.s(1).set(limit=Limit("api", 1, rate="100/s"))
+    with load(app).worker():
+        chained = (add.s(1, 1) | double.s() | limited).delay()
+        assert get(chained) == 5
+        assert stored(app, chained).limit == Limit("api", 1, rate="100/s")
+        assert get(chord(group(add.s(n, n) for n in range(5)), total.s()).delay()) == 20
+        add.apply_async((1, "x"), link_error=note.s())
+        until(lambda: errors == [TypeError])
+
+
+def test_key_returns_the_first_result_and_rejects_other_arguments(app: Any, add: Any) -> None:
+    first = add.apply_async((1, 2), key="k")
+    assert add.apply_async((1, 2), key="k").id == first.id
+    with pytest.raises(IdempotencyConflict):
+        add.apply_async((1, 3), key="k")
+    assert len(list(app_for(app).tasks())) == 1
+
+
+def test_reused_task_id_runs_every_time(app: Any) -> None:
+    runs: list[int] = []
+    count = define(app, "count", lambda: runs.append(1))
+    for _ in range(3):
+        count.apply_async(task_id="same")
+    with load(app).worker():
+        until(lambda: len(runs) == 3)
+
+
+def test_routes_priorities_and_rate_limits_become_options(app: Any, add: Any) -> None:
+    feeds = Queue("feeds", Exchange("news", type="topic"), routing_key="feed.#")
+    app.conf.update(task_queues=[Queue("celery"), feeds], task_routes={"add": {"queue": "math", "partition": "p"}})
+    slow = define(app, "slow", lambda: None, rate_limit="30/m", acks_late=True, time_limit=9)
+    assert (stored(app, add.delay(1)).queue, stored(app, add.delay(1)).partition) == ("math", "p")
+    info = stored(app, slow.apply_async(exchange="news", routing_key="feed.rss", countdown=60))
+    assert (info.queue, info.state, info.timeout, info.max_attempts) == ("feeds", TaskState.SCHEDULED, 9_000_000, 10)
+    assert (info.limit.pace.count, info.limit.pace.per) == (1, 2.0)
+    with pytest.raises(ConfigError, match="add has priority 2: set taskmq_priorities"):
+        add.apply_async((1,), priority=2)
+
+
+@pytest.mark.parametrize(("order", "expected"), [("redis", [9, 7, 0]), ("rabbitmq", [0, 2, 9])])
+def test_priorities_keep_the_order_of_the_old_broker(app: Any, add: Any, order: str, expected: list[int]) -> None:
+    app.conf.taskmq_priorities = order
+    assert [stored(app, add.apply_async((1,), priority=one)).priority for one in (None, 2, 10)] == expected
+
+
+def test_revoked_and_expired_tasks_send_the_signal_and_fail_their_chord(app: Any, add: Any) -> None:
+    waiting, expired = add.s(1).set(countdown=600), add.apply_async((1,), expires=0.01, countdown=0.02)
+    member = waiting.freeze()
+    callback = chord([waiting, add.s(2)], add.si(0)).delay()
+    member.revoke()
+    assert member.state == "REVOKED"
+    with received(signals.task_revoked) as calls, load(app).worker():
+        until(lambda: len(calls) == 2)
+        until(lambda: callback.state == "FAILURE")
+    assert {call["request"].id: call["expired"] for call in calls} == {member.id: False, expired.id: True}
+
+
+def test_revoke_reaches_a_task_that_is_not_sent_yet(app: Any, add: Any) -> None:
+    runs: list[int] = []
+    last = (add.s(1) | define(app, "record", lambda x: runs.append(x)).s()).delay()
+    app.control.revoke(last.id)
+    with received(signals.task_revoked) as calls, load(app).worker():
+        until(lambda: calls)
+    assert (runs, last.state) == ([], "REVOKED")
+
+
+def test_revoke_lets_a_running_task_finish_but_not_retry(app: Any) -> None:
+    started, release, runs = threading.Event(), threading.Event(), []
+
+    @app.task(bind=True)
+    def poll(self: Any) -> None:
+        runs.append(1)
+        started.set()
+        release.wait(30)
+        raise self.retry(countdown=0)
+
+    result = poll.delay()
+    with load(app).worker():
+        assert started.wait(30)
+        result.revoke()
+        release.set()
+        until(lambda: result.state == "REVOKED")
+    assert runs == [1]
+
+
+def test_inspect_and_purge_read_the_store(app: Any, add: Any) -> None:
+    started, release = threading.Event(), threading.Event()
+    block = define(app, "block", lambda n: started.set() or release.wait(30))
+    assert app.control.inspect().ping() is None
+    running, later = block.delay(7), add.apply_async((1,), countdown=600)
+    with load(app).worker(name="w"):
+        assert started.wait(30)
+        inspect = app.control.inspect()
+        assert app.control.ping() == [{"celery@w": {"ok": "pong"}}]
+        assert [(task["id"], task["args"]) for task in inspect.active()["celery@w"]] == [(running.id, [7])]
+        assert [entry["request"]["id"] for entry in inspect.scheduled()["celery@w"]] == [later.id]
+        assert inspect.query_task(running.id)["celery@w"][running.id][0] == "active"
+        assert inspect.registered() == {"celery@w": ["add", "block"]}
+        assert inspect.stats()["celery@w"]["pool"]["max-concurrency"] == 3
+        assert app.control.inspect(["celery@other"]).ping() is None
+        assert app.control.purge() == 1
+        release.set()
+
+
+def test_native_handlers_and_celery_tasks_share_a_worker(app: Any, add: Any) -> None:
+    app.conf.taskmq_app = f"{__name__}:native"
+    negate = native.task(name="negate", queue="native")(lambda x: -x)
+    with load(app).worker():
+        assert (negate.enqueue(1).result(30), get(add.delay(1, 1))) == (-1, 2)
+        assert native.handle(app.send_task("negate", (5,), queue="native").id).result(30) == -5
+        assert get(app.AsyncResult(str(UUID(native.handlers["add"].enqueue(2, 3).id)))) == 5
+
+
+def test_unsupported_calls_name_the_way_out(app: Any, add: Any) -> None:
+    with pytest.raises(ConfigError, match=r"revoke_by_stamped_headers .* revoke the tasks by id"):
+        app.control.revoke_by_stamped_headers({"a": "b"})
+    with pytest.raises(ConfigError, match="cannot send the signal 'SIGUSR1'"):
+        app.control.revoke("id", terminate=True, signal="SIGUSR1")
+    with pytest.raises(ConfigError, match="pool_grow is not available"):
+        app.control.pool_grow()
+    with pytest.raises(PayloadTooLarge, match=r"add .* \(max_payload\)"):
+        add.delay("x" * 300_000)
+    with pytest.raises(InvalidArgument, match="has the type fanout"):
+        add.apply_async((1,), queue=app.amqp.queues.add(Broadcast("everyone")))
+    with app.connection() as connection:
+        with pytest.raises(ConfigError, match="its own connection"):
+            _ = connection.default_channel.client
+        with pytest.raises(ConfigError, match="only accepts Celery tasks"):
+            connection.Producer().publish("text", routing_key="celery")
+    assert list(app_for(app).tasks()) == []
+
+
+def test_app_with_another_broker_is_unaffected(app: Any, add: Any) -> None:
+    app.conf.broker_url = "memory://"
+    add.apply_async((1,), ordered_by="x", limit=Limit("api", 1))
+    assert app.control.purge() == 1
+    assert list(app_for(app).tasks()) == []
