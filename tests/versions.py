@@ -55,8 +55,8 @@ _PYTHON = (
     *("tests/conformance/test_sqlite.py", "tests/client/test_client.py", "tests/client/test_worker.py"),
 )
 _TOOLS = (
-    "django-celery-beat pytest-timeout pytest-xdist aiomysql aiosqlite greenlet jsonschema-rs pydantic django django-tasks "
-    "opentelemetry-sdk opentelemetry-exporter-otlp-proto-http"
+    "django-celery-beat pytest-timeout pytest-xdist aiomysql aiosqlite greenlet jsonschema-rs pydantic django "
+    "django-tasks opentelemetry-sdk opentelemetry-exporter-otlp-proto-http"
 )
 """What the next tests need of the extra ``dev``, whose linters ask for newer libraries than taskmq does."""
 _LIBRARIES = (

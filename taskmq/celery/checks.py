@@ -19,7 +19,7 @@ from taskmq.celery import beat
 from taskmq.celery.apps import BROKER_URL, reports_aborted, runs_schedules, uses_taskmq
 from taskmq.celery.broker import RPC_ADVICE
 from taskmq.celery.handlers import default_queue
-from taskmq.celery.messages import PRIORITY_ADVICE, PRIORITY_ORDERS, may_repeat, rate_limit
+from taskmq.celery.messages import PRIORITY_ADVICE, PRIORITY_ORDERS, accepted_types, may_repeat, rate_limit
 from taskmq.errors import InvalidArgument
 from taskmq.transport.base import Finding
 
@@ -80,7 +80,7 @@ def _setup(celery_app: Any) -> Iterator[Finding]:
         yield error("protocol", f"task_protocol is {conf.task_protocol}", "set task_protocol = 2")
     if str(conf.result_backend).startswith("rpc"):
         yield error("results", "result_backend rpc:// sends results through the broker", RPC_ADVICE)
-    accepted = serialization.prepare_accept_content(conf.accept_content)
+    accepted = accepted_types(celery_app)
     types = serialization.registry.name_to_type
     if names := _tasks(celery_app, lambda task: types.get(task.serializer) not in accepted):
         fix = "add the serializer to accept_content if you trust every sender, or use JSON"

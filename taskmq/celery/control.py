@@ -22,7 +22,7 @@ from taskmq._utils.validation import covers, short
 from taskmq.app import App
 from taskmq.celery.apps import app_for, uses_taskmq
 from taskmq.celery.broker import celery_id
-from taskmq.celery.messages import decode_body, from_task
+from taskmq.celery.messages import accepted_types, decode_body, from_task
 from taskmq.errors import ConfigError
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport import external_ids
@@ -180,7 +180,7 @@ def _describe(celery_app: Any, task: TaskInfo, worker: WorkerInfo, *, safe: bool
     args, kwargs = headers.get("argsrepr"), headers.get("kwargsrepr")
     if not safe:
         try:
-            args, kwargs, _ = decode_body(celery_app, message)
+            args, kwargs, _ = decode_body(message, accepted_types(celery_app))
         except Exception:  # accept_content may forbid the body in this process
             args, kwargs = task.args, task.kwargs
     return {

@@ -27,6 +27,7 @@ from taskmq.celery import broker, control
 from taskmq.celery.apps import reports_aborted
 from taskmq.celery.messages import (
     CeleryMessage,
+    accepted_types,
     as_datetime,
     as_redelivered,
     decode_body,
@@ -70,6 +71,7 @@ class Handlers:
         self.hostname = f"celery@{socket.gethostname()}"
         self._celery = celery_app
         self._app = app
+        self._accept = accepted_types(celery_app)
         self._tasks: dict[str, Any] = {}
         self._tracers: dict[str, Callable[..., Any]] = {}
         app.hooks.add("failed", lambda _, error: _error.set(error))
@@ -118,7 +120,7 @@ class Handlers:
         if context.attempt > context._envelope.extra_attempts + 1:
             request["delivery_info"]["redelivered"] = True
         try:
-            request["args"], request["kwargs"], embed = decode_body(self._celery, message)
+            request["args"], request["kwargs"], embed = decode_body(message, self._accept)
         except ContentDisallowed as error:
             advice = f"{task.name} was sent as {message.content_type}: add that to accept_content if you trust senders"
             self._fail(task, request, ContentDisallowed(advice), "accept_content", cause=error)
@@ -171,7 +173,9 @@ class Handlers:
         """Revoke a task that has expired, or whose id was revoked before this task or this retry was stored."""
         expires = request.get("expires")
         expired = bool(expires) and as_datetime(self._celery, request["expires"]) <= datetime.now(UTC)
-        may_be_revoked = request.get("retries") or context.task_id != slot_id(request["id"])
+        may_be_revoked = request.get("retries") or (
+            context.task_id != request["id"].replace("-", "") and context.task_id != slot_id(request["id"])
+        )
         if not expired and not (may_be_revoked and control.is_revoked(self._app, request["id"])):
             return False
         if reports_aborted(self._app):
@@ -246,7 +250,7 @@ class Handlers:
     def _whole_request(self, message: CeleryMessage, source: Context | TaskInfo) -> dict[str, Any]:
         request = self._request(message, source)
         try:
-            request["args"], request["kwargs"], embed = decode_body(self._celery, message)
+            request["args"], request["kwargs"], embed = decode_body(message, self._accept)
         except Exception:  # the result backend must learn of the end even if the body is unreadable
             return request
         return request | embed

@@ -11,7 +11,8 @@ from __future__ import annotations
 import base64
 import hashlib
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from functools import lru_cache
 from typing import Any
@@ -158,13 +159,20 @@ def _pack(message: CeleryMessage, properties: dict[str, Any]) -> tuple[list[Any]
 
 def from_task(args: Sequence[Any], kwargs: Mapping[str, Any], attachment: str | None) -> CeleryMessage:
     """Restore the Celery message of a task. A task that was enqueued natively has no attachment and no headers."""
-    rest = {} if attachment is None else kombu_json.loads(attachment)
+    rest = _load_attachment(attachment or "{}")
     if "body" in rest:
         body = base64.b64decode(rest["body"])
     else:
         body = msgspec.json.encode((args, kwargs, msgspec.Raw(rest.get("embed", "null"))))
     content_type, content_encoding = rest.get("type", (JSON, "utf-8"))
     return CeleryMessage(body, content_type, content_encoding, rest.get("headers", {}), rest.get("properties", {}))
+
+
+def _load_attachment(text: str) -> Any:
+    if "__type__" not in text:  # without encoded objects, msgspec gives the same result in a tenth of the time
+        with suppress(msgspec.DecodeError):
+            return msgspec.json.decode(text)
+    return kombu_json.loads(text)
 
 
 def as_redelivered(attachment: str | None, delivery_info: Mapping[str, Any]) -> str:
@@ -174,11 +182,15 @@ def as_redelivered(attachment: str | None, delivery_info: Mapping[str, Any]) -> 
     return str(kombu_json.dumps(rest))
 
 
-def decode_body(celery_app: Any, message: CeleryMessage) -> tuple[list[Any], dict[str, Any], dict[str, Any]]:
-    """Return a message's arguments, keyword arguments and canvas. Raise if ``accept_content`` forbids its type."""
+def accepted_types(celery_app: Any) -> Collection[str]:
+    """Return the content types that the app's ``accept_content`` allows."""
+    return serialization.prepare_accept_content(celery_app.conf.accept_content)  # type: ignore[no-any-return]
+
+
+def decode_body(message: CeleryMessage, accept: Collection[str]) -> tuple[list[Any], dict[str, Any], dict[str, Any]]:
+    """Return a message's arguments, keyword arguments and canvas. Raise ContentDisallowed for other types."""
     body = message.body
     if method := message.headers.get("compression"):
         body = compression.decompress(body, method)
-    accept = serialization.prepare_accept_content(celery_app.conf.accept_content)
     args, kwargs, embed = serialization.loads(body, message.content_type, message.content_encoding, accept=accept)
     return args, kwargs, embed or {}

@@ -99,6 +99,9 @@ class Fetch:
         """Called with the shortest lease of each batch, in microseconds."""
         self._should_claim = True
         self._prefetch_paused = False
+        self._marked = False
+        """Whether a last attempt was marked since the last exchange."""
+        self._exchanged_at = 0.0
         self._freed = 0
         self._due: float | None = None
         self._empty_claims = 0
@@ -154,6 +157,8 @@ class Fetch:
             self._mark()
         if self._options.prefetch is None:
             self._hand_back(now)
+        if self._marked and self._postpones_exchange(now):
+            return
         room = self._room(now)
         if room or self._outcome_buffer.pending:
             self._exchange(room)
@@ -177,6 +182,12 @@ class Fetch:
             if not job.cleared:
                 job.usable_until = NEVER
             self._queue.release_mark(job)
+        self._marked = True
+
+    def _postpones_exchange(self, now: float) -> bool:
+        """Return whether to collect more outcomes, because every last attempt wakes this loop for its mark."""
+        spare = self._queue.offered() - self._queue.slots
+        return spare > 0 and now < self._exchanged_at + prefetch.FILL and not self._shutdown.asked
 
     def _hand_back(self, now: float) -> None:
         """Hand back the jobs that have been held too long, last first."""
@@ -212,7 +223,8 @@ class Fetch:
         jobs = self._outcome_buffer.pending[:]
         if jobs and self._progress:
             self._progress.send_last(self._store, jobs)
-        sent = monotonic()
+        sent = self._exchanged_at = monotonic()
+        self._marked = False
         settle = Settle(items=settlements(jobs, sent))
         reserve = self._claim(room)
         reserved: Reserved | None = None
@@ -333,6 +345,9 @@ class Fetch:
         now = monotonic()
         if now < self._resume_at:
             self._queue.sleep(OUT_OF_REACH, self._until(now, self._resume_at))
+            return
+        if self._marked and not self._queue.marks and self._postpones_exchange(now):
+            self._queue.sleep(self._queue.offered(), self._exchanged_at + prefetch.FILL - now)
             return
         if (
             self._queue.marks

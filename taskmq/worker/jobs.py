@@ -38,6 +38,7 @@ class Job(msgspec.Struct, eq=False, gc=False):
     * ``start_by``: The part of ``usable_until`` that a heartbeat cannot extend.
     * ``started``, ``ended``: When the handler started and finished, or 0.0 until then.
     * ``cleared``: Whether it may start. A last attempt is cleared only once the store has marked it as started.
+    * ``mark_sent``: When its mark was requested, or 0.0. Its slot is occupied from then on.
     * ``gate``: The waiter to release when it is cleared.
     * ``progress_sent_at``: When its progress was last sent to the store.
     * ``lost``: Whether the store has reported the lease lost, so that another worker may have the task.
@@ -62,6 +63,7 @@ class Job(msgspec.Struct, eq=False, gc=False):
     given_up: bool = False
     settle_unconfirmed: bool = False
     call: Job | None = None
+    mark_sent: float = 0.0
 
     def startable(self, now: float) -> bool:
         """Return whether the handler may still be started."""

@@ -30,6 +30,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from threading import Lock
 
+from taskmq._utils.clock import monotonic
 from taskmq._utils.validation import MAX_PRIORITY
 from taskmq.outcome import Ack, Outcome, blocked_by
 from taskmq.worker.auto_reset_event import AutoResetEvent
@@ -197,7 +198,7 @@ class LocalQueue:
 
     def send_mark(self, job: Job, sleeper: Wakeable) -> None:
         """Request the mark without blocking. ``sleeper`` is released when the store has responded."""
-        job.gate = sleeper
+        job.gate, job.mark_sent = sleeper, monotonic()
         self.marks.append(job)
         self.wake()
 

@@ -100,7 +100,7 @@ class OutcomeBuffer:
 
     def _update_averages(self, jobs: list[Job]) -> int:
         """Update the averages of run time and of the gap between outcomes. Return the number of jobs that ran."""
-        ran = [job.ended - job.started for job in jobs if job.started]
+        ran = [job.ended - (job.mark_sent or job.started) for job in jobs if job.started]
         if not ran:
             return 0
         count = len(ran)

@@ -18,7 +18,8 @@ After a hand-back the forecast is known to be wrong, so nothing is prefetched un
 ``prefetch=N`` replaces both the forecast and the time limit.
 
 Settling outcomes in batches is cheaper, but an isolated outcome should not be delayed. The fetch thread waits for a
-batch only if recent outcomes arrived less than 1 ms apart, and for at most 2 ms.
+batch only if recent outcomes arrived less than 1 ms apart, and for at most 2 ms. While it marks last
+attempts and has spare jobs, it waits for at most 10 ms.
 """
 
 from __future__ import annotations

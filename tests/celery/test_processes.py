@@ -154,9 +154,10 @@ def test_django_transactions_and_database_schedules(tmp_path: Path) -> None:
             from django.utils import timezone
             from django_celery_beat.models import ClockedSchedule, IntervalSchedule, PeriodicTask
             clocked = ClockedSchedule.objects.create(clocked_time=timezone.now())
-            PeriodicTask.objects.create(name="one", task="proj.write", args='["clocked"]', clocked=clocked, one_off=True)
+            create = PeriodicTask.objects.create
+            create(name="one", task="proj.write", args='["clocked"]', clocked=clocked, one_off=True)
             interval = IntervalSchedule.objects.create(every=1, period="seconds")
-            PeriodicTask.objects.create(name="every second", task="proj.write", args='["tick"]', interval=interval)
+            create(name="every second", task="proj.write", args='["tick"]', interval=interval)
         """)
         until(lambda: project.lines().count("tick") >= 3 and "clocked" in project.lines(), timeout=60)
     assert [line for line in project.lines() if line != "tick"] == ["committed", "clocked"]

@@ -63,9 +63,10 @@ def test_interrupted_move_runs_every_task_once(
         raise Killed
 
     assert takeover.Takeover(old.conf.broker_url, app, store, dry_run=True).run().moved == {tmp_path.name: 26}
-    with monkeypatch.context() as patch, pytest.raises(Killed):  # noqa: PT012  # the patch must end with the block
+    with monkeypatch.context() as patch:
         patch.setattr(App, "enqueue_many", store_and_die)
-        takeover.Takeover(old.conf.broker_url, app, store).run()
+        with pytest.raises(Killed):
+            takeover.Takeover(old.conf.broker_url, app, store).run()
     with store.worker():
         until(lambda: len(runs) == 7)
         assert takeover.Takeover(old.conf.broker_url, app, store).run().unreadable == []
@@ -104,9 +105,10 @@ def test_move_waits_for_celerys_workers_and_takes_what_killed_ones_held(
 
         with project.process("-m", "celery", "-qA", "proj", "worker", "-Psolo", "-Q", tmp_path.name) as worker:
             until(lambda: move(dry=True).unacknowledged, timeout=60)
-            with monkeypatch.context() as patch, pytest.raises(ConfigError, match="workers are still running"):  # noqa: PT012  # as above
+            with monkeypatch.context() as patch:
                 patch.setattr(takeover, "PING_TIMEOUT", 30)
-                move()
+                with pytest.raises(ConfigError, match="workers are still running"):
+                    move()
             worker.kill()
         assert move() == takeover.Report(unacknowledged=1)
         assert move(unacknowledged=True) == takeover.Report(moved={tmp_path.name: 1})
