@@ -156,11 +156,31 @@ def _reject_direct_use(*_: Any, **__: Any) -> NoReturn:
     )
 
 
+class _QueueLengths:
+    """The ``client`` of a channel. Health checks written for a Redis broker commonly call these two methods."""
+
+    def llen(self, queue: str) -> int:
+        """Return the number of ready tasks in a queue. Raise ConnectionError if the store fails."""
+        try:
+            return sum(stats.ready for stats in app_for(celery.current_app).store.stats([queue]))
+        except TransportError as error:
+            raise ConnectionError(str(error)) from error
+
+    def ping(self) -> bool:
+        """Return True, or raise ConnectionError if the store fails."""
+        return self.llen(celery.current_app.conf.task_default_queue) >= 0
+
+    def __getattr__(self, name: str) -> NoReturn:
+        if name.startswith("_"):
+            raise AttributeError(name)
+        _reject_direct_use()
+
+
 class Channel(virtual.Channel):  # type: ignore[misc]  # kombu has no types
     """A channel that can only publish tasks."""
 
     basic_consume = basic_get = _reject_direct_use
-    client = property(_reject_direct_use)
+    client = _QueueLengths()
 
     def basic_publish(self, message: dict[str, Any], exchange: str, routing_key: str, **_: Any) -> None:
         """Enqueue the message's task, or keep it for the handler if it is a retry of the running task."""
@@ -184,8 +204,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # kombu has no types
 
     def queue_declare(self, queue: str, passive: bool = False, **_: Any) -> Any:
         """Return the queue's name, and for a passive declaration the number of its ready tasks."""
-        stats = app_for(celery.current_app).store.stats([queue]) if passive else []
-        return virtual.base.queue_declare_ok_t(queue, sum(one.ready for one in stats), 0)
+        return virtual.base.queue_declare_ok_t(queue, self.client.llen(queue) if passive else 0, 0)
 
 
 class Transport(virtual.Transport):  # type: ignore[misc]  # kombu has no types

@@ -128,7 +128,8 @@ class Handlers:
         if self._discard(task, request, context):
             return
         if signals.task_received.receivers:
-            signals.task_received.send(sender=self, request=Request(request, name=task.name, task_id=request["id"]))
+            aliases = {"name": task.name, "task_name": task.name, "task_id": request["id"], "request_dict": request}
+            signals.task_received.send(sender=self, request=Request(request, **aliases))
         if task.name not in self._tracers:
             self._tracers[task.name] = trace.build_tracer(task.name, task, hostname=self.hostname, app=self._celery)
         retries = broker.Retries(request["id"], request.get("retries") or 0)

@@ -93,10 +93,11 @@ def test_unreadable_message_stays_and_is_named(old: Any, tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("old", ["redis"], indirect=True)
-def test_move_waits_for_celerys_workers_and_takes_what_killed_ones_held(
+def test_move_rejects_live_workers_and_takes_what_killed_ones_held(
     old: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    code = f"import celery; app = celery.Celery(broker={old.conf.broker_url!r}); app.task(name='job')(__import__('os').path.basename)"
+    code = f"import celery, os\napp = celery.Celery(broker={old.conf.broker_url!r})\n"
+    code += "app.task(name='job')(os.path.basename)"
     project, sent = Project(tmp_path, {"proj": code}), old.send_task("job", ["x"], countdown=600)
     with closing(App(f"sqlite:///{tmp_path}/q.db")) as store:
 

@@ -273,6 +273,13 @@ def test_inspect_and_purge_read_the_store(app: Any, add: Any) -> None:
         release.set()
 
 
+def test_health_checks_can_read_the_length_of_a_queue(app: Any, add: Any) -> None:
+    add.delay(1)
+    with app.connection() as connection:
+        assert connection.default_channel.client.llen("celery") == 1
+        assert connection.default_channel.queue_declare("celery", passive=True).message_count == 1
+
+
 def test_native_handlers_and_celery_tasks_share_a_worker(app: Any, add: Any) -> None:
     app.conf.taskmq_app = f"{__name__}:native"
     negate = native.task(name="negate", queue="native")(lambda x: -x)
@@ -295,7 +302,7 @@ def test_unsupported_calls_name_the_way_out(app: Any, add: Any) -> None:
         add.apply_async((1,), queue=app.amqp.queues.add(Broadcast("everyone")))
     with app.connection() as connection:
         with pytest.raises(ConfigError, match="its own connection"):
-            _ = connection.default_channel.client
+            connection.default_channel.client.lrange("celery", 0, -1)
         with pytest.raises(ConfigError, match="only accepts Celery tasks"):
             connection.Producer().publish("text", routing_key="celery")
     assert list(app_for(app).tasks()) == []
