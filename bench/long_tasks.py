@@ -27,7 +27,7 @@ STEPS, THREADS = 10, 8
 IDLE = 0.03
 """Seconds for a worker to become idle before a latency is measured."""
 DAY = 86_400_000_000
-DBOS = Peer("dbos", ["dbos"])
+DBOS = Peer("dbos", ("dbos",))
 
 
 def measure(store: str, sleeping: int) -> None:
