@@ -1,4 +1,4 @@
-"""What do long tasks cost? A checkpoint, the delay after a message, and claims beside many sleeping tasks.
+"""What do long tasks cost? A checkpoint, the delay after a message, and claims among many sleeping tasks.
 
 python -m bench.long_tasks [STORE…] [SLEEPING]
 python -m bench.long_tasks dbos [TASKS]    tasks of ten steps on PostgreSQL, compared with DBOS
@@ -34,14 +34,14 @@ def measure(store: str, sleeping: int) -> None:
     """Print the three rows of one store."""
     with App(new_url(store)) as app:
         enqueue, checkpoint = checkpoint_costs(app)
-        report("one checkpoint, beside one enqueue", NAMES[store], checkpoint, duration, checkpoint.over(enqueue))
+        report("one checkpoint, against one enqueue", NAMES[store], checkpoint, duration, checkpoint.over(enqueue))
     with App(new_url(store)) as app:
         start, resume = latencies(app)
-        report("from send to the handler, beside a lone task", NAMES[store], resume, duration, resume.over(start))
+        report("from send to the handler, against a lone task", NAMES[store], resume, duration, resume.over(start))
     with App(new_url(store)) as empty, App(new_url(store)) as full:
         put_to_sleep(full.store, sleeping)
-        alone, beside = alternate([partial(claim_time, app.store) for app in (empty, full)], ROUNDS)
-        report(f"a claim of 10 beside {sleeping:,} sleeping tasks", NAMES[store], beside, duration, beside.over(alone))
+        alone, among = alternate([partial(claim_time, app.store) for app in (empty, full)], ROUNDS)
+        report(f"a claim of 10 among {sleeping:,} sleeping tasks", NAMES[store], among, duration, among.over(alone))
 
 
 def checkpoint_costs(app: App) -> list[Median]:
@@ -113,7 +113,7 @@ def compare_with_dbos(tasks: int) -> None:
     ours, *theirs = alternate([partial(way, tasks) for way in (own_rate, *DBOS_WAYS.values())], 3)
     for name, rate in zip(DBOS_WAYS, theirs, strict=True):
         report(f"ten steps: DBOS {DBOS.version()}, {name}", NAMES["postgresql"], rate)
-        report("ten steps: taskmq, beside that", NAMES["postgresql"], ours, ratio=ours.over(rate))
+        report("ten steps: taskmq, against that", NAMES["postgresql"], ours, ratio=ours.over(rate))
 
 
 def own_rate(tasks: int) -> float:

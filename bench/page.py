@@ -99,6 +99,11 @@ QUESTIONS = (
         [*stores("workflows", 5_000, 2_000), *stores("schedules", 2_000, 1_000)],
     ),
     Question(
+        "What do long tasks cost?",
+        "`python -m bench.long_tasks dbos` compares tasks of ten checkpoints with DBOS.",
+        stores("long_tasks", 1_000_000, 100_000),
+    ),
+    Question(
         "What does the dashboard cost?",
         "Each page after the first, among a million tasks that wait and a million that have ended.",
         [f"dashboard {store} 1000000" for store in ("sqlite", "postgresql", "redis")],

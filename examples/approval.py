@@ -42,14 +42,14 @@ def refund(payment: Payment) -> str:
 
 
 def ship(order: int, payment: Payment) -> str:
-    """Send the parcel."""
+    """Ship the order."""
     print(f"shipping order {order}", flush=True)
     return f"order {order} was shipped, paid by {payment.reference}"
 
 
 @app.task(name="fulfil")
 def fulfil(order: int) -> str:
-    """Charge an order, then ship it if somebody approves it within three days."""
+    """Charge an order, then ship it if it is approved within three days."""
     task = current()
     payment = task.checkpoint("charge", charge, order)
     try:

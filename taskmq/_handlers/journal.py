@@ -36,7 +36,7 @@ MAX_OUTAGE = 60.0
 """Seconds for which a store call is retried while the store is unreachable, unless the lease is shorter."""
 FIRST_RETRY_DELAY, MAX_RETRY_DELAY = 0.05, 1.0
 FOREVER = round(TEN_YEARS * SECOND)
-"""The delay of a task that waits for a message without a timeout. It then runs again and goes on waiting."""
+"""The delay of a task that waits for a message without a timeout. It then runs again and keeps waiting."""
 
 
 class Suspended(BaseException):

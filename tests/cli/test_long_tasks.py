@@ -19,7 +19,7 @@ URL = "sqlite:///long.db?synchronous=off"
 
 def fulfil() -> object:
     task = current()
-    task.checkpoint("charge", lambda: {"payment": "<b>p-1</b>", "token": "hush"})
+    task.checkpoint("charge", lambda: {"payment": "<b>p-1</b>", "token": "abc"})
     approval = task.receive("approval", timeout="3d")
     if approval == "fail":
         raise Dead("rejected")

@@ -17,5 +17,5 @@ def _opened(clock: FakeClock, place: Path) -> Store:
     return open_store(pooler.url(pooler.server.place(str(place)), prepared="off"), clock=clock)
 
 
-FAMILIES = ("publish", "order", "turns", "settle", "leases", "limits", "watch", "processes")
+FAMILIES = ("publish", "order", "turns", "settle", "leases", "limits", "watch", "processes", "checkpoints")
 globals().update(conformance(_opened, supports=size(("publish", "settle", "watch"), FAMILIES)))

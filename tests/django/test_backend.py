@@ -16,7 +16,7 @@ from urllib.parse import unquote_plus
 
 import pytest
 
-from taskmq import App, Debounce, QueueConfig, Retry, TaskMQError, TaskNotFound, TaskState
+from taskmq import App, Debounce, QueueConfig, Retry, TaskMQError, TaskNotFound, TaskState, current
 from taskmq.testing import Sandbox
 from tests.support.mariadb_server import mariadb_server
 from tests.support.mysqldb import need_mysqldb
@@ -153,6 +153,39 @@ def test_a_task_is_a_part_of_the_transaction(
         for result, value in ((kept, 3), (alone, 4)):
             result.refresh()
             assert result.return_value == value
+    connection.close()
+
+
+@pytest.mark.parametrize("database", [sqlite, postgresql, mariadb])
+def test_complete_uses_the_current_transaction(
+    backend: Settings, tmp_path: Path, database: Callable[[Path], dict[str, Any]]
+) -> None:
+    """A checkpoint inside the block must not wait for the block's own SQLite lock."""
+    from django.contrib.auth.models import User
+    from django.core.management import call_command
+    from django.db import transaction
+
+    alias = f"complete_{database.__name__}"
+    connection = place(alias, database(tmp_path))
+    with backend(database=alias) as app:
+        call_command("migrate", database=alias, verbosity=0)
+
+        @app.task(name="sign_up", retry=Retry(base=0.001))
+        def sign_up() -> None:
+            with pytest.raises(TaskMQError, match=r"inside transaction\.atomic"):
+                current().complete()
+            with transaction.atomic(using=alias):
+                User.objects.using(alias).create(username=f"user{current().attempt}")
+                current().checkpoint("inside", int)
+                current().complete(result=current().attempt)
+                if current().attempt == 1:
+                    raise OSError("before the commit")
+            raise OSError("after the commit")
+
+        handle = sign_up.enqueue()
+        with app.worker(concurrency=1):
+            assert handle.result(60) == 2
+        assert [user.username for user in User.objects.using(alias)] == ["user2"]
     connection.close()
 
 

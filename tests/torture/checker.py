@@ -76,6 +76,7 @@ class Run:
     asked: int | None = None
     unanswered: int = 0
     confirmed: int | None = None
+    raised: bool = False
 
     def at_work(self, moment: int) -> bool:
         """Whether its handler was running then."""
@@ -154,6 +155,9 @@ class History:
 
     def _end(self, event: Event) -> None:
         self._runs[event["task"], event["epoch"]].end = event["at"]
+
+    def _raised(self, event: Event) -> None:
+        self._runs[event["task"], event["epoch"]].raised = True
 
     def _settle(self, event: Event) -> None:
         self._asks(event)
@@ -303,7 +307,7 @@ def _repeated(history: History) -> Iterator[str]:
         for before, after in pairwise(runs):
             if not history.hit(before):
                 yield f"{ref} ran again in process {after.pid}, though nothing had happened to its run in {before.pid}"
-        if sum(run.confirmed is not None for run in runs) > 1:
+        if sum(run.confirmed is not None and not run.raised for run in runs) > 1:
             yield f"{ref} ended twice for the store"
 
 

@@ -76,10 +76,14 @@ def _credit_handler(url: str, journal: Journal) -> Callable[[str], None]:
         journal.tell("start", **told)
         time.sleep(WORK)
         journal.tell("end", **told)  # a task that is killed after its commit never reports an end
-        with database.write() as connection:
-            connection.execute(text("INSERT INTO torture_credits VALUES (:ref)"), {"ref": ref})
-            task.complete(connection)
-            time.sleep(WORK / 4)
+        try:
+            with database.write() as connection:
+                connection.execute(text("INSERT INTO torture_credits VALUES (:ref)"), {"ref": ref})
+                task.complete(connection)
+                time.sleep(WORK / 4)
+        except Exception:
+            journal.tell("raised", **told)
+            raise
         time.sleep(WORK)
 
     return credit
@@ -113,7 +117,7 @@ class Approver:
         self._unsent: list[tuple[str, str]] = []
 
     def enqueue(self, ref: str, number: int) -> None:
-        """Enqueue one task. Every second one is in an ordered partition of its own."""
+        """Enqueue one task. Every second one has a separate ordered partition."""
         from taskmq import MessageConflict
 
         handler = self._app.ref("work.long", queue="plain")

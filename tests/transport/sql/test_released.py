@@ -4,22 +4,25 @@ from __future__ import annotations
 
 from contextlib import closing
 from pathlib import Path
+from typing import Any
 
 import httpx2
 import pytest
 from sqlalchemy import text
 
+from taskmq._diagnostics.explain import why
+from taskmq.errors import ConfigError
 from taskmq.server.database import migrations
 from taskmq.server.database.engine import Database
 from taskmq.state import TaskState
 from taskmq.transport.base import Maintain
-from taskmq.transport.registry import open_store
+from taskmq.transport.registry import open_schema, open_store
 from taskmq.transport.sql.mysql.migrate import MARIADB, MYSQL
 from taskmq.transport.sql.statements.queue_ranking import QueueRanker
 from tests.server.databases import KINDS, database, shape
 from tests.server.test_command_line import server
 from tests.support.mariadb_server import mariadb_server
-from tests.transport.sql.helpers import acknowledge, claim
+from tests.transport.sql.helpers import acknowledge, claim, publish
 
 FOLDER = Path(__file__).with_name("released")
 TOKEN = "tmq_c28a77533bd7b813_F4oeGJe2BCwT7tTVpZFPoVcZaaTVrWfIPzjHePI9DjE"
@@ -93,3 +96,20 @@ def test_migrated_schema_matches_new_database(released: str, tmp_path: Path) -> 
     with closing(Database(released)) as made, made.read() as connection:
         taken = connection.execute(text("SELECT version, applied_at FROM taskmq_migrations")).all()
     assert {row.version: row.applied_at for row in taken} == dict.fromkeys((1, 2, 3), 1_750_000_000_000_000)
+
+
+def test_checkpoints_need_only_the_added_table(released: str) -> None:
+    """Without the table, other work continues and a checkpoint names the command. SQLite adds it when it is opened."""
+    store: Any = open_store(released)
+    with closing(store):
+        publish(store, 1, "long")
+        (delivery,) = claim(store, 1, "long")
+        if not released.startswith("sqlite"):
+            with pytest.raises(ConfigError, match="migrate up"):
+                store.save_checkpoints(delivery, {"step:a": "{}"})
+            assert "is running" in why(store, store.get([delivery.id])[0])
+            store.maintain(Maintain())
+            store.purge([DONE])
+            open_schema(released).up()
+        assert store.save_checkpoints(delivery, {"step:a": "{}"})
+        assert store.load_checkpoints([delivery.id]) == [{"step:a": "{}"}]
