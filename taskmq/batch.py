@@ -24,6 +24,8 @@ from taskmq.task import Publisher, Task, gives_coroutine
 
 T = TypeVar("T")
 R = TypeVar("R")
+E = TypeVar("E", bound=BaseException)
+"""The exceptions in a result list. With a plain ``BaseException``, pyright would leave its subclasses in ``R``."""
 
 MAX_SIZE = 1000
 MAX_WAIT = 3600.0
@@ -125,12 +127,12 @@ class BatchDecorator(Protocol):
     def __call__(self, function: Callable[[list[T]], Coroutine[Any, Any, None]], /) -> AsyncBatchTask[T, None]: ...
     @overload
     def __call__(
-        self, function: Callable[[list[T]], Coroutine[Any, Any, Sequence[R | BaseException]]], /
+        self, function: Callable[[list[T]], Coroutine[Any, Any, Sequence[R | E]]], /
     ) -> AsyncBatchTask[T, R]: ...
     @overload
     def __call__(self, function: Callable[[list[T]], None], /) -> BatchTask[T, None]: ...
     @overload
-    def __call__(self, function: Callable[[list[T]], Sequence[R | BaseException]], /) -> BatchTask[T, R]: ...
+    def __call__(self, function: Callable[[list[T]], Sequence[R | E]], /) -> BatchTask[T, R]: ...
 
 
 def batch_task(

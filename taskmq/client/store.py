@@ -70,6 +70,7 @@ from taskmq.transport.base import (
     Wait,
     WorkerInfo,
 )
+from taskmq.transport.debouncing import held_until_started
 from taskmq.transport.queue_config import config_drift
 from taskmq.transport.reconnect import RESTART_TIMEOUT, ServerUnreachable, until_stored
 from taskmq.transport.reordering import ORDER_SETTINGS, queues_to_sort
@@ -194,7 +195,12 @@ class ServerStore(ServerCheckpoints):
         if not messages:
             return []
         call = _call("publish", _encode(store_api.Publish(messages)), list[Receipt])
-        return until_stored(lambda: self._into_queues(call), messages, RESTART_TIMEOUT)
+        try:
+            return until_stored(lambda: self._into_queues(call), messages, RESTART_TIMEOUT)
+        except InvalidArgument as error:
+            if str(error.field).endswith((".key", ".key_until")) and any(map(held_until_started, messages)):
+                error.args = (f'{error}; debounce and key_until="started" need a newer server: upgrade it',)
+            raise
 
     def _into_queues(self, call: Call[T]) -> T:
         """Run a call that adds tasks to queues, creating missing queues on first use as other stores do."""

@@ -335,7 +335,8 @@ class StoreMachine(RuleBasedStateMachine):
     @rule(queue=st.sampled_from(QUEUES))
     def delete_queue(self, queue: str) -> None:
         """Delete a queue, if it has no unfinished tasks."""
-        self.both(lambda store: store.delete_queue(queue))
+        if self.both(lambda store: store.delete_queue(queue)):  # a stale settle recreates the queue in some stores
+            self.held = [pair for pair in self.held if pair[0].queue != queue]
 
     @rule(name=st.sampled_from(["m", "n"]), owner=st.sampled_from(["w1", "w2"]), free=st.booleans())
     def lock(self, name: str, owner: str, free: bool) -> None:
