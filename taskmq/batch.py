@@ -1,4 +1,4 @@
-"""Batch handlers, which are called with the items of several tasks at once (model.md §15)."""
+"""Batch handlers, which are called with the items of several tasks (model.md §15)."""
 
 from __future__ import annotations
 

@@ -40,17 +40,20 @@ class Batcher:
 
     * ``held``: The number of tasks in gatherings and batches. If it is 0, no method but ``gather`` has anything to do.
     * ``max_heads``: A limit for the next claim that leaves room for full batches of ordered partitions, or None.
+    * ``growth``: How many tasks the next claim may take for a gathering, if the store has no separate claims for it.
+      This doubles the gathering while claims bring nothing else.
     """
 
     def __init__(self, handlers: Mapping[str, Task[..., Any]]) -> None:
         self.held = 0
         self.max_heads: int | None = None
+        self.growth = 0
         self._handlers = handlers
         self._handler_count = 0
         self._sizes: tuple[tuple[str, int], ...] = ()
         self._gatherings: dict[Kind, Gathering] = {}
         self._grown: set[Kind] = set()
-        """The gatherings for which a claim of their own may find more tasks."""
+        """The gatherings for which a separate claim may find more tasks."""
         self._with_order: set[Kind] = set()
         """The kinds that have had ordered tasks. A claim to fill their gathering could take hundreds of partitions."""
         self._ready: dict[BatchPlan, bool] = {}
@@ -108,6 +111,8 @@ class Batcher:
             self._ready[BatchPlan(run)] = True
         largest = max((sizes[run[0].delivery.handler] for run in plans), default=None)
         self.max_heads = None if largest is None else MAX_BATCH_FOLLOWERS // largest
+        growth = (min(len(one.jobs), one.size - len(one.jobs)) for one in self._gatherings.values())
+        self.growth = 0 if others or plans else max(growth, default=0)
         self.held += len(heads) + len(followers) - len(others) - len(early)
         return others, early[::-1]
 
@@ -127,7 +132,7 @@ class Batcher:
             self._grown.add(kind)
 
     def next_to_fill(self) -> tuple[Kind, int] | None:
-        """Return a gathering that needs a claim of its own and the number of tasks that it lacks, or None."""
+        """Return a gathering that needs a separate claim and the number of tasks that it lacks, or None."""
         while self._grown:
             kind = self._grown.pop()
             if kind in self._gatherings and kind not in self._with_order:
@@ -136,8 +141,8 @@ class Batcher:
 
     def close_gatherings(self, now: float, free_slots: int) -> None:
         """Turn the gatherings that are due into batches, or all of them if there is no free slot for each."""
-        crowded = len(self._gatherings) > free_slots
-        for kind in [kind for kind, gathering in self._gatherings.items() if crowded or now >= gathering.due]:
+        lacks_slots = len(self._gatherings) > free_slots
+        for kind in [kind for kind, gathering in self._gatherings.items() if lacks_slots or now >= gathering.due]:
             self._close(kind)
 
     def _close(self, kind: Kind) -> None:

@@ -203,8 +203,12 @@ class Fetch:
         slots = self._queue.slots
         if not slots:
             return 0
-        if self._batcher.held and self._batcher.batches:  # run times do not predict the end of a batch
-            return min(max(0, slots - self._outcome_buffer.in_flight), self._batcher.max_heads or slots)
+        if self._batcher.held:
+            free = max(0, slots - self._outcome_buffer.in_flight)
+            if free and self._batcher.growth and not self._claims_batches:
+                return max(free, self._batcher.growth)
+            if self._batcher.batches:  # run times do not predict the end of a batch, so do not prefetch
+                return min(free, self._batcher.max_heads or free)
         cap = prefetch.max_in_flight(
             slots, self._options.prefetch, self._outcome_buffer.run_time, self._elapsed(now), self._prefetch_paused
         )

@@ -64,7 +64,7 @@ def debounce_overtakes_by_priority(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant("debounce")
-def debounce_runs_two_tasks_of_a_key_at_once(patch: pytest.MonkeyPatch) -> None:
+def debounce_runs_two_tasks_of_a_key_concurrently(patch: pytest.MonkeyPatch) -> None:
     def accept(original: Any, store: MemoryTransport, message: Message, now: int) -> None:
         original(store, replace(message, partition=None) if message.debounce else message, now)
 

@@ -102,7 +102,7 @@ class TaskRecord:
         self.batch = self.position = 0
         self.run = False
         self.together = False
-        """Whether the task's run was claimed for a batch handler, which starts all its tasks at once."""
+        """Whether the task's run was claimed for a batch handler, which starts all its tasks together."""
         self.started = False
         self.started_at: int | None = None
         self.cancel_requested = False
