@@ -19,6 +19,7 @@ from taskmq._async import async_variant
 from taskmq._config.app_config import Config, ConfigSettings
 from taskmq._config.sources import DEFAULT_URL, named
 from taskmq._diagnostics.explain import why
+from taskmq._handlers import task_log
 from taskmq._handlers.hooks import Event, Hook, Hooks
 from taskmq._handlers.propagation import Carrier, carried, with_headers
 from taskmq._handlers.redefinition import is_redefinition, qualified_name
@@ -111,6 +112,8 @@ class App:
     def __init__(self, config: Config | str | None = None, /, **settings: Unpack[ConfigSettings]) -> None:
         self.config = _as_config(config, settings)
         self.hooks = Hooks()
+        if self.config.task_log:
+            task_log.install(self.hooks, lambda: self.store)
         self._extensions: list[Extension] = []
         self._carriers: tuple[Carrier, ...] = ()
         self._handlers: dict[str, Task[..., Any]] = {}

@@ -12,15 +12,16 @@ from uuid import UUID
 
 from taskmq._async import StoreUser, async_iterator_variant, async_variant, run_in_thread, under_async_to_sync
 from taskmq._diagnostics.explain import why
-from taskmq._handlers import messages
+from taskmq._handlers import messages, task_log
 from taskmq._handlers.context import about_to_block, about_to_wait
 from taskmq._utils.celery_terms import celery_attribute
 from taskmq._utils.durations import TEN_YEARS, Duration, seconds
 from taskmq._utils.validation import check_id
 from taskmq._workflows.runtime import cancel_steps, filled, steps_of
 from taskmq.errors import OutcomeUnknown, ResultTimeout, TaskFailed, TaskMQError, TaskNotFound, TransportUnavailable
-from taskmq.state import Checkpoint, TaskInfo, TaskState, TaskStatus
+from taskmq.state import Checkpoint, LogLine, TaskInfo, TaskState, TaskStatus
 from taskmq.transport.base import AsyncWatch, Store
+from taskmq.transport.delays import end_delays
 from taskmq.transport.reconnect import RESTART_TIMEOUT
 
 R = TypeVar("R")
@@ -113,6 +114,29 @@ class Handle(StoreUser, Generic[R]):
             _not_found(self.id)
         cancel_steps(self._store, [self.id])
         return state
+
+    def run_now(self) -> bool:
+        """Make the task due now, if it is waiting for a delay or a retry.
+
+        Pauses, limits and the order of its partition still apply. A task in ``current().sleep`` or ``receive`` runs,
+        and then continues to wait.
+
+        Returns:
+            False if the task was not delayed, in which case nothing changes.
+
+        Raises:
+            TaskNotFound: The task does not exist.
+            ConfigError: The store is RabbitMQ, which cannot change a delayed task.
+
+        """
+        if end_delays(self._store, [self.id])[0]:
+            return True
+        self.info()  # raises TaskNotFound
+        return False
+
+    def log(self) -> list[LogLine]:
+        """Return the stored log lines of the task's latest attempts, oldest first. See the setting ``task_log``."""
+        return task_log.read(self._store, self.info().id)
 
     def send(self, name: str, value: object = None) -> None:
         """Deliver a message that the task gets from ``current().receive(name)``, before or after it asks for it.
@@ -247,6 +271,8 @@ class Handle(StoreUser, Generic[R]):
     astatus = async_variant(status)
     astate = async_variant(state)
     acancel = async_variant(cancel)
+    arun_now = async_variant(run_now)
+    alog = async_variant(log)
     asend = async_variant(send)
     acheckpoints = async_variant(checkpoints)
     aretry = async_variant(retry)

@@ -15,6 +15,7 @@ import time
 from collections.abc import Callable, Collection
 from typing import Any
 
+from taskmq._handlers import task_log
 from taskmq._handlers.context import task_fields
 from taskmq._utils.escaping import escape_controls, sanitize
 from taskmq._utils.urls import mask_secrets
@@ -41,6 +42,7 @@ class _TaskRecordFactory:
         if fields:
             own = _extra()
             record.__dict__.update({name: value for name, value in fields.items() if name not in own})
+            task_log.collect(record)
         return record
 
 

@@ -85,6 +85,16 @@ class Progress(msgspec.Struct, frozen=True, omit_defaults=True):
     note: str | None = None
 
 
+class LogLine(msgspec.Struct, frozen=True):
+    """A stored log record of a task's attempt. ``time`` is in microseconds since the epoch, by the worker's clock."""
+
+    attempt: int
+    time: int
+    level: str
+    logger: str
+    message: str
+
+
 class Record(msgspec.Struct, frozen=True, kw_only=True):
     """Base class for records that can be returned from FastAPI routes and used as fields of pydantic models."""
 

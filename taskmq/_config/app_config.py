@@ -36,6 +36,7 @@ class ConfigSettings(TypedDict, total=False):
     grace: Duration
     misfit_wait: Duration
     eager: bool
+    task_log: bool
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, repr=False)
@@ -61,6 +62,7 @@ class Config:
         credentials: For a server URL (``https://…``), the path of a credentials file or a
             ``taskmq.client.Credentials``. Defaults to the file named by ``TASKMQ_CREDENTIALS_FILE``.
         eager: Whether each enqueue runs its task in the caller, without a store or a worker. Defaults to False.
+        task_log: Whether workers store the last log lines of each attempt with the task. Defaults to False.
 
     Raises:
         ConfigError: The settings are invalid. The message lists every problem.
@@ -77,6 +79,7 @@ class Config:
     misfit_wait: Duration = field(default_factory=partial(find, "misfit_wait"))
     credentials: Credentials | str | None = None
     eager: bool = field(default_factory=partial(find, "eager"))
+    task_log: bool = field(default_factory=partial(find, "task_log"))
 
     def __post_init__(self) -> None:
         checks: tuple[Callable[[], object], ...] = (
@@ -89,7 +92,8 @@ class Config:
             lambda: check_int("max_payload", self.max_payload, 1, MAX_BODY),
             lambda: check_int("max_result", self.max_result, 1, MAX_BODY),
             lambda: _check_queues(self.queues),
-            lambda: _check_eager(self.eager),
+            lambda: _check_flag("eager", self.eager),
+            lambda: _check_flag("task_log", self.task_log),
         )
         errors = [error for error in map(_error_of, checks) if error is not None]
         if errors:
@@ -152,9 +156,9 @@ def _check_credentials(credentials: Any, url: Any) -> None:
         raise InvalidArgument(f"credentials must be a file path or Credentials, not {type(credentials).__name__}")
 
 
-def _check_eager(eager: Any) -> None:
-    if not isinstance(eager, bool):
-        raise InvalidArgument(f"eager must be True or False, not {short(eager)}")
+def _check_flag(name: str, value: Any) -> None:
+    if not isinstance(value, bool):
+        raise InvalidArgument(f"{name} must be True or False, not {short(value)}")
 
 
 def _check_namespace(namespace: Any) -> None:

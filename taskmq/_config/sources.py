@@ -117,6 +117,7 @@ APP = {
     "grace": Setting(_duration, 25.0),
     "misfit_wait": Setting(_duration, 3600.0),
     "eager": Setting(_flag, False),
+    "task_log": Setting(_flag, False),
 }
 """The settings of ``Config``."""
 WORKER = {

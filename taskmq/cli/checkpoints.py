@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import groupby
 from typing import Any
 
 import click
 import msgspec
 
+from taskmq._handlers import task_log
 from taskmq._handlers.messages import list_checkpoints
 from taskmq._utils.validation import short
 from taskmq.cli.formatters import echo_task, task_json
 from taskmq.cli.output import echo_json, iso
 from taskmq.cli.terminal import echo
 from taskmq.errors import InvalidArgument
-from taskmq.state import Checkpoint, TaskInfo
+from taskmq.state import Checkpoint, LogLine, TaskInfo
 from taskmq.transport.base import Store
 
 MAX_LISTED = 50
@@ -35,14 +37,27 @@ def parse_value(text: str) -> Any:
 
 
 def show_task(store: Store, task: TaskInfo, as_json: bool) -> None:
-    """Print a task and its checkpoints."""
-    checkpoints = list_checkpoints(store, task)
+    """Print a task with its checkpoints and its log."""
+    checkpoints, lines = list_checkpoints(store, task), task_log.read(store, task.id)
     if as_json:
         listed = [msgspec.structs.asdict(one) | {"until": iso(one.until)} for one in checkpoints]
-        echo_json(task_json(task) | ({"checkpoints": listed} if listed else {}))
+        logged = [msgspec.structs.asdict(line) | {"time": iso(line.time)} for line in lines]
+        echo_json(task_json(task) | ({"checkpoints": listed} if listed else {}) | ({"log": logged} if logged else {}))
     else:
         echo_task(task)
         _echo_checkpoints(checkpoints)
+        _echo_log(lines)
+
+
+def _echo_log(lines: Sequence[LogLine]) -> None:
+    for attempt, own in groupby(lines, lambda line: line.attempt):
+        echo()
+        echo(f"log of attempt {attempt}:")
+        for line in own:
+            first, *rest = line.message.split("\n")
+            echo(f"  {iso(line.time)} {line.level} {line.logger}: {first}")
+            for text in rest:
+                echo(f"    {text}")
 
 
 def _echo_checkpoints(checkpoints: Sequence[Checkpoint]) -> None:

@@ -20,6 +20,7 @@ from taskmq.cli.terminal import echo
 from taskmq.queue import Limit, Rate
 from taskmq.state import Attempt, Progress, TaskInfo, TaskState
 from taskmq.transport.base import Inspect, QueueStats, Store, WorkerInfo
+from taskmq.transport.delays import end_delays
 
 _TIMES = ("created_at", "available_at", "dispatch_at", "started_at", "finished_at", "lease_until", "delete_at")
 MAX_CELL = 200
@@ -276,6 +277,17 @@ def replay_outcomes(
             yield task_id, NOT_FOUND, _NOT_FOUND_MESSAGE
         else:
             yield task_id, FAILED, f"is not a dead letter: {task.state}; only a FAILED task can be queued again"
+
+
+def run_now_outcomes(store: Store, task_ids: Sequence[str]) -> Iterator[tuple[str, int, str]]:
+    """Make delayed tasks due and yield the outcome for each."""
+    for task_id, done, task in zip(task_ids, end_delays(store, task_ids), store.get(task_ids), strict=True):
+        if done:
+            yield task_id, OK, "is due now"
+        elif task is None:
+            yield task_id, NOT_FOUND, _NOT_FOUND_MESSAGE
+        else:
+            yield task_id, FAILED, f"is not waiting for a delay or a retry: {task.state}; see taskmq why {task_id}"
 
 
 def _rate(rate: Rate | str | None) -> dict[str, Any] | None:

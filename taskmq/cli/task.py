@@ -1,4 +1,4 @@
-"""``taskmq task``: list, show, cancel and retry tasks, and send them messages."""
+"""``taskmq task``: list, show, cancel, retry and run tasks, and send them messages."""
 
 from __future__ import annotations
 
@@ -22,6 +22,7 @@ from taskmq.cli.formatters import (
     echo_tasks,
     full_ids,
     replay_outcomes,
+    run_now_outcomes,
 )
 from taskmq.cli.output import json_option
 from taskmq.cli.partition import intended_code
@@ -32,7 +33,7 @@ from taskmq.state import TaskState
 
 @click.group("task")
 def command() -> None:
-    """List, show, cancel, retry and send messages to tasks.
+    """List, show, cancel, retry, run and send messages to tasks.
 
     An ID may be shortened to six or more of its digits, if only one task has them. Use its last digits, because ids
     begin with a timestamp.
@@ -110,7 +111,7 @@ def list_tasks(
 @click.argument("task_id", metavar="ID")
 @json_option
 def show(target: Target, task_id: str, as_json: bool) -> None:
-    """Show a task's times, arguments, result, attempts and checkpoints."""
+    """Show a task's times, arguments, result, attempts, checkpoints and log."""
     with opened_store(target) as store:
         task = find_task(store, full_id(store, task_id))
         show_task(store, task, as_json)
@@ -158,3 +159,16 @@ def retry(target: Target, task_ids: tuple[str, ...], start_over: bool, as_json: 
     """Enqueue failed tasks again with a new retry budget."""
     with opened_store(target) as store:
         return echo_outcomes(replay_outcomes(store, full_ids(store, task_ids), None, start_over=start_over), as_json)
+
+
+@command.command("run")
+@target_options
+@click.argument("task_ids", metavar="ID...", nargs=-1, required=True, callback=check_ids)
+@json_option
+def run(target: Target, task_ids: tuple[str, ...], as_json: bool) -> int:
+    """Run delayed or retrying tasks now.
+
+    The tasks become due, and workers run them. Pauses, limits and the order of partitions still apply.
+    """
+    with opened_store(target) as store:
+        return echo_outcomes(run_now_outcomes(store, full_ids(store, task_ids)), as_json)

@@ -1,4 +1,4 @@
-"""``Checkpoints`` for the store behind ``App("https://…")``."""
+"""``Checkpoints`` and ``Delays`` for the store behind ``App("https://…")``."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class ServerCheckpoints:
         try:
             return self._request(operation, body, kind, again=True)
         except NotFound as error:
-            raise ConfigError("this server does not keep checkpoints: upgrade it") from error
+            raise ConfigError(f"this server does not support {operation}: upgrade it") from error
         except FailedPrecondition as error:
             raise ConfigError(str(error)) from error
 
@@ -40,11 +40,19 @@ class ServerCheckpoints:
         sent: Sent = self._checkpoint_request("send_message", store_api.SendMessage(task_id, key, data), Sent)
         return sent
 
+    def end_delays(self, task_ids: Sequence[str]) -> list[bool]:
+        """Make delayed tasks due now."""
+        return self._for_tasks("end_delays", task_ids)
+
     def replace_checkpoints(self, queue: str, values: Mapping[str, Mapping[str, str]]) -> None:
         """Delete the values of dead letters. A server is never the target of a move."""
         if any(values.values()):
             raise ConfigError("a token cannot store the checkpoints of a moved task: name the server's database")
-        task_ids = list(values)
+        self._for_tasks("clear_checkpoints", list(values))
+
+    def _for_tasks(self, operation: str, task_ids: Sequence[str]) -> list[bool]:
+        results: list[bool] = []
         for start in range(0, len(task_ids), store_api.MAX_TASKS):
-            page = store_api.Tasks(task_ids[start : start + store_api.MAX_TASKS])
-            self._checkpoint_request("clear_checkpoints", page, list[bool])
+            page = store_api.Tasks(list(task_ids[start : start + store_api.MAX_TASKS]))
+            results += self._checkpoint_request(operation, page, list[bool])
+        return results

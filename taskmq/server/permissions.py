@@ -113,6 +113,7 @@ MATRIX: Mapping[str, Mapping[str, Access]] = {
     "POST /v1/store/load_checkpoints": _READING,
     "POST /v1/store/send_message": {_S: "q", _M: "q"},
     "POST /v1/store/clear_checkpoints": {_M: "q"},
+    "POST /v1/store/end_delays": {_M: "q"},
     "POST /v1/store/stats": _ANY_QUEUE_SCOPE,
     "POST /v1/store/partitions": _READING,
     "POST /v1/store/limits": _READING,

@@ -40,6 +40,7 @@ from taskmq.transport.base import (
     WorkerInfo,
 )
 from taskmq.transport.checkpoints import checkpoints_of, has_checkpoints, stored_values
+from taskmq.transport.delays import can_end_delays, end_delays
 from taskmq.transport.memory import MemoryTransport
 
 SECOND = 1_000_000
@@ -296,6 +297,12 @@ class StoreMachine(RuleBasedStateMachine):
         ids = [*self._ids(picks), *(delivery.id for delivery, _ in self.held[-3:])]
         if has_checkpoints(self.store):
             self.both(lambda store: [checkpoints_of(store, "this rule").send_message(one, key, "{}") for one in ids])
+
+    @rule(picks=st.lists(st.integers(0, 200), min_size=1, max_size=3))
+    def run_now(self, picks: list[int]) -> None:
+        """End the delays of some tasks."""
+        if can_end_delays(self.store):
+            self.both(lambda store: end_delays(store, self._ids(picks)))
 
     @rule(picks=st.lists(st.integers(0, 200), min_size=1, max_size=6))
     def clear_checkpoints(self, picks: list[int]) -> None:

@@ -14,6 +14,7 @@ from taskmq.control import check_deletable
 from taskmq.errors import InvalidArgument, QueueFull
 from taskmq.queue import QueueConfig
 from taskmq.transport.base import Store
+from taskmq.transport.delays import end_delays
 from taskmq.web.bulk import BULK_ACTIONS
 from taskmq.web.context import Page, PageContext, link, number_of, queue_path, return_url
 from taskmq.web.formatting import number
@@ -97,6 +98,7 @@ ACTIONS: Mapping[str, Do] = {
     "resume_schedule": _schedule_paused(False),
     "run_schedule": _run_schedule,
     "retry_task": lambda context, form: context.store.replay(_task(form))[0],
+    "run_task": lambda context, form: end_delays(context.store, _task(form))[0],
     "cancel_task": lambda context, form: cancel_tasks(context.store, _task(form))[0] is not None,
     "delete_task": lambda context, form: context.store.purge(_task(form)) > 0,
 }
@@ -113,6 +115,7 @@ NOTICES: Mapping[str, tuple[str, str | None]] = {
     "resume_schedule": ("Schedule {schedule} is resumed.", "pause_schedule"),
     "run_schedule": ("The task of schedule {schedule} is queued.", None),
     "retry_task": ("The task is queued again.", "cancel_task"),
+    "run_task": ("The task is due now.", None),
     "cancel_task": ("The task is cancelled, or has been asked to stop.", None),
     "delete_task": ("The task's record is deleted.", None),
     "settings": ("The settings of {queue} are changed.", None),
@@ -121,6 +124,7 @@ NOTICES: Mapping[str, tuple[str, str | None]] = {
     "enqueue": ("The task is enqueued.", None),
     "enqueue_duplicate": ("Nothing was enqueued, because this task has the same key.", None),
     "retry_selected": ("Retried {n}. Only failed tasks can be retried.", None),
+    "run_selected": ("Made {n} due now. Only delayed and retrying tasks can be run early.", None),
     "cancel_selected": ("Cancelled {n}. Running tasks have been asked to stop.", None),
     "retry": ("Retried {n}; none are left.", None),
     "delete": ("Deleted the records of {n}; none are left.", None),
@@ -172,6 +176,7 @@ def _cancel_unfinished(store: Store, task_ids: list[str]) -> int:
 
 SELECTION_ACTIONS: Mapping[str, Callable[[Store, list[str]], int]] = {
     "retry": lambda store, task_ids: sum(store.replay(task_ids)),
+    "run": lambda store, task_ids: sum(end_delays(store, task_ids)),
     "cancel": _cancel_unfinished,
 }
 """The actions for the tasks that are selected on the Tasks page. Each returns the number of tasks that it changed."""

@@ -91,6 +91,10 @@ class EagerStore(MemoryTransport):
         """Run failed tasks again."""
         return self._run_after(partial(super().replay, task_ids, queue))
 
+    def end_delays(self, task_ids: Sequence[str]) -> list[bool]:
+        """Run delayed tasks now."""
+        return self._run_after(partial(super().end_delays, task_ids))
+
     def send_message(self, task_id: str, key: str, data: str) -> Sent:
         """Store a message, and run its task if that was waiting for it."""
         return self._run_after(partial(super().send_message, task_id, key, data))

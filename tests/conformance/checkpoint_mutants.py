@@ -113,3 +113,13 @@ def finished_task_accepts_a_message(patch: pytest.MonkeyPatch) -> None:
 @mutant("checkpoints")
 def messages_are_unlimited(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(checkpoints, "count_message", lambda sent, data: "0,0")
+
+
+@mutant("workflows")
+def run_now_starts_a_waiting_step(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(checkpoints, "UNKNOWN", 2**63)
+
+
+@mutant("checkpoints")
+def run_now_changes_nothing(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(MemoryTransport, "end_delays", lambda store, task_ids: [True] * len(task_ids))

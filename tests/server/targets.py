@@ -245,6 +245,7 @@ REQUESTS: dict[str, Callable[[Target], list[Request]]] = {
     "POST /v1/store/load_checkpoints": lambda t: [Request({"task_id": t.queued})],
     "POST /v1/store/send_message": lambda t: [Request({"task_id": t.queued, "key": "message:m", "data": "{}"})],
     "POST /v1/store/clear_checkpoints": lambda t: [Request({"ids": [t.failed]})],
+    "POST /v1/store/end_delays": lambda t: [Request({"ids": [t.queued]})],
     "POST /v1/store/stats": lambda t: [Request({"names": names}) for names in ([t.queue], [t.queue_id], [])],
     "POST /v1/store/partitions": lambda t: [Request({"queue": queue}) for queue in t.names],
     "POST /v1/store/limits": _same({"names": ["key"]}),

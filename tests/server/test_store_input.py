@@ -96,6 +96,7 @@ def examples(target: Target, operation: str) -> list[Any]:
         "load_checkpoints": [{"task_id": target.queued, "key": "step:s"}],
         "send_message": [{"task_id": target.queued, "key": "message:m", "data": '{"value":1}'}],
         "clear_checkpoints": [{"ids": [target.failed]}],
+        "end_delays": [{"ids": [target.queued]}],
         "stats": [{"names": [queue]}],
         "partitions": [
             {"queue": queue, "codes": ["p"], "stopped": False},

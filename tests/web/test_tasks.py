@@ -72,6 +72,30 @@ def test_bounded_search_says_how_far_it_got_and_continues(tmp_path, monkeypatch:
         assert (listed(page), "All tasks have been searched" in text(page)) == ([wanted], True)
 
 
+def test_delayed_tasks_are_run_now(app: App, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.INFO, "taskmq.web")
+    first, second, third = (app.handlers["send"].using(delay="1h").enqueue(to) for to in "abc")
+    with opened(app, act=False) as reader:
+        assert reader.post("/do/run_task", task=first.id).status == 403
+    with opened(app) as visitor:
+        assert "Run now" in text(visitor.get(f"/tasks/{first.id}"))
+        page = text(visitor.follow(visitor.post("/do/run_task", task=first.id, back=f"/tasks/{first.id}")))
+        assert ("The task is due now" in page, "Run now" in page) == (True, False)
+        done = visitor.post("/do/selected", do="run", **{f"task_{one.id}": "on" for one in (first, second)})
+        assert "Made 1 task due now" in text(visitor.follow(done))
+    assert [handle.state() for handle in (first, second, third)] == ["QUEUED", "QUEUED", "SCHEDULED"]
+    assert f"kim: run_task task='{first.id}', 1" in caplog.text
+
+
+def test_task_page_shows_the_log_as_text() -> None:
+    with App("memory://", task_log=True) as app:
+        handle = app.task(name="talk")(lambda: logging.getLogger("shop").warning(EVIL)).enqueue()
+        run_all(app)
+        with opened(app) as visitor:
+            page = visitor.get(f"/tasks/{handle.id}")
+    assert ("WARNING shop:" in text(page), EVIL.encode() in page.body) == (True, False)
+
+
 def test_selected_tasks_are_retried_or_cancelled_and_logged(app: App, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO, "taskmq.web")
     handles = [app.handlers["send"].enqueue(to) for to in ("bad 1", "bad 2", "good")]

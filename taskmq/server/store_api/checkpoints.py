@@ -1,4 +1,4 @@
-"""Checkpoints and messages for library clients."""
+"""Checkpoints, messages and early starts for library clients."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from taskmq.server.errors import ApiError
 from taskmq.server.http.endpoint import Call, Reply
 from taskmq.server.store_api.consume import held_delivery
 from taskmq.server.store_api.responses import answer, answer_with_items
+from taskmq.transport import delays
 from taskmq.transport.checkpoints import Checkpoints, Sent, checkpoints_of
 
 T = TypeVar("T")
@@ -75,3 +76,12 @@ async def clear_checkpoints(call: Call) -> Reply:
     empty: dict[str, dict[str, str]] = {info.id: {} for info in infos if info is not None}
     await call.on_thread(_on_store, call, lambda store: store.replace_checkpoints("", empty))
     return answer([info is not None for info in infos])
+
+
+async def end_delays(call: Call) -> Reply:
+    """Make delayed tasks due now."""
+    infos = await call.on_thread(call.access.get, REPLAY, call.body.ids)
+    ended = await call.on_thread(delays.end_delays, call.node.store_of(call.identity), call.body.ids)
+    for queue in {info.queue for info in infos if info is not None}:
+        call.node.claims.wake(call.identity.environment_id, queue)
+    return answer(ended)

@@ -47,6 +47,7 @@ ROUTES = (
     _route("load_checkpoints", checkpoints.load_checkpoints, store_api.LoadCheckpoints),
     _route("send_message", checkpoints.send_message, store_api.SendMessage),
     _route("clear_checkpoints", checkpoints.clear_checkpoints, store_api.Tasks),
+    _route("end_delays", checkpoints.end_delays, store_api.Tasks),
     _route("stats", inspect.stats, store_api.Names),
     _route("partitions", inspect.partitions, store_api.Partitions),
     _route("limits", inspect.limits, store_api.Names),

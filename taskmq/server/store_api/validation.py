@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 
 from taskmq._handlers.checkpoint_values import OWN_PREFIXES, SLEEP, check_entry, check_stored_key
+from taskmq._handlers.task_log import LOG
 from taskmq._protocol import store_api, strict_json
 from taskmq._utils import envelope as codec
 from taskmq._utils.durations import TEN_YEARS
@@ -317,7 +318,7 @@ def _extend(body: store_api.Extend, _: int) -> None:
 def _save_checkpoints(body: store_api.SaveCheckpoints, _: int) -> None:
     _count("values", body.values, 1, MAX_CHECKPOINTS)
     for key, data in body.values.items():
-        _at("values", check_stored_key, key, (*OWN_PREFIXES, MESSAGE))
+        _at("values", check_stored_key, key, (*OWN_PREFIXES, MESSAGE, LOG))
         _at("values", check_entry, data)
 
 
@@ -432,6 +433,7 @@ VALIDATORS: Mapping[str, Callable[[Any, int], None]] = {
     "load_checkpoints": _load_checkpoints,
     "send_message": _send_message,
     "clear_checkpoints": _tasks,
+    "end_delays": _tasks,
     "stats": _names(_name),
     "partitions": _partitions,
     "limits": _names(_key),

@@ -13,6 +13,7 @@ from taskmq.state import TaskState
 from taskmq.testing.conformance.kit import LEASE, Kit, names, us
 from taskmq.transport.base import Maintain, Wait
 from taskmq.transport.checkpoints import Checkpoints, Sent, checkpoints_of
+from taskmq.transport.delays import end_delays
 
 STEP, OTHER_STEP, SLEEP = "step:charge", "step:ship", "sleep:pause"
 MESSAGE, OTHER_MESSAGE = "message:approval", "message:other"
@@ -296,3 +297,33 @@ def message_and_suspension_may_race(kit: Kit) -> None:
             _suspend(kit, name)
             assert sending.result() == "stored"
     assert sorted(kit.work_off(n=len(tasks))) == sorted(tasks)
+
+
+# ── running a delayed task now ──
+
+
+def run_now_ends_a_delay_or_a_retry(kit: Kit) -> None:
+    """A delayed or retrying task can be made due, and no other task is changed (§2)."""
+    kit.publish("retrying", "running", "finished")
+    kit.claim(3)
+    kit.retry("retrying", HOUR)
+    kit.ack("finished")
+    kit.publish("delayed", "untouched", delay=HOUR)
+    kit.publish("ready")
+    ids = [kit.id(name) for name in ("retrying", "delayed", "running", "finished", "ready")]
+    assert end_delays(kit.store, [*ids, new_id()]) == [True, True, False, False, False, False]
+    assert kit.states("retrying", "delayed") == [TaskState.QUEUED] * 2
+    assert kit.work_off() == ["retrying", "delayed", "ready"]
+    assert (kit.info("retrying").attempt, kit.state("untouched")) == (2, TaskState.SCHEDULED)
+
+
+def run_now_keeps_the_order_of_a_partition(kit: Kit) -> None:
+    """Ending the retry delay of a partition's first task unblocks the partition, and nothing overtakes it (§6)."""
+    kit.publish("A", "B", partition="!p")
+    kit.publish("C", partition="!p", delay=HOUR)
+    kit.claim()
+    kit.retry("A", HOUR)
+    assert end_delays(kit.store, [kit.id("B"), kit.id("C")]) == [False, True]
+    assert kit.claim() == []
+    assert end_delays(kit.store, [kit.id("A")]) == [True]
+    assert kit.work_off() == ["A", "B", "C"]

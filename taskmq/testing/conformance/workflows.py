@@ -21,6 +21,7 @@ from taskmq.testing.conformance.claimers import TIMEOUT, answer, children, claim
 from taskmq.testing.conformance.kit import LEASE, Kit, names, needs
 from taskmq.testing.graphs import GraphModel, next_change, random_edges
 from taskmq.transport.base import Maintain, Reserve, Settle, Settlement, Start, Store, Workflows
+from taskmq.transport.delays import can_end_delays, end_delays
 
 LATER = Moment(UNKNOWN, relative=False)
 Graph = Mapping[str, Sequence[tuple[When, str]]]
@@ -92,6 +93,14 @@ def step_runs_when_all_that_it_waits_for_have_succeeded(kit: Kit) -> None:
     assert kit.claim(5) == []
     kit.ack("a")
     assert kit.claim(5) == ["c"]
+
+
+def step_cannot_be_run_before_its_dependencies(kit: Kit) -> None:
+    """Running a task now does not apply to a step that waits for other steps (§13)."""
+    _Workflow(kit, _chain("a", "b")).start()
+    if can_end_delays(kit.store):
+        assert end_delays(kit.store, [kit.id("b"), kit.id("root")]) == [False, False]
+    assert kit.claim(5) == ["a"]
 
 
 def step_after_the_end_of_others_runs_however_they_end(kit: Kit) -> None:

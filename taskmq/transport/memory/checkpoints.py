@@ -6,14 +6,14 @@ from collections.abc import Mapping, Sequence
 
 from taskmq.message import Delivery
 from taskmq.policy.checkpoints import SENT, awaited_key, count_message, is_write_once
-from taskmq.state import TaskState
+from taskmq.state import UNKNOWN, TaskState
 from taskmq.transport.checkpoints import Sent
 from taskmq.transport.memory.records import TaskRecord
 from taskmq.transport.memory.settle import MemorySettle
 
 
 class MemoryCheckpoints(MemorySettle):
-    """``Checkpoints`` with one dictionary for each task that has values."""
+    """``Checkpoints`` and ``Delays``, with one dictionary for each task that has values."""
 
     def save_checkpoints(self, delivery: Delivery, values: Mapping[str, str]) -> bool:
         with self._lock:
@@ -44,14 +44,20 @@ class MemoryCheckpoints(MemorySettle):
             if sent is None:
                 return Sent("full")
             if awaited_key(values, task.epoch) == key:
-                self._resume(task, now)
+                self._end_delay(task, now)
             self._checkpoints.setdefault(task_id, {}).update({key: data, SENT: sent})
             return Sent("stored")
 
-    def _resume(self, task: TaskRecord, now: int) -> None:
-        """End the delay of a suspended task now."""
-        if task.place == task.RUNNING or max(task.available_at, task.retry_at or 0) <= now:
-            return
+    def end_delays(self, task_ids: Sequence[str]) -> list[bool]:
+        with self._lock:
+            now = self._now()
+            tasks = (self._tasks.get(task_id) for task_id in task_ids)
+            return [task is not None and self._end_delay(task, now) for task in tasks]
+
+    def _end_delay(self, task: TaskRecord, now: int) -> bool:
+        """Make a task due now. Return False if it is not delayed, or waits for workflow steps."""
+        if task.place in (task.RUNNING, task.ENDED) or not now < max(task.available_at, task.retry_at or 0) < UNKNOWN:
+            return False
         queue, partition = task.queue, task.partition
         self._promote(queue, now)
         if task.place == task.DUE:
@@ -66,6 +72,7 @@ class MemoryCheckpoints(MemorySettle):
                 queue.update_eligibility(partition)
         queue.release_missed_slots()
         self._work.notify_all()
+        return True
 
     def replace_checkpoints(self, queue: str, values: Mapping[str, Mapping[str, str]]) -> None:
         with self._lock:

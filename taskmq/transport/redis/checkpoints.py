@@ -11,11 +11,11 @@ from taskmq.transport.checkpoints import Sent
 from taskmq.transport.redis.client.scripts import script
 from taskmq.transport.redis.inspect import RedisInspect
 
-SAVE, SEND, RESTORE = script("save"), script("send"), script("restore")
+SAVE, SEND, RESTORE, END_DELAY = script("save"), script("send"), script("restore"), script("end_delay")
 
 
 class RedisCheckpoints(RedisInspect):
-    """``Checkpoints`` for Redis."""
+    """``Checkpoints`` and ``Delays`` for Redis."""
 
     def save_checkpoints(self, delivery: Delivery, values: Mapping[str, str]) -> bool:
         """Store values under the delivery's lease."""
@@ -49,6 +49,13 @@ class RedisCheckpoints(RedisInspect):
             return Sent("missing")
         reply = self._run(SEND, task_id, key, data, MAX_MESSAGES, MAX_TOTAL_BYTES, home=home, again=True)
         return Sent(*(word.decode() for word in reply))
+
+    def end_delays(self, task_ids: Sequence[str]) -> list[bool]:
+        """Make delayed tasks due now, with one call for each."""
+        return [
+            home is not None and bool(self._run(END_DELAY, task_id, home=home, again=True))
+            for task_id, home in zip(task_ids, self._homes_of(task_ids), strict=True)
+        ]
 
     def replace_checkpoints(self, queue: str, values: Mapping[str, Mapping[str, str]]) -> None:
         """Replace the values of tasks that are FAILED or do not exist."""

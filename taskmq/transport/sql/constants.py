@@ -10,7 +10,12 @@ ADDED_TABLES = ("taskmq_schedules", "taskmq_stages", "taskmq_rates", "taskmq_sam
 """Tables that an older database may lack (tables.py)."""
 ADDED_TO_FILES = ("taskmq_changes",)
 """Added tables that only SQLite has."""
-ADDED_INDEXES = ("ix_taskmq_history_died", "ix_taskmq_flows_stopped", "ix_taskmq_tasks_again")
+ADDED_INDEXES = (
+    "ix_taskmq_history_died",
+    "ix_taskmq_flows_stopped",
+    "ix_taskmq_tasks_again",
+    "ix_taskmq_history_tagged",
+)
 """Listing indexes that an older database may lack, which only makes listings slower. Not every engine needs all."""
 SHORTLIST_INDEXES = ("ix_taskmq_tasks_urgent", "ix_taskmq_tasks_moment", "ix_taskmq_flows_moment")
 """Indexes for claims from many busy queues (statements/shortlist.py), which an older server database may lack."""

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import replace
+from itertools import groupby
 from typing import NamedTuple
 
 from taskmq._diagnostics.explain import reasons
+from taskmq._handlers import task_log
 from taskmq._handlers.messages import list_checkpoints
 from taskmq._utils.ids import is_step, workflow_of
 from taskmq._utils.redaction import MASK, as_call, as_json
 from taskmq._utils.validation import check_id
-from taskmq.state import UNKNOWN, Checkpoint, TaskInfo, TaskState
+from taskmq.state import UNKNOWN, Checkpoint, LogLine, TaskInfo, TaskState
+from taskmq.transport.delays import can_end_delays
 from taskmq.web.context import Page, PageContext
 from taskmq.web.failures import Group, kind_of
 from taskmq.web.formatting import clock, count, sentence
@@ -45,6 +48,11 @@ def task(context: PageContext, task_id: str) -> Page:
     checkpoints: list[Checkpoint] = []
     with context.part("its checkpoints"):
         checkpoints = list_checkpoints(context.store, found)
+    lines: list[LogLine] = []
+    with context.part("its log"):
+        lines = task_log.read(context.store, found.id)
+    is_suspended = any(one.waiting for one in checkpoints)
+    is_delayed = found.state in (TaskState.SCHEDULED, TaskState.RETRYING) and not is_suspended
     holding = next((rule for rule in rules if rule.rule is not None), None)
     parts = list(stretches(found, context.now))
     trace = found.headers.get("traceparent", "").split("-")
@@ -65,6 +73,8 @@ def task(context: PageContext, task_id: str) -> Page:
             "result": None if found.result is None else as_json(found.result, context.hide),
             "checkpoints": [(one, _value(one, context)) for one in checkpoints[-MAX_CHECKPOINTS:]],
             "checkpoint_count": len(checkpoints),
+            "log": [(attempt, list(own)) for attempt, own in groupby(lines, lambda line: line.attempt)][::-1],
+            "can_run_now": is_delayed and can_end_delays(context.store),
             "workflow": _workflow(found),
             "trace": trace[1] if len(trace) == 4 else None,
             "trace_url": context.trace_url,

@@ -3,25 +3,7 @@
 -- ARGV   3 id, 4 key, 5 value, 6 the maximum number of messages, 7 their maximum total size
 -- reply  {status} as in transport/checkpoints.py, or {"exists", the earlier value}
 
--- End the delay of a suspended task now.
-local function resume(t)
-  if t.state == 'R' or max(available_at(t), t.numbers.retry_at or 0) <= now then return end
-  local q = queue(t.texts.queue)
-  promote(q)
-  local f = get_partition(q, code(t))
-  local in_line = t.state == 'W' -- it is in the ready list of an ordered partition that it blocks
-  leave(q, t, f)
-  if t.numbers.retry_at then set(t, 'retry_at', now) end
-  if in_line then
-    make_ready(q, t, f)
-    if f.blocked_seq == t.seq then unblock(q, f) end
-    update_eligibility(q, f)
-  else
-    set(t, 'available_at', now)
-    enter(q, t)
-  end
-  finish_operation(q)
-end
+-- @include delay
 
 -- @body
 
@@ -34,6 +16,6 @@ local messages, bytes = match(sent or '0,0', '^(%d+),(%d+)$')
 messages, bytes = messages + 1, bytes + #ARGV[5]
 if messages > tonumber(ARGV[6]) or bytes > tonumber(ARGV[7]) then return {'full'} end
 write('HSET', key, ARGV[4], ARGV[5], 'sent', I(messages) .. ',' .. I(bytes))
-if suspended == I(t.epoch) .. ' ' .. ARGV[4] then resume(t) end
+if suspended == I(t.epoch) .. ' ' .. ARGV[4] then end_delay(t) end
 commit()
 return {'stored'}

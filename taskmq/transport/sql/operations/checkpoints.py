@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from taskmq._utils.clock import SECOND
@@ -32,7 +33,7 @@ MOVE_GRACE = 3600 * SECOND
 
 
 class SqlCheckpoints:
-    """``Checkpoints`` and ``Completing`` for the SQL store."""
+    """``Checkpoints``, ``Completing`` and ``Delays`` for the SQL store."""
 
     _engine: Engine
     _scan_after = ""
@@ -55,6 +56,13 @@ class SqlCheckpoints:
         if woken is not None:
             self._engine.signal([woken])
         return sent
+
+    def end_delays(self, task_ids: Sequence[str]) -> list[bool]:
+        """Make delayed tasks due now, each in a transaction of its own."""
+        queues = [self._engine.write(partial(_end_delay_of, task_id=task_id)) for task_id in task_ids]
+        if woken := sorted({queue for queue in queues if queue is not None}):
+            self._engine.signal(woken)
+        return [queue is not None for queue in queues]
 
     def replace_checkpoints(self, queue: str, values: Mapping[str, Mapping[str, str]]) -> None:
         """Replace the values of tasks that are FAILED or do not exist."""
@@ -117,7 +125,7 @@ def _send(session: Session, task_id: str, key: str, data: str) -> tuple[Sent, st
                 if sent is None:
                     return Sent("full"), None
                 session.write_values(task_id, {key: data, SENT: sent})
-                woken = awaited_key(values, task.epoch) == key and _resume(session, queue_states[queue], task)
+                woken = awaited_key(values, task.epoch) == key and _end_delay(session, queue_states[queue], task)
                 return Sent("stored"), queue if woken else None
     if not session.tasks_by_id([task_id]):
         return Sent("missing"), None
@@ -125,10 +133,21 @@ def _send(session: Session, task_id: str, key: str, data: str) -> tuple[Sent, st
     return Sent("finished" if existing is None else "exists", existing), None
 
 
-def _resume(session: Session, queue_state: QueueState, task: TaskRow) -> bool:
-    """End the delay of a suspended task now. Return False if it is not delayed."""
+def _end_delay_of(session: Session, task_id: str) -> str | None:
+    """Make a task due now. Return its queue, or None if it was not delayed."""
+    found = session.unfinished([task_id]).get(task_id)
+    if found is None:
+        return None
+    seq, queue = found
+    with locked_queues(session, [queue], seqs=[seq], new=False) as queue_states:
+        tasks = session.tasks_by_seq([seq], lock=True)  # it may have finished in the meantime
+        return queue if any(_end_delay(session, queue_states[queue], task) for task in tasks) else None
+
+
+def _end_delay(session: Session, queue_state: QueueState, task: TaskRow) -> bool:
+    """Make a task due now. Return False if it is not delayed, or waits for workflow steps."""
     now = session.now()
-    if task.state == RUNNING or max(task.available_at, task.retry_at or 0) <= now:
+    if task.state == RUNNING or not now < max(task.available_at, task.retry_at or 0) < UNKNOWN:
         return False
     if task.state == DUE:
         session.make_due(task.seq, now)

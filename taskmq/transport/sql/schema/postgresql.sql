@@ -330,6 +330,7 @@ COMMENT ON COLUMN taskmq_history.result IS 'JSON';
 CREATE INDEX IF NOT EXISTS ix_taskmq_history_dead ON taskmq_history (queue_id, id) WHERE state=5;
 CREATE INDEX IF NOT EXISTS ix_taskmq_history_delete ON taskmq_history (delete_at);
 CREATE INDEX IF NOT EXISTS ix_taskmq_history_died ON taskmq_history (queue_id, finished_at, id) WHERE state=5;
+CREATE INDEX IF NOT EXISTS ix_taskmq_history_tagged ON taskmq_history (id) WHERE tags IS NOT NULL;
 ALTER TABLE taskmq_history SET (autovacuum_vacuum_scale_factor=0.02);
 
 CREATE TABLE IF NOT EXISTS taskmq_keys (

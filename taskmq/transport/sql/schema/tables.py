@@ -468,6 +468,7 @@ history = Table(
 _index("ix_taskmq_history_delete", history.c.delete_at)
 _index("ix_taskmq_history_dead", history.c.queue_id, history.c.id, where="state=5")
 _index("ix_taskmq_history_died", history.c.queue_id, history.c.finished_at, history.c.id, where="state=5")
+_index("ix_taskmq_history_tagged", history.c.id, where="tags IS NOT NULL")
 
 keys = Table(
     "taskmq_keys",

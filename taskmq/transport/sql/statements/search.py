@@ -1,7 +1,8 @@
 """Search for tasks by conditions, ordered by id: newest first or oldest first.
 
 No index has the tasks of a handler, a tag or most states in id order. A page may therefore scan only a range of ids and
-return the matches in that range. The next page continues after the range.
+return the matches in that range. The next page continues after the range. On SQLite and PostgreSQL, a partial index
+limits a search by tag to the finished tasks that have tags.
 """
 
 from __future__ import annotations
@@ -77,6 +78,7 @@ _WITHOUT_JOIN = (
     ("q.namespace=:namespace", in_namespace("t")),
     ("q.name", "(SELECT name FROM taskmq_queues m WHERE m.queue_id=t.queue_id)"),
 )
+_TAGGED = "t.tags IS NOT NULL"
 _QUEUE = "(SELECT queue_id FROM taskmq_queues WHERE namespace=:namespace AND name=:q_name)"
 
 
@@ -155,6 +157,8 @@ def _parts(params: Find) -> list[_Part]:
         ids = "taskmq_history t WHERE 1=1"
         if ended == [str(FAILED)] and params.queue is not None:
             ids = f"taskmq_history t ALONG ix_taskmq_history_dead WHERE t.state={FAILED} AND t.queue_id={_QUEUE}"
+        elif params.tag is not None:
+            ids = f"taskmq_history t WHERE {_TAGGED}"
         parts.append(
             _Part(HISTORY, f"t.state IN ({', '.join(ended)})" if ended else "", ids, _ASKED, _TEXTS_OF_HISTORY)
         )
@@ -174,7 +178,7 @@ def _conditions(params: Find, has_tag: str) -> tuple[list[str], dict[str, Any]]:
             conditions.append(f"{column}=:{name}")
             values[name] = value
     if params.tag is not None:
-        conditions.append(has_tag)
+        conditions += [_TAGGED, has_tag]
         values["tag"] = params.tag
     for name, condition in _SEARCH.items():
         value = getattr(params, name, None)

@@ -1,0 +1,111 @@
+"""Store the last log records of each attempt with its task, if the setting ``task_log`` is on.
+
+Two hooks collect the records and store them among the task's checkpoints, which are deleted with the task. The key is
+derived from the epoch, so the log of a later run replaces an old one, and the size per task is bounded.
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from contextvars import ContextVar
+from functools import partial
+
+import msgspec
+
+from taskmq._async import run_in_thread
+from taskmq._handlers.checkpoint_values import Entry, parse_entry
+from taskmq._handlers.context import Context
+from taskmq._handlers.hooks import Hooks
+from taskmq._utils.escaping import sanitize
+from taskmq.errors import TaskMQError
+from taskmq.message import Delivery
+from taskmq.state import LogLine
+from taskmq.transport.checkpoints import checkpoints_of, stored_values
+
+LOG = "log:"
+"""The prefix of the keys under which logs are stored."""
+MAX_RUNS = 10
+MAX_LINES = 100
+MAX_LINE_LENGTH = 2000
+MAX_BYTES = 16 * 1024
+"""The maximum size of one attempt's log as JSON. Older lines are dropped first."""
+
+log = logging.getLogger("taskmq.worker")
+_records: ContextVar[deque[logging.LogRecord] | None] = ContextVar("taskmq_task_log", default=None)
+
+
+class _Run(msgspec.Struct, frozen=True):
+    """The stored log of one attempt. Each line is a time in microseconds, a level, a logger's name and a message."""
+
+    epoch: int
+    attempt: int
+    lines: list[tuple[int, str, str, str]]
+
+
+def collect(record: logging.LogRecord) -> None:
+    """Keep a new record for the log of the running attempt, if that log is stored."""
+    records = _records.get()
+    if records is not None:
+        records.append(record)
+
+
+def install(hooks: Hooks, store: Callable[[], object]) -> None:
+    """Add the hooks that store the log of each attempt."""
+    hooks.add("before_run", lambda _: _records.set(deque(maxlen=MAX_LINES)))
+    hooks.add("after_run", partial(_finish, store))
+
+
+def read(store: object, task_id: str) -> list[LogLine]:
+    """Return the stored lines of a task, oldest first."""
+    runs = []
+    for key, text in stored_values(store, [task_id])[0].items():
+        if key.startswith(LOG):
+            with suppress(msgspec.DecodeError):  # one damaged log must not hide the others
+                runs.append(msgspec.json.decode(parse_entry(text).value, type=_Run))
+    return [LogLine(run.attempt, *line) for run in sorted(runs, key=lambda run: run.epoch) for line in run.lines]
+
+
+def _finish(store: Callable[[], object], context: Context, _: object) -> Awaitable[None] | None:
+    """Store the attempt's records. On an event loop, return an awaitable that stores them in a thread."""
+    records = _records.get()
+    _records.set(None)
+    if not records:
+        return None
+    save = partial(_save, store, context._delivery, _last_lines(list(records)))
+    asyncio = sys.modules.get("asyncio")
+    if asyncio is not None and asyncio._get_running_loop() is not None:
+        return run_in_thread(lambda _: save(), None)
+    return save()
+
+
+def _last_lines(records: Iterable[logging.LogRecord]) -> list[tuple[int, str, str, str]]:
+    lines = deque((round(one.created * 1e6), one.levelname, one.name, _message(one)) for one in records)
+    size = sum(len(msgspec.json.encode(line)) + 1 for line in lines)
+    while size > MAX_BYTES:
+        size -= len(msgspec.json.encode(lines.popleft())) + 1
+    return list(lines)
+
+
+def _message(record: logging.LogRecord) -> str:
+    """Return a record's message as a log handler formatted it, which was before its arguments could change."""
+    try:
+        text = getattr(record, "message", None) or record.getMessage()
+        if record.exc_info and record.exc_info[0] is not None:
+            text += f"\n{record.exc_info[0].__name__}: {record.exc_info[1]}"
+    except Exception:  # the log handlers have reported the error
+        text = "(this message could not be formatted)"
+    text = sanitize(text, multiline=True)
+    return text if len(text) <= MAX_LINE_LENGTH else f"{text[: MAX_LINE_LENGTH - 1]}…"
+
+
+def _save(store: Callable[[], object], delivery: Delivery, lines: list[tuple[int, str, str, str]]) -> None:
+    entry = Entry(msgspec.Raw(msgspec.json.encode(_Run(delivery.epoch, delivery.attempt, lines))))
+    try:
+        checkpoints = checkpoints_of(store(), "task_log")
+        checkpoints.save_checkpoints(delivery, {f"{LOG}{delivery.epoch % MAX_RUNS}": entry.text()})
+    except TaskMQError as error:
+        log.warning("the log of task %s was not stored: %s", delivery.id, error)
