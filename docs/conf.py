@@ -1,4 +1,4 @@
-"""The manual: ``make docs`` builds it into build/manual."""
+"""The Sphinx configuration of the manual. ``make docs`` builds it into build/manual."""
 
 import re
 import sys
@@ -11,7 +11,8 @@ import taskmq
 
 sys.path.insert(0, str(Path(__file__).parent))
 
-from store import tables  # the module beside this one
+from commands import reference
+from store import tables
 
 project = "taskmq"
 release = taskmq.__version__
@@ -31,13 +32,15 @@ ENTRY = re.compile(r"(``\w+``(?:(?:, | and )``\w+``)*)\s+(.*)")
 
 
 def setup(app: Sphinx) -> None:
-    """What the pages and the docstrings need beyond their Markdown and reStructuredText."""
+    """Register the steps that generate pages and format docstrings."""
     app.connect("source-read", fill_in)
     app.connect("autodoc-process-docstring", make_lists)
 
 
 def fill_in(app: Sphinx, page: str, source: list[str]) -> None:
-    """Put what lies in the stores into its page, where a comment names the table."""
+    """Replace the placeholder comments of a page with generated text."""
+    if page == "commands":
+        source[0] = source[0].replace("<!-- commands -->", reference())
     if page == "store":
         for name, table in tables().items():
             source[0] = source[0].replace(f"<!-- {name} -->", table)

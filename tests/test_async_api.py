@@ -25,6 +25,7 @@ ASKS_NOTHING = {
         "on",
         "task",
         "ref",
+        "batch",
         "cron",
         "declare",
         "every",

@@ -96,4 +96,5 @@ def test_every_outcome_has_its_released_metric_label() -> None:
         "await",
         "leave",
         "retry",
+        "defer",
     ]

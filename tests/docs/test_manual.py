@@ -21,6 +21,7 @@ from fastapi.testclient import TestClient
 
 import taskmq
 from taskmq import TaskFailed
+from taskmq._config.sources import SETTINGS
 from taskmq.cli.main import cli
 from taskmq.transport.redis.keys import ALONE, NAMED
 from taskmq.transport.sql.schema.tables import metadata
@@ -53,16 +54,33 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.mark.xdist_group("site")
 def test_manual_is_self_contained(site: Path) -> None:
     """No link of a page leads nowhere, each page is in the contents, and none loads anything from elsewhere."""
-    for page in site.glob("*.html"):
+    for page in site.rglob("*.html"):
         loaded = re.findall(r"<(?:script|img|link)\b[^>]*(?:src|href)=\"([^\"]+)", page.read_text())
         assert [place for place in loaded if "//" in place] == []
 
 
 @pytest.mark.xdist_group("site")
 def test_the_reference_has_every_name(site: Path) -> None:
-    """Whatever can be imported from taskmq is explained."""
-    page = (site / "api.html").read_text()
-    assert [name for name in taskmq.__all__ if f'id="taskmq.{name}"' not in page] == ["__version__"]
+    """The reference has every name that ``taskmq`` exports, and every public method of the documented classes."""
+    pages = "".join(page.read_text() for page in (site / "api").glob("*.html"))
+    documented = set(re.findall(r'id="(taskmq\.[\w.]+)"', pages))
+    assert [name for name in taskmq.__all__ if f"taskmq.{name}" not in documented] == ["__version__"]
+    surface = (ROOT / "tests" / "public_surface.txt").read_text()
+    methods = re.findall(r"^python (taskmq\.[\w.]+)\.([a-z]\w*)\(self", surface, re.MULTILINE)
+    same_as_task = {"taskmq.task.BoundTask", "taskmq.task.AsyncTask", "taskmq.batch.BatchTask"}
+    expected = {f"{owner}.{name}" for owner, name in methods if owner in documented - same_as_task}
+    assert "taskmq.Task.enqueue" in expected
+    assert sorted(expected - documented) == []
+
+
+@pytest.mark.xdist_group("site")
+def test_the_reference_has_every_command_and_setting(site: Path) -> None:
+    commands = (site / "commands.html").read_text()
+    surface = (ROOT / "tests" / "public_surface.txt").read_text()
+    paths = set(re.findall(r"^command (taskmq(?: [a-z-]+)*?)(?::| -|$)", surface, re.MULTILINE))
+    assert "taskmq task run" in paths
+    assert sorted(path for path in paths if f"Usage: {path} " not in commands) == []
+    assert sorted(re.findall(r"^\| `(\w+)` \|", page_text("settings"), re.MULTILINE)) == sorted(SETTINGS)
 
 
 @pytest.mark.xdist_group("site")
@@ -74,21 +92,11 @@ def test_the_page_of_stores_has_every_key_and_table(site: Path) -> None:
     assert [name for name in metadata.tables if f"<h3>{name}<" not in page] == []
 
 
-@pytest.mark.parametrize(
-    "name",
-    [
-        "batches",
-        "debounce",
-        "limits",
-        "order",
-        "retries",
-        "rq-dramatiq",
-        "rules",
-        "schedules",
-        "transactions",
-        "workflows",
-    ],
-)
+PRINTS = re.compile(r"^ *print\(.*\)  # (.+)$", re.MULTILINE)
+PAGES_WITH_OUTPUT = sorted(page.stem for page in (ROOT / "docs").glob("*.md") if PRINTS.search(page.read_text()))
+
+
+@pytest.mark.parametrize("name", PAGES_WITH_OUTPUT)
 def test_the_examples_print_what_they_say(
     name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -96,10 +104,10 @@ def test_the_examples_print_what_they_say(
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("TASKMQ_URL", "memory://")
     code = "\n".join(blocks(name, "python"))
-    says = re.findall(r"^ *print\(.*\)  # (.+)$", code, re.MULTILINE)
+    says = PRINTS.findall(code)
     page: dict[str, Any] = {"__name__": "page"}
-    exec(code, page)  # the page's own
-    page["app"].close()
+    exec(code, page)
+    page.get("app", page.get("tasks")).close()
     assert says
     assert capsys.readouterr().out.splitlines() == says
 
@@ -115,8 +123,7 @@ AROUND = {
         """
         import sentry_sdk
         sentry_sdk.init = lambda dsn: None  # nothing is sent anywhere
-        session = SimpleNamespace(user="kim")
-        user = app.task(name="user")(lambda: current().headers["user"])
+        user = app.task(name="user")(lambda: "kim")
         worker = app.worker()
         """,
         """
@@ -178,8 +185,8 @@ def test_the_fragments_of_a_page_work(name: str, tmp_path: Path) -> None:
 
 
 def test_the_django_settings_of_the_page_work(tmp_path: Path) -> None:
-    """With the settings of the page on frameworks its task is published, once for each order."""
-    settings, tasks = blocks("frameworks", "python")
+    """With the settings of the Django page, its task is enqueued once for each order."""
+    settings, tasks = blocks("django", "python")
     setup = """
         import django.conf
         databases = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "shop.db"}}
@@ -296,3 +303,17 @@ def test_the_deployments_of_the_page_start_workers() -> None:
             words = words[1:]
         command.make_context("taskmq", list(words)).close()
     assert scaled["spec"]["scaleTargetRef"]["name"] == deployment["metadata"]["name"]
+
+
+def test_the_project_layout_of_the_page_works(tmp_path: Path) -> None:
+    """With the files of the page, a command finds the app and its handler without any option."""
+    (tmp_path / "shop").mkdir()
+    for name, code in zip(("queue", "mail", "worker"), blocks("project-layout", "python"), strict=True):
+        (tmp_path / "shop" / f"{name}.py").write_text(code)
+    (tmp_path / "pyproject.toml").write_text(*blocks("project-layout", "toml"))
+    env = {"PYTHONPATH": str(ROOT)}
+    words = [sys.executable, "-m", "taskmq", "enqueue", "shop.mail.send", "--args", '["ada"]']
+    ran = subprocess.run(words, cwd=tmp_path, env=env, capture_output=True, timeout=100, check=False)
+    assert ran.returncode == 0, ran.stderr
+    with taskmq.App(f"sqlite:///{tmp_path}/taskmq.db") as app:
+        assert [(task.handler, task.queue) for task in app.tasks()] == [("shop.mail.send", "mail")]

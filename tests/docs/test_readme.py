@@ -35,7 +35,6 @@ def test_the_code_works_when_pasted(shop: Path) -> None:
     lines = ran.stdout.splitlines()
     assert ran.returncode == 0, ran.stderr
     assert [said for said in ran.stderr.splitlines() if "no store is named" not in said] == []
-    assert "Hello Ada! Hello Ada! True" in lines
     assert [line for line in lines if line.startswith("order")] == [f"order 7: {s}" for s in ("pack", "label", "send")]
 
 

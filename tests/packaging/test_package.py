@@ -95,7 +95,7 @@ def test_the_quick_start_runs_from_each_package(
     (code,) = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
     (tmp_path / "shop.py").write_text(code)
     paths = {"PYTHONPATH": f"{tmp_path / 'installed'}{os.pathsep}{needed}"}
-    assert "Hello Ada! Hello Ada! True" in run(tmp_path, sys.executable, "-S", "shop.py", **paths).splitlines()
+    assert "order 7: send" in run(tmp_path, sys.executable, "-S", "shop.py", **paths).splitlines()
     assert run(tmp_path, tmp_path / "installed/bin/taskmq", "--version", **paths) == f"taskmq {__version__}\n"
 
 

@@ -63,7 +63,7 @@ def project(tmp_path: Path, url: str) -> Iterator[Project]:
 @pytest.mark.parametrize("store", STORES)
 def test_quick_start_runs(project: Project, store: str) -> None:
     output = project.run("shop.py")
-    assert "Hello Ada! Hello Ada! True" in output
+    assert "order 7: send" in output
     assert re.search("pack.*label.*send", output, re.DOTALL)
     assert "Traceback" not in output
     if store == "sqlite" and not WINE_PYTHON:
@@ -226,11 +226,11 @@ def test_schedules_run(project: Project) -> None:
 def test_pytest_plugin_runs_tasks(project: Project) -> None:
     (project.folder / "pytest.ini").write_text("[pytest]\ntaskmq_app = shop:app\n")
     (project.folder / "test_shop.py").write_text(
-        "from shop import greet\n"
-        "def test_greet(taskmq_sandbox):\n"
-        "    handle = greet.enqueue('Ada')\n"
+        "from shop import ship\n"
+        "def test_ship(taskmq_sandbox):\n"
+        "    handle = ship.enqueue(7, 'pack')\n"
         "    taskmq_sandbox.run()\n"
-        "    assert handle.result(timeout=1) == 'Hello Ada!'\n"
+        "    assert handle.result(timeout=1) is None\n"
     )
     assert "1 passed" in project.run("-m", "pytest", "-q", "-p", "no:cacheprovider")
 

@@ -93,7 +93,7 @@ def test_task_page_shows_the_log_as_text() -> None:
         run_all(app)
         with opened(app) as visitor:
             page = visitor.get(f"/tasks/{handle.id}")
-    assert ("WARNING shop:" in text(page), EVIL.encode() in page.body) == (True, False)
+    assert ("WARNING shop" in text(page), EVIL.encode() in page.body) == (True, False)
 
 
 def test_selected_tasks_are_retried_or_cancelled_and_logged(app: App, caplog: pytest.LogCaptureFixture) -> None:
@@ -145,7 +145,7 @@ def test_handlers_page_has_the_attempts_of_workers_that_ran_without_a_dashboard(
     with opened(app) as visitor:
         for period in ("hour", "day"):
             assert re.search(
-                r"send median .* 4 \S+ 25 % ≤ [\d.]+ m?s ≤", text(visitor.get(f"/handlers?period={period}"))
+                r"send .*median .* 4 \S+ 25 % ≤ [\d.]+ m?s ≤", text(visitor.get(f"/handlers?period={period}"))
             )
 
 

@@ -26,7 +26,7 @@ T[t.id] = t
 set_text(t, 'moves_to', nil)
 set_text(t, 'queue', q.name)
 if ARGV[6] ~= '' then t.log, t.logged = ARGV[6], true end
-revive(q, q, t, next_seq(), now)
+requeue.failed(q, q, t, next_seq(), now)
 release_missed_slots(q)
 finish_operation(q)
 write('SET', H .. 'moved:' .. t.id, I(life))

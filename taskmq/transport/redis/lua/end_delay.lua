@@ -3,11 +3,9 @@
 -- ARGV   3 id
 -- reply  1, or 0 if the task was not delayed
 
--- @include delay
-
 -- @body
 
 local t = task(ARGV[3])
-if not t or match(t.state, '[SFCE]') or not end_delay(t) then return 0 end
+if not t or match(t.state, '[SFCE]') or not requeue.delayed(t) then return 0 end
 commit()
 return 1

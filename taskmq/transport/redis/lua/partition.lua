@@ -18,7 +18,7 @@ elseif ARGV[3] == 'release' then
     local t = task(f.held_by)
     f.held_by = nil
     touch(q, f)
-    if t then revive(q, q, t, t.seq, available_at(t)) else update_eligibility(q, f) end
+    if t then requeue.failed(q, q, t, t.seq, available_at(t)) else update_eligibility(q, f) end
   else
     done = 0
   end

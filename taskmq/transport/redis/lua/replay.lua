@@ -24,7 +24,7 @@ for i = 1, #ids do
       touch(own, f)
       update_eligibility(own, f)
     end
-    revive(own, target, t, next_seq(), now)
+    requeue.failed(own, target, t, next_seq(), now)
     release_missed_slots(own)
     release_missed_slots(target)
   end

@@ -14,7 +14,7 @@
 -- @include ending           finishing tasks and reaping leases
 -- @include steps            workflow steps and their dependencies
 -- @include commit           turning all changes into commands
--- @include revive           requeueing dead letters
+-- @include requeue          making failed and delayed tasks ready
 -- @include choose           the claim rule
 -- @include claim            the general path of a claim
 -- @include idle_queue       the fast path: reading and writing a queue

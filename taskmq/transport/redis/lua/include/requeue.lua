@@ -1,8 +1,10 @@
--- Requeue a dead letter with a new retry budget. Port of _revive in memory/inspect.py.
---
--- `from` is its current queue, and q is its destination.
+-- Making a failed or delayed task ready on request.
 
-local function revive(from, q, t, new_seq, available)
+local requeue = {}
+
+-- Requeue a dead letter with a new retry budget. Port of _revive in memory/inspect.py.
+-- `from` is its current queue, and q is its destination.
+function requeue.failed(from, q, t, new_seq, available)
   if is_step(t.id) then steps.count_replay(t.id, (t.numbers.replays or 0) + 1) end
   zrem(queue_set(from, 'done'), t.id)
   zrem(queue_set(from, 'dead'), t.id)
@@ -20,4 +22,26 @@ local function revive(from, q, t, new_seq, available)
   change(t)
   enter(q, t)
   task_key.take(q, t)
+end
+
+-- Make an unfinished task due now. Return false if it is not delayed, or waits for workflow steps.
+function requeue.delayed(t)
+  local due_at = max(available_at(t), t.numbers.retry_at or 0)
+  if t.state == 'R' or due_at <= now or due_at >= steps.UNKNOWN then return false end
+  local q = queue(t.texts.queue)
+  promote(q)
+  local f = get_partition(q, code(t))
+  local in_line = t.state == 'W' -- it is in the ready list of an ordered partition that it blocks
+  leave(q, t, f)
+  if t.numbers.retry_at then set(t, 'retry_at', now) end
+  if in_line then
+    make_ready(q, t, f)
+    if f.blocked_seq == t.seq then unblock(q, f) end
+    update_eligibility(q, f)
+  else
+    set(t, 'available_at', now)
+    enter(q, t)
+  end
+  finish_operation(q)
+  return true
 end
