@@ -168,10 +168,6 @@ class Journal:
         store = self._store()
         return self._retrying(lambda: store.load_checkpoints([self._delivery.id], key)[0])
 
-    def _now(self) -> int:
-        """Return the store's time. ``Store.now`` may be an estimate, but the time of the claim is exact."""
-        return max(self._retrying(self.runtime.store().now), self._delivery.lease_until - self._delivery.lease)
-
     # ── writing ──
 
     def check_room(self, key: str) -> None:
@@ -301,8 +297,11 @@ class Journal:
         raise Suspended
 
     def _deadline(self, key: str, duration: int | None) -> tuple[int | None, int]:
-        """Return the end of a wait, which the first call fixes, and the current time."""
-        entry, now = self.get(key), self._now()
+        """Return the end of a wait, which the first call fixes, and the store's time."""
+        entry, claimed_at = self.get(key), self._delivery.lease_until - self._delivery.lease
+        if entry is not None and (entry.until or 0) <= claimed_at:
+            return entry.until, claimed_at  # every run passes all earlier sleeps, so these must not call the store
+        now = max(claimed_at, self._retrying(self.runtime.store().now))  # the store's answer may be an estimate
         if entry is None:
             entry = Entry(until=None if duration is None else now + duration)
             self.put(key, entry)

@@ -124,6 +124,26 @@ def test_wake_up_time_and_timeout_are_fixed_by_the_first_call(app: App) -> None:
         assert handle.result() == "timed out"
 
 
+def test_finished_sleeps_do_not_call_the_store(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
+    calls: list[int] = []
+
+    @app.task
+    def poll() -> None:
+        for number in range(50):
+            current().sleep(f"pause-{number}", "1m")
+
+    with Sandbox(app) as tasks:
+
+        def counted(_: object, call: Any) -> Any:
+            calls.append(call == app.store.now)
+            return call()
+
+        monkeypatch.setattr(journal.Journal, "_retrying", counted)
+        handle = poll.enqueue()
+        tasks.run("50m")
+        assert (handle.state(), sum(calls)) == (TaskState.SUCCEEDED, 50)
+
+
 def test_message_may_arrive_before_or_during_the_attempt(app: App) -> None:
     @app.task
     def handler() -> list[Any]:
