@@ -173,7 +173,7 @@ REFUSED = [
     Refused("bytes without annotation", sent(b"x"), "bytes would not keep its type"),
     Refused("empty key", using(key=""), "key '' is 0 bytes long; 1 to 512"),
     Refused("key of 10 kB", using(key="k" * 10_000), "is 10000 bytes long; 1 to 512"),
-    Refused("key that is a number", using(key=5), "key 5 is not a string"),
+    Refused("key that is a fraction", using(key=5.5), "key 5.5 is not a string"),
     Refused("key with other content", conflict, "key 'k' of queue 'default' is taken by task", IdempotencyConflict),
     Refused("arguments above the limit", sent("x" * 300_000), "300,013 bytes; 262,144", PayloadTooLarge),
     Refused("lease 0", made(QueueConfig, lease=0), "queue lease 0 is not within 0.2s to 1h"),

@@ -23,8 +23,9 @@ class RetryWire(msgspec.Struct, frozen=True, omit_defaults=True):
     """The numeric settings of a retry policy that was passed at enqueue time. Durations are seconds."""
 
     backoff: str = DEFAULT_BACKOFF
-    base: float = DEFAULT_BASE
-    cap: float = DEFAULT_CAP
+    # A default factory keeps these two fields in the body, where the digests of stored idempotency keys expect them.
+    base: float = msgspec.field(default_factory=lambda: DEFAULT_BASE)
+    cap: float = msgspec.field(default_factory=lambda: DEFAULT_CAP)
     jitter: bool = True
 
 

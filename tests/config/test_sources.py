@@ -27,6 +27,8 @@ VALUES: dict[str, tuple[str, str, Any]] = {
     "pool": ("processes", '"processes"', "processes"),
     "prefetch": ("0", "0", 0),
     "name": ("w1", '"w1"', "w1"),
+    "eager": ("true", "true", True),
+    "task_log": ("1", "true", True),
     "apply_config": ("true", "true", True),
     "max_tasks_per_child": ("9", "9", 9),
     "max_memory_per_child": ("1", "1", 1 << 20),

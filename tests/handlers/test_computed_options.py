@@ -59,7 +59,7 @@ def test_derived_options_accept_constants(app: App) -> None:
             "limit of bill takes acount, which is not a parameter .* account, day, copies",
         ),
         ({"key": lambda *args: "k"}, r"key of bill gets its arguments by name, so it cannot have the parameter \*args"),
-        ({"partition": 7}, "partition code 7"),
+        ({"partition": 7.5}, "partition code 7.5"),
         ({"limit": 2}, "Limit"),
         ({"key_until": "finished"}, "key_until needs key"),
     ],

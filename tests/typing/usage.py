@@ -59,7 +59,7 @@ def bill(account: str, copies: int = 1) -> int:
 
 
 app.task(limit=lambda account: "one")  # type: ignore[arg-type, return-value]
-app.task(key=7)  # type: ignore[call-overload]
+app.task(key=7.5)  # type: ignore[call-overload]
 
 # A handler is a Task of its parameters and result, with options and without.
 annotated: Task[[str], list[int]] = fetch
