@@ -163,7 +163,7 @@ class _QueueLengths:
         """Return the number of ready tasks in a queue. Raise ConnectionError if the store fails."""
         try:
             return sum(stats.ready for stats in app_for(celery.current_app).store.stats([queue]))
-        except TransportError as error:
+        except (TransportError, ConfigError) as error:  # a system check may run before the store's tables exist
             raise ConnectionError(str(error)) from error
 
     def ping(self) -> bool:
