@@ -1,6 +1,6 @@
 """Compare one Celery app on Celery's own prefork worker and on ``taskmq worker``, with the same Redis server.
 
-    python -m bench.celery_bridge [--tasks 10000] [--processes 2] [--rounds 3] [--delayed 100000]
+    python -m bench.celery_bridge [--tasks 10000] [--processes 2] [--rounds 3] [--delayed 100000] [--acks-late]
 
 Each round measures ``delay()`` and then the rate at which a warm worker empties the queue, on both sides in turn. The
 last figure is the memory of the taskmq worker and its children before and after tasks are delayed by a day.
@@ -27,6 +27,7 @@ import taskmq.celery
 from celery import Celery
 
 app = Celery("noop", broker=os.environ["BROKER"])
+app.conf.task_acks_late = bool(os.environ["ACKS_LATE"])
 warnings.simplefilter("ignore")  # about running as root
 
 @app.task
@@ -62,11 +63,12 @@ WORKERS = {
 class Side:
     """The app in a folder, with one of the two brokers."""
 
-    def __init__(self, name: str, folder: Path, redis: RedisServer, processes: int) -> None:
+    def __init__(self, name: str, folder: Path, redis: RedisServer, processes: int, acks_late: bool) -> None:
         self._folder = folder
         self._command = [sys.executable, "-m", *WORKERS[name].split(), "--concurrency", str(processes)]
         broker = "taskmq://" if name == "taskmq" else f"redis+socket://{redis.socket}"
         self._environment = {**os.environ, "BROKER": broker, "TASKMQ_URL": redis.url(), "C_FORCE_ROOT": "1"}
+        self._environment["ACKS_LATE"] = "1" if acks_late else ""
 
     def run(self, code: str, count: int = 0) -> str:
         command = [sys.executable, "-c", code, str(count)]
@@ -119,11 +121,12 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     for name, default in (("tasks", 10_000), ("processes", 2), ("rounds", 3), ("delayed", 100_000)):
         parser.add_argument(f"--{name}", type=int, default=default)
+    parser.add_argument("--acks-late", action="store_true", help="set task_acks_late on both sides")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:
         Path(folder, "noop.py").write_text(APP)
         redis = RedisServer()
-        sides = {name: Side(name, Path(folder), redis, options.processes) for name in WORKERS}
+        sides = {name: Side(name, Path(folder), redis, options.processes, options.acks_late) for name in WORKERS}
         rounds = [{name: side.measure(options.tasks) for name, side in sides.items()} for _ in range(options.rounds)]
         for name in sides if rounds else ():
             delays, rates = zip(*(one[name] for one in rounds), strict=True)

@@ -99,7 +99,7 @@ def _worker(celery_app: Any) -> Iterator[Finding]:
         yield error("bootsteps", f"bootsteps do not run: {steps}", fix)
     for attribute in ("Request", "Strategy"):
         default = getattr(celery.Task, attribute)
-        if names := _tasks(celery_app, lambda task: getattr(task, attribute) != default):  # noqa: B023  # called at once
+        if names := _tasks(celery_app, lambda task: getattr(task, attribute) != default):  # noqa: B023  # called now
             fix = "move its code to on_failure, or to the signals task_failure and task_revoked"
             yield error("request", f"a custom {attribute} is not used: {names}", fix)
     if names := _names(name for name in _UNSENT_SIGNALS if _has_receivers(name)):

@@ -142,7 +142,7 @@ class Takeover:
             if consumers and not self._dry_run:
                 raise ConfigError(f"queue {queue} still has consumers: stop Celery's workers, then repeat this")
             while batch := [one for one in (channel.basic_get(queue) for _ in range(BATCH_SIZE)) if one is not None]:
-                pairs = [(raw, task) for raw in batch if (task := self._task(queue, lambda: _amqp_message(raw)))]  # noqa: B023  # called at once
+                pairs = [(raw, task) for raw in batch if (task := self._task(queue, lambda: _amqp_message(raw)))]  # noqa: B023  # called now
                 self._store([task for _, task in pairs])
                 for raw, _ in () if self._dry_run else pairs:
                     channel.basic_ack(raw.delivery_tag)
@@ -158,10 +158,11 @@ class Takeover:
         for tag, text in client.hscan_iter(held) if unacknowledged else ():
             payload, exchange, routing_key = kombu_json.loads(text)
             queue = next(iter(channel._lookup(exchange, routing_key)), routing_key)
-            if (not queues or queue in queues) and (task := self._task(queue, lambda: _redis_message(payload))):  # noqa: B023  # called at once
+            if (not queues or queue in queues) and (task := self._task(queue, lambda: _redis_message(payload))):  # noqa: B023  # called now
                 self._store([task])
                 if not self._dry_run:
-                    client.pipeline().hdel(held, tag).zrem(index, tag).execute()
+                    client.zrem(index, tag)
+                    client.hdel(held, tag)
         for queue in queues or sorted(set(_redis_queues(client, prefix, channel.sep))):
             for step in channel.priority_steps:
                 self._from_list(client, prefix + channel._q_for_pri(queue, step), queue)
@@ -170,7 +171,7 @@ class Takeover:
     def _from_list(self, client: Any, key: str, queue: str) -> None:
         skipped = 0  # the oldest messages are at the end, and so are the unreadable ones that stay
         while batch := client.lrange(key, -skipped - BATCH_SIZE, -skipped - 1):
-            read = ((raw, self._task(queue, lambda: _redis_message(kombu_json.loads(raw)))) for raw in batch[::-1])  # noqa: B023  # called at once
+            read = ((raw, self._task(queue, lambda: _redis_message(kombu_json.loads(raw)))) for raw in batch[::-1])  # noqa: B023  # called now
             pairs = [(raw, task) for raw, task in read if task is not None]
             self._store([task for _, task in pairs])
             removed = [] if self._dry_run else [raw for raw, _ in pairs]

@@ -135,14 +135,17 @@ def test_django_transactions_and_database_schedules(tmp_path: Path) -> None:
     project = Project(
         tmp_path, {"proj": DJANGO, "settings": SETTINGS, "notes": NOTE}, DJANGO_SETTINGS_MODULE="settings"
     )
+    assert project.run("-m", "taskmq", "migrate", "up", "--app", "proj:app").returncode == 0
     project.script("""
         import django, proj
         django.setup()
         from django.core.management import call_command
         from django.db import transaction
         call_command("migrate")
+        from django_celery_beat.models import IntervalSchedule
         for text in ("rolled back", "committed"):
             with transaction.atomic():
+                IntervalSchedule.objects.create(every=1, period="days")  # takes SQLite's write lock
                 proj.write.apply_async([text], priority=3)
                 transaction.set_rollback(text == "rolled back")
     """)

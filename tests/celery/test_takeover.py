@@ -21,6 +21,9 @@ from tests.support.rabbitmq_server import rabbitmq_server
 from tests.support.servers import redis_server
 from tests.support.waiting import until
 
+# Older releases of kombu call redis-py in a deprecated way.
+pytestmark = pytest.mark.filterwarnings("ignore:Call to .get_connection:DeprecationWarning")
+
 
 class Killed(BaseException):
     pass
