@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 import os
 from dataclasses import dataclass
 from typing import Any
@@ -19,8 +20,6 @@ from taskmq.celery.handlers import Handlers
 from taskmq.errors import ConfigError, TaskMQError
 from taskmq.transport.base import Finding
 from taskmq.worker.pools.processes.child_main import ChildWorker
-
-_POOLS = {"threads": "threads", "solo": "solo"}
 
 
 def load(celery_app: Any) -> App:
@@ -94,13 +93,14 @@ class CeleryExtension:
             raise ConfigError(f"the Celery app cannot run on taskmq. {'. Also, '.join(errors)}")
         conf = self._celery.conf
         queues = {*self._celery.amqp.queues, *(handler.queue for handler in self._app.handlers.values())}
-        return {
-            "queues": sorted(queues),
-            "pool": _POOLS.get(conf.worker_pool, "processes"),
-            "concurrency": conf.worker_concurrency or None,
-            "max_tasks_per_child": conf.worker_max_tasks_per_child or None,
-            "max_memory_per_child": -(-(conf.worker_max_memory_per_child or 0) // 1024) or None,
-        }
+        pool = conf.worker_pool if conf.worker_pool in ("threads", "solo") else "processes"
+        defaults: dict[str, Any] = {"queues": sorted(queues), "pool": pool}
+        if pool != "solo":
+            defaults["concurrency"] = conf.worker_concurrency or None
+        if pool == "processes":
+            defaults["max_tasks_per_child"] = conf.worker_max_tasks_per_child or None
+            defaults["max_memory_per_child"] = math.ceil((conf.worker_max_memory_per_child or 0) / 1024) or None
+        return defaults
 
     # ── signals ──
 

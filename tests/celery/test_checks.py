@@ -64,6 +64,18 @@ def test_unsupported_setting_is_a_doctor_error_and_stops_the_worker(app: Any, me
     assert load(app).doctor()[0].level == "error"
 
 
+@pytest.mark.parametrize(
+    ("pool", "expected"),
+    [("prefork", ("processes", 3, 7)), ("threads", ("threads", 3, None)), ("solo", ("solo", 1, None))],
+)
+def test_worker_takes_its_defaults_from_celerys_settings(app: Any, pool: str, expected: tuple[Any, ...]) -> None:
+    app.conf.update(worker_pool=pool, worker_max_tasks_per_child=7, task_routes={"job": {"queue": "routed"}})
+    task()(app)
+    options = load(app).worker().options
+    assert (options.pool, options.concurrency, options.max_tasks) == expected
+    assert options.queues == ("celery", "routed")
+
+
 def test_soft_time_limit_is_rejected_in_a_thread_pool(app: Any) -> None:
     task(soft_time_limit=5)(app)
     with pytest.raises(ConfigError, match=r"job, but pool threads .* use pool processes"):
