@@ -17,7 +17,7 @@ from typing import Any
 import httpx2
 import pytest
 
-from taskmq import App, QueueConfig, Retry, current
+from taskmq import App, QueueConfig, Retry, RetryLater, current
 from taskmq._utils.envelope import Envelope, encode
 from taskmq._utils.ids import new_id
 from taskmq.client import Client, Credentials
@@ -58,6 +58,21 @@ def opened() -> Iterator[Opener]:
 
 def message(**fields: Any) -> Message:
     return Message(**{"id": new_id(), "queue": "initial", "handler": "h", "body": encode(Envelope()), **fields})
+
+
+def test_retry_with_new_arguments_and_external_id_work_through_a_server(app: App) -> None:
+    @app.task(name="count", retry=Retry(max_attempts=1))
+    async def count(number: int) -> int:
+        if number < 2:
+            raise RetryLater(0, args=[number + 1], attachment="next", extra_attempt=True)
+        return number
+
+    handles = [count.using(external_id="mine", soft_timeout=60).enqueue(number) for number in (0, 5)]
+    with app.worker():
+        assert [handle.result(30) for handle in handles] == [2, 5]
+    assert [(task.attempt, task.attachment) for task in app.by_external_id("mine")] == [(3, "next"), (1, None)]
+    with pytest.raises(InvalidArgument, match="cannot call the hook"):
+        count.using(tags=["taskmq:report"]).enqueue(0)
 
 
 def test_the_same_handlers_run_behind_a_server(app: App, own: Running) -> None:

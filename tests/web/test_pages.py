@@ -263,6 +263,16 @@ def test_the_chosen_time_is_shown(app: App) -> None:
     assert re.search(r"selected>Since [^<]*\d\d:\d\d", page)
 
 
+def test_search_finds_a_task_by_external_id_and_its_page_hides_the_attachment(app: App) -> None:
+    handle = app.ref("shop.send", external_id="order <7>", attachment="secret").enqueue("ada")
+    with opened(app) as visitor:
+        found = visitor.get("/search?q=order+%3C7%3E")
+        assert found.headers["location"] == f"/tasks/{handle.id}"
+        page = text(visitor.follow(found))
+    assert "order <7>" in page
+    assert "secret" not in page
+
+
 def test_search_finds_queues_and_tasks(app: App) -> None:
     """An id leads to its task, the beginning of a name to its queue, and what is unknown is told."""
     with opened(app) as visitor:
