@@ -427,7 +427,7 @@ def test_the_receiver_of_the_manual_verifies_requests(own: Running, monkeypatch:
         heard = receiver.hear()
         assert verified(old, heard.headers, heard.body)["data"] == "é"
         for wrong in (heard.headers | {"webhook-id": "other"}, heard.headers | {"webhook-timestamp": "1614265330"}):
-            with pytest.raises(ValueError, match="not from our server"):
+            with pytest.raises(ValueError, match="invalid signature"):
                 verified(old, wrong, heard.body)
         new = admin("rotate", queue_id, "--overlap", "1h")["secret"]
         numbers = itertools.count()
