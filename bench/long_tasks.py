@@ -17,7 +17,7 @@ from time import perf_counter
 
 from bench.common import ARGUMENT, Median, alternate, claim, claims, duration, fill, message, report, seconds
 from bench.peers import HERE, Peer
-from bench.stores import NAMES, each_store, new_url
+from bench.stores import NAMES, each_store, new_url, settle_down
 from taskmq import App, current
 from taskmq.outcome import Suspend
 from taskmq.transport.base import Settle, Settlement, Store
@@ -40,6 +40,7 @@ def measure(store: str, sleeping: int) -> None:
         report("from send to the handler, against a lone task", NAMES[store], resume, duration, resume.over(start))
     with App(new_url(store)) as empty, App(new_url(store)) as full:
         put_to_sleep(full.store, sleeping)
+        settle_down(store)
         alone, among = alternate([partial(claim_time, app.store) for app in (empty, full)], ROUNDS)
         report(f"a claim of 10 among {sleeping:,} sleeping tasks", NAMES[store], among, duration, among.over(alone))
 

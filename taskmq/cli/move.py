@@ -26,7 +26,8 @@ _LEFT_BEHIND = {
     "running": "that are running: they finish there; repeat this afterwards to move any that are retried",
     "behind": "in partitions that are blocked by a running, delayed, dead or rejected task, or by a workflow: "
     "repeat this later",
-    "steps": "of workflows: they finish there, after you resume their queues with `taskmq queue resume`",
+    "steps": "of workflows: they finish there, after you resume their queues with `taskmq queue resume`. "
+    "Tasks with checkpoints count here too if the new store cannot keep those",
     "dead": "that are dead: to move them, run `taskmq dead replay` there, then repeat this",
     "conflicts": "with an idempotency key that the new store has for another task: cancel each at the old store, "
     "then repeat this",
