@@ -11,6 +11,7 @@ import statistics
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 from functools import partial
 from queue import SimpleQueue
 from time import perf_counter
@@ -144,7 +145,7 @@ def dbos_rate(way: str, tasks: int) -> float:
     return float(done.stdout.split()[-1])
 
 
-DBOS_WAYS = {way: partial(dbos_rate, way) for way in ("queued", "direct")}
+DBOS_WAYS: dict[str, Callable[[int], float]] = {way: partial(dbos_rate, way) for way in ("queued", "direct")}
 
 if __name__ == "__main__":
     if sys.argv[1:2] == ["dbos"]:

@@ -656,13 +656,12 @@ class App:
             InvalidArgument: A filter is invalid.
 
         """
-        partition = as_text(partition)
         return task_query(
             self._open_store,
             queue=queue,
             state=state,
             handler=handler,
-            partition=partition,
+            partition=as_text(partition),
             tag=tag,
             search=search,
             since=since,

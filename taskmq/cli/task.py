@@ -29,6 +29,7 @@ from taskmq.cli.partition import intended_code
 from taskmq.cli.target import Target, opened_app, opened_store, target_options
 from taskmq.handle import find_task
 from taskmq.state import TaskState
+from taskmq.transport.queue_config import queue_names
 
 
 @click.group("task")
@@ -89,7 +90,7 @@ def list_tasks(
     """List the tasks that match all filters, newest first."""
     with opened_app(target) as app:
         if partition is not None:
-            partition = intended_code(app.store, [queue] if queue else app.store.queue_names(), partition)
+            partition = intended_code(app.store, [queue] if queue else queue_names(app.store), partition)
         found = app.tasks(
             queue=queue,
             state=states,
