@@ -12,7 +12,7 @@ import logging
 from itertools import groupby
 from operator import attrgetter
 
-from taskmq.outcome import Ack, Await, Dead, Defer, Leave, Rerun, Retry, Yield
+from taskmq.outcome import Ack, Dead, Defer, Leave, Rerun, Retry, Yield
 from taskmq.worker.batcher import Batcher
 from taskmq.worker.counters import DEAD, DEFERRED, FAILED, HANDED_BACK, LOST, SUCCEEDED, Meter
 from taskmq.worker.failure import after_shutdown
@@ -160,7 +160,7 @@ class OutcomeBuffer:
             elif kind is Yield or kind is Leave:
                 stats.handed_back += len(batch)
                 ended(batch, HANDED_BACK)
-            elif kind is Await or issubclass(kind, Defer):
+            elif issubclass(kind, Defer):
                 stats.deferred += len(batch)
                 ended(batch, DEFERRED)
             elif kind is Retry or kind is Rerun:

@@ -147,7 +147,7 @@ def checkpoints_are_deleted_with_their_task(kit: Kit) -> None:
 
 
 def checkpoints_are_purged_with_their_task(kit: Kit) -> None:
-    """Deleting a finished task's record deletes its values at once (§14)."""
+    """Deleting a finished task's record deletes its values immediately (§14)."""
     kit.publish("A", "B")
     for name in kit.claim(2):
         _save(kit, name, {STEP: ONE})
@@ -187,7 +187,7 @@ def suspend_of_a_cancelled_task_ends_it(kit: Kit) -> None:
 
 
 def message_wakes_a_suspended_task(kit: Kit) -> None:
-    """The message that a task waits for makes it due at once, and it is claimed only once (§14)."""
+    """The message that a task waits for makes it due immediately, and it is claimed only once (§14)."""
     kit.publish("plain")
     kit.publish("parallel", partition="p")
     kit.publish("limited", limit=Limit("key", 1))
@@ -217,7 +217,7 @@ def message_unblocks_an_ordered_partition(kit: Kit) -> None:
 
 
 def message_before_the_suspension_is_not_missed(kit: Kit) -> None:
-    """A task that suspends itself on a message that has arrived in the meantime is due at once (§14)."""
+    """A task that suspends itself on a message that has arrived in the meantime is due immediately (§14)."""
     kit.publish("plain")
     kit.publish("ordered", partition="!p")
     for name in kit.claim(2):

@@ -1,6 +1,6 @@
 """The values of long tasks.
 
-They are in a table of their own that no operation on other tasks touches. The values of a task are deleted right after
+They are in a separate table that no operation on other tasks touches. The values of a task are deleted right after
 its record. Maintenance also scans the table for values whose task was deleted in another way: with a retention of 0,
 together with its queue, or by an older version.
 """
@@ -92,7 +92,7 @@ class SqlCheckpoints:
                 self._delete_orphans(self._engine.read(lambda queries: queries.checkpoint_owners(task_ids)), UNKNOWN)
 
     def _scan_checkpoints(self) -> bool:
-        """Delete the values of deleted tasks in the next page of the table. Return whether to continue at once."""
+        """Delete the values of deleted tasks in the next page of the table. Return whether to continue now."""
         now = self._engine.clock.now()
         if self._scan_at - SCAN_INTERVAL <= now < self._scan_at:
             return False
