@@ -21,8 +21,10 @@ import msgspec
 from celery.utils.time import maybe_iso8601, maybe_make_aware, rate
 from kombu import compression, serialization
 from kombu.utils import json as kombu_json
+from msgspec.structs import replace
 
-from taskmq._utils.validation import MAX_PRIORITY, short
+from taskmq._utils import envelope as codec
+from taskmq._utils.validation import MAX_PRIORITY, as_text, check_key, short
 from taskmq.app import App
 from taskmq.celery.apps import reports_aborted
 from taskmq.errors import ConfigError, InvalidArgument
@@ -31,6 +33,7 @@ from taskmq.policy.lease import MAX_BLAMED
 from taskmq.policy.retry import Retry
 from taskmq.queue import Limit, Rate
 from taskmq.transport import aborted
+from taskmq.transport.external_ids import slot_id
 
 NATIVE_OPTIONS = ("ordered_by", "partition", "key", "key_ttl", "key_until", "limit", "retention")
 """The options of ``apply_async`` and of routes that are passed to taskmq."""
@@ -40,6 +43,7 @@ JSON = "application/json"
 
 _ONCE, _REPEATABLE = Retry(max_attempts=1), Retry(max_attempts=MAX_BLAMED)
 _NOT_IN_NAMES = re.compile(r"[^A-Za-z0-9_.:/-]+")
+_COMMON_OPTIONS = {"queue", "retry", "timeout", "soft_timeout", "tags", "priority"}
 _MAX_NAME = 128
 _split_body = msgspec.json.Decoder(tuple[list[Any], dict[str, Any], Any]).decode
 
@@ -103,7 +107,7 @@ class TaskBuilder:
         self._celery = celery_app
         self._rate_limits = not conf.worker_disable_rate_limits
         self._reports_aborted = reports_aborted(app)
-        self._ref = lru_cache(maxsize=4096)(lambda name: app.ref(valid_name(name)))
+        self._template = lru_cache(maxsize=4096)(self._make_template)
 
     def build(self, queue: str, message: CeleryMessage, **overrides: Any) -> Message:
         """Return the task for a message. ``overrides`` are options that replace those of the message.
@@ -121,7 +125,6 @@ class TaskBuilder:
         hard, soft = headers.get("timelimit") or (None, None)
         options: dict[str, Any] = {
             "queue": queue,
-            "external_id": headers.get("id"),
             "retry": _REPEATABLE if may_repeat(self._celery, task) else _ONCE,
             "timeout": hard or None,
             "soft_timeout": soft or None,
@@ -138,8 +141,22 @@ class TaskBuilder:
             priority = priority_of(name, properties.get("priority"), self.priority_order)
             options["priority"] = self.app._default_priority_level if priority is None else priority
         options |= {key: value for key in NATIVE_OPTIONS if (value := properties.pop(key, None)) is not None}
-        args, kwargs, options["attachment"] = _pack(message, properties)
-        return self._ref(name).using(**(options | overrides)).message(*args, **kwargs)
+        options |= overrides
+        args, kwargs, attachment = _pack(message, properties)
+        task_id = headers.get("id")
+        if task_id is not None and options.keys() <= _COMMON_OPTIONS:  # validating these takes a tenth of a delay()
+            blank, envelope = self._template(name, *options.items())
+            call = {"args": msgspec.Raw(msgspec.json.encode(args)), "kwargs": msgspec.Raw(msgspec.json.encode(kwargs))}
+            task_id = check_key("task_id", as_text(task_id))
+            body = codec.encode(replace(envelope, external_id=task_id, attachment=attachment, **call))
+            if len(body) <= self.app.config.max_payload:
+                return replace(blank, id=slot_id(task_id), body=body)
+        ref = self.app.ref(valid_name(name), external_id=task_id, attachment=attachment, **options)
+        return ref.message(*args, **kwargs)
+
+    def _make_template(self, name: str, *options: tuple[str, Any]) -> tuple[Message, codec.Envelope]:
+        blank = self.app.ref(valid_name(name), **dict(options)).message()
+        return blank, codec.decode(blank.body)
 
 
 def _pack(message: CeleryMessage, properties: dict[str, Any]) -> tuple[list[Any], dict[str, Any], str]:
