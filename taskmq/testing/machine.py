@@ -296,12 +296,14 @@ class StoreMachine(RuleBasedStateMachine):
         """Send a message to some tasks, and to those that were claimed last."""
         ids = [*self._ids(picks), *(delivery.id for delivery, _ in self.held[-3:])]
         if has_checkpoints(self.store):
+            self.maintain(None)  # stores differ in whether a message promotes the queue's other due tasks
             self.both(lambda store: [checkpoints_of(store, "this rule").send_message(one, key, "{}") for one in ids])
 
     @rule(picks=st.lists(st.integers(0, 200), min_size=1, max_size=3))
     def run_now(self, picks: list[int]) -> None:
         """End the delays of some tasks."""
         if can_end_delays(self.store):
+            self.maintain(None)  # as for a message
             self.both(lambda store: end_delays(store, self._ids(picks)))
 
     @rule(picks=st.lists(st.integers(0, 200), min_size=1, max_size=6))
