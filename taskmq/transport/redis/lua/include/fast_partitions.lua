@@ -181,8 +181,8 @@ function Candidate.follow(c, v, spec, wanted)
     for i = 1, #more do v.line[n + i] = more[i] end
   end
   local m = v.line[v.taken + 1]
-  if not m or (spec and spec_in(m) ~= spec) then return nil end
-  v.taken = v.taken + 1
+  if m and spec and spec_in(m) ~= spec then m = nil end
+  if m then v.taken = v.taken + 1 end
   return m
 end
 
