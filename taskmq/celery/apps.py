@@ -60,13 +60,13 @@ def _create(celery_app: Any) -> App:
     url = celery_app.conf.broker_write_url
     if uses_taskmq(celery_app) and url.rstrip("/") != BROKER_URL.rstrip("/"):
         raise ConfigError(f"broker_url must be exactly {BROKER_URL}: name the store in TASKMQ_URL")
-    if place := celery_app.conf.get("taskmq_app"):
+    if path := celery_app.conf.get("taskmq_app"):
         try:
-            app = symbol_by_name(place)
+            app = symbol_by_name(path)
         except (ImportError, AttributeError, ValueError) as error:
-            raise ConfigError(f"taskmq_app {short(place)} cannot be imported: {error}") from error
+            raise ConfigError(f"taskmq_app {short(path)} cannot be imported: {error}") from error
         if not isinstance(app, App):
-            raise ConfigError(f"taskmq_app {short(place)} is not a taskmq App: write module:name, e.g. shop.jobs:app")
+            raise ConfigError(f"taskmq_app {short(path)} is not a taskmq App: write module:name, e.g. shop.jobs:app")
         return app
     return _django_app() if os.environ.get("DJANGO_SETTINGS_MODULE") else App()
 

@@ -53,11 +53,15 @@ _NEEDS_CELERY = {
 
 def scheduler_kind(celery_app: Any) -> str:
     """Return ``"default"``, ``"database"`` for django-celery-beat's scheduler or a subclass, or ``"custom"``."""
-    name = celery_app.conf.beat_scheduler
-    kind = symbol_by_name(name, {"django": "django_celery_beat.schedulers:DatabaseScheduler"})
+    kind = _scheduler_class(celery_app)
     if kind in (beat.Scheduler, beat.PersistentScheduler):
         return "default"
     return "database" if any(base.__module__.startswith("django_celery_beat") for base in kind.__mro__) else "custom"
+
+
+def _scheduler_class(celery_app: Any) -> Any:
+    aliases = {"django": "django_celery_beat.schedulers:DatabaseScheduler"}
+    return symbol_by_name(celery_app.conf.beat_scheduler, aliases)
 
 
 def entries(celery_app: Any) -> dict[str, Mapping[str, Any]]:
@@ -136,7 +140,7 @@ class Declarations:
             or any(isinstance(value, beat.BeatLazyFunc) for value in values)
             or not _NEEDS_CELERY.isdisjoint(route)
             or not isinstance(route.get("expires", 0), int | float | timedelta)
-            or route.get("serializer", self._celery.conf.task_serializer) != "json"  # others may encode unstably
+            or route.get("serializer", self._celery.conf.task_serializer) != "json"  # other encodings can vary
         )
 
     def _message(self, entry: Mapping[str, Any], route: dict[str, Any]) -> Message:
@@ -153,7 +157,7 @@ class Declarations:
 
 
 def _filters_weekdays(when: Any) -> bool:
-    """Return whether a crontab limits both kinds of day. Celery then needs both to match, and cron only one."""
+    """Return whether a crontab limits both month days and weekdays. Celery needs both to match, and cron only one."""
     return isinstance(when, schedules.crontab) and len(when.day_of_month) < _DAYS and len(when.day_of_week) < _WEEKDAYS
 
 
@@ -218,8 +222,7 @@ class DatabaseBeat:
         return max(0.0, min(POLL_INTERVAL, float(self._scheduler.tick() or 0)))
 
     def _new_scheduler(self) -> Any:
-        aliases = {"django": "django_celery_beat.schedulers:DatabaseScheduler"}
-        scheduler = symbol_by_name(self._celery.conf.beat_scheduler, aliases)(app=self._celery, sync_every_tasks=1)
+        scheduler = _scheduler_class(self._celery)(app=self._celery, sync_every_tasks=1)
         scheduler._finalize.cancel()  # at exit it would overwrite the runs that a successor has recorded
         apply_async = scheduler.apply_async
 

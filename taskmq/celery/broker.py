@@ -1,4 +1,4 @@
-"""The kombu transport ``taskmq://``. It turns each message that ``send_task`` publishes into a task, and reads none."""
+"""The kombu transport ``taskmq://``. It enqueues the messages that ``send_task`` publishes, and cannot consume."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from taskmq.message import Message
 from taskmq.state import TaskInfo
 
 _PRODUCER_ARGUMENT = 7
-"""The position of ``producer`` among the arguments of ``send_task``."""
+"""The position of ``producer`` among the arguments of ``send_task``, counted from 1."""
 RPC_ADVICE = "use a result backend that stores results, such as Redis or a database"
 
 
@@ -98,14 +98,13 @@ def enqueue(app: App, task: Message) -> TaskInfo | None:
     """Store a task. Return the earlier task that has its idempotency key and arguments, if there is one."""
     try:
         if hasattr(app, "defers") and app.defers():
-            App.enqueue_many(
-                app, [task]
-            )  # Django's app would wait for the commit, which Celery's callers do not expect
+            # Django's app would wait for the commit, which Celery's callers do not expect.
+            App.enqueue_many(app, [task])
         else:
             app.enqueue_many([task])
     except IdempotencyConflict as conflict:  # no two Celery messages are equal, because their ids differ
         holder = app.get(conflict.task_id)
-        if {"handler", "arguments"}.intersection(conflict.differs) or not _same_closed_body(task, holder):
+        if {"handler", "arguments"}.intersection(conflict.differs) or not _same_opaque_body(task, holder):
             raise
         return holder
     except TransportError as error:
@@ -113,7 +112,7 @@ def enqueue(app: App, task: Message) -> TaskInfo | None:
     return None
 
 
-def _same_closed_body(task: Message, holder: TaskInfo) -> bool:
+def _same_opaque_body(task: Message, holder: TaskInfo) -> bool:
     """Compare the bodies of tasks whose visible arguments are only a summary."""
     new, old = (kombu_json.loads(text or "{}") for text in (decode(task.body).attachment, holder.attachment))
     return bool(new.get("body") == old.get("body"))

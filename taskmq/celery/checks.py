@@ -1,6 +1,6 @@
 """Find the parts of a Celery app that do not work on taskmq, or work differently.
 
-``taskmq doctor`` lists the findings. A worker refuses to start if one of them is an error.
+``taskmq doctor`` lists the findings. A worker does not start if one of them is an error.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Answer ``app.control`` and ``app.control.inspect()`` from the store, without a broadcast to the workers.
 
 Celery also revokes tasks that are not sent yet, such as the later tasks of a chain. For such an id, ``revoke`` stores a
-cancelled *marker* task. A task that is sent later cannot have the first slot of that external id, so its handler knows
-that it must look for a marker. Other tasks need no lookup.
+cancelled *marker* task. A task that is sent later cannot have the first slot of that external id, so a handler checks
+for a marker only if its task is in another slot or is a retry.
 """
 
 from __future__ import annotations
@@ -61,9 +61,10 @@ def broadcast(
         revoke(celery_app, maybe_list(arguments["task_id"]), arguments.get("terminate"), arguments.get("signal"))
         if not options.get("reply"):
             return None
-    workers = _addressed(app, maybe_list(options.get("destination") or next(iter(rest), None)), options.get("pattern"))
-    answer = _answers(celery_app, app, command, arguments, workers)
-    replies = [{name: answer(worker)} for name, worker in workers.items()][: options.get("limit")]
+    destinations = maybe_list(options.get("destination") or next(iter(rest), None))
+    workers = _addressed_workers(app, destinations, options.get("pattern"))
+    reply_of = _reply_builder(celery_app, app, command, arguments, workers)
+    replies = [{name: reply_of(worker)} for name, worker in workers.items()][: options.get("limit")]
     for reply in replies if options.get("callback") else ():
         options["callback"](reply)
     return replies
@@ -123,7 +124,7 @@ def result_state(owner: Any, task_id: str) -> str | None:
 # ── inspect ──
 
 
-def _addressed(app: App, destinations: list[str] | None, pattern: str | None) -> dict[str, WorkerInfo]:
+def _addressed_workers(app: App, destinations: list[str] | None, pattern: str | None) -> dict[str, WorkerInfo]:
     """Return the workers that a command is for, by node name. ``NAME@HOST`` addresses a worker by its id or host."""
     workers = app.workers()
     if not destinations:
@@ -132,7 +133,7 @@ def _addressed(app: App, destinations: list[str] | None, pattern: str | None) ->
     return {name: one for name in destinations for one in workers if name.rpartition("@")[2] in (one.id, one.host)}
 
 
-def _answers(
+def _reply_builder(
     celery_app: Any, app: App, command: str, arguments: dict[str, Any], workers: dict[str, WorkerInfo]
 ) -> Callable[[WorkerInfo], Any]:
     """Return a function that gives each worker's reply to a command."""
@@ -145,7 +146,7 @@ def _answers(
         for worker, task in _by_worker(found, list(workers.values())):
             entries[worker.id].append((task, _describe(celery_app, task, worker, safe=bool(arguments.get("safe")))))
         return lambda worker: _listing(command, entries[worker.id])
-    answers: dict[str, Callable[[WorkerInfo], Any]] = {
+    builders: dict[str, Callable[[WorkerInfo], Any]] = {
         "ping": lambda _: {"ok": "pong"},
         "revoke": lambda _: {"ok": "tasks flagged as revoked"},
         "registered": lambda one: [name for name in one.handlers if not name.startswith(("celery.", "taskmq."))],
@@ -157,10 +158,10 @@ def _answers(
             "total": {queue: t.succeeded + t.failed + t.dead for queue, t in one.totals.items()},
         },
     }
-    if command not in answers:
+    if command not in builders:
         advice = _ALTERNATIVES.get(command, "use `taskmq status` or the dashboard, and restart workers to change them")
         raise ConfigError(f"the remote control command {command} is not available on taskmq: {advice}")
-    return answers[command]
+    return builders[command]
 
 
 def _by_worker(tasks: Iterable[TaskInfo], workers: list[WorkerInfo]) -> Iterator[tuple[WorkerInfo, TaskInfo]]:

@@ -1,7 +1,7 @@
 """Run Celery's tasks as handlers.
 
 A handler passes its message to Celery's tracer, which calls the task and does the rest: signals, callbacks, chords and
-the result backend. The hooks here report the ends that the tracer cannot see, as Celery's worker would.
+the result backend. The hooks here report the outcomes that bypass the tracer, as Celery's worker would.
 """
 
 from __future__ import annotations
@@ -47,8 +47,9 @@ from taskmq.worker.failure import Interrupted
 from taskmq.worker.pools.processes.child_state import ProcessDied
 
 _reported: ContextVar[bool] = ContextVar("taskmq.celery.reported", default=False)
-"""Whether Celery already knows that the attempt has failed."""
+"""Whether the attempt's failure has already been reported to Celery."""
 _error: ContextVar[BaseException | None] = ContextVar("taskmq.celery.error", default=None)
+"""The attempt's exception, which the ``failed`` hook keeps for the ``dead`` hook."""
 
 
 def default_queue(celery_app: Any, task: Any) -> str:
@@ -170,10 +171,12 @@ class Handlers:
             "delivery_info": {"redelivered": False, **route, "priority": properties.get("priority")},
         }
 
+    def _has_passed(self, expires: str | None) -> bool:
+        return bool(expires and as_datetime(self._celery, expires) <= datetime.now(UTC))
+
     def _discard(self, task: Any, request: dict[str, Any], context: Context) -> bool:
         """Revoke a task that has expired, or whose id was revoked before this task or this retry was stored."""
-        expires = request.get("expires")
-        expired = bool(expires) and as_datetime(self._celery, request["expires"]) <= datetime.now(UTC)
+        expired = self._has_passed(request.get("expires"))
         may_be_revoked = request.get("retries") or (
             context.task_id != request["id"].replace("-", "") and context.task_id != slot_id(request["id"])
         )
@@ -217,7 +220,7 @@ class Handlers:
         self._announce_failure(task, request, error)
         raise Dead(reason) from error
 
-    # ── ends that the tracer does not see ──
+    # ── outcomes that bypass the tracer ──
 
     def _on_dead(self, context: Context, outcome: DeadOutcome) -> None:
         """Report a task whose process was killed or has died, or that could not be started."""
@@ -226,7 +229,7 @@ class Handlers:
             return
         envelope = context._envelope
         args, kwargs = codec.decode_value(envelope.args), codec.decode_value(envelope.kwargs)
-        request = self._whole_request(from_task(args, kwargs, envelope.attachment), context)
+        request = self._request_with_body(from_task(args, kwargs, envelope.attachment), context)
         if isinstance(error, TimeoutError):
             error = exceptions.TimeLimitExceeded((request.get("timelimit") or [None])[0] or task.time_limit)
         elif not isinstance(error, Exception) or isinstance(error, ProcessDied | Interrupted):
@@ -238,7 +241,7 @@ class Handlers:
         task = self._tasks.get(info.handler)
         if task is None:
             return
-        request = self._whole_request(from_task(info.args, info.kwargs, info.attachment), info)
+        request = self._request_with_body(from_task(info.args, info.kwargs, info.attachment), info)
         sent_as_once = info.max_attempts - (request.get("retries") or 0) <= 1
         if info.state is not TaskState.FAILED:
             was_running = bool(info.attempts) and info.attempts[-1].ended_at == info.finished_at
@@ -248,17 +251,17 @@ class Handlers:
         else:
             self._announce_failure(task, request, exceptions.WorkerLostError(info.error))
 
-    def _whole_request(self, message: CeleryMessage, source: Context | TaskInfo) -> dict[str, Any]:
+    def _request_with_body(self, message: CeleryMessage, source: Context | TaskInfo) -> dict[str, Any]:
         request = self._request(message, source)
         try:
             request["args"], request["kwargs"], embed = decode_body(message, self._accept)
-        except Exception:  # the result backend must learn of the end even if the body is unreadable
+        except Exception:  # the result backend needs the outcome even if the body is unreadable
             return request
         return request | embed
 
     def _announce_revoked(self, task: Any, fields: dict[str, Any], *, terminated: bool, expired: bool = False) -> None:
         request = Request(fields)
-        expired = expired or bool(request.expires and as_datetime(self._celery, request.expires) <= datetime.now(UTC))
+        expired = expired or self._has_passed(request.expires)
         reason = "terminated" if terminated else "expired" if expired else "revoked"
         task.backend.mark_as_revoked(request.id, reason, request=request, store_result=_stores_errors(task, request))
         signals.task_revoked.send(task, request=request, terminated=terminated, signum=None, expired=expired)

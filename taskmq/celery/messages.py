@@ -1,7 +1,7 @@
 """Convert between Celery's messages (protocol 2) and tasks.
 
 The handler is Celery's task name, and the external id is Celery's task id. A JSON body is split, so that its arguments
-are the task's own and the dashboard shows them. Any other body stays closed until a worker has checked
+are the task's own and the dashboard shows them. Any other body stays opaque until a worker has checked
 ``accept_content``, and the task's arguments are then Celery's ``argsrepr`` and ``kwargsrepr``. The attachment holds
 everything else.
 """
@@ -69,8 +69,8 @@ def valid_name(name: str) -> str:
 
 def as_datetime(celery_app: Any, text: str) -> datetime:
     """Parse an ``eta`` or ``expires`` header as Celery's worker does."""
-    moment: datetime = maybe_make_aware(maybe_iso8601(text), celery_app.timezone)
-    return moment
+    parsed: datetime = maybe_make_aware(maybe_iso8601(text), celery_app.timezone)
+    return parsed
 
 
 def may_repeat(celery_app: Any, task: Any) -> bool:

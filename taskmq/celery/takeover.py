@@ -30,8 +30,8 @@ KEY_TTL = "30d"
 """How long a repeated move recognizes a task that was stored but not yet removed from the broker."""
 PING_TIMEOUT = 1.0
 
-_ORDERS = {"redis": "redis", "rediss": "redis", "sentinel": "redis", "redis+socket": "redis"}
-_ORDERS |= dict.fromkeys(("amqp", "amqps", "pyamqp"), "rabbitmq")
+_PRIORITY_ORDER_BY_SCHEME = {"redis": "redis", "rediss": "redis", "sentinel": "redis", "redis+socket": "redis"}
+_PRIORITY_ORDER_BY_SCHEME |= dict.fromkeys(("amqp", "amqps", "pyamqp"), "rabbitmq")
 _PROPERTIES = ("priority", "reply_to", "correlation_id", "argsrepr", "kwargsrepr")
 
 
@@ -53,7 +53,7 @@ class Takeover:
     """One move from the broker at ``url`` to the store of ``app``. ``celery_app`` provides the tasks' settings."""
 
     def __init__(self, url: str, celery_app: Any, app: App, *, dry_run: bool = False) -> None:
-        self._order = _ORDERS.get(scheme_of(url))
+        self._order = _PRIORITY_ORDER_BY_SCHEME.get(scheme_of(url))
         if self._order is None:
             raise ConfigError(f"cannot move from a {scheme_of(url)} broker: give a redis:// or amqp:// URL")
         self._url = url
@@ -100,8 +100,8 @@ class Takeover:
             names = ", ".join(sorted(name for reply in replies for name in reply))
             raise ConfigError(f"Celery's workers are still running ({names}): stop them gracefully, then repeat this")
 
-    def _task(self, queue: str, read: Callable[[], CeleryMessage]) -> Message | None:
-        """Return the task for a message, or note why there is none."""
+    def _convert(self, queue: str, read: Callable[[], CeleryMessage]) -> Message | None:
+        """Return the task for a message. If the message is unreadable, add it to the report and return None."""
         name = "a message"
         try:
             message = read()
@@ -142,7 +142,7 @@ class Takeover:
             if consumers and not self._dry_run:
                 raise ConfigError(f"queue {queue} still has consumers: stop Celery's workers, then repeat this")
             while batch := [one for one in (channel.basic_get(queue) for _ in range(BATCH_SIZE)) if one is not None]:
-                pairs = [(raw, task) for raw in batch if (task := self._task(queue, lambda: _amqp_message(raw)))]  # noqa: B023  # called now
+                pairs = [(raw, task) for raw in batch if (task := self._convert(queue, lambda: _amqp_message(raw)))]  # noqa: B023  # called now
                 self._store([task for _, task in pairs])
                 for raw, _ in () if self._dry_run else pairs:
                     channel.basic_ack(raw.delivery_tag)
@@ -158,7 +158,7 @@ class Takeover:
         for tag, text in client.hscan_iter(held) if unacknowledged else ():
             payload, exchange, routing_key = kombu_json.loads(text)
             queue = next(iter(channel._lookup(exchange, routing_key)), routing_key)
-            if (not queues or queue in queues) and (task := self._task(queue, lambda: _redis_message(payload))):  # noqa: B023  # called now
+            if (not queues or queue in queues) and (task := self._convert(queue, lambda: _redis_message(payload))):  # noqa: B023  # called now
                 self._store([task])
                 if not self._dry_run:
                     client.zrem(index, tag)
@@ -171,7 +171,7 @@ class Takeover:
     def _from_list(self, client: Any, key: str, queue: str) -> None:
         skipped = 0  # the oldest messages are at the end, and so are the unreadable ones that stay
         while batch := client.lrange(key, -skipped - BATCH_SIZE, -skipped - 1):
-            read = ((raw, self._task(queue, lambda: _redis_message(kombu_json.loads(raw)))) for raw in batch[::-1])  # noqa: B023  # called now
+            read = ((raw, self._convert(queue, lambda: _redis_message(kombu_json.loads(raw)))) for raw in batch[::-1])  # noqa: B023  # called now
             pairs = [(raw, task) for raw, task in read if task is not None]
             self._store([task for _, task in pairs])
             removed = [] if self._dry_run else [raw for raw, _ in pairs]

@@ -82,7 +82,7 @@ class CeleryExtension:
         return uses_taskmq(self._celery)
 
     def findings(self) -> list[Finding]:
-        """Return what does not work on taskmq, or works differently."""
+        """Return findings about the features that do not work on taskmq, or work differently."""
         return [*self._problems, *checks.findings(self._celery, self._app)]
 
     def worker_defaults(self) -> dict[str, Any]:
