@@ -39,6 +39,11 @@ FOREVER = round(TEN_YEARS * SECOND)
 """The delay of a task that waits for a message without a timeout. It then runs again and keeps waiting."""
 
 
+def _name_of(key: str) -> str:
+    """Return the name that the handler gave, without the key's prefix."""
+    return key.partition(":")[2]
+
+
 class Suspended(BaseException):
     """Ends an attempt that sleeps, waits for a message or is handed back during a shutdown. Do not catch it."""
 
@@ -103,11 +108,11 @@ class Journal:
         """The messages that had arrived when the values were loaded."""
         self._count = self._bytes = 0
         self._used: set[str] = set()
-        self._cursors: dict[str, str] = {}
+        self._unsaved_cursors: dict[str, str] = {}
         """The cursor entries that have changed since the last write."""
         self._cursor_positions: dict[str, int] = {}
-        self._state = threading.RLock()
-        self._writing = threading.Lock()
+        self._lock = threading.RLock()
+        self._write_lock = threading.Lock()
         """Held during a write, so that an older cursor value never overwrites a newer one."""
 
     # ── names ──
@@ -121,14 +126,13 @@ class Journal:
         if self.suspension is not None:
             raise Suspended
 
-    def use(self, key: str, what: str) -> None:
+    def use(self, key: str, kind: str) -> None:
         """Reserve a key for one call in this attempt. Raise InvalidArgument if another call has used it."""
         self.check_active()
-        with self._state:
+        with self._lock:
             if key in self._used:
-                name = key.partition(":")[2]
                 raise InvalidArgument(
-                    f"{what} {name!r} is used twice in one run: give each call its own name, "
+                    f"{kind} {_name_of(key)!r} is used twice in one run: give each call its own name, "
                     'such as f"page-{n}" in a loop'
                 )
             self._used.add(key)
@@ -148,7 +152,7 @@ class Journal:
         """Return the entries that the handler has written, reading them from the store at the first call."""
         if self._stored is None:
             values = self._read(None)
-            with self._state:
+            with self._lock:
                 if self._stored is None:
                     own = {key: text for key, text in values.items() if key.startswith(OWN_PREFIXES)}
                     self._count, self._bytes = len(own), sum(len(text.encode()) for text in own.values())
@@ -175,12 +179,12 @@ class Journal:
         self._store()
         if self._count >= MAX_CHECKPOINTS:
             raise InvalidArgument(
-                f"{key.partition(':')[2]!r} cannot be stored, because the task has the maximum of "
+                f"{_name_of(key)!r} cannot be stored, because the task has the maximum of "
                 f"{MAX_CHECKPOINTS:,} checkpoints: use cursor() and advance() in long loops"
             )
 
-    def _admit(self, key: str, entry: Entry) -> str:
-        """Count an entry against the limits, and return its stored form."""
+    def _set_in_memory(self, key: str, entry: Entry) -> str:
+        """Check the limits, add the entry to the loaded values, and return its stored form."""
         stored = self.load()
         old = stored.get(key)
         if old is None:
@@ -189,7 +193,7 @@ class Journal:
         size = self._bytes + len(text.encode()) - len((old or "").encode())
         if size > MAX_TOTAL_BYTES:
             raise InvalidArgument(
-                f"{key.partition(':')[2]!r} cannot be stored, because the task's checkpoints would have {size:,} bytes "
+                f"{_name_of(key)!r} cannot be stored, because the task's checkpoints would have {size:,} bytes "
                 f"and the limit is {MAX_TOTAL_BYTES:,}: store the data elsewhere and return a reference to it"
             )
         self._count, self._bytes = self._count + (old is None), size
@@ -199,12 +203,12 @@ class Journal:
     def put(self, key: str, entry: Entry) -> None:
         """Store a new entry, together with the changed cursors."""
         stored = self.load()
-        with self._state:
-            text = self._admit(key, entry)
+        with self._lock:
+            text = self._set_in_memory(key, entry)
         try:
             self._write({key: text})
         except BaseException:
-            with self._state:
+            with self._lock:
                 del stored[key]
                 self._count, self._bytes = self._count - 1, self._bytes - len(text.encode())
             raise
@@ -212,20 +216,20 @@ class Journal:
     def advance(self, key: str, value: msgspec.Raw) -> None:
         """Set a cursor in memory, and have it stored soon."""
         self.load()
-        with self._state:
+        with self._lock:
             position = self._cursor_positions.get(key)
             if position is None:
                 position = (self.get(key) or Entry(position=self._count + 1)).position
-            text = self._admit(key, Entry(value, position))
-            was_clean = not self._cursors
-            self._cursors[key], self._cursor_positions[key] = text, position
+            text = self._set_in_memory(key, Entry(value, position))
+            was_clean = not self._unsaved_cursors
+            self._unsaved_cursors[key], self._cursor_positions[key] = text, position
         if was_clean:
             self.runtime.flush_soon(self)
 
     @property
     def has_unsaved_cursors(self) -> bool:
         """Whether a cursor has changed since it was last stored, or is being stored now."""
-        return not self.lost and (bool(self._cursors) or self._writing.locked())
+        return not self.lost and (bool(self._unsaved_cursors) or self._write_lock.locked())
 
     def flush(self) -> None:
         """Store the changed cursors."""
@@ -236,19 +240,19 @@ class Journal:
         if self.closed or self.lost:
             return
         try:
-            if not self._writing.locked():
+            if not self._write_lock.locked():
                 self._write({}, retry=False)
         except LeaseLost:
             return
         except Exception as error:  # the thread serves other tasks too
             log.warning("the cursors of task %s could not be stored; trying again: %s", self._delivery.id, error)
-        if self._cursors:
+        if self._unsaved_cursors:
             self.runtime.flush_soon(self)
 
     def _write(self, values: Mapping[str, str], *, retry: bool = True) -> None:
-        with self._writing:
-            with self._state:
-                cursors, self._cursors = self._cursors, {}
+        with self._write_lock:
+            with self._lock:
+                cursors, self._unsaved_cursors = self._unsaved_cursors, {}
             if not (values or cursors):
                 return
             try:
@@ -259,8 +263,8 @@ class Journal:
 
                 saved = self._retrying(save) if retry else save()
             except BaseException:
-                with self._state:
-                    self._cursors = cursors | self._cursors
+                with self._lock:
+                    self._unsaved_cursors = cursors | self._unsaved_cursors
                 raise
         if not saved:
             self._raise_lost()
@@ -286,22 +290,22 @@ class Journal:
     # ── suspending ──
 
     def hand_back_if_draining(self) -> None:
-        """End the attempt at no cost if the worker is shutting down."""
+        """Hand the task back without consuming an attempt if the worker is shutting down."""
         if self.runtime.draining:
             self._suspend(Defer(0))
 
     def _suspend(self, outcome: Defer) -> NoReturn:
-        with self._state:
+        with self._lock:
             if self.suspension is None or outcome.delay < self.suspension.delay:
                 self.suspension = outcome
         raise Suspended
 
     def _deadline(self, key: str, duration: int | None) -> tuple[int | None, int]:
-        """Return the end of a wait, which the first call fixes, and the store's time."""
+        """Return the end of a wait, which the first call sets, and the store's time."""
         entry, claimed_at = self.get(key), self._delivery.lease_until - self._delivery.lease
         if entry is not None and (entry.until or 0) <= claimed_at:
             return entry.until, claimed_at  # every run passes all earlier sleeps, so these must not call the store
-        now = max(claimed_at, self._retrying(self.runtime.store().now))  # the store's answer may be an estimate
+        now = max(claimed_at, self._retrying(self.runtime.store().now))  # the store's time may be an estimate
         if entry is None:
             entry = Entry(until=None if duration is None else now + duration)
             self.put(key, entry)

@@ -181,7 +181,7 @@ class LongTaskMethods:
         """Suspend the task without holding a worker slot or consuming an attempt.
 
         The attempt ends with an exception derived from ``BaseException``. After the sleep the handler runs again from
-        the top, and this call returns. The first call fixes the wake-up time.
+        the top, and this call returns. The first call sets the wake-up time.
 
         Args:
             name: The sleep's name, of up to 200 bytes. Each call in a run needs its own.

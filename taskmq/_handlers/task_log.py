@@ -1,7 +1,7 @@
 """Store the last log records of each attempt with its task, if the setting ``task_log`` is on.
 
 Two hooks collect the records and store them among the task's checkpoints, which are deleted with the task. The key is
-derived from the epoch, so the log of a later run replaces an old one, and the size per task is bounded.
+the epoch modulo ``MAX_RUNS``, so a task keeps the logs of only its last runs.
 """
 
 from __future__ import annotations
