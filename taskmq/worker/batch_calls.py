@@ -68,7 +68,7 @@ def check_result(attempt: Execution, result: Any, count: int) -> Sequence[Any]:
             "exception per item"
         )
     if has_steps(result):
-        raise InvalidBatchResult(f"{name} returned workflow steps, which a batch handler cannot: use app.start")
+        raise InvalidBatchResult(f"{name} returned workflow steps, but a batch handler cannot: use app.start")
     return result
 
 
@@ -87,8 +87,8 @@ def invalid_result(delivery: Delivery, error: InvalidArgument) -> Dead:
     return Dead("result", describe(error), trace(error))
 
 
-class BatchEnd:
-    """The classification of one call of a batch handler, for which the executor provides the per-task rules."""
+class BatchClassifier:
+    """Turns the result of one call of a batch handler into an outcome per item, by the executor's rules."""
 
     def __init__(self, executor: Any, attempt: Execution) -> None:
         self._executor = executor

@@ -71,7 +71,7 @@ class BatchPlan:
         return jobs[: len(outcomes)] + self.release()
 
     def drop_unstartable(self, now: float) -> list[Job]:
-        """Hand back the next call's tasks that were cancelled, lost or have expired, and any that are ordered after."""
+        """Hand back the next call's cancelled, lost or expired tasks. In an ordered batch, also all later tasks."""
         jobs = self.calls[0]
         first = next((at for at, job in enumerate(jobs) if now >= job.usable_until), None)
         if first is None:

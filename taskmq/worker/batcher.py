@@ -2,7 +2,7 @@
 
 Only the fetch loop calls this module. The tasks stay in the ledger, so the heartbeat renews them, but a batch takes one
 worker slot and a *gathering*, which still waits for items, takes none. A gathering ends when it is full, when its
-``wait`` is over, or when other tasks would take the last free slot: it would then miss its time.
+``wait`` is over, or when other tasks would take the last free slot and so delay it beyond its ``wait``.
 
 Tasks of an ordered partition do not gather. The store delivers them as one run (``Reserve.batches``).
 """
@@ -27,7 +27,7 @@ Kind = tuple[str, str, str]
 
 
 class Gathering:
-    """The unordered tasks that wait for their batch to fill. ``due`` is the monotonic time at which they stop."""
+    """The unordered tasks that wait for their batch to fill. ``due`` is the monotonic time when the wait ends."""
 
     def __init__(self, size: int, due: float) -> None:
         self.jobs: list[Job] = []
@@ -52,9 +52,9 @@ class Batcher:
         self._handler_count = 0
         self._sizes: tuple[tuple[str, int], ...] = ()
         self._gatherings: dict[Kind, Gathering] = {}
-        self._grown: set[Kind] = set()
+        self._fillable: set[Kind] = set()
         """The gatherings for which a separate claim may find more tasks."""
-        self._with_order: set[Kind] = set()
+        self._ordered_kinds: set[Kind] = set()
         """The kinds that have had ordered tasks. A claim to fill their gathering could take hundreds of partitions."""
         self._ready: dict[BatchPlan, bool] = {}
         """The batches between calls, and whether the store already counts the next call's tasks as started."""
@@ -96,25 +96,25 @@ class Batcher:
                 runs[job.delivery.queue, job.delivery.partition] = [job]
             else:
                 self._add(job, more)
-        plans, early = list(runs.values()), []
+        plans, other_followers = list(runs.values()), []
         for job in reversed(followers):
             delivery = job.delivery
             run = runs.get((delivery.queue, delivery.partition))
             if run is not None and delivery.handler == run[0].delivery.handler and len(run) < sizes[delivery.handler]:
                 run.append(job)
-            else:  # a store that ignores ``runs`` may deliver any followers
+            else:  # a store that ignores ``Reserve.runs`` may deliver any followers
                 runs.pop((delivery.queue, delivery.partition), None)
-                early.append(job)
+                other_followers.append(job)
         for run in plans:
             head = run[0].delivery
-            self._with_order.add((head.queue, head.handler, head.version))
+            self._ordered_kinds.add((head.queue, head.handler, head.version))
             self._ready[BatchPlan(run)] = True
         largest = max((sizes[run[0].delivery.handler] for run in plans), default=None)
         self.max_heads = None if largest is None else MAX_BATCH_FOLLOWERS // largest
         growth = (min(len(one.jobs), one.size - len(one.jobs)) for one in self._gatherings.values())
         self.growth = 0 if others or plans else max(growth, default=0)
-        self.held += len(heads) + len(followers) - len(others) - len(early)
-        return others, early[::-1]
+        self.held += len(heads) + len(followers) - len(others) - len(other_followers)
+        return others, other_followers[::-1]
 
     def _add(self, job: Job, more: bool) -> None:
         delivery = job.delivery
@@ -129,13 +129,13 @@ class Batcher:
         if len(gathering.jobs) >= gathering.size:
             self._close(kind)
         elif more:
-            self._grown.add(kind)
+            self._fillable.add(kind)
 
     def next_to_fill(self) -> tuple[Kind, int] | None:
         """Return a gathering that needs a separate claim and the number of tasks that it lacks, or None."""
-        while self._grown:
-            kind = self._grown.pop()
-            if kind in self._gatherings and kind not in self._with_order:
+        while self._fillable:
+            kind = self._fillable.pop()
+            if kind in self._gatherings and kind not in self._ordered_kinds:
                 return kind, self._gatherings[kind].size - len(self._gatherings[kind].jobs)
         return None
 
@@ -178,7 +178,7 @@ class Batcher:
         return calls, dropped
 
     def finished(self, jobs: list[Job]) -> list[Job]:
-        """Return these finished jobs, with each call of a batch replaced by the tasks that it has decided."""
+        """Return these finished jobs, with each call of a batch replaced by its tasks that now have an outcome."""
         tasks: list[Job] = []
         for job in jobs:
             plan = self._running.pop(job, None)

@@ -360,7 +360,7 @@ class Executor:
         if attempt.task.batch_size:
             stopped = attempt.stop is not None and _stopped_early(attempt, error)
             if type(attempt.delivery) is BatchDelivery:
-                return batch_calls.BatchEnd(self, attempt).outcome(result, error, stopped=stopped)
+                return batch_calls.BatchClassifier(self, attempt).outcome(result, error, stopped=stopped)
             if result is not None and not stopped:
                 result, error = batch_calls.only_entry(attempt, result)
         ended: Outcome | Pause

@@ -14,7 +14,7 @@ from taskmq._utils import system
 
 
 def problem_with(pool: str) -> str | None:
-    """Return why this pool cannot interrupt a function, and the way out, or None if it can."""
+    """Return an error message if this pool cannot interrupt a function, and otherwise None."""
     if pool != "processes":
         return f"pool {pool} cannot interrupt a function: use pool processes, or make the handler an async def"
     return None if system.TIMER_SIGNALS.available else system.TIMER_SIGNALS.message
