@@ -371,7 +371,7 @@ class App:
         check_name("schedule", name)
         if message is not None or options:
             trigger = take_trigger(options)
-            definition = self._reporting(make_definition(self._without_handler_key(message), trigger, options))
+            definition = self._with_aborted_tag(make_definition(self._without_handler_key(message), trigger, options))
             put(self.store, name, definition)
             if not isinstance(trigger, Once) and _is_importing():
                 self._created_on_import[name] = definition.digest()
@@ -384,9 +384,9 @@ class App:
 
     @property
     def declared(self) -> Mapping[str, Callable[[], Definition]]:
-        """The schedules declared with ``cron`` and ``every``, as functions that build their definitions, by name."""
+        """The schedules from ``cron``, ``every`` and ``declare``, by name, as functions that build definitions."""
         declared: dict[str, Callable[[], Definition]] = {**self._declared, **self._declared_messages}
-        return MappingProxyType({name: partial(self._build, define) for name, define in declared.items()})
+        return MappingProxyType({name: partial(self._build_definition, define) for name, define in declared.items()})
 
     def declare(self, name: str, message: Message, /, **options: Any) -> None:
         """Declare a schedule that enqueues a message, as ``cron`` and ``every`` do for a handler.
@@ -415,10 +415,10 @@ class App:
             raise ConfigError(f"two schedules are named {name!r}: rename one of them")
         self._declared_messages[name] = lambda: definition
 
-    def _build(self, define: Callable[[], Definition]) -> Definition:
-        return self._reporting(define())
+    def _build_definition(self, define: Callable[[], Definition]) -> Definition:
+        return self._with_aborted_tag(define())
 
-    def _reporting(self, definition: Definition) -> Definition:
+    def _with_aborted_tag(self, definition: Definition) -> Definition:
         """Tag a schedule's task if the app has an ``aborted`` hook."""
         return replace(definition, task=aborted.tagged(definition.task)) if self.hooks.aborted else definition
 
@@ -508,27 +508,27 @@ class App:
                 until_started = True
         if until_started:
             batch = [for_store(message) for message in batch]
-            debouncing.require_support(self._patient_store, batch, in_transaction=connection is not None)
+            debouncing.require_support(self._enqueue_store, batch, in_transaction=connection is not None)
         if self.hooks.aborted:
             batch = [aborted.tagged(message) for message in batch]
         if self.hooks.before_enqueue:
             for message in batch:
                 self.hooks.fire("before_enqueue", message)
         if not self._carriers:
-            return self._in_chunks(batch, connection)
+            return self._publish_in_chunks(batch, connection)
         with carried(self._carriers, batch) as headers:
-            return self._in_chunks([with_headers(message, headers) for message in batch], connection)
+            return self._publish_in_chunks([with_headers(message, headers) for message in batch], connection)
 
-    def _in_chunks(self, batch: list[Message], connection: Any) -> list[Handle[Any]]:
+    def _publish_in_chunks(self, batch: list[Message], connection: Any) -> list[Handle[Any]]:
         if len(batch) == 1:
             return self._publish(batch, connection)
         handles: list[Handle[Any]] = []
-        for chunk in batching.batches(self._patient_store, batch) if batch else ():
+        for chunk in batching.batches(self._enqueue_store, batch) if batch else ():
             handles += self._publish(chunk, connection)
         return handles
 
     def _publish(self, messages: Sequence[Message], connection: Any) -> list[Handle[Any]]:
-        store = self._patient_store
+        store = self._enqueue_store
 
         def send(messages: Sequence[Message]) -> list[Receipt]:
             params = Publish(messages=messages)
@@ -574,7 +574,7 @@ class App:
         """
         queues = {task.queue for task in self.handlers.values()} or {DEFAULT_QUEUE}
         plan = Plan(value, also, DEFAULT_QUEUE if DEFAULT_QUEUE in queues else min(queues))
-        receipt, queue = plan.start(self._patient_store, options, self.hooks, self._carriers)
+        receipt, queue = plan.start(self._enqueue_store, options, self.hooks, self._carriers)
         decode = decoder(value)
         return Handle(
             self.store, receipt.id, queue, duplicate=receipt.duplicate, typed=lambda info: decode(info.result)
@@ -770,7 +770,7 @@ class App:
         return self.store
 
     @property
-    def _patient_store(self) -> Store:
+    def _enqueue_store(self) -> Store:
         """Return the store for enqueueing. If it is not open yet, wait for a server that is restarting."""
         return self._store or retry_while_unreachable(self._open, RESTART_TIMEOUT)
 
@@ -871,7 +871,7 @@ def _as_config(config: Config | str | None, settings: ConfigSettings) -> Config:
         return config
     if config is not None:
         if "url" in settings:
-            raise ConfigError("the url is given twice")
+            raise ConfigError("the url is given twice: pass it either as the first argument or as url=")
         settings = {"url": config, **settings}
     return Config(**settings)
 

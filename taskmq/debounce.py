@@ -14,14 +14,13 @@ from msgspec.structs import replace
 
 from taskmq._utils.durations import TEN_YEARS, Duration, Moment, microseconds
 from taskmq._utils.envelope import decode
-from taskmq._utils.validation import Key, as_text, check_key, short
+from taskmq._utils.validation import MAX_CODE_BYTES, Key, as_text, check_key, short
 from taskmq.errors import InvalidArgument
 from taskmq.message import Debouncing, Message
 from taskmq.queue import Partition
 from taskmq.state import DEBOUNCE_MARK
 
 MAX_KEY_BYTES = 255
-MAX_CODE_BYTES = 255
 MIN_WAIT = 0.001
 
 _EXCLUDED = {
@@ -58,9 +57,9 @@ class Debounce:
     max_wait: Duration | None = None
 
     def __post_init__(self) -> None:
-        self._terms()
+        self._validated()
 
-    def _terms(self) -> Debouncing:
+    def _validated(self) -> Debouncing:
         """Validate the arguments and return them in the form that a message holds."""
         key = check_key("debounce key", as_text(self.key))
         if (size := len(key.encode())) > MAX_KEY_BYTES:
@@ -78,7 +77,7 @@ def check_debounce(value: object) -> Debouncing:
     """Validate the ``debounce`` option and return the field of the message."""
     if not isinstance(value, Debounce):
         raise InvalidArgument(f"debounce {short(value)} is not a Debounce, e.g. Debounce('user:7', wait='5s')")
-    return value._terms()
+    return value._validated()
 
 
 def stored_key(handler: str, key: str) -> str:
@@ -93,8 +92,8 @@ def for_store(message: Message) -> Message:
         InvalidArgument: The message has an option that excludes debouncing.
 
     """
-    terms, partition = message.debounce, message.partition
-    if terms is None:
+    debounce, partition = message.debounce, message.partition
+    if debounce is None:
         return message
     for name, reason in _EXCLUDED.items():
         if getattr(message, name) is not None:
@@ -108,11 +107,11 @@ def for_store(message: Message) -> Message:
         )
     return replace(
         message,
-        key=stored_key(message.handler, terms.key),
+        key=stored_key(message.handler, debounce.key),
         key_until="started",
         key_ttl=None,
-        run_after=Moment(terms.wait, relative=True),
-        partition=partition or Partition(_partition_code(message.handler, terms.key)),
+        run_after=Moment(debounce.wait, relative=True),
+        partition=partition or Partition(_partition_code(message.handler, debounce.key)),
     )
 
 

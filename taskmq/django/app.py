@@ -236,7 +236,7 @@ class DjangoApp(App):
         workflow = new_workflow()
 
         def start() -> list[Handle[Any]]:
-            receipt, queue = plan.start(self._patient_store, options, self.hooks, self._carriers, workflow)
+            receipt, queue = plan.start(self._enqueue_store, options, self.hooks, self._carriers, workflow)
             return [Handle(self.store, receipt.id, queue, receipt.duplicate)]
 
         steps = (call.message(workflow, gated=False, guards=()) for call in plan.calls)
@@ -251,7 +251,7 @@ class DjangoApp(App):
 
     def _shared_store(self) -> SqlTransport | None:
         """Return the store if it is in Django's database. During tests it is not."""
-        store = self._patient_store if self._shared else None
+        store = self._enqueue_store if self._shared else None
         return store if self.config is not self._test_config and isinstance(store, SqlTransport) else None
 
     def _driver_connection(self) -> Any:
@@ -281,9 +281,9 @@ class DjangoApp(App):
         return super().store
 
     @property
-    def _patient_store(self) -> Store:
+    def _enqueue_store(self) -> Store:
         self._isolate_tests()
-        return super()._patient_store
+        return super()._enqueue_store
 
     def _open_store(self) -> Store:
         """Return the store as the current transaction sees it."""

@@ -37,12 +37,12 @@ class ReportsAborted(Protocol):
 
 
 def is_aborted(state: TaskState, error: str | None) -> bool:
-    """Return whether a task that finishes like this is aborted. One that moves to another store is not."""
+    """Return whether this final state and error mean an aborted task. A task moved to another store is not aborted."""
     return error == DIED if state is TaskState.FAILED else state is not TaskState.SUCCEEDED and error is None
 
 
 def visible_deletion(delete_at: int | None) -> int | None:
-    """Return the deletion time to show, which is None while a task is unreported."""
+    """Return the deletion time to show, or None while a task is unreported."""
     return None if delete_at is None or delete_at >= HELD else delete_at
 
 

@@ -40,7 +40,7 @@ def held_until_started(message: Message) -> bool:
 
 
 def require_support(store: Transport, messages: Iterable[Message], *, in_transaction: bool) -> None:
-    """Raise InvalidArgument if a message is debounced or has ``key_until="started"``, and cannot be enqueued so."""
+    """Raise InvalidArgument if a message has ``debounce`` or ``key_until="started"`` where that is unsupported."""
     for message in filter(held_until_started, messages):
         _require_support(store, message, in_transaction)
 

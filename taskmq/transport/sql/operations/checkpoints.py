@@ -58,7 +58,7 @@ class SqlCheckpoints:
         return sent
 
     def end_delays(self, task_ids: Sequence[str]) -> list[bool]:
-        """Make delayed tasks due now, each in a transaction of its own."""
+        """Make delayed tasks due now, each in a separate transaction."""
         queues = [self._engine.write(partial(_end_delay_of, task_id=task_id)) for task_id in task_ids]
         if woken := sorted({queue for queue in queues if queue is not None}):
             self._engine.signal(woken)
@@ -86,7 +86,7 @@ class SqlCheckpoints:
         return True
 
     def _delete_checkpoints(self, task_ids: Sequence[str]) -> None:
-        """Delete the values of those of these tasks that no longer exist."""
+        """Delete the values of each of these tasks that no longer exists."""
         if task_ids:
             with suppress(ConfigError):  # an older database without the table
                 self._delete_orphans(self._engine.read(lambda queries: queries.checkpoint_owners(task_ids)), UNKNOWN)

@@ -5,7 +5,7 @@ isolation, and a lock would block the heartbeats of all tasks of the worker. It 
 ``completed``, whose primary key lets at most one transaction of a task commit.
 
 A separate short transaction then checks the lease and marks the task's row as ``COMPLETING``. Before a marked task ends
-in any way but success, ``completion_of`` finds out what became of the caller's transaction. Both steps hold the row's
+in any way but success, ``completion_of`` checks whether the caller's transaction committed. Both steps hold the row's
 lock, so either the mark fails because the lease is gone, or the end of the delivery sees the completion.
 """
 
