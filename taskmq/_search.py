@@ -66,7 +66,7 @@ class Matcher:
         yield from (task.handler, task.error, task.reason, task.partition, task.key, task.external_id, *task.tags)
         yield from (attempt.error for attempt in task.attempts)
         handler = self._handlers.get(task.handler)
-        args = task.args if handler is None else redacted_by_position(task.args, handler.function, self._hide, None)
+        args = task.args if handler is None else redacted_by_position(task.args, handler.names_from, self._hide, None)
         values: list[Any] = [*args, task.kwargs]
         while values:
             value = values.pop()

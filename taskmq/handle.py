@@ -12,7 +12,7 @@ from uuid import UUID
 
 from taskmq._async import StoreUser, async_iterator_variant, async_variant, run_in_thread, under_async_to_sync
 from taskmq._diagnostics.explain import why
-from taskmq._handlers import messages, task_log
+from taskmq._handlers import early_start, messages, task_log
 from taskmq._handlers.context import about_to_block, about_to_wait
 from taskmq._utils.celery_terms import celery_attribute
 from taskmq._utils.durations import TEN_YEARS, Duration, seconds
@@ -21,7 +21,6 @@ from taskmq._workflows.runtime import cancel_steps, filled, steps_of
 from taskmq.errors import OutcomeUnknown, ResultTimeout, TaskFailed, TaskMQError, TaskNotFound, TransportUnavailable
 from taskmq.state import Checkpoint, LogLine, TaskInfo, TaskState, TaskStatus
 from taskmq.transport.base import AsyncWatch, Store
-from taskmq.transport.delays import end_delays
 from taskmq.transport.reconnect import RESTART_TIMEOUT
 
 R = TypeVar("R")
@@ -118,8 +117,8 @@ class Handle(StoreUser, Generic[R]):
     def run_now(self) -> bool:
         """Make the task due now, if it is waiting for a delay or a retry.
 
-        Pauses, limits and the order of its partition still apply. A task in ``current().sleep`` or ``receive`` runs,
-        and then continues to wait.
+        Pauses, limits and the order of its partition still apply. A task in ``current().sleep`` or ``receive`` does
+        not count as delayed.
 
         Returns:
             False if the task was not delayed, in which case nothing changes.
@@ -129,7 +128,7 @@ class Handle(StoreUser, Generic[R]):
             ConfigError: The store is RabbitMQ, which cannot change a delayed task.
 
         """
-        if end_delays(self._store, [self.id])[0]:
+        if early_start.run_now(self._store, [self.id])[0]:
             return True
         self.info()  # raises TaskNotFound
         return False

@@ -285,6 +285,7 @@ class Task(BoundTask[P, R]):
     """A registered handler. Call it to run the function directly, or use ``enqueue`` to have a worker run it.
 
     * ``function``: The decorated function.
+    * ``names_from``: The function whose parameters name the positional arguments in listings. Defaults to ``function``.
     * ``aliases``: The handler's former names.
     * ``retry``: The retry policy.
     * ``timeout``: The time limit for one attempt in microseconds, or None.
@@ -306,6 +307,7 @@ class Task(BoundTask[P, R]):
         if "name" not in options and _script(function) is not None:
             self.aliases = _check_aliases(name, (*self.aliases, ".".join(name.split(".")[-2:])))
         self.function = function
+        self.names_from: Callable[..., Any] = function
         self._task_options = options
         self.retry = options.get("retry", Retry())
         if not isinstance(self.retry, Retry):

@@ -15,6 +15,8 @@ from taskmq import App, Retry, TaskFailed, TaskNotFound, current
 from taskmq._handlers import task_log
 from taskmq._utils.clock import SystemClock
 from taskmq.cli.main import cli
+from taskmq.logs import mark_records
+from taskmq.testing import Sandbox
 from tests.stores import STORES
 
 log = logging.getLogger("shop.mail")
@@ -105,6 +107,19 @@ def test_commands_run_a_task_now_and_show_its_log(app: App) -> None:
     assert (run("run", handle.id).exit_code, run("run", "0" * 32).exit_code) == (1, 3)
     assert "WARNING shop.mail: hello 0" in run("show", handle.id).stdout
     assert json.loads(run("show", handle.id, "--json").stdout)["log"][0]["message"] == "hello 0"
+
+
+def test_apply_does_not_open_the_store(app: App, tmp_path: Path) -> None:
+    mark_records()
+    app.handlers["talk"].apply("hello")
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_run_now_leaves_a_sleeping_task_unchanged(app: App) -> None:
+    with Sandbox(app) as sandbox:
+        handle = app.task(name="nap")(lambda: current().sleep("nap", "1h")).enqueue()
+        sandbox.run()
+        assert (handle.run_now(), handle.state()) == (False, "RETRYING")
 
 
 def test_run_now_reports_whether_the_task_was_delayed(app: App) -> None:

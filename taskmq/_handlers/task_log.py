@@ -18,7 +18,7 @@ import msgspec
 
 from taskmq._async import run_in_thread
 from taskmq._handlers.checkpoint_values import Entry, parse_entry
-from taskmq._handlers.context import Context
+from taskmq._handlers.context import IN_CALLER, Context
 from taskmq._handlers.hooks import Hooks
 from taskmq._utils.escaping import sanitize
 from taskmq.errors import TaskMQError
@@ -73,7 +73,7 @@ def _finish(store: Callable[[], object], context: Context, _: object) -> Awaitab
     """Store the attempt's records. On an event loop, return an awaitable that stores them in a thread."""
     records = _records.get()
     _records.set(None)
-    if not records:
+    if not records or getattr(context._host, "worker", None) == IN_CALLER:
         return None
     save = partial(_save, store, context._delivery, _last_lines(list(records)))
     asyncio = sys.modules.get("asyncio")

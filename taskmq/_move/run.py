@@ -42,7 +42,7 @@ from taskmq._utils.validation import covers
 from taskmq.errors import ConfigError, IdempotencyConflict, QueueFull, TaskMQError
 from taskmq.message import DAY, Message
 from taskmq.queue import QueueConfig
-from taskmq.state import TaskInfo, TaskState
+from taskmq.state import DEBOUNCE_MARK, TaskInfo, TaskState
 from taskmq.transport import idempotency
 from taskmq.transport.base import Line, Publish, QueueStats, Receipt
 from taskmq.transport.batching import batches
@@ -423,6 +423,9 @@ class Move:
         except (IdempotencyConflict, QueueFull) as error:
             if half := len(messages) // 2:
                 return self._transfer(messages[:half]) + self._transfer(messages[half:])
+            if isinstance(error, IdempotencyConflict) and (messages[0].key or "").startswith(DEBOUNCE_MARK):
+                # A newer call holds the debounce key at the target. This task runs before it, in the same partition.
+                return self._transfer([replace(messages[0], key=None, key_until="retention")])
             if isinstance(error, IdempotencyConflict):
                 self.conflicts[messages[0].id] = error
             else:

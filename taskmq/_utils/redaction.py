@@ -27,7 +27,7 @@ def redacted_by_position(
     args: list[Any], function: Callable[..., Any], hide: Pattern[str], mask: str | None = MASK
 ) -> list[Any]:
     """Mask secret positional arguments. They are stored without names, so the function's parameter names are used."""
-    names, rest = _positional_names(function)
+    names, rest = positional_names(function)
     return [
         mask if hide.search(name) else value for name, value in zip([*names, *[rest] * len(args)], args, strict=False)
     ]
@@ -35,11 +35,11 @@ def redacted_by_position(
 
 def by_name(args: list[Any], kwargs: dict[str, Any], function: Callable[..., Any]) -> tuple[list[Any], dict[str, Any]]:
     """Return a call with its positional arguments turned into keyword arguments, if each of them has a name."""
-    named = dict(zip(_positional_names(function)[0], args, strict=False))
+    named = dict(zip(positional_names(function)[0], args, strict=False))
     return ([], named | kwargs) if len(named) == len(args) and named.keys().isdisjoint(kwargs) else (args, kwargs)
 
 
-def _positional_names(function: Callable[..., Any]) -> tuple[list[str], str]:
+def positional_names(function: Callable[..., Any]) -> tuple[list[str], str]:
     """Return the names of a function's positional parameters, and the name of its ``*args`` or an empty string."""
     try:
         parameters = inspect.signature(function).parameters.values()
@@ -65,5 +65,5 @@ def call_of(task: Any, handler: Any, hide: Pattern[str] = HIDE, between: str = "
     """Format a ``TaskInfo``'s arguments with secrets masked. ``handler`` provides their names, and may be None."""
     args, kwargs = task.args, task.kwargs
     if handler is not None:
-        args, kwargs = by_name(redacted_by_position(args, handler.function, hide), kwargs, handler.function)
+        args, kwargs = by_name(redacted_by_position(args, handler.names_from, hide), kwargs, handler.names_from)
     return as_call(args, kwargs, hide, between)

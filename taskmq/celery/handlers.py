@@ -84,7 +84,7 @@ class Handlers:
         """Add a handler for each Celery task that has none yet."""
         for name, task in list(self._celery.tasks.items()):
             if valid_name(name) not in self._tasks:
-                self._app.task(**self._options(task))(self._handler(task))
+                self._app.task(**self._options(task))(self._handler(task)).names_from = task.run
                 self._tasks[valid_name(name)] = task
 
     def _options(self, task: Any) -> TaskOptions:

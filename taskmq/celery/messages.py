@@ -24,6 +24,7 @@ from kombu.utils import json as kombu_json
 from msgspec.structs import replace
 
 from taskmq._utils import envelope as codec
+from taskmq._utils.redaction import HIDE, MASK, positional_names
 from taskmq._utils.validation import MAX_PRIORITY, as_text, check_key, short
 from taskmq.app import App
 from taskmq.celery.apps import reports_aborted
@@ -142,7 +143,7 @@ class TaskBuilder:
             options["priority"] = self.app._default_priority_level if priority is None else priority
         options |= {key: value for key in NATIVE_OPTIONS if (value := properties.pop(key, None)) is not None}
         options |= overrides
-        args, kwargs, attachment = _pack(message, properties)
+        args, kwargs, attachment = _pack(message, properties, task)
         task_id = headers.get("id")
         if task_id is not None and options.keys() <= _COMMON_OPTIONS:  # validating these takes a tenth of a delay()
             blank, envelope = self._template(name, *options.items())
@@ -159,7 +160,7 @@ class TaskBuilder:
         return blank, codec.decode(blank.body)
 
 
-def _pack(message: CeleryMessage, properties: dict[str, Any]) -> tuple[list[Any], dict[str, Any], str]:
+def _pack(message: CeleryMessage, properties: dict[str, Any], task: Any) -> tuple[list[Any], dict[str, Any], str]:
     """Return the arguments and the attachment of a message's task."""
     headers = message.headers
     rest = {"type": [message.content_type, message.content_encoding], "headers": headers, "properties": properties}
@@ -170,8 +171,15 @@ def _pack(message: CeleryMessage, properties: dict[str, Any]) -> tuple[list[Any]
             return args, kwargs, kombu_json.dumps(rest | {"embed": msgspec.json.encode(embed).decode()})
         except (msgspec.DecodeError, UnicodeError):  # such as NaN, which Python's json module accepts
             pass
-    shown = [str(headers.get(name) or "").encode(errors="replace").decode() for name in ("argsrepr", "kwargsrepr")]
-    return shown, {}, kombu_json.dumps(rest | {"body": base64.b64encode(message.body).decode()})
+    shown = {name: _repr_to_show(headers, name, task, name in properties) for name in ("argsrepr", "kwargsrepr")}
+    return [], shown, kombu_json.dumps(rest | {"body": base64.b64encode(message.body).decode()})
+
+
+def _repr_to_show(headers: Mapping[str, Any], name: str, task: Any, is_from_caller: bool) -> str:
+    """Return ``argsrepr`` or ``kwargsrepr``. Mask one that Celery has generated if it may contain a secret."""
+    text = str(headers.get(name) or "").encode(errors="replace").decode()
+    names = positional_names(task.run)[0] if task is not None and name == "argsrepr" else []
+    return MASK if not is_from_caller and HIDE.search(" ".join([text, *names])) else text
 
 
 def from_task(args: Sequence[Any], kwargs: Mapping[str, Any], attachment: str | None) -> CeleryMessage:

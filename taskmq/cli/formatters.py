@@ -8,7 +8,7 @@ from typing import Any
 import click
 import msgspec
 
-from taskmq._handlers import messages
+from taskmq._handlers import early_start, messages
 from taskmq._search import check_id_part, full_id
 from taskmq._utils.envelope import Place
 from taskmq._utils.redaction import call_of
@@ -20,7 +20,6 @@ from taskmq.cli.terminal import echo
 from taskmq.queue import Limit, Rate
 from taskmq.state import Attempt, Progress, TaskInfo, TaskState
 from taskmq.transport.base import Inspect, QueueStats, Store, WorkerInfo
-from taskmq.transport.delays import end_delays
 
 _TIMES = ("created_at", "available_at", "dispatch_at", "started_at", "finished_at", "lease_until", "delete_at")
 MAX_CELL = 200
@@ -281,13 +280,13 @@ def replay_outcomes(
 
 def run_now_outcomes(store: Store, task_ids: Sequence[str]) -> Iterator[tuple[str, int, str]]:
     """Make delayed tasks due and yield the outcome for each."""
-    for task_id, done, task in zip(task_ids, end_delays(store, task_ids), store.get(task_ids), strict=True):
+    for task_id, done, task in zip(task_ids, early_start.run_now(store, task_ids), store.get(task_ids), strict=True):
         if done:
             yield task_id, OK, "is due now"
         elif task is None:
             yield task_id, NOT_FOUND, _NOT_FOUND_MESSAGE
         else:
-            yield task_id, FAILED, f"is not waiting for a delay or a retry: {task.state}; see taskmq why {task_id}"
+            yield task_id, FAILED, f"has no delay that can be ended; see taskmq why {task_id}"
 
 
 def _rate(rate: Rate | str | None) -> dict[str, Any] | None:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 from taskmq._config.queue_settings import SETTINGS, Setting
+from taskmq._handlers import early_start
 from taskmq._utils.text import counted
 from taskmq._utils.validation import check_code, check_id, check_name
 from taskmq._workflows.runtime import cancel_tasks
@@ -14,7 +15,6 @@ from taskmq.control import check_deletable
 from taskmq.errors import InvalidArgument, QueueFull
 from taskmq.queue import QueueConfig
 from taskmq.transport.base import Store
-from taskmq.transport.delays import end_delays
 from taskmq.web.bulk import BULK_ACTIONS
 from taskmq.web.context import Page, PageContext, link, number_of, queue_path, return_url
 from taskmq.web.formatting import number
@@ -98,7 +98,7 @@ ACTIONS: Mapping[str, Do] = {
     "resume_schedule": _schedule_paused(False),
     "run_schedule": _run_schedule,
     "retry_task": lambda context, form: context.store.replay(_task(form))[0],
-    "run_task": lambda context, form: end_delays(context.store, _task(form))[0],
+    "run_task": lambda context, form: early_start.run_now(context.store, _task(form))[0],
     "cancel_task": lambda context, form: cancel_tasks(context.store, _task(form))[0] is not None,
     "delete_task": lambda context, form: context.store.purge(_task(form)) > 0,
 }
@@ -176,7 +176,7 @@ def _cancel_unfinished(store: Store, task_ids: list[str]) -> int:
 
 SELECTION_ACTIONS: Mapping[str, Callable[[Store, list[str]], int]] = {
     "retry": lambda store, task_ids: sum(store.replay(task_ids)),
-    "run": lambda store, task_ids: sum(end_delays(store, task_ids)),
+    "run": lambda store, task_ids: sum(early_start.run_now(store, task_ids)),
     "cancel": _cancel_unfinished,
 }
 """The actions for the tasks that are selected on the Tasks page. Each returns the number of tasks that it changed."""

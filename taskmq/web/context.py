@@ -101,7 +101,7 @@ class PageContext:
     def args(self, task: TaskInfo) -> list[Any]:
         """Return a task's positional arguments, with secrets hidden if the app defines its handler."""
         handler = self.app.handlers.get(task.handler)
-        return task.args if handler is None else redacted_by_position(task.args, handler.function, self.hide)
+        return task.args if handler is None else redacted_by_position(task.args, handler.names_from, self.hide)
 
     def arguments(self, task: TaskInfo, between: str = ", ") -> str:
         """Format a task's arguments with secrets hidden, and with their names if the app defines its handler."""

@@ -26,6 +26,7 @@ class BatchPlan:
 
     * ``calls``: The tasks of each call that is still to be made, in order.
     * ``current``: The tasks of the call in progress, and ``job`` the job that pools run for it.
+    * ``is_split``: Whether a call has failed as a whole.
     """
 
     def __init__(self, jobs: list[Job]) -> None:
@@ -33,6 +34,7 @@ class BatchPlan:
         self.calls = deque(_calls(jobs, self.ordered))
         self.current: list[Job] = []
         self.job: Job | None = None
+        self.is_split = False
 
     def begin(self, now: float) -> Job:
         """Return the job for the next call."""
@@ -60,6 +62,7 @@ class BatchPlan:
             for job in jobs:
                 job.started, job.call = 0.0, None
             self.calls.extendleft((jobs[len(jobs) // 2 :], jobs[: len(jobs) // 2]))
+            self.is_split = True
             return self.release() if type(call.outcome) is Yield else []
         encoded, started, ended = call.outcome.result, call.started, call.ended
         outcomes: list[Outcome] = [SUCCEEDED] * len(jobs) if encoded is None else decode_outcomes(encoded)

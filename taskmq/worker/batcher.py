@@ -75,6 +75,11 @@ class Batcher:
         return len(self._ready) + len(self._running)
 
     @property
+    def is_splitting(self) -> bool:
+        """Whether a failed batch is being split. Handing one of its calls back would discard that progress."""
+        return any(plan.is_split for plan in self._running.values())
+
+    @property
     def due(self) -> float | None:
         """The monotonic time at which the next gathering ends."""
         return min((gathering.due for gathering in self._gatherings.values()), default=None)

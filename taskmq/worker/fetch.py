@@ -192,7 +192,7 @@ class Fetch:
     def _hand_back(self, now: float) -> None:
         """Hand back the jobs that have been held too long, last first."""
         level = prefetch.first_held_too_long(self._queue.oldest(), now)
-        if level is not None:
+        if level is not None and not self._batcher.is_splitting:
             self._prefetch_paused = True
             self._outcome_buffer.give_back(self._queue.take_back(level))
 

@@ -63,7 +63,7 @@ def test_task_has_celerys_id_and_readable_arguments(app: Any, add: Any) -> None:
 
 def test_arguments_that_the_caller_masks_are_not_shown(app: Any, add: Any) -> None:
     result = add.apply_async(("pass", "word"), argsrepr="(<hidden>)")
-    assert stored(app, result).args == ["(<hidden>)", "{}"]
+    assert stored(app, result).kwargs == {"argsrepr": "(<hidden>)", "kwargsrepr": "{}"}
     with load(app).worker():
         assert get(result) == "password"
 
@@ -76,6 +76,17 @@ def test_arguments_arrive_as_the_serializer_defines(app: Any, options: dict[str,
     with load(app).worker():
         for args in cases:
             assert get(show.apply_async(args, {"named": 1}, **options)) == repr((args, {"named": 1}))
+
+
+@pytest.mark.parametrize("options", [{}, {"compression": "zlib"}, {"serializer": "pickle"}])
+def test_secret_arguments_cannot_be_found(app: Any, options: dict[str, Any]) -> None:
+    @app.task(name="login")
+    def login(user: str, password: str) -> None: ...
+
+    login.apply_async(("ada", "hunter2"), **options)
+    login.apply_async(kwargs={"user": "bob", "password": "hunter2"}, **options)
+    tasks = load(app).tasks
+    assert (len(list(tasks(search="login"))), list(tasks(search="hunter2"))) == (2, [])
 
 
 def test_pickle_is_rejected_unless_accept_content_allows_it(app: Any, add: Any) -> None:

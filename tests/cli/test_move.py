@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from taskmq import App
+from taskmq import App, Debounce
 from taskmq._move.run import Move
 from taskmq.outcome import Ack, Dead
 from taskmq.transport.base import Reserve, Settle, Settlement, WorkerInfo
@@ -55,6 +55,16 @@ def test_moved_tasks_and_schedules_exist_in_one_store(taskmq: Taskmq, old: App, 
     assert "moved it to another store" in old.schedule("yearly").info().why
     assert new.schedule("yearly").info().status == "waiting"
     assert taskmq(*MOVE).out == "moved 0, schedules 0\n"
+
+
+def test_debounced_task_moves_although_a_newer_call_has_its_key(taskmq: Taskmq, old: App, new: App) -> None:
+    debounce = Debounce("user", wait="1h")
+    first, second = send(old, 1, debounce=debounce), send(new, 2, debounce=debounce)
+    assert taskmq(*MOVE).code == 0
+    assert send(new, 3, debounce=debounce) == second
+    assert [new.handle(task_id).run_now() for task_id in (first, second)] == [True, True]
+    assert claim(new)[0].delivery.id == first
+    assert new.get(second).args == [3]
 
 
 def test_move_to_memory_is_rejected(taskmq: Taskmq, old: App) -> None:

@@ -5,11 +5,13 @@ from __future__ import annotations
 import json
 import os
 import signal
+import time
 
 from taskmq import App, Retry
 
 app = App(os.environ.get("BATCH_URL", "memory://"), lease=float(os.environ.get("BATCH_LEASE", "30")))
 KILLS = -1
+time.sleep(float(os.environ.get("BATCH_IMPORT_SECONDS", "0")))
 
 
 @app.batch(name="double", size=8, wait=0.2, retry=Retry(base=0.01, jitter=False))

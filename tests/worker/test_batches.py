@@ -370,10 +370,12 @@ def _logged(log: Path) -> list[list[int]]:
 
 
 def test_process_pool_isolates_an_item_that_kills_its_process(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each half waits for a new child, and is not handed back however long that child takes to start."""
     monkeypatch.setenv("BATCH_LOG", str(tmp_path / "log"))
+    monkeypatch.setenv("BATCH_IMPORT_SECONDS", "1")
     app, task = batch_handlers.app, batch_handlers.double
     handles = [task.using(retry=Retry(max_attempts=2, base=0.01)).enqueue(n) for n in (0, 1, 2, batch_handlers.KILLS)]
-    finish(app, handles, pool="processes", concurrency=2, import_as="tests.worker.batch_handlers:app")
+    finish(app, handles, pool="processes", concurrency=1, import_as="tests.worker.batch_handlers:app")
     assert [(handle.result(), handle.info().attempt) for handle in handles[:3]] == [(0, 1), (2, 1), (4, 1)]
     assert "ProcessDied" in (handles[3].info().error or "")
     assert _logged(tmp_path / "log")[0] == [0, 1, 2, batch_handlers.KILLS]
