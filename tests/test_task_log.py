@@ -109,6 +109,11 @@ def test_commands_run_a_task_now_and_show_its_log(app: App) -> None:
     assert json.loads(run("show", handle.id, "--json").stdout)["log"][0]["message"] == "hello 0"
 
 
+def test_a_starting_worker_opens_the_store_before_any_timeout_counts(app: App, tmp_path: Path) -> None:
+    app.hooks.fire("worker_start", None)
+    assert (tmp_path / "tasks.db").exists()
+
+
 def test_apply_does_not_open_the_store(app: App, tmp_path: Path) -> None:
     mark_records()
     app.handlers["talk"].apply("hello")

@@ -55,6 +55,7 @@ def collect(record: logging.LogRecord) -> None:
 
 def install(hooks: Hooks, store: Callable[[], object]) -> None:
     """Add the hooks that store the log of each attempt."""
+    hooks.add("worker_start", partial(_open_early, store))
     hooks.add("before_run", lambda _: _records.set(deque(maxlen=MAX_LINES)))
     hooks.add("after_run", partial(_finish, store))
 
@@ -67,6 +68,12 @@ def read(store: object, task_id: str) -> list[LogLine]:
             with suppress(msgspec.DecodeError):  # one damaged log must not hide the others
                 runs.append(msgspec.json.decode(parse_entry(text).value, type=_Run))
     return [LogLine(run.attempt, *line) for run in sorted(runs, key=lambda run: run.epoch) for line in run.lines]
+
+
+def _open_early(store: Callable[[], object], _: object) -> None:
+    """Open the store before the first attempt, because in a child process that would count toward its timeout."""
+    with suppress(TaskMQError):  # the first write reports the error
+        store()
 
 
 def _finish(store: Callable[[], object], context: Context, _: object) -> Awaitable[None] | None:
