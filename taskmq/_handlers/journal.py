@@ -165,8 +165,12 @@ class Journal:
         text = self.load().get(key)
         return None if text is None else parse_entry(text)
 
+    def _open(self) -> Store:
+        """Return the store. A child process opens it here, and must then wait through an outage as other calls do."""
+        return self._retrying(self.runtime.store)
+
     def _store(self) -> Checkpoints:
-        return checkpoints_of(self.runtime.store(), "a checkpoint, cursor, sleep or receive")
+        return checkpoints_of(self._open(), "a checkpoint, cursor, sleep or receive")
 
     def _read(self, key: str | None) -> dict[str, str]:
         store = self._store()
@@ -305,7 +309,7 @@ class Journal:
         entry, claimed_at = self.get(key), self._delivery.lease_until - self._delivery.lease
         if entry is not None and (entry.until or 0) <= claimed_at:
             return entry.until, claimed_at  # every run passes all earlier sleeps, so these must not call the store
-        now = max(claimed_at, self._retrying(self.runtime.store().now))  # the store's time may be an estimate
+        now = max(claimed_at, self._retrying(self._open().now))  # the store's time may be an estimate
         if entry is None:
             entry = Entry(until=None if duration is None else now + duration)
             self.put(key, entry)
@@ -313,7 +317,7 @@ class Journal:
 
     def sleep(self, key: str, duration: int) -> None:
         """Suspend the attempt unless the sleep is over."""
-        skip = getattr(self.runtime.store(), "skips_sleep", False)
+        skip = getattr(self._open(), "skips_sleep", False)
         until, now = self._deadline(key, 0 if skip else duration)
         if until is not None and until > now:
             self._suspend(Suspend(until - now, key=key))
@@ -321,7 +325,7 @@ class Journal:
     def receive(self, name: str, timeout: int | None) -> Entry:
         """Return the message or the record of its timeout. Suspend the attempt if there is neither."""
         key = MESSAGE + name
-        if not getattr(self.runtime.store(), "has_senders", True):
+        if not getattr(self._open(), "has_senders", True):
             if timeout is None:
                 raise TaskMQError(
                     f"receive({name!r}) would wait forever, because no message can reach a task that apply() runs: "
@@ -343,7 +347,7 @@ class Journal:
 
     def complete(self, value: Any, connection: Any) -> None:
         """Make the task's success part of the caller's transaction."""
-        store = self.runtime.store()
+        store = self._open()
         result = (self.runtime.encode_result(self._delivery.handler, value) or b"null").decode()
         if connection is None:
             connection = self.runtime.implied_connection()

@@ -106,6 +106,9 @@ class BatchClassifier:
         elif stopped:
             timeout = attempt.stop is Stop.TIMEOUT
             return self._split(error or (timed_out(attempt.timeout or 0.0) if timeout else interrupted()))
+        elif isinstance(error, control_flow.RetryLater) and error.call is not None:
+            advice = "a raised RetryLater cannot replace the arguments of several items: return one for each item"
+            self._classify([InvalidBatchResult(advice)] * count)
         elif isinstance(error, control_flow.RetryLater | control_flow.Defer):
             self._classify([error] * count)
         elif error is not None:

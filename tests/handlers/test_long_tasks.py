@@ -29,8 +29,9 @@ from taskmq import (
 )
 from taskmq._handlers import journal
 from taskmq._utils.ids import new_id
-from taskmq.errors import ConfigError, OutcomeUnknown
+from taskmq.errors import ConfigError, OutcomeUnknown, TransportUnavailable
 from taskmq.testing import Sandbox, running
+from taskmq.transport.base import Reserve
 from taskmq.transport.memory import MemoryTransport
 from taskmq.transport.memory.checkpoints import MemoryCheckpoints
 
@@ -450,3 +451,19 @@ def test_direct_call_inside_running_can_use_checkpoints(app: App) -> None:
 
     with running(handler):
         assert handler() == charge(7)
+
+
+def test_first_checkpoint_waits_for_a_store_that_cannot_be_opened_yet() -> None:
+    """A child process opens the store at its first checkpoint, possibly during an outage."""
+    failures = [TransportUnavailable("restarting")] * 2
+
+    def open_store() -> Any:
+        if failures:
+            raise failures.pop()
+        return app.store
+
+    with App("memory://") as app:
+        handle = app.ref("long").enqueue()
+        (delivery,) = app.store.reserve(Reserve(queues=["default"], limit=1, worker="w")).deliveries
+        journal.Journal(journal.Runtime(open_store, lambda *_: None), delivery).put("step:first", journal.Entry())
+        assert [one.name for one in handle.checkpoints()] == ["first"]

@@ -239,6 +239,15 @@ def test_returned_exceptions_apply_to_their_items(app: App) -> None:
     ]
 
 
+def test_raised_retry_later_cannot_overwrite_the_items(app: App) -> None:
+    def behaviour(items: list[int]) -> None:
+        raise RetryLater(0, args=[99])
+
+    handles = enqueue(recording(app, behaviour, size=2, wait=NEVER_FULL), range(2), app)
+    finish(app, handles)
+    assert [(handle.info().reason, handle.info().args) for handle in handles] == [("result", [0]), ("result", [1])]
+
+
 def test_raised_retry_later_applies_to_the_whole_batch(app: App) -> None:
     def behaviour(items: list[int]) -> None:
         if len(task.calls) == 1:
