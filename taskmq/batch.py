@@ -25,7 +25,7 @@ from taskmq.task import Publisher, Task, gives_coroutine
 T = TypeVar("T")
 R = TypeVar("R")
 E = TypeVar("E", bound=BaseException)
-"""The exceptions in a result list. With a plain ``BaseException``, pyright would leave its subclasses in ``R``."""
+"""The exceptions in a result list. pyright needs the overloads with ``E``, and mypy those with ``BaseException``."""
 
 MAX_SIZE = 1000
 MAX_WAIT = 3600.0
@@ -130,9 +130,15 @@ class BatchDecorator(Protocol):
         self, function: Callable[[list[T]], Coroutine[Any, Any, Sequence[R | E]]], /
     ) -> AsyncBatchTask[T, R]: ...
     @overload
+    def __call__(
+        self, function: Callable[[list[T]], Coroutine[Any, Any, Sequence[R | BaseException]]], /
+    ) -> AsyncBatchTask[T, R]: ...
+    @overload
     def __call__(self, function: Callable[[list[T]], None], /) -> BatchTask[T, None]: ...
     @overload
     def __call__(self, function: Callable[[list[T]], Sequence[R | E]], /) -> BatchTask[T, R]: ...
+    @overload
+    def __call__(self, function: Callable[[list[T]], Sequence[R | BaseException]], /) -> BatchTask[T, R]: ...
 
 
 def batch_task(

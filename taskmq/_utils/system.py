@@ -342,7 +342,9 @@ def block_signals(signals: Iterable[int]) -> Callable[[], object]:
 def timer_signal(seconds: float, callback: Callable[[], None]) -> Iterator[None]:
     """Interrupt the main thread with ``callback`` if the block is still running after ``seconds``."""
     TIMER_SIGNALS.require()
-    if sys.platform != "win32":
+    if sys.platform == "win32":  # rejected above; this branch is for type checkers
+        yield
+    else:
         previous = signal.signal(signal.SIGALRM, lambda *_: callback())
         try:
             try:

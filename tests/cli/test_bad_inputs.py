@@ -91,7 +91,7 @@ ROWS = [
     Refused("no option", ("status", "--watsh"), "No such option"),
     Refused("no command", ("statsu",), "No such command 'statsu'"),
     *[
-        Refused(f"an invalid id, {' '.join(words)}", (*words, "x", *AT), "'x' is not a task id: expected 32 hex digits")
+        Refused(f"an invalid id, {' '.join(words)}", (*words, "x", *AT), "'x' is not a task id: expected 6 to 32 hex")
         for words in (
             ("task", "show"),
             ("task", "cancel"),

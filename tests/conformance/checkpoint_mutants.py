@@ -84,7 +84,7 @@ def message_leaves_the_partition_blocked(patch: pytest.MonkeyPatch) -> None:
         if task.place == task.DUE:
             original(store, task, now)
 
-    wrap(patch, MemoryTransport, "_resume", resume)
+    wrap(patch, MemoryTransport, "_end_delay", resume)
 
 
 @mutant("checkpoints")

@@ -61,7 +61,8 @@ def test_fastapi_example_runs_task(load: Load) -> None:
             assert client.post("/orders/7/invoice").json() == answer.json()
             place = answer.json()["status"]
             wait(example, place)
-        assert client.get(place).json() == {"state": "SUCCEEDED", "result": "/invoices/7.pdf"}
+        status = client.get(place).json()
+        assert (status["state"], status["result"], "args" in status) == ("SUCCEEDED", "/invoices/7.pdf", False)
         assert client.get("/tasks/7").status_code == 404
 
 

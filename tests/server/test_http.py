@@ -114,7 +114,7 @@ def test_a_late_repeat_still_gets_its_task(own: Running) -> None:
     [
         *(({**TASK, "priority": p}, "priority") for p in (-1, 10, 3.0, "3", True, None, 10**30)),
         ({**TASK, "surprise": 1}, "surprise"),
-        ({**TASK, "key_until": "started"}, "key_until"),
+        ({**TASK, "key_until": "claimed"}, "key_until"),
         ({"queue": "initial"}, "handler"),
         ({"handler": "h"}, "queue_id"),
         ({**TASK, "queue_id": "0" * 32}, "queue_id"),

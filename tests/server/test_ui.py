@@ -39,7 +39,7 @@ def test_a_token_opens_its_environment(server: Running) -> None:
         assert "The token is unknown, revoked or has expired." in wrong.text
     with signed_in(server, server.token) as client:
         assert "shop.send" in client.get("/ui/queues/initial").text
-        assert "Conditions for running" in client.get(f"/ui/tasks/{task['task_id']}").text
+        assert "Conditions for starting" in client.get(f"/ui/tasks/{task['task_id']}").text
         pages = ("", "/partitions", "/failures", "/schedules", "/workflows", "/workers")
         assert {page: client.get(f"/ui{page}").status_code for page in pages} == dict.fromkeys(pages, 200)
         done = client.post("/ui/do/pause_queue", data={"queue": "initial"}, headers=OWN)
