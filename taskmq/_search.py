@@ -33,11 +33,11 @@ _ESCAPED_IN_JSON = re.compile(r'["\\]')
 _ASCII_LOWER = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
 
 
-class HasFunction(Protocol):
+class NamesArguments(Protocol):
     """The part of a handler that names its positional arguments."""
 
     @property
-    def function(self) -> Callable[..., Any]: ...
+    def names_from(self) -> Callable[..., Any]: ...
 
 
 class Matcher:
@@ -47,7 +47,7 @@ class Matcher:
     ``handlers`` provides the names of positional arguments.
     """
 
-    def __init__(self, text: str, handlers: Mapping[str, HasFunction] = {}, hide: Pattern[str] = HIDE) -> None:
+    def __init__(self, text: str, handlers: Mapping[str, NamesArguments] = {}, hide: Pattern[str] = HIDE) -> None:
         self._text = _folded(check_key("search text", text))
         self._id = id_part(text)
         self._handlers = handlers

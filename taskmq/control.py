@@ -13,7 +13,7 @@ from typing import Any
 
 from taskmq._async import StoreUser, async_iterator_variant, async_variant
 from taskmq._handlers import messages
-from taskmq._search import SCAN_SIZE, HasFunction, Matcher
+from taskmq._search import SCAN_SIZE, Matcher, NamesArguments
 from taskmq._utils.ids import is_step
 from taskmq._utils.redaction import HIDE
 from taskmq._utils.validation import check_code, check_id, check_key, check_name, short
@@ -297,7 +297,7 @@ def task_query(
     search: str | None = None,
     since: datetime | None = None,
     until: datetime | None = None,
-    handlers: Mapping[str, HasFunction] = {},
+    handlers: Mapping[str, NamesArguments] = {},
     hide: Pattern[str] = HIDE,
 ) -> TaskQuery:
     """Return a query for the tasks that match all the given filters. Raise InvalidArgument for an invalid filter.
