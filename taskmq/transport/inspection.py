@@ -68,7 +68,7 @@ class Find:
 
     ``look`` limits the number of records that a store scans when no index matches the conditions. A page may then be
     short, or even empty, and still have a cursor. With None, the store scans until the page is full. If there are more
-    than ``look`` tasks, a store without an index of ids may use an order of its own, and may list a task twice if the
+    than ``look`` tasks, a store without an index of ids may use another order, and may list a task twice if the
     task changes state between pages.
 
     The other fields only allow a store to omit tasks, so the caller must check them again. A store may omit a task if
