@@ -47,14 +47,17 @@ class Stores:
         self._first: ServingStore | None = None
         """The store whose connections all stores share."""
         self._lock = threading.Lock()
+        self._closed = False
 
     def of(self, environment_id: str) -> ServingStore:
-        """Return an environment's store, opening it if necessary."""
+        """Return an environment's store, opening it if necessary. Raise RuntimeError after ``close``."""
         store = self._open.get(environment_id)
         if store is None:
             with self._lock:
                 store = self._open.get(environment_id)
                 if store is None:
+                    if self._closed:
+                        raise RuntimeError("the node has stopped")
                     heeded = self.on_open(environment_id)
                     self._first = self._first or self._connected(environment_id)
                     store = self._first.for_namespace(environment_id)
@@ -76,5 +79,6 @@ class Stores:
     def close(self) -> None:
         """Close all stores."""
         with self._lock:
+            self._closed = True
             while self._open:
                 self._open.popitem()[1].close()

@@ -112,24 +112,33 @@ class Database:
     def __init__(self, url: str) -> None:
         self.url = url
         self.engine = _open(url)
+        self._closed = False
+
+    @contextmanager
+    def _connection(self) -> Iterator[Connection]:
+        try:
+            with map_errors(), self.engine.connect() as connection:
+                yield connection
+        finally:
+            if self._closed:  # another thread closed the database while this one was using it
+                self.engine.pool.dispose()
 
     @contextmanager
     def write(self) -> Iterator[Connection]:
         """Open a write transaction."""
-        with map_errors(), self.engine.connect() as connection:
-            connection = connection.execution_options(write=True)
-            with connection.begin():
-                yield connection
+        with self._connection() as connection, connection.execution_options(write=True).begin():
+            yield connection
 
     @contextmanager
     def read(self) -> Iterator[Connection]:
         """Open a read-only transaction."""
-        with map_errors(), self.engine.connect() as connection, connection.begin():
+        with self._connection() as connection, connection.begin():
             yield connection
 
     def close(self) -> None:
-        """Close every connection."""
-        self.engine.dispose()
+        """Close the idle connections now, and the others when their transactions end."""
+        self._closed = True
+        self.engine.pool.dispose()  # Engine.dispose() would abandon the connections that are in use
 
 
 @contextmanager
