@@ -64,6 +64,16 @@ def test_search_text_is_literal(app: App) -> None:
         assert found(app, text) == {task_id for value, task_id in ids.items() if text in value}, text
 
 
+def test_tag_filter_matches_whole_tags(app: App) -> None:
+    tags = ["a", "ab", 'a","b', 'x"a', "C:\\dir", "a/b", "50%", "grüße 😀"]
+    ids = {tag: app.handlers["send"].using(tags=[tag, "common"]).enqueue("x").id for tag in tags}
+    for _ in tags[::2]:
+        finish(app, Ack())
+    for tag in tags:
+        assert [task.id for task in app.tasks(tag=tag)] == [ids[tag]], tag
+    assert len(list(app.tasks(tag="common"))) == len(tags)
+
+
 def test_hidden_values_are_not_found(app: App) -> None:
     send = app.handlers["send"]
     send.enqueue("a", "hunter2")

@@ -217,7 +217,7 @@ CREATE TABLE IF NOT EXISTS taskmq_history (
 CREATE INDEX IF NOT EXISTS ix_taskmq_history_dead ON taskmq_history (queue_id, id) WHERE state=5;
 CREATE INDEX IF NOT EXISTS ix_taskmq_history_delete ON taskmq_history (delete_at);
 CREATE INDEX IF NOT EXISTS ix_taskmq_history_died ON taskmq_history (queue_id, finished_at, id) WHERE state=5;
-CREATE INDEX IF NOT EXISTS ix_taskmq_history_tagged ON taskmq_history (id) WHERE tags IS NOT NULL;
+CREATE INDEX IF NOT EXISTS ix_taskmq_history_tagged ON taskmq_history (id, tags) WHERE tags IS NOT NULL;
 
 -- idempotency keys
 CREATE TABLE IF NOT EXISTS taskmq_keys (

@@ -468,7 +468,9 @@ history = Table(
 _index("ix_taskmq_history_delete", history.c.delete_at)
 _index("ix_taskmq_history_dead", history.c.queue_id, history.c.id, where="state=5")
 _index("ix_taskmq_history_died", history.c.queue_id, history.c.finished_at, history.c.id, where="state=5")
-_index("ix_taskmq_history_tagged", history.c.id, where="tags IS NOT NULL")
+_index("ix_taskmq_history_tagged", history.c.id, history.c.tags, where="tags IS NOT NULL", engines=("sqlite",))
+# A task's tags may exceed the size limit of PostgreSQL's index entries.
+_index("ix_taskmq_history_tagged", history.c.id, where="tags IS NOT NULL", engines=("postgresql",))
 
 keys = Table(
     "taskmq_keys",

@@ -30,7 +30,8 @@ DIALECT = Dialect(
     same="IS",
     lock="",
     skip="",
-    has_tag="EXISTS (SELECT 1 FROM json_each(t.tags) WHERE value=:tag)",
+    # Searching for the substring first avoids parsing the JSON of most rows.
+    has_tag="instr(t.tags, json_quote(:tag))>0 AND EXISTS (SELECT 1 FROM json_each(t.tags) WHERE value=:tag)",
     has_text="instr(lower({}), :text)>0",
     least="min",
     given=lambda name: f"(SELECT value AS n FROM json_each(:{name})) g",

@@ -112,7 +112,10 @@ def find(query: Query, dialect: Dialect, params: Find, now: int) -> tuple[list[R
             rows += as_rows(query(f"{part.select} WHERE {conditions} {order} :limit", **values))
             continue
         # Select the id range first, without joins. A planner without statistics would otherwise scan a whole queue.
-        scanned = _ids(part, id_range).replace("t.id", ", ".join(dict.fromkeys([*part.asked, *texts])), 1)
+        # A subquery that only tests the tag lets SQLite read nothing but the index.
+        tagged = f"t.id IN ({_ids(part, [*id_range, dialect.has_tag])})"
+        scanned = _ids(part, id_range if params.tag is None else [tagged])
+        scanned = scanned.replace("t.id", ", ".join(dict.fromkeys([*part.asked, *texts])), 1)
         for column, same in _WITHOUT_JOIN:
             conditions = conditions.replace(column, same)
         found = query(f"SELECT t.id FROM ({scanned} {order} :look) t WHERE {conditions} {order} :limit", **values)
