@@ -23,6 +23,7 @@ from taskmq.server.permissions import Identity
 from taskmq.server.resources import Resources
 from taskmq.server.schedules import Schedules
 from taskmq.server.settings import Settings
+from taskmq.server.submit_groups import SubmitGroups
 from taskmq.server.task_waiters import TaskWaiters
 from taskmq.server.workflows import Workflows
 from taskmq.transport.base import Maintain
@@ -54,6 +55,7 @@ class Node(Resources):
         self.schedules = Schedules(self.stores, settings.node)
         self.workflows = Workflows(self.stores, settings.node)
         self.changes = TaskWaiters()
+        self.submits = SubmitGroups(self)
         self.tokens = Tokens(self._look_up, settings.request_rate, settings.request_burst)
         self.shared = False
         """Whether there are several applications."""

@@ -305,7 +305,8 @@ class Endpoint:
         while True:
             left = began + settings.body_idle + size / MIN_BODY_RATE - time.monotonic()
             try:
-                message = await asyncio.wait_for(receive(), min(settings.body_idle, max(0.01, left)))
+                async with asyncio.timeout(min(settings.body_idle, max(0.01, left))):
+                    message = await receive()
             except TimeoutError:
                 close = {"Connection": "close"}
                 raise ApiError(

@@ -101,8 +101,8 @@ def make_message(
     )
 
 
-def accepted(prepared: Prepared, created_at: int, aging_us: int) -> TaskInfo:
-    """Return a task as it was stored at ``created_at``, without its payload and without reading the store."""
+def accepted(prepared: Prepared, payload: Any, created_at: int, aging_us: int) -> TaskInfo:
+    """Return a task as it was stored at ``created_at``, without reading the store."""
     message = prepared.message
     available_at = max(created_at, message.run_after.us) if message.run_after is not None else created_at
     return TaskInfo(
@@ -118,6 +118,7 @@ def accepted(prepared: Prepared, created_at: int, aging_us: int) -> TaskInfo:
         epoch=0,
         partition=message.partition.code if message.partition is not None else None,
         limit=message.limit,
+        args=[payload],
         headers=prepared.headers,
         created_at=created_at,
         available_at=available_at,
@@ -158,7 +159,7 @@ def check_header_key(key: str | None) -> str:
     """Validate a request's Idempotency-Key and return it unchanged. May raise ApiError."""
     if key is None:
         raise invalid("an Idempotency-Key is needed", "header.Idempotency-Key")
-    if not 1 <= len(key) <= 512 or key != key.strip(" ") or any(not " " <= c <= "~" for c in key):
+    if not 1 <= len(key) <= 512 or key != key.strip(" ") or not (key.isascii() and key.isprintable()):
         raise invalid("not 1 to 512 printable ASCII characters without surrounding spaces", "header.Idempotency-Key")
     return key
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hmac
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from msgspec.structs import replace
@@ -14,7 +14,7 @@ from taskmq.server.authorization import SUBMIT
 from taskmq.server.database.queues import QueueRecord
 from taskmq.server.errors import ApiError, as_api_error
 from taskmq.server.http.endpoint import Call, Reply
-from taskmq.server.http.routes.submit import handlers_of
+from taskmq.server.http.publishing import notify_claims
 from taskmq.server.store_api.names import queue_of
 from taskmq.server.store_api.responses import answer
 from taskmq.transport import idempotency
@@ -46,7 +46,8 @@ def _publish(call: Call, messages: Sequence[Message], queues: dict[str, QueueRec
     except IdempotencyConflict as conflict:
         details = {"holders": dict(conflict.holders), "differs": list(conflict.differs)}
         raise _named(as_api_error(conflict), conflict, names, details) from None
-    _notify_claims(call, stored, receipts)
+    new = [message for message, receipt in zip(stored, receipts, strict=True) if not receipt.duplicate]
+    notify_claims(node, call.identity.environment_id, new)
     return answer(receipts)
 
 
@@ -79,14 +80,6 @@ def _derived_id(call: Call, message: Message) -> str:
     """Keep the time and version of a message's id, and replace its random part."""
     name = f"task-id:{call.identity.environment_id}:{message.queue}:{message.id}"
     return message.id[:17] + hmac.new(call.node.cursor_key, name.encode(), "sha256").hexdigest()[:15]
-
-
-def _notify_claims(call: Call, stored: Sequence[Message], receipts: Iterable[Receipt]) -> None:
-    fresh = [message for message, receipt in zip(stored, receipts, strict=True) if not receipt.duplicate]
-    for queue_id in {message.queue for message in fresh}:
-        handlers = handlers_of(message for message in fresh if message.queue == queue_id)
-        call.node.claims.arrived(call.identity.environment_id, queue_id, handlers)
-    call.node.metrics.submitted.inc(len(fresh))
 
 
 def _named(refusal: ApiError, error: Exception, names: dict[str, str], details: dict[str, Any]) -> ApiError:

@@ -2,26 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
-from contextlib import suppress
+from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 from msgspec import UNSET
-from msgspec.structs import replace
 
-from taskmq._protocol.tasks import Submit
-from taskmq.errors import IdempotencyConflict, QueueFull
-from taskmq.message import Message
+from taskmq.errors import ConfigError, OutcomeUnknown, QueueFull, TransportUnavailable
 from taskmq.server.authorization import SUBMIT, Scopes
 from taskmq.server.database.queues import QueueRecord
 from taskmq.server.errors import ApiError
-from taskmq.server.http.digest import digest_for
 from taskmq.server.http.endpoint import Call, Reply
-from taskmq.server.http.submissions import Prepared, check_header_key, check_submission, prepare
-from taskmq.state import TaskInfo
-from taskmq.transport import idempotency
-from taskmq.transport.base import Publish
-from taskmq.transport.server_store import Keyed, ServingStore
+from taskmq.server.http.publishing import Submission, pending, publish
+from taskmq.server.http.submissions import check_header_key, check_submission
+from taskmq.server.node import Node
 
 
 async def queue_of(call: Call, body: Any, scopes: Scopes) -> QueueRecord:
@@ -34,49 +28,50 @@ async def queue_of(call: Call, body: Any, scopes: Scopes) -> QueueRecord:
 
 
 async def submit(call: Call) -> Reply:
-    """Submit one task."""
-    body: Submit = call.body
+    """Submit one task. Concurrent submits of an environment share a transaction."""
     key = check_header_key(call.header(b"idempotency-key"))
-    check_submission(body)
-    queue = await queue_of(call, body, SUBMIT)
-    try:
-        return await call.submit(1, _submit, call, queue, key)
-    except QueueFull as full:
-        if full.max_queued:
-            raise
+    check_submission(call.body)
+    submission = await _store(call, key)
+    if isinstance(submission.error, QueueFull) and not submission.error.max_queued:
         # The queue was just deleted, and its name may now belong to another.
-        call.node.forget(queue)
-        return await call.submit(1, _submit, call, await queue_of(call, body, SUBMIT), key)
+        call.node.forget(submission.queue)
+        submission = await _store(call, key)
+    if submission.error is not None:
+        raise submission.error
+    if submission.created_at is None:
+        return await call.on_thread(accepted, call, submission.queue.queue_id, submission.task_id, duplicate=True)
+    return await call.by_size(_created, submission.new_task(full=True))
 
 
-def _submit(call: Call, queue: QueueRecord, key: str) -> Reply:
-    node, store = call.node, call.node.store_of(call.identity)
-    prepared = prepare(call.body, call.fields, queue, key, store.now(), node.settings.max_payload)
-    duplicate, task_id = _publish_one(store, prepared)
-    return accepted(call, queue.queue_id, task_id, duplicate, handlers_of([prepared.message]))
+async def _store(call: Call, key: str) -> Submission:
+    """Store the request's task with the next group, and return the submission with its result."""
+    node, identity = call.node, call.identity
+    submission = Submission(call.body, call.fields, await queue_of(call, call.body, SUBMIT), key)
+    await node.submits.store(identity, submission, partial(_store_group, node, identity.environment_id))
+    return submission
 
 
-def handlers_of(messages: Iterable[Message]) -> set[tuple[str, str]]:
-    """Return the handlers and versions of these messages. A worker needs one of them to claim any of the tasks."""
-    return {(message.handler, message.version or "") for message in messages}
+def _store_group(node: Node, environment_id: str, group: Sequence[Submission]) -> None:
+    """Store unrelated submissions together. If the store rejects the transaction, store each separately. Blocking."""
+    try:
+        publish(node, environment_id, group)
+    except Exception as error:  # each submission's error is raised in its own request
+        affects_all = len(group) == 1 or isinstance(error, (TransportUnavailable, OutcomeUnknown, ConfigError))
+        for submission in pending(group):
+            if affects_all:
+                submission.error = error
+            else:
+                _store_group(node, environment_id, [submission])
 
 
-def accepted(
-    call: Call,
-    queue_id: str,
-    task_id: str,
-    duplicate: bool,
-    handlers: Collection[tuple[str, str]] = (),
-    *,
-    sent: bool = True,
-) -> Reply:
-    """Return the response for a task that was enqueued, or whose key was known. Blocking.
+def accepted(call: Call, queue_id: str, task_id: str, duplicate: bool, *, sent: bool = True) -> Reply:
+    """Read a task that was enqueued, or whose key was known, and return the response. Blocking.
 
     ``sent`` is False if the task's content does not come from this request.
     """
     node = call.node
     if not duplicate:
-        node.claims.arrived(call.identity.environment_id, queue_id, handlers)
+        node.claims.arrived(call.identity.environment_id, queue_id)
     info = node.store_of(call.identity).get([task_id])[0]
     if info is None:  # the key has outlived the task's record
         details = {"task_id": task_id}
@@ -86,39 +81,8 @@ def accepted(
     if duplicate:
         return Reply(data, 200, {"Idempotency-Replayed": "true"}).encoded()
     node.metrics.submitted.inc()
-    return Reply(data, 201, {"Location": f"/v1/tasks/{task_id}"}).encoded()
+    return _created(data)
 
 
-def _publish_one(store: ServingStore, prepared: Prepared) -> tuple[bool, str]:
-    """Store a submission, and return whether its key already existed and the task's id. Raise if it is rejected."""
-    message = prepared.message
-    assert message.key is not None
-    while True:
-        if prepared.too_late is None:
-            with suppress(IdempotencyConflict):  # ``same_content`` decides whether the conflict is real
-                (receipt,) = store.publish(Publish(messages=[message]))
-                return receipt.duplicate, receipt.id
-        holder = store.keyed(message.queue, [message.key]).get(message.key)
-        if holder is not None:
-            return True, same_content(store, prepared, holder)
-        if prepared.too_late is not None:
-            raise prepared.too_late
-
-
-def same_content(store: ServingStore, prepared: Prepared, holder: Keyed) -> str:
-    """Return the id of the task that holds the key. Raise IdempotencyConflict if more than the timeout differs."""
-    message = prepared.message
-    if holder.digest not in message.digests():
-        (task,) = store.get([holder.task_id])
-        timeout = None if task is None or task.timeout is None else task.timeout // 1000
-        like = replace(message, content=digest_for(prepared.fields, timeout))
-        if like.digest() != holder.digest:
-            raise conflict(message, holder.task_id, task)
-    return holder.task_id
-
-
-def conflict(message: Message, holder: str, task: TaskInfo | Message | None) -> IdempotencyConflict:
-    """Return the error that lists the differences from the task that holds the message's key."""
-    error = idempotency.refusal([(message, holder)])
-    idempotency.explain(error, message, holder, task)
-    return error
+def _created(task: dict[str, Any]) -> Reply:
+    return Reply(task, 201, {"Location": f"/v1/tasks/{task['task_id']}"}).encoded()

@@ -1,0 +1,177 @@
+"""Store submissions in one transaction, each with its own result. Used for batches and for groups of single submits.
+
+Most submitted keys are new. Submissions are therefore stored without first looking up their keys: the store detects
+conflicts in the transaction, and the holders are looked up only after a conflict. New tasks are not read back either.
+They share one transaction, so one of them gives the timestamp of all, and their other fields are those that were sent.
+
+All functions that receive a node or a store are blocking.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any
+
+from msgspec.structs import replace
+
+from taskmq._protocol.tasks import Submit
+from taskmq.errors import IdempotencyConflict, InvalidArgument, TransportError
+from taskmq.message import Message
+from taskmq.server.database.queues import QueueRecord
+from taskmq.server.errors import ApiError
+from taskmq.server.http.digest import digest_for
+from taskmq.server.http.serializers import task_object
+from taskmq.server.http.submissions import Prepared, accepted, prepare
+from taskmq.server.node import Node
+from taskmq.server.resources import Lookup
+from taskmq.state import TaskInfo
+from taskmq.transport import idempotency
+from taskmq.transport.base import Publish
+from taskmq.transport.server_store import Keyed, ServingStore
+
+QueueKey = tuple[str, str]
+"""A queue's id and an idempotency key."""
+
+
+@dataclass(slots=True, eq=False)
+class Submission:
+    """A task to store, and its result: either ``error`` or ``task_id``. It is pending while it has neither."""
+
+    body: Submit
+    fields: Mapping[str, Any]
+    """The body as it was sent."""
+    queue: QueueRecord
+    key: str
+    prepared: Prepared = field(init=False)
+    error: Exception | None = None
+    task_id: str = ""
+    created_at: int | None = None
+    """When the task was stored, or None if ``task_id`` is that of an earlier task with the same key."""
+
+    @property
+    def queue_key(self) -> QueueKey:
+        """The idempotency key with its queue."""
+        return self.queue.queue_id, self.key
+
+    def new_task(self, *, full: bool) -> dict[str, Any]:
+        """Serialize the task that this submission has created, with its payload if ``full``."""
+        assert self.created_at is not None
+        info = accepted(self.prepared, self.body.payload, self.created_at, self.queue.settings.aging_us)
+        return task_object(info, Lookup({info.queue: self.queue}, {}, {}), full=full)
+
+
+def pending(submissions: Iterable[Submission]) -> list[Submission]:
+    """Return the submissions that are neither stored nor rejected."""
+    return [one for one in submissions if one.error is None and not one.task_id]
+
+
+def publish(node: Node, environment_id: str, submissions: Sequence[Submission]) -> None:
+    """Store the pending submissions in one transaction, and set the result of each.
+
+    If the store rejects the transaction or fails, raise its error. The affected submissions are then still pending.
+    """
+    store = node.stores.of(environment_id)
+    now = store.now()
+    for one in pending(submissions):
+        try:
+            one.prepared = prepare(one.body, one.fields, one.queue, one.key, now, node.settings.max_payload)
+        except (ApiError, InvalidArgument) as error:
+            one.error = error
+    first, new = _store_once_per_key(store, pending(submissions))
+    if new:
+        notify_claims(node, environment_id, [one.prepared.message for one in new])
+        created_at = _creation_time(store, new) or now
+        for one in new:
+            one.created_at = created_at
+    for one in pending(submissions):  # these repeat the keys of earlier submissions
+        message, earlier = one.prepared.message, first[one.queue_key]
+        if set(earlier.prepared.message.digests()).isdisjoint(message.digests()):
+            one.error = _conflict(message, earlier.task_id, store.get([earlier.task_id])[0] or earlier.prepared.message)
+        else:
+            one.task_id = earlier.task_id
+
+
+def notify_claims(node: Node, environment_id: str, messages: Sequence[Message]) -> None:
+    """Count new tasks, and wake the claims of workers that have one of their handlers."""
+    handlers: dict[str, set[tuple[str, str]]] = {}
+    for message in messages:
+        handlers.setdefault(message.queue, set()).add((message.handler, message.version or ""))
+    for queue_id, needed in handlers.items():
+        node.claims.arrived(environment_id, queue_id, needed)
+    node.metrics.submitted.inc(len(messages))
+
+
+def _store_once_per_key(
+    store: ServingStore, submissions: Sequence[Submission]
+) -> tuple[dict[QueueKey, Submission], list[Submission]]:
+    """Send the first submission of each key to the store. Return these by key, and those that created a task."""
+    # a repeat after the deadline still returns its task
+    look_up = any(one.prepared.too_late is not None for one in submissions)
+    while True:
+        first = _resolve_known(store, pending(submissions), _holders(store, pending(submissions)) if look_up else {})
+        try:
+            receipts = store.publish(Publish(messages=[one.prepared.message for one in first.values()]))
+        except IdempotencyConflict:
+            look_up = True  # find the keys that are held with different content
+            continue
+        new = []
+        for one, receipt in zip(first.values(), receipts, strict=True):
+            one.task_id = receipt.id
+            if not receipt.duplicate:
+                new.append(one)
+        return first, new
+
+
+def _holders(store: ServingStore, submissions: Iterable[Submission]) -> dict[QueueKey, Keyed]:
+    """Return the tasks that hold the keys of these submissions."""
+    keys: dict[str, list[str]] = {}
+    for one in submissions:
+        keys.setdefault(one.queue.queue_id, []).append(one.key)
+    return {(queue, key): holder for queue in keys for key, holder in store.keyed(queue, keys[queue]).items()}
+
+
+def _resolve_known(
+    store: ServingStore, submissions: Iterable[Submission], holders: Mapping[QueueKey, Keyed]
+) -> dict[QueueKey, Submission]:
+    """Set the results of submissions that have a known key or are too late. Return the first other one of each key."""
+    first: dict[QueueKey, Submission] = {}
+    for one in submissions:
+        key = one.queue_key
+        if key in holders:
+            one.error = _content_conflict(store, one.prepared, holders[key])
+            one.task_id = holders[key].task_id if one.error is None else ""
+        elif key not in first:
+            one.error = one.prepared.too_late
+            if one.error is None:
+                first[key] = one
+    return first
+
+
+def _content_conflict(store: ServingStore, prepared: Prepared, holder: Keyed) -> IdempotencyConflict | None:
+    """Return an error if a submission differs in more than its timeout from the task that holds its key."""
+    message = prepared.message
+    if holder.digest in message.digests():
+        return None
+    (task,) = store.get([holder.task_id])
+    timeout = None if task is None or task.timeout is None else task.timeout // 1000
+    like = replace(message, content=digest_for(prepared.fields, timeout))
+    return None if like.digest() == holder.digest else _conflict(message, holder.task_id, task)
+
+
+def _conflict(message: Message, holder: str, task: TaskInfo | Message | None) -> IdempotencyConflict:
+    """Return the error that lists the differences from the task that holds the message's key."""
+    error = idempotency.refusal([(message, holder)])
+    idempotency.explain(error, message, holder, task)
+    return error
+
+
+def _creation_time(store: ServingStore, new: Iterable[Submission]) -> int | None:
+    """Return the timestamp of the tasks that one transaction has stored, or None if none of them can be read."""
+    with suppress(TransportError):  # the tasks are committed, so their submits must not fail
+        for one in new:
+            (task,) = store.get([one.task_id])
+            if task is not None:
+                return task.created_at
+    return None
