@@ -51,8 +51,8 @@ def measure(store: str, tasks: int) -> None:
         [lambda: rate(store, tasks // FEWER, batched=False), lambda: rate(store, tasks, batched=True)], ROUNDS
     )
     column = NAMES[store]
-    report("one ordered partition, an ordinary handler", column, single)
-    report(f"one ordered partition, a batch handler of {SIZE}", column, batched, ratio=batched.over(single))
+    report("one ordered partition with an ordinary handler", column, single)
+    report(f"a batch handler of {SIZE}, relative to an ordinary handler", column, batched, ratio=batched.over(single))
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
-"""What does strict order cost? A worker runs tasks that do nothing, in ordered partitions and in none.
+"""Measure the cost of strict order. A worker runs tasks that do nothing, with and without ordered partitions.
 
-A task of an ordered partition starts only when the end of the one ahead of it is stored. Over a thousand partitions the
-ends of many tasks share an exchange with the store; of a single one each task has an exchange of its own.
+A task of an ordered partition starts only when the previous task's outcome is stored. With a thousand partitions, many
+outcomes share a store call. With one partition, each task needs a separate call.
 
 python -m bench.ordered [STORE…] [TASKS]
 """
@@ -14,11 +14,11 @@ from bench.workers import work
 
 ROUNDS = 3
 SINGLE = 10
-"""So many times fewer tasks stand in the single partition, or it would take the whole run."""
+"""The single partition gets this many times fewer tasks, so that all sides take about as long."""
 
 
 def measure(store: str, tasks: int) -> None:
-    """The rates, each beside that of tasks without a partition."""
+    """Report the rates, each relative to that of tasks without a partition."""
     free, many, single = alternate(
         [
             lambda: work(store, tasks).rate,
@@ -27,8 +27,8 @@ def measure(store: str, tasks: int) -> None:
         ],
         ROUNDS,
     )
-    report("1,000 ordered partitions, beside none", NAMES[store], many, ratio=many.over(free))
-    report("a single ordered partition, beside none", NAMES[store], single, ratio=single.over(free))
+    report("1,000 ordered partitions, relative to no partitions", NAMES[store], many, ratio=many.over(free))
+    report("one ordered partition, relative to no partitions", NAMES[store], single, ratio=single.over(free))
 
 
 if __name__ == "__main__":

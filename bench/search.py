@@ -8,7 +8,7 @@ from __future__ import annotations
 from functools import partial
 
 from bench.common import Median, duration, report, seconds
-from bench.stores import NAMES, each_store, new_url, settle_down
+from bench.stores import NAMES, each_store, new_url, redis_of, settle_down
 from taskmq import App
 from taskmq.outcome import Ack
 from taskmq.transport.base import Reserve, Settle, Settlement
@@ -39,6 +39,19 @@ def fill(app: App, tasks: int) -> None:
             app.store.settle(Settle(items=[Settlement(delivery, Ack(), 0) for delivery in deliveries]))
 
 
+def clear_slow_log() -> None:
+    """Make Redis log every command that takes at least 0.1 ms from now on."""
+    server = redis_of().raw
+    server.command("CONFIG", "SET", "slowlog-log-slower-than", 100)
+    server.command("CONFIG", "SET", "slowlog-max-len", 100_000)
+    server.command("SLOWLOG", "RESET")
+
+
+def longest_command() -> float:
+    """Return the seconds for which the slowest logged command blocked Redis."""
+    return float(max((entry[2] for entry in redis_of().raw.command("SLOWLOG", "GET", 100_000)), default=0) / 1e6)
+
+
 def measure(store: str, tasks: int) -> None:
     """Report the time of each filter's first page, and of complete searches."""
     with App(new_url(store)) as app:
@@ -51,6 +64,8 @@ def measure(store: str, tasks: int) -> None:
             assert response.status == 200, response.body
 
         show({})
+        if is_redis := store.startswith("redis"):
+            clear_slow_log()
         for name, query in FILTERS.items():
             times = [seconds(partial(show, query)) for _ in range(ROUNDS)]
             report(f"first page, {name}", NAMES[store], Median(times), duration)
@@ -59,6 +74,8 @@ def measure(store: str, tasks: int) -> None:
         report("complete search by tag", NAMES[store], Median(by_tag), duration)
         by_text = [tasks / seconds(lambda: list(app.tasks(search="u0@example"))) for _ in range(3)]
         report("complete text search", NAMES[store], Median(by_text))
+        if is_redis:
+            report("longest command of all searches", NAMES[store], Median([longest_command()]), duration)
 
 
 if __name__ == "__main__":

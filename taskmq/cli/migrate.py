@@ -20,7 +20,7 @@ from taskmq.cli.terminal import echo
 from taskmq.transport.registry import open_broker_migrator
 
 namespace_option = click.option(
-    "--namespace", metavar="NAME", help="Namespace to migrate, on RabbitMQ only. [default: default]"
+    "--namespace", metavar="NAME", help="Namespace to migrate, on RabbitMQ or Redis. [default: default]"
 )
 
 
@@ -49,7 +49,8 @@ def command() -> None:
     PostgreSQL, MySQL and MariaDB databases need migrations, and so does the SQLite file of a server. Workers on SQLite
     and Redis create what they need when they open the store.
 
-    On RabbitMQ, "up" rebuilds the queues that an earlier release created.
+    On RabbitMQ, "up" rebuilds the queues that an earlier release created. On Redis, it indexes the tags of the tasks
+    that an earlier release stored.
     """
 
 
@@ -63,7 +64,7 @@ def up(database: str | None, to: int | None, namespace: str | None, as_json: boo
     with protocol_exits():
         if broker := _broker(database, namespace):
             if to is not None:
-                raise click.UsageError("--to is not available on RabbitMQ: leave it out")
+                raise click.UsageError("--to is not available on RabbitMQ or Redis: leave it out")
             _echo_result(as_json, applied=len(broker.up()), current=f"{broker.status().found:06d}")
             return
         from taskmq.server.database import migrations
@@ -131,7 +132,7 @@ def sql(database: str | None, to: int | None) -> None:
 
 
 def _broker(url: str | None, namespace: str | None) -> Any:
-    """Return the migrator of the RabbitMQ namespace that the options or settings name, or None for another store."""
+    """Return the migrator of the RabbitMQ or Redis namespace in the options or settings, or None for another store."""
     url = url or os.environ.get("TASKMQ_DATABASE_URL") or named("url")
     return open_broker_migrator(url, namespace or find("namespace")) if url else None
 

@@ -77,12 +77,16 @@ def open_schema(url: str, *plan: Callable[..., Any]) -> Schema:
 
 
 def open_broker_migrator(url: str, namespace: str) -> Any:
-    """Return the ``AmqpMigrator`` of a namespace on RabbitMQ, or None if the URL names another store."""
+    """Return the migrator of a namespace on RabbitMQ or Redis, or None if the URL names another store."""
     scheme = scheme_of(url)
-    if scheme not in BROKERS:
+    if scheme in BROKERS:
+        factory = "taskmq.transport.amqp.migrate:AmqpMigrator"
+    elif scheme in _REDIS:
+        factory = "taskmq.transport.redis.migrate:RedisMigrator"
+    else:
         return None
     check_url(url)
-    return _import_factory(scheme, "taskmq.transport.amqp.migrate:AmqpMigrator")(with_own_scheme(url), namespace)
+    return _import_factory(scheme, factory)(with_own_scheme(url), namespace)
 
 
 def open_database(url: str) -> Any:

@@ -351,11 +351,16 @@ class RedisInspect:
 
     def flush(self) -> None:
         """Delete everything of this namespace, and nothing else."""
+        for keys in self._own_keys():
+            self._runner.command("UNLINK", *keys)
+
+    def _own_keys(self) -> Iterator[list[bytes]]:
+        """Yield all keys of this namespace in batches. A key may appear twice."""
         cursor = b"0"
         while True:
             cursor, keys = self._runner.command(*self._scan(cursor))
             if mine := [key for key in keys if self._keys.is_own(key)]:
-                self._runner.command("UNLINK", *mine)
+                yield mine
             if cursor == b"0":
                 return
 

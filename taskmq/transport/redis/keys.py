@@ -6,6 +6,7 @@
     {p}t:<id>                 a task
     {p}log:<id>               the task's failed attempts
     {p}values:<id>            the task's checkpoints and messages
+    {p}tagged                 the index of tasks by tag (lua/include/format.lua)
     {p}state:<q>              a queue; its other keys also end with its name (lua/include/queue.lua)
     {p}part:<n>:<q>:<code>    a partition; n is the byte length of q, because both names may contain colons
     {p}key:<n>:<q>:<key>      an idempotency key
@@ -32,7 +33,7 @@ WORKFLOWS = "*flows"
 
 ALONE = (
     *("queues", "live", "changed", "limits", "seq", "workers"),
-    *("schedules", "versions", "ticks", "looks", "booked", "samples"),
+    *("schedules", "versions", "ticks", "looks", "booked", "samples", "tagged", "rebuild"),
 )
 NAMED = (
     *("t", "log", "values", "part", "key", "parked", "limit", "lock", "wake", "line", "turns"),
@@ -80,6 +81,7 @@ class Keys:
         self._start = f"{prefix}{{{home}}}:".encode() if home else self.prefix
         self.queues = self.prefix + b"queues"
         self.seq = self._start + b"seq"
+        self.tagged = self._start + b"tagged"
         self.limits = self._start + b"limits"
         self.booked = self._start + b"booked"
         self.schedules, self.versions, self.ticks = (

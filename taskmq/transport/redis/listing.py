@@ -50,6 +50,8 @@ SPEC, ID, SEQ, CLAIM = 9, 11, 8, 23
 """The offsets of the spec and the id in a ready or due member, and the lengths of a seq and a lease prefix."""
 HEADER_BYTES = 512
 """Number of bytes that contain a record's first three lines, unless it has long tags."""
+MGET_SIZE = 50
+"""Number of whole records that one command reads. The server is blocked while it copies them."""
 _AFTER = b"\xff"
 """A suffix that sorts after every member with the same prefix."""
 
@@ -140,8 +142,11 @@ class RedisListings(RedisInspect):
         """
         commands: list[Command] = []
         for queue, some in groupby(tasks, itemgetter(0)):
-            keys = map(self._at_queue(queue).task, map(itemgetter(1), some))
-            commands += [("MGET", *keys)] if maximum is None else [("GETRANGE", key, 0, maximum - 1) for key in keys]
+            keys = [*map(self._at_queue(queue).task, map(itemgetter(1), some))]
+            if maximum is None:
+                commands += [("MGET", *keys[at : at + MGET_SIZE]) for at in range(0, len(keys), MGET_SIZE)]
+            else:
+                commands += [("GETRANGE", key, 0, maximum - 1) for key in keys]
         texts = self._commands(commands)
         if maximum is None:
             texts = list(chain.from_iterable(texts))
@@ -262,11 +267,19 @@ class RedisListings(RedisInspect):
         )
 
     def _position(self, key: bytes, start: Member, backwards: bool) -> int:
-        """Return the rank of the member after ``start``, using binary search among equal scores."""
+        """Return the rank of the member after ``start``. If ``start`` is gone, search among the equal scores."""
         score = start[0]
         below, upto = (f"({score}", "+inf") if backwards else ("-inf", f"({score}"), f"{score}"
         bounds = (below, (upto, "+inf") if backwards else ("-inf", upto))
-        low, high = self._runner.commands([("ZCOUNT", key, *bound) for bound in bounds])
+        rank, stored, low, high = self._runner.commands(
+            [
+                ("ZREVRANK" if backwards else "ZRANK", key, start[1]),
+                ("ZSCORE", key, start[1]),
+                *(("ZCOUNT", key, *bound) for bound in bounds),
+            ]
+        )
+        if rank is not None and stored is not None and float(stored) == score:
+            return int(rank) + 1
         while low < high:
             middle = (low + high) // 2
             found = self._range(key, middle, 1, backwards)

@@ -2,13 +2,15 @@
 
 There is no index of all tasks by id, because it would cost 144 bytes for each task and searches are rare. ``find``
 therefore collects the ids of all candidates and reads their records, newest first, until the page is full. If there are
-more candidates than ``look`` allows, it scans instead.
+more candidates than ``look`` allows, it scans instead. A search by tag takes its candidates from the tag index
+(``tag_index.py``).
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from functools import partial
+from itertools import islice
 
 import msgspec
 
@@ -16,40 +18,58 @@ from taskmq.state import TaskState
 from taskmq.transport.base import Find, Found
 from taskmq.transport.listing import decode_cursor
 from taskmq.transport.redis.inspect import PAGE_SIZE
-from taskmq.transport.redis.listing import CLAIM, HEADER_BYTES, ID, RedisListings
+from taskmq.transport.redis.listing import CLAIM, HEADER_BYTES, ID
 from taskmq.transport.redis.records import Record
 from taskmq.transport.redis.scan import WAITING, ScanCursor, TaskScan, set_of_ended
+from taskmq.transport.redis.tag_index import RedisTagIndex
 
 
-class RedisFinding(RedisListings):
+class RedisFinding(RedisTagIndex):
     """``find``."""
 
     def find(self, params: Find) -> Found:
         """Return one page of matching tasks."""
         now = self.now()
         queues = self.queue_names() if params.queue is None else [params.queue]
-        fits = partial(_fits, params, now)
-        walks = params.after is not None and params.after.startswith("[")
-        if walks or (params.after is None and params.look is not None and self._how_many(queues, params) > params.look):
+        scans = params.after is not None and params.after.startswith("[")
+        if not scans and params.tag is not None and self._uses_index(queues, params, params.tag):
+            return self._first_matches(self._tagged(queues, params.tag, params.after), params, now, params.look)
+        if scans or (params.after is None and params.look is not None and self._how_many(queues, params) > params.look):
             start = decode_cursor(params.after, ScanCursor) or ScanCursor(now)
-            return self._page(TaskScan(self, queues, params, start).entries(), fits, params, now)
+            return self._page(TaskScan(self, queues, params, start).entries(), partial(_fits, params, now), params, now)
         queue_of = {
             task_id: queue
             for queue in queues
             for task_id in self._candidates(queue, params)
             if params.after is None or task_id < params.after
         }
-        ids = sorted(queue_of, reverse=True)
+        tasks = ((queue_of[task_id], task_id) for task_id in sorted(queue_of, reverse=True))
+        return self._first_matches(tasks, params, now, None)
+
+    def _uses_index(self, queues: Sequence[str], params: Find, tag: str) -> bool:
+        """Return whether the tag index is complete, and cheaper to read than the sets of the requested states."""
+        tagged = self._count_tagged(queues, tag)
+        if tagged is None:
+            return False
+        if tagged <= PAGE_SIZE:
+            return True
+        in_states = self._how_many(queues, params)
+        # Only the index can continue after an id within the bound of ``look``.
+        return tagged <= in_states or (params.after is not None and in_states > (params.look or in_states))
+
+    def _first_matches(self, candidates: Iterator[tuple[str, str]], params: Find, now: int, look: int | None) -> Found:
+        """Return a page of matches among the first ``look`` (queue, id) pairs, which are sorted by descending id."""
+        text = None if params.text is None else params.text.encode()
+        bounded = islice(candidates, look)
         found: list[tuple[str, str]] = []
-        for at in range(0, len(ids), PAGE_SIZE):
-            tasks = [(queue_of[task_id], task_id) for task_id in ids[at : at + PAGE_SIZE]]
-            headers = self._stored(tasks, HEADER_BYTES)
-            found += [task for task, record in zip(tasks, headers, strict=True) if record is not None and fits(record)]
-            if len(found) > params.limit:
-                break
+        chunk, last = min(params.limit + 1, PAGE_SIZE), None
+        while len(found) <= params.limit and (tasks := list(islice(bounded, chunk))):
+            stored = self._stored(tasks, HEADER_BYTES if text is None else None, text)
+            found += [task for task, record in zip(tasks, stored, strict=True) if record and _fits(params, now, record)]
+            chunk, last = PAGE_SIZE, tasks[-1][1]
         shown = found[: params.limit]
         infos = self._infos([task_id for _, task_id in shown], self._stored(shown), now)
-        after = shown[-1][1] if len(found) > params.limit else None
+        after = shown[-1][1] if len(found) > params.limit else last if next(candidates, None) else None
         return Found(tasks=[info for info in infos if info is not None], cursor=after)
 
     def _how_many(self, queues: Sequence[str], params: Find) -> int:

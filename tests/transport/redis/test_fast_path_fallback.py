@@ -104,6 +104,11 @@ def more_than_1000_messages(scene: Scene, leaves: bool) -> list[Message]:
 
 
 @of("publish")
+def more_than_2000_tags(scene: Scene, leaves: bool) -> list[Message]:
+    return [message(tags=tuple("abcdefghij")) for _ in range(201 if leaves else 200)]
+
+
+@of("publish")
 def new_queue(scene: Scene, leaves: bool) -> list[Message]:
     return [message("new" if leaves else "q")]
 

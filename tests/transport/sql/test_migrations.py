@@ -317,6 +317,6 @@ def test_migrate_status_up_and_down_commands(server: Server, empty: str) -> None
 
 def test_other_stores_are_not_migrated() -> None:
     """They make what they need by themselves, and the command says so."""
-    said = CliRunner().invoke(cli, ["migrate", "up", "--url", "redis://nowhere"])
+    said = CliRunner().invoke(cli, ["migrate", "up", "--url", "memory://"])
     assert said.exit_code == 2
     assert "needs no migration" in said.output

@@ -542,11 +542,15 @@ class RedisClusterTransport(ClusterWorkflows):
         """Delete everything of this namespace, on all masters, and nothing else."""
         self._indexed.clear()
         self._queue_of, self._before = {}, {}
+        for keys in self._own_keys():
+            self._commands([("UNLINK", key) for key in keys])
+
+    def _own_keys(self) -> Iterator[list[bytes]]:
         for address in self._cluster.masters():
             cursor = b"0"
             while True:
                 cursor, keys = self._cluster.server(address).command(*self._scan(cursor))
-                self._commands([("UNLINK", key) for key in keys if self._keys.is_own(key)])
+                yield [key for key in keys if self._keys.is_own(key)]
                 if cursor == b"0":
                     break
 

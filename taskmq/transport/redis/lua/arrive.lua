@@ -22,7 +22,7 @@ if here then -- it departed from here in an earlier replay, and may still hold i
   end
 end
 local t = parse(ARGV[4], ARGV[5])
-T[t.id] = t
+T[t.id], t.arrived, t.replaces = t, true, here
 set_text(t, 'moves_to', nil)
 set_text(t, 'queue', q.name)
 if ARGV[6] ~= '' then t.log, t.logged = ARGV[6], true end

@@ -137,6 +137,7 @@ local function store_special(kind, id, text, as_new, ARGV, at, call)
     set(t, 'available_at', run_after)
     t.epoch, t.attempts = tonumber(epoch), tonumber(attempts)
   elseif call and call.due then
+    t.replaces = holder
     set(t, 'created_at', holder.numbers.created_at)
     set(t, 'available_at', call.due)
   elseif run_after and run_after > now then
@@ -241,7 +242,7 @@ if any_special then
   for q, list in pairs(codes) do load_partitions(q, list) end
 end
 
-local as_new = as_text.new_task()
+local as_new, tags = as_text.new_task(), nil
 for i = 1, n do
   local call, is_stored = call_of[i], out[i] == ''
   if call then is_stored = call.latest == i and (call.due or not call.replaces) end
@@ -257,9 +258,11 @@ for i = 1, n do
       store_special(kind, call and call.id or ids[i], ARGV[ats[i]], as_new, ARGV, ats[i] + 1, call)
     else
       store_plain(kind, ids[i], ARGV[ats[i]], as_new)
+      tags = as_text.with_tags(tags, ids[i], ARGV[ats[i]])
     end
   end
 end
+if tags then in_pieces(tags, 2) end
 for _, kind in pairs(kinds) do
   if kind.n > 0 then
     count(kind.q, 'r' .. kind.priority, kind.n)

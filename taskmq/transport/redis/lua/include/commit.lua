@@ -100,10 +100,18 @@ end
 -- sets: one MSET for all string keys. Records that were built without a table are added to it directly.
 resets[#resets + 1] = function() sets = {'MSET'} end
 
+-- Call zadd or zrem for each of a task's entries in the tag index.
+local function change_tags(t, add_or_remove)
+  local entries = as_text.tag_entries(t.id, t.texts.tags)
+  for i = 1, #entries do add_or_remove(zset(H .. 'tagged'), entries[i], 0) end
+end
+
 local function commit_tasks()
   local gone = {'DEL'}
   for i = 1, #changed do
     local t = changed[i]
+    if t.replaces then change_tags(t.replaces, zrem) end
+    if t.texts.tags and (t.deleted or t.new or t.arrived) then change_tags(t, t.deleted and zrem or zadd) end
     if t.deleted then
       gone[#gone + 1], gone[#gone + 2] = H .. 't:' .. t.id, H .. 'log:' .. t.id
       gone[#gone + 1] = H .. 'values:' .. t.id
@@ -112,7 +120,7 @@ local function commit_tasks()
       if t.logged then write('SET', H .. 'log:' .. t.id, t.log) end
     end
   end
-  if seq and seq > seq0 then sets[#sets + 1], sets[#sets + 2] = H .. 'seq', I(seq) end
+  if seq and seq > tonumber(seq0) then sets[#sets + 1], sets[#sets + 2] = H .. 'seq', as_text.seq(seq0, seq) end
   in_pieces(sets, 1)
   in_pieces(gone, 1)
 end

@@ -14,6 +14,7 @@
 --     changed_by_hand         a partition is in a state that no script produces
 --   publish
 --     more_than_1000_messages
+--     more_than_2000_tags
 --     several_queues          messages for more than one queue
 --     several_handlers        messages for more than one handler, or with more than one version
 --     new_queue               the queue was never used
@@ -96,9 +97,11 @@ local function stored_alone(name, handler, priority, id, text)
   local seq, aging, band, waiters = (got[3] or 0) + 1, settings.aging, value_of(priority), to_wake(name, 1)
   local place = priority .. eight(seq) .. two(value_of(spec))
   local score = aging > 0 and now - band * aging or (9 - band) * PB + seq
+  local tags = as_text.with_tags(nil, id, text)
 
   if s.ranked then changes.record_change(name, call) end
-  call('MSET', keys.seq, I(seq), key, 'W' .. place .. as_text.new_task() .. text)
+  call('MSET', keys.seq, as_text.seq(got[3], seq), key, 'W' .. place .. as_text.new_task() .. text)
+  if tags then call(unpack(tags)) end
   call('ZADD', key_of_spec(keys, name, 'line', value_of(spec)), I(score), place .. id)
   call('HINCRBY', keys.counts, 'h' .. spec, '1')
   call('HINCRBY', keys.counts, 'r' .. priority, '1')
@@ -121,10 +124,10 @@ function fast_path.publish(ARGV)
 
   local seq, aging, n = tonumber(got[3] or '0'), settings.aging, (words - 7) / step
   local spec_letters, as_new, counts, seen = two(value_of(spec)), as_text.new_task(), {}, n > 1 and {}
-  local ids, sets = {nil}, {'MSET', keys.seq, I(seq + n), nil, nil}
+  local ids, sets = {nil}, {'MSET', keys.seq, as_text.seq(got[3], seq + n), nil, nil}
   local line = {'ZADD', key_of_spec(keys, name, 'line', value_of(spec)), nil, nil}
   local lines = step == 8 and fast_partitions.new_lines(name)
-  local last, priority, base
+  local with_tags, tags, last, priority, base = as_text.with_tags, nil, nil, nil, nil
   for at = 8, words, step do
     local first, id = ARGV[at], ARGV[at + 1]
     if first ~= last then
@@ -151,7 +154,9 @@ function fast_path.publish(ARGV)
     command[length + 1] = I(aging > 0 and base or base + seq)
     command[length + 2] = place .. id
     counts[priority] = counts[priority] + 1
+    tags = with_tags(tags, id, ARGV[at + 2])
   end
+  if tags and #tags > 2 + 4 * MAX_TASKS then return nil end
   if redis.call('EXISTS', unpack(ids)) > 0 then return nil end
   local waiters, s, text = n, state, nil
   if lines then
@@ -170,6 +175,7 @@ function fast_path.publish(ARGV)
 
   if s.ranked then changes.record_change(name, redis.call) end
   redis.call(unpack(sets))
+  if tags then redis.call(unpack(tags)) end
   if lines then fast_partitions.write_publish(lines) else redis.call(unpack(line)) end
   redis.call('HINCRBY', keys.counts, 'h' .. spec, digits(n))
   add_to_counts(keys, counts)

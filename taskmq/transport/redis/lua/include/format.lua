@@ -106,6 +106,8 @@ pattern.ONE_ID_AND_AGO = '^' .. pattern.ID_AND_AGO .. '$'
 
 -- The producer's part of a record that sets no partition weight or max_running, key lifetime or limit.
 pattern.NO_PARTITION_SETTINGS = '^[mt%d]*\n'
+-- Captures the tags in the producer's part of a record.
+pattern.TAGS_OF_NEW = '^[^\n]*\n[^\n]-\tg([^\t\n]*)'
 -- Captures the offset of the body in the producer's part of a record.
 pattern.BODY_OF_NEW = '^[^\n]*\n[^\n]*\n\n\n()'
 
@@ -266,6 +268,43 @@ function as_text.cancelled(text, times)
   local line_2_ends = match(text, '^W[^\n]*\nc[^\nefkrtz]*()\n')
   if line_2_ends and string.find(text, '"taskmq:report"', line_2_ends, true) then return nil end -- see ending.lua
   return line_2_ends and 'C' .. sub(text, 2, line_2_ends - 1) .. times .. sub(text, line_2_ends)
+end
+
+-- ── the tag index ──
+--
+-- tagged  ZSET with an entry for each tag of each task: the tag as a JSON string, followed by the id. All scores are 0.
+--         The tag of aborted tasks is omitted, because an app with that hook adds it to every task
+-- seq     the last seq, in decimal. A leading "0" marks the index as complete, and a leading "+" as being rebuilt
+--         (index_tags.lua). Older versions ignore the mark, and remove it when they store a task without indexing it
+
+-- Return the new value of `seq`, with the mark of its old value. `old` is false in a new store.
+function as_text.seq(old, n)
+  local mark = byte(old or '0')
+  return format(mark == 48 and '0%d' or mark == 43 and '+%d' or '%d', n)
+end
+
+-- Return the index entries of a task. `tags` is a JSON array, or nil.
+function as_text.tag_entries(id, tags)
+  if not tags then return NONE end
+  local entries = {}
+  for from, behind in gmatch(string.gsub(tags, '\\.', '__'), '()"[^"]*"()') do
+    local tag = sub(tags, from, behind - 1)
+    if tag ~= '"taskmq:report"' then entries[#entries + 1] = tag .. id end
+  end
+  return entries
+end
+
+-- Add the index entries of a new task to a ZADD command, which is created if it is nil and needed. Returns the command.
+-- `text` is the producer's part of the record.
+function as_text.with_tags(command, id, text)
+  if not string.find(text, '\tg', 1, true) then return command end
+  local entries = as_text.tag_entries(id, match(text, pattern.TAGS_OF_NEW))
+  for i = 1, #entries do
+    command = command or {'ZADD', H .. 'tagged'}
+    command[#command + 1] = '0'
+    command[#command + 1] = entries[i]
+  end
+  return command
 end
 
 -- ── a partition: a field of flows:<q> ──

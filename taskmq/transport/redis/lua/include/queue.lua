@@ -29,7 +29,7 @@ local function take_turn(v, tag, weight) -- a partition takes its turn; returns 
   v = max(v, tag)
   return v, v + floor(U / weight + 0.5)
 end
-local seq, seq0 -- the last seq assigned to a task, and its value before this call
+local seq, seq0 -- the last seq assigned to a task, and the value of the key `seq` before this call
 local Q, QN
 local load_queues, take_service, settings_of, state_of
 do
@@ -123,8 +123,8 @@ function load_queues(names, with_service, with_seq)
     if with_seq and from == 1 and #missing <= 1200 then
       keys[each * n + 1] = H .. 'seq'
       got = redis.call('MGET', unpack(keys))
-      seq0 = tonumber(got[each * n + 1] or '0')
-      seq = seq0
+      seq0 = got[each * n + 1] or '0'
+      seq = tonumber(seq0)
     else
       got = redis.call('MGET', unpack(keys, each * (from - 1) + 1, each * (from - 1 + n)))
     end

@@ -97,8 +97,8 @@ local function sorts_before(as, am, bs, bm) return as < bs or (as == bs and befo
 -- Return the next seq in base 64. All queues of a single server share the sequence.
 local function next_seq()
   if not seq then
-    seq = tonumber(redis.call('GET', H .. 'seq') or '0')
-    seq0 = seq
+    seq0 = redis.call('GET', H .. 'seq') or '0'
+    seq = tonumber(seq0)
   end
   seq = seq + 1
   return eight(seq)

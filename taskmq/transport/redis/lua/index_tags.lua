@@ -1,0 +1,39 @@
+-- Repair the tag index after an older release has stored or deleted tasks (tag_index.py).
+--
+-- ARGV   3 the step, then its arguments:
+--          begin, token    start a rebuild, unless the index is complete. Replies 1 if it was started
+--          add, ids        index these tasks. Replies how many were read; the caller sends the rest again
+--          prune, entries  remove the entries whose tasks no longer exist
+--          finish, token   mark the index as complete, unless an older release has stored a task or another rebuild has
+--                          begun in the meantime. Replies 1 if the index is complete
+-- rebuild  the token of the latest rebuild
+
+local action, index, reply = ARGV[3], zset(H .. 'tagged'), 0
+if action == 'add' then
+  local ids = load_batch(ARGV, 4)
+  for i = 1, #ids do
+    local _, texts = numbers_and_texts(ids[i])
+    for _, entry in ipairs(as_text.tag_entries(ids[i], texts and texts.tags)) do zadd(index, entry, 0) end
+  end
+  reply = #ids
+elseif action == 'prune' then
+  for i = 4, #ARGV do
+    if redis.call('EXISTS', H .. 't:' .. sub(ARGV[i], -32)) == 0 then zrem(index, ARGV[i]) end
+  end
+else
+  local mark, last = match(redis.call('GET', H .. 'seq') or '0', '^([0+]?)(%d*)$')
+  if mark == '0' then return action == 'finish' and 1 or 0 end
+  if action == 'begin' then
+    write('SET', H .. 'seq', '+' .. last)
+    write('SET', H .. 'rebuild', ARGV[4])
+    reply = 1
+  elseif redis.call('GET', H .. 'rebuild') == ARGV[4] then
+    write('DEL', H .. 'rebuild')
+    if mark == '+' then
+      write('SET', H .. 'seq', '0' .. last)
+      reply = 1
+    end
+  end
+end
+commit()
+return reply

@@ -1,0 +1,107 @@
+"""Read and rebuild the index of tasks by tag. ``lua/include/format.lua`` describes its format.
+
+Older releases store tasks without index entries. They also remove the mark from the key ``seq`` whenever they do, so a
+search knows whether the index is complete, and scans if it is not. ``taskmq migrate up`` rebuilds the index.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from heapq import merge
+from itertools import groupby
+from operator import itemgetter
+
+import msgspec
+
+from taskmq._utils.ids import new_id
+from taskmq.errors import ConfigError
+from taskmq.transport import aborted
+from taskmq.transport.redis.client.pipeline import Command
+from taskmq.transport.redis.client.scripts import script
+from taskmq.transport.redis.inspect import PAGE_SIZE
+from taskmq.transport.redis.listing import FIRST_CHUNK, HEADER_BYTES, RedisListings
+
+INDEX_TAGS = script("index_tags")
+REBUILD_BATCH = 48
+"""The number of tasks or entries in one script call of a rebuild. The server is blocked while it runs."""
+_TASK_KEY = re.compile(rb"(?:\{(.*)\}:)?t:([0-9a-f]{32})", re.DOTALL)
+"""A task's key without the prefix. Captures its home, in a cluster, and its id."""
+
+
+class RedisTagIndex(RedisListings):
+    """The tag index. Each home has its own."""
+
+    def _count_tagged(self, queues: Sequence[str], tag: str) -> int | None:
+        """Return the number of index entries for a tag, or None if the index may lack tasks of these queues."""
+        homes, start = [*{self._home(queue) for queue in queues}], msgspec.json.encode(tag)
+        if tag == aborted.TAG or self._unindexed(homes):
+            return None
+        counts = [("ZLEXCOUNT", self._at(home).tagged, b"[" + start, b"(" + start + b"\xff") for home in homes]
+        return int(sum(self._commands(counts)))
+
+    def _unindexed(self, homes: Sequence[str]) -> list[str]:
+        """Return the homes in which an older release has stored a task since the last rebuild."""
+        seqs = self._commands([("GET", self._at(home).seq) for home in homes])
+        return [home for home, seq in zip(homes, seqs, strict=True) if seq is not None and seq[:1] != b"0"]
+
+    def _tagged(self, queues: Sequence[str], tag: str, before: str | None) -> Iterator[tuple[str, str]]:
+        """Yield the home and id of each task with a tag, by descending id, starting below ``before``."""
+        homes, start = [*{self._home(queue) for queue in queues}], msgspec.json.encode(tag)
+
+        def read(home: str, below: bytes, count: int) -> Command:
+            return "ZREVRANGEBYLEX", self._at(home).tagged, b"(" + below, b"[" + start, "LIMIT", 0, count
+
+        def walk(home: str, entries: list[bytes]) -> Iterator[tuple[str, str]]:
+            count = FIRST_CHUNK
+            while True:
+                yield from ((home, entry[-32:].decode()) for entry in entries)
+                if len(entries) < count:
+                    return
+                count = PAGE_SIZE
+                entries = self._runner.command(*read(home, entries[-1], count))
+
+        end = start + (b"\xff" if before is None else before.encode(errors="replace"))
+        walks = map(walk, homes, self._commands([read(home, end, FIRST_CHUNK) for home in homes]))
+        # A task that is moving between two homes is in both indexes.
+        return (next(same) for _, same in groupby(merge(*walks, key=itemgetter(1), reverse=True), itemgetter(1)))
+
+    def has_complete_tag_index(self) -> bool:
+        """Return whether the index has all tasks of all queues."""
+        return not self._unindexed(self._homes())
+
+    def rebuild_tag_index(self) -> bool:
+        """Index the tasks that older releases have stored, and remove the entries of the tasks that they have deleted.
+
+        Return whether the index was incomplete. Raise ConfigError if an older release stores a task meanwhile.
+        """
+        homes, token = self._homes(), new_id()
+        begun = {home for home in homes if self._run(INDEX_TAGS, "begin", token, home=home)}
+        for keys in self._own_keys() if begun else ():
+            found = filter(None, (_TASK_KEY.fullmatch(key, len(self._keys.prefix)) for key in keys))
+            tasks = sorted(((match[1] or b"").decode(), match[2].decode()) for match in found)
+            for home, some in groupby(tasks, itemgetter(0)):
+                if home in begun:
+                    self._add_entries(home, [task_id for _, task_id in some])
+        for home in homes:
+            self._prune_entries(home)
+        if not all([self._run(INDEX_TAGS, "finish", token, home=home) for home in begun]):  # noqa: C419
+            raise ConfigError(
+                "the tag index is still incomplete, because an older release of taskmq has stored a task or another "
+                "migration has started: upgrade all workers and producers, and run taskmq migrate up again"
+            )
+        return bool(begun)
+
+    def _add_entries(self, home: str, task_ids: Sequence[str]) -> None:
+        keys = self._at(home)
+        headers = self._commands([("GETRANGE", keys.task(task_id), 0, HEADER_BYTES - 1) for task_id in task_ids])
+        pairs = zip(task_ids, headers, strict=True)
+        left = [task_id for task_id, header in pairs if b"\tg" in header or header.count(b"\n") < 3]
+        while left:
+            del left[: self._run(INDEX_TAGS, "add", *left[:REBUILD_BATCH], home=home, again=True)]
+
+    def _prune_entries(self, home: str) -> None:
+        key, start = self._at(home).tagged, b"-"
+        while entries := self._runner.command("ZRANGEBYLEX", key, start, "+", "LIMIT", 0, REBUILD_BATCH):
+            self._run(INDEX_TAGS, "prune", *entries, home=home, again=True)
+            start = b"(" + entries[-1]
