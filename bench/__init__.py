@@ -1,15 +1,11 @@
-"""How fast taskmq is, and what it needs. ``make bench`` writes the answers into ``docs/benchmarks.md``.
+"""Benchmarks. ``make bench`` runs those in ``sections.py`` and writes ``docs/benchmarks.md``, which lists the others.
 
-``page`` asks the questions of that page. For each there is a script, which can be run by itself, too: ``publish``,
-``worker``, ``start``, ``scale``, ``ordered``, ``workflows``, ``schedules``, ``cluster``, ``server``, ``memory``,
-``others``.
+Each script also runs by itself: ``python -m bench.worker redis 20000``. These are for work on taskmq itself:
 
-By hand:
-
-``instructions``        does a change make plain tasks dearer, on any store? Counts, so other work does not disturb it
-``metrics``             what part of a plain task is the counting for metrics?
-``workflow_kills``      does the callback of a large batch run once, although its workers are killed?
-``redis_instructions``  the same for each verb of the scripts on Redis
-``redis_hold``          how long may one of these scripts hold the server?
-``redis_source``        against the library whose partitions taskmq's model takes up
+``instructions``        the instructions that a plain task costs on each store, which other load does not affect
+``metrics``             the share of a plain task that metrics cost
+``workflow_kills``      whether the callback of a large workflow runs once while its workers are killed
+``redis_instructions``  the instructions of each Redis script
+``redis_hold``          the longest time for which a script blocks Redis
+``redis_source``        a comparison with the library from which taskmq's partitions derive
 """

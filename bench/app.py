@@ -21,7 +21,7 @@ def _note(number: int) -> None:
 
 
 @app.task(name="noop", queue="q")
-def noop(number: int) -> None:
+def noop(number: int, padding: str = "") -> None:
     """For threads and processes."""
     _note(number)
 

@@ -1,7 +1,6 @@
-"""What does Redis Cluster cost? Three masters beside one Redis of the same program, with twelve queues.
+"""Compare three Redis Cluster masters with one Redis server, over TCP and with twelve queues.
 
-All are reached over TCP. The client, the one server and the three masters share this machine's cores, so a cluster
-cannot be quicker here.
+All processes share this machine's cores, so the cluster cannot be faster here.
 
 python -m bench.cluster [TASKS]
 """
@@ -34,9 +33,9 @@ def main(tasks: int) -> None:
         publish(store, 12 * BATCH)
         work_off(store, 12 * BATCH, BATCH, *QUEUES)  # connections and scripts are there
     one, three = alternate([partial(publish, store, tasks) for store in stores], ROUNDS)
-    report("publishing by ten", COLUMN, three, ratio=three.over(one))
+    report("enqueueing in batches of ten", COLUMN, three, ratio=three.over(one))
     one, three = alternate([partial(work_off, store, tasks, BATCH, *QUEUES) for store in stores], ROUNDS)
-    report("claiming and settling by ten", COLUMN, three, ratio=three.over(one))
+    report("claiming and settling in batches of ten", COLUMN, three, ratio=three.over(one))
     for store in stores:
         publish(store, (ROUNDS * CLAIMS + 12) * BATCH)
     one, three = alternate([partial(claims, store, BATCH, *QUEUES) for store in stores], ROUNDS)

@@ -1,4 +1,4 @@
-"""Does it matter what 2,000 queues of one worker hold? A claim of ten, beside one from ten queues that hold the same.
+"""Measure a claim of ten from 2,000 queues, relative to one from ten queues, for several kinds of content.
 
 python -m bench.crowds [STORE…] [QUEUES]
 """
@@ -68,7 +68,7 @@ def _compare(store: str, what: str, queues: int) -> None:
         many, few = prepare(large, SHAPES[what], queues), prepare(small, SHAPES[what], FEW)
         settle_down(store)
         base, full = alternate([lambda: claims(small, BATCH, *few), lambda: claims(large, BATCH, *many)], ROUNDS)
-    report(f"{what}, beside ten queues", NAMES[store], full, duration, full.over(base))
+    report(f"{what}, relative to ten queues", NAMES[store], full, duration, full.over(base))
 
 
 def measure(store: str, queues: int) -> None:

@@ -1,4 +1,4 @@
-"""How fast is a file imported, beside a program that publishes the same tasks with keys by ``enqueue_many``?
+"""How fast is a file imported, relative to a program that publishes the same tasks with keys by ``enqueue_many``?
 
 Each side has a process of its own, so that its peak memory is its own, too.
 
@@ -96,7 +96,7 @@ def measure(store: str, count: int) -> None:
             for _ in range(ROUNDS)
         ]
     published, imported = (Side(*map(Median, zip(*sides, strict=True))) for sides in zip(*rounds, strict=True))
-    beside = "beside `enqueue_many()` with keys"
+    beside = "relative to `enqueue_many()` with keys"
     for what, ours, theirs in (
         (f"rows of a file, {beside}", imported.rate, published.rate),
         (f"the same in a second of processor time, {beside}", imported.worked, published.worked),

@@ -35,10 +35,10 @@ def measure(store: str, sleeping: int) -> None:
     """Print the three rows of one store."""
     with App(new_url(store)) as app:
         enqueue, checkpoint = checkpoint_costs(app)
-        report("one checkpoint, against one enqueue", NAMES[store], checkpoint, duration, checkpoint.over(enqueue))
+        report("one checkpoint, relative to one enqueue", NAMES[store], checkpoint, duration, checkpoint.over(enqueue))
     with App(new_url(store)) as app:
         start, resume = latencies(app)
-        report("from send to the handler, against a lone task", NAMES[store], resume, duration, resume.over(start))
+        report("from send to the handler, relative to a lone task", NAMES[store], resume, duration, resume.over(start))
     with App(new_url(store)) as empty, App(new_url(store)) as full:
         put_to_sleep(full.store, sleeping)
         settle_down(store)
@@ -115,7 +115,7 @@ def compare_with_dbos(tasks: int) -> None:
     ours, *theirs = alternate([partial(way, tasks) for way in (own_rate, *DBOS_WAYS.values())], 3)
     for name, rate in zip(DBOS_WAYS, theirs, strict=True):
         report(f"ten steps: DBOS {DBOS.version()}, {name}", NAMES["postgresql"], rate)
-        report("ten steps: taskmq, against that", NAMES["postgresql"], ours, ratio=ours.over(rate))
+        report("ten steps: taskmq, relative to that", NAMES["postgresql"], ours, ratio=ours.over(rate))
 
 
 def own_rate(tasks: int) -> float:

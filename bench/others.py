@@ -1,13 +1,8 @@
-"""How does it compare with other libraries? All run on the same server, which they share this machine with.
-
-Arguments of 100 bytes; by a hundred, as the library's documentation says, or one by one where there is nothing of the
-kind. A worker is one process with a handler that does nothing; ours has its default settings, theirs what is quick for
-them: eight threads, or a hundred coroutines. On SQLite nobody waits for the disk, because most of the others never do,
-but in the last column.
+"""Compare taskmq with other libraries, each on the same server. ``sections.COMPARISON`` describes the settings.
 
 python -m bench.others [redis] [sqlite] [postgresql] [rabbitmq] [TASKS] [LIBRARY…]
 
-Makes an environment for each library at its first use, see ``bench/peers``.
+Each library's environment is created on first use; see ``bench/peers``.
 """
 
 from __future__ import annotations
@@ -23,9 +18,9 @@ from bench.peers import OURS, PEERS, Peer
 from bench.stores import NAMES, empty_rabbitmq, new_url, read_words, redis_of, server_of, settle_down
 from taskmq.transport.registry import open_schema
 
-ROUNDS = 5
-WAYS = {"single": "publish one by one", "hundred": "by a hundred", "work": "one worker"}
-WAYS_OF_SQLITE = WAYS | {"flushed": "one by one, waiting for the disk"}
+ROUNDS = 3
+WAYS = {"single": "single enqueue", "hundred": "batches of 100", "work": "one worker"}
+WAYS_OF_SQLITE = WAYS | {"flushed": "single enqueue, flushed to disk"}
 
 
 def fresh_url(store: str, way: str, peer: Peer) -> str:
@@ -54,7 +49,7 @@ def rate(store: str, way: str, tasks: int, peer: Peer) -> float:
 
 
 def measure(store: str, tasks: int, named: set[str]) -> None:
-    """Our rate, and with each library's how many times as fast we are."""
+    """Report each library's rate, and how many times as fast taskmq is."""
     versions = {OURS: "taskmq"}
     for peer in PEERS[store]:
         if not named or peer.name in named:

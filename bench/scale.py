@@ -1,8 +1,7 @@
-"""Do a million tasks slow it down? Ten tasks are published, claimed and settled, in a full store and in an empty one.
+"""Measure a cycle of enqueueing, claiming and settling ten tasks, in a full store and in a nearly empty one.
 
-The full one has a third of its tasks ready, a third ready in ordered partitions of one task each, and a third due in
-ten years; the empty one has a thousand of the same mix. Then claims from a hundred queues of which ten have work,
-beside claims from those ten. At last many tasks come and go: does it become slower meanwhile?
+A third of the tasks are ready, a third are in ordered partitions of one task each, and a third are due in ten years.
+Also compare claims from 100 queues, of which ten have work, with claims from those ten.
 
 python -m bench.scale [STORE…] [TASKS]
 """
@@ -13,7 +12,6 @@ import statistics
 
 from bench.common import (
     CLAIMS,
-    Median,
     acknowledge,
     alternate,
     claim,
@@ -23,9 +21,8 @@ from bench.common import (
     message,
     report,
     seconds,
-    times,
 )
-from bench.stores import NAMES, SQL, each_store, new_url, server_of, settle_down
+from bench.stores import NAMES, each_store, new_url, settle_down
 from taskmq.message import Message
 from taskmq.transport.base import Store
 from taskmq.transport.registry import open_store
@@ -38,15 +35,19 @@ BUSY = QUEUES[::10]
 
 
 def measure(store: str, tasks: int) -> None:
-    """All three."""
+    """Report both comparisons."""
     few, many = (_filled(store, count) for count in (FEW, tasks))
     base, full = alternate([lambda: _cycle(few), lambda: _cycle(many)], ROUNDS)
-    report("ten tasks in a full store, beside an empty one", NAMES[store], full, duration, full.over(base))
+    report("a cycle in a full store, relative to a nearly empty one", NAMES[store], full, duration, full.over(base))
     fill(few, 4 * ROUNDS * CLAIMS * BATCH, lambda i: message(BUSY[i % len(BUSY)]))
     base, all_of_them = alternate([lambda: claims(few, BATCH, *BUSY), lambda: claims(few, BATCH, *QUEUES)], ROUNDS)
-    report("a claim of ten from 100 queues, beside 10", NAMES[store], all_of_them, duration, all_of_them.over(base))
-    growth = _growth(store, tasks // 20)
-    report("ten tasks after many have come and gone, beside before", NAMES[store], Median([growth]), times)
+    report(
+        "a claim of ten from 100 queues, relative to 10 queues",
+        NAMES[store],
+        all_of_them,
+        duration,
+        all_of_them.over(base),
+    )
 
 
 def _mixed(i: int) -> Message:
@@ -70,17 +71,6 @@ def _cycle(store: Store) -> float:
         acknowledge(store, claim(store, BATCH))
 
     return statistics.median(seconds(cycle) for _ in range(CLAIMS))
-
-
-def _growth(store: str, tasks: int) -> float:
-    """How much longer the last eighth of the cycles takes than the first, when so many tasks come and go in them."""
-    if store in SQL and store != "mariadb":  # its own housekeeping must come round in a run as short as this
-        server_of(store).execute("ALTER SYSTEM SET autovacuum_naptime=5")
-        server_of(store).execute("SELECT pg_reload_conf()")
-    opened = _filled(store, FEW)
-    cycles = [_cycle(opened) for _ in range(max(8, tasks // BATCH // CLAIMS))]
-    eighth = len(cycles) // 8
-    return statistics.median(cycles[-eighth:]) / statistics.median(cycles[:eighth])
 
 
 if __name__ == "__main__":

@@ -67,7 +67,7 @@ def compute(done: float) -> None:
 
 
 def claims_meanwhile(store: str, count: int) -> tuple[float, float]:
-    """Median seconds of a claim of one task, beside a process that asks the store nothing, and one that decides."""
+    """Return the median seconds of a claim while another process computes, and while it runs schedules."""
     url = new_url(store)
     with (
         closing(open_store(url, clock=FakeClock(NOON + 1))) as opened,
@@ -118,9 +118,11 @@ def measure(store: str, count: int) -> None:
             return took / count
 
     bare, decided = alternate([publish, decide], ROUNDS)
-    report("one of many schedules due at once, beside a publish", NAMES[store], decided, duration, decided.over(bare))
+    report(
+        "one of many schedules due at once, relative to a publish", NAMES[store], decided, duration, decided.over(bare)
+    )
     quiet, busy = map(Median, zip(*(claims_meanwhile(store, count) for _ in range(ROUNDS)), strict=True))
-    report("a claim meanwhile, beside one when none falls due", NAMES[store], busy, duration, busy.over(quiet))
+    report("a claim meanwhile, relative to one when none falls due", NAMES[store], busy, duration, busy.over(quiet))
 
 
 if __name__ == "__main__":

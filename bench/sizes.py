@@ -127,11 +127,11 @@ def measure(store: str, tasks: int) -> None:
     small, large = (_calls(side) for side in sides)
     for what in small:
         base, full = alternate([lambda: _median(small[what]()), lambda: _median(large[what]())], ROUNDS)
-        report(f"{what}, beside a small store", NAMES[store], full, duration, full.over(base))
+        report(f"{what}, relative to a small store", NAMES[store], full, duration, full.over(base))
         for side in sides:
             QueueControl(side.store, "one").purge()
     run, purged = alternate([lambda: _run(sides[1].store), lambda: _purge(sides[1].store)], 3)
-    report("purge a task, beside running it", NAMES[store], purged, duration, purged.over(run))
+    report("purge a task, relative to running it", NAMES[store], purged, duration, purged.over(run))
 
 
 def _median(calls: Iterator[float]) -> float:

@@ -1,10 +1,9 @@
-"""How long until a task starts? From before ``enqueue()`` to the handler's first line, in a worker's process.
+"""Measure the time from calling ``enqueue()`` to the handler's first line in a worker process.
 
-A *lone task* finds an idle worker. The next comes 30 ms later, so everything has gone to sleep in between, and a
-machine that wakes up takes its time; how much is shown by how long Redis needs to tell the time after as much rest.
+Single tasks arrive 30 ms apart, so each finds the worker and the store asleep.
 
-An *urgent task* has priority 9. It finds eight threads busy with a flood of priority 5, in which one task of twenty
-takes 50 ms and the others 0.1 ms; or four threads, with tasks of which each takes 100 ms.
+An urgent task has priority 9. It arrives during a flood of priority 5 on eight threads, in which one task in twenty
+takes 50 ms and the others 0.1 ms, or while four threads run tasks of 100 ms.
 
 python -m bench.start [STORE…] [TASKS]
 """
@@ -16,12 +15,12 @@ import statistics
 import time
 from collections.abc import Sequence
 
-from bench.common import Median, duration, percent, report, seconds
+from bench.common import Median, duration, percent, report
 from bench.stores import NAMES, each_store, new_url
 from bench.workers import Workers
 from taskmq import App
 
-IDLE = 5.0
+IDLE = 3.0
 REST = 0.03
 """Seconds."""
 FLOOD, LONG = (0.05, *[0.0001] * 19), (0.1,)
@@ -29,37 +28,30 @@ FLOOD, LONG = (0.05, *[0.0001] * 19), (0.1,)
 
 
 def measure(store: str, tasks: int) -> None:
-    """What an idle worker costs, how soon it starts a task, and how soon a busy one does."""
+    """Report the start latency of an idle and of a busy worker, and an idle worker's CPU use."""
     name = NAMES[store]
     with App(new_url(store)) as app, Workers(app) as workers:
         task = app.ref("noop", queue="q")
         task.enqueue(0)
         workers.note()
-        time.sleep(1.5)  # what a start brings is over
+        time.sleep(1.5)  # let the worker's startup work finish
         before = workers.processor()
         time.sleep(IDLE)
         idle = (workers.processor() - before) / IDLE
-        published, started, told = [], [], []
+        published, started = [], []
         for number in range(tasks):
             time.sleep(REST)
             begun = time.monotonic()
             task.enqueue(number)
             published.append(time.monotonic() - begun)
             started.append(workers.note().started - begun)
-            if "redis" in store:
-                time.sleep(REST)
-                told.append(seconds(app.store.now))
-    report("a lone task", name, Median(started), duration)
-    report("of it until `enqueue()` returns", name, Median(published), duration)
-    after = [start - publish for start, publish in zip(started, published, strict=True)]
-    report("of it from then on", name, Median(after), duration)
-    if told:
-        report("the store tells the time after as much rest", name, Median(told), duration)
+    report("a single task, idle worker", name, Median(started), duration)
+    report("the part until `enqueue()` returns", name, Median(published), duration)
     flood = _urgent(store, tasks, FLOOD, 8, tasks // 10 * 1000)  # eight threads need 0.3 s for a thousand of these
     report("an urgent task behind a flood", name, Median(flood), duration)
     long = _urgent(store, tasks // 3, LONG, 4, tasks * 4)
     report("an urgent task behind tasks of 100 ms", name, Median(long), duration)
-    report("an idle worker's share of a core", name, Median([idle]), percent)
+    report("CPU use of an idle worker", name, Median([idle]), percent)
 
 
 def _urgent(store: str, tasks: int, lengths: Sequence[float], threads: int, backlog: int) -> list[float]:

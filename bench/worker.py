@@ -1,6 +1,4 @@
-"""How fast does a worker work? Tasks that do nothing, so that what is left is taskmq and the store.
-
-The rate is taken between the tenth part of the tasks and the last, so a worker's start does not count.
+"""Measure a worker's rate with handlers that do nothing. The first tenth of the tasks is not counted.
 
 python -m bench.worker [STORE…] [TASKS]
 """
@@ -17,7 +15,7 @@ ROUNDS = 3
 
 
 def measure(store: str, tasks: int) -> None:
-    """The pools, several processes, and a queue that lets only a few tasks run at a time."""
+    """Report each pool, several workers, and a queue that limits its running tasks."""
     ways: dict[str, Callable[[], Worked]] = {
         "one worker, threads": lambda: work(store, tasks),
         "one worker, `--pool asyncio`": lambda: work(store, tasks, "--pool", "asyncio"),
@@ -35,7 +33,10 @@ def measure(store: str, tasks: int) -> None:
         report(name, NAMES[store], Median([worked.rate for worked in rounds]))
     first = next(iter(figures.values()))
     report(
-        "processor time of the first, a task", NAMES[store], Median([worked.processor for worked in first]), duration
+        "CPU time per task, one worker with threads",
+        NAMES[store],
+        Median([worked.processor for worked in first]),
+        duration,
     )
 
 

@@ -35,6 +35,18 @@ def processor(pid: int) -> float:
     return time.clock_gettime((~pid << 3) | 2)  # Linux: another's clock
 
 
+def tree_cpu_time(pid: int) -> float:
+    """Return the CPU seconds of a process and all its descendants, including those that have exited."""
+    try:
+        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+        children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
+        own = processor(pid)
+    except OSError:  # the process has just exited
+        return 0.0
+    exited = (int(fields[13]) + int(fields[14])) / os.sysconf("SC_CLK_TCK")
+    return own + exited + sum(tree_cpu_time(int(child)) for child in children)
+
+
 class Workers:
     """So many worker processes with these options, from when all are registered until the end of the block."""
 

@@ -1,7 +1,7 @@
-"""What does a workflow cost? A batch of steps, and a callback that starts when the last of them has ended.
+"""Measure a workflow of many steps with a callback that starts after the last of them.
 
-Steps are claimed and settled by fifty, and by ten in eight processes at once, beside as many plain tasks. Then a worker
-runs batches of a hundred steps that do nothing: the delay is from the last handler to the callback's.
+Steps are claimed and settled in batches of fifty, and in batches of ten by eight processes, relative to plain tasks.
+A worker then runs workflows of a hundred steps, which gives the delay from the last handler to the callback.
 
 python -m bench.workflows [STORE…] [TASKS]
 """
@@ -37,7 +37,7 @@ def measure(store: str, tasks: int) -> None:
         for name, way in ways.items():
             if way is alone or one.store.capabilities.shared:
                 plain, batch = alternate([partial(way, one, publish_plain), partial(way, other, start_batch)], ROUNDS)
-                report(f"{name}, beside plain tasks", NAMES[store], batch, ratio=batch.over(plain))
+                report(f"{name}, relative to plain tasks", NAMES[store], batch, ratio=batch.over(plain))
     with App(new_url(store)) as app:
         report("from the last of 100 steps to the callback", NAMES[store], Median(callback_delays(app)), duration)
 

@@ -1,4 +1,4 @@
-"""The libraries we are compared with, each in an environment of its own, because they do not fit into one.
+"""The libraries that taskmq is compared with. Each has its own environment, because their requirements conflict.
 
 Environments are made at their first use, in ``.peers`` of the working tree (TASKMQ_BENCH_PEERS names another place),
 from the registries that pip and npm know (apt-get install npm); Sidekiq is Debian's (apt-get install ruby-sidekiq).
@@ -29,7 +29,7 @@ TIMEOUT = 180.0
 class Peer:
     """A library: the packages of its environment, and its worker's command, one process of it.
 
-    ``pace``: it gets so many times fewer tasks than we, and needs about as long.
+    ``pace``: the factor by which it gets fewer tasks than taskmq, so that a round takes about as long.
     """
 
     name: str
@@ -65,7 +65,7 @@ class Peer:
     def working(self, url: str, tasks: int, settle_down: Callable[[], None]) -> float:
         """Tasks a second of its worker, between the starts of the tenth part and of the last."""
         with tempfile.NamedTemporaryFile() as marks:
-            environment = _environment(URL=url, TASKS=str(tasks), MARKS=marks.name)
+            environment = environment_with(URL=url, TASKS=str(tasks), MARKS=marks.name)
             self.fill(environment)
             settle_down()
             with subprocess.Popen(
@@ -74,7 +74,7 @@ class Peer:
                 try:
                     first, last = _wait_for(marks.name, worker, self.name)
                 finally:
-                    _end(worker)
+                    stop(worker)
         return 0.9 * tasks / (last - first)
 
     def fill(self, environment: dict[str, str]) -> None:
@@ -92,7 +92,7 @@ class Peer:
 
     def _run(self, words: Sequence[str], **variables: str) -> str:
         return subprocess.run(
-            words, cwd=HERE, env=_environment(**variables), check=True, stdout=subprocess.PIPE, text=True
+            words, cwd=HERE, env=environment_with(**variables), check=True, stdout=subprocess.PIPE, text=True
         ).stdout
 
 
@@ -150,10 +150,12 @@ _CELERY_WORKER = (
     *("--without-gossip", "--without-mingle", "--without-heartbeat"),
 )
 CELERY = Peer("celery", ("celery[redis]",), (*_CELERY_WORKER, "-P", "threads", "-c", "8"))
+DRAMATIQ = Peer("dramatiq", ("dramatiq[redis]",), ("dramatiq", "with_dramatiq", "-p", "1", "-t", "8"))
+PGQUEUER = Peer("pgqueuer", ("pgqueuer[asyncpg]", "uvloop"), ("python", "with_pgqueuer.py"), 1)
 PEERS = {
     "redis": (
         CELERY,
-        Peer("dramatiq", ("dramatiq[redis]",), ("dramatiq", "with_dramatiq", "-p", "1", "-t", "8")),
+        DRAMATIQ,
         Peer("rq", ("rq",), ("rq", "worker", "--worker-class", "rq.SimpleWorker", "--url", "URL", "--quiet")),
         HUEY,
         Peer("arq", ("arq",), ("arq", "with_arq.WorkerSettings")),
@@ -173,13 +175,14 @@ PEERS = {
             ("procrastinate",),
             ("procrastinate", "-a", "with_procrastinate.app", "worker", "-c", "100"),
         ),
-        Peer("pgqueuer", ("pgqueuer[asyncpg]", "uvloop"), ("python", "with_pgqueuer.py"), 1),
+        PGQUEUER,
     ),
 }
 """By the store that they use."""
 
 
-def _environment(**more: str) -> dict[str, str]:
+def environment_with(**more: str) -> dict[str, str]:
+    """Return the environment variables for a library's program."""
     return {**os.environ, "PYTHONPATH": str(HERE), "NODE_PATH": str(HOME / "bullmq/node_modules"), **more}
 
 
@@ -187,13 +190,14 @@ def _wait_for(marks: str, worker: subprocess.Popen[bytes], name: str) -> tuple[f
     end = time.monotonic() + TIMEOUT
     while len(lines := Path(marks).read_text().splitlines()) < 2:
         if worker.poll() is not None or time.monotonic() > end:
-            raise RuntimeError(f"{name} did not get through")
+            raise RuntimeError(f"the worker of {name} stopped or timed out")
         time.sleep(0.01)
     first, last = sorted(map(float, lines))
     return first, last
 
 
-def _end(worker: subprocess.Popen[bytes]) -> None:
+def stop(worker: subprocess.Popen[bytes]) -> None:
+    """Stop a worker, and kill it if it does not exit in time."""
     worker.terminate()
     try:
         worker.wait(20)

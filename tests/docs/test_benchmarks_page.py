@@ -1,32 +1,51 @@
-"""The page that ``make bench`` writes, without measuring anything."""
+"""The page that ``make bench`` writes. Nothing is measured here."""
 
 from __future__ import annotations
 
 from importlib.util import find_spec
+from xml.etree import ElementTree
 
 import pytest
 
-from bench.page import QUESTIONS, Question, answer, run, with_part
+from bench.page import Cell, chart_text, run, section_text, summary
+from bench.sections import OTHER_BENCHMARKS, SECTIONS, Section
 from bench.stores import NAMES
 
+COMPARISON = [
+    Cell("taskmq, Redis", "one worker", "20,000/s (19,000 to 21,000/s)"),
+    Cell("slow 1.0, Redis", "one worker", "1,000/s, 20 × (19 to 21 ×)"),
+    Cell("quick 2.0, Redis", "one worker", "10,000/s, 2.00 × (1.90 to 2.10 ×)"),
+    Cell("taskmq, Redis", "single enqueue", "4,000/s (3,000 to 5,000/s)"),
+    Cell("quick 2.0, Redis", "single enqueue", "8,000/s, 0.50 × (0.40 to 0.60 ×)"),
+]
 
-@pytest.mark.parametrize("command", [command for question in QUESTIONS for command in question.commands])
-def test_every_command_of_the_page_exists(command: str) -> None:
-    """Each command is a script of ``bench`` with stores that it knows and a size."""
+
+@pytest.mark.parametrize("command", [command for section in SECTIONS for command in section.commands])
+def test_command_names_existing_script_and_stores(command: str) -> None:
     script, *stores, size = command.split()
     assert find_spec(f"bench.{script}")
     assert set(stores) <= set(NAMES)
     assert int(size)
 
 
-def test_a_command_that_fails_is_named_on_the_page() -> None:
-    """A question whose command fails says which one, and why."""
-    page = answer(Question("How far?", "", ["nowhere 1"]), list(run("nowhere 1")))
-    assert "* `python -m bench.nowhere 1` failed: " in page
-    assert "No module named bench.nowhere" in page
+def test_other_benchmarks_exist() -> None:
+    assert [script for script in OTHER_BENCHMARKS if not find_spec(f"bench.{script}")] == []
 
 
-def test_updating_one_section_preserves_others() -> None:
-    """A new part takes the place of the one with its heading, and nothing else changes."""
-    page = "# All\n\n## One\n\nold\n\n## One more\n\nkept\n"
-    assert with_part(page, "## One\n\nnew\n") == page.replace("old", "new")
+def test_failed_command_is_listed_on_the_page() -> None:
+    text = section_text(Section("Missing", "", ["nowhere 1"]), list(run("nowhere 1")))
+    assert "* `python -m bench.nowhere 1` failed: " in text
+    assert "No module named bench.nowhere" in text
+
+
+def test_summary_names_closest_competitor_and_every_loss() -> None:
+    realistic = [Cell("taskmq, Redis", "throughput", "3,000/s"), Cell("slow 1.0, Redis", "throughput", "1,000/s")]
+    text = summary(COMPARISON, realistic)
+    assert "is 2 × quick 2.0 on Redis." in text
+    assert "is 3.0 × slow 1.0 on Redis." in text
+    assert text.endswith("measures:\n  * quick 2.0 on Redis: single enqueue (taskmq reaches 0.5 ×)")
+
+
+def test_chart_bars_are_proportional_to_rates() -> None:
+    _background, *bars = ElementTree.fromstring(chart_text(COMPARISON)).findall("{*}rect")
+    assert [int(bar.attrib["width"]) for bar in bars] == [230, 115, 12, 115, 230]

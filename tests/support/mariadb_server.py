@@ -132,6 +132,11 @@ class MariadbServer:
 
     # ── places ──
 
+    @property
+    def pid(self) -> int:
+        """The id of the server's process."""
+        return self._process.pid
+
     def url(self, database: str, *, user: str = "root", scheme: str = "mariadb", **more: str) -> str:
         """A URL for it."""
         options = "".join(f"&{name}={quote(value)}" for name, value in more.items())

@@ -75,6 +75,11 @@ class RedisServer:
         with socket.socket(socket.AF_UNIX) as client:
             return client.connect_ex(self.socket) == 0
 
+    @property
+    def pid(self) -> int:
+        """The id of the server's process."""
+        return self._process.pid
+
     def kill(self) -> None:
         """Kill the server to simulate a crash."""
         self._process.kill()

@@ -157,6 +157,11 @@ class PostgresServer:
         self._process.wait(TIMEOUT)
         Path(self.folder, ".s.PGSQL.5432").unlink(missing_ok=True)
 
+    @property
+    def pid(self) -> int:
+        """The id of the server's process."""
+        return self._process.pid
+
     def _family(self) -> list[str]:
         children = Path(f"/proc/{self._process.pid}/task/{self._process.pid}/children").read_text().split()
         return [str(self._process.pid), *children]
