@@ -5,6 +5,7 @@ A browser session is a token's signed id. It authenticates as that token until t
 
 from __future__ import annotations
 
+import asyncio
 import hmac
 import time
 from collections import OrderedDict
@@ -68,6 +69,7 @@ class Tokens:
         self._rate = rate
         self._burst = burst
         self._known: OrderedDict[str, _Known] = OrderedDict()
+        self._reading: dict[str, asyncio.Future[_Known | None]] = {}
 
     async def of_header(self, header: str | None) -> tuple[str, Identity]:
         """Return the token in an Authorization header and its identity, or raise UNAUTHENTICATED."""
@@ -82,18 +84,29 @@ class Tokens:
         token_id, secret = self._read(token)
         known = self._known.get(token)
         if known is None or time.monotonic() - known.looked_up > CACHE_SECONDS:
-            identity = await self._look_up(token_id, secret)
-            if identity is None:
-                self._known.pop(token, None)
+            if token not in self._reading:  # concurrent requests with one token share a query
+                self._reading[token] = asyncio.ensure_future(self._refresh(token, token_id, secret))
+            known = await asyncio.shield(self._reading[token])
+            if known is None:
                 raise unauthenticated()
-            bucket = known.bucket if known is not None else Bucket(self._rate, self._burst)
-            known = self._known[token] = _Known(identity, time.monotonic(), bucket)
-            self._known.move_to_end(token)
-            if len(self._known) > MAX_CACHED:
-                self._known.popitem(last=False)
         if known.identity.expires_at is not None and known.identity.expires_at <= SystemClock().now():
             raise unauthenticated()
         return known.identity
+
+    async def _refresh(self, token: str, token_id: str, secret: str | None) -> _Known | None:
+        """Read a token's identity into the cache, or remove an invalid token from the cache and return None."""
+        try:
+            identity = await self._look_up(token_id, secret)
+        finally:
+            del self._reading[token]
+        before = self._known.pop(token, None)
+        if identity is None:
+            return None
+        bucket = before.bucket if before is not None else Bucket(self._rate, self._burst)
+        known = self._known[token] = _Known(identity, time.monotonic(), bucket)
+        if len(self._known) > MAX_CACHED:
+            self._known.popitem(last=False)
+        return known
 
     def _read(self, token: str) -> tuple[str, str | None]:
         """Return a token's id and secret, or a session's token id and None. Raise UNAUTHENTICATED if invalid."""

@@ -8,17 +8,20 @@ group commit of their own, but each of its callers blocks a thread, and an envir
 from __future__ import annotations
 
 import asyncio
-from collections import deque
 from collections.abc import Callable, Iterable, Sequence
+from itertools import islice
 from typing import Any, TypeVar
 
 from taskmq.server.permissions import Identity
 from taskmq.server.resources import Resources
+from taskmq.server.threads import time_out
 
 T = TypeVar("T")
 
 MAX_GROUP = 64
 """Maximum number of submits in one transaction."""
+GATHER_ITERATIONS = 4
+"""Event loop iterations between groups, in which responses are sent and the requests that have arrived are read."""
 
 
 class SubmitGroups:
@@ -26,7 +29,8 @@ class SubmitGroups:
 
     def __init__(self, resources: Resources) -> None:
         self._resources = resources
-        self._waiting: dict[str, deque[tuple[Any, asyncio.Future[None]]]] = {}
+        self._waiting: dict[str, dict[asyncio.Future[None], Any]] = {}
+        """Each environment's waiting submits in order of arrival, by the future that the caller awaits."""
         self._tasks: dict[str, asyncio.Task[None]] = {}
 
     async def store(self, identity: Identity, submit: T, work: Callable[[Sequence[T]], None]) -> None:
@@ -36,16 +40,21 @@ class SubmitGroups:
         error of ``work``, or TimeoutError after ``store_timeout``. A submit whose caller times out or is cancelled
         before its group starts is not stored.
         """
-        environment_id, done = identity.environment_id, asyncio.get_running_loop().create_future()
+        environment_id, loop = identity.environment_id, asyncio.get_running_loop()
         if environment_id not in self._tasks:
-            self._waiting[environment_id] = deque()
-            self._tasks[environment_id] = asyncio.create_task(self._run(identity, work))
-        self._waiting[environment_id].append((submit, done))
-        async with asyncio.timeout(self._resources.settings.store_timeout):
+            self._waiting[environment_id] = {}
+            self._tasks[environment_id] = loop.create_task(self._run(identity, work))
+        waiting, done = self._waiting[environment_id], loop.create_future()
+        waiting[done] = submit
+        timer = loop.call_later(self._resources.settings.store_timeout, time_out, done)
+        try:
             await done
+        finally:
+            timer.cancel()
+            waiting.pop(done, None)
 
     def waiting(self, environment_id: str) -> int:
-        """Return the number of an environment's submits that wait for the next group."""
+        """Return the number of an environment's submits that wait for a group."""
         return len(self._waiting.get(environment_id, ()))
 
     async def _run(self, identity: Identity, work: Callable[[Sequence[Any]], None]) -> None:
@@ -55,14 +64,15 @@ class SubmitGroups:
         try:
             while waiting:
                 async with resources.precedence.turn(identity.application_id, "submits", len(waiting)):
-                    taken = [waiting.popleft() for _ in range(min(len(waiting), MAX_GROUP))]
-                    group = {done: submit for submit, done in taken if not done.done()}
+                    futures = list(islice(waiting, MAX_GROUP))
                     try:
-                        await resources.on_behalf(environment_id, "http", work, list(group.values()))
+                        await resources.on_behalf(environment_id, "http", work, [waiting.pop(f) for f in futures])
                     except Exception as error:  # raised in every caller
-                        _finish(group, error)
+                        _finish(futures, error)
                     else:
-                        _finish(group, None)
+                        _finish(futures, None)
+                for _ in range(GATHER_ITERATIONS if waiting or len(futures) > 1 else 0):
+                    await asyncio.sleep(0)
         finally:
             del self._waiting[environment_id], self._tasks[environment_id]
 

@@ -50,7 +50,7 @@ class Threads:
             raise RuntimeError("the node has stopped")
         loop = asyncio.get_running_loop()
         future: asyncio.Future[T] = loop.create_future()
-        job = _Job(work, future, loop.call_later(seconds, _time_out, future), owner)
+        job = _Job(work, future, loop.call_later(seconds, time_out, future), owner)
         if owner is not None and self._at_work[owner] >= self._share:
             self._waiting.setdefault(owner, deque()).append(job)
         else:
@@ -118,6 +118,7 @@ class Threads:
                 return
 
 
-def _time_out(future: asyncio.Future[Any]) -> None:
+def time_out(future: asyncio.Future[Any]) -> None:
+    """Fail a future that waits for the database with TimeoutError, unless the future is done."""
     if not future.done():
         future.set_exception(TimeoutError("the database did not respond within the store timeout"))

@@ -38,6 +38,7 @@ class HttpProtocol(HttpToolsProtocol):
 
     _deadline: asyncio.TimerHandle | None = None
     _stall: asyncio.TimerHandle | None = None
+    _in_head = False
     _head = 0
     """Bytes since the last complete head; -1 while a body is read."""
 
@@ -59,17 +60,18 @@ class HttpProtocol(HttpToolsProtocol):
             self._stall = self.loop.call_later(TLS_SHUTDOWN_SECONDS, self.transport.abort)
 
     def data_received(self, data: bytes) -> None:
-        """Parse data, and reject a head that is too large."""
+        """Parse data. Reject a head that is too large, and start the timeout for an incomplete one."""
         if self._head >= 0:
             self._head += len(data)
         super().data_received(data)
         if self._head > (MAX_HEADERS + 1) * MAX_HEADER and not self.transport.is_closing():
             self._refuse()
+        elif self._in_head and self._deadline is None:  # most heads arrive in one piece and need no timer
+            self._await_head()
 
     def on_message_begin(self) -> None:
-        """Start the head timeout at the first byte of each request."""
-        if self._deadline is None:
-            self._await_head()
+        """Record that a request's head has begun."""
+        self._in_head = True
         super().on_message_begin()
 
     def on_header(self, name: bytes, value: bytes) -> None:
@@ -81,7 +83,7 @@ class HttpProtocol(HttpToolsProtocol):
 
     def on_headers_complete(self) -> None:
         """Cancel the head timeout. The body has its own timeout."""
-        self._head = -1
+        self._head, self._in_head = -1, False
         self._cancel_head_timeout()
         super().on_headers_complete()
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from functools import partial
 from operator import itemgetter
 from typing import Any
 
@@ -170,9 +169,10 @@ WHERE q.namespace=:namespace AND q.name IN @names
 """
 
 
-def tasks_by_id(query: Callable[[str], Sequence[Sequence[Any]]]) -> list[Row]:
-    """Return the tasks, finished or not, whose ``:ids`` are bound by ``query``."""
-    return as_rows(row for table in (TASKS, HISTORY) for row in query(table + BY_ID))
+def tasks_by_id(query: Callable[..., Sequence[Sequence[Any]]], task_ids: Sequence[str]) -> list[Row]:
+    """Return the tasks with these ids, finished or not. The history is read only if some are not found otherwise."""
+    rows = as_rows(query(TASKS + BY_ID, ids=task_ids))
+    return rows if len(rows) == len(task_ids) else rows + as_rows(query(HISTORY + BY_ID, ids=task_ids))
 
 
 class Queries:
@@ -199,7 +199,7 @@ class Queries:
 
     def by_id(self, task_ids: Sequence[str]) -> list[Row]:
         """Return the tasks with these ids, finished or not."""
-        return tasks_by_id(partial(self._query, ids=task_ids)) if task_ids else []
+        return tasks_by_id(self._query, task_ids) if task_ids else []
 
     def unreported(self, queues: Sequence[str], limit: int) -> list[str]:
         """Return the ids of aborted tasks that have not been reported."""

@@ -187,7 +187,7 @@ class SharedStatements(StageStatements, ScheduleStatements, QuotaStatements, Che
     # ── queries ──
 
     def tasks_by_id(self, task_ids: Sequence[str]) -> list[Row]:
-        return tasks_by_id(partial(self._query, ids=task_ids, namespace=self.namespace))
+        return tasks_by_id(partial(self._query, namespace=self.namespace), task_ids)
 
     # ── retention ──
 
