@@ -1,6 +1,7 @@
-"""What does the server cost? One process serves, with its default settings; this one asks, over HTTP and WebSocket.
+"""What does the server cost? The server runs in its own process, and this one sends HTTP and WebSocket requests.
 
-Beside it stands the library alone, on the same database.
+It has its default settings, except that single submits are measured without the limit on a token's request rate. The
+baselines are the library and a bare Starlette app, on the same kind of database.
 
 python -m bench.server [sqlite] [postgresql] [SECONDS]
 """

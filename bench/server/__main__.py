@@ -14,7 +14,8 @@ if __name__ == "__main__":
         with served(store) as at:
             memory.idle_connections(at)
             latency.submit_to_start(at, 10 * seconds)
-            submits.rates(at, seconds)
+            submits.single_rates(at, seconds)
+            submits.batch_rates(at, seconds)
             worker.rate(at, 5000 * seconds)
             dispatch.rates(at, seconds)
             claims.among_many(at, 50_000 * seconds)

@@ -1,4 +1,4 @@
-"""Claims as the server makes them, by handler, beside very many tasks that are due later or of other handlers."""
+"""Claims as the server makes them, by handler, among very many tasks that are due later or of other handlers."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def among_many(at: Served, tasks: int) -> None:
     for queue in ("few", "many"):
         fill(store, FEW, lambda i, queue=queue: _message(queue, "bench"))  # type: ignore[misc]
     few, many = alternate([lambda: claims(store, "few"), lambda: claims(store, "many")], ROUNDS)
-    report("a claim of ten among many tasks, beside a few", at.name, many, duration, many.over(few))
+    report("claiming ten tasks from a large backlog, relative to a small one", at.name, many, duration, many.over(few))
 
 
 def _message(queue: str, handler: str, run_after: Moment | None = None) -> Message:

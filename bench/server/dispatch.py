@@ -35,7 +35,7 @@ def rates(at: Served, seconds: int) -> None:
             return work_off(alone, most * seconds, n)
 
         ours, theirs = alternate([over, library], ROUNDS)
-        what = f"tasks given to {CONNECTIONS} workers by {n}, beside the library"
+        what = f"tasks dispatched to {CONNECTIONS} workers, {n} per claim, relative to the library"
         report(what, at.name, ours, ratio=ours.over(theirs))
 
 

@@ -12,7 +12,7 @@ from bench.server.served import Served
 from taskmq._utils.ids import new_id
 from taskmq.client import Client, Worker
 
-RATES = {"a lone task": 1.0, "100 tasks a second": 100.0}
+RATES = {"one task a second": 1.0, "100 tasks a second": 100.0}
 
 
 def submit_to_start(at: Served, tasks: int) -> None:
@@ -20,9 +20,9 @@ def submit_to_start(at: Served, tasks: int) -> None:
     with at.client() as api:
         for what, rate in RATES.items():
             found = waits(api, tasks if rate == 1.0 else 10 * tasks, rate)
-            report(f"{what}, from submit to start", at.name, Median(found), duration)
+            report(f"time from submit to start at {what}, median", at.name, Median(found), duration)
             worst = statistics.quantiles(found, n=100)[98]
-            report(f"{what}, from submit to start, the slowest hundredth", at.name, Median([worst]), duration)
+            report(f"time from submit to start at {what}, 99th percentile", at.name, Median([worst]), duration)
 
 
 def waits(api: Client, tasks: int, rate: float) -> list[float]:

@@ -14,7 +14,7 @@ CONNECTIONS = 100
 
 def idle_connections(at: Served) -> None:
     """Memory for each connection that has said hello and claims nothing."""
-    report("memory of a worker's idle connection", at.name, Median([asyncio.run(_grown(at)) / CONNECTIONS]), memory)
+    report("server memory per idle worker connection", at.name, Median([asyncio.run(_grown(at)) / CONNECTIONS]), memory)
 
 
 async def _grown(at: Served) -> int:

@@ -7,7 +7,7 @@ import os
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -28,6 +28,7 @@ PLACE = (
     *("--application", APPLICATION, "--namespace", APPLICATION),
     *("--environment", ENVIRONMENT, "--queue", QUEUE),
 )
+SERVER = ("-m", "taskmq", "server", "--http-addr", "127.0.0.1:0")
 
 
 @dataclass
@@ -71,9 +72,9 @@ class Served:
         return place.environment_id
 
     @contextmanager
-    def another(self) -> Iterator[Served]:
-        """One more server on the same database."""
-        with _node(self.database) as (process, url):
+    def another(self, arguments: Sequence[str] = SERVER, **variables: str) -> Iterator[Served]:
+        """Start another server on the same database, with these arguments for Python and environment variables."""
+        with _node(self.database, arguments, variables) as (process, url):
             yield replace(self, process=process, url=url)
 
     def client(self) -> Client:
@@ -97,16 +98,17 @@ def served(store: str) -> Iterator[Served]:
         bootstrap = [*taskmq, "admin", "bootstrap", *PLACE, "--worker-access", "--output", str(credentials)]
         subprocess.run(bootstrap, env=env, check=True, capture_output=True)
         stores = Stores(database)
-        with closing(stores), _node(database) as (process, url):
+        with closing(stores), _node(database, SERVER, {}) as (process, url):
             yield Served(NAMES[store], url, database, process, credentials, stores)
 
 
 @contextmanager
-def _node(database: str) -> Iterator[tuple[subprocess.Popen[str], str]]:
-    """A server's process, and its URL."""
-    command = [sys.executable, "-m", "taskmq", "server", "--http-addr", "127.0.0.1:0"]
-    env = {**os.environ, "TASKMQ_DATABASE_URL": database}
-    process = subprocess.Popen(command, env=env, stdout=subprocess.PIPE, text=True)
+def _node(
+    database: str, arguments: Sequence[str], variables: Mapping[str, str]
+) -> Iterator[tuple[subprocess.Popen[str], str]]:
+    """Start a server, and yield its process and URL."""
+    env = {**os.environ, **variables, "TASKMQ_DATABASE_URL": database}
+    process = subprocess.Popen([sys.executable, *arguments], env=env, stdout=subprocess.PIPE, text=True)
     assert process.stdout is not None
     try:
         yield process, process.stdout.readline().strip().partition("=")[2]

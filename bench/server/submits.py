@@ -1,38 +1,82 @@
-"""Submits over HTTP: one by one, and in batches of a hundred beside the library's publishes."""
+"""Submits over HTTP: single ones relative to a bare web app, and batches relative to the library."""
 
 from __future__ import annotations
 
+import asyncio
 import http.client
 import json
+import re
 import threading
+import time
 from collections.abc import Callable
+from contextlib import closing
 from functools import partial
 from urllib.parse import urlsplit
 
-from bench.common import ARGUMENT, BODY, Median, alternate, report, seconds
-from bench.server.served import Served
+from bench.common import ARGUMENT, BODY, alternate, report, seconds
+from bench.server.served import SERVER, Served
 from taskmq._utils.ids import new_id
 from taskmq.message import Message
 from taskmq.transport.base import Publish
 
 CLIENTS, BATCH, ROUNDS = 16, 100, 3
 TASK = {"queue": "initial", "handler": "bench", "payload": ARGUMENT}
-FEW = 300
-"""Requests of a client: a token may send 200 a second."""
+CONNECTIONS = 32
+NO_RATE_LIMIT = {"TASKMQ_REQUEST_RATE": "1000000", "TASKMQ_REQUEST_BURST": "1000000"}
+"""Settings for the single submits, which the default of 200 requests a second per token would limit."""
+_CONTENT_LENGTH = re.compile(rb"content-length: (\d+)", re.IGNORECASE)
 
 
-def rates(at: Served, batches: int) -> None:
-    """Of one client, of sixteen, and of sixteen with so many batches each."""
-    for clients in (1, CLIENTS):
-        each = FEW // clients
-        figure = Median([each * clients / _together(clients, partial(_singles, at, each)) for _ in range(ROUNDS)])
-        report(f"single submits, {clients} client{'s' * (clients > 1)}", at.name, figure)
-    there = CLIENTS * batches * BATCH
+def single_rates(at: Served, duration: float) -> None:
+    """Compare single submits with the app in ``bare.py``. Each round takes ``duration`` seconds."""
+    with at.another(SERVER, **NO_RATE_LIMIT) as server, at.another(("-m", "bench.server.bare")) as bare:
+        for connections, name in ((1, "one connection"), (CONNECTIONS, f"{CONNECTIONS} connections")):
+            sides = [partial(_single_rate, side, connections, duration) for side in (server, bare)]
+            ours, theirs = alternate(sides, ROUNDS)
+            report(
+                f"single submits from {name}, relative to a bare Starlette app", at.name, ours, ratio=ours.over(theirs)
+            )
+
+
+def batch_rates(at: Served, batches: int) -> None:
+    """Compare batch submits with the library's enqueueing. Each client sends ``batches`` batches per round."""
+    tasks = CLIENTS * batches * BATCH
     ours, library = alternate(
-        [lambda way=way: there / _together(CLIENTS, partial(way, at, batches)) for way in (_batches, _library)],  # type: ignore[misc]
+        [lambda way=way: tasks / _together(CLIENTS, partial(way, at, batches)) for way in (_batches, _library)],  # type: ignore[misc]
         ROUNDS,
     )
-    report(f"submits by {BATCH}, {CLIENTS} clients, beside the library", at.name, ours, ratio=ours.over(library))
+    row = f"tasks submitted in batches of {BATCH} by {CLIENTS} clients, relative to the library"
+    report(row, at.name, ours, ratio=ours.over(library))
+
+
+def _single_rate(at: Served, connections: int, duration: float) -> float:
+    """Return the submits per second. The clients write raw HTTP, so that they leave the processor to the server."""
+    address, body = urlsplit(at.url), json.dumps(TASK)
+    head = (
+        f"POST /v1/tasks HTTP/1.1\r\nHost: {address.netloc}\r\nAuthorization: Bearer {at.token}\r\n"
+        f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\n"
+    )
+
+    async def submit_until(end: float) -> int:
+        reader, writer = await asyncio.open_connection(address.hostname, address.port)
+        count = 0
+        with closing(writer):
+            while time.perf_counter() < end:
+                writer.write(f"{head}Idempotency-Key: {new_id()}\r\n\r\n{body}".encode())
+                response = await reader.readuntil(b"\r\n\r\n")
+                length = _CONTENT_LENGTH.search(response)
+                assert response.startswith(b"HTTP/1.1 201"), response
+                assert length is not None
+                await reader.readexactly(int(length[1]))
+                count += 1
+        return count
+
+    async def measure() -> float:
+        start = time.perf_counter()
+        counts = await asyncio.gather(*(submit_until(start + duration) for _ in range(connections)))
+        return sum(counts) / (time.perf_counter() - start)
+
+    return asyncio.run(measure())
 
 
 def _together(clients: int, work: Callable[[], None]) -> float:
@@ -53,14 +97,6 @@ def _post(line: http.client.HTTPConnection, path: str, body: object, headers: di
     answer = line.getresponse()
     content = answer.read()
     assert answer.status in (200, 201), content[:300]
-
-
-def _singles(at: Served, count: int) -> None:
-    token = {"Authorization": f"Bearer {at.new_token()}"}
-    line = http.client.HTTPConnection(urlsplit(at.url).netloc)
-    for _ in range(count):
-        _post(line, "/v1/tasks", TASK, {**token, "Idempotency-Key": new_id()})
-    line.close()
 
 
 def _batches(at: Served, count: int) -> None:

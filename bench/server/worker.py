@@ -37,4 +37,4 @@ def rate(at: Served, tasks: int) -> None:
             worker.stop()
             return (tasks - 1) / (times[-1] - times[0])
 
-        report("one worker process with 100 slots", at.name, Median([once() for _ in range(ROUNDS)]))
+        report("tasks completed by one worker process with 100 slots", at.name, Median([once() for _ in range(ROUNDS)]))

@@ -13,8 +13,8 @@ if __name__ == "__main__":
     for store in stores:
         with served(store) as at:
             with served(store) as elsewhere:
-                light.beside_a_flood(at, elsewhere, min(300, tasks))
+                light.during_a_flood(at, elsewhere, min(300, tasks))
             nodes.spread(at)
             nodes.peak(at)
-            future.beside_few(at, tasks)
-            many.beside_ten(at, max(1, tasks // 100))
+            future.among_scheduled(at, tasks)
+            many.many_applications(at, max(1, tasks // 100))

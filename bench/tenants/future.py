@@ -1,4 +1,4 @@
-"""Claims beside very many tasks that are due later."""
+"""Claims among very many tasks that are due later."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from taskmq._utils.ids import new_id
 from taskmq.message import Message
 
 
-def beside_few(at: Served, tasks: int) -> None:
-    """The time of a claim of ten, beside a queue where nothing else waits."""
+def among_scheduled(at: Served, tasks: int) -> None:
+    """Measure a claim of ten tasks, relative to a queue without scheduled tasks."""
     store = at.store()
 
     def message(queue: str, later: int = 0) -> Message:
@@ -22,4 +22,10 @@ def beside_few(at: Served, tasks: int) -> None:
     for queue in ("now", "later"):
         fill(store, FEW, lambda i, queue=queue: message(queue))  # type: ignore[misc]
     now, later = alternate([lambda: claims(store, "now"), lambda: claims(store, "later")], ROUNDS)
-    report(f"a claim of ten, {tasks:,} tasks due later, beside none", at.name, later, duration, later.over(now))
+    report(
+        f"claiming ten tasks with {tasks:,} tasks scheduled for later, relative to none",
+        at.name,
+        later,
+        duration,
+        later.over(now),
+    )

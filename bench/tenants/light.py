@@ -1,4 +1,4 @@
-"""An application that has little to do beside one that has more than the server can take.
+"""A light application that shares a server with one that submits more than the server can take.
 
 The flood takes the cores of this machine from the light application's clients, too, which have a machine of their own
 elsewhere. So it never ends: alone, the same flood goes to another server on a database of its own. What is left is
@@ -17,8 +17,8 @@ from bench.tenants.flood import Flood
 RATE, ROUNDS = 50.0, 5
 
 
-def beside_a_flood(at: Served, elsewhere: Served, tasks: int) -> None:
-    """From submit to start, alone and beside the flood in turns; and what the flood pays for it."""
+def during_a_flood(at: Served, elsewhere: Served, tasks: int) -> None:
+    """Measure the time from submit to start with and without the flood, and the flood's throughput."""
     alone: list[tuple[float, float]] = []
     beside: list[tuple[float, float]] = []
     free: list[float] = []
@@ -29,12 +29,17 @@ def beside_a_flood(at: Served, elsewhere: Served, tasks: int) -> None:
                 with Flood(flooded, "flood") as flood:
                     found.append(_quantiles(waits(api, tasks, RATE)))
                 rates.append(flood.rate)
-    for number, name in enumerate(("", ", the slowest hundredth")):
+    for number, name in enumerate(("median", "99th percentile")):
         quiet, busy = (Median([one[number] for one in side]) for side in (alone, beside))
-        what = f"a task of a light application{name}, beside alone"
+        what = f"a light application's time to start during a flood, {name}, relative to being alone"
         report(what, at.name, busy, duration, busy.over(quiet))
     shared = Median(yielding)
-    report("the flood meanwhile, beside on a server of its own", at.name, shared, ratio=shared.over(Median(free)))
+    report(
+        "throughput of the flooding application, relative to having the server to itself",
+        at.name,
+        shared,
+        ratio=shared.over(Median(free)),
+    )
 
 
 def _quantiles(found: list[float]) -> tuple[float, float]:

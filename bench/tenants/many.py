@@ -1,4 +1,4 @@
-"""Very many applications, each of which has a task now and then, beside a few."""
+"""Very many applications, each of which has a task now and then, relative to a few."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ TASK = {"queue": QUEUE, "handler": "bench"}
 CLAIM = {"worker_id": "w", "capabilities": [{"handler": "bench"}], "queues": [QUEUE], "wait_ms": 1000}
 
 
-def beside_ten(at: Served, count: int) -> None:
+def many_applications(at: Served, count: int) -> None:
     """A task by plain requests: submitted, claimed, started and finished; the next one is another application's.
 
     Each of the applications has been there before, and has a task that waits.
@@ -34,9 +34,9 @@ def beside_ten(at: Served, count: int) -> None:
     grown = (own_memory(at.process.pid) - before) / count
     ten, all_of_them = alternate([lambda: _tasks(line, few), lambda: _tasks(line, many)], ROUNDS)
     line.close()
-    what = f"a task by requests, of {count:,} applications, beside of {FEW}"
+    what = f"submitting and running a task over HTTP with {count:,} applications, relative to {FEW}"
     report(what, at.name, all_of_them, duration, all_of_them.over(ten))
-    report("memory of an application that has been there", at.name, Median([grown]), memory)
+    report("server memory per application that has submitted a task", at.name, Median([grown]), memory)
 
 
 def _tasks(line: http.client.HTTPConnection, tokens: Iterator[str]) -> float:

@@ -27,7 +27,7 @@ LOOK = 0.01
 
 
 def spread(at: Served) -> None:
-    """Workers ten to one beside half and half; all claim from one queue, one task at a time."""
+    """Compare workers split ten to one with an even split. All claim from one queue, one task at a time."""
     with at.client() as api:
         queue_id = next(iter(api.list_queues(name=QUEUE))).queue_id
     store = at.stores.of(at.environment)
@@ -47,12 +47,20 @@ def spread(at: Served) -> None:
     with at.another() as other:
         uneven, even = alternate([lambda: measure(lone, other), lambda: measure(WORKERS // 2, other)], ROUNDS)
     report(
-        f"{WORKERS} workers spread 10 to 1 over two servers, beside evenly", at.name, uneven, ratio=uneven.over(even)
+        f"throughput of {WORKERS} workers split 10 to 1 over two servers, relative to an even split",
+        at.name,
+        uneven,
+        ratio=uneven.over(even),
     )
     share = Median(shares)
-    report("tasks of a worker at the emptier server, beside the fuller", at.name, share, lambda value: f"{value:.2f} ×")
+    report(
+        "tasks per worker on the server with fewer workers, relative to the other server",
+        at.name,
+        share,
+        lambda value: f"{value:.2f} ×",
+    )
     if at.name != "SQLite":
-        report("waiting for locks meanwhile, a task", at.name, Median(waited), duration)
+        report("time spent waiting for database locks, per task", at.name, Median(waited), duration)
 
 
 async def _claimed(at: Served, other: Served, fewer: int) -> tuple[list[int], float]:
@@ -108,6 +116,6 @@ def peak(at: Served) -> None:
 
     with at.another() as other:
         one, two = alternate([lambda: measure(at, at), lambda: measure(at, other)], ROUNDS)
-    report("most tasks that are submitted and done at once, one server", at.name, one, rate)
-    report("processor time of this server, a task", at.name, Median(costs), duration)
-    report("the same with two servers, beside one", at.name, two, ratio=two.over(one))
+    report("peak throughput of one server, submitting and running at the same time", at.name, one, rate)
+    report("server CPU time per task at peak throughput", at.name, Median(costs), duration)
+    report("peak throughput of two servers, relative to one", at.name, two, ratio=two.over(one))
