@@ -45,7 +45,7 @@ def measure(store: str, tasks: int) -> None:
         for tenth in range(1, 11):
             for _ in range(tasks // 10 // BATCH):
                 started = time.monotonic()
-                while app.store.stats(["q"])[0].ready > MAX_BACKLOG:
+                while sum(queue.ready for queue in app.store.stats(["q"])) > MAX_BACKLOG:
                     time.sleep(0.01)
                 app.enqueue_many(task.message(1) for _ in range(BATCH))  # odd numbers print nothing
                 time.sleep(max(0.0, started + BATCH / rate - time.monotonic()))

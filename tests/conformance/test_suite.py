@@ -129,10 +129,12 @@ def test_every_scenario_family_is_collected() -> None:
     assert all(scenarios([family]) for family in FAMILIES)
 
 
-def test_the_page_of_promises_names_scenarios_that_exist() -> None:
-    """Every sentence of the model is listed with scenarios, and each of them is one (docs/conformance.md)."""
+def test_conformance_page_names_existing_scenarios() -> None:
+    """Every rule in docs/conformance.md has scenarios, and each of them exists."""
     page = (Path(__file__).parents[2] / "docs" / "conformance.md").read_text()
-    rows = re.findall(r"^\| (?!---|sentence)(.*) \| (.*) \|$", page.split("## What no store")[0], re.MULTILINE)
+    rows = re.findall(
+        r"^\| (?!---|rule)(.*) \| (.*) \|$", page.split("## Rules that are tested elsewhere")[0], re.MULTILINE
+    )
     named = {sentence: re.findall(r"`(\w+)`", cell) for sentence, cell in rows}
     assert [sentence for sentence, names in named.items() if not names] == []
     assert sorted({name for names in named.values() for name in names} - set(scenarios())) == []

@@ -1,0 +1,349 @@
+"""Statements in the guides that their examples do not show. Each test quotes the statement that it checks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+
+from taskmq import (
+    App,
+    Dead,
+    Debounce,
+    Defer,
+    InvalidArgument,
+    Limit,
+    MessageConflict,
+    Partition,
+    PayloadTooLarge,
+    QueueConfig,
+    Retry,
+    RetryLater,
+    TaskFailed,
+    TaskNotFound,
+    current,
+    ended,
+    failed,
+)
+from taskmq.testing import Sandbox
+
+DOCS = Path(__file__).parents[2] / "docs"
+QUOTES: list[tuple[str, str]] = []
+QUEUES = {"aging": QueueConfig(order="aging"), "held": QueueConfig(on_dead="hold"), "api": QueueConfig(rate="100/s")}
+
+
+def says(page: str, quote: str) -> Callable:
+    """Record that the decorated test checks this statement of a page."""
+    QUOTES.append((page, quote))
+    return lambda test: test
+
+
+@pytest.fixture
+def app() -> Iterator[App]:
+    with App("memory://", queues=QUEUES) as made:
+        yield made
+
+
+@pytest.fixture
+def sandbox(app: App) -> Iterator[Sandbox]:
+    with Sandbox(app) as made:
+        yield made
+
+
+@pytest.fixture
+def calls() -> list:
+    return []
+
+
+@pytest.fixture
+def record(app: App, sandbox: Sandbox, calls: list):
+    """A handler that records its argument, and fails permanently for "bad"."""
+
+    @app.task(name="record")
+    def handler(value: str | int = "") -> None:
+        calls.append(value)
+        if value == "bad":
+            raise Dead("bad")
+
+    return handler
+
+
+def seconds(app: App) -> float:
+    return app.store.now() / 1e6
+
+
+def test_quoted_statements_are_in_the_manual() -> None:
+    missing = [(page, quote) for page, quote in QUOTES if quote not in " ".join((DOCS / page).read_text().split())]
+    assert missing == []
+
+
+# ── retries ──
+
+
+@says("retries.md", "By default a task gets three attempts.")
+@says("retries.md", "The default policy gives up within a few seconds.")
+@says("safe-handlers.md", "The task's id is the same in every attempt.")
+def test_default_retry_policy(app, sandbox, calls) -> None:
+    @app.task
+    def fail() -> None:
+        calls.append(current().task_id)
+        raise OSError
+
+    handle = fail.enqueue()
+    sandbox.run("4s", raise_errors=False)
+    assert (handle.state(), calls) == ("FAILED", [handle.id] * 3)
+
+
+@says("retries.md", "Exceptions of a class in `never` fail the task immediately.")
+@says("retries.md", "only the listed classes are retried")
+@pytest.mark.parametrize("retry", [Retry(never=(KeyError,)), Retry(on=(ConnectionError,))])
+def test_excluded_exception_is_not_retried(app, sandbox, retry) -> None:
+    handle = app.task(name="fail", retry=retry)(lambda: {}["key"]).enqueue()
+    sandbox.run("1h", raise_errors=False)
+    assert (handle.state(), handle.info().attempt) == ("FAILED", 1)
+
+
+@says("retries.md", "Run again after this delay without using an attempt")
+@says("retries.md", "header. This uses an attempt.")
+@pytest.mark.parametrize(("error", "state"), [(Defer, "SUCCEEDED"), (RetryLater, "FAILED")])
+def test_only_defer_is_free(app, sandbox, calls, error, state) -> None:
+    @app.task
+    def poll() -> None:
+        calls.append(1)
+        if len(calls) < 10:
+            raise error("10m")
+
+    handle = poll.enqueue()
+    sandbox.run("1d", raise_errors=False)
+    assert handle.state() == state
+
+
+# ── results and enqueueing ──
+
+
+@says("results.md", "A task that succeeded is kept for one day.")
+@says("results.md", "A task that failed, was cancelled or expired is kept for seven days.")
+@says("deduplication.md", "one day after it succeeded")
+def test_default_retention(sandbox, record) -> None:
+    succeeded, expired = record.using(key="k").enqueue(), record.using(expires="1s", queue="other").enqueue()
+    cancelled = record.enqueue()
+    cancelled.cancel()
+    sandbox.advance("2s")
+    others = [record.enqueue("bad"), cancelled, expired]
+    sandbox.run("23h", raise_errors=False)
+    assert record.using(key="k").enqueue().id == succeeded.id
+    sandbox.run("2h")
+    with pytest.raises(TaskNotFound):
+        succeeded.state()
+    assert not record.using(key="k").enqueue().duplicate
+    sandbox.run("5d")
+    assert [handle.state() for handle in others] == ["FAILED", "CANCELLED", "EXPIRED"]
+    sandbox.run("1d")
+    for handle in others:
+        with pytest.raises(TaskNotFound):
+            handle.state()
+
+
+@says("enqueueing.md", "the delay can be as long as ten years")
+@says("enqueueing.md", "A `datetime` must have a time zone.")
+@says("handlers.md", "can each take up to 256 KiB. Larger arguments raise `PayloadTooLarge`.")
+def test_limits_of_enqueue(record) -> None:
+    assert record.using(delay="3650d").enqueue("x" * 255 * 1024).state() == "SCHEDULED"
+    with pytest.raises(PayloadTooLarge):
+        record.enqueue("x" * 257 * 1024)
+    with pytest.raises(InvalidArgument):
+        record.using(run_after=datetime.now(UTC).replace(tzinfo=None) + timedelta(1)).enqueue()
+
+
+@says("enqueueing.md", "With `deadline`, a task must have *finished* by then, including its retries.")
+def test_deadline_includes_retries(app, sandbox) -> None:
+    task = app.task(name="fail", retry=Retry(max_attempts=100, backoff="fixed", base="1m", jitter=False))(lambda: 1 / 0)
+    handle = task.using(deadline="150s").enqueue()
+    sandbox.run("1h", raise_errors=False)
+    assert (handle.state(), handle.info().attempt) == ("EXPIRED", 3)
+
+
+@says("handlers.md", "A tuple without an annotation arrives as a list.")
+def test_unannotated_tuple_arrives_as_list(app, sandbox) -> None:
+    assert app.task(name="kind")(lambda value: type(value).__name__).enqueue((1, 2)).result() == "list"
+
+
+# ── keys ──
+
+
+@says("deduplication.md", "Keys are separate for each queue.")
+@says("deduplication.md", '`key=7` and `key="7"` are the same key')
+@says("deduplication.md", "Headers, tags and timeouts are not compared.")
+@says("deduplication.md", "ten minutes after the task was enqueued")
+def test_scope_and_lifetime_of_keys(sandbox, record) -> None:
+    keyed = record.using(key=7, key_ttl="10m")
+    keyed.enqueue()
+    assert not keyed.using(queue="other").enqueue().duplicate
+    sandbox.run("599s")
+    assert keyed.using(key="7", headers={"a": "b"}, tags=["t"], timeout="1m").enqueue().duplicate
+    sandbox.run("2s")
+    assert not keyed.enqueue().duplicate
+
+
+@says("debounce.md", "but at most `max_wait` after the first call")
+@says("debounce.md", "Without `max_wait`, calls that keep arriving postpone the task indefinitely.")
+@says("debounce.md", "So the last call is never dropped")
+@pytest.mark.parametrize(("max_wait", "expected"), [(None, [19]), ("1m", [14, 19])])
+def test_debounced_calls_that_keep_arriving(sandbox, record, calls, max_wait, expected) -> None:
+    for version in range(20):
+        record.using(debounce=Debounce("user", wait="5s", max_wait=max_wait)).enqueue(version)
+        sandbox.run("4.1s")
+    sandbox.run("1m")
+    assert calls == expected
+
+
+# ── order and limits ──
+
+
+@says(
+    "order.md", "a task of priority 0 that has waited for more than 270 seconds starts before a new task of priority 9"
+)
+@pytest.mark.parametrize(("waited", "first"), [("269s", "new"), ("271s", "old")])
+def test_aging(sandbox, record, calls, waited, first) -> None:
+    record.using(queue="aging").enqueue("old")
+    sandbox.advance(waited)
+    record.using(queue="aging", priority=9).enqueue("new")
+    sandbox.run()
+    assert calls[0] == first
+
+
+@says("order.md", "gets two turns instead of one")
+def test_partition_weight(sandbox, record, calls) -> None:
+    for _ in range(30):
+        record.using(partition=Partition("heavy", weight=2)).enqueue("heavy")
+        record.using(partition="light").enqueue("light")
+    sandbox.run()
+    assert calls[:30].count("heavy") == 20
+
+
+@says("order.md", "A more urgent task goes before the waiting tasks of its partition.")
+@says("order.md", "joins its partition when it becomes due, and does not block the partition until then.")
+def test_exceptions_to_enqueue_order(sandbox, record, calls) -> None:
+    ordered = record.using(ordered_by=7)
+    ordered.using(delay="1m").enqueue("delayed")
+    ordered.enqueue("plain")
+    ordered.using(priority=1).enqueue("urgent")
+    sandbox.run("2m")
+    assert calls == ["urgent", "plain", "delayed"]
+
+
+@says("order.md", "By default, the partition continues with its next task after the last attempt has failed.")
+@says("order.md", "The partition then stops until you decide")
+@pytest.mark.parametrize(("queue", "expected"), [("default", ["bad", "next"]), ("held", ["bad"])])
+def test_failure_in_ordered_partition(sandbox, record, calls, queue, expected) -> None:
+    for value in ("bad", "next"):
+        record.using(queue=queue, ordered_by=7).enqueue(value)
+    sandbox.run("1h", raise_errors=False)
+    assert calls == expected
+
+
+@says("limits.md", "never more than 100 in any minute")
+@says("limits.md", "at most 100 start in any second")
+@says("limits.md", 'a backlog runs at 99 tasks a minute under `"100/m"`, and at 87 a second under `"100/s"`')
+@pytest.mark.parametrize(
+    ("options", "period", "sustained"), [({"limit": Limit("api", rate="100/m")}, 60, 99), ({"queue": "api"}, 1, 87)]
+)
+def test_rate_holds_in_every_window(app, sandbox, calls, options, period, sustained) -> None:
+    task = app.task(name="call")(lambda: calls.append(seconds(app))).using(**options)
+    app.enqueue_many(task.message() for _ in range(600))
+    sandbox.run(8 * period)
+    assert min(later - earlier for earlier, later in zip(calls, calls[100:], strict=False)) >= period
+    assert 500 * period / (calls[500] - calls[0]) == pytest.approx(sustained, abs=1)
+
+
+# ── workflows, schedules, hooks, batches and long tasks ──
+
+
+@says("workflows.md", "runs a step only if the other one fails")
+@says("workflows.md", "runs a step when the others have finished in any way")
+@pytest.mark.parametrize(("value", "expected"), [("good", {"good", "final"}), ("bad", {"bad", "refund", "final"})])
+def test_conditional_steps(app, sandbox, record, calls, value, expected) -> None:
+    step = record.step(value)
+    app.start(step, record.using(after=failed(step)).step("refund"), record.using(after=ended(step)).step("final"))
+    sandbox.run("1h", raise_errors=False)
+    assert set(calls) == expected
+
+
+@says("workflows.md", "The failed and the blocked steps run, and steps that succeeded are not repeated.")
+def test_workflow_retry(app, sandbox, record, calls) -> None:
+    @app.task
+    def flaky() -> None:
+        calls.append("flaky")
+        if calls.count("flaky") == 1:
+            raise Dead("not yet")
+
+    handle = app.start(record.using(after=flaky.using(after=record.step("first")).step()).step("last"))
+    sandbox.run("1h", raise_errors=False)
+    with pytest.raises(TaskFailed):
+        handle.result()
+    handle.retry()
+    sandbox.run("1h")
+    assert (handle.state(), calls) == ("SUCCEEDED", ["first", "flaky", "flaky", "last"])
+
+
+@says("schedules.md", '`"once"` (the default) makes up for the newest. `"all"` makes up for the newest 1,000.')
+@pytest.mark.parametrize(("misfire", "runs"), [("once", 1), ("all", 5)])
+def test_missed_runs(app, sandbox, record, calls, misfire, runs) -> None:
+    app.schedule("hourly", record.message(), every="1h", misfire=misfire, overlap="allow")
+    sandbox.advance("5h")
+    sandbox.run()
+    assert len(calls) == runs
+
+
+@says("schedules.md", "A failed run does not stop its schedule.")
+def test_schedule_continues_after_failure(app, sandbox, record, calls) -> None:
+    app.schedule("hourly", record.message("bad"), every="1h")
+    sandbox.run("3h", raise_errors=False)
+    assert calls == ["bad"] * 3
+
+
+@says("hooks.md", "An exception in a hook is logged, and does not affect the task.")
+@pytest.mark.parametrize("event", ["before_enqueue", "before_run", "after_run"])
+def test_failing_hook(app, sandbox, record, caplog, event) -> None:
+    app.on(event)(lambda *_: 1 / 0)
+    handle = record.enqueue()
+    sandbox.run()
+    assert handle.state() == "SUCCEEDED"
+    assert "ZeroDivisionError" in caplog.text
+
+
+@says("batches.md", "Only that item uses an attempt.")
+@says("batches.md", "Finding one bad item among 500 takes about 18 more calls")
+def test_failing_batch_is_split(app, sandbox, calls) -> None:
+    @app.batch(size=500, retry=Retry(base="1h", jitter=False))
+    def index(items: list[int]) -> None:
+        calls.append(len(items))
+        if 333 in items:
+            raise ValueError
+
+    handles = app.enqueue_many(index.message(item) for item in range(500))
+    sandbox.run(raise_errors=False)
+    assert [n for n, handle in enumerate(handles) if handle.state() != "SUCCEEDED"] == [333]
+    assert {handle.info().attempt for handle in handles} == {1}
+    assert len(calls) - 1 == pytest.approx(18, abs=2)
+
+
+@says("long-tasks.md", "A suspended task consumes no attempt, even with `max_attempts=1`")
+@says("long-tasks.md", "It blocks its ordered partition.")
+@says("long-tasks.md", "The first value for a name wins, and the same value again is harmless.")
+def test_suspended_task(app, sandbox, record, calls) -> None:
+    @app.task(retry=Retry(max_attempts=1))
+    def wait() -> None:
+        current().sleep("pause", "1d")
+        calls.append(current().receive("answer"))
+
+    handle = wait.using(ordered_by=7).enqueue()
+    record.using(ordered_by=7).enqueue("next")
+    handle.send("answer", "yes")
+    handle.send("answer", "yes")
+    with pytest.raises(MessageConflict):
+        handle.send("answer", "no")
+    sandbox.run("25h")
+    assert calls == ["yes", "next"]
