@@ -1,8 +1,8 @@
 """Group commit for single submits: concurrent requests share one thread hand-off and one transaction.
 
 Each environment stores one group at a time, and the submits that arrive meanwhile form its next group. A lone submit
-therefore never waits for others, and groups grow with the load. Environments never share a group. The stores have a
-group commit of their own, but each of its callers blocks a thread, and an environment may use only a few threads.
+therefore never waits for others, and groups grow with the load. Environments never share a group. The store's group
+commit is not enough, because each of its callers blocks a thread, and an environment may use only a few threads.
 """
 
 from __future__ import annotations
