@@ -164,16 +164,22 @@ def _room(row: QueueRow, now: int) -> int | None:
 def _partition_reader(
     session: Session, queue_state: QueueState, gate: SqlGate, page: int
 ) -> Callable[[int], list[claim.Flow]]:
-    """Return a reader of eligible partitions in serving order, after flushing this transaction's changes."""
-    queue_state.flush_partitions()
-    queue_id = queue_state.row.queue_id
-    if gate.handlers is None:
-        rows = _pages(lambda offset, k: session.partitions_in_turn(queue_id, offset, k), page)
-    else:  # read the index by handler, to skip partitions that this claim cannot run
-        by_handler = [
-            _pages(partial(_partition_views, session, queue_id, handler), page) for handler in sorted(gate.handlers)
-        ]
-        rows = merge(*by_handler, key=_aging_turn if queue_state.row.aging_us else _turn)
+    """Return a reader of eligible partitions in serving order.
+
+    Partitions that this transaction has changed come from memory. A partition that is settled and then claimed is
+    therefore written only once.
+    """
+    queue_id, turn = queue_state.row.queue_id, _aging_turn if queue_state.row.aging_us else _turn
+    changed = {flow_id: partition for flow_id, partition in queue_state.by_id.items() if partition.dirty}
+    eligible = [
+        partition
+        for partition in changed.values()
+        if partition.live and partition.head and (gate.handlers is None or partition.head[3] in gate.handlers)
+    ]
+    handlers = [None] if gate.handlers is None else sorted(gate.handlers)  # skips partitions that it cannot run
+    pages = [_pages(partial(_stored_partitions, session, queue_id, handler), page) for handler in handlers]
+    stored = [(row for row in rows if row.flow_id not in changed) for rows in pages]
+    rows = merge(sorted(eligible, key=turn), *stored, key=turn) if eligible or len(stored) != 1 else stored[0]
 
     def read(k: int) -> list[claim.Flow]:
         return [_partition_view(session, queue_state.keep(row), gate) for row in islice(rows, k)]
@@ -181,16 +187,18 @@ def _partition_reader(
     return read
 
 
-def _partition_views(session: Session, queue_id: int, handler: int, offset: int, k: int) -> list[PartitionRow]:
+def _stored_partitions(session: Session, queue_id: int, handler: int | None, offset: int, k: int) -> list[PartitionRow]:
     return session.partitions_in_turn(queue_id, offset, k, handler)
 
 
 def _turn(partition: PartitionRow) -> tuple[int, int, int, str]:
-    return (partition.h1 or 0, partition.tag, 0, partition.code)
+    assert partition.head is not None
+    return (partition.head[0], partition.tag, 0, partition.code)
 
 
 def _aging_turn(partition: PartitionRow) -> tuple[int, int, int, str]:
-    return (partition.h1 or 0, partition.h2 or 0, partition.hseq or 0, partition.code)
+    assert partition.head is not None
+    return (*partition.head[:3], partition.code)
 
 
 E = TypeVar("E")
