@@ -14,6 +14,8 @@ Claiming. ``_should_claim`` is true when another claim may return tasks: at star
 stopped early, after the waiter has returned, and when a task falls due. A claim that returns fewer tasks than requested
 without stopping early has emptied the queues. The loop then arms the waiter, which blocks in the store's ``wait`` on
 its own thread, because a waiting connection cannot settle. A call that settles always claims too, at no extra cost.
+After a claim of short tasks, the loop therefore arms the waiter only if no outcome arrives within 2 ms. Otherwise each
+of the worker's own settles would wake the waiter, which would poll the store in vain.
 
     variable            meaning                                   set by         cleared by
     _should_claim       another claim may return tasks            see above      a claim that emptied the queues
@@ -21,6 +23,7 @@ its own thread, because a waiting connection cannot settle. A call that settles 
     _freed              outcomes since the last store call        _poll_events   a store call
     _empty_claims       consecutive claims without a delivery     _received      a delivery
     _wake_threads_at    when to wake more threads for a batch     _accept        reaching that time
+    _arm_waiter_at      when to arm the waiter                    _received      that time, or the next claim
     _clock_offset       the store's clock minus ours, in µs       each delivery
 
 Sleeping. The loop sleeps until the first outcome. While outcomes arrive less than 1 ms apart, it first waits up to 2 ms
@@ -101,11 +104,12 @@ class Fetch:
         self._prefetch_paused = False
         self._marked = False
         """Whether a last attempt was marked since the last exchange."""
-        self._exchanged_at = 0.0
+        self._exchanged_at = self._accepted_at = 0.0
         self._freed = 0
         self._due: float | None = None
         self._empty_claims = 0
         self._wake_threads_at: float | None = None
+        self._arm_waiter_at: float | None = None
         self._clock_offset = 0  # the store's clock minus ours at the last delivery, in microseconds
         self._resume_at = 0.0
         self._outage = Outage("the store", MIN_RETRY_DELAY, MAX_RETRY_DELAY, shared_failures)
@@ -148,6 +152,10 @@ class Fetch:
         if self._wake_threads_at is not None and now >= self._wake_threads_at:
             self._queue.wake_parked()
             self._wake_threads_at = None
+        if self._arm_waiter_at is not None and now >= self._arm_waiter_at:
+            self._arm_waiter_at = None
+            if not self._outcome_buffer.pending:  # otherwise this step claims anyway
+                self._waiter.arm(claim_was_empty=False, without=self._outcome_buffer.left.pairs, briefly=True)
         while self._drain_requests:
             self._drained.append(self._drain_requests.popleft())
             self._should_claim = True
@@ -191,7 +199,7 @@ class Fetch:
 
     def _hand_back(self, now: float) -> None:
         """Hand back the jobs that have been held too long, last first."""
-        level = prefetch.first_held_too_long(self._queue.oldest(), now)
+        level = prefetch.first_held_too_long(self._queue.oldest(), now) if self._queue.waiting() else None
         if level is not None and not self._batcher.is_splitting:
             self._prefetch_paused = True
             self._outcome_buffer.give_back(self._queue.take_back(level))
@@ -264,7 +272,7 @@ class Fetch:
 
     def _received(self, reserved: Reserved, room: int, sent: float) -> None:
         deliveries = reserved.deliveries
-        self._should_claim = reserved.more
+        self._should_claim, self._arm_waiter_at = reserved.more, None
         if deliveries:
             self._accept(reserved, room, sent)
         if self._should_claim:
@@ -273,11 +281,15 @@ class Fetch:
             self._notify_drained()
         self._empty_claims = 0 if deliveries else self._empty_claims + 1
         self._due = self._when(reserved.next_due)
-        self._waiter.arm(claim_was_empty=not deliveries, without=self._outcome_buffer.left.pairs)
+        buffer, now = self._outcome_buffer, monotonic()
+        if buffer.in_flight and prefetch.expects_outcome_soon(buffer.run_time, now - self._accepted_at):
+            self._arm_waiter_at = now + prefetch.BATCH_WINDOW
+        else:
+            self._waiter.arm(claim_was_empty=not deliveries, without=buffer.left.pairs)
 
     def _accept(self, reserved: Reserved, room: int, sent: float) -> None:
         """Put deliveries on the queue."""
-        now = monotonic()
+        now = self._accepted_at = monotonic()
         deliveries = reserved.deliveries
         jobs = jobs_of(deliveries, sent, now)
         self._outcome_buffer.ledger.update(jobs)
@@ -378,10 +390,10 @@ class Fetch:
 
     def _timer(self) -> float | None:
         """Return the next time at which the loop must wake without being notified, or None."""
-        times = [time for time in (self._due, self._wake_threads_at) if time is not None]
+        times = [time for time in (self._due, self._wake_threads_at, self._arm_waiter_at) if time is not None]
         if self._batcher.held and (due := self._batcher.due) is not None:
             times.append(due)
-        if self._options.prefetch is None:
+        if self._options.prefetch is None and self._queue.waiting():
             oldest = self._queue.oldest_held()
             if oldest is not None:
                 times.append(oldest + prefetch.MAX_HOLD + 0.0005)

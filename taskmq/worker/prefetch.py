@@ -105,6 +105,11 @@ def outcomes_to_await(gap: float | None, in_flight: int) -> int | None:
     return max(1, in_flight // 2)
 
 
+def expects_outcome_soon(run_time: float | None, age: float) -> bool:
+    """Return whether a job that was claimed ``age`` seconds ago is likely to finish within 1 ms."""
+    return (run_time or 0.0) < BATCH_GAP and age < MAX_HOLD
+
+
 def threads_to_wake(jobs: int, short_run_share: float | None) -> int:
     """Return how many threads to wake for new jobs. ``short_run_share`` is the share of recent runs that never blocked.
 

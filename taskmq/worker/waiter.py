@@ -17,6 +17,8 @@ from taskmq.worker.auto_reset_event import AutoResetEvent
 from taskmq.worker.backoff import FAILURES, Outage, SharedFailures
 
 MAX_WAIT = 1.0
+SHORT_WAIT = 0.02
+"""The timeout in seconds while a short task is overdue, so that the wait ends soon if the worker stays busy."""
 FALSE_ALARM_TIME = 0.002
 """A wait that ends within this many seconds and is followed by an empty claim counts as a false alarm."""
 FALSE_ALARMS = 3
@@ -39,6 +41,7 @@ class Waiter:
         self._store = store
         self._queues = queues
         self._without: Sequence[tuple[str, str]] = ()
+        self._timeout = MAX_WAIT
         self._wake = wake
         self._go = AutoResetEvent()
         self._armed = False
@@ -51,16 +54,16 @@ class Waiter:
 
     # ── the fetch loop calls ──
 
-    def arm(self, claim_was_empty: bool, without: Sequence[tuple[str, str]] = ()) -> None:
+    def arm(self, claim_was_empty: bool, without: Sequence[tuple[str, str]] = (), *, briefly: bool = False) -> None:
         """Start waiting for work, unless a wait is in progress.
 
         ``claim_was_empty`` says that the claim after the last wait was empty. ``without`` lists the handlers that
-        claims exclude.
+        claims exclude. ``briefly`` selects the short timeout.
         """
         if self._armed or self._stopped:
             return
         self._false_alarms = self._false_alarms + 1 if claim_was_empty and self._soon else 0
-        self._armed, self._without = True, without
+        self._armed, self._without, self._timeout = True, without, SHORT_WAIT if briefly else MAX_WAIT
         self._go.signal()
 
     def was_woken(self) -> bool:
@@ -93,7 +96,7 @@ class Waiter:
         self._soon = False
         self._backoff = 0.0
         try:
-            work = self._store.wait(Wait(queues=self._queues(), timeout=MAX_WAIT, without=self._without))
+            work = self._store.wait(Wait(queues=self._queues(), timeout=self._timeout, without=self._without))
         except FAILURES as error:
             if not self._stopped:  # otherwise closing the store caused the error
                 self._backoff = self._outage.failed(error)

@@ -173,7 +173,7 @@ def test_waiting_batch_starts_before_another_task_takes_the_last_slot(app: App) 
 
 def test_item_that_is_cancelled_while_it_waits_is_left_out(app: App) -> None:
     task = recording(app, size=3, wait=NEVER_FULL)
-    with app.worker():
+    with app.worker(prefetch=0):  # a call that is handed back would never fill again
         first, second = enqueue(task, [1, 2], app)
         until(lambda: second.info().state is TaskState.RUNNING)
         first.cancel()

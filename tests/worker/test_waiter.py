@@ -8,6 +8,7 @@ from typing import cast
 
 import pytest
 
+from taskmq import App
 from taskmq.errors import TransportUnavailable
 from taskmq.transport.base import Transport, Wait
 from taskmq.worker.backoff import SharedFailures
@@ -97,3 +98,24 @@ def test_spurious_wakeups_back_off() -> None:
     """The worker does not spin if a wait returns immediately although nothing can be claimed."""
     assert [pause_before(n) for n in range(6)] == [0.0, 0.0, 0.0, 0.001, 0.002, 0.004]
     assert pause_before(1000) == 0.25
+
+
+def test_worker_waits_for_new_tasks_when_a_short_task_turns_long() -> None:
+    """Short tasks postpone the waiter, which must still be armed if their outcome does not arrive."""
+    blocked, released = threading.Event(), threading.Event()
+    with App("memory://") as app:
+
+        @app.task
+        def step(action: str) -> None:
+            if action == "block":
+                blocked.set()
+                released.wait(30)
+            elif action == "release":
+                released.set()
+
+        ordered = step.using(ordered_by="x")
+        app.enqueue_many([ordered.message(action) for action in [*["pass"] * 50, "block"]])
+        with app.worker(concurrency=2):
+            assert blocked.wait(10)
+            step.enqueue("release")
+            assert released.wait(10)
