@@ -15,7 +15,7 @@ stopped early, after the waiter has returned, and when a task falls due. A claim
 without stopping early has emptied the queues. The loop then arms the waiter, which blocks in the store's ``wait`` on
 its own thread, because a waiting connection cannot settle. A call that settles always claims too, at no extra cost.
 After a claim of short tasks, the loop therefore arms the waiter only if no outcome arrives within 2 ms. Otherwise each
-of the worker's own settles would wake the waiter, which would poll the store in vain.
+of the worker's own settles would wake the waiter, which would poll the store without effect.
 
     variable            meaning                                   set by         cleared by
     _should_claim       another claim may return tasks            see above      a claim that emptied the queues

@@ -198,7 +198,7 @@ def _turn(partition: PartitionRow) -> tuple[int, int, int, str]:
 
 def _aging_turn(partition: PartitionRow) -> tuple[int, int, int, str]:
     assert partition.head is not None
-    return (*partition.head[:3], partition.code)
+    return (partition.head[0], partition.head[1], partition.head[2], partition.code)
 
 
 E = TypeVar("E")
