@@ -1,4 +1,4 @@
-"""Operations on sets of tasks, queues, partitions and dead letters. These classes are thin wrappers of ``Inspect``.
+"""Operations on sets of tasks, queues, partitions and failed tasks. These classes are thin wrappers of ``Inspect``.
 
 Every method that calls the store has an async variant, such as ``await app.queue("mail").apause()``.
 """
@@ -210,7 +210,7 @@ class PartitionControl(StoreUser):
         self._store.pause_partition(self.queue, self.code, False)
 
     def release(self) -> bool:
-        """Retry the dead task that holds the partition, in its original position and with a new retry budget.
+        """Retry the failed task that holds the partition, in its original position and with a new retry budget.
 
         Returns:
             False if the partition is not held.
@@ -219,7 +219,7 @@ class PartitionControl(StoreUser):
         return self._store.release_partition(self.queue, self.code)
 
     def skip_head(self) -> bool:
-        """Let the partition continue without its first task. A dead task stays dead, and a waiting task becomes dead.
+        """Let the partition continue without its first task. A failed task stays failed, and a waiting task fails.
 
         Returns:
             False if the partition has no first task, or that task is running.
@@ -251,11 +251,11 @@ class DeadLetters(StoreUser):
         self._all = task_query(store, queue=queue, state=TaskState.FAILED)
 
     def list(self, limit: int = PAGE) -> list[TaskInfo]:
-        """Return up to ``limit`` dead letters, newest first."""
+        """Return up to ``limit`` failed tasks, newest first."""
         return [task for task, _ in zip(self._all, range(limit), strict=False)]
 
     def replay(self, *task_ids: str, queue: str | None = None, start_over: bool = False) -> Replayed:
-        """Enqueue dead letters again, each with a new retry budget.
+        """Enqueue failed tasks again, each with a new retry budget.
 
         Args:
             *task_ids: The tasks to replay.
@@ -263,18 +263,18 @@ class DeadLetters(StoreUser):
             start_over: Whether to discard the tasks' checkpoints and messages. By default they resume from them.
 
         Returns:
-            For each id, True if the task was replayed and False if it is not a dead letter.
+            For each id, True if the task was retried and False if it is not a failed task.
 
         """
         ids = [check_id(task_id) for task_id in task_ids]
         return messages.replay(self._store, ids, _target(queue), start_over=start_over)
 
     def replay_all(self, queue: str | None = None, *, start_over: bool = False) -> int:
-        """Replay all dead letters, into ``queue`` if given, and return how many there were."""
+        """Retry all failed tasks, into ``queue`` if given, and return how many there were."""
         return self._all.retry_all(queue, start_over=start_over)
 
     def purge(self) -> int:
-        """Delete all dead letters and return how many there were."""
+        """Delete all failed tasks and return how many there were."""
         return self._all.purge_all()
 
     alist = async_variant(list)  # noqa: A003  # refers to the method, not the builtin

@@ -227,7 +227,7 @@ def _partition_state(store: Store, task: TaskInfo, partition: PartitionInfo | No
         text = f"{what} is paused by an operator: taskmq partition resume {task.queue} '{partition.code}'"
         yield Reason("partition", text, "partition_paused")
     elif partition.held_by is not None:
-        text = f"{what} is held by the dead task {partition.held_by}: release it, skip it or replay that task"
+        text = f"{what} is held by the failed task {partition.held_by}: release it, skip it or retry that task"
         yield Reason("partition", text, "partition_held")
     if partition.blocked_until is not None and partition.blocked_until >= UNKNOWN:
         text = f"{what} waits for the steps that its first task has returned{_holder(store, partition)}"

@@ -1,4 +1,4 @@
-"""``taskmq dead``: manage dead letters, the tasks that failed permanently."""
+"""``taskmq dead``: manage the tasks that failed permanently."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ _Command = TypeVar("_Command", bound=Callable[..., Any])
 
 @click.group("dead")
 def command() -> None:
-    """List, show, replay and purge dead letters (permanently failed tasks)."""
+    """List, show, retry and delete failed tasks, which are also called dead letters."""
 
 
 def _filters(function: _Command) -> _Command:
@@ -44,7 +44,7 @@ def _filters(function: _Command) -> _Command:
 
 
 def _selection(function: _Command) -> _Command:
-    """Add the arguments that select dead letters: either ids, or ``--all`` with filters."""
+    """Add the arguments that select failed tasks: either ids, or ``--all`` with filters."""
     function = click.option("--all", "everything", is_flag=True, help="Select all that match --queue and --handler.")(
         function
     )
@@ -53,7 +53,7 @@ def _selection(function: _Command) -> _Command:
 
 def _check_selection(task_ids: tuple[str, ...], everything: bool, queue: str | None, handler: str | None) -> None:
     if bool(task_ids) == everything:
-        raise click.UsageError("pass either the ids of dead letters or --all")
+        raise click.UsageError("pass either the ids of failed tasks or --all")
     if task_ids and (queue or handler):
         raise click.UsageError("--queue and --handler filter --all and cannot be used with ids")
 
@@ -72,7 +72,7 @@ def list_dead(
     limit: int,
     as_json: bool,
 ) -> None:
-    """List dead letters, most recently enqueued first."""
+    """List failed tasks, most recently enqueued first."""
     with opened_store(target) as store:
         echo_dead(islice(_find(store, queue, handler), limit), as_json)
 
@@ -82,12 +82,12 @@ def list_dead(
 @click.argument("task_id", metavar="ID")
 @json_option
 def show(target: Target, task_id: str, as_json: bool) -> None:
-    """Show a dead letter with its errors and tracebacks."""
+    """Show a failed task with its errors and tracebacks."""
     with opened_store(target) as store:
         task = find_task(store, full_id(store, task_id))
         if task.state is not TaskState.FAILED:
             hint = f"see: taskmq task show {task_id}"
-            raise CliError(f"task {task_id} is not a dead letter: {task.state} ({hint})", FAILED)
+            raise CliError(f"task {task_id} is not a failed task: {task.state} ({hint})", FAILED)
         show_task(store, task, as_json)
 
 
@@ -107,7 +107,7 @@ def replay(
     start_over: bool,
     as_json: bool,
 ) -> int:
-    """Enqueue dead letters again with a new retry budget."""
+    """Enqueue failed tasks again with a new retry budget."""
     _check_selection(task_ids, everything, queue, handler)
     with opened_store(target) as store:
         if task_ids:
@@ -131,13 +131,13 @@ def purge(
     yes: bool,
     as_json: bool,
 ) -> int:
-    """Delete dead letters and their idempotency keys."""
+    """Delete failed tasks and their idempotency keys."""
     _check_selection(task_ids, everything, queue, handler)
     with opened_store(target) as store:
         if task_ids:
             return echo_outcomes(purge_outcomes(store, full_ids(store, task_ids)), as_json)
         if not yes:
-            click.confirm("Delete all of these dead letters permanently?", abort=True, err=True)
+            click.confirm("Delete all of these failed tasks permanently?", abort=True, err=True)
         _echo_count("deleted", "purged", _find(store, queue, handler).purge_all(), as_json)
     return OK
 

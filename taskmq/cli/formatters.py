@@ -144,7 +144,7 @@ def _cut(text: str) -> str:
 
 
 def echo_dead(tasks: Iterable[TaskInfo], as_json: bool) -> None:
-    """Print dead letters with the reason for their failure, one per line."""
+    """Print failed tasks with the reason for their failure, one per line."""
     if as_json:
         echo_tasks(tasks, as_json)
         return
@@ -249,14 +249,14 @@ def cancel_outcome(task_id: str, state: TaskState | None) -> tuple[str, int, str
 
 
 def purge_outcomes(store: Inspect, task_ids: Sequence[str]) -> Iterator[tuple[str, int, str]]:
-    """Delete the given tasks that are dead letters, and yield the outcome for each."""
+    """Delete the given tasks that have failed, and yield the outcome for each."""
     found = store.get(task_ids)
     store.purge([task.id for task in found if task is not None and task.state is TaskState.FAILED])
     for task_id, task in zip(task_ids, found, strict=True):
         if task is None:
             yield task_id, NOT_FOUND, _NOT_FOUND_MESSAGE
         elif task.state is not TaskState.FAILED:
-            yield task_id, FAILED, f"is not a dead letter: {task.state}; it was not deleted"
+            yield task_id, FAILED, f"is not a failed task: {task.state}; it was not deleted"
         else:
             yield task_id, OK, "deleted"
 
@@ -264,7 +264,7 @@ def purge_outcomes(store: Inspect, task_ids: Sequence[str]) -> Iterator[tuple[st
 def replay_outcomes(
     store: Store, task_ids: Sequence[str], queue: str | None, *, start_over: bool = False
 ) -> Iterator[tuple[str, int, str]]:
-    """Replay dead letters and yield the outcome for each."""
+    """Retry failed tasks and yield the outcome for each."""
     replayed = messages.replay(
         store, task_ids, None if queue is None else check_name("queue", queue), start_over=start_over
     )
@@ -275,7 +275,7 @@ def replay_outcomes(
         elif task is None:
             yield task_id, NOT_FOUND, _NOT_FOUND_MESSAGE
         else:
-            yield task_id, FAILED, f"is not a dead letter: {task.state}; only a FAILED task can be queued again"
+            yield task_id, FAILED, f"is not a failed task: {task.state}; only a FAILED task can be queued again"
 
 
 def run_now_outcomes(store: Store, task_ids: Sequence[str]) -> Iterator[tuple[str, int, str]]:

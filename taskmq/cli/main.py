@@ -23,7 +23,7 @@ _COMMANDS = {
     "queue": "Pause, resume, configure, purge and delete queues.",
     "partition": "List, pause, resume, release, skip and purge partitions.",
     "schedule": "List, show, pause, resume, run and delete schedules.",
-    "dead": "List, show, replay and purge dead letters.",
+    "dead": "List, show, retry and delete failed tasks.",
     "doctor": "Check for problems and suggest fixes.",
     "web": "Serve the dashboard.",
     "server": "Serve the HTTP and worker APIs from a SQL database.",

@@ -28,7 +28,7 @@ _LEFT_BEHIND = {
     "repeat this later",
     "steps": "of workflows: they finish there, after you resume their queues with `taskmq queue resume`. "
     "Tasks with checkpoints count here too if the new store cannot keep those",
-    "dead": "that are dead: to move them, run `taskmq dead replay` there, then repeat this",
+    "dead": "that failed: to move them, run `taskmq dead replay` there, then repeat this",
     "conflicts": "with an idempotency key that the new store has for another task: cancel each at the old store, "
     "then repeat this",
     "full": "that exceed max_queued at the new store: raise the limit or wait for room, then repeat this",
@@ -57,12 +57,12 @@ def command(source: str | None, broker: str | None, target: str | None, **option
     moved too, and so are the settings of queues that the new store does not have yet.
 
     \b
-    * Running tasks finish in the old store. Workflows, finished tasks and dead letters also stay there.
+    * Running tasks finish in the old store. Workflows and finished tasks, including failed ones, also stay there.
     * The queues are paused in both stores. Afterwards they are resumed in the new store and stay paused in the old.
     * Start the new store's workers afterwards, or they may run newer tasks of an ordered partition first.
     * If the move is interrupted, leave the queues paused and run the same command again to continue.
 
-    Exit code 1: tasks other than dead letters remain in the old store, or a partition stays paused in the new one.
+    Exit code 1: tasks other than failed tasks remain in the old store, or a partition stays paused in the new one.
 
     With --from-celery, stop Celery's workers first. The move can be interrupted and repeated, and exits with code 1
     while the broker has unreadable or unacknowledged messages.

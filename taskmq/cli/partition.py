@@ -53,7 +53,7 @@ def intended_code(store: Store, queues: Sequence[str], code: str) -> str:
 @command.command("list")
 @target_options
 @_queue
-@click.option("--stopped", is_flag=True, help="List only partitions that are paused, blocked or held by a dead task.")
+@click.option("--stopped", is_flag=True, help="List only partitions that are paused, blocked or held by a failed task.")
 @click.option("--limit", metavar="N", type=click.IntRange(min=1), help="Show only the first N, ordered by code.")
 @json_option
 def list_partitions(target: Target, queue: str, stopped: bool, limit: int | None, as_json: bool) -> None:
@@ -111,7 +111,7 @@ def resume(target: Target, queue: str, code: str) -> None:
 @_queue
 @_code
 def release(target: Target, queue: str, code: str) -> None:
-    """Retry the dead task that holds a partition.
+    """Retry the failed task that holds a partition.
 
     The task keeps its position and gets a new retry budget.
     """
@@ -128,7 +128,7 @@ def release(target: Target, queue: str, code: str) -> None:
 def skip(target: Target, queue: str, code: str) -> None:
     """Skip the first task of an ordered partition.
 
-    A dead task stays dead, and a waiting task becomes dead.
+    A failed task stays failed, and a waiting task fails.
     """
     with _opened(target, queue, code) as partition:
         if not partition.skip_head():

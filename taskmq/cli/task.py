@@ -62,7 +62,7 @@ def _time(ctx: click.Context, param: click.Parameter, text: str | None) -> datet
     "states",
     multiple=True,
     type=click.Choice(TaskState, case_sensitive=False),
-    help="Filter by state; dead letters are failed. Repeatable.",
+    help="Filter by state. Repeatable.",
 )
 @click.option("--handler", metavar="NAME", shell_complete=complete_handlers, help="Filter by handler.")
 @click.option("--partition", metavar="CODE", help='Filter by partition. An ordered partition starts with "!".')

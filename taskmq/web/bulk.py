@@ -2,7 +2,7 @@
 
 Each POST handles one batch and leads to a progress page with the form for the next batch, which the page's script
 submits at the requested rate. The server therefore keeps no job state, any process can handle a batch, and closing the
-page stops the action. Repeating a batch is harmless: a retried task is no longer a dead letter, and a cancelled or
+page stops the action. Repeating a batch is harmless: a retried task is no longer a failed task, and a cancelled or
 deleted task no longer matches.
 """
 

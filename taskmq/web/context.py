@@ -40,7 +40,7 @@ class PageContext:
     """The context of one page request.
 
     * ``findings``: the cached results of ``taskmq doctor``.
-    * ``groups``: the grouped dead letters.
+    * ``groups``: the grouped failed tasks.
     * ``stopped``: the badge of the Partitions page.
     * ``missing``: the parts of this page that could not be read.
     * ``hide``: a pattern for the names of arguments whose values are hidden.

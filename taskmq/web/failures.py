@@ -1,4 +1,4 @@
-"""Group dead letters by queue, handler and error."""
+"""Group failed tasks by queue, handler and error."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class Group:
 
 @dataclass(frozen=True, slots=True)
 class Failures:
-    """The groups of the latest ``looked_at`` out of ``all`` dead letters."""
+    """The groups of the latest ``looked_at`` out of ``all`` failed tasks."""
 
     groups: Sequence[Group]
     looked_at: int
@@ -63,7 +63,7 @@ class Failures:
 
     @property
     def complete(self) -> bool:
-        """Whether all dead letters were scanned."""
+        """Whether all failed tasks were scanned."""
         return self.looked_at >= self.all
 
 
@@ -83,7 +83,7 @@ def _line(text: str) -> str:
 
 
 def failures(store: Store, queues: Sequence[QueueStats], since: int = 0) -> Failures:
-    """Group the latest dead letters of these queues. Counts are estimated if not all dead letters are scanned."""
+    """Group the latest failed tasks of these queues. Counts are estimated if not all failed tasks are scanned."""
     worst = sorted((queue for queue in queues if queue.dead), key=lambda queue: (-queue.dead, queue.name))[:MAX_QUEUES]
     groups: list[Group] = []
     looked_at = 0
@@ -122,7 +122,7 @@ def _group(kind: Kind, tasks: Sequence[TaskInfo]) -> Group:
 
 
 def _estimated(group: Group, share: float) -> Group:
-    """Extrapolate a group's count from the ``share`` of dead letters that was scanned."""
+    """Extrapolate a group's count from the ``share`` of failed tasks that was scanned."""
     return replace(group, tasks=max(group.tasks, round(group.tasks / share)), about=True)
 
 

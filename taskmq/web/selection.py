@@ -17,7 +17,7 @@ from taskmq.web.http import Refused
 BATCH = 200
 """Maximum number of tasks that one request acts on."""
 SCAN_LIMIT = 1000
-"""Number of dead letters that are scanned per batch when filtering by error."""
+"""Number of failed tasks that are scanned per batch when filtering by error."""
 LATEST = 8_000_000_000_000_000
 
 
@@ -62,7 +62,7 @@ class Selection:
         )
 
     def means(self, task: TaskInfo) -> bool:
-        """Return whether the selection includes a dead letter."""
+        """Return whether the selection includes a failed task."""
         return (task.finished_at or 0) <= self.until and self.includes(kind_of(task))
 
 
@@ -74,7 +74,7 @@ class Batch(NamedTuple):
 
 
 def dead(store: Store, selection: Selection, after: str | None, most: int) -> Batch:
-    """Return the next dead letters, oldest first so that partitions keep their order."""
+    """Return the next failed tasks, oldest first so that partitions keep their order."""
     line = Line(
         queue=selection.queue,
         state=TaskState.FAILED,
@@ -86,7 +86,7 @@ def dead(store: Store, selection: Selection, after: str | None, most: int) -> Ba
     )
     found = store.line(line)
     selected = [task.id for task in found.tasks if selection.means(task)]
-    if len(selected) > most:  # the next scan finds the rest, because these will no longer be dead letters
+    if len(selected) > most:  # the next scan finds the rest, because these will no longer be failed tasks
         return Batch(selected[:most], after or "")
     over = any((task.finished_at or 0) > selection.until for task in found.tasks)
     return Batch(selected, None if over else found.cursor)

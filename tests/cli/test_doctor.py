@@ -460,7 +460,7 @@ FAULTS = [
     ),
     Fault(lease_that_is_over, "error", "housekeeping", "1 task counts as running", "start a worker"),
     Fault(due_and_not_in_line, "warning", "housekeeping", "1 task fell due up to 3,[0-9]+ s ago", "workers' logs"),
-    Fault(dead_letters, "warning", "dead-letters", "100 dead letters are in queue mail", "dead list --queue mail"),
+    Fault(dead_letters, "warning", "dead-letters", "100 failed tasks are in queue mail", "dead list --queue mail"),
     Fault(
         resting_schedule,
         "warning",

@@ -200,7 +200,7 @@ def test_task_retry_queues_a_failed_task_again(taskmq: Taskmq, publish: Any) -> 
     ran = taskmq("task", "retry", failed, waiting, MISSING_ID, *IN_SHOP)
     assert ran.code == 3
     assert ran.lines == [f"{failed} queued again in default"]
-    assert f"{waiting} is not a dead letter: QUEUED" in ran.err
+    assert f"{waiting} is not a failed task: QUEUED" in ran.err
     assert f"{MISSING_ID} not found" in ran.err
     assert [task.state for task in tasks()] == ["QUEUED", "QUEUED"]
 
@@ -236,7 +236,7 @@ def test_dead_show_accepts_only_dead_letters(taskmq: Taskmq, publish: Any) -> No
     assert taskmq("dead", "show", dead, *IN_SHOP, "--json").json[0]["id"] == dead
     other = taskmq("dead", "show", waiting, *IN_SHOP)
     assert (other.code, other.out) == (1, "")
-    assert "is not a dead letter: QUEUED" in other.err
+    assert "is not a failed task: QUEUED" in other.err
 
 
 def test_dead_replay_of_ids_may_name_another_queue(taskmq: Taskmq, publish: Any) -> None:

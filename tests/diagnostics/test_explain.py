@@ -160,7 +160,7 @@ def behind_others(app: App) -> str:
         (dead, r"ended FAILED at .* \(failed\): E: boom"),
         (queue_paused, "queue q is paused: taskmq queue resume q"),
         (partition_paused, "partition !x is paused"),
-        (partition_held, "held by the dead task"),
+        (partition_held, "held by the failed task"),
         (partition_blocked, "partition !x is blocked until"),
         (partition_busy, "ordered and held by worker w1"),
         (retrying, "attempt 1 failed; it will be retried at"),

@@ -151,11 +151,11 @@ def backlog(facts: Facts) -> Iterator[Finding]:
 
 
 def partitions(facts: Facts) -> Iterator[Finding]:
-    """Report partitions that are held by a dead task, paused, or blocked for a long time."""
+    """Report partitions that are held by a failed task, paused, or blocked for a long time."""
     for queue, stopped in facts.stopped.items():
         held = [one for one in stopped if one.held_by is not None]
         if held:
-            what = f"{_named(held, queue)} stopped at a dead task, with {counted(_waiting(held), 'task')} behind"
+            what = f"{_named(held, queue)} stopped at a failed task, with {counted(_waiting(held), 'task')} behind"
             fix = f"fix the cause, then taskmq partition release (or skip); see taskmq partition list {queue} --stopped"
             yield _finding("error" if _waiting(held) else "warning", "partitions", what, fix, queue)
         paused = [one for one in stopped if one.paused and one.waiting and one.held_by is None]
@@ -232,12 +232,15 @@ def workflows(facts: Facts) -> Iterator[Finding]:
 
 
 def dead_letters(facts: Facts) -> Iterator[Finding]:
-    """Report queues with many dead letters."""
+    """Report queues with many failed tasks."""
     for queue in facts.queues:
         if queue.dead >= DEAD_LETTERS:
-            text = f"{counted(queue.dead, 'dead letter is', 'dead letters are')} in queue {queue.name}"
+            text = f"{counted(queue.dead, 'failed task is', 'failed tasks are')} in queue {queue.name}"
             yield _warning(
-                "dead-letters", text, f"review, then replay or purge: taskmq dead list --queue {queue.name}", queue.name
+                "dead-letters",
+                text,
+                f"review, then retry or delete them: taskmq dead list --queue {queue.name}",
+                queue.name,
             )
 
 

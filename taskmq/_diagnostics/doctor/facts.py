@@ -128,7 +128,7 @@ def read_facts(app: ExaminedApp, store: Store, found: list[Finding], quick: bool
 
 
 def read_queue_facts(store: Store) -> Facts:
-    """Read only the queues, the workers and the partitions that dead tasks may hold. Raises TransportError."""
+    """Read only the queues, the workers and the partitions that failed tasks may hold. Raises TransportError."""
     queues, now = store.stats(), store.now()
     holding = [queue.name for queue in queues if queue.partitions and queue.dead and queue.config.on_dead == "hold"]
     return Facts(
