@@ -1,48 +1,75 @@
-"""How fast can I publish? Tasks with 100 bytes of arguments, from one process.
+"""How fast can one process enqueue? Tasks have 100 bytes of arguments.
 
 python -m bench.publish [STORE…] [TASKS]
 """
 
 from __future__ import annotations
 
+import itertools
 import threading
+from collections.abc import Callable
+from functools import partial
 
-from bench.common import ARGUMENT, alternate, report, seconds
+from bench.common import ARGUMENT, alternate, report, seconds, times
 from bench.stores import NAMES, each_store, new_url
 from taskmq import App
 
 ROUNDS = 5
+THREADS = 16
+
+
+def sequential_rate(call: Callable[[], object], count: int) -> float:
+    """Return the calls per second of one thread."""
+
+    def run() -> None:
+        for _ in range(count):
+            call()
+
+    return count / seconds(run)
+
+
+def concurrent_rate(call: Callable[[], object], count: int) -> float:
+    """Return the calls per second of ``THREADS`` threads that share ``count`` calls."""
+    threads = [threading.Thread(target=sequential_rate, args=(call, count // THREADS)) for _ in range(THREADS)]
+
+    def run() -> None:
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join()
+
+    return count // THREADS * THREADS / seconds(run)
 
 
 def measure(store: str, tasks: int) -> None:
-    """One caller, sixteen threads, and batches of a hundred, which get five times as many tasks."""
+    """Measure single calls with and without a new idempotency key, and five times as many tasks in batches."""
     with App(new_url(store)) as app:
-        task = app.ref("noop", queue="q")
+        task, numbers = app.ref("noop", queue="q"), itertools.count()
 
-        def one_by_one(count: int = tasks) -> None:
-            for _ in range(count):
-                task.enqueue(ARGUMENT)
+        def without_key() -> None:
+            task.enqueue(ARGUMENT)
 
-        def sixteen() -> None:
-            threads = [threading.Thread(target=one_by_one, args=(tasks // 16,)) for _ in range(16)]
-            for thread in threads:
-                thread.start()
-            for thread in threads:
-                thread.join()
+        def with_key() -> None:
+            task.using(key=f"order-{next(numbers)}").enqueue(ARGUMENT)
 
-        def hundreds() -> None:
-            for _ in range(tasks // 20):
-                app.enqueue_many([task.message(ARGUMENT) for _ in range(100)])
+        def batch() -> None:
+            app.enqueue_many([task.message(ARGUMENT) for _ in range(100)])
 
-        ways = {
-            "`enqueue()`, one after the other": (one_by_one, tasks),
-            "`enqueue()` from 16 threads": (sixteen, tasks // 16 * 16),
-            "`enqueue_many()` by 100": (hundreds, tasks // 20 * 100),
-        }
-        one_by_one(50)  # connections, scripts and plans are made once
-        figures = alternate([lambda way=way, n=n: n / seconds(way) for way, n in ways.values()], ROUNDS)  # type: ignore[misc]
-        for name, figure in zip(ways, figures, strict=True):
-            report(name, NAMES[store], figure)
+        calls = (without_key, with_key)
+        for call in calls:  # open the connections and prepare the statements
+            sequential_rate(call, 50)
+        sides = [partial(rate, call, tasks) for rate in (sequential_rate, concurrent_rate) for call in calls]
+        single, single_keyed, threaded, threaded_keyed, batches = alternate(
+            [*sides, lambda: 100 * sequential_rate(batch, tasks // 20)], ROUNDS
+        )
+        report("`enqueue()`, one after the other", NAMES[store], single)
+        report(f"`enqueue()` from {THREADS} threads", NAMES[store], threaded)
+        report("`enqueue_many()` by 100", NAMES[store], batches)
+        for threads, ratio in (
+            ("1 thread", single_keyed.over(single)),
+            (f"{THREADS} threads", threaded_keyed.over(threaded)),
+        ):
+            report(f"`enqueue()` with an idempotency key, relative to no key, {threads}", NAMES[store], ratio, times)
 
 
 if __name__ == "__main__":
