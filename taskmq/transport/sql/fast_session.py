@@ -7,7 +7,7 @@ from typing import Protocol, TypeVar
 
 from taskmq.message import Message
 from taskmq.transport.base import Reserve
-from taskmq.transport.sql.rows import CountRow, NewTask, PlainClaim, PlainSuccess, QueueRow, StageCount
+from taskmq.transport.sql.rows import CountRow, KeyRow, NewTask, PlainClaim, PlainSuccess, QueueRow, StageCount
 
 T = TypeVar("T")
 Promise = Callable[[], T]
@@ -23,6 +23,14 @@ class Unlocked(Protocol):
 
     def read_queues_unlocked(self, names: Sequence[str], ids: Sequence[str]) -> tuple[list[QueueRow], set[str]]:
         """Return the queues' rows without locking them, and which of these task ids exist."""
+        ...
+
+    def find_keys(self, pairs: Sequence[tuple[int, str]]) -> list[KeyRow]:
+        """Return the rows of those of these (queue_id, key) pairs that exist."""
+        ...
+
+    def write_keys(self, rows: Sequence[KeyRow]) -> None:
+        """Insert keys. If another transaction has just taken one, this transaction is retried."""
         ...
 
     def append_tasks(self, rows: Sequence[NewTask]) -> None:
@@ -46,9 +54,9 @@ class PlainPublish(Protocol):
     """Enqueueing without the queue lock."""
 
     def publish_plain(self, messages: Sequence[Message]) -> Promise[bool]:
-        """Store plain tasks with distinct ids, if their queues meet the conditions in operations/publish.py.
+        """Store plain tasks with distinct ids and keys, if their queues meet the conditions in operations/publish.py.
 
-        The result is False, and nothing is stored, if the conditions fail, a task id exists or a handler is not
+        The result is False, and nothing is stored, if the conditions fail, a task id or key exists or a handler is not
         registered.
         """
         ...

@@ -402,30 +402,6 @@ class NewTask(msgspec.Struct, omit_defaults=True):
     attempts: int = 0
 
 
-class PlainTask(msgspec.Struct, omit_defaults=True):
-    """A plain task to insert. It has names where NewTask has ids from the queue's row.
-
-    Positive times are absolute. Other times are negated offsets from the statement's time, so ``-5`` means in five
-    microseconds.
-    """
-
-    id: str
-    queue: str
-    handler: str
-    version: str
-    priority: int
-    max_attempts: int
-    body: str
-    available_at: int | None = None
-    code: str | None = None
-    pweight: int | None = None
-    pmax: int | None = None
-    expires_at: int | None = None
-    deadline_at: int | None = None
-    retention: int | None = None
-    tags: str | None = None
-
-
 RARELY_SET = NewTask.__struct_fields__.index("pmax")
 """The index of the first NewTask column that most tasks leave at its default."""
 

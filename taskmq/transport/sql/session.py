@@ -96,7 +96,7 @@ class Session(CheckpointSession, Protocol):
     def insert_target(self, message: Message) -> InsertTarget | None:
         """Return the fields needed to insert one plain task, if its queue is locked and passes ``_is_plain``.
 
-        Return None otherwise, and also if the task id exists, the handler is not registered, or the engine has
+        Return None otherwise, and also if the task id or key exists, the handler is not registered, or the engine has
         ``plain``.
         """
         ...

@@ -6,16 +6,18 @@ import threading
 import time
 import uuid
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 import pytest
 
-from taskmq.transport.base import Publish, Store, Wait
+from taskmq.transport.base import Publish, Receipt, Store, Wait
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.postgresql.connection import PgEngine
 from taskmq.transport.sql.postgresql.listener import channel
 from taskmq.transport.sql.postgresql.session import PgSession
 from tests.support.sql_servers import PostgresServer
+from tests.support.waiting import until
 from tests.transport.sql.helpers import acknowledge, claim, message, publish, work_off
 
 TIMEOUT = 10.0
@@ -34,7 +36,7 @@ def two(server: PostgresServer) -> Iterator[tuple[Store, Store]]:
 class Held:
     """A publish that has looked at its queue and stored its task, and is held before its commit until ``let_go``."""
 
-    def __init__(self, store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    def __init__(self, store: Store, monkeypatch: pytest.MonkeyPatch, key: str | None = None) -> None:
         self._go, self._stored = threading.Event(), threading.Event()
         commit = PgSession.commit
 
@@ -46,7 +48,7 @@ class Held:
             commit(session)
 
         monkeypatch.setattr(PgSession, "commit", held)
-        self.message = message("q")
+        self.message = message("q", key=key)
         self._thread = threading.Thread(target=store.publish, args=(Publish(messages=[self.message]),))
         self._thread.start()
         assert self._stored.wait(TIMEOUT)
@@ -124,6 +126,23 @@ def test_concurrent_resend_stores_one_task(two: tuple[Store, Store], monkeypatch
     held.let_go()
     again.join(TIMEOUT)
     assert len(work_off(one)) == 2
+
+
+def test_concurrent_enqueues_with_one_key_store_one_task(
+    server: PostgresServer, two: tuple[Store, Store], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The second enqueue waits for the first one's commit, without blocking others, and returns the first task."""
+    one, other = two
+    publish(one)
+    held = Held(one, monkeypatch, key="k")
+    with ThreadPoolExecutor(1) as pool:
+        second = pool.submit(other.publish, Publish(messages=[message("q", key="k")]))
+        waiting = "SELECT 1 FROM pg_locks WHERE NOT granted"
+        until(lambda: bool(server.execute(waiting)), "the second enqueue does not wait")
+        assert len(claim(other)) == 1
+        held.let_go()
+        assert second.result(TIMEOUT) == [Receipt(held.message.id, duplicate=True)]
+    assert [delivery.id for delivery in claim(one)] == [held.message.id]
 
 
 def test_another_process_is_woken(two: tuple[Store, Store], monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,6 +12,7 @@ were empty. The bad forms that were measured, and why they are not in the code:
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Iterator
 from typing import Any
@@ -19,11 +20,13 @@ from typing import Any
 import psycopg
 import pytest
 
+from taskmq.message import Message
 from taskmq.queue import QueueConfig
 from taskmq.transport.base import Store
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.postgresql import fast_statements, statements
 from taskmq.transport.sql.postgresql.dialect import COUNTS, DIALECT, NEXT_DUE
+from taskmq.transport.sql.postgresql.plain_enqueue import plain_enqueue
 from taskmq.transport.sql.postgresql.settings import PLANS
 from taskmq.transport.sql.statements.due import RECORDS
 from taskmq.transport.sql.statements.fragments import claimable
@@ -113,6 +116,12 @@ def test_operations_read_bounded_rows_in_large_table(filled: tuple[PostgresServe
     assert greedy == {}, "rows read from an index, for each task that was moved"
 
 
+def _enqueue(index: str, *messages: Message) -> tuple[str, dict[str, Any], str]:
+    statement, parameters = plain_enqueue(messages)
+    values = {name: 0 if value is None else value for name, value in parameters.items()}
+    return statement, {**values, "namespace": "default", "now": 0, "slot": 1}, index
+
+
 STATEMENTS: dict[str, tuple[str, dict[str, Any] | tuple[Any, ...], str]] = {
     "the line of a handler": (statements.LINE, (-1, 10, 0), "ix_taskmq_tasks_line"),
     "the first of several lines": (statements.HEADS, ("{-1,-2}", 10, 0), "ix_taskmq_tasks_line"),
@@ -159,11 +168,10 @@ STATEMENTS: dict[str, tuple[str, dict[str, Any] | tuple[Any, ...], str]] = {
         },
         "taskmq_tasks_pkey",
     ),
-    "the publish of the fast path": (
-        fast_statements.PUBLISH_PLAIN,
-        {"namespace": "default", "names": ["plain"], "rows": "[]", "ids": ["1"], "now": 0, "slot": 1},
-        "ix_taskmq_tasks_id",
-    ),
+    "enqueueing one task": _enqueue("ix_taskmq_tasks_id", message()),
+    "enqueueing one task with a key": _enqueue("taskmq_keys_pkey", message(key="a")),
+    "enqueueing tasks with keys": _enqueue("taskmq_keys_pkey", message(key="a"), message(key="b")),
+    "enqueueing in several queues": _enqueue("ix_taskmq_tasks_id", message("plain"), message("aging")),
     "a poll for work": (
         DIALECT.text(claimable(COUNTS)),
         {"namespace": "default", "names": ["plain"], "now": 0},
@@ -229,6 +237,6 @@ def _explain(connection: psycopg.Connection[Any], text: str, parameters: Any) ->
 
 
 def _literal(value: Any) -> str:
-    if isinstance(value, list):
-        value = "{" + ",".join(value) + "}"
+    if isinstance(value, list | tuple):
+        value = "{" + ",".join(map(json.dumps, value)) + "}"
     return f"'{value}'"

@@ -1,8 +1,8 @@
 """The fast path: enqueue plain tasks, or acknowledge them and claim from one plain queue, in one round trip.
 
-A *plain task* has no partition, concurrency limit or idempotency key. Enqueueing it is one statement that checks the
-queue itself (publish.py lists the conditions). Acknowledging it is one statement without the queue lock, which finds
-the task by epoch, removes it and decrements the running count.
+A *plain task* has no partition or concurrency limit. Enqueueing it is one statement that checks the queue itself
+(publish.py lists the conditions). Unless it has an idempotency key, acknowledging it is one statement without the queue
+lock, which finds the task by epoch, removes it and decrements the running count.
 
 A *plain queue* has no partitions, limits or rate. If it is the only queue in a claim and has nothing due, its ready
 list is the result, and the claim is one statement after the queue's row lock. The lock is held only while the server
@@ -56,11 +56,15 @@ class FastPath:
 
     def __init__(self) -> None:
         self._skip_until: dict[str, float] = {}
-        """The time until which to skip the fast path, keyed by queue name for claims and by "publish <name>"."""
+        """The time until which to skip the fast path, by queue name for claims and by "publish <name>" for enqueues.
+
+        Enqueues with idempotency keys use "keyed <name>", so that duplicates do not slow down tasks without keys.
+        """
 
     def publish(self, write: Write, messages: Sequence[Message]) -> bool:
         """Store plain tasks. Return False, with nothing stored, if the fast path does not apply."""
-        keys = [f"publish {name}" for name in {message.queue for message in messages}]
+        kind = "keyed" if any(message.key is not None for message in messages) else "publish"
+        keys = [f"{kind} {name}" for name in {message.queue for message in messages}]
         if any(map(self._is_skipped, keys)) or not are_plain(messages):
             return False
 

@@ -30,6 +30,11 @@ def wanted_keys(messages: Iterable[Message], queue_ids: Mapping[str, int]) -> li
     return sorted({(queue_ids[message.queue], message.key) for message in messages if message.key is not None})
 
 
+def key_row(queue_id: int, message: Message, now: int) -> KeyRow:
+    """Return the row with which a message takes its key."""
+    return KeyRow(queue_id, message.key or "", message.id, message.digests()[0], key_expiry(message, now))
+
+
 def holders_of(rows: Iterable[KeyRow], now: int) -> Holders:
     """Return the holders of the unexpired keys among these rows."""
     return {(row.queue_id, row.idem_key): (row.task_id, (row.digest,)) for row in rows if not _is_expired(row, now)}

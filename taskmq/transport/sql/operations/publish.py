@@ -1,9 +1,12 @@
 """Enqueue a batch of messages, including the idempotency check, in one transaction.
 
-In general this locks each queue, because a task may make a partition eligible, reach ``max_queued`` or take a key. A
-plain task changes only its own row and a count. On a database server it is enqueued without the lock if nothing else
-would happen under the lock (see ``_is_plain``). On SQLite, which has a single writer, the same condition lets a single
-task be enqueued with only one read.
+In general this locks each queue, because a task may make a partition eligible or reach ``max_queued``. A plain task
+changes only its own row, a count and the row of an unused idempotency key. On a database server it is enqueued without
+the lock if nothing else would happen under the lock (see ``_is_plain``). On SQLite, which has a single writer, the same
+condition lets a single task be enqueued with only one read.
+
+The primary key of ``taskmq_keys`` decides between concurrent enqueues with one key. The later transaction waits for the
+earlier one, fails, and finds the key when it is retried. Existing keys, even expired ones, need the lock.
 
 In a batch on SQLite, a task costs 8 µs: 3 to validate and encode the message, 2 in this module and 3 for the insert.
 """
@@ -15,12 +18,12 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from taskmq._utils.durations import Moment
 from taskmq.message import HERE, Message
 from taskmq.message import available_at as begins_at
 from taskmq.policy.claim import UNPARTITIONED
 from taskmq.policy.order import sort_key
 from taskmq.transport.base import Receipt
+from taskmq.transport.debouncing import held_until_started
 from taskmq.transport.limit_encoding import join
 from taskmq.transport.queue_config import check_room
 from taskmq.transport.sql.constants import (
@@ -35,10 +38,10 @@ from taskmq.transport.sql.constants import (
 )
 from taskmq.transport.sql.fast_session import Unlocked
 from taskmq.transport.sql.operations.debouncing import KeyHolders
-from taskmq.transport.sql.operations.idempotency import check_batch, holders_of, wanted_keys
+from taskmq.transport.sql.operations.idempotency import check_batch, holders_of, key_row, wanted_keys
 from taskmq.transport.sql.operations.queue_state import QueueState, known_handlers, locked_queues
 from taskmq.transport.sql.operations.quotas import Quota
-from taskmq.transport.sql.rows import CountRow, InsertTarget, NewTask, PlainTask, Position, QueueRow
+from taskmq.transport.sql.rows import CountRow, InsertTarget, NewTask, Position, QueueRow
 from taskmq.transport.sql.session import Session
 
 
@@ -69,14 +72,16 @@ def _publish_alone(session: Session, message: Message) -> bool:
     ready = available_at <= now
     place = Position(-row.handler_id, READY, row.handler_id) if ready else Position(None, DUE, row.handler_id)
     session.insert_tasks([new_task(row, message, None, place, available_at, now)])
+    if message.key is not None:
+        session.write_keys([key_row(row.queue_id, message, now)])
     session.add_counts([CountRow(row.handler_id, COUNT_READY if ready else COUNT_SCHEDULED, message.priority, 1)])
     return True
 
 
 def _needs_lock(message: Message) -> bool:
-    """Return whether enqueueing the message changes more than its own row, regardless of the queue's state."""
+    """Return whether enqueueing the message changes more than its own rows, regardless of the queue's state."""
     return (
-        message.key is not None
+        held_until_started(message)
         or message.limit is not None
         or message.origin is not None
         or (message.partition is not None and message.run_after is None)
@@ -99,36 +104,11 @@ def _is_plain(row: QueueRow, now: int) -> bool:
 
 def are_plain(messages: Sequence[Message]) -> bool:
     """Return whether these messages are candidates for enqueueing without the queue locks."""
-    return not any(map(_needs_lock, messages)) and len({message.id for message in messages}) == len(messages)
-
-
-def plain_task(message: Message) -> PlainTask:
-    """Convert a message, leaving relative times for the statement to resolve."""
-    partition = message.partition
-    return PlainTask(
-        message.id,
-        message.queue,
-        message.handler,
-        message.version or "",
-        message.priority,
-        message.max_attempts,
-        message.body.decode(),
-        _unresolved(message.run_after),
-        partition.code if partition else None,
-        partition.weight if partition else None,
-        partition.max_running if partition else None,
-        _unresolved(message.expires),
-        _unresolved(message.deadline),
-        message.retention,
-        msgspec.json.encode(message.tags).decode() if message.tags else None,
-    )
-
-
-def _unresolved(moment: Moment | None) -> int | None:
-    """Encode a time for PlainTask."""
-    if moment is None:
-        return None
-    return -moment.us if moment.relative else max(1, moment.us)
+    if len(messages) == 1:
+        return not _needs_lock(messages[0])
+    keys = [(message.queue, message.key) for message in messages if message.key is not None]
+    distinct = len({message.id for message in messages}) == len(messages) and len(set(keys)) == len(keys)
+    return distinct and not any(map(_needs_lock, messages))
 
 
 def publish_plain(session: Unlocked, messages: Sequence[Message]) -> bool:
@@ -147,6 +127,10 @@ def publish_plain(session: Unlocked, messages: Sequence[Message]) -> bool:
             return False
         if handler_of(message) not in known_handlers(queues[message.queue].handlers):
             return False
+    keys = sorted(key_row(queues[one.queue].queue_id, one, now) for one in messages if one.key is not None)
+    if session.find_keys([(key.queue_id, key.idem_key) for key in keys]):
+        return False
+    session.write_keys(keys)
     add_unlocked(session, messages, queues, now)
     return True
 
@@ -252,7 +236,7 @@ def new_task(
         deadline,
         message.retention,
         message.key,
-        _key_mode(message),
+        key_mode(message),
         None if message.key is None else message.digest(),
         msgspec.json.encode(message.tags).decode() if message.tags else None,
         origin.epoch,
@@ -264,7 +248,8 @@ def _earlier(one: int | None, other: int | None) -> int | None:
     return other if one is None else one if other is None else min(one, other)
 
 
-def _key_mode(message: Message) -> int:
+def key_mode(message: Message) -> int:
+    """Return the lifetime of the message's idempotency key, as stored in its task's row."""
     if message.key is None or message.key_ttl is not None:
         return KEY_WITH_TTL if message.key is not None else KEY_WITH_RECORD
     return KEY_WITH_RECORD if message.key_until == "retention" else KEY_UNTIL_END

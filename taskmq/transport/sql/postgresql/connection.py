@@ -118,7 +118,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
         return sent.rows
 
     def _usable(self, connection: PipelineConnection) -> bool:
-        return not connection.closed and connection.info.transaction_status == _IDLE
+        return connection.pgconn.transaction_status == _IDLE  # the status of a closed connection is UNKNOWN
 
     def _allow(self, connection: PipelineConnection, seconds: float) -> None:
         connection.exchanger.limit = seconds

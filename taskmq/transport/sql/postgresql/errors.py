@@ -18,7 +18,7 @@ _LOCKED = "55P03"
 RETRYABLE_CONSTRAINTS = ("ix_taskmq_tasks_id", "taskmq_keys_pkey")
 """Unique indexes whose violation can be retried.
 
-They are violated when a task is resent while its first insert is in progress, or when a caller's transaction has just
+They are violated when a task is resent while its first insert is in progress, or when another transaction has just
 taken a key.
 """
 

@@ -9,15 +9,16 @@ import msgspec
 
 from taskmq.message import Message
 from taskmq.transport.base import Reserve
-from taskmq.transport.sql.constants import COUNT_READY, COUNT_RUNNING, COUNT_SCHEDULED, DUE, READY, RUNNING, SUCCEEDED
+from taskmq.transport.sql.constants import COUNT_READY, COUNT_RUNNING, READY, RUNNING, SUCCEEDED
 from taskmq.transport.sql.fast_session import Promise
-from taskmq.transport.sql.operations.publish import plain_task
 from taskmq.transport.sql.postgresql.dialect import COUNTS
 from taskmq.transport.sql.postgresql.pipeline import Parameters, Sent
+from taskmq.transport.sql.postgresql.plain_enqueue import plain_enqueue
 from taskmq.transport.sql.postgresql.statements import (
     CLAIMED,
-    CLOCK,
+    FAST_PATH_NOW,
     GONE,
+    GUARD_ONE_SHARED,
     GUARD_SHARED,
     KEPT,
     columns,
@@ -25,11 +26,9 @@ from taskmq.transport.sql.postgresql.statements import (
     record_columns,
     records,
 )
-from taskmq.transport.sql.rows import ClaimedTask, PlainClaim, PlainSuccess, PlainTask, StageCount
-from taskmq.transport.sql.statements.fragments import BLOCK, EXPIRY, LEASE, TASK, counted, first
+from taskmq.transport.sql.rows import ClaimedTask, PlainClaim, PlainSuccess, StageCount
+from taskmq.transport.sql.statements.fragments import EXPIRY, LEASE, TASK, counted, first
 
-_NOW = f"coalesce(%(now)s::bigint, {CLOCK})"
-"""The server's time at the start of the statement, which is after any lock wait. Tests can override it."""
 _RUNS = f"state+0={RUNNING}"
 _MINE = (
     f" AND g.id||''=r.id AND g.epoch=r.epoch AND g.{_RUNS} AND g.code IS NULL AND g.limit_key IS NULL"
@@ -50,7 +49,8 @@ def _succeed(condition: str = "", more: str = "") -> str:
   kept AS (INSERT INTO taskmq_history({columns(*KEPT)},
       finished_at, started_at, state, attempts, attempt_log, delete_at, result)
     SELECT {columns(*KEPT)}, now, coalesce(now-started_ago, started_at), {SUCCEEDED}, attempts+1, attempt_log,
-      now+coalesce(retention, %(keep)s), r_result FROM gone, (SELECT {_NOW} AS now) c WHERE coalesce(retention, 1)>0)
+      now+coalesce(retention, %(keep)s), r_result
+    FROM gone, (SELECT {FAST_PATH_NOW} AS now) c WHERE coalesce(retention, 1)>0)
   {more}
 SELECT seq FROM gone
 """
@@ -73,7 +73,7 @@ CLAIM_PLAIN = f"""
 WITH
   -- the queue, if it is plain; room: how many tasks max_running leaves
   queue AS MATERIALIZED (SELECT queue_id, aging_us, lease_us, {first(TASK)} AS due_at, {first(LEASE)} AS lease_end,
-    {first(EXPIRY)} AS expire_at, {_NOW} AS now, CASE WHEN max_running IS NULL THEN %(limit)s
+    {first(EXPIRY)} AS expire_at, {FAST_PATH_NOW} AS now, CASE WHEN max_running IS NULL THEN %(limit)s
       ELSE least(%(limit)s, greatest(0, max_running-{counted(COUNT_RUNNING, tables=COUNTS)})) END AS room
   FROM taskmq_queues q WHERE namespace=%(namespace)s AND name=%(name)s
     AND paused=0 AND flows=0 AND limited=0 AND rate IS NULL),
@@ -97,52 +97,6 @@ SELECT idle.now, idle.aging_us, idle.lease_us, idle.due_at, idle.lease_end, clai
 FROM idle LEFT JOIN claimed ON true
 """
 
-_PLAIN = PlainTask.__struct_fields__
-
-
-def _resolved(name: str) -> str:
-    """Return the expression that resolves one of PlainTask's times."""
-    return f"CASE WHEN r.{name}<=0 THEN now-r.{name} ELSE r.{name} END"
-
-
-_TIMES = {
-    "available_at": f"greatest(now, {_resolved('available_at')})",
-    "expires_at": f"least({_resolved('expires_at')}, {_resolved('deadline_at')})",
-    "deadline_at": _resolved("deadline_at"),
-}
-_RESOLVED = ", ".join(f"{_TIMES[name]} AS {name}" if name in _TIMES else f"r.{name}" for name in _PLAIN)
-_KEPT = ("id", "priority", "available_at", "max_attempts", "body", "handler", *_PLAIN[8:])
-PUBLISH_PLAIN = f"""
-WITH
-  -- r: the messages as they came
-  r AS MATERIALIZED (SELECT * FROM ROWS FROM (json_to_recordset(%(rows)s::json) AS ({record_columns(PlainTask)}))
-    WITH ORDINALITY AS r({columns(*_PLAIN, "n")})),
-  -- the queues that may be entered without their lock
-  open AS MATERIALIZED (SELECT queue_id, name, aging_us, {_NOW} AS now FROM taskmq_queues q
-    WHERE namespace=%(namespace)s AND name = ANY(%(names)s) AND max_queued IS NULL AND (flows=0 OR ulive=1)
-      AND coalesce(least({first(TASK)}, {first(BLOCK)})>{_NOW}, true)),
-  task AS MATERIALIZED (SELECT {_RESOLVED}, r.n, open.queue_id, open.aging_us, h.handler_id, now,
-      coalesce({_resolved("available_at")}<=now, true) AS ready FROM r
-    JOIN open ON open.name=r.queue CROSS JOIN LATERAL (SELECT handler_id FROM taskmq_handlers h
-      WHERE h.queue_id=open.queue_id AND h.name=r.handler AND h.version=r.version AND h.keyed=0 LIMIT 1) h),
-  -- one row if all of them can be stored, else none
-  fits AS MATERIALIZED (SELECT 1 WHERE
-    (SELECT count(*) FROM task WHERE code IS NULL OR NOT ready)=(SELECT count(*) FROM r)
-    AND NOT EXISTS (SELECT 1 FROM taskmq_tasks WHERE id = ANY(%(ids)s))
-    AND NOT EXISTS (SELECT 1 FROM taskmq_history WHERE id = ANY(%(ids)s))),
-  stored AS (INSERT INTO taskmq_tasks(seq, {columns(*_KEPT)}, queue_id, aging_us, handler_id, version, created_at,
-      state, lane, due_at)
-    SELECT nextval('taskmq_seq'), {columns(*_KEPT)}, queue_id, aging_us, handler_id, nullif(version, ''), now,
-      CASE WHEN ready THEN {READY} ELSE {DUE} END, CASE WHEN ready THEN -handler_id END,
-      CASE WHEN NOT ready THEN available_at END
-    FROM (SELECT * FROM task WHERE EXISTS (SELECT 1 FROM fits) ORDER BY n) t RETURNING handler_id, state, priority),
-  counted AS (INSERT INTO taskmq_count_deltas AS c(handler_id, kind, priority, n, slot)
-    SELECT handler_id, CASE state WHEN {READY} THEN {COUNT_READY} ELSE {COUNT_SCHEDULED} END, priority, count(*),
-      %(slot)s FROM stored GROUP BY 1, 2, 3
-    ON CONFLICT (handler_id, kind, priority, slot) DO UPDATE SET n=c.n+excluded.n)
-SELECT count(*) FROM stored
-"""
-
 
 class PlainStatements:
     """A session mixin for the fast path."""
@@ -155,20 +109,16 @@ class PlainStatements:
     def _later(self, statement: str, parameters: Parameters = ()) -> Sent:
         raise NotImplementedError
 
+    def keep_queues(self, names: Sequence[str]) -> None:
+        guards = [f"{self.namespace}:{name}" for name in sorted(set(names))]
+        self._later(*((GUARD_ONE_SHARED, guards) if len(guards) == 1 else (GUARD_SHARED, (guards,))))
+
     def publish_plain(self, messages: Sequence[Message]) -> Promise[bool]:
-        rows = [plain_task(message) for message in messages]
-        names = sorted({row.queue for row in rows})
-        self._later(GUARD_SHARED, ([f"{self.namespace}:{name}" for name in names],))
-        parameters = {
-            "rows": msgspec.json.encode(rows).decode(),
-            "namespace": self.namespace,
-            "names": names,
-            "ids": [row.id for row in rows],
-            "now": self.held,
-            "slot": random.choice(self.slots),
-        }
-        stored = self._later(PUBLISH_PLAIN, parameters)
-        return lambda: bool(stored.rows[0][0])
+        self.keep_queues([message.queue for message in messages])
+        statement, parameters = plain_enqueue(messages)
+        parameters.update(namespace=self.namespace, now=self.held, slot=random.choice(self.slots))
+        stored = self._later(statement, parameters)
+        return lambda: stored.count > 0
 
     def succeed_plain(
         self, rows: Sequence[PlainSuccess], queues: Collection[str], keep: int, counts: Sequence[StageCount] = ()

@@ -12,7 +12,7 @@ nothing is prepared. All integers are sent as ``bigint``, so that each statement
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from functools import lru_cache
 from time import monotonic
 from typing import Any
@@ -25,7 +25,7 @@ from psycopg.errors import error_from_result
 from taskmq._utils import system
 from taskmq.transport.sql.networked.timeouts import PROBE_INTERVAL, READ_TIMEOUT
 
-Parameters = Sequence[Any] | Mapping[str, Any]
+Parameters = Sequence[Any] | dict[str, Any]
 Rows = list[tuple[Any, ...]]
 
 MAX_PREPARED = 400
@@ -36,7 +36,6 @@ _Prepared = tuple[bytes, tuple[int, ...]]
 _UNKNOWN, _BIGINT, _DOUBLE, _TEXTS = 0, 20, 701, 1009
 """Parameter type OIDs. The server infers the type of a string or NULL."""
 PLACEHOLDER = re.compile(r"%(?:\((\w+)\))?s")
-_TO_BE_QUOTED = re.compile(r'(["\\])')
 
 
 class Sent:
@@ -85,8 +84,8 @@ def _bound(value: Any) -> tuple[int, bytes | None]:
         return _UNKNOWN, None
     if isinstance(value, float):
         return _DOUBLE, repr(value).encode()
-    texts = ",".join('"' + _TO_BE_QUOTED.sub(r"\\\1", text) + '"' for text in value)
-    return _TEXTS, f"{{{texts}}}".encode()
+    items = ["NULL" if text is None else '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"' for text in value]
+    return _TEXTS, _bound("{" + ",".join(items) + "}")[1]
 
 
 _Expected = tuple[Sent, _Prepared | None]
@@ -162,10 +161,8 @@ class Exchanger:
         for sent in statements:
             text, order = _compiled(sent.statement)
             parameters = sent.parameters
-            values = [parameters[name] for name in order] if isinstance(parameters, Mapping) else parameters
-            bound = [_bound(value) for value in values]
-            types = tuple([kind for kind, _ in bound])
-            texts = [value for _, value in bound]
+            values = [parameters[name] for name in order] if isinstance(parameters, dict) else parameters
+            types, texts = zip(*map(_bound, values), strict=True) if values else ((), ())
             key = (text, types)
             name = names.get(key) or fresh.get(key)
             if name is None and self._prepared and self._made < MAX_PREPARED:

@@ -14,8 +14,8 @@ same round trip reads the current data.
 queue rows and the first heads take one round trip. The claimed tasks come back with COMMIT, as a ``Promise``. A claim
 or a settle thus takes two round trips, and the fast path takes one (operations/fast_path.py).
 
-*Without the lock.* A plain enqueue is one statement. It checks that only its own row will change (no partition, key,
-limit, ``max_queued`` or due timer), inserts the task and counts it in ``taskmq_count_deltas``. It holds a shared
+*Without the lock.* A plain enqueue is one statement. It checks that only its own rows will change (no partition, limit,
+used key, ``max_queued`` or due timer), inserts the task and counts it in ``taskmq_count_deltas``. It holds a shared
 advisory lock on the queue's name, which conflicts only with ``delete_queue``. One race remains: between the check and
 the commit, the unpartitioned tasks may run out or the first partition may be created. The task is then in a ready list
 that is not in the serving order, and the next claim detects this and adds it (operations/reserve.py). For enqueueing in
@@ -25,7 +25,7 @@ the caller's transaction, see operations/publish_in_transaction.py.
 from __future__ import annotations
 
 import random
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any, ClassVar
 
 import msgspec
@@ -148,7 +148,7 @@ class PgSession(PlainStatements, PgCheckpoints):
             locked, rows = self._lock(parameters, look, seqs)
         return rows
 
-    def _lock(self, parameters: Mapping[str, Any], look: int, seqs: Sequence[int]) -> tuple[int, list[QueueRow]]:
+    def _lock(self, parameters: dict[str, Any], look: int, seqs: Sequence[int]) -> tuple[int, list[QueueRow]]:
         """Return the number of locked rows, and the rows. A queue created concurrently is returned but not locked."""
         locked, found = self._later(statements.LOCK, parameters), self._later(statements.QUEUES, parameters)
         if look:
@@ -173,9 +173,6 @@ class PgSession(PlainStatements, PgCheckpoints):
             self._later(statements.ADD_COUNTS, [integers(column) for column in zip(*rows, strict=True)])
 
     # ── without the lock ──
-
-    def keep_queues(self, names: Sequence[str]) -> None:
-        self._later(statements.GUARD_SHARED, ([f"{self.namespace}:{name}" for name in sorted(set(names))],))
 
     def read_queues_unlocked(self, names: Sequence[str], ids: Sequence[str]) -> tuple[list[QueueRow], set[str]]:
         parameters = {"namespace": self.namespace, "names": sorted(set(names))}

@@ -90,6 +90,8 @@ _PARTITION = (
 
 CLOCK = "(extract(epoch FROM statement_timestamp()) * 1000000)::bigint"
 """The server's time at the start of the statement, which is after any lock wait earlier in the pipeline."""
+FAST_PATH_NOW = f"coalesce(%(now)s::bigint, {CLOCK})"
+"""The same time, unless a test overrides it with the parameter ``now``."""
 _WANTED = "namespace=%(namespace)s AND name = ANY(%(names)s)"
 _IN_ORDER = "ORDER BY queue_id+0"
 """Without the +0, the planner would scan the whole primary key index to avoid sorting a few queues."""
@@ -147,6 +149,7 @@ SELECT handler_id, kind, priority, sum(n), %s FROM gone GROUP BY 1, 2, 3 ORDER B
 ON CONFLICT (handler_id, kind, priority, slot) DO UPDATE SET n=c.n+excluded.n
 """
 GUARD_SHARED = "SELECT pg_advisory_xact_lock_shared(hashtextextended(n, 0)) FROM unnest(%s::text[]) n"
+GUARD_ONE_SHARED = "SELECT pg_advisory_xact_lock_shared(hashtextextended(%s, 0))"
 GUARD = "SELECT pg_advisory_xact_lock(hashtextextended(n, 0)) FROM unnest(%s::text[]) n"
 
 # ── partitions, ready lists ──

@@ -134,6 +134,7 @@ class SqliteSession(SharedStatements):
             "handler": message.handler,
             "version": message.version,
             "id": message.id,
+            "key": message.key or "",
             "now": self._now,
         }
         found = self._run(statements.ENTRANCE, parameters).fetchone()

@@ -47,6 +47,7 @@ FROM taskmq_queues q CROSS JOIN taskmq_handlers h ON h.queue_id=q.queue_id AND h
 WHERE namespace=:namespace AND q.name=:queue AND keyed=0 AND max_queued IS NULL AND (flows=0 OR ulive=1)
   AND NOT ({any_due(TASK, BLOCK)})
   AND NOT EXISTS (SELECT 1 FROM taskmq_tasks WHERE id=:id) AND NOT EXISTS (SELECT 1 FROM taskmq_history WHERE id=:id)
+  AND NOT EXISTS (SELECT 1 FROM taskmq_keys k WHERE k.queue_id=q.queue_id AND idem_key=:key)
 """
 NEW_QUEUE = "INSERT INTO taskmq_queues(namespace, name) VALUES (?, ?) ON CONFLICT DO NOTHING"
 """One row per statement: from the second row on, SQLite 3.37 rejects the defaults of REAL columns in a STRICT table."""

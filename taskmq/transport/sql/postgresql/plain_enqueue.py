@@ -1,0 +1,144 @@
+"""The statement that enqueues plain tasks without the queue lock. operations/publish.py lists the conditions.
+
+PostgreSQL initializes every node and expression of a plan on each execution, which for a small batch costs more than
+the insert itself. The statement is therefore built for the shape of its batch. A column is an array if it has a value
+for each task, a scalar if all tasks share the value, and a constant if no task uses it. The planner then removes the
+unused parts. There are twelve shapes, and each is prepared once on a connection.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import cache
+from itertools import islice
+from operator import attrgetter
+from typing import Any
+
+import msgspec
+
+from taskmq._utils.durations import Moment
+from taskmq.message import Message
+from taskmq.transport.sql.constants import COUNT_READY, COUNT_SCHEDULED, DUE, READY
+from taskmq.transport.sql.operations.publish import key_mode
+from taskmq.transport.sql.postgresql.dialect import integers
+from taskmq.transport.sql.postgresql.statements import FAST_PATH_NOW as NOW
+from taskmq.transport.sql.statements.fragments import BLOCK, TASK, exists, first
+
+_TASK = ("id", "body")
+_KEY = ("idem_key", "digest", "key_digest", "key_mode", "key_ttl")
+_REQUIRED = ("queue", "handler", "version", "priority", "max_attempts")
+_OPTIONAL = ("run_after", "expires", "deadline", "retention", "tags", "code", "pweight", "pmax")
+_TEXTS = {"id", "body", "idem_key", "digest", "key_digest", "queue", "handler", "version", "tags", "code"}
+_TYPES = {name: "text" if name in _TEXTS else "bigint" for name in (*_TASK, *_KEY, *_REQUIRED, *_OPTIONAL)}
+_STORED_AS_GIVEN = (*_TASK, "idem_key", "digest", "handler", "priority", "max_attempts", *_OPTIONAL[3:])
+
+_options_of = attrgetter(*_REQUIRED, "run_after", "expires", "deadline", "retention", "tags", "partition")
+_NO_OPTIONS = (None, None, None, None, (), None)
+
+
+def plain_enqueue(messages: Sequence[Message]) -> tuple[str, dict[str, Any]]:
+    """Return the statement for these messages, and its parameters other than ``namespace``, ``now`` and ``slot``.
+
+    The statement stores all messages or none. Its row count is 0 if it has stored none.
+    """
+    options = list(map(_options_of, messages))
+    mixed = options.count(options[0]) < len(options)
+    if not mixed:
+        del options[1:]
+    keyed = any(message.key is not None for message in messages)
+    optional = any(row[len(_REQUIRED) :] != _NO_OPTIONS for row in options)
+    statement, names, arrays = _statement(len(messages) > 1, mixed, keyed, optional)
+    columns: list[Sequence[Any]] = [[one.id for one in messages], [one.body.decode() for one in messages]]
+    if keyed:
+        columns += zip(*map(_key_values, messages), strict=True)
+    columns += islice(zip(*options, strict=True), len(_REQUIRED))
+    if optional:
+        columns += zip(*map(_optional_values, messages[: len(options)]), strict=True)
+    parameters: dict[str, Any] = {"count": len(messages)}
+    for name, values in zip(names, columns, strict=True):
+        if name in arrays:
+            parameters[name] = values if name in _TEXTS else integers(values)
+        else:  # a string has the same parameter type as NULL, so that both use one prepared statement
+            parameters[name] = values[0] if name in _TEXTS or values[0] is None else f"{values[0]:d}"
+    return statement, parameters
+
+
+def _key_values(message: Message) -> tuple[str | int | None, ...]:
+    if message.key is None:
+        return (None,) * len(_KEY)
+    return message.key, message.digest(), message.digests()[0], key_mode(message), message.key_ttl
+
+
+def _optional_values(message: Message) -> tuple[str | int | None, ...]:
+    partition = message.partition
+    return (
+        *map(_time, (message.run_after, message.expires, message.deadline)),
+        message.retention,
+        msgspec.json.encode(message.tags).decode() if message.tags else None,
+        *((partition.code, partition.weight, partition.max_running) if partition else (None, None, None)),
+    )
+
+
+def _time(moment: Moment | None) -> int | None:
+    """Encode an absolute time as a positive number, and a relative one as its negated offset."""
+    return None if moment is None else -moment.us if moment.relative else max(1, moment.us)
+
+
+@cache
+def _statement(several: bool, mixed: bool, keyed: bool, optional: bool) -> tuple[str, Sequence[str], Sequence[str]]:
+    """Return the statement for one shape, the names of its columns, and the names of those that are arrays.
+
+    ``target`` has the ids of the queue and the handler if the tasks can be stored. It has one row for each task if the
+    tasks have ``mixed`` options, and otherwise one row for all.
+    """
+    own = _TASK + _KEY * keyed
+    names = own + _REQUIRED + _OPTIONAL * optional
+    arrays = names if mixed else own if several else ()
+    value = {name: f"%({name})s::{kind}" if name in names else f"NULL::{kind}" for name, kind in _TYPES.items()}
+    value |= {name: f"task_{name}" for name in arrays}
+    unnested = ", ".join(f"unnest(%({name})s::{_TYPES[name]}[]) AS task_{name}" for name in arrays)
+    per_target, per_task = (unnested, "") if mixed else ("", unnested)
+    complete = "(SELECT count(*) FROM target)=%(count)s" if mixed else "true"
+    ids = "ANY(%(id)s)" if several else value["id"]
+
+    def time(name: str) -> str:
+        return f"CASE WHEN {value[name]}<=0 THEN now-{value[name]} ELSE {value[name]} END"
+
+    ready = f"coalesce({time('run_after')}<=now, true)"
+    key_taken = exists(f"""(SELECT {per_task}) r CROSS JOIN LATERAL (SELECT FROM taskmq_keys k
+      WHERE k.queue_id=t.queue_id AND k.idem_key={value["idem_key"]} LIMIT 1) k""")
+    target = f"""SELECT * FROM (SELECT {per_target}) r CROSS JOIN LATERAL (
+    SELECT queue_id, aging_us, handler_id, {NOW} AS now FROM taskmq_queues q
+    CROSS JOIN LATERAL (SELECT handler_id FROM taskmq_handlers h WHERE h.queue_id=q.queue_id
+      AND h.name={value["handler"]} AND h.version=coalesce({value["version"]}, '') AND h.keyed=0 OFFSET 0) h
+    WHERE namespace=%(namespace)s AND name={value["queue"]} AND max_queued IS NULL AND (flows=0 OR ulive=1)
+      AND coalesce(least({first(TASK)}, {first(BLOCK)})>{NOW}, true) OFFSET 0) t
+  WHERE ({value["code"]} IS NULL OR NOT {ready}) AND NOT {key_taken if keyed else "false"}
+    AND NOT EXISTS (SELECT FROM taskmq_tasks WHERE id={ids})
+    AND NOT EXISTS (SELECT FROM taskmq_history WHERE id={ids})"""
+    row = {
+        "seq": "nextval('taskmq_seq')",
+        **{name: value[name] for name in _STORED_AS_GIVEN},
+        **{name: name for name in ("queue_id", "aging_us", "handler_id")},
+        "version": f"nullif({value['version']}, '')",
+        "key_mode": f"coalesce({value['key_mode']}, 0)",
+        "created_at": "now",
+        "available_at": f"greatest(now, {time('run_after')})",
+        "expires_at": f"least({time('expires')}, {time('deadline')})",
+        "deadline_at": time("deadline"),
+        "state": f"CASE WHEN {ready} THEN {READY} ELSE {DUE} END",
+        "lane": f"CASE WHEN {ready} THEN -handler_id END",
+        "due_at": f"CASE WHEN NOT {ready} THEN {time('run_after')} END",
+    }
+    source = f"FROM target, (SELECT {per_task}) r WHERE {complete}"
+    tasks = f"INSERT INTO taskmq_tasks({', '.join(row)}) SELECT {', '.join(row.values())} {source}"
+    keys = f"""INSERT INTO taskmq_keys(queue_id, idem_key, task_id, digest, expires_at)
+  SELECT queue_id, {value["idem_key"]}, {value["id"]}, {value["key_digest"]}, now+{value["key_ttl"]}
+  {source} AND {value["idem_key"]} IS NOT NULL {"ORDER BY 1, 2" if several else ""}"""
+    counts = f"""INSERT INTO taskmq_count_deltas AS c(handler_id, kind, priority, slot, n)
+  SELECT handler_id, CASE WHEN {ready} THEN {COUNT_READY} ELSE {COUNT_SCHEDULED} END, {value["priority"]}, %(slot)s,
+    {"count(*)" if mixed else "%(count)s"} FROM target WHERE {complete} {"GROUP BY 1, 2, 3" if mixed else ""}
+  ON CONFLICT (handler_id, kind, priority, slot) DO UPDATE SET n=c.n+excluded.n"""
+    # The main statement runs before the others, so no count is locked during a wait for another transaction's key.
+    main = f", stored AS ({tasks})\n{keys}" if keyed else f"\n{tasks}"
+    return f"WITH target AS MATERIALIZED ({target}),\n  counted AS ({counts}){main}", names, arrays
