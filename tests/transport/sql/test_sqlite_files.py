@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from taskmq import App, TransportError
-from taskmq.transport.sql.sqlite import diagnostics
+from taskmq.transport.sql.sqlite import diagnostics, file_identity
 
 
 @pytest.mark.parametrize("name", ["q.db", "q.db-wal"])
@@ -26,6 +26,16 @@ def test_store_fails_after_its_file_is_gone(tmp_path: Path, name: str, change: s
                 call()
         assert any(f"was {change}" in finding.text for finding in app.doctor())
         assert (tmp_path / name).exists() == (change == "replaced")
+
+
+def test_file_check_falls_back_to_stat_if_statx_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with App(f"sqlite:///{tmp_path}/q.db?synchronous=off") as app:
+        app.ref("h").enqueue()
+        monkeypatch.setattr(file_identity, "_STATX_INO", -1)  # the kernel rejects this mask
+        app.ref("h").enqueue()
+        shutil.copy((tmp_path / "q.db-wal").rename(tmp_path / "old"), tmp_path / "q.db-wal")
+        with pytest.raises(TransportError, match="was replaced"):
+            app.ref("h").enqueue()
 
 
 def test_closing_a_stale_store_keeps_the_new_database(tmp_path: Path) -> None:
