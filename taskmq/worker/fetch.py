@@ -154,7 +154,9 @@ class Fetch:
             self._wake_threads_at = None
         if self._arm_waiter_at is not None and now >= self._arm_waiter_at:
             self._arm_waiter_at = None
-            if not self._outcome_buffer.pending:  # otherwise this step claims anyway
+            if self._outcome_buffer.pending:
+                self._should_claim = True  # the settle cannot claim if the pool has no slot at the moment
+            else:
                 self._waiter.arm(claim_was_empty=False, without=self._outcome_buffer.left.pairs, briefly=True)
         while self._drain_requests:
             self._drained.append(self._drain_requests.popleft())

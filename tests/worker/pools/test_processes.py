@@ -26,6 +26,8 @@ from taskmq.outcome import Ack, Yield, blocked_by
 from taskmq.state import Progress
 from taskmq.transport.base import Maintain, Reserve
 from taskmq.transport.registry import open_store
+from taskmq.worker import prefetch
+from taskmq.worker.fetch import Fetch
 from taskmq.worker.pools.processes import protocol
 from taskmq.worker.pools.processes.app_loader import AppLocation
 from taskmq.worker.pools.processes.child_process import Process
@@ -435,6 +437,23 @@ def test_a_child_is_replaced_after_its_number_of_tasks(crew: MakeCrew) -> None:
     pids = Counter(handle.result(timeout=1) for handle in handles)
     assert max(pids.values()) <= 10
     assert len(pids) >= 3
+
+
+def test_worker_claims_again_after_settling_without_a_child(crew: MakeCrew, monkeypatch: pytest.MonkeyPatch) -> None:
+    """An outcome that arrives while the waiter is postponed and the only child is being replaced loses no wake-up."""
+    poll_events = Fetch._poll_events
+
+    def poll_late(fetch: Fetch, now: float) -> None:
+        if fetch._arm_waiter_at is not None:
+            until(lambda: bool(fetch._queue.outcomes), timeout=LONG)
+            now = fetch._arm_waiter_at = monotonic()
+        poll_events(fetch, now)
+
+    monkeypatch.setattr(prefetch, "expects_outcome_soon", lambda *_: True)
+    monkeypatch.setattr(Fetch, "_poll_events", poll_late)
+    one = crew()
+    with one.worker(1, max_tasks_per_child=1, prefetch=8):
+        assert len({one.tasks.where.enqueue().result(timeout=LONG) for _ in range(3)}) == 3
 
 
 def test_child_is_replaced_above_memory_limit(crew: MakeCrew) -> None:
