@@ -25,7 +25,7 @@ def measure(store: str, tasks: int) -> None:
     """Report sizes, then CPU times."""
     for row, partitioned, finished in (
         ("size of a waiting task", False, False),
-        ("size of a waiting task in an ordered partition of its own", True, False),
+        ("size of a waiting task that is alone in an ordered partition", True, False),
         ("size of a finished task", False, True),
     ):
         report(row, NAMES[store], Median([_task_size(store, tasks, partitioned, finished)]), memory)

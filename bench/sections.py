@@ -55,19 +55,19 @@ SECTIONS = (
     Section(
         "Ordered partitions",
         "A task in an ordered partition starts only after the previous task's outcome is stored. A "
-        "[batch handler](batches.md) takes up to 100 consecutive tasks at once.",
+        "[batch handler](batches.md) takes up to 100 consecutive tasks per call.",
         [*_each_store("ordered", 10_000, 3_000), *_each_store("batches", 5_000, 2_000)],
     ),
     Section(
         "Large backlogs",
         "A cycle enqueues, claims and settles ten tasks. The full store has a million tasks (MariaDB: 100,000), which "
-        "are ready, in partitions of their own or delayed. The nearly empty store has a thousand.",
+        "are ready, in separate partitions or delayed. The nearly empty store has a thousand.",
         _each_store("scale", 1_000_000, 100_000),
     ),
     Section(
         "Cost per task",
-        "[Capacity planning](capacity.md) uses these figures. SQLite runs in the calling process, so it has no CPU "
-        "time of its own.",
+        "[Capacity planning](capacity.md) uses these figures. SQLite runs in the calling process, whose CPU time "
+        "includes it.",
         _each_store("costs", 30_000, 10_000),
     ),
     Section(
@@ -91,8 +91,8 @@ memory. Redis has no persistence. Expect lower rates for single calls across a n
 
 A figure is the median of several rounds, with the lowest and the highest round in brackets. For latencies of single \
 calls, the brackets hold the 1st and the 99th percentile. A figure such as *0.97 ×* is a ratio, and the brackets then \
-hold its range. The two sides of a ratio take turns, so ratios are more reliable than rates. The command in the corner \
-of a table measures that table again; it also accepts store names and a size."""
+hold its range. The two sides of a ratio take turns, so ratios are more reliable than rates. The command in the first \
+cell of a table measures that table again; it also accepts store names and a size."""
 
 LIMITS = """\
 * An urgent task waits for a free worker slot, because taskmq does not interrupt running tasks.
@@ -104,7 +104,7 @@ LIMITS = """\
   ones, while a thousand due tasks wait for maintenance, or during a long write transaction on PostgreSQL.
 * PostgreSQL: after a million rows have changed, claims can take twice as long until autovacuum has run.
 * MariaDB plans every statement again and has no notifications, so an idle worker polls every 40 ms.
-* Redis: when hundreds of thousands of tasks become due at once, single scripts block the server for up to 10 ms.
+* Redis: when hundreds of thousands of tasks become due together, single scripts block the server for up to 10 ms.
 * Redis with `?lua=off`: concurrent claims from one queue conflict, so several processes are no faster than one.
 * Redis Cluster: a claim runs one script for each queue that it takes tasks from. Give each worker few queues.
 * The server: an application has one claim in the database at a time, and a node accepts 128 worker connections by
@@ -115,7 +115,7 @@ OTHER_BENCHMARKS = {
     "crowds": "claims by a worker of 2,000 queues",
     "import_rows": "`taskmq enqueue --from` with a large file",
     "workflows": "workflow steps, relative to plain tasks",
-    "schedules": "thousands of schedules that are due at once",
+    "schedules": "thousands of schedules that are due at the same time",
     "long_tasks": "checkpoints, messages and sleeping tasks; with `dbos`, a comparison with DBOS",
     "celery_bridge": "a Celery project on taskmq, relative to Celery's own worker",
     "dashboard": "each dashboard page among two million tasks",

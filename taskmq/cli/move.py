@@ -62,7 +62,7 @@ def command(source: str | None, broker: str | None, target: str | None, **option
     * Start the new store's workers afterwards, or they may run newer tasks of an ordered partition first.
     * If the move is interrupted, leave the queues paused and run the same command again to continue.
 
-    Exit code 1: tasks other than failed tasks remain in the old store, or a partition stays paused in the new one.
+    Exit code 1: unfinished tasks remain in the old store, or a partition stays paused in the new one.
 
     With --from-celery, stop Celery's workers first. The move can be interrupted and repeated, and exits with code 1
     while the broker has unreadable or unacknowledged messages.

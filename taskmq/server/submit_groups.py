@@ -61,6 +61,7 @@ class SubmitGroups:
         """Store an environment's groups until no submit is waiting."""
         resources, environment_id = self._resources, identity.environment_id
         waiting = self._waiting[environment_id]
+        futures: list[asyncio.Future[None]] = []
         try:
             while waiting:
                 async with resources.precedence.turn(identity.application_id, "submits", len(waiting)):
@@ -74,6 +75,8 @@ class SubmitGroups:
                 for _ in range(GATHER_ITERATIONS if waiting or len(futures) > 1 else 0):
                     await asyncio.sleep(0)
         finally:
+            for future in [*futures, *waiting]:  # still pending only if a shutdown has cancelled this task
+                future.cancel()
             del self._waiting[environment_id], self._tasks[environment_id]
 
 

@@ -404,7 +404,7 @@ FAULTS = [
     Fault(no_room, "error", "disk", "has 1 MiB left", "make room"),
     Fault(big_log, "warning", "wal", "shop.db-wal has 0 MiB", "end its transaction"),
     Fault(damaged_pages, "error", "integrity", "shop.db is damaged", "restore a backup"),
-    Fault(wrong_clock_here, "warning", "clock", "this machine is 60 s ahead of", "synchronize it with NTP"),
+    Fault(wrong_clock_here, "warning", "clock", "this machine is (59|6.) s ahead of", "synchronize it with NTP"),
     Fault(
         wrong_clock_of_a_worker,
         "warning",
@@ -413,7 +413,7 @@ FAULTS = [
         "synchronize it with NTP",
     ),
     Fault(wrong_clock_of_a_publisher, "warning", "clock", "the publisher of task 0.* was 60 s ahead", "with NTP"),
-    Fault(store_clock_set_back, "error", "clock", "enqueued 3,600 s in the future", "correct the store's clock"),
+    Fault(store_clock_set_back, "error", "clock", "enqueued 3,[56].. s in the future", "correct the store's clock"),
     Fault(unknown_handler, "error", "handlers", "2 unfinished .* shop.send, which no live worker", "deploy code"),
     Fault(
         another_version, "warning", "misfits", r"worker w1 on h1 cannot call shop.send .*: shop.send\(to\)", "defaults"

@@ -30,7 +30,8 @@ PAST = "2020-01-01T00:00:00Z"
 @pytest.fixture(scope="module")
 def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
     path = tmp_path_factory.mktemp("node")
-    with running(path, database_url=database(request.param, path), request_rate=1e6, request_burst=10**6) as made:
+    url = database(request.param, path)
+    with running(path, database_url=url, request_rate=1e6, request_burst=10**6, store_timeout=120) as made:
         yield made
 
 
@@ -162,8 +163,10 @@ def test_full_queue_rejects_only_the_submits_that_do_not_fit(own: Running) -> No
         for key in "abca":
             group.add(key, queue="small")
         group.add("d")
+        group.add("e")
         statuses, results = group.commit()
-    assert statuses == [201, 201, 429, 200, 201]
+    assert statuses == [201, 201, 429, 200, 201, 201]
+    assert ["d", "e"] in group.transactions
     assert results[2]["details"].items() >= {"limit": "queue.max_queued", "max": 2, "current": 2}.items()
     assert [own.task(task["task_id"]) for task in results[:2]] == results[:2]
 

@@ -256,7 +256,7 @@ class Session(CheckpointSession, Protocol):
         ...
 
     def write_keys(self, rows: Sequence[KeyRow]) -> None:
-        """Take free keys. If a caller's transaction takes one first, this transaction is retried."""
+        """Take free keys. If another transaction takes one first, this transaction is retried."""
         ...
 
     def free_keys(self, rows: Sequence[tuple[int, str, str]]) -> None:

@@ -138,9 +138,11 @@ def test_concurrent_enqueues_with_one_key_store_one_task(
     with ThreadPoolExecutor(1) as pool:
         second = pool.submit(other.publish, Publish(messages=[message("q", key="k")]))
         waiting = "SELECT 1 FROM pg_locks WHERE NOT granted"
-        until(lambda: bool(server.execute(waiting)), "the second enqueue does not wait")
-        assert len(claim(other)) == 1
-        held.let_go()
+        try:
+            until(lambda: bool(server.execute(waiting)), "the second enqueue does not wait")
+            assert len(claim(other)) == 1
+        finally:
+            held.let_go()
         assert second.result(TIMEOUT) == [Receipt(held.message.id, duplicate=True)]
     assert [delivery.id for delivery in claim(one)] == [held.message.id]
 

@@ -52,16 +52,27 @@ async def _store(call: Call, key: str) -> Submission:
 
 
 def _store_group(node: Node, environment_id: str, group: Sequence[Submission]) -> None:
-    """Store unrelated submissions together. If the store rejects the transaction, store each separately. Blocking."""
+    """Store unrelated submissions together. If the store rejects the transaction, store them in parts. Blocking."""
     try:
         publish(node, environment_id, group)
     except Exception as error:  # each submission's error is raised in its own request
         affects_all = len(group) == 1 or isinstance(error, (TransportUnavailable, OutcomeUnknown, ConfigError))
-        for submission in pending(group):
-            if affects_all:
+        if affects_all:
+            for submission in pending(group):
                 submission.error = error
-            else:
-                _store_group(node, environment_id, [submission])
+            return
+        for part in _split(pending(group), error):
+            _store_group(node, environment_id, part)
+
+
+def _split(group: Sequence[Submission], error: Exception) -> list[list[Submission]]:
+    """Return each submission that may have caused the error as a separate group, and the others as one group."""
+    full = error.queue if isinstance(error, QueueFull) else None
+    suspects = [[one] for one in group if one.queue.queue_id == full]
+    if not suspects:
+        return [[one] for one in group]
+    others = [one for one in group if one.queue.queue_id != full]
+    return [others, *suspects] if others else suspects
 
 
 def accepted(call: Call, queue_id: str, task_id: str, duplicate: bool, *, sent: bool = True) -> Reply:

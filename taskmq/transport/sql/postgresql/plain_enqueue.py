@@ -133,7 +133,7 @@ def _statement(several: bool, mixed: bool, keyed: bool, optional: bool) -> tuple
     source = f"FROM target, (SELECT {per_task}) r WHERE {complete}"
     tasks = f"INSERT INTO taskmq_tasks({', '.join(row)}) SELECT {', '.join(row.values())} {source}"
     keys = f"""INSERT INTO taskmq_keys(queue_id, idem_key, task_id, digest, expires_at)
-  SELECT queue_id, {value["idem_key"]}, {value["id"]}, {value["key_digest"]}, now+{value["key_ttl"]}
+  SELECT queue_id, {value["idem_key"]} COLLATE "C", {value["id"]}, {value["key_digest"]}, now+{value["key_ttl"]}
   {source} AND {value["idem_key"]} IS NOT NULL {"ORDER BY 1, 2" if several else ""}"""
     counts = f"""INSERT INTO taskmq_count_deltas AS c(handler_id, kind, priority, slot, n)
   SELECT handler_id, CASE WHEN {ready} THEN {COUNT_READY} ELSE {COUNT_SCHEDULED} END, {value["priority"]}, %(slot)s,
