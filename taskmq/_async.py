@@ -83,7 +83,9 @@ def async_iterator_variant(
         while (item := await run_in_thread(lambda _: next(items, _END), None)) is not _END:
             yield item
 
-    return _named(in_thread, method)
+    variant = _named(in_thread, method)
+    variant.__doc__ = f"{variant.__doc__} Iterate over the result with ``async for``."
+    return variant
 
 
 T = TypeVar("T", bound=Callable[..., Any])

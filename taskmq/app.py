@@ -881,7 +881,7 @@ def _log_sqlite_path(url: str) -> None:
     file = sqlite_file(url)
     if url == DEFAULT_URL and named("url") is None:
         level = logging.INFO if file is not None and file.exists() else logging.WARNING
-        log.log(level, "no store is named, by TASKMQ_URL or otherwise: tasks are in %s", file)
+        log.log(level, "TASKMQ_URL is not set and no other store is configured: tasks are in %s", file)
     elif file is not None and str(file) not in url:
         log.info("tasks are in %s", file)
 

@@ -88,7 +88,10 @@ class CeleryExtension:
     def worker_defaults(self) -> dict[str, Any]:
         """Return the worker options that follow from Celery's settings. Raise ConfigError if no worker can run."""
         if not self.uses_store:
-            raise ConfigError(f'the Celery app has another broker: set broker_url = "{BROKER_URL}"')
+            raise ConfigError(
+                f'the Celery app has another broker: set broker_url = "{BROKER_URL}" '
+                "(CELERY_BROKER_URL in Django's settings)"
+            )
         if errors := [f"{one.text}: {one.fix}" for one in self.findings() if one.level == "error"]:
             raise ConfigError(f"the Celery app cannot run on taskmq. {'. Also, '.join(errors)}")
         conf = self._celery.conf

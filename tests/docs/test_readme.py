@@ -34,7 +34,7 @@ def test_the_code_works_when_pasted(shop: Path) -> None:
     ran = run(shop, "shop.py")
     lines = ran.stdout.splitlines()
     assert ran.returncode == 0, ran.stderr
-    assert [said for said in ran.stderr.splitlines() if "no store is named" not in said] == []
+    assert [said for said in ran.stderr.splitlines() if "TASKMQ_URL is not set" not in said] == []
     assert [line for line in lines if line.startswith("order")] == [f"order 7: {s}" for s in ("pack", "label", "send")]
 
 
@@ -46,7 +46,7 @@ def test_shell_commands_work(shop: Path) -> None:
     assert len(lines) == 4
     for line in lines:
         ran = run(shop, "-m", "taskmq", *shlex.split(line))
-        told = [said for said in ran.stderr.splitlines() if "no store is named" not in said]
+        told = [said for said in ran.stderr.splitlines() if "TASKMQ_URL is not set" not in said]
         assert (ran.returncode, told) == (0, []), line
 
 
