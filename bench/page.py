@@ -1,7 +1,7 @@
 """Run the benchmarks of ``bench/sections.py``, and write ``docs/benchmarks.md`` and its chart.
 
 A script prints each table cell as a line between ``|``, and each omission as a line that starts with ``!``.
-Omissions and failed commands are listed below the table. A run takes about 25 minutes on two cores.
+Omissions and failed commands are listed below the table. A run takes about 30 minutes on two cores.
 
     python -m bench.page [--try]
 
@@ -44,9 +44,20 @@ class Cell(NamedTuple):
     text: str
 
     @property
-    def rate(self) -> float:
-        """The tasks per second in this cell."""
-        return float(self.text.partition("/s")[0].replace(",", ""))
+    def value(self) -> float:
+        """The rate or the duration in this cell, in tasks per second or in seconds."""
+        number, unit = re.findall(r"([\d,.]+) ?(/s|µs|ms|s)", self.text)[0]
+        return float(number.replace(",", "")) * {"µs": 1e-6, "ms": 1e-3}.get(unit, 1)
+
+    @property
+    def library(self) -> str:
+        """The library in a comparison's row, which is named ``library, store``."""
+        return self.row.rpartition(", ")[0]
+
+    @property
+    def store(self) -> str:
+        """The store in a comparison's row."""
+        return self.row.rpartition(", ")[2]
 
     @property
     def ratio(self) -> float | None:
@@ -134,34 +145,31 @@ def section_text(section: Section, output: Output) -> str:
 
 
 def summary(comparison: Output, realistic: Output) -> str:
-    """Summarize the comparisons, and list every measure in which another library is faster."""
-    leads: dict[str, list[tuple[float, str]]] = {}
-    for cell in _cells(comparison, WAYS["work"]):
-        library, _, store = cell.row.rpartition(", ")
-        if cell.ratio is not None:
-            leads.setdefault(store, []).append((cell.ratio, library))
-    closest = [
-        f"{ratio:g} × {library} on {store}" for store, ratios in leads.items() for ratio, library in [min(ratios)]
-    ]
-    throughputs = _cells(realistic, "throughput")
-    ours = {cell.row.rpartition(", ")[2]: cell.rate for cell in throughputs if cell.row.startswith("taskmq, ")}
-    realistic_leads = [
-        f"{ours[store] / cell.rate:.1f} × {library} on {store}"
-        for cell in throughputs
-        for library, _, store in [cell.row.rpartition(", ")]
-        if library != "taskmq"
-    ]
-    faster = [
-        f"{cell.row.replace(', ', ' on ')}: {cell.column} (taskmq reaches {cell.ratio:g} ×)"
-        for cell in _cells(comparison)
-        if cell.ratio is not None and cell.ratio < 1
-    ]
+    """Summarize the comparisons, and list every measure in which another library is better."""
+    ours = {(cell.store, cell.column): cell.value for cell in _cells(realistic) if cell.library == "taskmq"}
+    leads = {cell: cell.ratio for cell in _cells(comparison) if cell.ratio is not None}
+    for cell in _cells(realistic):
+        if cell.library != "taskmq":
+            ratio = ours[cell.store, cell.column] / cell.value
+            leads[cell] = round(ratio if cell.column == "throughput" else 1 / ratio, 2)
+
+    def closest(column: str) -> str:
+        """List the smallest lead on each store."""
+        cells = sorted((cell for cell in leads if cell.column == column), key=leads.__getitem__, reverse=True)
+        by_store = {cell.store: cell for cell in cells}
+        return ", ".join(f"{leads[cell]:.2g} × {cell.library} on {store}" for store, cell in by_store.items())
+
+    losses: dict[str, list[str]] = {}
+    for cell, lead in leads.items():
+        if lead < 1:
+            measure = cell.column if cell in comparison else f"realistic {cell.column}"
+            losses.setdefault(f"{cell.library} on {cell.store}", []).append(f"{measure} ({lead:g} ×)")
     return "\n".join(
         [
-            f"* **With handlers that do nothing**, a worker's lead over the next library is {', '.join(closest)}.",
-            f"* **With a realistic workload**, the throughput is {', '.join(realistic_leads)}.",
-            "* **Other libraries are faster** in these measures:" if faster else "* No measured library was faster.",
-            *(f"  * {line}" for line in faster),
+            "taskmq's speed, relative to the fastest other library on each store:\n",
+            f"* **A worker whose handlers do nothing:** {closest(WAYS['work'])}.",
+            f"* **A worker with a realistic workload:** {closest('throughput')}.",
+            *(f"* **{other} is better** in: {'; '.join(measures)}." for other, measures in losses.items()),
         ]
     )
 
@@ -189,7 +197,7 @@ def chart_text(comparison: Output) -> str:
     """Return the chart of the comparison."""
     titles = {WAYS["work"]: "One worker, tasks per second", WAYS["single"]: "Single enqueues per second"}
     return bar_chart(
-        {title: {cell.row: cell.rate for cell in _cells(comparison, column)} for column, title in titles.items()}
+        {title: {cell.row: cell.value for cell in _cells(comparison, column)} for column, title in titles.items()}
     )
 
 

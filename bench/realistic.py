@@ -113,7 +113,7 @@ def measure(store: str, tasks: int) -> None:
         row = f"{'taskmq' if peer is _TASKMQ else f'{peer.name} {peer.version()}'}, {NAMES[store]}"
         report(row, "throughput", Median([result.throughput for result in results]))
         report(row, "worker CPU per task", Median([result.cpu_time for result in results]), duration)
-        for column, percentile in (("median start latency", 50), ("99th percentile", 99)):
+        for column, percentile in (("median start latency", 50), ("99th percentile of start latency", 99)):
             latencies = [statistics.quantiles(result.latencies, n=100)[percentile - 1] for result in results]
             report(row, column, Median(latencies), duration)
 

@@ -39,11 +39,18 @@ def test_failed_command_is_listed_on_the_page() -> None:
 
 
 def test_summary_names_closest_competitor_and_every_loss() -> None:
-    realistic = [Cell("taskmq, Redis", "throughput", "3,000/s"), Cell("slow 1.0, Redis", "throughput", "1,000/s")]
-    text = summary(COMPARISON, realistic)
-    assert "is 2 × quick 2.0 on Redis." in text
-    assert "is 3.0 × slow 1.0 on Redis." in text
-    assert text.endswith("measures:\n  * quick 2.0 on Redis: single enqueue (taskmq reaches 0.5 ×)")
+    realistic = [
+        Cell("taskmq, Redis", "throughput", "3,000/s"),
+        Cell("taskmq, Redis", "latency", "2 ms"),
+        Cell("slow 1.0, Redis", "throughput", "1,000/s"),
+        Cell("slow 1.0, Redis", "latency", "500 µs"),
+    ]
+    assert summary(COMPARISON, realistic).splitlines()[2:] == [
+        "* **A worker whose handlers do nothing:** 2 × quick 2.0 on Redis.",
+        "* **A worker with a realistic workload:** 3 × slow 1.0 on Redis.",
+        "* **quick 2.0 on Redis is better** in: single enqueue (0.5 ×).",
+        "* **slow 1.0 on Redis is better** in: realistic latency (0.25 ×).",
+    ]
 
 
 def test_chart_bars_are_proportional_to_rates() -> None:
