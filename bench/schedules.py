@@ -118,9 +118,7 @@ def measure(store: str, count: int) -> None:
             return took / count
 
     bare, decided = alternate([publish, decide], ROUNDS)
-    report(
-        "one of many schedules due at once, relative to a publish", NAMES[store], decided, duration, decided.over(bare)
-    )
+    report("one of many due schedules, relative to an enqueue", NAMES[store], decided, duration, decided.over(bare))
     quiet, busy = map(Median, zip(*(claims_meanwhile(store, count) for _ in range(ROUNDS)), strict=True))
     report("a claim meanwhile, relative to one when none falls due", NAMES[store], busy, duration, busy.over(quiet))
 

@@ -4,7 +4,7 @@ A handler waits 10 ms. Every twentieth task fails on its first attempt and is re
 has 2 KB of arguments and, where the library supports them, an idempotency key and one of 1,000 ordered partitions.
 
 The environment provides URL, TASKS and MARKS. Each attempt appends one line to the file MARKS. With the argument
-``fill``, a producer enqueues TASKS tasks at once; with ``steady``, it enqueues STEADY_TASKS more at STEADY_RATE.
+``fill``, a producer enqueues TASKS tasks without pausing; with ``steady``, STEADY_TASKS more at STEADY_RATE.
 """
 
 # mypy: ignore-errors
