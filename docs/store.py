@@ -1,4 +1,4 @@
-"""What lies in the stores, read from where the code says it: the heads of the Lua files, the comments of the tables."""
+"""Generate the description of the storage layout from the comments of the Lua files and of the SQL tables."""
 
 from __future__ import annotations
 
@@ -15,13 +15,14 @@ LUA = Path(taskmq.__file__).parent / "transport" / "redis" / "lua"
 KEY = re.compile(r"-- ([a-z]+(?::<\S*(?:<[^>]*>\S*)*)?)(?:\s{2,}(\S.*))?")
 MORE = re.compile(r"--\s{7,}(\S.*)")
 OTHERS = {
-    "t:<id>": "a task: one string, with its body as it was published",
-    "seq": "how many tasks have been published",
+    "t:<id>": "a task, as one string that includes its arguments",
+    "seq": "the number of tasks that have been enqueued",
     "queues": "ZSET of the queues by number",
-    "lock:<name>": "who has a named lease, the right to maintenance for example",
-    "samples": "how queues stood, for the charts of the dashboard",
+    "lock:<name>": "the holder of a named lock, such as the one for maintenance",
+    "samples": "samples of the queues' counts, for the dashboard's charts",
+    "rebuild": "the token of a rebuild of the tag index that is in progress",
 }
-"""Keys that all scripts use, so that none explains them."""
+"""The keys whose descriptions do not come from the Lua files."""
 NESTED = re.compile(r"\S+(?:, \S+)*\s{2,}\S")
 
 

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from taskmq import App, TaskFailed
+from taskmq import App, TaskFailed, __version__
 
 POOLS = ("threads", "solo", "asyncio", "processes")
 SHOP = """
@@ -96,7 +96,7 @@ def test_first_log_line_describes_worker(project: Path) -> None:
     with working(project, "--queues", "a,b=2") as (app, _):
         assert app.ref("shop.pack").using(queue="a").enqueue(1).result(timeout=60) == 1
     first = Path("worker.log").read_text().splitlines()[0]
-    assert all(word in first for word in ("sqlite:///shop.db", "queues a,b", "pool threads", "taskmq 0."))
+    assert all(word in first for word in ("sqlite:///shop.db", "queues a,b", "pool threads", f"taskmq {__version__}"))
 
 
 def test_worker_survives_nohup_and_flushes_output(project: Path) -> None:
