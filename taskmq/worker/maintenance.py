@@ -77,8 +77,8 @@ class Maintenance:
         while not self._stopped.wait(pause):
             pause = _period()
             try:
-                if self.right.ask():
-                    self._rounds()
+                if self.right.ask() and self._rounds():
+                    pause = 0.0  # a pause would limit how many records can be deleted per second
                 if self.right.mine and monotonic() - last_check > WORKFLOW_CHECK_INTERVAL:
                     last_check = monotonic()
                     recover_workflows(self._store)
@@ -94,10 +94,12 @@ class Maintenance:
                     break
                 time.sleep(0.05 * _period())
 
-    def _rounds(self) -> None:
+    def _rounds(self) -> bool:
+        """Run rounds until no work is left, at most ``MAX_ROUNDS``. Return whether records remain to be deleted."""
         for _ in range(MAX_ROUNDS):
-            if self._stopped.is_set() or not self._store.maintain(Maintain()).more:
-                return
+            if self._stopped.is_set() or not (maintained := self._store.maintain(Maintain())).more:
+                return False
+        return maintained.deleted > 0
 
 
 def _period() -> float:

@@ -105,8 +105,16 @@ def test_maintenance_handles_large_tasks_in_several_rounds(
     if counter == "deleted":
         assert app.queue("default").purge() == 20
     clock.advance(2)
-    rounds = [app.store.maintain(Maintain()) for _ in range(3)]
+    rounds = [app.store.maintain(Maintain(limit=100)) for _ in range(3)]
     assert [(getattr(one, counter), one.more) for one in rounds] == [(8, True), (8, True), (4, False)]
+
+
+@pytest.mark.parametrize("app", REDIS, indirect=True)
+def test_maintenance_runs_several_scripts_for_a_queue_that_is_behind(app: App, clock: FakeClock) -> None:
+    app.enqueue_many([app.ref("h", retention=1).message() for _ in range(500)])
+    assert app.queue("default").purge() == 500
+    clock.advance(2)
+    assert [app.store.maintain(Maintain()).deleted for _ in range(4)] == [48, 8 * 48, 68, 0]
 
 
 @pytest.mark.parametrize("app", REDIS, indirect=True)

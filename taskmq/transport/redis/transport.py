@@ -73,11 +73,14 @@ from taskmq.transport.redis.workflows import RedisWorkflows
 from taskmq.transport.scheduling import WriteSchedule
 
 BATCH = 200
-"""Maximum number of items of each kind that one ``maintain`` handles in a queue. The script has its own limit too."""
+"""Maximum number of items of each kind that one maintenance script handles. The script has its own limit too."""
 CACHED_QUEUE_SETS = 16
 """Number of cached queue sets. A worker that subscribes by pattern gets a new set whenever a queue appears."""
 QUEUES_PER_ROUND = 1250
 """Maximum number of queues in one ``maintain``. 10,000 queues are covered before `taskmq doctor` reports a delay."""
+CATCH_UP_SCRIPTS = 8
+"""Number of scripts that one ``maintain`` spreads over a few queues with unfinished work. With one script for each
+round trip, deletion falls behind producers and workers, whose batches are larger."""
 QUEUES_PER_BATCH = 50
 """Number of queues maintained in one round trip."""
 
@@ -255,7 +258,11 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisMovi
         """
         limit = params.limit or BATCH
         promoted = reaped = deleted = 0
-        names, self._untidy = self._untidy or self._next_to_tidy(), []
+        names, self._untidy = list(dict.fromkeys(self._untidy)), []
+        if not names:
+            names = self._next_to_tidy()
+        elif params.limit is None:
+            names *= max(1, CATCH_UP_SCRIPTS // len(names))
         for at in range(0, len(names), QUEUES_PER_BATCH):
             some = names[at : at + QUEUES_PER_BATCH]
             calls = [self._call(TIDY, name, limit, home=self._home(name)) for name in some]
