@@ -1,7 +1,7 @@
 """Run many tasks through one worker with a retention of ten seconds, and check that nothing keeps growing.
 
 Prints the worker's memory, the size of the store and the latency of a claim after each tenth of the tasks. The store
-has its default settings, including PostgreSQL's autovacuum. Ten million tasks on Redis take about ten minutes.
+has its default settings, including PostgreSQL's autovacuum.
 
 python -m bench.soak [STORE…] [TASKS]
 """
