@@ -11,6 +11,8 @@ import sys
 import tempfile
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -21,7 +23,7 @@ from taskmq.errors import ConfigError, StoreFull, TaskMQError, TransportError, T
 from taskmq.message import Message
 from taskmq.transport.base import Publish, Reserve, Store, Wait
 from taskmq.transport.registry import open_store
-from taskmq.transport.sql.sqlite.connection import Settings
+from taskmq.transport.sql.sqlite.connection import Settings, connect
 from taskmq.transport.sql.sqlite.forks import ForkGate
 from taskmq.transport.sql.sqlite.writer import Turnstile, Writer
 
@@ -352,3 +354,30 @@ def test_a_publish_of_another_process_ends_the_wait(tmp_path: Path) -> None:
     assert got == [True]
     store.close()
     other.close()
+
+
+def test_opening_waits_until_a_new_file_can_switch_to_wal(tmp_path: Path) -> None:
+    """SQLite does not call its busy handler for this lock, which another process takes when it opens the file too."""
+    other = sqlite3.connect(tmp_path / "q.db", isolation_level=None, check_same_thread=False)
+    other.execute("BEGIN IMMEDIATE")
+    with pytest.raises(TransportUnavailable, match=r"q\.db is locked"):
+        open_store(f"sqlite:///{tmp_path}/q.db?timeout=0.05")
+    release = threading.Timer(0.2, other.close)
+    release.start()
+    try:
+        with closing(open_store(f"sqlite:///{tmp_path}/q.db")) as store:
+            assert len(store.publish(Publish(messages=[message()]))) == 1
+    finally:
+        release.join()
+
+
+def test_concurrent_connections_can_read_a_new_file(tmp_path: Path) -> None:
+    """The first reader builds the log's index under a lock, and the last connection to close locks the file."""
+
+    def count_tables(url: str) -> int:
+        with closing(connect(Settings(url))) as connection:
+            return connection.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]
+
+    with ThreadPoolExecutor(6) as pool:
+        for number in range(300):
+            assert list(pool.map(count_tables, [f"sqlite:///{tmp_path}/{number}.db"] * 6)) == [0] * 6

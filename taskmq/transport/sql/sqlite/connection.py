@@ -30,7 +30,7 @@ from taskmq.transport.sql.sqlite.forks import ForkGate
 from taskmq.transport.sql.sqlite.ranking import WatchingRanker
 from taskmq.transport.sql.sqlite.session import SqliteSession
 from taskmq.transport.sql.sqlite.wakeup import Wakeup
-from taskmq.transport.sql.sqlite.writer import Turnstile, Writer
+from taskmq.transport.sql.sqlite.writer import Turnstile, Writer, execute_when_unlocked
 from taskmq.transport.sql.statements.queries import Queries
 from taskmq.transport.sql.transport import SqlTransport
 
@@ -39,7 +39,7 @@ MIN_SQLITE_VERSION = (3, 37, 0)
 """The oldest supported version. taskmq needs RETURNING, UPDATE FROM and generated columns."""
 _SYNCHRONOUS = ("full", "normal", "off")
 LOCK_TIMEOUT = 30.0
-"""Seconds to wait for other writers before an operation fails."""
+"""Seconds to wait for another process's lock before an operation fails."""
 LONG_CALL_SECONDS = 0.002
 """Seconds of CPU time above which a call counts as long and is committed alone."""
 
@@ -296,9 +296,11 @@ def connect(settings: Settings) -> sqlite3.Connection:
         factory=_Connection,
         cached_statements=256,
     )
-    # Connecting does not read the file. The first pragma that does will fail if it is not a database.
-    connection.execute("PRAGMA busy_timeout=5000")
-    connection.execute("PRAGMA journal_mode=WAL")
+    # Connecting does not read the file, so the first statement fails if the file is not a database. Both statements can
+    # find the file locked by another process that is opening or closing it, and SQLite's busy handler would not wait
+    # for the first. The second attaches the connection to the log, after which writers no longer block its reads.
+    for statement in ("PRAGMA journal_mode=WAL", "SELECT 1 FROM sqlite_master WHERE 0"):
+        execute_when_unlocked(connection, statement, settings.path, settings.lock_timeout)
     connection.execute(f"PRAGMA synchronous={settings.synchronous}")
     # On macOS, fsync() does not flush the drive's cache. Other systems ignore these two settings.
     connection.execute(f"PRAGMA fullfsync={settings.synchronous == 'full'}")
@@ -306,7 +308,6 @@ def connect(settings: Settings) -> sqlite3.Connection:
     connection.execute("PRAGMA temp_store=MEMORY")
     connection.execute("PRAGMA cache_size=-16000")
     connection.execute("PRAGMA journal_size_limit=67108864")
-    connection.execute("PRAGMA busy_timeout=0")
     return connection
 
 

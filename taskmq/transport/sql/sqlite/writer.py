@@ -86,7 +86,7 @@ class Writer:
 
 
 class _Wait:
-    """One wait for the write lock, which raises TransportUnavailable when it times out."""
+    """One wait for a lock, which raises TransportUnavailable when it times out."""
 
     def __init__(self, database: str, timeout: float) -> None:
         self._database = database
@@ -135,7 +135,7 @@ class Turnstile:
             wait = wait or _Wait(self._database, self._timeout)
             wait.pause()
         try:
-            while not _begun(connection):
+            while not _try_execute(connection, "BEGIN IMMEDIATE"):
                 wait = wait or _Wait(self._database, self._timeout)
                 wait.pause()
         finally:
@@ -160,9 +160,17 @@ class Turnstile:
             self._file = None
 
 
-def _begun(connection: sqlite3.Connection) -> bool:
+def execute_when_unlocked(connection: sqlite3.Connection, statement: str, database: str, timeout: float) -> None:
+    """Execute a statement, and retry while the database is locked. Raise TransportUnavailable on timeout."""
+    wait = _Wait(database, timeout)
+    while not _try_execute(connection, statement):
+        wait.pause()
+
+
+def _try_execute(connection: sqlite3.Connection, statement: str) -> bool:
+    """Execute a statement, and return False if the database is locked."""
     try:
-        connection.execute("BEGIN IMMEDIATE")
+        connection.execute(statement)
     except sqlite3.OperationalError as error:
         if error.sqlite_errorcode & 0xFF in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
             return False
