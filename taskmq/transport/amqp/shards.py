@@ -172,6 +172,11 @@ class Shard:
         else:
             self._channel.basic_qos(prefetch_count=WINDOW, callback=callback)
 
+    def probe(self, on_reply: Callable[[], object]) -> None:
+        """Make a round trip on this shard's connection. ``on_reply`` is not called if the connection is lost."""
+        if self._channel is not None and self._channel.is_open:
+            self._channel.basic_qos(prefetch_count=WINDOW, callback=lambda _: on_reply())
+
     def _arrived(
         self, life: int, _channel: Channel, method: Any, properties: pika.BasicProperties, body: bytes
     ) -> None:
@@ -192,6 +197,7 @@ class Shard:
             self.lanes.clear()
             self.deaths = None
             notices = [one.notice for one in held if one.notice is not None]
+            self._changed.notify_all()
         for generation, tag in notices:
             if self._link.channel is not None and generation == self._link.generation:
                 self._link.acks.drop(tag)
@@ -398,6 +404,24 @@ class Shards:
 
         for shard in shards:
             shard.after_all(on_reply)
+
+    # ── on the threads of workers ──
+
+    def verify_alive(self, messages: Collection[ShardMessage]) -> None:
+        """Wait until the connection of each message has completed a round trip or is known to be lost."""
+        answered: set[Shard] = set()
+
+        def on_reply(shard: Shard) -> None:
+            with self._changed:
+                answered.add(shard)
+                self._changed.notify_all()
+
+        for shard in {held.shard for held in messages}:
+            self._link.do(shard.probe, partial(on_reply, shard))
+        with self._changed:
+            self._changed.wait_for(
+                lambda: all(held.shard in answered or not held.shard.owns(held) for held in messages), CONSUME_TIMEOUT
+            )
 
     # ── under the lock, on the threads of workers ──
 

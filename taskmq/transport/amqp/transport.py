@@ -393,7 +393,7 @@ class AmqpTransport(AmqpInspect):
 
     def settle(self, params: Settle) -> list[bool]:
         now, replies, results = self.now(), [], []
-        self._working.verify_alive()
+        self._verify_connections(one.delivery for one in params.items)
         for settlement in params.items:
             held: ReceivedMessage = settlement.delivery.token
             valid = endings.holds(held, settlement.delivery) and self._owns(held)
@@ -411,6 +411,15 @@ class AmqpTransport(AmqpInspect):
                 ending.held.open = True
             raise
         return replies
+
+    def _verify_connections(self, deliveries: Iterable[Delivery]) -> None:
+        """Detect whether the broker has closed the connections of these deliveries, as it does after a suspension.
+
+        The main connection stands for all while it is up. Once it is lost, each shard's own connection is checked.
+        """
+        self._working.verify_alive()
+        if not self._working.is_up:
+            self._shards.verify_alive([one.token for one in deliveries if isinstance(one.token, ShardMessage)])
 
     def _owns(self, held: ReceivedMessage) -> bool:
         """Return whether the broker still considers the message delivered to this process."""
@@ -523,7 +532,7 @@ class AmqpTransport(AmqpInspect):
 
     def extend(self, params: Extend) -> list[Renewed]:
         now, replies, last = self.now(), [], []
-        self._working.verify_alive()
+        self._verify_connections(one.delivery for one in params.items)
         for one in params.items:
             held: ReceivedMessage = one.delivery.token
             valid = endings.holds(held, one.delivery) and self._owns(held)
