@@ -1,7 +1,7 @@
 """The app whose workers are measured: ``taskmq worker bench.app``, with the store in URL.
 
-Its handlers do nothing, but each task whose number is a multiple of EVERY notes on the worker's output when it was
-started.
+Its handlers do nothing, but each task whose number is a multiple of EVERY prints its number and start
+time.
 """
 
 from __future__ import annotations
@@ -21,20 +21,26 @@ def _note(number: int) -> None:
 
 
 @app.task(name="noop", queue="q")
-def noop(number: int, padding: str = "") -> None:
-    """For threads and processes."""
+def noop(number: int) -> None:
+    """Do nothing, in a thread or a process."""
+    _note(number)
+
+
+@app.task(name="padded", queue="q")
+def padded(number: int, padding: str) -> None:
+    """Do nothing with an argument of a typical size."""
     _note(number)
 
 
 @app.task(name="anoop", queue="q")
 async def anoop(number: int) -> None:
-    """For the pool ``asyncio``."""
+    """Do nothing, in the pool ``asyncio``."""
     _note(number)
 
 
 @app.task(name="busy", queue="q")
 def busy(length: float) -> None:
-    """Compute for so many seconds, or wait if it is longer than a millisecond."""
+    """Compute for ``length`` seconds, or sleep if ``length`` is more than a millisecond."""
     if length > 0.001:
         time.sleep(length)
     else:

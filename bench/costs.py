@@ -74,7 +74,7 @@ def _report_cpu_times(store: str, tasks: int) -> None:
             lambda: [task.enqueue(ARGUMENT) for _ in range(singles)],
         )
         app.queue("other").purge()
-        task = app.ref("noop", queue="q")
+        task = app.ref("padded", queue="q")
 
         def enqueue_batches() -> None:
             for start in range(1, tasks + 1, 100):
