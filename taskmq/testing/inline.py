@@ -344,7 +344,7 @@ def _failure(delivery: Delivery, ended: Outcome, raised: BaseException | None) -
     """Return the exception to report to the test for an attempt, if any. A request to run later is not a failure."""
     if isinstance(ended, outcome.Dead):
         return raised or TaskFailed(
-            f"task {delivery.id} ({delivery.handler}) is dead ({ended.reason}): {ended.error}",
+            f"task {delivery.id} ({delivery.handler}) failed permanently ({ended.reason}): {ended.error}",
             task_id=delivery.id,
             state=TaskState.FAILED,
             reason=ended.reason,

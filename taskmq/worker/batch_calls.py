@@ -83,7 +83,7 @@ def only_entry(attempt: Execution, result: Any) -> tuple[Any, BaseException | No
 
 def invalid_result(delivery: Delivery, error: InvalidArgument) -> Dead:
     """Fail a task without a retry, which would repeat the side effects and fail again."""
-    log.error("task %s (%s) is dead (result): %s", delivery.id, delivery.handler, error)
+    log.error("task %s (%s) failed permanently (result): %s", delivery.id, delivery.handler, error)
     return Dead("result", describe(error), trace(error))
 
 

@@ -427,7 +427,9 @@ class Executor:
             return self._raised(attempt, error or interrupted())
         ended = after_shutdown(delivery)
         if type(ended) is outcome.Dead:
-            log.error("task %s (%s) is dead (%s): %s", delivery.id, delivery.handler, ended.reason, ended.error)
+            log.error(
+                "task %s (%s) failed permanently (%s): %s", delivery.id, delivery.handler, ended.reason, ended.error
+            )
         else:
             log.info("task %s (%s) was interrupted by the shutdown and will run again", delivery.id, delivery.handler)
         if type(ended) is not outcome.Defer and self._hooks.failed:
@@ -460,7 +462,9 @@ class Executor:
             if has_steps(result):
                 stored = workflows.keep_publishing(self._app, attempt.delivery, attempt.envelope, result)
                 return Pause(self._stored, attempt, stored, handler=False)
-            log.error("task %s (%s) is dead (result): %s", attempt.delivery.id, attempt.delivery.handler, error)
+            log.error(
+                "task %s (%s) failed permanently (result): %s", attempt.delivery.id, attempt.delivery.handler, error
+            )
             return outcome.Dead("result", describe(error), trace(error))
         return outcome.Ack(data)
 
@@ -468,7 +472,7 @@ class Executor:
         """Continue after the steps that the handler returned have been stored, or storing them has failed."""
         delivery = attempt.delivery
         if isinstance(error, InvalidArgument):
-            log.error("task %s (%s) is dead (steps): %s", delivery.id, delivery.handler, error)
+            log.error("task %s (%s) failed permanently (steps): %s", delivery.id, delivery.handler, error)
             ended = outcome.Dead(STEPS, describe(error), trace(error))
         elif isinstance(error, ConfigError):  # older workers are still running during a deployment
             log.warning("task %s (%s) waits a minute to return steps: %s", delivery.id, delivery.handler, error)
@@ -489,7 +493,7 @@ class Executor:
             return retry_later(attempt, signal, self._app.config.max_payload)
         cause = signal.__cause__ or signal
         log.error(
-            "task %s (%s) is dead: %s",
+            "task %s (%s) failed permanently: %s",
             attempt.delivery.id,
             attempt.delivery.handler,
             signal.reason,
@@ -515,7 +519,7 @@ class Executor:
         if attempt.stop is Stop.CANCEL:
             log.info("task %s (%s) stopped on request: %s", *task, text)
         elif isinstance(ended, outcome.Dead):
-            log.error("task %s (%s) is dead (%s): %s", *task, ended.reason, text, exc_info=error)
+            log.error("task %s (%s) failed permanently (%s): %s", *task, ended.reason, text, exc_info=error)
         else:
             log.warning("task %s (%s) failed, attempt %d: %s", *task, delivery.attempt, text, exc_info=error)
         return ended
@@ -540,7 +544,7 @@ class Executor:
 
     def _unusable(self, delivery: Delivery, error: InvalidArgument) -> Outcome | Pause:
         """Fail a task whose arguments no worker can use."""
-        log.error("task %s (%s) is dead (arguments): %s", delivery.id, delivery.handler, error)
+        log.error("task %s (%s) failed permanently (arguments): %s", delivery.id, delivery.handler, error)
         return self._dead_unstarted(delivery, outcome.Dead("arguments", describe(error)))
 
     def _dead_unstarted(self, delivery: Delivery, dead: outcome.Dead) -> Outcome | Pause:

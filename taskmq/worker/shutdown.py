@@ -111,6 +111,6 @@ class Shutdown:
         for job in running:
             task = job.delivery.id, job.delivery.handler
             if isinstance(job.outcome, Dead):
-                log.error("task %s (%s) is still running and has no attempt left: it is dead (max_attempts)", *task)
+                log.error("task %s (%s) is still running and has no attempt left, so it fails (max_attempts)", *task)
             else:
                 log.warning("task %s (%s) is still running and was handed back", *task)

@@ -94,7 +94,7 @@ class UnhandledTasks:
         else:
             log.warning(
                 "worker %s cannot call %s with the arguments of task %s and leaves such tasks to others; if none can "
-                "by %s, it is dead: %s",
+                "by %s, the task fails: %s",
                 *(self._worker, delivery.handler, delivery.id),
                 datetime.fromtimestamp(misfit.until / 1e6, UTC).isoformat(timespec="seconds"),
                 misfit.error,

@@ -198,7 +198,7 @@ def conclude(store: Store, delivery: Delivery, envelope: Envelope, returned: Ret
         _replay_failed(store, workflow)
         return _await(delivery, envelope, msgspec.structs.replace(returned, replays=replays))
     if isinstance(early, Dead):
-        log.error("task %s (%s) is dead (%s): %s", delivery.id, delivery.handler, early.reason, early.error)
+        log.error("task %s (%s) failed permanently (%s): %s", delivery.id, delivery.handler, early.reason, early.error)
         return early
     if ready:
         return _unblock(store, delivery, envelope, returned, ready)
