@@ -172,7 +172,7 @@ class Shard:
         else:
             self._channel.basic_qos(prefetch_count=WINDOW, callback=callback)
 
-    def probe(self, on_reply: Callable[[], object]) -> None:
+    def probe(self, on_reply: Callable[[], None]) -> None:
         """Make a round trip on this shard's connection. ``on_reply`` is not called if the connection is lost."""
         if self._channel is not None and self._channel.is_open:
             self._channel.basic_qos(prefetch_count=WINDOW, callback=lambda _: on_reply())
