@@ -1,7 +1,6 @@
 """The app whose workers are measured: ``taskmq worker bench.app``, with the store in URL.
 
-Its handlers do nothing, but each task whose number is a multiple of EVERY prints its number and start
-time.
+The handlers do nothing, except that each task whose number is a multiple of EVERY prints its number and start time.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Instructions that a program needs for some work, by ``valgrind --tool=callgrind`` (Debian's package valgrind).
+"""Count a program's instructions with ``valgrind --tool=callgrind`` (Debian's package valgrind).
 
-What the program needs to start is not in the count, nor what the kernel does for it; what else the machine does hardly
-changes it. The program must not fork: valgrind cannot be talked to in a child.
+The count excludes the program's startup and the kernel's work, and hardly depends on other load. The program must not
+fork, because valgrind cannot be controlled in a child process.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from pathlib import Path
 from tests.support.servers import RedisServer, binary
 
 Meter = Callable[[], int]
-"""What has been spent since it was last asked."""
+"""Return the cost since the previous call."""
 
 
 class Callgrind:
-    """Counts the programs that are started by its ``command``."""
+    """Counts the instructions of programs that are started with its ``command``."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -44,7 +44,7 @@ class Callgrind:
         return meter
 
     def redis(self) -> RedisServer:
-        """A server that can be counted, and does little of its own accord."""
+        """Start a server that can be counted and does little background work."""
         program = self._folder / "redis-server"
         program.write_text(f'#!/bin/sh\nexec {" ".join(self.command)} {binary()} "$@"\n')
         program.chmod(0o755)
@@ -53,7 +53,7 @@ class Callgrind:
 
 @contextmanager
 def callgrind() -> Iterator[Callgrind]:
-    """Callgrind with a folder for what it writes."""
+    """Provide callgrind with a temporary folder for its output."""
     if shutil.which("valgrind") is None:
         sys.exit("valgrind is not installed: apt-get install valgrind")
     with tempfile.TemporaryDirectory(prefix="taskmq-callgrind-") as folder:

@@ -22,16 +22,16 @@ COLUMN = "Redis Cluster"
 
 
 def publish(store: Store, tasks: int) -> float:
-    """Tasks a second, a batch to each queue in turn."""
+    """Return the tasks per second when batches are enqueued to each queue in turn."""
     return tasks / seconds(lambda: fill(store, tasks, lambda i: message(QUEUES[i // BATCH % 12]), BATCH))
 
 
 def main(tasks: int) -> None:
-    """Each figure beside the one server's."""
+    """Report each figure, relative to the single server's."""
     stores = [open_store(url) for url in (redis_of().tcp, RedisCluster().url())]
     for store in stores:
         publish(store, 12 * BATCH)
-        work_off(store, 12 * BATCH, BATCH, *QUEUES)  # connections and scripts are there
+        work_off(store, 12 * BATCH, BATCH, *QUEUES)  # open the connections and load the scripts
     one, three = alternate([partial(publish, store, tasks) for store in stores], ROUNDS)
     report("enqueueing in batches of ten", COLUMN, three, ratio=three.over(one))
     one, three = alternate([partial(work_off, store, tasks, BATCH, *QUEUES) for store in stores], ROUNDS)

@@ -1,4 +1,4 @@
-"""What the benchmarks share: tasks, the verbs of a store, rounds in which the sides take turns, and what is printed."""
+"""Shared helpers of the benchmarks: tasks, store operations, alternating rounds and output."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from taskmq.queue import Limit, Partition
 from taskmq.transport.base import Publish, Reserve, Settle, Settlement, Store
 
 ARGUMENT = "x" * 96
-"""With its quotes and brackets 100 bytes of arguments."""
+"""With its quotes and brackets, this makes 100 bytes of arguments."""
 CLAIMS = 40
 BODY = encode(Envelope(args=msgspec.Raw(msgspec.json.encode([ARGUMENT]))))
 
@@ -27,7 +27,7 @@ BODY = encode(Envelope(args=msgspec.Raw(msgspec.json.encode([ARGUMENT]))))
 def message(
     queue: str = "q", partition: str | None = None, delay: float | None = None, limit: Limit | None = None
 ) -> Message:
-    """One task."""
+    """Return one task."""
     return Message(
         id=new_id(),
         queue=queue,
@@ -40,7 +40,7 @@ def message(
 
 
 def fill(store: Store, count: int, make: Callable[[int], Message], batch: int = 1000) -> None:
-    """Publish so many tasks."""
+    """Enqueue this many tasks."""
     for start in range(0, count, batch):
         store.publish(Publish(messages=[make(i) for i in range(start, min(start + batch, count))]))
 
@@ -51,12 +51,12 @@ def claim(store: Store, n: int, *queues: str) -> list[Delivery]:
 
 
 def acknowledge(store: Store, deliveries: Sequence[Delivery]) -> None:
-    """Settle them all."""
+    """Acknowledge all these deliveries."""
     store.settle(Settle(items=[Settlement(delivery, Ack()) for delivery in deliveries]))
 
 
 def work_off(store: Store, count: int, batch: int, *queues: str) -> float:
-    """Tasks a second of claiming and settling so many of them."""
+    """Return the tasks per second of claiming and settling this many tasks."""
 
     def all_of_them() -> None:
         for _ in range(0, count, batch):
@@ -66,7 +66,7 @@ def work_off(store: Store, count: int, batch: int, *queues: str) -> float:
 
 
 def claims(store: Store, n: int, *queues: str) -> float:
-    """Median seconds of a claim of n tasks, over some claims; there must be as many tasks."""
+    """Return the median seconds of a claim of n tasks. The queue must hold enough tasks for all claims."""
     params = Reserve(queues=queues or ["q"], limit=n, worker="w")
 
     def one() -> float:
@@ -83,14 +83,14 @@ def claims(store: Store, n: int, *queues: str) -> float:
 
 
 def seconds(call: Callable[[], object]) -> float:
-    """How long a call takes."""
+    """Return the duration of a call."""
     start = time.perf_counter()
     call()
     return time.perf_counter() - start
 
 
 class Median(float):
-    """The median of some rounds, which it keeps, because a figure means little without its spread."""
+    """The median of several rounds. The rounds are kept, so that their spread can be reported."""
 
     rounds: Sequence[float]
 
@@ -100,18 +100,18 @@ class Median(float):
         return median
 
     def over(self, other: Median) -> Median:
-        """The ratio to another side that took turns with this one, round by round."""
+        """Return the ratio to another measurement whose rounds alternated with these, round by round."""
         return Median([ours / theirs for ours, theirs in zip(self.rounds, other.rounds, strict=True)])
 
     def spread(self) -> tuple[float, float]:
-        """The lowest and the highest round; of many rounds the outermost hundredth on each side is left out."""
+        """Return the lowest and the highest round, or the 1st and the 99th percentile of many rounds."""
         ordered = sorted(self.rounds)
         outermost = len(ordered) // 100
         return ordered[outermost], ordered[-1 - outermost]
 
 
 def alternate(sides: Sequence[Callable[[], float]], rounds: int) -> list[Median]:
-    """What each side measures; the sides take turns, so that a drift of the machine hits all alike."""
+    """Measure each side. The sides alternate, so that a change in the machine's speed affects all of them."""
     figures = [[side() for side in sides] for _ in range(rounds)]
     return [Median(side) for side in zip(*figures, strict=True)]
 
@@ -120,12 +120,12 @@ def alternate(sides: Sequence[Callable[[], float]], rounds: int) -> list[Median]
 
 
 def rate(value: float) -> str:
-    """Of something a second."""
+    """Format a rate per second."""
     return f"{value:,.0f}/s"
 
 
 def duration(value: float) -> str:
-    """Of seconds."""
+    """Format a number of seconds."""
     for unit, size in (("s", 1.0), ("ms", 1e-3)):
         if value >= size:
             return f"{value / size:.3g} {unit}"
@@ -133,7 +133,7 @@ def duration(value: float) -> str:
 
 
 def memory(value: float) -> str:
-    """Of bytes."""
+    """Format a number of bytes."""
     for unit, size in (("MiB", 2**20), ("KiB", 2**10)):
         if value >= size:
             return f"{value / size:.3g} {unit}"
@@ -141,12 +141,12 @@ def memory(value: float) -> str:
 
 
 def percent(value: float) -> str:
-    """Of a share."""
+    """Format a share as a percentage."""
     return f"{value * 100:.2g} %"
 
 
 def times(value: float) -> str:
-    """Of a ratio."""
+    """Format a ratio."""
     return f"{value:.0f} ×" if value >= 10 else f"{value:.2f} ×" if value >= 0.1 else f"{value:.3f} ×"
 
 
@@ -156,7 +156,7 @@ Format = Callable[[float], str]
 def report(row: str, column: str, figure: Median, shown: Format = rate, ratio: Median | None = None) -> None:
     """Print a cell of a table in ``docs/benchmarks.md``: its row, its column, the figure and its spread.
 
-    ``ratio``: to the other side of a comparison; then the spread is its.
+    ``ratio`` is relative to the other side of a comparison. If it is given, the spread is that of the ratio.
     """
     text = shown(figure) if ratio is None else f"{shown(figure)}, {times(ratio)}"
     measured, unit = (figure, shown) if ratio is None else (ratio, times)

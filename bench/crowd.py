@@ -1,4 +1,4 @@
-"""Several processes that work at once."""
+"""Measure several processes that work concurrently."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ from collections.abc import Callable
 from typing import Any
 
 Work = Callable[[], int]
-"""Does all there is, and returns how many tasks that were."""
+"""A function that does all available work, and returns the number of tasks."""
 
 
 def together(count: int, prepare: Callable[..., Work], words: tuple[Any, ...], fill: Callable[[], None]) -> float:
-    """Tasks a second of so many processes, from the first one's start to the last one's end.
+    """Return the tasks per second of several processes, from the first one's start to the last one's end.
 
-    Each calls ``prepare(*words)``, which connects and returns its work. When all have done so ``fill`` is called, and
-    they start.
+    Each process calls ``prepare(*words)``, which connects and returns its work. When all are prepared, ``fill`` is
+    called and the processes start.
     """
-    context = multiprocessing.get_context("fork")  # the others take a second each to start
+    context = multiprocessing.get_context("fork")  # spawning takes a second per process
     barrier, results = context.Barrier(count + 1), context.Queue()
     processes = [context.Process(target=_one, args=(prepare, words, barrier, results)) for _ in range(count)]
     for process in processes:

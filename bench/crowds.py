@@ -24,7 +24,7 @@ FEW, ROUNDS, BATCH, RUNNING = 10, 5, 10, 50
 
 @dataclass(frozen=True)
 class Shape:
-    """Every ``own``-th queue is the worker's, and every ``busy``-th of these has work: ten at least."""
+    """The worker subscribes to every ``own``-th queue. Every ``busy``-th of these, and at least ten, have work."""
 
     task: Callable[[str, random.Random], Message] = lambda queue, _: message(queue)
     own: int = 1
@@ -49,7 +49,7 @@ def _open(store: str) -> Store:
 
 
 def prepare(store: Store, shape: Shape, queues: int) -> list[str]:
-    """Fill the store, and let some tasks run; returns the worker's queues."""
+    """Fill the store, run some tasks, and return the worker's queues."""
     dice, names = random.Random(1), [f"q{number:05}" for number in range(queues * shape.own)]
     own = names[:: shape.own]
     busy = own[:: min(shape.busy, queues // FEW)]
@@ -72,7 +72,7 @@ def _compare(store: str, what: str, queues: int) -> None:
 
 
 def measure(store: str, queues: int) -> None:
-    """Each shape, in stores of its own."""
+    """Measure each shape in separate stores."""
     for what in SHAPES:
         _compare(store, what, queues)
 

@@ -1,6 +1,6 @@
-"""How long does a page of the dashboard take among a million tasks that wait, and a million that have ended?
+"""Measure each dashboard page among a million waiting and a million finished tasks.
 
-And how much of its time does the store spend on ten people who look at it?
+Also measure the share of the store's time that ten viewers use.
 
 python -m bench.dashboard [STORE…] [TASKS]
 """
@@ -23,13 +23,13 @@ from taskmq.web.http import Request
 ROUNDS = 9
 VIEWERS = 10
 EVERY = 5.0
-"""Seconds after which a page renews itself."""
+"""Seconds after which a page refreshes."""
 LOOKING = 60.0
-"""Long enough for all that is renewed from time to time."""
+"""Long enough to include every periodic refresh."""
 
 
 class Timed:
-    """A store that knows how long it was asked for things."""
+    """A store wrapper that records the time spent in its calls."""
 
     def __init__(self, store: Any) -> None:
         self._store = store
@@ -53,7 +53,7 @@ class Timed:
 
 
 def measure(store: str, tasks: int) -> None:
-    """Fill it, and look at each page."""
+    """Fill the store, and request each page."""
     with App(new_url(store)) as app:
         fill_up(app.store, tasks)
         settle_down(store)
@@ -100,7 +100,7 @@ def measure(store: str, tasks: int) -> None:
 
 
 def _view(look: Any, path: str, query: dict[str, str], began: float, later: float) -> None:
-    """Somebody who came so many seconds after the first, and whose page renews itself."""
+    """Simulate a viewer who arrives some seconds after the first one, and whose page refreshes."""
     time.sleep(later)
     while time.perf_counter() < began + LOOKING:
         look(path, **query)

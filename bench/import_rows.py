@@ -1,6 +1,6 @@
-"""How fast is a file imported, relative to a program that publishes the same tasks with keys by ``enqueue_many``?
+"""Measure a file import, relative to a program that enqueues the same keyed tasks with ``enqueue_many``.
 
-Each side has a process of its own, so that its peak memory is its own, too.
+Each side runs in a separate process, so that its peak memory can be measured.
 
 python -m bench.import_rows [STORE…] [ROWS]
 """
@@ -36,11 +36,11 @@ app = App(os.environ.get("URL", "memory://"))
 
 @app.task(name="pay")
 def pay(account: str, amount: float, count: int, note: str) -> None:
-    """What each row is for."""
+    """The handler of each row."""
 
 
 class Side(NamedTuple, Generic[T]):
-    """Rows a second, rows in a second of processor time, and bytes that the process had at most."""
+    """Rows per second, rows per second of CPU time, and the peak memory of the process in bytes."""
 
     rate: T
     worked: T
@@ -48,29 +48,29 @@ class Side(NamedTuple, Generic[T]):
 
 
 def row(number: int) -> tuple[str, float, int, str]:
-    """The cells of one row."""
+    """Return the cells of one row."""
     return f"account-{number % 5000}", number * 1.25, number, NOTE
 
 
 def key(number: int) -> str:
-    """One that says nothing about the order of the rows, as the import's: such keys are dearer for a database."""
+    """Return a key that is unrelated to the row order, like the import's. Such keys cost a database more."""
     return f"row:{hashlib.blake2b(b'%d' % number, digest_size=16).hexdigest()}"
 
 
 def publish(count: int) -> None:
-    """What a program does that has the rows already."""
+    """Enqueue the rows from memory, as an application would."""
     for start in range(0, count, BATCH):
         numbers = range(start, min(start + BATCH, count))
         app.enqueue_many([pay.using(key=key(n), key_ttl="30d").message(*row(n)) for n in numbers])
 
 
 def import_file(path: str) -> None:
-    """What the command does."""
+    """Import the rows as the command does."""
     cli(["enqueue", "pay", "--app", "bench.import_rows", "--from", path], standalone_mode=False)
 
 
 def side(call: Callable[[], None], count: int) -> Side[float]:
-    """What one side measures, in its process."""
+    """Measure one side in this process."""
     before = time.process_time()
     took = seconds(call)
     return Side(
@@ -79,14 +79,14 @@ def side(call: Callable[[], None], count: int) -> Side[float]:
 
 
 def apart(store: str, call: Callable[[], None], count: int) -> Side[float]:
-    """The same in a new process, with an empty store."""
+    """Measure one side in a new process, with an empty store."""
     os.environ["URL"] = new_url(store)
     with ProcessPoolExecutor(1, get_context("spawn")) as process:
         return process.submit(side, call, count).result()
 
 
 def measure(store: str, count: int) -> None:
-    """Both sides in turns."""
+    """Measure both sides in alternating rounds."""
     with tempfile.TemporaryDirectory(prefix="taskmq-bench-") as folder:
         path = Path(folder, "rows.csv")
         with path.open("w", newline="") as file:

@@ -1,19 +1,19 @@
-"""What a plain task costs client and server: thousands of instructions, whatever else the machine does.
+"""Count the instructions that a plain task costs the client and the server. Other load does not affect the counts.
 
-Two stretches: ``enqueue`` one by one, and a worker of eight threads that starts, claims, runs and settles what waits,
-and stops. On Redis a third one, ``backlog``, is the same with twenty times as many tasks.
+There are two phases: single ``enqueue`` calls, and a worker of eight threads that starts, runs the waiting tasks and
+stops. On Redis, a third phase, ``backlog``, repeats the second with twenty times as many tasks.
 
-Instructions are counted by callgrind (``bench.callgrind``). It cannot count a PostgreSQL or MariaDB server:
-that row is processor time, in microseconds, whose ratio a busy machine moves by some hundredths.
+Callgrind counts the instructions (``bench.callgrind``). It cannot count a PostgreSQL or MariaDB server, so that row is
+CPU time in microseconds, and its ratio varies by a few percent on a busy machine.
 
-What disturbs a round only adds to it: a wait that lasts longer asks more often. So a figure is the lower quartile of
-the rounds; in brackets is how far their median lies above it.
+Interference can only increase a count, because a longer wait polls more often. A figure is therefore the lower quartile
+of the rounds. The brackets show how far the median is above it.
 
     python -m bench.instructions [--against REV] [--accept] [STORE …]
 
-Beside each count stands the last accepted one, of ``accepted.json``; ``--accept`` writes the new ones there. Another
-Python or another driver counts otherwise. Then ``--against`` tells: it measures another commit, too, in turns with this
-tree and in the same environment, for a figure behind the first one.
+Each count is compared with the last accepted one in ``accepted.json``, and ``--accept`` writes the new counts there.
+Counts differ between Python and driver versions. In that case use ``--against``, which also measures another commit, in
+alternating rounds and in the same environment.
 """
 
 from __future__ import annotations
@@ -36,20 +36,20 @@ from bench.stores import server_of
 
 HERE = Path(__file__).parents[1]
 ACCEPTED = HERE / "bench/accepted.json"
-"""Thousands of instructions a task, by store, stretch, and whose they are."""
+"""Thousands of instructions per task, by store, phase and process."""
 SQL = ("postgresql", "mariadb")
 STORES = ("memory", "sqlite", "redis", "redis-nolua", *SQL)
 ENQUEUED, WORKED, BACKLOG = 100, 500, 10_000
-"""Tasks of a stretch."""
+"""The number of tasks in a phase."""
 COUNTED, TIMED = 3, 25
-"""Rounds: instructions vary little, processor time much."""
+"""The number of rounds. Instruction counts vary much less than CPU time."""
 
 Figures = dict[tuple[str, str], list[float]]
-"""By stretch and by whose cost it is."""
+"""Costs by phase and process."""
 
 
 class Client:
-    """``bench/plain_task.py`` with the taskmq of a checkout."""
+    """Runs ``bench/plain_task.py`` with the taskmq of a checkout."""
 
     def __init__(self, checkout: Path, url: str, *command: str) -> None:
         self._process = subprocess.Popen(
@@ -64,7 +64,7 @@ class Client:
         self.figures: Figures = defaultdict(list)
 
     def tell(self, line: str) -> None:
-        """Have it do something, and wait until it is done."""
+        """Send a command to the program, and wait until it is done."""
         assert self._process.stdin
         assert self._process.stdout
         print(line, file=self._process.stdin, flush=True)
@@ -72,13 +72,13 @@ class Client:
             raise RuntimeError(f"bench/plain_task.py ended at: {line}")
 
     def round(self) -> None:
-        """Measure both stretches once."""
+        """Measure both phases once."""
         self._measure(f"enqueue {ENQUEUED}", ENQUEUED)
         self.tell(f"fill {WORKED - ENQUEUED}")
         self._measure("work", WORKED)
 
     def backlog(self) -> None:
-        """Measure so much work that the worker's start and stop hardly count."""
+        """Measure a backlog that is large enough to make the worker's start and stop negligible."""
         self.tell(f"fill {BACKLOG}")
         self._measure("backlog", BACKLOG)
 
@@ -90,12 +90,12 @@ class Client:
             self.figures[line.split()[0], whose].append(meter() / tasks / 1000)
 
     def close(self) -> None:
-        """Let it end."""
+        """Stop the program."""
         self._process.communicate()
 
 
 def processor_time(pid: int) -> Meter:
-    """Nanoseconds of processor that a server and its children take."""
+    """Return the nanoseconds of CPU time that a server and its children have used."""
     before: dict[int, int] = {}
 
     def meter() -> int:
@@ -109,7 +109,7 @@ def processor_time(pid: int) -> Meter:
 
 
 def measure(store: str, checkouts: list[Path], *, timed: bool) -> list[Figures]:
-    """The figures of each checkout: a database server's processor time, or else instructions."""
+    """Return the figures of each checkout: CPU time for a database server, and otherwise instructions."""
     with callgrind() as count, tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
         clients = []
         for number, checkout in enumerate(checkouts):
@@ -130,7 +130,7 @@ def measure(store: str, checkouts: list[Path], *, timed: bool) -> list[Figures]:
                 url = "memory://" if store == "memory" else f"sqlite:///{folder}/{number}.db?synchronous=off"
             client = Client(checkout, url, *([] if timed else count.command))
             stack.callback(client.close)
-            client.round()  # the first is for what is made once: scripts, plans, connections, Python's quick ways
+            client.round()  # warm up: scripts, plans, connections and Python's specialized bytecode
             client.meters = meters if timed else {"client": count.meter(client.pid), **meters}
             clients.append(client)
         for number in range(TIMED if timed else COUNTED):
@@ -142,7 +142,7 @@ def measure(store: str, checkouts: list[Path], *, timed: bool) -> list[Figures]:
 
 
 def show(store: str, unit: str, sides: list[Figures], accepted: dict[str, float]) -> dict[str, float]:
-    """One line a figure: with its ratio to the other side's, if there is one, and to the accepted one. Returns them."""
+    """Print and return the figures, each with its ratio to the other checkout's, if any, and to the accepted one."""
     found = {}
     for stretch, whose in sides[0]:
         name = f"{store} {stretch} {whose}"
@@ -162,7 +162,7 @@ def show(store: str, unit: str, sides: list[Figures], accepted: dict[str, float]
 
 @contextmanager
 def checkout_of(revision: str) -> Iterator[Path]:
-    """The files of a commit in a temporary folder."""
+    """Extract the files of a commit into a temporary folder."""
     with tempfile.TemporaryDirectory(prefix="taskmq-against-") as folder:
         archive = subprocess.run(["git", "archive", revision], cwd=HERE, check=True, stdout=subprocess.PIPE).stdout
         subprocess.run(["tar", "-x"], cwd=folder, check=True, input=archive)
@@ -170,7 +170,7 @@ def checkout_of(revision: str) -> Iterator[Path]:
 
 
 def main() -> None:
-    """Measure each store that is named, or all."""
+    """Measure the named stores, or all."""
     parser = argparse.ArgumentParser(description="What a plain task costs client and server.")
     parser.add_argument("stores", nargs="*", metavar="STORE", help=f"of {', '.join(STORES)}; all if none is named")
     parser.add_argument("--against", metavar="REV", help="a commit to compare this tree with")

@@ -1,7 +1,7 @@
-"""How long does an operator's look take among a million tasks that wait, and a million that have ended?
+"""Measure an operator's queries among a million waiting and a million finished tasks.
 
-Of those that have ended every second is dead. Of those that wait a third has fallen due without a worker that takes it,
-a third is in one of many partitions, and some of these stand still. Only one task has the rare handler.
+Half of the finished tasks have failed. A third of the waiting tasks are due but unclaimed, and a third are in many
+partitions, some of which are blocked. Only one task has the rare handler.
 
 python -m bench.listings [STORE…] [TASKS]
 """
@@ -24,7 +24,7 @@ from taskmq.transport.registry import open_store
 ROUNDS = 15
 BATCH = 1000
 TO_A_PARTITION = 5
-"""How many tasks each has."""
+"""The number of tasks in each partition."""
 STOPPED = 60
 
 
@@ -35,7 +35,7 @@ def _waiting(i: int) -> Message:
 
 
 def fill_up(opened: Store, tasks: int) -> None:
-    """So many tasks that have ended, and as many that wait."""
+    """Create this many finished tasks, and as many waiting ones."""
     for _ in range(0, tasks, BATCH):
         fill(opened, BATCH, lambda i: message())
         held = claim(opened, BATCH)
@@ -48,7 +48,7 @@ def fill_up(opened: Store, tasks: int) -> None:
 
 
 def measure(store: str, tasks: int) -> None:
-    """Fill it, and look."""
+    """Fill the store, and run the queries."""
     opened = open_store(new_url(store))
     fill_up(opened, tasks)
     settle_down(store)

@@ -1,4 +1,4 @@
-"""What do long tasks cost? A checkpoint, the delay after a message, and claims among many sleeping tasks.
+"""Measure long tasks: a checkpoint, the delay after a message, and claims among many sleeping tasks.
 
 python -m bench.long_tasks [STORE…] [SLEEPING]
 python -m bench.long_tasks dbos [TASKS]    tasks of ten steps on PostgreSQL, compared with DBOS

@@ -1,4 +1,4 @@
-"""What metrics cost a worker for each task that does nothing, in counted instructions.
+"""Count the instructions that metrics cost a worker for each task that does nothing.
 
 A worker always counts how its attempts end (``taskmq/worker/meter.py``); ``--metrics`` only reads these counts when
 Prometheus asks. So this compares the worker of ``bench.instructions`` with one of a copy of taskmq that does not count.
@@ -21,7 +21,7 @@ NO_COUNTING = "\nassert Meter.ended\nMeter.ended = slice\n"
 
 
 def main() -> None:
-    """Measure each store that is named, or the three on which a task costs least."""
+    """Measure the named stores, or the three on which a task costs least."""
     parser = argparse.ArgumentParser(description="What metrics cost a task that does nothing.")
     parser.add_argument("stores", nargs="*", metavar="STORE", default=["memory", "sqlite", "redis"])
     stores = parser.parse_args().stores

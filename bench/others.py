@@ -24,7 +24,7 @@ WAYS_OF_SQLITE = WAYS | {"flushed": "single enqueue, flushed to disk"}
 
 
 def fresh_url(store: str, way: str, peer: Peer) -> str:
-    """An empty store, in which a library may make its own tables."""
+    """Return the URL of an empty store, in which a library may create its tables."""
     if store == "redis":
         redis_of().empty()
         return redis_of().tcp
@@ -41,7 +41,7 @@ def fresh_url(store: str, way: str, peer: Peer) -> str:
 
 
 def rate(store: str, way: str, tasks: int, peer: Peer) -> float:
-    """Tasks a second of a library."""
+    """Return a library's tasks per second."""
     url = fresh_url(store, way, peer)
     if way == "work":
         return peer.working(url, tasks // peer.pace, partial(settle_down, store))
@@ -70,7 +70,7 @@ def measure(store: str, tasks: int, named: set[str]) -> None:
 
 @contextmanager
 def left_out(name: str) -> Iterator[None]:
-    """One library's failure does not stop the others."""
+    """Report a library's failure as an omission, so that the other libraries are still measured."""
     try:
         yield
     except (OSError, RuntimeError, subprocess.CalledProcessError) as error:

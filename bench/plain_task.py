@@ -1,6 +1,6 @@
-"""Publishes and works off plain tasks as it is told on its standard input; ``bench.instructions`` measures it.
+"""Enqueue and run plain tasks according to commands on standard input. ``bench.instructions`` measures this program.
 
-It is run with the taskmq of any checkout, so it uses nothing but what every version has.
+The program runs with the taskmq of any checkout, so it uses only features that every version has.
 
     python plain_task.py URL    then: enqueue N | fill N | work | backlog
 """
@@ -18,7 +18,7 @@ ARGUMENT = "x" * 96
 
 
 def main(url: str) -> None:
-    """Do what each line says, and answer with an empty one."""
+    """Execute each command, and respond with an empty line."""
     if url.startswith(("postgresql:", "mariadb:")):
         open_schema(url).up()
     app = App(url)
@@ -33,7 +33,7 @@ def main(url: str) -> None:
 
     def fill(count: int) -> None:
         app.enqueue_many([noop.message(ARGUMENT) for _ in range(count)])
-        gc.collect()  # else it is chance in which stretch the collector runs
+        gc.collect()  # otherwise the collector runs in a random phase
 
     def work() -> None:
         with app.worker(queues=["q"], pool="threads", concurrency=8, prefetch=256) as worker:

@@ -1,4 +1,4 @@
-"""How fast can one process enqueue? Tasks have 100 bytes of arguments.
+"""Measure how fast one process enqueues tasks with 100 bytes of arguments.
 
 python -m bench.publish [STORE…] [TASKS]
 """

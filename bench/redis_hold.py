@@ -1,11 +1,11 @@
-"""How long one script holds a Redis server when very much falls due at once.
+"""Measure how long one script blocks a Redis server when many tasks become due together.
 
     python -m bench.redis_hold [TASKS]
 
-A million delayed tasks due in one microsecond, unpartitioned and in ordered partitions; tasks too late to start;
-100,000 leases that end in one microsecond; 200 slots of a limit that are freed at once before 100,000 parked tasks.
-Claims and housekeeping work on it. By the server's slow log, where a call that the machine interrupted is longer than
-it is; so there is the processor time of the longest, too.
+The cases are a million delayed tasks that are due in the same microsecond, with and without ordered partitions; expired
+tasks; 100,000 leases that end in the same microsecond; and 200 slots of a limit that are freed together while 100,000
+tasks are parked. Claims and maintenance process them. Durations come from the server's slow log, which includes time in
+which the server was not scheduled, so the CPU time of the longest call is also shown.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ GOAL = 6.0
 
 
 class Watched:
-    """A store on a server of its own, and what its calls cost there."""
+    """A store on a dedicated server, and the cost of its calls."""
 
     def __init__(self) -> None:
         self.server = RedisServer()
@@ -52,7 +52,7 @@ class Watched:
         return float(values["used_cpu_user_main_thread"]) + float(values["used_cpu_sys_main_thread"])
 
     def work(self, name: str, claim: int = CLAIM) -> None:
-        """Claims with housekeeping between them, as a fleet does them; prints the longest calls."""
+        """Alternate claims and maintenance, as workers do, and print the longest calls."""
         store = self.store
         verbs: dict[str, Callable[[], object]] = {
             "reserve": lambda: store.reserve(Reserve(queues=["q"], limit=claim, worker="w", lease=LATER * SECOND)),
@@ -81,14 +81,14 @@ class Watched:
 
 
 def delayed(watched: Watched, name: str, tasks: int, make: Callable[[int], Message]) -> None:
-    """Very many tasks fall due, or are too late, in one microsecond."""
+    """Measure many tasks that become due, or expire, in the same microsecond."""
     fill(watched.store, tasks, make)
     watched.clock.advance(LATER)
     watched.work(f"{tasks:,} {name}")
 
 
 def leases(watched: Watched, name: str, tasks: int, together: int, code: Callable[[int], str | None]) -> None:
-    """Very many leases end in one microsecond; ``together`` were claimed in each batch."""
+    """Measure many leases that end in the same microsecond. Each batch claimed ``together`` tasks."""
     fill(watched.store, tasks, lambda i: message(partition=code(i)))
     for _ in range(tasks // together):
         watched.store.reserve(Reserve(queues=["q"], limit=together, worker="w", lease=LATER * SECOND))
@@ -97,7 +97,7 @@ def leases(watched: Watched, name: str, tasks: int, together: int, code: Callabl
 
 
 def parked(watched: Watched, tasks: int, n: int) -> None:
-    """A key's n slots are freed at once before very many parked tasks, each in a partition of its own."""
+    """Free a key's n slots together while many tasks are parked, each in a separate partition."""
     limit = Limit("k", n)
     fill(watched.store, n, lambda i: message(limit=limit))
     watched.store.reserve(Reserve(queues=["q"], limit=n, worker="w", lease=LATER * SECOND))

@@ -1,7 +1,7 @@
-"""Redis: thousands of instructions that the server needs for a task, whatever else the machine does.
+"""Count the instructions that a Redis server needs for a task, in thousands. Other load does not affect the counts.
 
-Counted verb by verb (``bench.callgrind``). Few calls (by 1) are uncertain by a tenth: how much of Lua's collector falls
-into them is chance. What a plain task costs on every store, client included: ``bench.instructions``.
+Each operation is counted separately (``bench.callgrind``). The figures for batches of one vary by a tenth, depending on
+when Lua's garbage collector runs. ``bench.instructions`` measures every store, including the client.
 
     python -m bench.redis_instructions [plain] [ordered] [parallel] [queues]
 """
@@ -18,7 +18,7 @@ from taskmq.transport.base import Publish, Reserve
 from taskmq.transport.registry import open_store
 
 CALLS = 50
-"""Of each verb."""
+"""The number of calls of each operation."""
 QUEUES = [f"q{i}" for i in range(12)]
 KINDS: dict[str, Callable[[int], Message]] = {
     "plain": lambda i: message(QUEUES[0]),
@@ -29,7 +29,7 @@ KINDS: dict[str, Callable[[int], Message]] = {
 
 
 def verbs(kind: str, batch: int) -> dict[str, float]:
-    """Instructions a task of each verb."""
+    """Return each operation's instructions per task."""
     make = KINDS[kind]
     queues = QUEUES if kind == "queues" else QUEUES[:1]
     held: list[Sequence[Delivery]] = []
@@ -65,7 +65,7 @@ def verbs(kind: str, batch: int) -> dict[str, float]:
 
 
 def main(kinds: list[str]) -> None:
-    """Print the verbs of each kind by 1, 10 and 100."""
+    """Print the operations of each kind, for batches of 1, 10 and 100."""
     for kind in kinds:
         for batch in (1, 10, 100):
             found = verbs(kind, batch)

@@ -1,8 +1,8 @@
-"""Redis: the table of the source library's article, with its scripts and with ours side by side.
+"""Compare taskmq's Redis scripts with those of the source library, using the table of that library's article.
 
-Same server, same kind of connection, same 100 bytes of arguments. Its get is followed by an acknowledgement for each
-task, as its consumer does; ours settles and claims again in one exchange, as our worker does.
-The last row has ordered partitions of one task each.
+Both use the same server, the same kind of connection and 100 bytes of arguments. The source library acknowledges each
+task with a separate call, as its consumer does. taskmq settles and claims in one round trip, as its worker does. The
+last row has ordered partitions of one task each.
 
     python -m bench.redis_source CHECKOUT [TASKS]
 
@@ -35,14 +35,14 @@ class Side(Protocol):
     """One of the two libraries."""
 
     def fill(self, partitions: Sequence[str], batch: int = ...) -> None:
-        """Publish a task for each of these partitions; no partition: an empty code."""
+        """Enqueue a task for each of these partitions. An empty code means no partition."""
 
     def work_off(self, prefetch: int, count: int | None = None) -> int:
-        """Get and acknowledge so many tasks, or all; how many there were."""
+        """Claim and acknowledge this many tasks, or all, and return their number."""
 
 
 class Ours:
-    """A store of ours."""
+    """A taskmq store."""
 
     def __init__(self, url: str) -> None:
         self._store = open_store(url)
@@ -61,19 +61,19 @@ class Ours:
 
 
 def opened(url: str, checkout: Path | None) -> Side:
-    """The source library with the scripts of this checkout, or ours."""
+    """Return the source library with the scripts of this checkout, or taskmq."""
     return SourceLibrary(url, checkout, str(time.monotonic())) if checkout else Ours(url)
 
 
 def worker(url: str, checkout: Path | None) -> Work:
-    """One of several processes that take five at a time until nothing is left."""
+    """Prepare one of several processes that claim five tasks at a time until none is left."""
     side = opened(url, checkout)
     side.work_off(1)
     return lambda: side.work_off(5)
 
 
 class Comparison:
-    """Rates of both sides on one server, in turns."""
+    """Measures both libraries on one server, in alternating rounds."""
 
     def __init__(self, checkout: Path) -> None:
         self._url = redis_of().server.url()
@@ -85,27 +85,27 @@ class Comparison:
         report(name, "taskmq", ours, ratio=ours.over(theirs))
 
     def publish(self, checkout: Path | None, tasks: int, batch: int) -> float:
-        """Tasks a second."""
+        """Return the tasks per second."""
         redis_of().empty()
         side = opened(self._url, checkout)
         return tasks / seconds(lambda: side.fill([""] * tasks, batch))
 
     def get(self, checkout: Path | None, tasks: int, prefetch: int, partitions: int = 0) -> float:
-        """Tasks a second, without a partition or in so many ordered ones."""
+        """Return the tasks per second, without a partition or in this many ordered partitions."""
         redis_of().empty()
         side = opened(self._url, checkout)
         side.fill([f"!{i}" for i in range(partitions)] or [""] * tasks)
         return tasks / seconds(lambda: side.work_off(prefetch, tasks))
 
     def processes(self, checkout: Path | None, tasks: int, count: int) -> float:
-        """Tasks a second of so many processes together."""
+        """Return the total tasks per second of this many processes."""
         redis_of().empty()
         side = opened(self._url, checkout)
         return together(count, worker, (self._url, checkout), lambda: side.fill([""] * tasks))
 
 
 def main(checkout: Path, tasks: int) -> None:
-    """The article's rows, and one about ordered partitions."""
+    """Print the article's rows, and one for ordered partitions."""
     compare = Comparison(checkout)
     for batch in (1, 10, 100):
         compare.row(f"publish by {batch}", compare.publish, tasks if batch > 1 else tasks // 4, batch)

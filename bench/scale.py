@@ -64,7 +64,7 @@ def _filled(store: str, count: int) -> Store:
 
 
 def _cycle(store: Store) -> float:
-    """Seconds of publishing, claiming and settling ten."""
+    """Return the seconds of enqueueing, claiming and settling ten tasks."""
 
     def cycle() -> None:
         fill(store, BATCH, lambda i: message())

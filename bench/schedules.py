@@ -1,7 +1,7 @@
-"""What does a schedule cost? Many fall due in the same minute; a worker decides them and publishes their tasks.
+"""Measure the cost of a schedule when many are due in the same minute, and one worker enqueues their tasks.
 
-Each has a hundred decisions in its history, as one has that has run for a while. Beside it stands a bare publish of as
-many tasks in batches of the same size. Then somebody claims other tasks meanwhile, and beside a process that computes.
+Each schedule has 100 entries in its history. The baseline enqueues as many tasks in batches of the same size. Claims of
+other tasks are then measured, once while schedules fire and once while a process only computes.
 
 python -m bench.schedules [STORE…] [SCHEDULES]
 """
@@ -35,7 +35,7 @@ CLAIM_EVERY = 0.004
 
 
 def writes(count: int) -> Iterator[WriteSchedule]:
-    """Daily schedules with a history."""
+    """Return daily schedules that have a history."""
     task = Message(id="", queue="q", handler="h", body=BODY)
     day = policy.DAY
     for number in range(count):
@@ -47,21 +47,21 @@ def writes(count: int) -> Iterator[WriteSchedule]:
 
 
 def make_due(store: Store, count: int) -> None:
-    """So many schedules that are due."""
+    """Create this many schedules that are due."""
     made = list(writes(count))
     for start in range(0, count, BATCH):
         scheduling(store).write_schedules(made[start : start + BATCH])
 
 
 def decide_all(url: str) -> None:
-    """Decide what is due, as a worker does."""
+    """Fire the due schedules, as a worker does."""
     with closing(open_store(url, clock=FakeClock(NOON + 1))) as store:
         while decide_due(store).more:
             pass
 
 
 def compute(done: float) -> None:
-    """Keep a core busy until then."""
+    """Keep a core busy until the given time."""
     while time.time() < done:
         pass
 
@@ -99,7 +99,7 @@ def claims_meanwhile(store: str, count: int) -> tuple[float, float]:
 
 
 def measure(store: str, count: int) -> None:
-    """The time of one schedule of so many."""
+    """Report the time per schedule."""
 
     def publish() -> float:
         with closing(open_store(new_url(store))) as opened:

@@ -1,8 +1,8 @@
-"""Does a large store cost more? The same calls, in a store of this size and in one with ten queues and few tasks.
+"""Measure the same calls in a large store, and in a store with ten queues and few tasks.
 
-The large one has as many tasks that wait and as many that have ended, in 10,000 queues: one a customer. A worker
-subscribes to 2,000 of them, which are idle but for ten tasks, or all have work. The small one has the same in ten
-queues, and a worker of all. At last a queue is emptied by an operator and by a worker.
+The large store has as many finished as waiting tasks, in 10,000 queues, one for each customer. A worker subscribes to
+2,000 queues, which either hold ten tasks in all or all have work. In the small store, the worker subscribes to all ten
+queues. Finally, an operator and a worker each empty a queue.
 
 python -m bench.sizes [STORE…] [TASKS]
 """
@@ -23,19 +23,19 @@ from taskmq.transport.registry import open_store
 from tests.support.sql_fill import SqliteFile, fill_queues
 
 FEW, MANY = 10, 10_000
-"""Queues of the two stores."""
+"""The number of queues in the two stores."""
 SMALL = 1000
-"""Tasks of the small one."""
+"""The number of tasks in the small store."""
 ROUNDS, CALLS, BATCH = 15, 15, 10
 PURGED = 1000
 
 
 class Side:
-    """A store with so many queues: a fifth of them idle, the others with tasks that wait."""
+    """A store with this many queues, of which a fifth are idle and the others have waiting tasks."""
 
     def __init__(self, store: str, queues: int, tasks: int) -> None:
         url = new_url(store)
-        if store == "sqlite":  # what is measured is work, not the disk
+        if store == "sqlite":  # measure the CPU, not the disk
             url += "?synchronous=off"
         subscribed = max(FEW, queues // 5)
         each = max(1, tasks // queues)
@@ -57,7 +57,7 @@ class Side:
         self.store.maintain(Maintain())
 
     def _publish(self, queues: list[str], tasks: int, *, ended: bool = False) -> None:
-        """So many tasks, the same number in each of these queues."""
+        """Enqueue this many tasks, evenly spread over these queues."""
         for at in range(0, len(queues), 100):
             some = queues[at : at + 100]
             count = tasks * len(some) // len(queues)
@@ -67,7 +67,7 @@ class Side:
 
 
 def _calls(side: Side) -> dict[str, Callable[[], Iterator[float]]]:
-    """What is measured: each gives the seconds of single calls."""
+    """Return the measurements, each of which returns the seconds of single calls."""
     store, queues = side.store, cycle(side.idle)
 
     def publish(count: int) -> Iterator[float]:
@@ -121,7 +121,7 @@ def _calls(side: Side) -> dict[str, Callable[[], Iterator[float]]]:
 
 
 def measure(store: str, tasks: int) -> None:
-    """All calls on both, and a purge beside a worker on the large one."""
+    """Measure all calls on both stores, and a purge while a worker runs on the large one."""
     sides = Side(store, FEW, min(SMALL, tasks)), Side(store, min(MANY, 10 * tasks), tasks)
     settle_down(store)
     small, large = (_calls(side) for side in sides)

@@ -1,9 +1,9 @@
-"""The scripts of the library whose partitions this project's model takes up, called as ours are.
+"""Call the scripts of the library from which taskmq's partitions derive, in the same way as taskmq's scripts.
 
-Its repository is public (Rinsvent/smart-redis-queue); nothing of it is here. Its Lua is read at run time from a
-checkout: the strings given to ``redis.NewScript`` in ``scripts.go``. Its consumer takes up to a prefetch of tasks
-with one call and acknowledges each with a call of its own; here as there. Calls go over the same kind of connection as
-ours, one script a round trip.
+The repository is public (Rinsvent/smart-redis-queue), and none of its code is included here. Its Lua is read at run
+time from a checkout, from the strings passed to ``redis.NewScript`` in ``scripts.go``. As in the library's consumer,
+one call claims a batch of tasks and a separate call acknowledges each. The connection is of the same kind as taskmq's,
+with one script per round trip.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ QUEUE = "bench"
 
 
 class SourceLibrary:
-    """Its producer and one of its consumers."""
+    """The library's producer and one of its consumers."""
 
     def __init__(self, url: str, checkout: Path, consumer: str = "c") -> None:
         texts = dict(_SCRIPT.findall((checkout / "scripts.go").read_text()))
@@ -37,28 +37,28 @@ class SourceLibrary:
         return hashlib.sha1(text.encode(), usedforsecurity=False).hexdigest()
 
     def publish(self, partitions: Sequence[str]) -> None:
-        """One task with our body for each of these partitions; no partition: an empty code."""
+        """Enqueue one task for each of these partitions. An empty code means no partition."""
         now = time.time_ns() // 1_000_000
         args = [arg for code in partitions for arg in (new_id(), code, 0, now, BODY)]
         self._server.command("EVALSHA", self._add, 0, QUEUE, len(partitions), *args)
 
     def fill(self, partitions: Sequence[str], batch: int = 1000) -> None:
-        """Publish them all."""
+        """Enqueue all these tasks."""
         for start in range(0, len(partitions), batch):
             self.publish(partitions[start : start + batch])
 
     def get(self, prefetch: int) -> list[bytes]:
-        """The ids of up to so many tasks."""
+        """Claim up to this many tasks, and return their ids."""
         reply: list[bytes] = self._server.command("EVALSHA", self._get, 0, QUEUE, self._consumer, prefetch)
         return reply[::4]
 
     def ack(self, ids: Sequence[bytes]) -> None:
-        """Acknowledge each, in a round trip of its own."""
+        """Acknowledge each task in a separate round trip."""
         for task_id in ids:
             self._server.command("EVALSHA", self._ack, 0, QUEUE, task_id, self._consumer)
 
     def work_off(self, prefetch: int, count: int | None = None) -> int:
-        """Get and acknowledge so many tasks, or all; how many there were."""
+        """Claim and acknowledge this many tasks, or all, and return their number."""
         done = 0
         while (count is None or done < count) and (ids := self.get(prefetch)):
             self.ack(ids)

@@ -55,7 +55,7 @@ def measure(store: str, tasks: int) -> None:
 
 
 def _urgent(store: str, tasks: int, lengths: Sequence[float], threads: int, backlog: int) -> list[float]:
-    """Seconds until each of so many urgent tasks started, behind a backlog of others that take one of these times."""
+    """Return the start latency of each urgent task, behind a backlog of tasks that have these durations."""
     rng = random.Random(7)
     pause = max(REST, 3 * statistics.mean(lengths) / threads)
     with App(new_url(store)) as app:

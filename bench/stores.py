@@ -1,7 +1,7 @@
-"""Empty stores to measure, on servers that this process starts and takes along.
+"""Provide empty stores, on servers that this process starts and stops.
 
-Database servers keep their durable settings, with their data in memory where the machine has such a place; Redis keeps
-nothing on its disk. SQLite's files are made in TASKMQ_BENCH_DIR, else in the system's temporary directory.
+Database servers keep their durable settings, with their data in a memory file system if the machine has one. Redis has
+no persistence. SQLite's files are created in TASKMQ_BENCH_DIR, or else in the temporary directory.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from tests.support.sql_fill import Server
 from tests.support.sql_servers import postgres_server
 
 STORES = {"sqlite": "SQLite", "redis": "Redis", "postgresql": "PostgreSQL", "mariadb": "MariaDB"}
-"""Those that are measured when none is named, and what they are called."""
+"""The stores that are measured by default, with their display names."""
 VARIANTS = {
     "memory": "memory",
     "redis-nolua": "Redis, lua=off",
@@ -39,7 +39,7 @@ _numbers = itertools.count(1)
 
 
 class Redis:
-    """A Redis or Valkey server. ``tcp`` is its URL on 127.0.0.1, for libraries that know no unix sockets."""
+    """A Redis or Valkey server. ``tcp`` is its URL on 127.0.0.1, for libraries that do not support Unix sockets."""
 
     def __init__(self) -> None:
         port = free_port()
@@ -48,18 +48,18 @@ class Redis:
         self.raw = Connection(Settings(self.server.url()))
 
     def empty(self) -> None:
-        """Remove everything, scripts excepted."""
+        """Delete everything except the scripts."""
         self.raw.command("FLUSHALL")
 
 
 @cache
 def redis_of() -> Redis:
-    """The server of this process."""
+    """Return this process's Redis server."""
     return Redis()
 
 
 def server_of(store: str) -> Server:
-    """The database server of this store."""
+    """Return the database server of this store."""
     return mariadb_server() if store == "mariadb" else postgres_server()
 
 
@@ -69,7 +69,7 @@ def _folder() -> tempfile.TemporaryDirectory[str]:
 
 
 def new_url(store: str) -> str:
-    """The URL of an empty store."""
+    """Return the URL of an empty store."""
     if store == "memory":
         return "memory://"
     name = f"bench{next(_numbers)}"
@@ -87,7 +87,7 @@ def new_url(store: str) -> str:
 
 
 def empty_rabbitmq() -> str:
-    """The URL of the broker, with nothing of ours and no queue of Celery's."""
+    """Return the broker's URL, after deleting taskmq's and Celery's queues."""
     url = rabbitmq_server().url("guest")
     with closing(open_store(url)) as store:
         store.flush()
@@ -97,7 +97,7 @@ def empty_rabbitmq() -> str:
 
 
 def settle_down(store: str) -> None:
-    """Let a database server do now what it would do some time after very many rows: count them, and clean up."""
+    """Update a database server's statistics and clean up its tables, as it would some time after many changes."""
     if store == "mariadb":
         places = server_of(store).execute("SHOW DATABASES LIKE 'bench%'")
         for (place,) in places:
@@ -107,7 +107,7 @@ def settle_down(store: str) -> None:
 
 
 def read_words(words: Sequence[str], size: int, known: Collection[str] = NAMES) -> tuple[list[str], int]:
-    """The stores and the size that a command line names, ``[STORE…] [SIZE]``."""
+    """Return the stores and the size that a command line names: ``[STORE…] [SIZE]``."""
     sizes = [int(word) for word in words if word[0].isdigit()]
     stores = [word for word in words if not word[0].isdigit()]
     if unknown := [store for store in stores if store not in known]:
@@ -116,7 +116,7 @@ def read_words(words: Sequence[str], size: int, known: Collection[str] = NAMES) 
 
 
 def each_store(measure: Callable[[str, int], None], size: int) -> None:
-    """Measure the stores of the command line, or all, with its size or this one."""
+    """Measure the stores that the command line names, or all, with the given or the default size."""
     stores, size = read_words(sys.argv[1:], size)
     for store in stores:
         measure(store, size)

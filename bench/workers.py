@@ -1,4 +1,4 @@
-"""``taskmq worker`` processes on a store, and what the tasks of ``bench.app`` note in them."""
+"""Run ``taskmq worker`` processes on a store, and read the start times that the tasks of ``bench.app`` print."""
 
 from __future__ import annotations
 
@@ -18,21 +18,21 @@ ROOT = Path(__file__).resolve().parent.parent
 
 
 class Note(NamedTuple):
-    """When a task was started."""
+    """A task's start time."""
 
     number: int
     started: float
 
 
 def own_memory(pid: int) -> int:
-    """Bytes that are a process's own, in memory or swapped out: pages of libraries come and go as the kernel likes."""
+    """Return a process's private bytes, in memory or swapped out. The kernel pages shared libraries in and out."""
     status = dict(line.split(":", 1) for line in Path(f"/proc/{pid}/status").read_text().splitlines())
     return 1024 * sum(int(status[name].split()[0]) for name in ("RssAnon", "VmSwap"))
 
 
 def processor(pid: int) -> float:
-    """Seconds of processor that a process has used, without its children."""
-    return time.clock_gettime((~pid << 3) | 2)  # Linux: another's clock
+    """Return the CPU seconds that a process has used, without its children."""
+    return time.clock_gettime((~pid << 3) | 2)  # on Linux, the CPU clock of another process
 
 
 def tree_cpu_time(pid: int) -> float:
@@ -48,7 +48,7 @@ def tree_cpu_time(pid: int) -> float:
 
 
 class Workers:
-    """So many worker processes with these options, from when all are registered until the end of the block."""
+    """Runs this many worker processes. The block starts when all of them are registered."""
 
     def __init__(self, app: App, *options: str, count: int = 1, every: int = 1) -> None:
         assert app.store.capabilities.shared, "no other process sees this store"
@@ -80,21 +80,21 @@ class Workers:
         self._notes.close()
 
     def note(self) -> Note:
-        """The next one; waits for it."""
+        """Wait for the next start time, and return it."""
         number, started = self._notes.readline().split()
         return Note(int(number), float(started))
 
     def processor(self) -> float:
-        """Seconds of processor that all of them have used, without their children."""
+        """Return the CPU seconds that all workers have used, without their children."""
         return sum(processor(process.pid) for process in self._processes)
 
     def memory(self) -> int:
-        """Bytes that all of them have of their own."""
+        """Return the private bytes of all workers."""
         return sum(own_memory(process.pid) for process in self._processes)
 
 
 class Worked(NamedTuple):
-    """Tasks a second of all workers, seconds of processor a task, and bytes of memory after each tenth of them."""
+    """Total tasks per second, CPU seconds per task, and bytes of memory after each tenth of the tasks."""
 
     rate: float
     processor: float
@@ -102,9 +102,9 @@ class Worked(NamedTuple):
 
 
 def work(store: str, tasks: int, *options: str, count: int = 1, partitions: int = 0, most: int | None = None) -> Worked:
-    """Have workers run tasks that do nothing, between the first tenth and the last.
+    """Measure workers that run tasks that do nothing, excluding the first tenth of the tasks.
 
-    ``partitions``: over how many ordered ones the tasks are spread, 0 for none; ``most``: the queue's ``max_running``.
+    ``partitions`` is the number of ordered partitions, or 0 for none. ``most`` is the queue's ``max_running``.
     """
     with App(new_url(store)) as app:
         task = app.ref("anoop" if "asyncio" in options else "noop", queue="q")

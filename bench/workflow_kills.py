@@ -1,7 +1,7 @@
-"""One batch with a callback while its workers are killed every three seconds: does the callback run once, at the end?
+"""Check that a workflow's callback runs once, after all members, while a worker is killed every three seconds.
 
-Three processes run empty members, and one of them is killed with -9 every three seconds; a fourth one runs the
-callback. When that starts, no member may be unfinished.
+Three processes run empty members, and one of them gets SIGKILL every three seconds. A fourth process runs the callback.
+When the callback starts, every member must have finished.
 
 python -m bench.workflow_kills [STORE…] [MEMBERS]
 """
@@ -19,12 +19,12 @@ from taskmq.handle import Handle
 
 WORKERS, EVERY = 3, 3.0
 LEASE = 5.0
-"""Seconds until others get what a killed worker held."""
+"""Seconds until other workers get the tasks of a killed worker."""
 UNFINISHED = ("WAITING", "SCHEDULED", "QUEUED", "RUNNING", "RETRYING")
 
 
 def shop(url: str) -> App:
-    """The app of all processes."""
+    """Return the app that all processes use."""
     app = App(url, lease=LEASE)
 
     @app.task(name="member", queue="members", retry=Retry(max_attempts=100))
@@ -35,13 +35,13 @@ def shop(url: str) -> App:
 
 
 def work(url: str) -> None:
-    """A worker of members, until it is killed."""
+    """Run members until the process is killed."""
     with shop(url) as app, app.worker(queues=["members"], concurrency=4):
         time.sleep(3600)
 
 
 def run(url: str, members: int) -> str:
-    """What came of it."""
+    """Run the workflow, and return the result."""
     context = multiprocessing.get_context("spawn")
     started = time.monotonic()
     calls: list[int] = []
@@ -79,7 +79,7 @@ def run(url: str, members: int) -> str:
 
 
 def measure(store: str, members: int) -> None:
-    """One line."""
+    """Print one line for the store."""
     print(f"{store}: {run(new_url(store), members)}", flush=True)
 
 

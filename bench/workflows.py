@@ -23,7 +23,7 @@ Publish = Callable[[App, int], None]
 
 
 def measure(store: str, tasks: int) -> None:
-    """All three."""
+    """Report all three measurements."""
     with App(new_url(store)) as one, App(new_url(store)) as other:
 
         def alone(app: App, publish: Publish) -> float:
@@ -43,18 +43,18 @@ def measure(store: str, tasks: int) -> None:
 
 
 def publish_plain(app: App, tasks: int) -> None:
-    """Tasks that no other waits for."""
+    """Enqueue tasks that no other task waits for."""
     fill(app.store, tasks, lambda i: message())
 
 
 def start_batch(app: App, tasks: int) -> None:
-    """Steps that a callback waits for."""
+    """Enqueue steps that a callback waits for."""
     step, callback = app.ref("h", queue="q"), app.ref("callback", queue="other")
     app.start(callback.using(after=ended([step.step(ARGUMENT) for _ in range(tasks)])).step())
 
 
 def worker(url: str) -> Work:
-    """One of several processes that claim and settle by ten until nothing is left."""
+    """Prepare one of several processes that claim and settle ten tasks at a time until none is left."""
     store = open_store(url)
     claim(store, 1)
 
@@ -69,7 +69,7 @@ def worker(url: str) -> Work:
 
 
 def callback_delays(app: App) -> list[float]:
-    """Seconds from the last step of a batch to its callback."""
+    """Return the seconds from a workflow's last step to its callback."""
     last, delays = 0.0, []
 
     @app.task(name="step")

@@ -1,7 +1,7 @@
-"""``make servers``: each store on other versions of its server, and taskmq on other Pythons and its oldest libraries.
+"""``make servers``: test other versions of each store's server, other Pythons, and the oldest supported libraries.
 
-Programs come from conda-forge, or else from Debian, each into a separate folder below .servers/, and come first on PATH
-while their tests run. Select with arguments: ``make servers ARGS="mysql python-3.14"``; ``ARGS=--list`` names all.
+Each program is installed from conda-forge or Debian into a separate folder below .servers/, and is first on PATH while
+its tests run. ``make servers ARGS="mysql python-3.14"`` selects versions, and ``ARGS=--list`` lists them.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ _TOOLS = (
     "django-celery-beat pytest-timeout pytest-xdist aiomysql aiosqlite greenlet jsonschema-rs pydantic django "
     "django-tasks opentelemetry-sdk opentelemetry-exporter-otlp-proto-http"
 )
-"""What the next tests need of the extra ``dev``, whose linters ask for newer libraries than taskmq does."""
+"""The test dependencies, without the linters of the extra ``dev``, which require newer libraries than taskmq does."""
 _LIBRARIES = (
     *("tests/transport/redis/test_app.py", "tests/transport/redis/test_watch.py", _ACCESS),
     *("tests/transport/redis/test_sentinel.py", "tests/transport/test_server_probe.py"),
@@ -87,7 +87,7 @@ _LIBRARIES = (
 
 
 def _conda(package: str, place: Path) -> None:
-    """A package of conda-forge."""
+    """Install a package from conda-forge."""
     maker = next(filter(None, map(shutil.which, MAKERS)), None)
     if maker is None:
         sys.exit(f"make servers needs one of {', '.join(MAKERS)} on PATH: https://mamba.readthedocs.io")
@@ -97,13 +97,13 @@ def _conda(package: str, place: Path) -> None:
 
 
 def _python(package: str, place: Path) -> None:
-    """A Python of conda-forge, with what the tests need."""
+    """Install a Python from conda-forge, with the test dependencies."""
     _conda(package, place)
     _environment(place / "bin" / "python", place, f"{HOME}[dev]")
 
 
 def _oldest(tools: str, place: Path) -> None:
-    """The running Python, with each library that users get at its lower bound."""
+    """Create an environment with each of taskmq's dependencies at its lower bound."""
     project = tomllib.loads((HOME / "pyproject.toml").read_text())["project"]
     extras = [line for name, lines in project["optional-dependencies"].items() if name != "dev" for line in lines]
     wanted = map(Requirement, project["dependencies"] + extras)
@@ -112,7 +112,7 @@ def _oldest(tools: str, place: Path) -> None:
 
 
 def _celery(packages: str, place: Path) -> None:
-    """The running Python, with one version of Celery."""
+    """Create an environment with one version of Celery."""
     _environment(Path(sys.executable), place, f"{HOME}[all]", *packages.split(), *_TOOLS.split())
 
 
@@ -122,15 +122,15 @@ def _environment(python: Path, place: Path, project: str, *more: str) -> None:
 
 
 def _go(package: str, place: Path) -> None:
-    """A Go of conda-forge, and the one library that the worker needs."""
+    """Install Go from conda-forge, and the library that the example worker needs."""
     _conda(package, place)
     _unpacked("trixie", "golang-github-gorilla-websocket-dev", place)
-    # Into Go's cache: on a busy machine this takes longer than a test may.
+    # Fill Go's build cache now. On a busy machine, compiling takes longer than a test's timeout.
     subprocess.run([place / "bin/go", "build", "net/http"], env={**os.environ, "CGO_ENABLED": "0"}, check=True)
 
 
 def _mariadb(release: str, place: Path) -> None:
-    """The MariaDB of another release of Debian, which runs on the libraries of that release."""
+    """Unpack the MariaDB of another Debian release, and make it use that release's libraries."""
     root = _unpacked(release, "mariadb-server", place)
     (loader,) = root.glob("usr/lib/*/ld-linux*")
     server = root / "usr/sbin/mariadbd"
@@ -146,7 +146,7 @@ def _mariadb(release: str, place: Path) -> None:
 
 
 def _unpacked(release: str, package: str, place: Path) -> Path:
-    """A folder with a package and all that it needs, from this machine's mirror of Debian; nothing is installed."""
+    """Unpack a Debian package and its dependencies into a folder, without installing them, and return the folder."""
     ask = ["apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian"]
     mirrors = subprocess.check_output(ask, text=True).split()
     if not mirrors:
@@ -175,8 +175,8 @@ class Version:
     name: str
     package: str
     tests: tuple[str, ...]
-    but: str = ""  # pytest's -k
-    bring: Callable[[str, Path], None] = _conda
+    selection: str = ""  # pytest's -k
+    install: Callable[[str, Path], None] = _conda
 
 
 VERSIONS = (
@@ -190,21 +190,21 @@ VERSIONS = (
     Version("mysql-8.4", "mysql-server=8.4", _MYSQL, "not postgresql"),
     Version("mysql-9", "mysql-server=9", _MYSQL, "not postgresql"),
     Version("rabbitmq-4.2", "rabbitmq-server=4.2", _AMQP),
-    Version("python-3.13", "python=3.13", _PYTHON, bring=_python),
-    Version("python-3.14", "python=3.14", _PYTHON, bring=_python),
-    Version("oldest", _TOOLS, _LIBRARIES, bring=_oldest),
-    Version("celery-5.3", "celery==5.3.6", ("tests/celery",), bring=_celery),
-    Version("celery-5.7", "celery==5.7.*", ("tests/celery",), bring=_celery),
+    Version("python-3.13", "python=3.13", _PYTHON, install=_python),
+    Version("python-3.14", "python=3.14", _PYTHON, install=_python),
+    Version("oldest", _TOOLS, _LIBRARIES, install=_oldest),
+    Version("celery-5.3", "celery==5.3.6", ("tests/celery",), install=_celery),
+    Version("celery-5.7", "celery==5.7.*", ("tests/celery",), install=_celery),
     Version("go", "go-nocgo", ("tests/examples/test_workers_in_other_languages.py",), "[go]", _go),
 )
 
 
 def main(words: Sequence[str]) -> int:
-    """Run what the words select, and say of each version how it ended."""
+    """Test the selected versions, and print the result of each."""
     parser = argparse.ArgumentParser(prog="make servers", description=__doc__)
-    parser.add_argument("names", nargs="*", help="beginnings of names; none is all")
-    parser.add_argument("--list", action="store_true", help="name the versions, and stop")
-    parser.add_argument("-n", default="auto", help="processes of tests")
+    parser.add_argument("names", nargs="*", help="prefixes of version names (default: all)")
+    parser.add_argument("--list", action="store_true", help="list the versions and exit")
+    parser.add_argument("-n", default="auto", help="the number of test processes")
     asked = parser.parse_args(words)
     chosen = [one for one in VERSIONS if not asked.names or one.name.startswith(tuple(asked.names))]
     if not chosen:
@@ -222,7 +222,7 @@ def _names() -> list[str]:
 
 
 def _run(version: Version, processes: str) -> str:
-    """Bring the program, run its tests, and say how they ended."""
+    """Install the program, run its tests, and return the result."""
     print(f"\n── {version.name} ──", flush=True)
     began = time.monotonic()
     programs = _installed(version)
@@ -230,7 +230,7 @@ def _run(version: Version, processes: str) -> str:
     place = {**os.environ, "PATH": f"{programs}{os.pathsep}{os.environ['PATH']}", "CI": "true"}
     place["TASKMQ_TEST_ALL"] = "1"
     place["GOPATH"] = str(programs.with_name("root") / "usr/share/gocode")
-    select = ["-k", version.but] if version.but else []
+    select = ["-k", version.selection] if version.selection else []
     done = subprocess.run(
         [python, "-m", "pytest", "-n", processes, "--dist", "loadgroup", "-q", *select, *version.tests],
         cwd=HOME,
@@ -247,7 +247,7 @@ def _installed(version: Version) -> Path:
     ready, project = place / "ready", (HOME / "pyproject.toml").read_text()
     if not ready.exists() or ((place / "venv").exists() and ready.read_text() != project):
         shutil.rmtree(place, ignore_errors=True)
-        version.bring(version.package, place)
+        version.install(version.package, place)
         ready.write_text(project)
     return place / "bin"
 

@@ -1,9 +1,8 @@
 """The libraries that taskmq is compared with. Each has its own environment, because their requirements conflict.
 
-Environments are made at their first use, in ``.peers`` of the working tree (TASKMQ_BENCH_PEERS names another place),
-from the registries that pip and npm know (apt-get install npm); Sidekiq is Debian's (apt-get install ruby-sidekiq).
-``hiredis`` is in every Python environment, because redis-py is quicker with it. To measure newer versions, remove the
-folder.
+An environment is created on first use with pip or npm (apt-get install npm), in ``.peers`` of the working tree or in
+TASKMQ_BENCH_PEERS. Sidekiq comes from Debian (apt-get install ruby-sidekiq). Every Python environment has ``hiredis``,
+which makes redis-py faster. To measure newer versions, remove the folder.
 """
 
 from __future__ import annotations
@@ -27,9 +26,9 @@ TIMEOUT = 180.0
 
 @dataclass(frozen=True)
 class Peer:
-    """A library: the packages of its environment, and its worker's command, one process of it.
+    """A library: the packages of its environment, and the command that starts one worker process.
 
-    ``pace``: the factor by which it gets fewer tasks than taskmq, so that a round takes about as long.
+    The library gets ``pace`` times fewer tasks than taskmq, so that its rounds take about as long.
     """
 
     name: str
@@ -37,10 +36,10 @@ class Peer:
     worker: Sequence[str] = ()
     pace: int = 10
     ways: ClassVar[Sequence[str]] = ("single", "flushed", "hundred", "work")
-    """What is measured."""
+    """The measurements that apply to the library."""
 
     def python(self) -> str:
-        """The Python of its environment; for ours, this one."""
+        """Return the Python of the library's environment, which for taskmq is the running one."""
         if not self.packages:
             return sys.executable
         home = HOME / self.name
@@ -54,16 +53,16 @@ class Peer:
 
     @cache  # noqa: B019  # there are ten of them
     def version(self) -> str:
-        """What is installed."""
+        """Return the installed version."""
         code = f"from importlib.metadata import version; print(version({self.name!r}))"
         return self._run([self.python(), "-c", code]).strip()
 
     def publishing(self, way: str, url: str, tasks: int) -> float:
-        """Tasks a second of publishing in one of the ways of ``peer.py``."""
+        """Return the tasks per second of enqueueing in one of the modes of ``peer.py``."""
         return float(self._run(self._publish(way), URL=url, TASKS=str(tasks)).split()[-1])
 
     def working(self, url: str, tasks: int, settle_down: Callable[[], None]) -> float:
-        """Tasks a second of its worker, between the starts of the tenth part and of the last."""
+        """Return the worker's tasks per second, excluding the first tenth of the tasks."""
         with tempfile.NamedTemporaryFile() as marks:
             environment = environment_with(URL=url, TASKS=str(tasks), MARKS=marks.name)
             self.fill(environment)
@@ -78,16 +77,16 @@ class Peer:
         return 0.9 * tasks / (last - first)
 
     def fill(self, environment: dict[str, str]) -> None:
-        """Publish what the worker is measured with."""
+        """Enqueue the tasks with which the worker is measured."""
         subprocess.run(self._publish("fill"), cwd=HERE, env=environment, check=True, stdout=subprocess.DEVNULL)
 
     def command(self, url: str) -> list[str]:
-        """The worker."""
+        """Return the worker's command."""
         program, *words = self.worker
         return [str(Path(self.python()).parent / program), *(url if word == "URL" else word for word in words)]
 
     def _publish(self, way: str) -> list[str]:
-        # Not as a program: some libraries name a handler by its module, which the worker imports.
+        # Import the module, because some libraries name a handler by its module, which must not be __main__.
         return [self.python(), "-c", f"from with_{self.name.replace('-', '_')} import publish; publish()", way]
 
     def _run(self, words: Sequence[str], **variables: str) -> str:
@@ -136,7 +135,7 @@ class Sidekiq(Peer):
         return self._run(["ruby", "-e", "require 'sidekiq'; print Sidekiq::VERSION"])
 
     def fill(self, environment: dict[str, str]) -> None:
-        # Debian's Sidekiq has its Redis client complain of it, hundreds of lines.
+        # With Debian's Sidekiq, the Redis client prints hundreds of warnings.
         subprocess.run(["ruby", f"{HERE}/with_sidekiq.rb"], env=environment, check=True, stderr=subprocess.DEVNULL)
 
     def command(self, url: str) -> list[str]:
@@ -178,7 +177,7 @@ PEERS = {
         PGQUEUER,
     ),
 }
-"""By the store that they use."""
+"""The libraries, by store."""
 
 
 def environment_with(**more: str) -> dict[str, str]:

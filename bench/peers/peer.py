@@ -1,12 +1,11 @@
-"""What the programs of the peers share; each of them runs in its own environment, with TASKS, URL and MARKS set.
+"""Shared code of the peers' programs. Each runs in its own environment, with TASKS, URL and MARKS set.
 
-``publish()`` of each publishes in the way that the command line names and prints the tasks a second:
+Each program's ``publish()`` enqueues in the mode that the command line names, and prints the tasks per second:
 
-single   one after the other
-flushed  the same on SQLite with synchronous=FULL
-hundred  by a hundred, as its documentation says; where there is nothing of the kind, one by one, or a hundred
-         coroutines at once
-fill     the same with the numbers of the tasks as their arguments: what a worker is measured with
+single   one task at a time
+flushed  like single, on SQLite with synchronous=FULL
+hundred  in batches of 100; a library without a batch call uses a loop or 100 concurrent coroutines
+fill     like hundred, with each task's number as its argument; this fills the queue for a worker
 """
 
 # mypy: ignore-errors
@@ -25,14 +24,14 @@ FLUSHED = sys.argv[1:] == ["flushed"]
 
 
 def mark(number):
-    """Note when the tenth part of the tasks, and all of them, have been started."""
+    """Record when a tenth of the tasks, and all of them, have started."""
     if number in (TASKS // 10, TASKS - 1):
         with open(os.environ["MARKS"], "a") as file:
             file.write(f"{time.monotonic()}\n")
 
 
 def threads(send, hundred=None):
-    """Publish with ``send(value)``, and by a hundred with ``hundred(values)``."""
+    """Enqueue singly with ``send(value)``, or in batches of 100 with ``hundred(values)``."""
 
     def one_by_one(values):
         for value in values:
@@ -54,7 +53,7 @@ def threads(send, hundred=None):
 
 
 def coroutines(send, start, hundred=None):
-    """The same with coroutine functions; ``start()`` is awaited before."""
+    """Enqueue with coroutine functions, after awaiting ``start()``."""
 
     async def one_by_one(values):
         for value in values:

@@ -1,4 +1,4 @@
-"""Arq: a hundred places and a short poll for its worker."""
+"""Arq, with 100 worker slots and a short poll interval."""
 
 # mypy: ignore-errors
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Celery: a producer from its pool for each caller."""
+"""Celery. Each caller takes a producer from its pool."""
 
 # mypy: ignore-errors
 from __future__ import annotations
@@ -10,7 +10,7 @@ from peer import URL, mark, threads
 
 app = Celery("with_celery", broker=URL)
 app.conf.update(task_ignore_result=True, worker_prefetch_multiplier=128, broker_connection_retry_on_startup=True)
-if URL.startswith("amqp"):  # as safe as ours: replicated queues, and a publish returns when the broker has it
+if URL.startswith("amqp"):  # the same durability as taskmq: quorum queues and publisher confirms
     app.conf.update(broker_transport_options={"confirm_publish": True}, task_default_queue_type="quorum")
 local = threading.local()
 

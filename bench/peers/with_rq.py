@@ -1,4 +1,4 @@
-"""RQ: by a hundred with ``enqueue_many``."""
+"""RQ, which enqueues batches with ``enqueue_many``."""
 
 # mypy: ignore-errors
 from __future__ import annotations

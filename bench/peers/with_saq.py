@@ -1,4 +1,4 @@
-"""Saq: a hundred places for its worker."""
+"""Saq, with 100 worker slots."""
 
 # mypy: ignore-errors
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Ours."""
+"""The program for taskmq itself."""
 
 # mypy: ignore-errors
 from __future__ import annotations

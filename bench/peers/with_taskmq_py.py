@@ -1,4 +1,4 @@
-"""taskmq-py, another project that is imported by our name."""
+"""taskmq-py, an unrelated project that is also imported as ``taskmq``."""
 
 # mypy: ignore-errors
 from __future__ import annotations
@@ -16,6 +16,6 @@ def noop(value):
 
 
 def publish():
-    if FLUSHED:  # it has no setting for that
+    if FLUSHED:  # the library has no setting for this
         app.transport._conn.execute("PRAGMA synchronous=FULL")
     threads(noop.delay)

@@ -1,4 +1,4 @@
-"""Each figure on each store. ``SECONDS``: how long a rate is measured."""
+"""Measure every figure on each store. ``SECONDS`` is the duration of a rate measurement."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Claims as the server makes them, by handler, among very many tasks that are due later or of other handlers."""
+"""Measure the server's claims, which name handlers, among many tasks that are due later or have other handlers."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ LATER = Moment(round(30 * 86_400e6), relative=True)
 
 
 def among_many(at: Served, tasks: int) -> None:
-    """The time of a claim of ten; what it takes goes back at once."""
+    """Measure a claim of ten tasks, which are returned immediately."""
     store = at.store()
 
     def others(i: int) -> Message:
@@ -35,7 +35,7 @@ def _message(queue: str, handler: str, run_after: Moment | None = None) -> Messa
 
 
 def claims(store: ServingStore, queue: str) -> float:
-    """Median seconds of a claim of ten of this queue."""
+    """Return the median seconds of a claim of ten tasks from this queue."""
     wish = Reserve(queues=[queue], limit=BATCH, worker="w", handlers=(("bench", "v1"),), keys=False, reservation=True)
 
     def one() -> float:

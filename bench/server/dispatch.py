@@ -1,6 +1,6 @@
-"""Tasks through claim, start and finish over WebSocket, beside the library's reserve and settle on the same database.
+"""Measure claim, start and finish over WebSocket, relative to the library's reserve and settle on the same database.
 
-A node takes 128 connections, and 120 of them claim here, which is more than the rate needs.
+A server accepts 128 connections. This benchmark uses 120, which is more than the rate needs.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from taskmq.message import Message
 
 CONNECTIONS, ROUNDS = 120, 3
 MOST = {1: 2500, 10: 10_000}
-"""Tasks a second that no batch size gets beyond on a common machine."""
+"""An upper bound on the tasks per second, for any batch size on a typical machine."""
 
 
 def rates(at: Served, seconds: int) -> None:
-    """One by one and by ten; the library with one thread."""
+    """Measure claims of one and of ten tasks. The library uses one thread."""
     with at.client() as api:
         queue_id = next(iter(api.list_queues(name="initial"))).queue_id
     served, alone = at.stores.of(at.environment), at.store()
@@ -44,9 +44,9 @@ def _message(queue: str) -> Message:
 
 
 async def _over_sockets(at: Served, n: int, seconds: int) -> float:
-    """Tasks a second of all workers together."""
+    """Return the total tasks per second of all workers."""
     idle = await workers(at, CONNECTIONS, n)
-    begin = time.perf_counter() + 1.0  # a first second warms up
+    begin = time.perf_counter() + 1.0  # the first second is a warm-up
     done = 0
 
     async def work(index: int) -> None:

@@ -1,4 +1,4 @@
-"""From the submit to the handler's start, on a worker with nothing else to do: for lone tasks, and for a stream."""
+"""Measure the time from submit to the handler's start on an idle worker, for single tasks and for a stream."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ RATES = {"one task a second": 1.0, "100 tasks a second": 100.0}
 
 
 def submit_to_start(at: Served, tasks: int) -> None:
-    """So many tasks at each rate."""
+    """Measure this many tasks at each rate."""
     with at.client() as api:
         for what, rate in RATES.items():
             found = waits(api, tasks if rate == 1.0 else 10 * tasks, rate)
@@ -26,7 +26,7 @@ def submit_to_start(at: Served, tasks: int) -> None:
 
 
 def waits(api: Client, tasks: int, rate: float) -> list[float]:
-    """Seconds from the submit of each of these tasks to its start, at so many a second."""
+    """Return the seconds from each task's submit to its start, at the given rate."""
     started: dict[str, float] = {}
     done = threading.Event()
     worker = Worker(api, ["initial"], 4)

@@ -1,4 +1,4 @@
-"""What an idle worker's connection costs in memory."""
+"""Measure the server's memory for an idle worker's connection."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ CONNECTIONS = 100
 
 
 def idle_connections(at: Served) -> None:
-    """Memory for each connection that has said hello and claims nothing."""
+    """Report the memory for each connection that has sent ``hello`` and claims nothing."""
     report("server memory per idle worker connection", at.name, Median([asyncio.run(_grown(at)) / CONNECTIONS]), memory)
 
 
 async def _grown(at: Served) -> int:
-    for worker in await workers(at, 1, 1):  # what the first connection brings for all
+    for worker in await workers(at, 1, 1):  # exclude the memory that is allocated only once
         await worker.close()
     before = own_memory(at.process.pid)
     idle = await workers(at, CONNECTIONS, 1)

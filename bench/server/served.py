@@ -1,4 +1,4 @@
-"""A server in a process of its own, on a fresh database."""
+"""Run a server in a separate process, on a new database."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from taskmq.server.stores import Stores
 from taskmq.transport.server_store import ServingStore
 
 APPLICATION, ENVIRONMENT, QUEUE = "a", "e", "initial"
-"""A namespace has the name of its application here."""
+"""In these benchmarks, a namespace has the name of its application."""
 PLACE = (
     *("--application", APPLICATION, "--namespace", APPLICATION),
     *("--environment", ENVIRONMENT, "--queue", QUEUE),
@@ -33,7 +33,7 @@ SERVER = ("-m", "taskmq", "server", "--http-addr", "127.0.0.1:0")
 
 @dataclass
 class Served:
-    """A running server: what its database is called, where it listens, the credentials of one environment."""
+    """A running server: its database, its address, and the credentials of one environment."""
 
     name: str
     url: str
@@ -48,11 +48,11 @@ class Served:
         return str(json.loads(self.credentials.read_text())["token"])
 
     def new_token(self, application: str = APPLICATION) -> str:
-        """One more token. What is limited for each token is not, for several; so it is with applications."""
+        """Create another token. Several tokens or applications avoid the limits that apply to each one."""
         return self.new_tokens([application])[0]
 
     def new_tokens(self, applications: Iterable[str]) -> list[str]:
-        """A token for each application, which is made if it is not there, with a queue."""
+        """Return a token for each application, creating missing applications with one queue."""
         grants = [Grant(scope) for scope in (*BOOTSTRAP, *WORKER)]
 
         def made(connection: Connection, name: str) -> str:
@@ -78,17 +78,17 @@ class Served:
             yield replace(self, process=process, url=url)
 
     def client(self) -> Client:
-        """A client of it."""
+        """Return a client for this server."""
         return Client(self.url, str(self.credentials), timeout=60)
 
     def store(self) -> ServingStore:
-        """The library on the same tables, for another namespace: the side to compare with."""
+        """Open the library on the same tables, in another namespace, as the baseline."""
         return self.stores.of("library")
 
 
 @contextmanager
 def served(store: str) -> Iterator[Served]:
-    """A server on SQLite with its default settings, or on a PostgreSQL of this machine."""
+    """Start a server with default settings, on SQLite or on a local PostgreSQL."""
     database = new_url(store)
     with tempfile.TemporaryDirectory() as folder:
         env = {**os.environ, "TASKMQ_DATABASE_URL": database}

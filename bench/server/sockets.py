@@ -1,4 +1,4 @@
-"""Workers that do nothing: sockets that claim, start and finish as fast as they are answered."""
+"""Simulated workers that claim, start and finish tasks as fast as the server responds."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Worker:
 
     @classmethod
     async def connected(cls, at: Served, capacity: int) -> Worker:
-        """A worker that has said hello."""
+        """Connect a worker and send ``hello``."""
         headers = {"Authorization": f"Bearer {at.token}"}
         target = f"{at.url.replace('http', 'ws', 1)}/v1/workers/connect"
         link = await connect(
@@ -34,7 +34,7 @@ class Worker:
         return cls(link)
 
     async def ask(self, kind: str, **fields: Any) -> dict[str, Any]:
-        """A request and its reply; what the server says of itself is left aside."""
+        """Send a request and return its reply, ignoring the server's notifications."""
         self._ref += 1
         await self._link.send(json.dumps({"type": kind, "ref": self._ref, **fields}))
         while True:
@@ -43,7 +43,7 @@ class Worker:
                 return answer
 
     async def round(self, n: int) -> int:
-        """Claim up to n tasks, start and finish them; how many there were."""
+        """Claim, start and finish up to n tasks, and return their number."""
         reply = await self.ask("claim", queues=["initial"], n=n)
         items = [{"task_id": task["task_id"], "epoch": task["epoch"]} for task in reply.get("tasks", [])]
         if len(items) == 1:
@@ -55,12 +55,12 @@ class Worker:
         return len(items)
 
     async def close(self) -> None:
-        """Leave."""
+        """Close the connection."""
         await self._link.close()
 
 
 async def workers(at: Served, count: int, capacity: int) -> list[Worker]:
-    """Several, connected a few at a time."""
+    """Connect several workers, a few at a time."""
     found: list[Worker] = []
     for start in range(0, count, 20):
         more = min(20, count - start)

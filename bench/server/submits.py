@@ -80,7 +80,7 @@ def _single_rate(at: Served, connections: int, duration: float) -> float:
 
 
 def _together(clients: int, work: Callable[[], None]) -> float:
-    """Seconds until all clients have done their work."""
+    """Return the seconds until all clients have finished."""
     threads = [threading.Thread(target=work) for _ in range(clients)]
 
     def all_of_them() -> None:

@@ -1,4 +1,4 @@
-"""One process that works for a server: the client's worker with a hundred slots, whose handler does nothing."""
+"""Measure one remote worker process with 100 slots and a handler that does nothing."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ CAPACITY, ROUNDS = 100, 3
 
 
 def rate(at: Served, tasks: int) -> None:
-    """Tasks a second, from the first handler's start to the last one's."""
+    """Report the tasks per second, from the first handler's start to the last one's."""
     with at.client() as api:
         queue_id = next(iter(api.list_queues(name="initial"))).queue_id
         store = at.stores.of(at.environment)

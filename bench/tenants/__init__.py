@@ -1,4 +1,4 @@
-"""What do many applications cost one another, and what do several servers bring? With a server's default settings.
+"""Measure how applications affect one another, and the gain from several servers, with default settings.
 
 python -m bench.tenants [sqlite] [postgresql] [mariadb] [TASKS]    there is an application for each hundred TASKS
 """

@@ -1,4 +1,4 @@
-"""Each figure on each store. ``TASKS`` are due later; the other figures have a size of their own."""
+"""Measure every figure on each store. ``TASKS`` is the number of delayed tasks; the other figures have fixed sizes."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""An application that submits and works as fast as it can, in a process of its own until the end of the block.
+"""Run an application in a separate process that submits and completes tasks as fast as it can.
 
-Its process yields to others: elsewhere clients have machines of their own.
+The process has a low priority, because in production the clients run on other machines.
 
 python -m bench.tenants.flood URL TOKEN    until its input ends; then it prints how many tasks it has done a second
 """
@@ -22,11 +22,11 @@ from taskmq.client import Client, Execution, Worker
 from taskmq.errors import TaskMQError
 
 PRODUCERS, BATCH, SLOTS, AHEAD = 2, 100, 100, 5000
-"""``AHEAD``: tasks that wait at most. More would only make the database larger."""
+"""``AHEAD`` is the maximum number of waiting tasks. More would only make the database larger."""
 
 
 class Flood:
-    """``rate``: tasks a second, once it is over."""
+    """After the flood has ended, ``rate`` holds its tasks per second."""
 
     def __init__(self, at: Served, application: str) -> None:
         self.rate = 0.0
@@ -43,7 +43,7 @@ class Flood:
 
 
 def main(url: str, token: str) -> None:
-    """Flood, and say what came of it."""
+    """Flood the server, and print the rate."""
     os.nice(10)
     over, done, submitted = threading.Event(), [0], [0]
     with Client(url, Credentials(token=token), timeout=60) as api:

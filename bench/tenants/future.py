@@ -1,4 +1,4 @@
-"""Claims among very many tasks that are due later."""
+"""Measure claims among many tasks that are due later."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""A light application that shares a server with one that submits more than the server can take.
+"""Measure a light application that shares a server with one that submits more than the server can handle.
 
-The flood takes the cores of this machine from the light application's clients, too, which have a machine of their own
-elsewhere. So it never ends: alone, the same flood goes to another server on a database of its own. What is left is
-what it costs to share a server.
+The flood also takes CPU time from the light application's clients, which in production run on other machines. The
+baseline therefore sends the same flood to another server with a separate database. The remaining difference is the cost
+of sharing a server.
 """
 
 from __future__ import annotations

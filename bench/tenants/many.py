@@ -1,4 +1,4 @@
-"""Very many applications, each of which has a task now and then, relative to a few."""
+"""Measure many applications that each have an occasional task, relative to a few applications."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ CLAIM = {"worker_id": "w", "capabilities": [{"handler": "bench"}], "queues": [QU
 
 
 def many_applications(at: Served, count: int) -> None:
-    """A task by plain requests: submitted, claimed, started and finished; the next one is another application's.
+    """Measure a task that is submitted, claimed, started and finished over HTTP, for each application in turn.
 
-    Each of the applications has been there before, and has a task that waits.
+    Each application has made requests before, and has one waiting task.
     """
     tokens = at.new_tokens(f"many{i}" for i in range(count))
     few, many = itertools.cycle(tokens[:FEW]), itertools.cycle(tokens)
@@ -40,7 +40,7 @@ def many_applications(at: Served, count: int) -> None:
 
 
 def _tasks(line: http.client.HTTPConnection, tokens: Iterator[str]) -> float:
-    """Median seconds of a task."""
+    """Return the median seconds of a task."""
     return statistics.median(seconds(lambda: _task(line, next(tokens))) for _ in range(TASKS))
 
 

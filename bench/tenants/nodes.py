@@ -1,4 +1,4 @@
-"""Two servers on one database: workers that are spread unevenly, what waits for locks, and what they can take."""
+"""Measure two servers on one database: unevenly spread workers, lock waits and total throughput."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ LOCKED = {
     "postgresql": "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type='Lock'",
     "mysql": "SELECT count(*) FROM information_schema.innodb_trx WHERE trx_state='LOCK WAIT'",
 }
-"""How many sessions wait for a lock now."""
+"""For each database, the query that counts the sessions that are waiting for a lock."""
 LOOK = 0.01
 
 
@@ -64,7 +64,7 @@ def spread(at: Served) -> None:
 
 
 async def _claimed(at: Served, other: Served, fewer: int) -> tuple[list[int], float]:
-    """Tasks of each worker, the fewer ones last, and seconds that sessions have waited for locks."""
+    """Return each worker's task count, with the smaller group last, and the seconds spent waiting for locks."""
     idle = [*await workers(at, WORKERS - fewer, 1), *await workers(other, fewer, 1)]
     end = time.perf_counter() + SECONDS
 
@@ -88,7 +88,7 @@ def _waited(url: str, end: float) -> float:
 
 
 def _looked(connection: Connection, end: float) -> float:
-    """Looks at regular moments: each session that waits then has done so for the time between two of them."""
+    """Sample at regular intervals, and count one interval for each session that is waiting."""
     found = looks = 0
     began = time.perf_counter()
     while time.perf_counter() < end:
@@ -100,7 +100,7 @@ def _looked(connection: Connection, end: float) -> float:
 
 
 def peak(at: Served) -> None:
-    """Two applications that flood one server, and that flood one server each."""
+    """Compare two applications that flood one server with two that each flood a separate server."""
     costs: list[float] = []
 
     def measure(*places: Served) -> float:
