@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+import time
 import uuid
 from collections.abc import Iterator
 from contextlib import closing
@@ -13,9 +14,11 @@ import pytest
 
 from taskmq import App, Limit, QueueConfig
 from taskmq.errors import ConfigError, InvalidArgument, OutcomeUnknown, TransportUnavailable
+from taskmq.outcome import Ack
 from taskmq.transport.amqp.connection import BrokerConnection
 from taskmq.transport.amqp.rpc import Steps
 from taskmq.transport.amqp.transport import AmqpTransport
+from taskmq.transport.base import Reserve, Settle, Settlement, Wait
 from taskmq.transport.registry import open_store
 from tests.support.rabbitmq_server import GROUP, Alarm, rabbitmq_server
 from tests.support.servers import free_port
@@ -202,3 +205,30 @@ def test_proxy_without_a_broker_is_reported_as_unavailable() -> None:
         pytest.raises(TransportUnavailable, match="cannot be reached"),
     ):
         open_store(f"amqp://127.0.0.1:{proxy.port}")
+
+
+def test_settle_is_rejected_while_the_loss_of_a_shard_is_still_unnoticed(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A resumed worker finds all its connections closed, and its I/O thread handles them one at a time."""
+    server, main_lost = rabbitmq_server(), threading.Event()
+    with closing(Proxy(("127.0.0.1", server.port))) as proxy:
+        url = server.url().replace(f":{server.port}", f":{proxy.port}")
+        with App(url, namespace=uuid.uuid4().hex) as app:
+            app.ref("h", queue="q", partition="!x").enqueue()
+            claim = Reserve(queues=["q"], worker="w", limit=1, lease=30_000_000)
+            while not (deliveries := app.store.reserve(claim).deliveries):
+                assert app.store.wait(Wait(queues=["q"], timeout=20))
+            link = app.store._working
+            on_lost = link._on_lost
+
+            def lose_shards_meanwhile() -> None:
+                on_lost()
+                if not main_lost.is_set():
+                    proxy.cut()
+                    main_lost.set()
+                    time.sleep(0.5)
+
+            monkeypatch.setattr(link, "_on_lost", lose_shards_meanwhile)
+            link.do(link.renew)
+            assert main_lost.wait(20)
+            assert app.store.settle(Settle(items=[Settlement(deliveries[0], Ack())])) == [False]
+            app.store.flush()

@@ -2,21 +2,12 @@
 
 from __future__ import annotations
 
-import threading
-import time
-import uuid
-from contextlib import closing
-
-import pytest
-
-from taskmq import App
 from taskmq.outcome import Ack
 from taskmq.state import TaskState
 from taskmq.testing.conformance.kit import us
-from taskmq.transport.base import Extend, Find, Renewal, Reserve, Settle, Settlement, Wait
-from tests.support.rabbitmq_server import GROUP, rabbitmq_server
+from taskmq.transport.base import Extend, Find, Renewal
+from tests.support.rabbitmq_server import GROUP
 from tests.support.waiting import until
-from tests.torture.proxy import Proxy
 from tests.transport.amqp.real_time import RealTime
 
 pytestmark = GROUP
@@ -182,30 +173,3 @@ def test_poison_spares_its_neighbours(kit: RealTime) -> None:
     assert sorted(kit.soon(2)) == ["A", "B"]
     kit.ack("A", "B")
     assert _dead(kit) == []
-
-
-def test_settle_is_rejected_while_the_loss_of_a_shard_is_still_unnoticed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A resumed worker finds all its connections closed, and its I/O thread handles them one at a time."""
-    server, main_lost = rabbitmq_server(), threading.Event()
-    with closing(Proxy(("127.0.0.1", server.port))) as proxy:
-        url = server.url().replace(f":{server.port}", f":{proxy.port}")
-        with App(url, namespace=uuid.uuid4().hex) as app:
-            app.ref("h", queue="q", partition="!x").enqueue()
-            claim = Reserve(queues=["q"], worker="w", limit=1, lease=us(30))
-            while not (deliveries := app.store.reserve(claim).deliveries):
-                assert app.store.wait(Wait(queues=["q"], timeout=20))
-            link = app.store._working
-            on_lost = link._on_lost
-
-            def lose_shards_meanwhile() -> None:
-                on_lost()
-                if not main_lost.is_set():
-                    proxy.cut()
-                    main_lost.set()
-                    time.sleep(0.5)
-
-            monkeypatch.setattr(link, "_on_lost", lose_shards_meanwhile)
-            link.do(link.renew)
-            assert main_lost.wait(20)
-            assert app.store.settle(Settle(items=[Settlement(deliveries[0], Ack())])) == [False]
-            app.store.flush()
