@@ -226,6 +226,26 @@ def test_a_fork_opens_its_own_connections(tmp_path: Path) -> None:
     store.close()
 
 
+def test_a_fork_that_cannot_open_the_file_never_uses_the_inherited_connection(tmp_path: Path) -> None:
+    (tmp_path / "folder").mkdir()
+    with closing(open_store(f"sqlite:///{tmp_path}/folder/q.db")) as store:
+        child = os.fork()
+        if child == 0:
+            code = 1
+            try:
+                (tmp_path / "folder").rename(tmp_path / "moved")
+                for _ in range(2):
+                    with pytest.raises(ConfigError, match="does not exist"):
+                        store.publish(Publish(messages=[message()]))
+                (tmp_path / "moved").rename(tmp_path / "folder")
+                store.publish(Publish(messages=[message()]))
+                code = 0
+            finally:
+                os._exit(code)
+        assert os.waitpid(child, 0)[1] == 0
+        assert len(drain(store)) == 1
+
+
 # ── group commit ──
 
 
@@ -356,16 +376,18 @@ def test_a_publish_of_another_process_ends_the_wait(tmp_path: Path) -> None:
     other.close()
 
 
-def test_opening_waits_until_a_new_file_can_switch_to_wal(tmp_path: Path) -> None:
+def test_opening_waits_until_a_new_file_can_switch_to_wal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """SQLite does not call its busy handler for this lock, which another process takes when it opens the file too."""
     other = sqlite3.connect(tmp_path / "q.db", isolation_level=None, check_same_thread=False)
     other.execute("BEGIN IMMEDIATE")
-    with pytest.raises(TransportUnavailable, match=r"q\.db is locked"):
-        open_store(f"sqlite:///{tmp_path}/q.db?timeout=0.05")
+    with monkeypatch.context() as patch:
+        patch.setattr("taskmq.transport.sql.sqlite.connection.OPEN_TIMEOUT", 0.05)
+        with pytest.raises(TransportUnavailable, match=r"q\.db is locked"):
+            open_store(f"sqlite:///{tmp_path}/q.db")
     release = threading.Timer(0.2, other.close)
     release.start()
     try:
-        with closing(open_store(f"sqlite:///{tmp_path}/q.db")) as store:
+        with closing(open_store(f"sqlite:///{tmp_path}/q.db?timeout=0")) as store:
             assert len(store.publish(Publish(messages=[message()]))) == 1
     finally:
         release.join()

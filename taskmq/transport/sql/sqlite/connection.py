@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sqlite3
+import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -16,6 +17,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 from taskmq._utils import system
 from taskmq._utils.clock import Clock, SystemClock
+from taskmq._utils.fork_safety import renew_in_forks
 from taskmq._utils.urls import without_secrets
 from taskmq.errors import ConfigError, InvalidArgument, TransportError
 from taskmq.transport.base import Capabilities, Finding
@@ -39,7 +41,9 @@ MIN_SQLITE_VERSION = (3, 37, 0)
 """The oldest supported version. taskmq needs RETURNING, UPDATE FROM and generated columns."""
 _SYNCHRONOUS = ("full", "normal", "off")
 LOCK_TIMEOUT = 30.0
-"""Seconds to wait for another process's lock before an operation fails."""
+"""Seconds to wait for other writers before an operation fails."""
+OPEN_TIMEOUT = 5.0
+"""Seconds that a new connection waits for other processes that are opening, closing or converting the file."""
 LONG_CALL_SECONDS = 0.002
 """Seconds of CPU time above which a call counts as long and is committed alone."""
 
@@ -101,10 +105,13 @@ class SqliteEngine:
         self._closed = False
         self._usual = 0.0
         """A moving average of the CPU seconds that this namespace's calls take."""
+        renew_in_forks(self, SqliteEngine._make_lock)
         self._open()
 
+    def _make_lock(self) -> None:
+        self._reopening = threading.Lock()
+
     def _open(self) -> None:
-        self._pid = os.getpid()
         self._idle: deque[sqlite3.Connection] = deque()
         path = self.settings.path
         with explained(path), self._gate:
@@ -115,10 +122,12 @@ class SqliteEngine:
         self._wakeup = Wakeup()
         self._writer = Writer(self._connection, self._turnstile, self._gate)
         self._session = SqliteSession(self._connection, self.namespace, self.clock)
+        self._pid = os.getpid()  # set last, so that a forked child never uses its parent's connection
 
     def for_namespace(self, namespace: str) -> Self:
         self._check()
         other = copy(self)
+        renew_in_forks(other, SqliteEngine._make_lock)
         other.namespace, other._wakeup = namespace, Wakeup(self._wakeup.spare)
         other._ranker, other._usual = WatchingRanker(namespace), 0.0
         other._session = SqliteSession(self._connection, namespace, self.clock)
@@ -198,7 +207,9 @@ class SqliteEngine:
         if self._closed:
             raise TransportError("this store is closed")
         if self._pid != os.getpid():  # connections must not cross a fork, so the child opens its own
-            self._open()
+            with self._reopening:
+                if self._pid != os.getpid():
+                    self._open()
 
     def signal(self, queues: Iterable[str] | None = None) -> None:
         self._wakeup.signal()
@@ -290,17 +301,18 @@ def connect(settings: Settings) -> sqlite3.Connection:
     make_private(settings.path)
     connection = sqlite3.connect(
         settings.path,
-        timeout=0,
+        timeout=OPEN_TIMEOUT,
         isolation_level=None,
         check_same_thread=False,
         factory=_Connection,
         cached_statements=256,
     )
     # Connecting does not read the file, so the first statement fails if the file is not a database. Both statements can
-    # find the file locked by another process that is opening or closing it, and SQLite's busy handler would not wait
-    # for the first. The second attaches the connection to the log, after which writers no longer block its reads.
+    # find the file locked by a process that is opening or closing it. The busy handler keeps new readers out while it
+    # waits, but SQLite does not call it for every lock. After the second statement, writers no longer block reads.
     for statement in ("PRAGMA journal_mode=WAL", "SELECT 1 FROM sqlite_master WHERE 0"):
-        execute_when_unlocked(connection, statement, settings.path, settings.lock_timeout)
+        execute_when_unlocked(connection, statement, settings.path, OPEN_TIMEOUT)
+    connection.execute("PRAGMA busy_timeout=0")  # from now on, the turnstile waits for the write lock
     connection.execute(f"PRAGMA synchronous={settings.synchronous}")
     # On macOS, fsync() does not flush the drive's cache. Other systems ignore these two settings.
     connection.execute(f"PRAGMA fullfsync={settings.synchronous == 'full'}")
