@@ -81,6 +81,8 @@ QUEUES_PER_ROUND = 1250
 CATCH_UP_SCRIPTS = 8
 """Number of scripts that one ``maintain`` spreads over a few queues with unfinished work. With one script for each
 round trip, deletion falls behind producers and workers, whose batches are larger."""
+CATCH_UP_ROUNDS = 10
+"""Number of rounds after which queues with unfinished work share a round with the next group of queues."""
 QUEUES_PER_BATCH = 50
 """Number of queues maintained in one round trip."""
 
@@ -113,6 +115,7 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisMovi
         self._claim_limit = sys.maxsize
         """How many tasks of the size last claimed fit into ``max_batch_bytes``."""
         self._untidy: list[str] = []
+        self._catch_up_rounds = 0
 
     # ── the hot path ──
 
@@ -252,17 +255,19 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisMovi
     # ── housekeeping ──
 
     def maintain(self, params: Maintain) -> Maintained:
-        """Run one bounded round of maintenance, on the queues left unfinished or else on the next group of queues.
+        """Run one bounded round of maintenance, on the queues left unfinished or on the next group of queues.
 
         Claims process the timers of their own queues, so this matters for queues without workers and for old records.
         """
         limit = params.limit or BATCH
         promoted = reaped = deleted = 0
         names, self._untidy = list(dict.fromkeys(self._untidy)), []
-        if not names:
-            names = self._next_to_tidy()
-        elif params.limit is None:
-            names *= max(1, CATCH_UP_SCRIPTS // len(names))
+        if not names or self._catch_up_rounds == CATCH_UP_ROUNDS:
+            names, self._catch_up_rounds = list(dict.fromkeys([*names, *self._next_to_tidy()])), 0
+        else:
+            self._catch_up_rounds += 1
+            if params.limit is None:
+                names *= max(1, CATCH_UP_SCRIPTS // len(names))
         for at in range(0, len(names), QUEUES_PER_BATCH):
             some = names[at : at + QUEUES_PER_BATCH]
             calls = [self._call(TIDY, name, limit, home=self._home(name)) for name in some]
