@@ -33,6 +33,8 @@ log = logging.getLogger("taskmq.server")
 
 SWEEP_INTERVAL = 0.5
 """Seconds between maintenance rounds, so that expired leases are reclaimed at most a second late."""
+CATCH_UP_SECONDS = 0.4
+"""Seconds for which a sweep keeps deleting old records. It then ends, so that the next sweep starts on time."""
 SWEEP_BATCH = 50
 """Number of environments that each round sweeps in rotation, even if nothing is due in them."""
 ENVIRONMENT_CACHE_SECONDS = 5.0
@@ -148,9 +150,9 @@ class Node(Resources):
         return {*order[self._turn : self._turn + SWEEP_BATCH], *due} & environment_ids
 
     async def _tidy(self, environment_id: str) -> None:
+        end = time.monotonic() + CATCH_UP_SECONDS
         try:
-            if await self.on_behalf(environment_id, "sweep", self._maintain, environment_id):
-                self.claims.wake_all(environment_id)
+            behind = await self._maintain(environment_id)
             self.changes.notify(await self.on_behalf(environment_id, "sweep", self.workflows.tidy, environment_id))
             more = True
             while more:
@@ -158,6 +160,8 @@ class Node(Resources):
                 more = ticks.more
                 if ticks.fired:
                     self.claims.wake_all(environment_id)
+            while behind and time.monotonic() < end and not self.closing:
+                behind = await self._maintain(environment_id)
         except (TaskMQError, TimeoutError, RuntimeError) as error:
             log.warning("sweeping %s: %s", environment_id, error)
         finally:
@@ -193,9 +197,14 @@ class Node(Resources):
     def _due_places(self, any_environment: str) -> set[str]:
         return self.stores.of(any_environment).due_places()
 
-    def _maintain(self, environment_id: str) -> bool:
-        done = self.stores.of(environment_id).maintain(Maintain())
-        return bool(done.promoted or done.reaped)
+    async def _maintain(self, environment_id: str) -> bool:
+        """Run one round of maintenance, and return whether work remains."""
+        done = await self.on_behalf(
+            environment_id, "sweep", lambda: self.stores.of(environment_id).maintain(Maintain())
+        )
+        if done.promoted or done.reaped:
+            self.claims.wake_all(environment_id)
+        return done.more
 
     def _forget(self) -> bool:
         """Delete one batch each of expired sessions and audit entries. Return whether there may be more."""
