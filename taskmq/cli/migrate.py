@@ -24,13 +24,23 @@ namespace_option = click.option(
 )
 
 
+def _configured_url() -> str | None:
+    return os.environ.get("TASKMQ_DATABASE_URL") or named("url")
+
+
 def _database_options(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Add ``--database``, and ``--app``, whose URL and namespace are passed on in its place."""
+    """Add ``--database``, and ``--app``, whose URL and namespace are passed on in its place.
+
+    The setting ``app`` applies only if neither an option nor a setting names a store.
+    """
 
     @wraps(function)
     def with_app(app: str | None, **options: Any) -> Any:
+        has_store_option = options["database"] is not None or options.get("namespace") is not None
+        if app is None and not has_store_option and not _configured_url():
+            app = named("app")
         if app is not None:
-            if options["database"] is not None or options.get("namespace") is not None:
+            if has_store_option:
                 raise click.UsageError("--app cannot be combined with --database, --url or --namespace")
             config = load_app(app).config
             options["database"] = config.url
@@ -122,7 +132,7 @@ def down(database: str | None, to: int, yes: bool, as_json: bool) -> None:
 def sql(database: str | None, to: int | None) -> None:
     """Print the SQL that creates a new database.
 
-    The dialect is that of --database, or SQLite if the option is omitted.
+    The dialect is that of --database or of the app's store, and otherwise SQLite.
     """
     with protocol_exits():
         from taskmq.server.database import migrations
@@ -133,7 +143,7 @@ def sql(database: str | None, to: int | None) -> None:
 
 def _broker(url: str | None, namespace: str | None) -> Any:
     """Return the migrator of the RabbitMQ or Redis namespace in the options or settings, or None for another store."""
-    url = url or os.environ.get("TASKMQ_DATABASE_URL") or named("url")
+    url = url or _configured_url()
     return open_broker_migrator(url, namespace or find("namespace")) if url else None
 
 

@@ -124,3 +124,14 @@ def test_unexpected_exception_exits_with_70(taskmq: Taskmq, shop: Path, monkeypa
     ran = taskmq("status", "--app", "shop")
     assert ran.code == 70
     assert ran.err == "taskmq: unexpected KeyError: 'oops' (--debug shows where)\n"
+
+
+def test_migrate_uses_the_configured_app_unless_a_url_is_configured(
+    taskmq: Taskmq, project: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (project / "site_app.py").write_text('from taskmq import App\napp = App("sqlite:///of-app.db")\n')
+    (project / "pyproject.toml").write_text('[tool.taskmq]\napp = "site_app:app"\n')
+    assert taskmq("migrate", "up").code == 0
+    assert taskmq("migrate", "status", "--database", "sqlite:///of-app.db").code == 0
+    monkeypatch.setenv("TASKMQ_DATABASE_URL", "sqlite:///of-server.db")
+    assert taskmq("migrate", "status").code == 1
