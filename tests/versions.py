@@ -56,7 +56,7 @@ _PYTHON = (
 )
 _TOOLS = (
     "django-celery-beat pytest-timeout pytest-xdist aiomysql aiosqlite greenlet jsonschema-rs pydantic django "
-    "django-tasks opentelemetry-sdk opentelemetry-exporter-otlp-proto-http"
+    "asyncpg psycopg2-binary django-tasks opentelemetry-sdk opentelemetry-exporter-otlp-proto-http"
 )
 """The test dependencies, without the linters of the extra ``dev``, which require newer libraries than taskmq does."""
 _LIBRARIES = (

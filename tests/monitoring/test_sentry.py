@@ -93,4 +93,6 @@ def test_event_has_nothing_of_another_task(events: list[dict[str, Any]], pool: s
     (event,) = events
     assert "user" not in event
     assert event["tags"].keys() == {"bob", "queue", "handler"}
-    assert [crumb["message"] for crumb in event["breadcrumbs"]["values"]] == ["billing bob"]
+    # The SDK runs git to find the release, and version 2.0 records that as a breadcrumb.
+    crumbs = [crumb for crumb in event["breadcrumbs"]["values"] if crumb.get("category") != "subprocess"]
+    assert [crumb["message"] for crumb in crumbs] == ["billing bob"]

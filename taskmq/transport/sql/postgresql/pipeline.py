@@ -171,9 +171,9 @@ class Exchanger:
                 pgconn.send_prepare(name, text, types)
                 expected.append((sent, key))
             if name is None:
-                pgconn.send_query_params(text, texts, types)
+                pgconn.send_query_params(text, list(texts), types)  # psycopg 3.2.1 accepts only a list
             else:
-                pgconn.send_query_prepared(name, texts)
+                pgconn.send_query_prepared(name, list(texts))
             expected.append((sent, None))
         pgconn.pipeline_sync()
         self._fresh = fresh
