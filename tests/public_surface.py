@@ -79,7 +79,7 @@ def _defined_in(module, name: str) -> bool:
 
 def _members(cls: type) -> set[str]:
     own = [base for base in cls.__mro__ if base.__module__.startswith("taskmq")]
-    names = {name for base in own for name in (*vars(base), *vars(base).get("__annotations__", ()))}
+    names = {name for base in own for name in (*vars(base), *inspect.get_annotations(base))}
     if issubclass(cls, enum.Enum):
         names |= set(cls.__members__)
     return {name for name in names if not name.startswith("_")}
@@ -88,6 +88,8 @@ def _members(cls: type) -> set[str]:
 def _signature(value) -> str:
     """Return the parameters without annotations. Only simple defaults are shown."""
     if inspect.isclass(value):
+        if issubclass(value, enum.Enum):
+            return ""  # the constructor is Python's, and differs between versions
         value = value.__init__
     value = getattr(value, "__func__", value)
     if not inspect.isfunction(value):
