@@ -111,6 +111,6 @@ class Shutdown:
         for job in running:
             task = job.delivery.id, job.delivery.handler
             if isinstance(job.outcome, Dead):
-                log.error("task %s (%s) is still running and has no attempt left, so it fails (max_attempts)", *task)
+                log.error("task %s (%s) failed permanently (max_attempts): its last attempt is still running", *task)
             else:
                 log.warning("task %s (%s) is still running and was handed back", *task)

@@ -408,7 +408,10 @@ class Shards:
     # ── on the threads of workers ──
 
     def verify_alive(self, messages: Collection[ShardMessage]) -> None:
-        """Wait until the connection of each message has completed a round trip or is known to be lost."""
+        """Wait until the connection of each message has completed a round trip or is known to be lost.
+
+        A connection that is still silent after ``CONSUME_TIMEOUT`` counts as alive until its heartbeats time out.
+        """
         answered: set[Shard] = set()
 
         def on_reply(shard: Shard) -> None:
