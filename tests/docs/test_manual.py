@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import importlib
 import os
+import pkgutil
 import re
 import shlex
 import subprocess
 import sys
+from importlib import import_module
 from pathlib import Path
 from textwrap import dedent
 from typing import Any
@@ -61,13 +63,21 @@ def test_manual_is_self_contained(site: Path) -> None:
 
 @pytest.mark.xdist_group("site")
 def test_the_reference_has_every_name(site: Path) -> None:
-    """The reference has every name that ``taskmq`` exports, and every public method of the documented classes."""
+    """The reference has every exported class and function, and every public method of the documented classes."""
     pages = "".join(page.read_text() for page in (site / "api").glob("*.html"))
     documented = set(re.findall(r'id="(taskmq\.[\w.]+)"', pages))
     assert [name for name in taskmq.__all__ if f"taskmq.{name}" not in documented] == ["__version__"]
+    sources = "".join(page.read_text() for page in (ROOT / "docs" / "api").glob("*.md"))
+    entries = re.findall(r"^\.\. auto\w+:: (?:taskmq\.)?(.+)", sources, re.MULTILINE)
+    objects = [pkgutil.resolve_name(f"taskmq.{name}") for name in entries]
+    names = ("celery", "client", "django", "logs", "metrics", "schedules", "sentry", "testing", "trace", "web")
+    modules = [import_module(f"taskmq.{name}") for name in names]
+    exported = {f"{module.__name__}.{name}": getattr(module, name) for module in modules for name in module.__all__}
+    own = {name: value for name, value in exported.items() if value.__module__.startswith("taskmq")}
+    assert [name for name, value in own.items() if value not in objects] == []
     surface = (ROOT / "tests" / "public_surface.txt").read_text()
     methods = re.findall(r"^python (taskmq\.[\w.]+)\.([a-z]\w*)\(self", surface, re.MULTILINE)
-    same_as_task = {"taskmq.task.BoundTask", "taskmq.task.AsyncTask", "taskmq.batch.BatchTask"}
+    same_as_task = {"taskmq.task.BoundTask", "taskmq.task.AsyncTask", "taskmq.task.Ref", "taskmq.batch.BatchTask"}
     expected = {f"{owner}.{name}" for owner, name in methods if owner in documented - same_as_task}
     assert "taskmq.Task.enqueue" in expected
     assert sorted(expected - documented) == []
