@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
-from functools import wraps
+from functools import partial, wraps
 from typing import Any
 
 import click
@@ -28,16 +28,16 @@ def _configured_url() -> str | None:
     return os.environ.get("TASKMQ_DATABASE_URL") or named("url")
 
 
-def _database_options(function: Callable[..., Any]) -> Callable[..., Any]:
+def _database_options(function: Callable[..., Any], *, app_setting: bool = True) -> Callable[..., Any]:
     """Add ``--database``, and ``--app``, whose URL and namespace are passed on in its place.
 
-    The setting ``app`` applies only if neither an option nor a setting names a store.
+    With ``app_setting``, the setting ``app`` applies if neither an option nor a setting names a store.
     """
 
     @wraps(function)
     def with_app(app: str | None, **options: Any) -> Any:
         has_store_option = options["database"] is not None or options.get("namespace") is not None
-        if app is None and not has_store_option and not _configured_url():
+        if app_setting and app is None and not has_store_option and not _configured_url():
             app = named("app")
         if app is not None:
             if has_store_option:
@@ -127,12 +127,12 @@ def down(database: str | None, to: int, yes: bool, as_json: bool) -> None:
 
 
 @command.command()
-@_database_options
+@partial(_database_options, app_setting=False)
 @click.option("--to", metavar="N", type=click.IntRange(0), help="Stop after this migration. [default: the latest]")
 def sql(database: str | None, to: int | None) -> None:
     """Print the SQL that creates a new database.
 
-    The dialect is that of --database or of the app's store, and otherwise SQLite.
+    The dialect is that of --database or --app, or SQLite if both are omitted.
     """
     with protocol_exits():
         from taskmq.server.database import migrations

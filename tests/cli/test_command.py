@@ -135,3 +135,8 @@ def test_migrate_uses_the_configured_app_unless_a_url_is_configured(
     assert taskmq("migrate", "status", "--database", "sqlite:///of-app.db").code == 0
     monkeypatch.setenv("TASKMQ_DATABASE_URL", "sqlite:///of-server.db")
     assert taskmq("migrate", "status").code == 1
+
+
+def test_migrate_sql_ignores_the_configured_app(taskmq: Taskmq, project: Path) -> None:
+    (project / "pyproject.toml").write_text('[tool.taskmq]\napp = "missing:app"\n')
+    assert taskmq("migrate", "sql").code == 0
