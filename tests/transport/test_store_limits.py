@@ -119,13 +119,13 @@ def test_maintenance_runs_several_scripts_for_a_queue_that_is_behind(app: App, c
 
 @pytest.mark.parametrize("app", REDIS, indirect=True)
 def test_queue_that_is_behind_does_not_stop_the_maintenance_of_others(app: App, clock: FakeClock) -> None:
-    app.enqueue_many([app.ref("h", queue="busy", retention=1).message() for _ in range(100)])
-    assert app.queue("busy").purge() == 100
+    app.enqueue_many([app.ref("h", queue="busy", retention=1).message() for _ in range(1000)])
+    assert app.queue("busy").purge() == 1000
     app.ref("h", queue="quiet", delay=10).enqueue()
     clock.advance(2)
-    assert app.store.maintain(Maintain(limit=1)).more
+    assert app.store.maintain(Maintain(limit=100)).more
     clock.advance(10)
-    rounds = [app.store.maintain(Maintain(limit=1)) for _ in range(20)]
+    rounds = [app.store.maintain(Maintain(limit=100)) for _ in range(12)]
     assert (sum(one.promoted for one in rounds), rounds[-1].more) == (1, True)
 
 
