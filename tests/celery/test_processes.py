@@ -112,7 +112,9 @@ SECRET_KEY = "test"
 USE_TZ = True
 TIME_ZONE = "UTC"
 INSTALLED_APPS = ["django_celery_beat"]
-DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "django.db", "OPTIONS": {"timeout": 60}}}
+# A deferred transaction that reads and then writes fails immediately if a worker has written in between.
+OPTIONS = {"timeout": 60, "transaction_mode": "IMMEDIATE"}
+DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "django.db", "OPTIONS": OPTIONS}}
 CELERY_BROKER_URL = "taskmq://"
 CELERY_BEAT_SCHEDULER = "django_celery_beat.schedulers:DatabaseScheduler"
 CELERY_TASKMQ_PRIORITIES = "rabbitmq"
