@@ -174,6 +174,7 @@ class Delivery(msgspec.Struct):
     * ``aging``: Whether the task's queue is an aging one, in which case it keeps its claim order regardless of
       priority.
     * ``token``: An opaque handle for the store's own use.
+    * ``crashes``: The number of earlier attempts that ended because their worker died.
 
     Some stores construct it positionally, so add new fields at the end.
     """
@@ -197,6 +198,7 @@ class Delivery(msgspec.Struct):
     version: str = ""
     limit_key: str | None = None
     token: Any = None
+    crashes: int = 0
 
     @property
     def ordered(self) -> bool:

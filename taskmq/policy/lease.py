@@ -16,6 +16,13 @@ unmarked one has not run.
 Poison. A task normally fails when its retry budget is used up. With a budget above ten, it also fails after ten
 expiries that consumed an attempt, or after a hundred expiries of any kind. A task that kills its worker before being
 reported as started therefore cannot loop forever.
+
+Isolation. The tasks that were running in a crash return together, and would crash together again. A worker therefore
+runs a task alone if one more crash would make it fail (worker/isolation.py).
+
+Outages. No worker can renew a lease while the store is down. Claims and maintenance therefore name the latest expiry
+that they may reap, which stays at the start of an outage until live workers have had time to renew
+(worker/outage_grace.py).
 """
 
 from __future__ import annotations
@@ -31,6 +38,16 @@ POISON = "poison"
 MAX_ATTEMPTS = "max_attempts"
 DIED = "the worker died or froze: its lease ended"
 """The error recorded for a task that failed because its leases expired."""
+
+
+def reap_cutoff(now: int, reap_until: int | None) -> int:
+    """Return the latest expiry time of the leases that a call may reap."""
+    return now if reap_until is None else min(now, reap_until)
+
+
+def must_run_alone(*, crashes: int, attempt: int, max_attempts: int) -> bool:
+    """Return whether a task has been in a crash before, and would fail if its worker died again."""
+    return crashes > 0 and (attempt >= max_attempts or crashes + 1 >= MAX_BLAMED)
 
 
 def consumes_attempt(*, marked: bool, guessed: bool, attempts: int, max_attempts: int) -> bool:

@@ -98,8 +98,9 @@ class Reserve(msgspec.Struct, frozen=True, kw_only=True):
       partition brings the handler's next tasks there, up to ``size`` in all and beyond ``limit`` (model.md §6). If this
       is not empty, ``runs`` must be false.
     * ``reservation``: whether this is a server's claim (server_store.py). If so, ``lease`` overrides the queue's
-    setting,
-      and its expiry consumes no attempt.
+      setting, and its expiry consumes no attempt.
+    * ``reap_until``: leases that expired after this time are not reaped, because their workers may not have been able
+      to renew them (model.md §2). None reaps every expired lease.
     """
 
     queues: Sequence[str]
@@ -112,6 +113,7 @@ class Reserve(msgspec.Struct, frozen=True, kw_only=True):
     reservation: bool = False
     without: Sequence[tuple[str, str]] = ()
     batches: Sequence[tuple[str, int]] = ()
+    reap_until: int | None = None
 
     @property
     def takes_all(self) -> bool:
@@ -187,9 +189,13 @@ class Renewed:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Maintain:
-    """A request to promote due tasks, reap expired leases and delete records past retention, one batch of each."""
+    """A request to promote due tasks, reap expired leases and delete records past retention, one batch of each.
+
+    ``reap_until`` is as in ``Reserve``.
+    """
 
     limit: int | None = None
+    reap_until: int | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

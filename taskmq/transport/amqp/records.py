@@ -133,6 +133,7 @@ def delivery(task: StoredTask, claims: int, token: object) -> Delivery:
         available_at=task.available_at,
         version=task.version,
         token=token,
+        crashes=task.deaths,
     )
 
 

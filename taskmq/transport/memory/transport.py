@@ -233,7 +233,7 @@ class MemoryTransport(MemoryCheckpoints, MemoryMoving):
             more = backlogged = False
             for queue in queues:
                 more |= self._promote(queue, now) >= BATCH
-                more |= self._reap(queue, now, BATCH) >= BATCH
+                more |= self._reap(queue, now, BATCH, params.reap_until) >= BATCH
                 if backlogged := self._expire(queue, now, BATCH) == BATCH:
                     break
             self._count_ends(now)
@@ -339,6 +339,7 @@ class MemoryTransport(MemoryCheckpoints, MemoryMoving):
             available_at=task.available_at,
             version=task.spec.version,
             limit_key=None if task.limit is None else task.limit.key,
+            crashes=task.blamed,
         )
 
     @staticmethod
@@ -385,7 +386,11 @@ class MemoryTransport(MemoryCheckpoints, MemoryMoving):
             promoted = reaped = deleted = 0
             more = False
             for queue in self._queues.values():
-                done = (queue.promote(now, limit), self._reap(queue, now, limit), self._expire(queue, now, limit))
+                done = (
+                    queue.promote(now, limit),
+                    self._reap(queue, now, limit, params.reap_until),
+                    self._expire(queue, now, limit),
+                )
                 queue.release_missed_slots()
                 promoted, reaped, more = promoted + done[0], reaped + done[1], more or max(done) >= limit
             self._count_ends(now)

@@ -429,7 +429,7 @@ def deliveries(words: Sequence[bytes], leases: Mapping[str, tuple[int, bool]]) -
             last_cold, letters = cold, _number_fields(cold)
             created_at, max_attempts = letters[b"c"], letters.get(b"m", DEFAULT_MAX_ATTEMPTS)
             available_at = letters.get(b"a") or created_at
-            expires_at, deadline_at = letters.get(b"e"), letters.get(b"d")
+            expires_at, deadline_at, crashes = letters.get(b"e"), letters.get(b"d"), letters.get(b"b", 0)
         if texts != last_texts:
             last_texts = texts
             queue, handler, version, partition, limit_key = _names(texts)
@@ -437,7 +437,7 @@ def deliveries(words: Sequence[bytes], leases: Mapping[str, tuple[int, bool]]) -
         found.append(
             Delivery(  # keyword arguments would take three times as long
                 task_id.decode(), queue, handler, body, head[1] - 48, attempt, max_attempts, epoch, until, lease,
-                partition, aging, expires_at, deadline_at, created_at, available_at, version, limit_key,
+                partition, aging, expires_at, deadline_at, created_at, available_at, version, limit_key, None, crashes,
             )
         )  # fmt: skip
     return found

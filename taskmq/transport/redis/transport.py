@@ -219,6 +219,7 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisMovi
             len(pairs) if named else -1 - len(pairs),
             look,
             how,
+            _optional_time(params.reap_until),
             *(f"{handler}\0{version}" for handler, version in pairs),
         ]
 
@@ -259,7 +260,7 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisMovi
 
         Claims process the timers of their own queues, so this matters for queues without workers and for old records.
         """
-        limit = params.limit or BATCH
+        limit, reap_until = params.limit or BATCH, _optional_time(params.reap_until)
         promoted = reaped = deleted = 0
         names, self._untidy = list(dict.fromkeys(self._untidy)), []
         if not names or self._catch_up_rounds == CATCH_UP_ROUNDS:
@@ -270,7 +271,7 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisMovi
                 names *= max(1, CATCH_UP_SCRIPTS // len(names))
         for at in range(0, len(names), QUEUES_PER_BATCH):
             some = names[at : at + QUEUES_PER_BATCH]
-            calls = [self._call(TIDY, name, limit, home=self._home(name)) for name in some]
+            calls = [self._call(TIDY, name, limit, reap_until, home=self._home(name)) for name in some]
             for name, done in zip(some, self._replies(calls, again=True), strict=True):
                 promoted, reaped, deleted = promoted + done[0], reaped + done[1], deleted + done[3]
                 if done[4] == 1:
@@ -372,6 +373,10 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisMovi
         if not self._runner.closed:
             self._wakeup.wake()
         self._runner.close()
+
+
+def _optional_time(timestamp: int | None) -> int | str:
+    return "" if timestamp is None else timestamp
 
 
 def left_out(params: Wait) -> list[int | str]:

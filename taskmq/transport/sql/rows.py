@@ -212,6 +212,7 @@ class ClaimedTask(msgspec.Struct, array_like=True):
     available_at: int
     version: str | None
     limit_key: str | None
+    blamed: int
 
 
 class DeadLetter(NamedTuple):

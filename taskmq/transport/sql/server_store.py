@@ -243,7 +243,10 @@ class _Steps:
         self, claims: Sequence[Reserve], queue_states: dict[str, QueueState], quota: quotas.Quota | None
     ) -> list[Promise[Reserved]]:
         """Run the claims. Combine identical claims into one, unless that could split a run between workers."""
-        alike = all(replace(claims[0], worker=claim.worker, limit=claim.limit) == claim for claim in claims)
+        alike = all(
+            replace(claims[0], worker=claim.worker, limit=claim.limit, reap_until=claim.reap_until) == claim
+            for claim in claims
+        )
         if len(claims) < 2 or not alike or any(queue_state.partitioned for queue_state in queue_states.values()):
             return [reserve(self._session, claim, queue_states, self._now, quota=quota) for claim in claims]
         shares = [(claim.worker, claim.limit) for claim in claims]

@@ -291,8 +291,9 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
         promoted = reaped = 0
         more = False
         due = self._engine.read(lambda queries: queries.due(self._clock.now(), self._maintenance_cursor))
+        maintain_queue = partial(leases.maintain_queue, limit=limit, reap_until=params.reap_until)
         for queue in due.queues:
-            done = self._engine.write(partial(leases.maintain_queue, queue=queue, limit=limit))
+            done = self._engine.write(partial(maintain_queue, queue=queue))
             promoted, reaped, more = promoted + done.promoted, reaped + done.reaped, more or done.more
         if not more:
             self._maintenance_cursor = due.last

@@ -342,7 +342,7 @@ def _topic(name: str, args: Sequence[bytes]) -> Any:
     """Return the arguments that determine a script's repeated reads: its queues and its limit."""
     if name in ("publish", "settle"):
         return tuple(args[3 : 3 + int(args[2])])
-    return (args[2], *args[7:9], *args[10:]) if name == "reserve" else None
+    return (args[2], *args[7:9], *args[11:]) if name == "reserve" else None
 
 
 def _given(name: str, args: Sequence[bytes], start: bytes) -> list[Read]:

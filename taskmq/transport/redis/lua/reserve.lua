@@ -7,6 +7,7 @@
 --        9 "0", or "1" if a digest replaces the names of many queues (subscribe.lua)
 --        10 the plan: "", or "heads" for no runs; in a cluster also "peek", or the choice made (claim.lua).
 --           " handler=size;" follows for each batch handler
+--        11 the latest expiry time of the leases to reap, or "" for all
 --        then the handlers, each "handler\0version", then the queues
 -- reply  "1" if the claim stopped early; the next due time or ""; for each queue that supplied tasks, its name,
 --        its lease and "1" if it is an aging queue; ""; each task's record and id.
@@ -28,7 +29,7 @@ end
 
 -- Process the due timers of these queues. They share one batch of each kind, so that a backlog in one queue leaves room
 -- for the others. Returns whether there is more to do, and whether so many tasks expired that the claim is skipped.
-local function process_timers(names)
+local function process_timers(names, reap_until)
   local more, skip_claim, due, left = false, false, {}, BATCH
   for i = 1, #names do
     local q = Q[names[i]]
@@ -41,7 +42,7 @@ local function process_timers(names)
       break
     end
     local promoted, more_due = promote(q, maximum)
-    local reaped, more_ended = reap(q, maximum)
+    local reaped, more_ended = reap(q, maximum, reap_until)
     local expired, more_late = expire(q, maximum)
     look_again(q)
     left = max(0, left - max(promoted, reaped, expired))
@@ -90,7 +91,7 @@ end
 -- @body
 
 local n, lease, handlers, plan = tonumber(ARGV[3]), tonumber(ARGV[4]), tonumber(ARGV[8]), plans.of(ARGV[10])
-local from, names, unopened, later = 11 + how_many(handlers), nil, nil, nil
+local from, names, unopened, later = 12 + how_many(handlers), nil, nil, nil
 if ARGV[9] == '0' then
   names = #ARGV == from and {ARGV[from]} or without_repeats(ARGV, from)
 elseif many.is_known(ARGV[from]) then
@@ -110,7 +111,7 @@ for i = 1, #names do -- a claim does not create queues
   if q.number then q.number, q.dirty = nil, nil end
 end
 
-local more, skip_claim = process_timers(names)
+local more, skip_claim = process_timers(names, tonumber(ARGV[11]))
 if skip_claim then
   commit()
   return {'1', ''}
@@ -122,7 +123,7 @@ for i = 1, #names do
   local q = Q[names[i]]
   sync(q)
   if not q.paused then
-    local c = queue_candidate(q, specs_to_run(q, handlers, ARGV, 11, ARGV[7] == '1'), page)
+    local c = queue_candidate(q, specs_to_run(q, handlers, ARGV, 12, ARGV[7] == '1'), page)
     candidates[#candidates + 1], candidates.gated = c, candidates.gated or c.gated
   end
 end

@@ -1,7 +1,7 @@
 -- Maintain one queue: promote due tasks, reap expired leases, expire tasks and delete records past their retention, one
 -- batch of each.
 --
--- ARGV   3 queue, 4 the batch size
+-- ARGV   3 queue, 4 the batch size, 5 the latest expiry time of the leases to reap, or "" for all
 -- reply  {promoted, reaped, expired, deleted, 1 if there may be more}
 
 -- Virtual time grows by one turn in each round, and must stay below the score increment of one priority. Long before it
@@ -35,7 +35,7 @@ end
 if redis.call('EXISTS', K('state', ARGV[3])) == 0 then return {0, 0, 0, 0, 0} end -- indexed but never used
 local q, maximum = queue(ARGV[3]), min(BATCH, tonumber(ARGV[4]))
 local promoted, more = promote(q, maximum)
-local reaped, more_ended = reap(q, maximum)
+local reaped, more_ended = reap(q, maximum, tonumber(ARGV[5]))
 local expired, more_late = expire(q, maximum)
 finish_operation(q)
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import msgspec
 
 from taskmq.policy import transitions
-from taskmq.policy.lease import consumes_attempt
+from taskmq.policy.lease import consumes_attempt, reap_cutoff
 from taskmq.transport.base import Maintained, Renewed
 from taskmq.transport.base import Renewal as RenewalRequest
 from taskmq.transport.sql.constants import (
@@ -53,9 +53,12 @@ def extend(session: Session, items: Sequence[RenewalRequest]) -> list[Renewed]:
     return results
 
 
-def reap(session: Session, queue_state: QueueState, now: int, limit: int) -> int:
+def reap(session: Session, queue_state: QueueState, now: int, limit: int, reap_until: int | None) -> int:
     """Take back the queue's tasks whose lease has expired. Leases with the same expiry time are handled together."""
-    ended = session.ended_leases(queue_state.row.queue_id, now, limit)
+    cutoff = reap_cutoff(now, reap_until)
+    if queue_state.row.lease_end is None or queue_state.row.lease_end > cutoff:
+        return 0
+    ended = session.ended_leases(queue_state.row.queue_id, cutoff, limit)
     endings = Endings(session, now, [queue_state])
     endings.load(ended)
     endings.load_logs([task.seq for task in ended])
@@ -174,11 +177,11 @@ def return_parked(session: Session, queue_state: QueueState, limit: int) -> int:
     return max(moved, opened)
 
 
-def maintain_queue(session: Session, queue: str, limit: int) -> Maintained:
+def maintain_queue(session: Session, queue: str, limit: int, reap_until: int | None) -> Maintained:
     """Promote, reap and expire one bounded batch of a queue."""
     with locked_queues(session, [queue], limit) as queue_states:
         queue_state, now = queue_states[queue], session.now()
         row, promoted = queue_state.row, queue_state.promoted
-        reaped = reap(session, queue_state, now, limit) if row.lease_end is not None and row.lease_end <= now else 0
+        reaped = reap(session, queue_state, now, limit, reap_until)
         expired = expire(session, queue_state, now, limit) if row.expire_at is not None and row.expire_at <= now else 0
     return Maintained(promoted=promoted, reaped=reaped, more=max(promoted, reaped, expired) >= limit)

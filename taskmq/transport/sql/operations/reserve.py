@@ -59,8 +59,7 @@ def reserve(
     for queue_state in queue_states:
         queue_state.promoted = queue_state.promoted or queue_state.promote(now, batch)
         more |= queue_state.promoted >= batch
-        if queue_state.row.lease_end is not None and queue_state.row.lease_end <= now:
-            more |= leases.reap(session, queue_state, now, batch) >= batch
+        more |= leases.reap(session, queue_state, now, batch, params.reap_until) >= batch
         late = queue_state.row.expire_at is not None and queue_state.row.expire_at <= now
         if late and leases.expire(session, queue_state, now, batch) >= batch:
             return lambda: Reserved(deliveries=[], more=True)
@@ -362,6 +361,7 @@ def delivery(task: ClaimedTask, queue: str, aging: bool, until: int, lease: int)
         version=task.version or "",
         limit_key=plain_key(task.limit_key),
         token=task.seq,
+        crashes=task.blamed,
     )
 
 

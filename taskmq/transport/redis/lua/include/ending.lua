@@ -247,16 +247,16 @@ end
 -- The first task of a group is assumed to have started, so a group whose leases expire together must be handled in one
 -- call. A group that does not fit waits for the next call. If it fits in no call, all its tasks except the first are
 -- returned first, without consuming an attempt.
-local function ended_leases(q, maximum)
+local function ended_leases(q, maximum, cutoff)
   local page, n = {}, 0
   local entries, last = walk({queue_set(q, 'leases')}, 1, HALF + 1), nil
   local m, until_us = entries()
-  while m and until_us <= now and n < HALF and (n < maximum or until_us == last) do
+  while m and until_us <= cutoff and n < HALF and (n < maximum or until_us == last) do
     n, last = n + 1, until_us
     page[n] = {m, until_us}
     m, until_us = entries()
   end
-  if not m or until_us > now then return page, false end
+  if not m or until_us > cutoff then return page, false end
   local group = lease_member.group(m)
   if until_us == last and group == lease_member.group(page[n][1]) then
     local k = n
@@ -291,10 +291,11 @@ local function first_ones(q, page)
   return guessed
 end
 
--- Take back tasks whose leases have expired. Returns the count, and whether there may be more.
-function reap(q, maximum)
+-- Take back tasks whose leases have expired, by `reap_until` if that is given. Returns the count, and whether there may
+-- be more.
+function reap(q, maximum, reap_until)
   if not q.due or q.due > now then return 0, false end
-  local page, more = ended_leases(q, maximum)
+  local page, more = ended_leases(q, maximum, min(now, reap_until or now))
   if #page == 0 then return 0, more end
   local guessed, ids = first_ones(q, page), {}
   table.sort(page, function(a, b) -- by expiry time, then seq

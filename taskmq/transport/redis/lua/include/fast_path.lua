@@ -387,8 +387,8 @@ end
 -- and `unopened` are set for a claim from many queues (many_queues.lua).
 function fast_path.reserve(ARGV, opened, unopened)
   if ARGV[7] ~= '1' or ARGV[8] ~= '-1' or (ARGV[9] ~= '0' and not opened) or ARGV[10] == 'peek' then return nil end
-  if #ARGV > 10 + MAX_TASKS then return nil end
-  local plan, names = home and plans.of(ARGV[10]), opened or distinct(ARGV, 11)
+  if #ARGV > 11 + MAX_TASKS then return nil end
+  local plan, names = home and plans.of(ARGV[10]), opened or distinct(ARGV, 12)
   local n = plan and plan.heads or value_of(ARGV[3])
   if n < 1 or n + (plan and plan.followers or 0) > MAX_TASKS or not names or not names[1] then return nil end
   local got = read_queues(names)
