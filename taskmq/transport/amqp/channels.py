@@ -1,13 +1,12 @@
-"""Spread the consumers of one connection over several channels.
+"""The shared channels of a connection, for polling and for the consumers that count a queue's workers.
 
-Brokers can limit the consumers of a channel (``consumer_max_per_channel``; Amazon MQ allows 10). A worker needs one
-consumer for each queue and priority. Everything here runs on the connection's I/O thread.
+Brokers can limit the consumers of a channel (``consumer_max_per_channel``; Amazon MQ allows 10), and a worker needs one
+such consumer for each queue with ordered partitions. Everything here runs on the connection's I/O thread.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
 
 from pika.channel import Channel
 from pika.connection import Connection
@@ -16,7 +15,7 @@ from taskmq.transport.amqp.acks import AckTracker
 from taskmq.transport.amqp.rpc import BrokerRequest, getting
 
 QUEUES_PER_CHANNEL = 8
-"""Below the limit of 10, because a queue briefly has two consumers while one replaces the other."""
+"""Below the limit of 10."""
 
 
 class ConsumerChannel:
@@ -24,14 +23,8 @@ class ConsumerChannel:
 
     get: Callable[[str], BrokerRequest]
 
-    def __init__(
-        self,
-        connection: Connection,
-        on_close: Callable[[BaseException], None],
-        on_cancel: Callable[[Any], None],
-    ) -> None:
+    def __init__(self, connection: Connection, on_close: Callable[[BaseException], None]) -> None:
         self.queues: set[str] = set()
-        self._on_cancel = on_cancel
         self._waiting: list[Callable[[], object]] = []
         self.channel = connection.channel(on_open_callback=self._opened)
         self.channel.add_on_close_callback(lambda _, error: on_close(error))
@@ -39,7 +32,6 @@ class ConsumerChannel:
 
     def _opened(self, channel: Channel) -> None:
         self.get = getting(channel, self.acks.take)
-        channel.add_on_cancel_callback(self._on_cancel)
         waiting, self._waiting = self._waiting, []
         for callback in waiting:
             callback()
@@ -71,8 +63,6 @@ class ConsumerChannels:
             self._assigned[queue] = channel
         return channel
 
-    def release(self, queue: str) -> None:
-        """Free the slot of a broker queue that is no longer consumed."""
-        channel = self._assigned.pop(queue, None)
-        if channel is not None:
-            channel.queues.discard(queue)
+    def for_polling(self) -> ConsumerChannel:
+        """Return the channel for ``basic.get``. The channel may not be open yet."""
+        return self.of("")

@@ -15,7 +15,7 @@ from taskmq.outcome import Ack, Await, Defer, Leave, Outcome, Rerun, Retry, Yiel
 from taskmq.policy import transitions
 from taskmq.policy.lease import forced_state
 from taskmq.state import Attempt, TaskState
-from taskmq.transport.amqp.claims import ReceivedMessage
+from taskmq.transport.amqp.buffers import ReceivedMessage
 from taskmq.transport.amqp.records import StoredTask
 from taskmq.transport.attempts import append_attempt
 from taskmq.transport.base import Settlement

@@ -38,8 +38,8 @@ import pika
 from pika.adapters.select_connection import SelectConnection
 from pika.channel import Channel
 
+from taskmq.transport.amqp.buffers import ReceivedMessage
 from taskmq.transport.amqp.channels import ConsumerChannel
-from taskmq.transport.amqp.claims import ReceivedMessage
 from taskmq.transport.amqp.connection import BrokerConnection, drop
 from taskmq.transport.amqp.records import received
 from taskmq.transport.amqp.topology import QUORUM, SHARDS, HandlerVersion, Names

@@ -14,7 +14,7 @@ from taskmq.message import Message
 from taskmq.policy.lease import DIED
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.amqp import unsupported
-from taskmq.transport.amqp.claims import ReceivedMessage
+from taskmq.transport.amqp.buffers import ReceivedMessage
 from taskmq.transport.amqp.limitations import WITH_STATE_DB
 from taskmq.transport.amqp.queue_registry import counts
 from taskmq.transport.amqp.records import EVICTED, StoredTask, stored

@@ -13,7 +13,7 @@ from pika.spec import Basic, BasicProperties
 
 from taskmq import App
 from taskmq.errors import TaskMQError
-from taskmq.transport.amqp.claims import ReceivedMessage
+from taskmq.transport.amqp.buffers import ReceivedMessage
 from taskmq.transport.amqp.connection import BrokerConnection
 from taskmq.transport.amqp.records import received
 from taskmq.transport.amqp.rpc import Steps

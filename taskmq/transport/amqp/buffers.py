@@ -1,0 +1,140 @@
+"""Received messages, the local buffer of each ready list, and the weighted selection among those buffers."""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Collection, Iterable, Sequence
+
+import pika
+
+from taskmq.policy.claim import CATCH_UP
+from taskmq.transport.amqp.acks import AckTracker
+from taskmq.transport.amqp.broker_clock import last_death
+from taskmq.transport.amqp.consumer import Consumer
+from taskmq.transport.amqp.records import StoredTask
+from taskmq.transport.amqp.topology import ReadyList
+
+
+class ReceivedMessage:
+    """A message that was delivered from the broker queue ``source``.
+
+    Attributes:
+        returns: How often the message was requeued before.
+        epoch: The epoch of its latest delivery to a worker.
+        guard: The delivery tag of the crash guard that has replaced the message, if any (``crash_guard.py``).
+        arrived_at: When it left the delay queues, in seconds by the broker's clock.
+        acks: The acknowledgement tracker of the channel on which an unpartitioned task arrived.
+        shown: Whether the state database has a row for the running task.
+        marked: Whether it is a last attempt that has started.
+
+    """
+
+    __slots__ = (
+        "acks",
+        "arrived_at",
+        "epoch",
+        "generation",
+        "guard",
+        "marked",
+        "open",
+        "returns",
+        "shown",
+        "source",
+        "tag",
+        "task",
+        "worker",
+    )
+    acks: AckTracker
+
+    def __init__(
+        self, generation: int, tag: int, properties: pika.BasicProperties, task: StoredTask, source: str
+    ) -> None:
+        headers = properties.headers or {}
+        self.generation = generation
+        self.source = source
+        self.tag = tag
+        self.task = task
+        # Since RabbitMQ 4.3, only x-acquired-count includes hand-backs, which must also increase the epoch.
+        self.returns = int(headers.get("x-acquired-count") or headers.get("x-delivery-count", 0))
+        self.arrived_at = death[1] if headers and (death := last_death(properties)) else None
+        self.open = True
+        self.worker = ""
+        self.epoch = 0
+        self.guard: int | None = None
+        self.marked = False
+        self.shown = False
+
+
+def by_channel(messages: Iterable[ReceivedMessage]) -> Iterable[tuple[AckTracker, list[int]]]:
+    """Group the delivery tags of unpartitioned tasks by the channel on which they arrived."""
+    tags: dict[AckTracker, list[int]] = defaultdict(list)
+    for held in messages:
+        tags[held.acks].append(held.tag)
+    return tags.items()
+
+
+class ReadyListBuffer:
+    """A ready list with its consumers and its buffered messages.
+
+    Attributes:
+        consumers: The consumers whose messages are buffered.
+        retired: Earlier consumers whose channels may still be open.
+        empty: Whether a poll found nothing and a consumer has stayed below its prefetch limit since.
+
+    """
+
+    __slots__ = ("consumers", "empty", "name", "ready", "ready_list", "retired")
+
+    def __init__(self, ready_list: ReadyList, name: str) -> None:
+        self.ready_list = ready_list
+        self.name = name
+        self.consumers: list[Consumer] = []
+        self.retired: list[Consumer] = []
+        self.empty = False
+        self.ready: deque[ReceivedMessage] = deque()
+
+    @property
+    def can_receive(self) -> bool:
+        """Whether a consumer would receive a new message immediately."""
+        return any(consumer.has_room for consumer in self.consumers)
+
+    @property
+    def expects(self) -> bool:
+        """Whether more prefetched deliveries may be in transit."""
+        return not self.empty and any(consumer.credit > 1 for consumer in self.consumers)
+
+    @property
+    def is_fully_buffered(self) -> bool:
+        """Whether all of the ready list's messages are known to be buffered here."""
+        return self.empty and self.can_receive
+
+
+class QueueSelector:
+    """Weighted fair selection among queues at one priority, as in docs/model.md but counted per process."""
+
+    def __init__(self) -> None:
+        self.weights: dict[str, int] = {}
+        self._served: dict[str, float] = {}
+
+    def next(self, buffers: Sequence[ReadyListBuffer]) -> ReadyListBuffer:
+        """Return the ready list whose turn it is."""
+        if len(buffers) == 1:
+            return buffers[0]
+        shares = {one.ready_list.queue: self._share(one.ready_list.queue) for one in buffers}
+        floor = max(shares.values()) - CATCH_UP
+        return min(
+            buffers,
+            key=lambda one: (
+                max(shares[one.ready_list.queue], floor),
+                one.ready_list.queue,
+                one.ready_list.pair or ("",),
+            ),
+        )
+
+    def _share(self, queue: str) -> float:
+        return self._served.get(queue, 0.0) / self.weights.get(queue, 1)
+
+    def count_turn(self, queue: str, competitors: Collection[str]) -> None:
+        """Count a turn for ``queue``. ``competitors`` are the queues that competed for the turn."""
+        floor = max(map(self._share, competitors), default=0.0) - CATCH_UP
+        self._served[queue] = max(self._served.get(queue, 0.0), floor * self.weights.get(queue, 1)) + 1
