@@ -5,13 +5,17 @@
 The cases are a million delayed tasks that are due in the same microsecond, with and without ordered partitions; expired
 tasks; 100,000 leases that end in the same microsecond; and 200 slots of a limit that are freed together while 100,000
 tasks are parked. Claims and maintenance process them. Durations come from the server's slow log, which includes time in
-which the server was not scheduled, so the CPU time of the longest call is also shown.
+which the server was not scheduled, so the CPU time of the longest call is also shown. The last cases enqueue atomic
+batches of 1,000 large tasks.
 """
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from statistics import median
+from typing import Any
+from unittest import mock
 
 import msgspec
 
@@ -21,9 +25,11 @@ from taskmq._utils.durations import Moment
 from taskmq.message import Message
 from taskmq.queue import Limit
 from taskmq.testing.clock import FakeClock
-from taskmq.transport.base import Maintain, Reserve, Store
+from taskmq.transport.base import Maintain, Publish, Reserve, Store
 from taskmq.transport.redis.client.connection import Server
+from taskmq.transport.redis.client.scripts import ScriptCall
 from taskmq.transport.redis.client.settings import Settings
+from taskmq.transport.redis.transport import RedisTransport
 from taskmq.transport.registry import open_store
 from tests.support.servers import RedisServer
 
@@ -33,6 +39,9 @@ ROUNDS = 200
 CLAIM = 20
 GOAL = 6.0
 """Milliseconds."""
+BATCHES = 9
+BATCH_GOAL = 20.0
+"""Milliseconds, for a batch of 1,000 large tasks."""
 
 
 class Watched:
@@ -79,6 +88,27 @@ class Watched:
             )
         self._raw.command("FLUSHALL")
 
+    def enqueue(self, name: str, make: Callable[[int], Message], body_size: int) -> None:
+        """Enqueue batches of 1,000 tasks, and print the server's processor time for the script that commits each."""
+        body = b'{"args":["%b"]}' % (b"x" * body_size)
+        store, durations = self.store, []
+        assert isinstance(store, RedisTransport)
+        run_scripts = store._replies
+        self._raw.command("CONFIG", "SET", "slowlog-log-slower-than", -1)  # logging each command would add to the time
+
+        def run_timed(calls: Sequence[ScriptCall], *, again: bool = False) -> list[Any]:
+            before = self._cpu()
+            replies = run_scripts(calls, again=again)
+            durations.append((self._cpu() - before) * 1e3)
+            return replies
+
+        with mock.patch.object(store, "_replies", run_timed):
+            for _ in range(BATCHES):
+                store.publish(Publish(messages=[msgspec.structs.replace(make(i), body=body) for i in range(1000)]))
+                self._raw.command("FLUSHALL")
+        label = f"1,000 tasks of {body_size:,} bytes, {name}"
+        print(f"{label:<58} longest {max(durations):6.2f} ms  p50 {median(durations):6.2f}   (goal {BATCH_GOAL:g})")
+
 
 def delayed(watched: Watched, name: str, tasks: int, make: Callable[[int], Message]) -> None:
     """Measure many tasks that become due, or expire, in the same microsecond."""
@@ -119,6 +149,9 @@ def main(tasks: int) -> None:
     leases(watched, "ordered partitions", tasks // 10, 100, lambda i: f"!{i}")
     leases(watched, "runs of 100", tasks // 10, 1000, lambda i: f"!{i % 10}")
     parked(watched, tasks // 10, 200)
+    for body_size in (10, 10_000, 250_000):
+        watched.enqueue("plain", lambda i: message(), body_size)
+        watched.enqueue("ordered partitions", lambda i: message(partition=f"!{i % 10}"), body_size)
     watched.store.close()
 
 

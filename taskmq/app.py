@@ -31,7 +31,7 @@ from taskmq._workflows.builder import Plan, decoder
 from taskmq.batch import BatchDecorator, Batching, batch_task
 from taskmq.control import DeadLetters, PartitionControl, QueueControl, TaskQuery, task_query
 from taskmq.debounce import for_store
-from taskmq.errors import ConfigError, InvalidArgument, TransportError
+from taskmq.errors import ConfigError, InvalidArgument, TaskMQError, TransportError
 from taskmq.handle import Handle, find_task, typed_by
 from taskmq.logs import sanitize_own_records
 from taskmq.message import Message
@@ -479,8 +479,8 @@ class App:
         """Enqueue several tasks in order.
 
         Up to 1,000 messages are stored atomically. Larger batches are split into atomic chunks of 1,000. If a chunk
-        fails, its error is raised and the earlier chunks remain stored. A chunk is also limited to 4 MiB of arguments
-        on Redis, and to about 6 MiB through a server::
+        fails, the earlier chunks remain stored, and the error says how many tasks they have. Through a server, a chunk
+        is also limited to about 6 MiB of arguments::
 
             handles = app.enqueue_many(send.message(address) for address in addresses)
 
@@ -524,7 +524,11 @@ class App:
             return self._publish(batch, connection)
         handles: list[Handle[Any]] = []
         for chunk in batching.batches(self._enqueue_store, batch) if batch else ():
-            handles += self._publish(chunk, connection)
+            try:
+                handles += self._publish(chunk, connection)
+            except TaskMQError as error:
+                batching.report_stored_tasks(error, len(handles) if connection is None else 0, len(batch))
+                raise
         return handles
 
     def _publish(self, messages: Sequence[Message], connection: Any) -> list[Handle[Any]]:

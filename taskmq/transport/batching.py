@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Iterator, Sequence
 
+from taskmq.errors import TaskMQError
 from taskmq.message import Message
 from taskmq.transport.base import PUBLISH_BATCH, Transport
 
@@ -26,8 +28,12 @@ def fits(store: Transport, messages: Sequence[Message]) -> bool:
 
 
 def batches(store: Transport, messages: Sequence[Message]) -> Iterator[Sequence[Message]]:
-    """Yield the messages in order, in batches bounded by count and size. An oversized message is its own batch."""
-    limit, start, size = max_batch_bytes(store), 0, 0
+    """Yield the messages in order, in batches bounded by count and size. An oversized message is its own batch.
+
+    A store with ``stages_batches`` sends a large batch in parts by itself, so only the count applies.
+    """
+    limit = sys.maxsize if getattr(store, "stages_batches", False) else max_batch_bytes(store)
+    start = size = 0
     for index, message_bytes in enumerate(_sizes(store, messages)):
         size += message_bytes
         if index > start and (size > limit or index - start == PUBLISH_BATCH):
@@ -35,3 +41,10 @@ def batches(store: Transport, messages: Sequence[Message]) -> Iterator[Sequence[
             start, size = index, message_bytes
     if messages:
         yield messages[start:]
+
+
+def report_stored_tasks(error: TaskMQError, stored: int, total: int) -> None:
+    """Correct the message of an error that a later batch of one call raised, because earlier batches remain stored."""
+    if stored and error.args:
+        text = re.sub("(?i)nothing was stored", "this part of the call was not stored", str(error.args[0]))
+        error.args = (f"{text}. The first {stored:,} of the {total:,} tasks were stored: omit them if you try again",)

@@ -39,10 +39,10 @@ NAMED = (
     *("t", "log", "values", "part", "key", "parked", "limit", "lock", "wake", "line", "turns"),
     *("conf", "state", "served", "specs", "flows", "counts", "delayed", "retries", "inplace", "blocks", "leases"),
     *("expiring", "done", "dead", "keys", "owing", "heads", "theirs", "tags", "waiting", "moved", "set"),
-    *("stages", "waits", "seen", "ends", "rated", "opening", "returning", "rank", "ranked"),
+    *("stages", "waits", "seen", "ends", "rated", "opening", "returning", "rank", "ranked", "staged"),
 )
 """The fixed words after the prefix. ``ALONE`` are complete keys, and ``NAMED`` are followed by a name."""
-_IDS = ("t", "log", "values", "moved", "set", "ranked")
+_IDS = ("t", "log", "values", "moved", "set", "ranked", "staged")
 _WORKFLOWS = ("stages", "waits", "seen")
 _NUMBERED = ("part", "key", "parked", "line", "turns", "heads", "theirs", "tags", "rank")
 """On a single server, the words followed by an id or digest, by a workflow id, or by a number and a name."""
@@ -101,6 +101,10 @@ class Keys:
     def task(self, task_id: str | bytes) -> bytes:
         """Return the key of a task's record."""
         return self._start + b"t:" + _bytes(task_id)
+
+    def staged(self, staged_id: str) -> bytes:
+        """Return the key of a body that waits for its batch to be committed."""
+        return self._start + b"staged:" + staged_id.encode()
 
     def log(self, task_id: str | bytes) -> bytes:
         """Return the key of a task's attempt history."""

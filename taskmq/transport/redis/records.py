@@ -50,14 +50,18 @@ Args = list[bytes | str | int]
 # ── messages ──
 
 
-def batch(messages: Sequence[Message]) -> Args:
-    """Encode messages as arguments of ``lua/publish.lua``: each distinct queue and spec, then the messages."""
+def batch(messages: Sequence[Message], bodies: Sequence[bytes] | None = None) -> Args:
+    """Encode messages as arguments of ``lua/publish.lua``: each distinct queue and spec, then the messages.
+
+    ``bodies`` replace the messages' own bodies in their records.
+    """
     queues: dict[str, int] = {}
     specs: dict[tuple[str, str, str, bool], tuple[int, bytes]] = {}
     spec_args: Args = []
     args: Args = []
     last = None
-    for message in messages:
+    for index, message in enumerate(messages):
+        body = message.body if bodies is None else bodies[index]
         shape = (
             message.queue, message.handler, message.version, message.limit is not None,
             message.priority, message.retention, message.max_attempts, message.tags,
@@ -71,9 +75,9 @@ def batch(messages: Sequence[Message]) -> Args:
             spec, texts = specs[at]
             kind, head = _kind(spec, message.priority), _head(message, texts)
         if _is_plain(message):
-            args += (kind, message.id, head + message.body)
+            args += (kind, message.id, head + body)
         else:
-            args += _special(message, spec, texts)
+            args += _special(message, spec, texts, body)
     return [len(queues), *queues, len(specs), *spec_args, *args]
 
 
@@ -141,9 +145,14 @@ def _spec(queue: str, handler: str, version: str, keyed: bool) -> tuple[str, byt
     return f"{handler}\0{version}\0{int(keyed)}", f"\n\th{handler}{own}\tq{queue}".encode()
 
 
-def _special(message: Message, spec: int, texts: bytes) -> Args:
-    """Encode a message that is not plain."""
-    partition, limit, digest, cold = message.partition, message.limit, "", b""
+def header_size(message: Message) -> int:
+    """Return the size of the producer's part of a new record, without the body."""
+    return len(_special_head(message, _spec(message.queue, message.handler, message.version, False)[1]))
+
+
+def _special_head(message: Message, texts: bytes) -> bytes:
+    """Return the part of a new task's record that precedes the body, with its partition, key and limit."""
+    partition, limit, cold = message.partition, message.limit, b""
     if partition is not None:
         cold += b"w%d" % partition.weight if partition.weight is not None else b""
         cold += b"n%d" % partition.max_running if partition.max_running is not None else b""
@@ -152,17 +161,24 @@ def _special(message: Message, spec: int, texts: bytes) -> Args:
         mode = 2 if message.key_ttl is not None else 0 if message.key_until == "retention" else 1
         cold += b"k%d" % mode if mode else b""
         texts += b"\tk" + message.key.encode()
-        digest = f"{' '.join(message.digests())};{'' if message.key_ttl is None else message.key_ttl}"
-        if message.key_until == "started":
-            digest += f";{'' if message.debounce is None else message.debounce.max_wait}"
     if limit is not None:
         terms = terms_of(limit)
         cold += b"" if limit.n is None or terms else b"l%d" % limit.n
         texts += b"\tl" + limit.key.encode() + (b"\tr" + terms.encode() if terms else b"")
+    return _head(message, texts, cold)
+
+
+def _special(message: Message, spec: int, texts: bytes, body: bytes) -> Args:
+    """Encode a message that is not plain."""
+    partition, limit, digest = message.partition, message.limit, ""
+    if message.key is not None:
+        digest = f"{' '.join(message.digests())};{'' if message.key_ttl is None else message.key_ttl}"
+        if message.key_until == "started":
+            digest += f";{'' if message.debounce is None else message.debounce.max_wait}"
     return [
         f"{spec},{message.priority},x",
         message.id,
-        _head(message, texts, cold) + message.body,
+        _special_head(message, texts) + body,
         ";".join(map(_moment, (message.run_after, message.expires, message.deadline))) + _origin(message.origin),
         partition.code if partition else "",
         message.key or "",

@@ -38,8 +38,9 @@ from taskmq._utils.clock import Clock
 from taskmq.errors import TaskMQError
 from taskmq.message import Message
 from taskmq.queue import QueueConfig
-from taskmq.transport import batching, reordering
+from taskmq.transport import reordering
 from taskmq.transport.base import (
+    PUBLISH_BATCH,
     Capabilities,
     Extend,
     Maintain,
@@ -58,7 +59,7 @@ from taskmq.transport.base import (
 from taskmq.transport.group_commit import Group, GroupCall
 from taskmq.transport.queue_config import config_drift
 from taskmq.transport.reconnect import RESTART_TIMEOUT, until_stored
-from taskmq.transport.redis import records
+from taskmq.transport.redis import records, staging
 from taskmq.transport.redis.checkpoints import RedisCheckpoints
 from taskmq.transport.redis.client.runner import OnServer, Runner
 from taskmq.transport.redis.client.scripts import ScriptCall, script
@@ -88,6 +89,7 @@ QUEUES_PER_BATCH = 50
 
 PUBLISH, RESERVE, SETTLE, EXTEND = script("publish"), script("reserve"), script("settle"), script("extend")
 TIDY, HAS_WORK, LOCK, SCHEDULE = script("tidy"), script("has_work"), script("lock"), script("schedule")
+PUBLISH_STAGED = script("publish_staged")
 SUBSCRIBE, SET_HAS_WORK, UNTIDY = script("subscribe"), script("set_has_work"), script("untidy")
 
 
@@ -99,7 +101,10 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisMovi
     limitations: Mapping[str, str] = {}
 
     max_batch_bytes = 4 << 20
-    """Total size of the bodies in one publish or claim. The server is blocked while a script copies them."""
+    """Total size of the bodies in one claim or schedule write. The server is blocked while a script copies them."""
+
+    stages_batches = True
+    """``publish`` accepts more than ``max_batch_bytes`` (staging.py)."""
 
     many = 50
     """From this number of queues, the server stores and ranks their names, and calls send only a digest."""
@@ -122,9 +127,16 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisMovi
     def publish(self, params: Publish) -> list[Receipt]:
         """Store the messages, all or none."""
         messages = params.messages
-        return (
-            until_stored(partial(self._publishes.call, messages), messages, self._restart_timeout) if messages else []
+        publish = self._publish_staged if staging.needs_staging(messages) else self._publishes.call
+        return until_stored(partial(publish, messages), messages, self._restart_timeout) if messages else []
+
+    def _publish_staged(self, messages: Sequence[Message]) -> list[Receipt]:
+        """Store a large batch, whose queues must have the same home."""
+        home = self._home(messages[0].queue)
+        reply = staging.publish_staged(
+            self._runner, self._at(home), messages, lambda args: self._run(PUBLISH_STAGED, *args, home=home)
         )
+        return receipts(messages, reply)
 
     def _publish_together(self, calls: Sequence[GroupCall[Sequence[Message], list[Receipt]]]) -> None:
         """Combine concurrent ``publish`` calls into one script. If it is rejected, run each call separately."""
@@ -153,7 +165,7 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisMovi
     def _publish_as_one(self, calls: Sequence[GroupCall[Sequence[Message], list[Receipt]]]) -> bool:
         """Store the messages of several calls with one script. Return False if they are too large or rejected."""
         together = [message for call in calls for message in call.request]
-        if not batching.fits(self, together):
+        if len(together) > PUBLISH_BATCH or staging.needs_staging(together):
             return False
         reply = self._run(PUBLISH, *records.batch(together), home="")
         if refused(reply):

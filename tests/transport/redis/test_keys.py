@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from taskmq.transport.redis.client import scripts
 from taskmq.transport.redis.client.local_lua import READS
-from taskmq.transport.redis.client.permission import WRITES
+from taskmq.transport.redis.client.permission import STAGING_WRITES, WRITES
 from taskmq.transport.redis.client.scripts import library, script
 from taskmq.transport.redis.keys import ALONE, NAMED, Keys, namespaced
 
@@ -127,7 +127,7 @@ def test_permission_check_covers_every_write_command() -> None:
     """What a user needs to be permitted is known: exactly what the scripts write with."""
     text = library().text
     named = {*re.findall(r"(?:write\(|= \{|, \{)'([A-Z]{3,})'", text), *CALLED.findall(text)}
-    assert named - READING == set(WRITES)
+    assert named - READING == {*WRITES, *STAGING_WRITES}
 
 
 def test_flush_recognizes_every_script_key() -> None:

@@ -29,7 +29,7 @@ _FOLDER = resources.files("taskmq.transport.redis") / "lua"
 LIBRARY = "taskmq_"
 """The prefix of the library name in all versions."""
 _READING = frozenset(("has_work", "stats", "untidy"))
-_GROWING = frozenset(("index_tags", "publish", "schedule", "send", "start"))
+_GROWING = frozenset(("index_tags", "publish", "publish_staged", "schedule", "send", "start"))
 
 
 class Script(NamedTuple):

@@ -46,7 +46,8 @@ and claimed tasks, and otherwise checks all queues in one round trip.
 from __future__ import annotations
 
 import secrets
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from itertools import groupby, islice
 from operator import itemgetter
 from typing import Any, TypeVar
@@ -69,7 +70,8 @@ from taskmq.transport.base import (
     Wait,
 )
 from taskmq.transport.group_commit import GroupCall
-from taskmq.transport.redis import records
+from taskmq.transport.reconnect import until_stored
+from taskmq.transport.redis import records, staging
 from taskmq.transport.redis.client.cluster import Cluster, all_or_error
 from taskmq.transport.redis.client.cluster import Request as Asked
 from taskmq.transport.redis.client.scripts import ScriptCall, script
@@ -267,30 +269,46 @@ class RedisClusterTransport(ClusterWorkflows):
             self._call(PUBLISH, *records.batch([call.request[i] for i in part]), home=self._home(queue))
             for call, queue, part in parts
         ]
-        replies = iter(zip(parts, self._each(scripts, again=True), strict=True))
+        replies = iter(self._each(scripts, again=True))
+
+        def read_reply(messages: Sequence[Message]) -> list[Receipt]:
+            return receipts(messages, *all_or_error([next(replies)]))
+
         for call in calls:
-            found: dict[int, Receipt] = {}
-            stored: list[str] = []
-            errors: list[Exception] = []
-            for (_, queue, part), reply in (next(replies) for _ in _by_queue(call.request)):
-                try:
-                    all_or_error([reply])
-                    mine = receipts([call.request[i] for i in part], reply)
-                except TaskMQError as refusal:
-                    errors.append(refusal)
-                    continue
-                found.update(zip(part, mine, strict=True))
-                stored.append(queue)
-                self._remember(queue, (receipt.id for receipt in mine))
-            if errors:
-                call.error = _partial_batch_error(errors, stored)
-            else:
-                call.answer([found[i] for i in range(len(call.request))])
+            try:
+                call.answer(self._receipts_by_queue(call.request, read_reply))
+            except TaskMQError as error:
+                call.error = error
+
+    def _receipts_by_queue(
+        self, messages: Sequence[Message], receipts_of: Callable[[Sequence[Message]], list[Receipt]]
+    ) -> list[Receipt]:
+        """Call ``receipts_of`` with the messages of each queue, also after an error, and combine the results."""
+        receipts_by_index: dict[int, Receipt] = {}
+        stored_queues: list[str] = []
+        errors: list[TaskMQError] = []
+        for queue, indexes in _by_queue(messages).items():
+            try:
+                queue_receipts = receipts_of([messages[index] for index in indexes])
+            except TaskMQError as error:
+                errors.append(error)
+                continue
+            receipts_by_index.update(zip(indexes, queue_receipts, strict=True))
+            stored_queues.append(queue)
+            self._remember(queue, (receipt.id for receipt in queue_receipts))
+        if errors:
+            raise _partial_batch_error(errors, stored_queues)
+        return [receipts_by_index[index] for index in range(len(messages))]
 
     def publish(self, params: Publish) -> list[Receipt]:
         """Store the messages, atomically for each queue."""
         for message in params.messages:
             self._home(message.queue)
+        if staging.needs_staging(params.messages):
+            return self._receipts_by_queue(
+                params.messages,
+                lambda messages: until_stored(partial(self._publish_staged, messages), messages, self._restart_timeout),
+            )
         return self._publishes.call(params.messages) if params.messages else []
 
     def reserve(self, params: Reserve) -> Reserved:

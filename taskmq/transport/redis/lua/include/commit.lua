@@ -121,6 +121,7 @@ local function commit_tasks()
     end
   end
   if seq and seq > tonumber(seq0) then sets[#sets + 1], sets[#sets + 2] = H .. 'seq', as_text.seq(seq0, seq) end
+  if sets.store_staged then sets.store_staged() end -- set by publish_staged.lua
   in_pieces(sets, 1)
   in_pieces(gone, 1)
 end
