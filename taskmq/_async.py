@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from functools import wraps
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
-from taskmq._utils.connections import is_async
+from taskmq._utils.connections import current_session, is_async
 from taskmq.transport.base import Store
 
 S = TypeVar("S")
@@ -58,6 +58,7 @@ async def run_in_thread(call: Callable[[Any], R], connection: Any) -> R:
     """
     import asyncio  # imported lazily: it would add 35 ms to every import of taskmq
 
+    connection = current_session(connection)  # the thread would get another session
     if connection is not None and is_async(connection):
         from taskmq._utils.loop_bridge import LoopBridge
 

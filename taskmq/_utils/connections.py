@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, nullcontext
+from copy import copy
 from inspect import iscoroutinefunction
 from typing import Any, TypeVar
 
@@ -21,6 +23,9 @@ class Bridge(ABC):
     def run(self, start: Callable[[Any], Awaitable[T]]) -> T:
         """Await ``start(connection)`` on the connection's event loop, and block until it has finished."""
 
+    def shield(self) -> None:  # noqa: B027  # only a bridge that can be cancelled needs it
+        """Let the call finish even if its caller is cancelled."""
+
 
 def driver_of(connection: object) -> str:
     """Return the package of a known driver from which the connection's class derives, or an empty string."""
@@ -31,3 +36,19 @@ def driver_of(connection: object) -> str:
 def is_async(connection: object) -> bool:
     """Return whether a connection or session belongs to an event loop."""
     return driver_of(connection) == "asyncpg" or iscoroutinefunction(getattr(connection, "commit", None))
+
+
+def current_session(connection: Any) -> Any:
+    """Return the session that a SQLAlchemy scoped session has for this thread or task, or any other value unchanged."""
+    return connection() if hasattr(connection, "session_factory") and hasattr(connection, "registry") else connection
+
+
+@contextmanager
+def bypassing_lock(connection: T) -> Iterator[T]:
+    """Yield a copy of a psycopg connection that can run statements while the caller holds the connection's lock."""
+    alias: Any = copy(connection)
+    alias.lock = nullcontext()
+    try:
+        yield alias
+    finally:
+        vars(alias).clear()  # otherwise its finalizer would warn of an open connection

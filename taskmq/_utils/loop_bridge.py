@@ -7,14 +7,33 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 from typing import Any, TypeVar
+from weakref import WeakValueDictionary
 
-from taskmq._utils.connections import Bridge
+from taskmq._utils.connections import Bridge, bypassing_lock, driver_of
 
 T = TypeVar("T")
+
+_locks: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
+"""A lock for each connection that is in use, by the connection's id."""
+
+
+@asynccontextmanager
+async def _exclusive(connection: Any) -> AsyncIterator[Any]:
+    """Keep taskmq's other calls off the connection. On psycopg, which coroutines may share, keep all statements off.
+
+    Otherwise a rollback to the savepoint of one call would undo the statements of others.
+    """
+    if driver_of(connection) == "psycopg":
+        async with connection.lock:
+            with bypassing_lock(connection) as alias:
+                yield alias
+    else:
+        async with _locks.setdefault(id(connection), asyncio.Lock()):
+            yield connection
 
 
 class LoopBridge(Bridge):
@@ -24,7 +43,7 @@ class LoopBridge(Bridge):
         self.connection = connection
         self._loop = asyncio.get_running_loop()
         self._statement: asyncio.Task[Any] | None = None
-        self._cancel_next = False
+        self._cancel_next = self._shielded = False
 
     async def call(self, function: Callable[[LoopBridge], T]) -> T:
         """Run ``function(self)`` in a thread and return its result.
@@ -32,6 +51,10 @@ class LoopBridge(Bridge):
         A cancellation interrupts one statement and then waits for the thread, which rolls back to its savepoint.
         Otherwise the thread could write after the caller has ended its transaction.
         """
+        async with _exclusive(self.connection) as self.connection:
+            return await self._call_in_thread(function)
+
+    async def _call_in_thread(self, function: Callable[[LoopBridge], T]) -> T:
         # Not the loop's default pool: it could be full of calls that wait for a lock which this caller holds.
         executor = ThreadPoolExecutor(1, "taskmq-enqueue")
         result = self._loop.run_in_executor(executor, contextvars.copy_context().run, function, self)
@@ -39,7 +62,8 @@ class LoopBridge(Bridge):
         try:
             await asyncio.wait([result])
         except asyncio.CancelledError:
-            self._cancel_next = self._statement is None or not self._statement.cancel()
+            if not self._shielded:
+                self._cancel_next = self._statement is None or not self._statement.cancel()
             while not result.done():
                 with suppress(asyncio.CancelledError):
                     await asyncio.wait([result])
@@ -51,6 +75,14 @@ class LoopBridge(Bridge):
     def run(self, start: Callable[[Any], Awaitable[T]]) -> T:
         """Await ``start(connection)`` on the loop, and block the calling thread until it has finished."""
         return asyncio.run_coroutine_threadsafe(self._await(start), self._loop).result()
+
+    def shield(self) -> None:
+        """Let the call finish even if its caller is cancelled from now on."""
+
+        async def set_flag(_: Any) -> None:
+            self._shielded = True
+
+        self.run(set_flag)
 
     async def _await(self, start: Callable[[Any], Awaitable[T]]) -> T:
         if self._cancel_next:

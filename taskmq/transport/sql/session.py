@@ -13,12 +13,13 @@ To prevent deadlocks, locks are always taken in this order: ``lock_quotas``, ``g
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Protocol, TypeVar
+from typing import NamedTuple, Protocol, TypeVar
 
 from taskmq.message import Message
 from taskmq.policy.order import Key
 from taskmq.policy.workflow import Stage
 from taskmq.queue import Limit
+from taskmq.transport.base import Settlement
 from taskmq.transport.queue_config import StoredConfig
 from taskmq.transport.scheduling import ScheduleRow
 from taskmq.transport.sql.checkpoint_session import CheckpointSession
@@ -49,6 +50,16 @@ from taskmq.transport.sql.rows import (
 )
 
 T = TypeVar("T")
+AddAtOnce = Callable[[Sequence[KeyRow], Sequence[NewTask], Sequence[CountRow]], bool]
+"""Inserts keys, tasks and count deltas in one round trip. Returns False, with nothing stored, if they conflict."""
+
+
+class Expected(NamedTuple):
+    """A description of an operation, from which an engine can predict its reads."""
+
+    messages: Sequence[Message] = ()
+    """The messages to enqueue."""
+    settlements: Sequence[Settlement] = ()
 
 
 class Session(CheckpointSession, Protocol):
@@ -82,6 +93,10 @@ class Session(CheckpointSession, Protocol):
         ...
 
     # ── queues ──
+
+    def expect(self, expected: Expected) -> None:
+        """Describe the operation that reads queues next. An engine may fetch its other rows in the same round trip."""
+        ...
 
     def lock_queues(
         self, names: Sequence[str], look: int = 0, seqs: Sequence[int] = (), *, new: bool = True
@@ -568,6 +583,7 @@ class CallerTransaction(Unlocked, Protocol):
     """The statements that run in the caller's transaction (see operations/publish_in_transaction.py)."""
 
     own: OwnTransactions
+    add_at_once: AddAtOnce | None
 
     def lock_later(self, names: Sequence[str]) -> None:
         """Lock these queues, before the next statement."""
@@ -575,6 +591,10 @@ class CallerTransaction(Unlocked, Protocol):
 
     def count_waiting(self, handler_ids: Sequence[int]) -> int:
         """Return the number of these handlers' ready or scheduled tasks, including this transaction's."""
+        ...
+
+    def known_ids(self, ids: Sequence[str]) -> set[str]:
+        """Return those of these task ids that exist, as this transaction sees them."""
         ...
 
     def add_keys(self, rows: Sequence[KeyRow]) -> int:

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from taskmq._utils.ids import is_step
-from taskmq.errors import ConfigError, IdempotencyConflict, QueueFull, TaskMQError
+from taskmq.errors import ConfigError, IdempotencyConflict, TaskMQError
 from taskmq.message import Message
 from taskmq.outcome import Await
 from taskmq.policy.queue_ranking import QueueRank
@@ -44,7 +44,7 @@ from taskmq.transport.sql.inspect import SqlInspect, task_info
 from taskmq.transport.sql.operations import control, leases, workflows
 from taskmq.transport.sql.operations.fast_path import FastPath
 from taskmq.transport.sql.operations.many_queues import ExtraQueues, opening
-from taskmq.transport.sql.operations.publish import publish
+from taskmq.transport.sql.operations.publish import REJECTIONS, publish
 from taskmq.transport.sql.operations.publish_in_transaction import publish_in_caller_transaction
 from taskmq.transport.sql.operations.queue_state import locked_queues
 from taskmq.transport.sql.operations.quotas import of_submits
@@ -97,7 +97,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
             receipts = iter(self._publish([message for call in calls for message in call.request]))
             for call in calls:
                 call.answer([next(receipts) for _ in call.request])
-        except (IdempotencyConflict, QueueFull):
+        except REJECTIONS:
             for call in calls:
                 try:
                     call.answer(self._publish(call.request))
@@ -119,17 +119,21 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
             return []
         queues = sorted({message.queue for message in messages})
 
-        def work(session: Session) -> list[Receipt]:
+        def work(session: Session) -> list[Receipt] | TaskMQError:
             try:
                 if session.caller is not None:
-                    return publish_in_caller_transaction(session.caller, messages)
+                    return publish_in_caller_transaction(session.caller, messages, final=True)
                 return publish(session, messages)
-            except IdempotencyConflict as conflict:  # the key's holder may be uncommitted
-                rows = session.tasks_by_id(sorted(set(conflict.holders.values())))
-                conflict.tasks = {row["id"]: task_info(row, session.now()) for row in rows}
-                raise
+            except REJECTIONS as rejection:
+                if isinstance(rejection, IdempotencyConflict):  # the key's holder may be uncommitted
+                    rows = session.tasks_by_id(sorted(set(rejection.holders.values())))
+                    rejection.tasks = {row["id"]: task_info(row, session.now()) for row in rows}
+                return rejection  # raising it here would roll back to a savepoint, past other users of the connection
 
-        return self._engine.within(connection, queues, work)
+        result = self._engine.within(connection, queues, work)
+        if isinstance(result, TaskMQError):
+            raise result
+        return result
 
     def reserve(self, params: Reserve) -> Reserved:
         return self._settle_then_reserve((), params)[1]

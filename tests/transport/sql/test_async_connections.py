@@ -15,9 +15,15 @@ from urllib.parse import quote
 import asyncpg
 import pytest
 import sqlalchemy
-from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession, create_async_engine
+from sqlalchemy.ext.asyncio import (
+    AsyncEngine,
+    AsyncSession,
+    async_scoped_session,
+    async_sessionmaker,
+    create_async_engine,
+)
 
-from taskmq import App, Handle, IdempotencyConflict, InvalidArgument
+from taskmq import App, Handle, IdempotencyConflict, InvalidArgument, QueueFull
 from taskmq.task import Ref
 from tests.support.mariadb_server import mariadb_server
 from tests.support.sql_servers import postgres_server
@@ -205,3 +211,67 @@ def test_asyncpg_pool_connection_with_custom_codecs_is_accepted_only_in_a_transa
                 return (await directly(place, opened, tags=["it's"])).id
 
     assert place.app.get(asyncio.run(main())).tags == ["it's"]
+
+
+@pytest.mark.parametrize("opening", [session, connection, driver])
+def test_rejected_calls_do_not_undo_concurrent_calls_on_one_connection(place, opening):
+    place.app.queue("full").configure(max_queued=1)
+    place.send.using(queue="full").enqueue(1)
+    place.send.using(key="taken", priority=9, delay=60).enqueue(1)
+    options = [{"queue": "full", "key": "unused"}, {}, {"key": "taken"}, {"partition": "p"}] * 3
+
+    async def main():
+        async with opening(place) as opened:
+            results = await asyncio.gather(*(directly(place, opened, **one) for one in options), return_exceptions=True)
+            await end(opened, "commit")
+        return results
+
+    results = asyncio.run(main())
+    assert [type(result) for result in results] == [QueueFull, Handle, IdempotencyConflict, Handle] * 3
+    assert sorted(work_off(place.app.store)) == sorted(handle.id for handle in results[1::2])
+    work_off(place.app.store, "full")
+    assert not place.send.using(queue="full", key="unused").enqueue(1).duplicate
+
+
+@pytest.mark.parametrize("place", ["sqlite", "psycopg"], indirect=True)  # the drivers that coroutines may share
+def test_rejected_and_cancelled_calls_do_not_undo_the_callers_concurrent_writes(place):
+    place.app.queue("full").configure(max_queued=1)
+    place.send.using(queue="full").enqueue(1)
+    step = place.send.using(queue="full").step(1)
+
+    async def fail_repeatedly(opened):
+        for _ in range(4):
+            with pytest.raises(QueueFull):
+                await directly(place, opened, queue="full")
+            with pytest.raises(QueueFull):
+                await place.app.astart(step, key="workflow", queue="q", connection=opened)
+            call = asyncio.create_task(directly(place, opened))
+            await asyncio.sleep(0.001)
+            call.cancel()
+            await asyncio.wait([call])
+
+    async def main():
+        async with driver(place) as opened:
+            await opened.execute("CREATE TEMPORARY TABLE orders (id INTEGER)")
+            failing, written = asyncio.create_task(fail_repeatedly(opened)), 0
+            while not failing.done():
+                await opened.execute("INSERT INTO orders VALUES (1)")
+                written += 1
+            await failing
+            assert await (await opened.execute("SELECT count(*) FROM orders")).fetchone() == (written,)
+
+    asyncio.run(main())
+
+
+def test_scoped_session_is_that_of_the_calling_task(place):
+    async def main():
+        scoped = async_scoped_session(async_sessionmaker(place.engine), asyncio.current_task)
+        handle = await directly(place, scoped)
+        assert place.app.store.get([handle.id]) == [None]
+        await scoped.commit()
+        await scoped.remove()
+        await place.engine.dispose()
+        return handle.id
+
+    task_id = asyncio.run(main())
+    assert list(work_off(place.app.store)) == [task_id]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import sqlite3
 import threading
 import time
@@ -20,11 +21,13 @@ from psycopg.rows import dict_row
 from psycopg2.extras import RealDictCursor
 from pymysql.cursors import DictCursor
 from sqlalchemy.orm import Session as OrmSession
+from sqlalchemy.orm import scoped_session, sessionmaker
 
 from taskmq import App, Config, QueueConfig
-from taskmq.errors import IdempotencyConflict, InvalidArgument
+from taskmq.errors import IdempotencyConflict, InvalidArgument, QueueFull, TaskMQError
 from taskmq.task import Ref
 from taskmq.transport.base import Maintain, Wait
+from taskmq.transport.registry import open_schema
 from tests.support.mariadb_server import MariadbServer, mariadb_server
 from tests.support.mysqldb import need_mysqldb
 from tests.support.sql_servers import PostgresServer, postgres_server
@@ -323,3 +326,85 @@ def test_a_partition_keeps_its_order_when_that_of_its_queue_changes(place: Place
         connection.commit()
     sent.append(send.enqueue())
     assert [delivery.id for delivery in claim(store)] == [handle.id for handle in sent]
+
+
+def test_session_without_default_bind_uses_its_only_engine(place):
+    engine, other = place.ways["sqlalchemy session"]().bind, sqlalchemy.create_engine("sqlite://")
+    orders, users = (sqlalchemy.Table(name, sqlalchemy.MetaData()) for name in ("orders", "users"))
+    with OrmSession(binds={orders: engine, users: engine}) as session:
+        handle = place.send.using(connection=session).enqueue()
+        session.commit()
+    assert list(work_off(place.app.store)) == [handle.id]
+    with OrmSession(binds={orders: engine, users: other}) as session, pytest.raises(InvalidArgument, match="2 binds"):
+        place.send.using(connection=session).enqueue()
+
+
+@pytest.mark.parametrize("place", ["postgresql", "mariadb"], indirect=True)
+def test_aenqueue_uses_the_scoped_session_of_the_calling_thread(place):
+    scoped = scoped_session(sessionmaker(place.ways["sqlalchemy session"]().bind))
+    handle = asyncio.run(place.send.using(connection=scoped).aenqueue())
+    scoped.commit()
+    scoped.remove()
+    assert list(work_off(place.app.store)) == [handle.id]
+
+
+@pytest.mark.parametrize("place", ["psycopg2"], indirect=True)
+def test_psycopg2_block_is_a_transaction_in_autocommit_mode(place):
+    with opened(place, "driver") as connection:
+        connection.autocommit = True
+        with connection:
+            handle = place.send.using(connection=connection).enqueue()
+            assert place.app.store.get([handle.id]) == [None]
+    assert list(work_off(place.app.store)) == [handle.id]
+
+
+@pytest.mark.parametrize("place", ["postgresql"], indirect=True)
+def test_psycopg_raw_cursors_work_and_pipeline_mode_is_rejected(place):
+    place.app.queue("bounded").configure(max_queued=5)
+    with opened(place, "driver") as connection:
+        connection.cursor_factory = psycopg.RawCursor
+        send = place.send.using(connection=connection, key="k")
+        handles = [send.enqueue(), send.using(queue="bounded").enqueue()]
+        with connection.pipeline(), pytest.raises(InvalidArgument, match="pipeline mode"):
+            send.enqueue()
+        connection.commit()
+    assert None not in place.app.store.get([handle.id for handle in handles])
+
+
+@pytest.mark.parametrize("connect", [psycopg.connect, psycopg2.connect], ids=["psycopg", "psycopg2"])
+def test_enqueue_in_transaction_on_sql_ascii_database(server, connect):
+    database = f"ascii_{uuid.uuid4().hex}"
+    server.execute(f"CREATE DATABASE {database} ENCODING SQL_ASCII TEMPLATE template0")
+    open_schema(server.url(database=database)).up()
+    with App(server.url(database=database)) as app, closing(connect(server.dsn(database))) as connection:
+        send = app.ref("h", connection=connection, key="k")
+        handle = send.enqueue("Zoë 🙂 '\\ %s {}")
+        assert send.enqueue("Zoë 🙂 '\\ %s {}").id == handle.id
+        connection.commit()
+        assert app.get(handle.id).args == ["Zoë 🙂 '\\ %s {}"]
+    server.execute(f"DROP DATABASE {database} WITH (FORCE)")
+
+
+@pytest.mark.parametrize("place", ["postgresql", "psycopg2"], indirect=True)
+def test_server_error_leaves_the_transaction_usable(place):
+    with opened(place, "driver") as holder, opened(place, "driver") as connection:
+        place.send.using(connection=holder, key="k").enqueue()
+        kept = place.send.using(connection=connection).enqueue()
+        connection.cursor().execute("SET lock_timeout='10ms'")
+        with pytest.raises(TaskMQError, match="lock timeout"):
+            place.send.using(connection=connection, key="k").enqueue()
+        connection.commit()
+    assert list(work_off(place.app.store)) == [kept.id]
+
+
+@pytest.mark.parametrize("place", ["postgresql"], indirect=True)
+def test_rejected_transaction_does_not_keep_workers_from_a_full_queue(place):
+    place.app.queue("q").configure(max_queued=1)
+    place.send.enqueue()
+    with opened(place, "driver") as connection:
+        send = place.send.using(connection=connection, key="k")
+        with pytest.raises(QueueFull):
+            send.enqueue()
+        work_off(place.app.store)
+        assert not send.enqueue().duplicate
+        assert send.enqueue().duplicate

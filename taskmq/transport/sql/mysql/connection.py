@@ -38,7 +38,12 @@ from taskmq.transport.sql.networked.timeouts import (
     idle_transaction_timeout,
     lock_timeout_seconds,
 )
-from taskmq.transport.sql.networked.user_connection import driver_connection, no_transaction, separate_transactions
+from taskmq.transport.sql.networked.user_connection import (
+    connection_lock,
+    driver_connection,
+    no_transaction,
+    separate_transactions,
+)
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.transport import SqlTransport
@@ -146,7 +151,11 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
         )
         if user.get_autocommit() and not driver.in_transaction(user):
             raise no_transaction("begin() a transaction, or turn it off")
-        with map_errors(driver.error, translate_for_caller), within(driver.cursor(user), self.settings):
+        with (
+            connection_lock(user),
+            map_errors(driver.error, translate_for_caller),
+            within(driver.cursor(user), self.settings),
+        ):
             session = CallerSession(driver.cursor(user), self.namespace, separate_transactions(user, self))
             session.keep_queues(queues)
             result = work(session)

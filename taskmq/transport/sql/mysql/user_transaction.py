@@ -25,7 +25,7 @@ from taskmq.transport.sql.mysql.session import NEW_QUEUES_GUARD, MysqlSession
 from taskmq.transport.sql.mysql.settings import MODE, Settings
 from taskmq.transport.sql.networked.session import LONG_SLOTS
 from taskmq.transport.sql.rows import KeyRow, NewTask
-from taskmq.transport.sql.session import OwnTransactions, Session
+from taskmq.transport.sql.session import AddAtOnce, OwnTransactions, Session
 
 _HARMLESS = frozenset((*MODE.split(","), "STRICT_TRANS_TABLES", "ONLY_FULL_GROUP_BY", "NO_AUTO_CREATE_USER", ""))
 _SET_MODE = "SET SESSION sql_mode=%s"
@@ -64,6 +64,7 @@ class CallerSession(MysqlSession):
         super().__init__(cursor, namespace, (), None)
         self.own = own
         self.caller = self
+        self.add_at_once: AddAtOnce | None = None
 
     def _exchange(self, pending: Sequence[Sent]) -> None:
         for sent in pending:

@@ -364,12 +364,17 @@ class ServerEngine(ABC, Generic[C]):
     def close(self) -> None:
         if self._closed:
             return
+        if self._pid == os.getpid():
+            self._send_notifications()
         self._closed = True
         self.wake()
         if self._pid == os.getpid():
             self._stop_listening()
             for pool in self._pools():
                 pool.close()
+
+    def _send_notifications(self) -> None:
+        """Send the notifications that have been delayed."""
 
     def _stop_listening(self) -> None:
         """Stop listening for notifications."""

@@ -7,14 +7,17 @@ inside ``run_sync``.
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Awaitable, Callable, Collection, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import partial
 from inspect import isawaitable
 from typing import Any, TypeVar, cast
+from weakref import WeakValueDictionary
 
-from taskmq._utils.connections import Bridge, is_async
+from taskmq._utils.connections import Bridge, current_session, is_async
 from taskmq._utils.connections import driver_of as _driver_of
+from taskmq._utils.fork_safety import renew_in_forks
 from taskmq.errors import InvalidArgument
 from taskmq.transport.sql.session import OwnTransactions, Session
 
@@ -27,6 +30,29 @@ _ADVICE = (
     "can only be used by coroutines: await …aenqueue(…) with it, "
     "or with SQLAlchemy, await session.run_sync(lambda session: ….using(connection=session).enqueue(…))"
 )
+_INTERRUPTIBLE = ("psycopg", "asyncpg")
+"""The async drivers that can cancel a statement. aiomysql closes its connection instead."""
+
+
+class _ConnectionLocks:
+    """The locks of the connections that are in use, by the connection's id."""
+
+    def __init__(self) -> None:
+        renew_in_forks(self, _ConnectionLocks._reset)
+
+    def _reset(self) -> None:
+        self._mutex = threading.Lock()
+        self._locks: WeakValueDictionary[int, threading.RLock] = WeakValueDictionary()
+
+    def lock(self, connection: object) -> AbstractContextManager[object]:
+        """Return a lock that keeps threads that share a driver's connection from mixing their savepoints."""
+        if isinstance(connection, Awaited):  # ``LoopBridge`` has a lock, and a thread lock could block the event loop
+            return nullcontext()
+        with self._mutex:
+            return self._locks.setdefault(id(connection), threading.RLock())
+
+
+connection_lock = _ConnectionLocks().lock
 
 
 def driver_connection(given: Any, accepts: Callable[[Any], bool], what: str, async_drivers: Collection[str]) -> Any:
@@ -41,6 +67,8 @@ def driver_connection(given: Any, accepts: Callable[[Any], bool], what: str, asy
         found, run = given.connection, given.run
         if hasattr(found, "run_sync"):
             found, _ = run(lambda wrapper: wrapper.run_sync(_unwrapped))
+        if _driver_of(found) not in _INTERRUPTIBLE:
+            given.shield()
         return _awaited(Awaited, found, run, async_drivers)
     with _outside_of_greenlet_rejected():
         found, adapted = _unwrapped(given)
@@ -74,7 +102,7 @@ def _unwrapped(connection: Any) -> tuple[Any, Any]:
         found.ensure_connection()
         return found.connection, None
     if hasattr(found, "get_bind") and callable(getattr(found, "connection", None)):  # a Session
-        found = found.connection()
+        found = _session_connection(found)
     if hasattr(found, "in_transaction") and hasattr(getattr(found, "connection", None), "driver_connection"):
         if not found.in_transaction():
             found.begin()  # otherwise its commit() would do nothing
@@ -84,6 +112,22 @@ def _unwrapped(connection: Any) -> tuple[Any, Any]:
         if _driver_of(found) == "asyncpg" and not found.is_in_transaction():
             wrapper.exec_driver_sql("SELECT 1")  # SQLAlchemy sends BEGIN to asyncpg only with the first statement
     return found, adapted
+
+
+def _session_connection(session: Any) -> Any:
+    """Return the connection of a SQLAlchemy session. Without a default bind, all its binds must be the same."""
+    from sqlalchemy.exc import UnboundExecutionError  # already imported by any caller that gets here
+
+    session = current_session(session)
+    with suppress(UnboundExecutionError):
+        return session.connection()
+    binds = set((getattr(session, "binds", None) or getattr(session, "_Session__binds", {})).values())
+    if len(binds) != 1:
+        raise InvalidArgument(
+            f"the session has {len(binds)} binds and no default one: pass the connection to the store's database, "
+            'as in connection=session.connection(bind_arguments={"mapper": YourModel})'
+        )
+    return session.connection(bind_arguments={"bind": binds.pop()})
 
 
 @contextmanager
@@ -128,6 +172,10 @@ class Awaited:
     def __setattr__(self, name: str, value: Any) -> None:
         setattr(self._own, name, value)
 
+    def call_in_driver_thread(self, function: Callable[[Any], T]) -> T:
+        """Call ``function`` with the sqlite3 connection inside aiosqlite. No other statement runs meanwhile."""
+        return cast(T, self._execute(function, self._own._conn))
+
     def __iter__(self) -> Iterator[Any]:
         return iter(self.fetchall())
 
@@ -160,7 +208,8 @@ class ThreadedTransactions:
     def _in_thread(self, operation: Callable[[Callable[[Session], T]], T], work: Callable[[Session], T]) -> T:
         import asyncio  # already imported by any caller that gets here
 
-        return cast(T, self._run(lambda _: asyncio.to_thread(operation, work)))
+        with _outside_of_greenlet_rejected():
+            return cast(T, self._run(lambda _: asyncio.to_thread(operation, work)))
 
 
 def separate_transactions(connection: object, own: OwnTransactions) -> OwnTransactions:

@@ -18,6 +18,7 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
+from taskmq.errors import IdempotencyConflict, QueueFull
 from taskmq.message import HERE, Message
 from taskmq.message import available_at as begins_at
 from taskmq.policy.claim import UNPARTITIONED
@@ -44,20 +45,28 @@ from taskmq.transport.sql.operations.quotas import Quota
 from taskmq.transport.sql.rows import CountRow, InsertTarget, NewTask, Position, QueueRow
 from taskmq.transport.sql.session import Session
 
+REJECTIONS = (IdempotencyConflict, QueueFull)
+"""The errors with which a store rejects valid messages."""
+
 
 def publish(session: Session, messages: Sequence[Message], quota: Quota | None = None) -> list[Receipt]:
-    """Store the messages, all or none."""
+    """Store the messages, all or none. A rejection leaves the tables consistent, so it needs no rollback."""
     if quota is None and len(messages) == 1 and _publish_alone(session, messages[0]):
         return [Receipt(messages[0].id, duplicate=False)]
     with locked_queues(session, (message.queue for message in messages)) as queues:
         now = session.now()
-        accepted, receipts = _admit(session, messages, queues, now, quota)
-        _load_partitions(queues, accepted)
-        seqs = session.next_seqs(len(accepted))
-        session.insert_tasks(
-            [_accept(queues[message.queue], message, seq, now) for seq, message in zip(seqs, accepted, strict=True)]
-        )
-    return receipts
+        try:
+            accepted, receipts = _admit(session, messages, queues, now, quota)
+        except REJECTIONS as error:
+            rejection = error  # raised after the effects of promoted tasks have been written
+        else:
+            _load_partitions(queues, accepted)
+            seqs = session.next_seqs(len(accepted))
+            session.insert_tasks(
+                [_accept(queues[message.queue], message, seq, now) for seq, message in zip(seqs, accepted, strict=True)]
+            )
+            return receipts
+    raise rejection
 
 
 def _publish_alone(session: Session, message: Message) -> bool:
@@ -146,6 +155,16 @@ def add_unlocked(session: Unlocked, messages: Sequence[Message], queues: Mapping
     A task that may start now becomes ready immediately if that changes only its own row, and at the next promotion
     otherwise. The caller must lock queues that have ``max_queued`` (see publish_in_transaction.py).
     """
+    tasks, deltas, counts = unlocked_rows(messages, queues, now)
+    session.append_tasks(tasks)
+    session.add_deltas(deltas)
+    session.add_counts(counts)
+
+
+def unlocked_rows(
+    messages: Sequence[Message], queues: Mapping[str, QueueRow], now: int
+) -> tuple[list[NewTask], list[CountRow], list[CountRow]]:
+    """Return the tasks that ``add_unlocked`` inserts, their count deltas, and their counts in locked queues."""
     plain = {name: _is_plain(row, now) for name, row in queues.items()}
     tasks, unlocked, locked = [], Counter[tuple[int, int, int]](), Counter[tuple[int, int, int]]()
     for message in messages:
@@ -158,9 +177,8 @@ def add_unlocked(session: Unlocked, messages: Sequence[Message], queues: Mapping
         tasks.append(new_task(row, message, 0, place, available_at, now))
         counts = unlocked if row.max_queued is None else locked
         counts[handler_id, COUNT_READY if ready else COUNT_SCHEDULED, message.priority] += 1
-    session.append_tasks(tasks)
-    session.add_deltas([CountRow(*at, more) for at, more in sorted(unlocked.items())])
-    session.add_counts([CountRow(*at, more) for at, more in sorted(locked.items())])
+    deltas = [CountRow(*at, more) for at, more in sorted(unlocked.items())]
+    return tasks, deltas, [CountRow(*at, more) for at, more in sorted(locked.items())]
 
 
 def _check_room(queues: dict[str, QueueState], messages: Sequence[Message], quota: Quota | None, now: int) -> None:

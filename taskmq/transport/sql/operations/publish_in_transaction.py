@@ -10,6 +10,9 @@ store transaction that opens the queue promotes it before doing anything else th
 that only one transaction can insert.
 
 The one exception is a queue with ``max_queued``, which stays locked until the caller commits so that the limit holds.
+
+Other threads or coroutines may use the caller's connection between two statements, and a rollback to a savepoint would
+undo their writes. A rejected call therefore deletes the keys that it has taken, and needs no rollback.
 """
 
 from __future__ import annotations
@@ -21,11 +24,18 @@ from typing import NamedTuple
 from taskmq.message import Message
 from taskmq.transport.base import Receipt
 from taskmq.transport.queue_config import check_room
-from taskmq.transport.sql.operations.idempotency import CheckedBatch, check_batch, expired_keys, holders_of, wanted_keys
-from taskmq.transport.sql.operations.publish import add_unlocked, handler_of
+from taskmq.transport.sql.operations.idempotency import (
+    At,
+    CheckedBatch,
+    check_batch,
+    expired_keys,
+    holders_of,
+    wanted_keys,
+)
+from taskmq.transport.sql.operations.publish import REJECTIONS, add_unlocked, handler_of, unlocked_rows
 from taskmq.transport.sql.operations.queue_state import known_handlers
 from taskmq.transport.sql.rows import KeyRow, QueueRow
-from taskmq.transport.sql.session import CallerTransaction, Session
+from taskmq.transport.sql.session import CallerTransaction, Expected, Session
 
 
 class CommittedState(NamedTuple):
@@ -37,16 +47,36 @@ class CommittedState(NamedTuple):
     now: int
 
 
-def publish_in_caller_transaction(caller: CallerTransaction, messages: Sequence[Message]) -> list[Receipt]:
-    """Store the messages, all or none."""
-    seen = caller.own.read_committed(lambda session: _read_committed(session, messages))
-    if _needs_registration(seen, messages):
-        caller.own.write(lambda session: _register(session, messages))
-        seen = caller.own.read_committed(lambda session: _read_committed(session, messages))
+def publish_in_caller_transaction(
+    caller: CallerTransaction, messages: Sequence[Message], *, final: bool = False
+) -> list[Receipt]:
+    """Store the messages, all or none. ``final`` means that no later step of the call may have to undo this one."""
+    seen = _registered_state(caller, messages)
+    if final and caller.add_at_once and all(row.max_queued is None for row in seen.queues.values()):
+        batch = check_batch(messages, _ids(seen.queues), seen.known, holders_of(seen.keys, seen.now), seen.now)
+        tasks, deltas, _ = unlocked_rows(batch.accepted, seen.queues, seen.now)
+        if not tasks or caller.add_at_once(batch.keys, tasks, deltas):
+            return batch.receipts
+        seen = _registered_state(caller, messages)
+    taken: dict[At, str] = {}
+    try:
+        return _publish_stepwise(caller, messages, seen, taken)
+    except REJECTIONS:
+        stored_earlier = caller.known_ids(list(taken.values())) if taken else ()
+        caller.free_keys([(*at, task_id) for at, task_id in taken.items() if task_id not in stored_earlier])
+        raise
+
+
+def _publish_stepwise(
+    caller: CallerTransaction, messages: Sequence[Message], seen: CommittedState, taken: dict[At, str]
+) -> list[Receipt]:
+    """Store the messages with as many round trips as they need. ``taken`` receives their keys and task ids."""
     bounded = {name: row for name, row in seen.queues.items() if row.max_queued is not None}
     if bounded:
+        if any(row.queued for row in bounded.values()):
+            _reject_if_full(caller, messages, seen)
         caller.lock_later(sorted(bounded))
-    batch = _take_keys(caller, messages, seen)
+    batch = _take_keys(caller, messages, seen, taken)
     more = Counter(message.queue for message in batch.accepted)
     for name, row in bounded.items():
         waiting = caller.count_waiting(sorted(known_handlers(row.handlers).values()))
@@ -56,9 +86,28 @@ def publish_in_caller_transaction(caller: CallerTransaction, messages: Sequence[
     return batch.receipts
 
 
+def _reject_if_full(caller: CallerTransaction, messages: Sequence[Message], seen: CommittedState) -> None:
+    """Reject what the committed state rules out, before taking a lock that would keep workers from making room."""
+    queue_ids = _ids(seen.queues)
+    own_keys = caller.find_keys(wanted_keys(messages, queue_ids))
+    batch = check_batch(messages, queue_ids, seen.known, holders_of(own_keys + seen.keys, seen.now), seen.now)
+    for name, count in Counter(message.queue for message in batch.accepted).items():
+        check_room(name, seen.queues[name].max_queued, seen.queues[name].queued, count)
+
+
+def _registered_state(caller: CallerTransaction, messages: Sequence[Message]) -> CommittedState:
+    """Read the committed state, after registering any new queues and handlers."""
+    seen = caller.own.read_committed(lambda session: _read_committed(session, messages))
+    if not _needs_registration(seen, messages):
+        return seen
+    caller.own.write(lambda session: _register(session, messages))
+    return caller.own.read_committed(lambda session: _read_committed(session, messages))
+
+
 def _read_committed(session: Session, messages: Sequence[Message]) -> CommittedState:
     assert session.unlocked is not None
     names = {message.queue for message in messages}
+    session.expect(Expected(messages=messages))
     rows, known = session.unlocked.read_queues_unlocked(sorted(names), [message.id for message in messages])
     queues = {row.name: row for row in rows}
     if any(message.limit is not None and message.limit.rate is not None for message in messages):
@@ -92,21 +141,24 @@ def _register(session: Session, messages: Sequence[Message]) -> None:
             session.add_handler(row.queue_id, *handler)
 
 
-def _take_keys(caller: CallerTransaction, messages: Sequence[Message], seen: CommittedState) -> CheckedBatch:
+def _take_keys(
+    caller: CallerTransaction, messages: Sequence[Message], seen: CommittedState, taken: dict[At, str]
+) -> CheckedBatch:
     """Separate new messages from duplicates, and take their keys in the caller's transaction."""
     queue_ids, now = _ids(seen.queues), seen.now
     wanted, own_ids = wanted_keys(messages, queue_ids), {message.id for message in messages}
-    holders, taken = holders_of(seen.keys, now), set[tuple[int, str]]()
+    holders = holders_of(seen.keys, now)
     if over := expired_keys(seen.keys, now):
         caller.own.write(lambda session: session.free_keys(over))
     while True:
         batch = check_batch(messages, queue_ids, seen.known, holders, now)
         free = [row for row in batch.keys if (row.queue_id, row.idem_key) not in taken]
         if not free or caller.add_keys(free) == len(free):
+            taken.update({(row.queue_id, row.idem_key): row.task_id for row in free})
             return batch
         # Another transaction has taken a key since the read, or this one did in an earlier call.
         rows = caller.find_keys(wanted) + caller.own.read_committed(lambda session: session.find_keys(wanted))
         caller.free_keys(expired_keys(rows, now))
         found = holders_of(rows, now)
-        taken = {at for at, (task_id, _) in found.items() if task_id in own_ids}
+        taken.update({at: task_id for at, (task_id, _) in found.items() if task_id in own_ids})
         holders |= {at: holder for at, holder in found.items() if at not in taken}

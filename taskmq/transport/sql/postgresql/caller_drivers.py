@@ -7,13 +7,22 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
 from typing import Any, Protocol
 
 import psycopg
 from psycopg.rows import tuple_row
 
-from taskmq.transport.sql.networked.user_connection import driver_connection, driver_of, no_transaction
+from taskmq._utils.connections import bypassing_lock
+from taskmq.errors import InvalidArgument
+from taskmq.transport.sql.networked.user_connection import (
+    Awaited,
+    connection_lock,
+    driver_connection,
+    driver_of,
+    no_transaction,
+)
 from taskmq.transport.sql.postgresql.pipeline import PLACEHOLDER, Parameters, Rows
 
 _ACCEPTED = "a connection of psycopg, psycopg2 or asyncpg"
@@ -35,11 +44,22 @@ class CallerConnection(Protocol):
         """Run a statement, and return its rows and the number of rows that it has changed or returned."""
         ...
 
+    def execute_script(self, script: str, query: str) -> Rows:
+        """Run several statements without parameters and then a query, in as few round trips as the driver allows."""
+        ...
 
-def caller_connection(given: object) -> CallerConnection:
+
+@contextmanager
+def caller_connection(value: object) -> Iterator[CallerConnection]:
     """Wrap the value of ``connection=``. Raise InvalidArgument for another type, or if there is no transaction."""
-    connection = driver_connection(given, _is_connection, _ACCEPTED, ("psycopg", "asyncpg"))
-    return _DRIVERS[driver_of(connection)](connection)
+    connection = driver_connection(value, _is_connection, _ACCEPTED, ("psycopg", "asyncpg"))
+    with ExitStack() as stack:
+        if isinstance(connection, psycopg.Connection):  # the driver's lock also keeps the caller's statements out
+            stack.enter_context(connection.lock)
+            connection = stack.enter_context(bypassing_lock(connection))
+        else:
+            stack.enter_context(connection_lock(connection))
+        yield _DRIVERS[driver_of(connection)](connection)
 
 
 def _is_connection(value: object) -> bool:
@@ -48,26 +68,47 @@ def _is_connection(value: object) -> bool:
 
 class _Psycopg:
     def __init__(self, connection: Any) -> None:
+        if connection.pgconn.pipeline_status != psycopg.pq.PipelineStatus.OFF:
+            raise InvalidArgument(
+                "the connection is in pipeline mode, which delays results and errors: "
+                "enqueue before or after the connection.pipeline() block, in the same transaction"
+            )
         if connection.autocommit and connection.info.transaction_status == psycopg.pq.TransactionStatus.IDLE:
             raise no_transaction("use connection.transaction()")
         self.connection = connection
+        factory = (connection._own if isinstance(connection, Awaited) else connection).cursor_factory
+        self._raw = isinstance(factory, type) and issubclass(factory, (psycopg.RawCursor, psycopg.AsyncRawCursor))
 
     @property
     def closed(self) -> bool:
         return bool(self.connection.closed)
 
     def execute(self, statement: str, parameters: Parameters = ()) -> tuple[Rows, int]:
+        if self._raw and parameters:
+            statement, parameters = _with_typed_placeholders(statement, parameters)
         with self.connection.cursor(row_factory=tuple_row) as cursor:
-            cursor.execute(statement, parameters)
-            return cursor.fetchall() if cursor.description else [], cursor.rowcount
+            cursor.execute(statement, parameters or None, prepare=None if parameters else False)
+            while cursor.nextset():
+                pass
+            rows = cursor.fetchall() if cursor.description else []
+            return [tuple(map(_as_text, row)) for row in rows], cursor.rowcount
+
+    def execute_script(self, script: str, query: str) -> Rows:
+        return self.execute(f"{script};{query}")[0]
 
 
 class _Psycopg2:
     def __init__(self, connection: Any) -> None:
         self._driver = sys.modules["psycopg2"]
-        if connection.autocommit and connection.info.transaction_status == psycopg.pq.TransactionStatus.IDLE:
-            raise no_transaction("set connection.autocommit = False")
         self.connection = connection
+        if self._commits_each_statement():
+            self.execute("SELECT 1")  # inside ``with connection:``, the first statement begins a transaction
+        if self._commits_each_statement():
+            raise no_transaction("enter with connection:, or set connection.autocommit = False")
+
+    def _commits_each_statement(self) -> bool:
+        status = self.connection.info.transaction_status
+        return bool(self.connection.autocommit and status == psycopg.pq.TransactionStatus.IDLE)
 
     @property
     def closed(self) -> bool:
@@ -76,11 +117,14 @@ class _Psycopg2:
     def execute(self, statement: str, parameters: Parameters = ()) -> tuple[Rows, int]:
         try:
             with self.connection.cursor(cursor_factory=self._driver.extensions.cursor) as cursor:
-                cursor.execute(statement, parameters)
+                cursor.execute(statement, parameters or None)
                 rows = cursor.fetchall() if cursor.description else []
-                return [tuple(map(_as_bytes, row)) for row in rows], cursor.rowcount
+                return [tuple(row) for row in rows], cursor.rowcount
         except self._driver.Error as error:
             raise _psycopg_error(error.pgcode, error.diag.message_primary or str(error), self.closed) from error
+
+    def execute_script(self, script: str, query: str) -> Rows:
+        return self.execute(f"{script};{query}")[0]
 
 
 class _Asyncpg:
@@ -110,6 +154,13 @@ class _Asyncpg:
             raise _psycopg_error(getattr(error, "sqlstate", None), str(error), self.closed) from error
         return rows, len(rows)
 
+    def execute_script(self, script: str, query: str) -> Rows:
+        try:
+            self.connection.execute(script)  # asyncpg discards the rows of a script
+        except self._errors as error:
+            raise _psycopg_error(getattr(error, "sqlstate", None), str(error), self.closed) from error
+        return self.execute(query)[0]
+
 
 _DRIVERS: dict[str, Callable[[Any], CallerConnection]] = {
     "psycopg": _Psycopg,
@@ -121,8 +172,9 @@ _DRIVERS: dict[str, Callable[[Any], CallerConnection]] = {
 def _with_typed_placeholders(statement: str, parameters: Parameters) -> tuple[str, list[Any]]:
     """Return the statement with ``$n::type`` placeholders, and their values.
 
-    asyncpg encodes a value for the type that the server infers, with the caller's codecs. The store passes arrays and
-    JSON as strings, so each placeholder names the type of its value and the server converts from there.
+    psycopg's RawCursor needs this style too. asyncpg encodes a value for the type that the server infers, with the
+    caller's codecs. The store passes arrays and JSON as strings, so each placeholder names the type of its value and
+    the server converts from there.
     """
     positional, values = iter(parameters), []
 
@@ -136,8 +188,9 @@ def _with_typed_placeholders(statement: str, parameters: Parameters) -> tuple[st
     return PLACEHOLDER.sub(placeholder, statement), values
 
 
-def _as_bytes(value: Any) -> Any:
-    return bytes(value) if isinstance(value, memoryview) else value
+def _as_text(value: Any) -> Any:
+    """Decode text, which psycopg returns as bytes if the connection's encoding is SQL_ASCII."""
+    return value.decode() if isinstance(value, bytes) else value
 
 
 def _psycopg_error(sqlstate: str | None, message: str, closed: bool) -> psycopg.Error:

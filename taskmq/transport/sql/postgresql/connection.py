@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import atexit
+import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, ClassVar, TypeVar
+from weakref import WeakSet
 
 import psycopg
 from psycopg.types.numeric import Int8Dumper
@@ -19,6 +22,7 @@ from taskmq.transport.sql.networked.timeouts import PROBE_TIMEOUT, FailoverDetec
 from taskmq.transport.sql.networked.user_connection import separate_transactions
 from taskmq.transport.sql.postgresql import statements
 from taskmq.transport.sql.postgresql.caller_drivers import caller_connection
+from taskmq.transport.sql.postgresql.commit_watcher import CommitWatcher
 from taskmq.transport.sql.postgresql.dialect import DIALECT, NEXT_DUE
 from taskmq.transport.sql.postgresql.errors import (
     READ_ONLY,
@@ -34,7 +38,7 @@ from taskmq.transport.sql.postgresql.pipeline import Exchanger, PipelineConnecti
 from taskmq.transport.sql.postgresql.session import PgSession
 from taskmq.transport.sql.postgresql.settings import ALIVE, PLANS, Settings
 from taskmq.transport.sql.postgresql.shortlist import PgRanker
-from taskmq.transport.sql.postgresql.user_transaction import CallerSession, within
+from taskmq.transport.sql.postgresql.user_transaction import CallerSession
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.transport import SqlTransport
@@ -48,8 +52,18 @@ VERSION = """
 SELECT max(version), (SELECT n.nspname FROM pg_class c JOIN pg_namespace n ON n.oid=c.relnamespace
   WHERE c.oid=to_regclass('taskmq_schema')) FROM taskmq_schema
 """
+TRANSACTION_STATES = "SELECT id, pg_xact_status(id::xid8) FROM unnest(%(ids)s::text[]) id"
 BEGIN = "BEGIN ISOLATION LEVEL READ COMMITTED"
 _IDLE = psycopg.pq.TransactionStatus.IDLE
+_engines: WeakSet[PgEngine] = WeakSet()
+
+
+@atexit.register
+def _send_notifications_at_exit() -> None:
+    """Wake the workers for the last tasks of a program that does not close its store."""
+    for engine in list(_engines):
+        if engine._pid == os.getpid() and not engine._closed:
+            engine._send_notifications()
 
 
 class PgEngine(ServerEngine[PipelineConnection]):
@@ -74,6 +88,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
         self._failover_detector: FailoverDetector | None = None
         self._notifier: Notifier | None = None
         self._listener: Listener | None = None
+        self._commit_watcher: CommitWatcher | None = None
         super().__init__(settings.where, namespace, settings.pool, settings.pool_timeout, settings.answer, clock)
         self._start_listening()
 
@@ -154,10 +169,19 @@ class PgEngine(ServerEngine[PipelineConnection]):
     def _take_channel(self) -> None:
         self._channel = channel(self._schema, self.namespace)
         self._notifier = Notifier(self._notify, self._channel, self._listener) if self.settings.listen else None
+        self._commit_watcher = CommitWatcher(self._transaction_states, self.signal) if self.settings.listen else None
+        _engines.add(self)
+
+    def _transaction_states(self, ids: Sequence[str]) -> Sequence[Sequence[str]]:
+        return self._on_reader(lambda connection: self._rows(connection, TRANSACTION_STATES, {"ids": ids}))
+
+    def _send_notifications(self) -> None:
+        if self._commit_watcher is not None:
+            self._commit_watcher.flush()
+        if self._notifier is not None:
+            self._notifier.flush()
 
     def _stop_listening(self) -> None:
-        if self._notifier is not None:
-            self._notifier.close()
         if self._listener is not None:
             self._listener.close()
 
@@ -194,14 +218,17 @@ class PgEngine(ServerEngine[PipelineConnection]):
 
     def within(self, connection: object, queues: Sequence[str], work: Callable[[Session], T]) -> T:
         self._check()
-        caller = caller_connection(connection)
-        with map_errors(translate_for_caller), within(caller, self._schema, self.settings.where):
-            session = CallerSession(caller, self.namespace, separate_transactions(caller.connection, self))
-            session.keep_queues(queues)
-            result = work(session)
-            if self._notifier is not None:
-                session.notify(*self._notifier.notice(queues))
-            session.send()
+        with map_errors(translate_for_caller), caller_connection(connection) as caller:
+            own = separate_transactions(caller.connection, self)
+            session = CallerSession(caller, self.namespace, own, self._schema, queues, self.settings.where)
+            try:
+                result = work(session)
+                transaction_id = session.release()
+            except BaseException:
+                session.roll_back()
+                raise
+        if transaction_id is not None and self._commit_watcher is not None:
+            self._commit_watcher.watch(transaction_id, queues)
         return result
 
     def checkup(self) -> list[Finding]:

@@ -161,11 +161,6 @@ class Notifier:
             self._last = time.monotonic()
         self._publish(f"{self._token} {ENDED}")
 
-    def notice(self, queues: Sequence[str]) -> tuple[str, str]:
-        """Return channel and payload for a notification that the caller sends and this process also receives."""
-        names = ",".join(queues)
-        return self._name, f"- {names if len(names) < MAX_PAYLOAD else ''}"
-
     def _due(self) -> str | None:
         """Return the payload to send now, or start a timer if it is too early. The caller holds the mutex."""
         if self._pending_queues == set():
@@ -174,7 +169,7 @@ class Notifier:
         if wait <= 0:
             return self._take()
         if self._timer is None:
-            self._timer = threading.Timer(wait, self._flush)
+            self._timer = threading.Timer(wait, self._send_if_due)
             self._timer.daemon = True
             self._timer.start()
         return None
@@ -184,7 +179,7 @@ class Notifier:
         self._pending_queues, self._last = set(), time.monotonic()
         return f"{self._token} {names if len(names) < MAX_PAYLOAD else ''}"
 
-    def _flush(self) -> None:
+    def _send_if_due(self) -> None:
         with self._mutex:
             self._timer = None
             payload = self._due()
@@ -195,7 +190,7 @@ class Notifier:
             with suppress(psycopg.Error, TaskMQError):  # waiters also poll
                 self._send(self._name, payload)
 
-    def close(self) -> None:
+    def flush(self) -> None:
         """Send any pending notification."""
         with self._mutex:
             timer, self._timer = self._timer, None

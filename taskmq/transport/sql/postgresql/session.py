@@ -59,6 +59,7 @@ from taskmq.transport.sql.rows import (
     TaskUpdate,
     partition_values,
 )
+from taskmq.transport.sql.session import Expected
 from taskmq.transport.sql.statements.dialect import Dialect
 
 
@@ -91,6 +92,8 @@ class PgSession(PlainStatements, PgCheckpoints):
         super().__init__(namespace, [Sent(statement, ()) for statement in begin], held)
         self._connection = connection
         self._ahead = ReadAhead()
+        self._expected = Expected()
+        self._keys: Sent | None = None
         self.unlocked: Unlocked | None = self
         self.plain: PlainPublish | None = self
         self.fast: FastSession | None = self
@@ -133,6 +136,9 @@ class PgSession(PlainStatements, PgCheckpoints):
         return sent.count
 
     # ── queues ──
+
+    def expect(self, expected: Expected) -> None:
+        self._expected = expected
 
     def lock_queues(
         self, names: Sequence[str], look: int = 0, seqs: Sequence[int] = (), *, new: bool = True
@@ -177,6 +183,9 @@ class PgSession(PlainStatements, PgCheckpoints):
     def read_queues_unlocked(self, names: Sequence[str], ids: Sequence[str]) -> tuple[list[QueueRow], set[str]]:
         parameters = {"namespace": self.namespace, "names": sorted(set(names))}
         found, known = self._later(statements.QUEUES, parameters), self._later(statements.KNOWN_IDS, {"ids": list(ids)})
+        if keyed := [message for message in self._expected.messages if message.key is not None]:
+            pairs = {"queues": [message.queue for message in keyed], "values": [message.key for message in keyed]}
+            self._keys = self._later(statements.KEYS_BY_QUEUE_NAME, parameters | pairs)
         self.send()
         rows = [QueueRow(*row) for row in found.rows]
         self._read_clock(rows)
@@ -361,6 +370,10 @@ class PgSession(PlainStatements, PgCheckpoints):
     def find_keys(self, pairs: Sequence[tuple[int, str]]) -> list[KeyRow]:
         if not pairs:
             return []
+        cached = {row[:2]: row for row in self._keys.rows} if self._keys else {}
+        self._keys = None
+        if all(pair in cached for pair in pairs):
+            return [KeyRow(*cached[pair]) for pair in pairs if cached[pair][2] is not None]
         rows = self._rows(statements.FIND_KEYS, (integers(pair[0] for pair in pairs), [pair[1] for pair in pairs]))
         return [KeyRow(*row) for row in rows]
 

@@ -107,6 +107,9 @@ SELECT queue_id, name, aging_us, weight, served, v, j, utag, ulive, flows, pause
   {CLOCK}
 FROM taskmq_queues q WHERE {_WANTED} {_IN_ORDER}
 """
+OF_QUEUE_NAMES = """unnest(%(queues)s::text[], %(values)s::text[]) r(name, value) CROSS JOIN LATERAL (
+  SELECT queue_id FROM taskmq_queues q WHERE namespace=%(namespace)s AND q.name=r.name LIMIT 1) q"""
+"""Pairs of a queue's name and a text as ``r``, each with its queue as ``q``."""
 NEW_QUEUES = """
 INSERT INTO taskmq_queues(namespace, name) SELECT %(namespace)s, n FROM unnest(%(names)s::text[]) n ORDER BY n
 ON CONFLICT DO NOTHING
@@ -196,10 +199,11 @@ NEXT_SEQS = "SELECT nextval('taskmq_seq') FROM generate_series(1, %s)"
 SPARE_FLOW_ID = "SELECT nextval('taskmq_flow_seq')"
 _NEW = NewTask.__struct_fields__
 _ZERO = ("key_mode", "epoch", "attempts")
-_NEW_VALUES = ", ".join(f"coalesce({name}, 0)" if name in _ZERO else name for name in _NEW[1:])
-INSERT_TASKS = f"INSERT INTO taskmq_tasks({columns(*_NEW)}) SELECT seq, {_NEW_VALUES} FROM {records(NewTask)}"
+NEW_COLUMNS = columns(*_NEW)
+NEW_VALUES = ", ".join(f"coalesce({name}, 0)" if name in _ZERO else name for name in _NEW[1:])
+INSERT_TASKS = f"INSERT INTO taskmq_tasks({NEW_COLUMNS}) SELECT seq, {NEW_VALUES} FROM {records(NewTask)}"
 APPEND_TASKS = f"""
-INSERT INTO taskmq_tasks({columns(*_NEW)}) SELECT nextval('taskmq_seq'), {_NEW_VALUES} FROM {records(NewTask)}
+INSERT INTO taskmq_tasks({NEW_COLUMNS}) SELECT nextval('taskmq_seq'), {NEW_VALUES} FROM {records(NewTask)}
 """
 KNOWN_IDS = """
 SELECT id FROM taskmq_tasks WHERE id = ANY(%(ids)s) UNION ALL SELECT id FROM taskmq_history WHERE id = ANY(%(ids)s)
@@ -326,6 +330,11 @@ FIND_KEYS = """
 SELECT k.* FROM unnest(%s::bigint[], %s::text[]) r(queue_id, key)
 CROSS JOIN LATERAL (SELECT queue_id, idem_key, task_id, digest, expires_at FROM taskmq_keys
   WHERE queue_id=r.queue_id AND idem_key=r.key LIMIT 1) k
+"""
+KEYS_BY_QUEUE_NAME = f"""
+SELECT q.queue_id, r.value, k.* FROM {OF_QUEUE_NAMES}
+LEFT JOIN LATERAL (SELECT task_id, digest, expires_at FROM taskmq_keys
+  WHERE queue_id=q.queue_id AND idem_key=r.value LIMIT 1) k ON true
 """
 WRITE_KEYS = """
 INSERT INTO taskmq_keys(queue_id, idem_key, task_id, digest, expires_at)

@@ -22,7 +22,7 @@ from taskmq._utils.urls import without_secrets
 from taskmq.errors import ConfigError, InvalidArgument, TransportError
 from taskmq.transport.base import Capabilities, Finding
 from taskmq.transport.sql.constants import ADDED_INDEXES, ADDED_TABLES, ADDED_TO_FILES, BATCH, SCHEMA_VERSION
-from taskmq.transport.sql.networked.user_connection import driver_connection, no_transaction
+from taskmq.transport.sql.networked.user_connection import Awaited, connection_lock, driver_connection, no_transaction
 from taskmq.transport.sql.rows import Found
 from taskmq.transport.sql.schema.version import is_older
 from taskmq.transport.sql.sqlite.dialect import DIALECT, query_runner
@@ -154,6 +154,12 @@ class SqliteEngine:
         user = driver_connection(
             connection, lambda found: isinstance(found, sqlite3.Connection), "a sqlite3.Connection", ["aiosqlite"]
         )
+        if isinstance(user, Awaited):
+            return user.call_in_driver_thread(lambda inner: self._within(inner, work))
+        with connection_lock(user):
+            return self._within(user, work)
+
+    def _within(self, user: sqlite3.Connection, work: Callable[[SqliteSession], T]) -> T:
         if not user.in_transaction:
             if user.isolation_level is None:
                 raise no_transaction('execute("BEGIN IMMEDIATE")')

@@ -17,6 +17,7 @@ from taskmq.transport.queue_config import StoredConfig
 from taskmq.transport.sql.constants import DUE, FAILED, PARKED, READY, RUNNING, SUCCEEDED
 from taskmq.transport.sql.queue_config import QUEUE_CONFIGS, config_columns, stored_configs
 from taskmq.transport.sql.rows import DeadLetter, InsertTarget, Position, QueueRow, Record, Row
+from taskmq.transport.sql.session import Expected
 from taskmq.transport.sql.statements import aborted
 from taskmq.transport.sql.statements.checkpoints import CheckpointStatements
 from taskmq.transport.sql.statements.dialect import Dialect
@@ -140,6 +141,9 @@ class SharedStatements(StageStatements, ScheduleStatements, QuotaStatements, Che
     def _count(self, statement: str, /, **parameters: Any) -> int:
         """Run a statement and return the number of rows changed."""
         raise NotImplementedError
+
+    def expect(self, expected: Expected) -> None:
+        """Do nothing. By default, rows are read when they are needed."""
 
     def insert_target(self, message: Message) -> InsertTarget | None:
         """Return None. Engines with concurrent writers use ``plain`` instead."""
