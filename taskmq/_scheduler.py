@@ -26,6 +26,7 @@ from taskmq.policy.schedule import Decision, Definition, State, Version
 from taskmq.state import TaskInfo
 from taskmq.transport import batching
 from taskmq.transport.base import Store, WorkerInfo
+from taskmq.transport.named_leases import record_deletion
 from taskmq.transport.scheduling import LookForDue, ScheduleRow, WriteSchedule, scheduling
 
 log = logging.getLogger("taskmq.schedule")
@@ -141,8 +142,10 @@ def delete(store: Store, name: str, check: Callable[[ScheduleRow], None] | None 
     while rows := schedules.schedules([name]):
         if check is not None:
             check(rows[0])
-        gone = WriteSchedule(name=name, seen=rows[0].revision, queue=rows[0].queue, row=None)
-        if schedules.write_schedules([gone]) == [True]:
+        if name in declared_by(store.workers()):
+            record_deletion(store, "schedule", name)
+        deletion = WriteSchedule(name=name, seen=rows[0].revision, queue=rows[0].queue, row=None)
+        if schedules.write_schedules([deletion]) == [True]:
             return True
     return False
 

@@ -120,7 +120,7 @@ class App:
         self._typed = typed_by(self._handlers)
         self._declared: dict[str, Declaration] = {}
         self._declared_messages: dict[str, Callable[[], Definition]] = {}
-        self._created_on_import: dict[str, str] = {}
+        self._created_on_import: dict[str, Definition] = {}
         self._registered_by_schedule: set[Task[..., Any]] = set()
         """Handlers that ``cron`` or ``every`` registered with default options; ``task`` may still replace them."""
         self._store: Store | None = None
@@ -374,13 +374,13 @@ class App:
             definition = self._with_aborted_tag(make_definition(self._without_handler_key(message), trigger, options))
             put(self.store, name, definition)
             if not isinstance(trigger, Once) and _is_importing():
-                self._created_on_import[name] = definition.digest()
+                self._created_on_import[name] = definition
         return Schedule(self, name)
 
     @property
     def created_on_import(self) -> Mapping[str, str]:
         """Return the digests of the recurring schedules that ``schedule`` created during an import, by name."""
-        return MappingProxyType(self._created_on_import)
+        return MappingProxyType({name: definition.digest() for name, definition in self._created_on_import.items()})
 
     @property
     def declared(self) -> Mapping[str, Callable[[], Definition]]:

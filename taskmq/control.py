@@ -25,6 +25,7 @@ from taskmq.queue import QueueConfig
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Find, PartitionInfo, QueueStats, Store
 from taskmq.transport.purge import Emptying
+from taskmq.transport.queue_config import delete_queue
 
 PAGE = 100
 """The number of tasks that one store call acts on, and the size of the first page."""
@@ -175,7 +176,7 @@ class QueueControl(StoreUser):
 
         """
         check_deletable(self._store, self.name)
-        if not self._store.delete_queue(self.name):
+        if not delete_queue(self._store, self.name):
             raise InvalidArgument(f"queue {self.name!r} has unfinished tasks: purge it and wait for running tasks")
 
     apause = async_variant(pause)

@@ -18,6 +18,7 @@ TaskMQError
 └── TransportError              the store returned an error
     ├── TransportUnavailable    the store is unreachable or locked; nothing was changed, so it is safe to retry
     ├── OutcomeUnknown          the response was lost; the call may or may not have taken effect
+    ├── RequestRejected         the store will never accept this content or size; nothing was stored
     └── StoreFull               the store is out of disk space, memory or quota; nothing was stored
 
 ``retryable`` is true if the same call may succeed later without any change by the caller.
@@ -154,6 +155,10 @@ class OutcomeUnknown(TransportError):
     """The store's response was lost, so the call may or may not have taken effect."""
 
     retryable = True
+
+
+class RequestRejected(TransportError):
+    """The store will never accept the request, because of its content or its size. Nothing was stored."""
 
 
 class StoreFull(TransportError):

@@ -8,6 +8,7 @@ import click
 
 from taskmq._config.sources import LOG_FORMATS, LOG_LEVELS, named
 from taskmq._utils import system
+from taskmq._utils.containers import fork_init
 from taskmq._utils.urls import address_of
 from taskmq.cli.errors import OWN_PROCESS, USAGE, CliError
 from taskmq.cli.target import app_option, find_app, load_app
@@ -57,6 +58,12 @@ def _prefetch(ctx: click.Context, param: click.Parameter, text: str | None) -> i
 @click.option(
     "--apply-config", is_flag=True, default=None, help="Apply the app's queue settings, overwriting operators' changes."
 )
+@click.option("--burst", is_flag=True, default=None, help="Exit as soon as no task can start, for cron jobs and CI.")
+@click.option(
+    "--idle-poll",
+    metavar="DURATION",
+    help="While idle, call the store only this often, e.g. 10m, for stores that bill by the call.",
+)
 @click.option("--name", metavar="NAME", help="Id of this worker. [default: derived from the host and process]")
 @click.option("--metrics", metavar="HOST:PORT", help="Serve Prometheus metrics at this address, e.g. 127.0.0.1:9464.")
 @click.option(
@@ -88,6 +95,7 @@ def command(
     from taskmq.worker.logs import log_to_stderr
     from taskmq.worker.process_exit import leave_by  # imported lazily to keep --help fast
 
+    fork_init()  # before the app is imported, which may start threads
     system.accept_stop_requests()
     spec = find_app(module_app or app)
     loaded = load_app(spec)

@@ -11,6 +11,7 @@ import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import asdict, fields
 from functools import cache, partial
+from http import HTTPStatus
 from queue import SimpleQueue
 from typing import Any, TypeVar
 from urllib.parse import parse_qsl, urlsplit
@@ -43,7 +44,15 @@ from taskmq.client.limitations import LIMITATIONS
 from taskmq.client.models import Queue
 from taskmq.client.queue_settings import as_library, as_server, stored_config
 from taskmq.client.requests import Call
-from taskmq.errors import ConfigError, QueueFull, StoreFull, TaskMQError, TransportError, TransportUnavailable
+from taskmq.errors import (
+    ConfigError,
+    QueueFull,
+    RequestRejected,
+    StoreFull,
+    TaskMQError,
+    TransportError,
+    TransportUnavailable,
+)
 from taskmq.message import Message
 from taskmq.options import refuse_unknown
 from taskmq.queue import QueueConfig
@@ -170,6 +179,8 @@ class ServerStore(ServerCheckpoints):
                 return StoreFull(str(error))
             numbers = {"max_queued": details.get("max", 0), "queued": details.get("current", 0)}
             return QueueFull(str(error), queue=details["queue"], **numbers)
+        if isinstance(error, OutcomeUnknown) and error.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
+            return RequestRejected(f"a proxy in front of {where} rejects a request of this size: raise its limit")
         if isinstance(error, RateLimited):
             return ServerUnreachable(f"{where}: {error}")
         if isinstance(error, IdempotencyConflict):

@@ -26,7 +26,7 @@ from taskmq.server.settings import Settings
 from taskmq.server.submit_groups import SubmitGroups
 from taskmq.server.task_waiters import TaskWaiters
 from taskmq.server.workflows import Workflows
-from taskmq.transport.base import Maintain
+from taskmq.transport.base import Maintain, Maintained
 from taskmq.transport.server_store import ServingStore
 
 log = logging.getLogger("taskmq.server")
@@ -199,9 +199,14 @@ class Node(Resources):
 
     async def _maintain(self, environment_id: str) -> bool:
         """Run one round of maintenance, and return whether work remains."""
-        done = await self.on_behalf(
-            environment_id, "sweep", lambda: self.stores.of(environment_id).maintain(Maintain())
-        )
+
+        def maintain() -> Maintained:
+            store = self.stores.of(environment_id)
+            maintained = store.maintain(Maintain(reap_until=self.stores.reap_until(environment_id)))
+            self.stores.outage_grace.record_contact(store.now())
+            return maintained
+
+        done = await self.on_behalf(environment_id, "sweep", maintain)
         if done.promoted or done.reaped:
             self.claims.wake_all(environment_id)
         return done.more

@@ -6,6 +6,7 @@ import threading
 from collections.abc import Callable, Collection
 from typing import cast
 
+from taskmq._utils.clock import monotonic
 from taskmq.errors import ConfigError
 from taskmq.queue import QueueConfig
 from taskmq.server.database import queues as queue_rows
@@ -13,6 +14,12 @@ from taskmq.server.database.engine import Database
 from taskmq.server.database.queues import QueueRecord
 from taskmq.transport.registry import open_store
 from taskmq.transport.server_store import ServingStore
+from taskmq.worker.outage_grace import OutageGrace
+
+DEFAULT_LEASE = 30.0
+"""The lease in seconds from which the grace period after an outage is derived. Each worker chooses its own lease."""
+CONTACT_INTERVAL = 2.0
+"""The seconds between two rounds of maintenance that are still normal on a busy server."""
 
 
 def apply(database: Database, stores: Stores, record: QueueRecord) -> None:
@@ -48,6 +55,17 @@ class Stores:
         """The store whose connections all stores share."""
         self._lock = threading.Lock()
         self._closed = False
+        self.outage_grace = OutageGrace(DEFAULT_LEASE, CONTACT_INTERVAL)
+        self._start_grace_ends = monotonic() + self.outage_grace.period
+        self._running_at_start: set[str] = set()
+        """The environments that had running tasks, whose workers could not renew while this server was down."""
+
+    def reap_until(self, environment_id: str) -> int:
+        """Return the latest expiry time of the leases that may be reaped in an environment. Does not block."""
+        is_starting = monotonic() < self._start_grace_ends
+        if is_starting and (environment_id in self._running_at_start or environment_id not in self._open):
+            return 0
+        return self.outage_grace.reap_until()
 
     def of(self, environment_id: str) -> ServingStore:
         """Return an environment's store, opening it if necessary. Raise RuntimeError after ``close``."""
@@ -62,6 +80,8 @@ class Stores:
                     self._first = self._first or self._connected(environment_id)
                     store = self._first.for_namespace(environment_id)
                     store.enforce_quotas(heeded)
+                    if monotonic() < self._start_grace_ends and any(queue.running for queue in store.stats()):
+                        self._running_at_start.add(environment_id)
                     self._open[environment_id] = store
         return store
 

@@ -93,7 +93,14 @@ class Workflows:
         self._concluded[environment_id] = monotonic()
         ended: list[str] = []
         while queues := store.queues_with(ROOT):
-            claim = Reserve(queues=queues, limit=CLAIM_BATCH, worker=self._owner, lease=LEASE, handlers=((ROOT, ""),))
+            claim = Reserve(
+                queues=queues,
+                limit=CLAIM_BATCH,
+                worker=self._owner,
+                lease=LEASE,
+                handlers=((ROOT, ""),),
+                reap_until=self._stores.reap_until(environment_id),
+            )
             found = store.reserve(claim)
             completed(store, found.deliveries)
             ended += [delivery.id for delivery in found.deliveries]

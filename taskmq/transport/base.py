@@ -64,6 +64,8 @@ class Capabilities:
     """The store supports ``Message.debounce`` and ``key_until="started"`` (debouncing.py)."""
     batches: bool = False
     """The store applies ``Reserve.batches``."""
+    lists_claims: bool = False
+    """A running task that ``find`` returns can be settled, with its ``seq`` as the delivery's token."""
 
 
 # ── publish ──────────────────────────────────────────────────────────────────────────────────────────────────────────

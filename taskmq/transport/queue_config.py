@@ -15,6 +15,7 @@ from taskmq._utils.text import counted
 from taskmq.errors import QueueFull
 from taskmq.queue import QueueConfig
 from taskmq.transport.base import Store
+from taskmq.transport.named_leases import forget_deletion, record_deletion
 from taskmq.transport.reordering import ORDER_SETTINGS, without_blocking_reorders
 
 
@@ -59,6 +60,17 @@ def queue_names(store: Store) -> list[str]:
     if hasattr(store, "queue_names"):
         return cast(NamesQueues, store).queue_names()
     return [stats.name for stats in store.stats()]
+
+
+def delete_queue(store: Store, name: str) -> bool:
+    """Delete a queue so that running workers do not store its settings again. Return False if it has tasks left."""
+    if not any(stats.config != QueueConfig() for stats in store.stats([name])):
+        return store.delete_queue(name)
+    record_deletion(store, "queue", name)
+    is_deleted = store.delete_queue(name)
+    if not is_deleted:
+        forget_deletion(store, "queue", name)
+    return is_deleted
 
 
 def set_queues(store: Store, queues: Mapping[str, QueueConfig], *, force: bool) -> list[Difference]:

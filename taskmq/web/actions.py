@@ -15,6 +15,7 @@ from taskmq.control import check_deletable
 from taskmq.errors import InvalidArgument, QueueFull
 from taskmq.queue import QueueConfig
 from taskmq.transport.base import Store
+from taskmq.transport.queue_config import delete_queue
 from taskmq.web.bulk import BULK_ACTIONS
 from taskmq.web.context import Page, PageContext, link, number_of, queue_path, return_url
 from taskmq.web.formatting import number
@@ -83,7 +84,7 @@ def _run_schedule(context: PageContext, form: Mapping[str, str]) -> bool:
 
 def _delete_queue(context: PageContext, form: Mapping[str, str]) -> bool:
     check_deletable(context.store, _queue(form))
-    return context.store.delete_queue(_queue(form))
+    return delete_queue(context.store, _queue(form))
 
 
 ACTIONS: Mapping[str, Do] = {

@@ -6,7 +6,6 @@ task is marked as reported after its hooks have returned, so a crash repeats the
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Callable, Sequence
 from threading import Event
 
@@ -14,7 +13,9 @@ from taskmq.errors import ConfigError
 from taskmq.state import TaskInfo
 from taskmq.transport.aborted import ReportsAborted
 from taskmq.transport.base import Store
+from taskmq.transport.named_leases import lease_name
 from taskmq.worker.backoff import FAILURES, Outage, SharedFailures
+from taskmq.worker.idle import IdleTimer
 
 POLL_INTERVAL = 1.0
 BATCH_SIZE = 20
@@ -47,11 +48,11 @@ class AbortedReporter:
         """Make ``run`` return after the current batch."""
         self._stopped.set()
 
-    def run(self, failures: SharedFailures) -> None:
+    def run(self, failures: SharedFailures, idle: IdleTimer) -> None:
         """Report aborted tasks until stopped."""
         outage = Outage("aborted hooks: the store", POLL_INTERVAL, POLL_INTERVAL, failures)
         pause = 0.0
-        while not self._stopped.wait(pause):
+        while not idle.wait(self._stopped, pause):
             try:
                 pause = 0.0 if self.report_some() else POLL_INTERVAL
                 outage.over()
@@ -63,7 +64,7 @@ class AbortedReporter:
         assert isinstance(self._store, ReportsAborted)
         count = 0
         for queue in sorted({task.queue for task in self._store.aborted(self._queues(), BATCH_SIZE)}):
-            lock = f"aborted:{hashlib.blake2b(queue.encode(), digest_size=8).hexdigest()}"
+            lock = lease_name("aborted", queue)
             if not self._store.lock(lock, self._owner, LEASE):
                 continue
             try:

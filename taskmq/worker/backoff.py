@@ -14,10 +14,13 @@ from threading import Lock
 
 from taskmq._utils.backoff import exponential
 from taskmq._utils.clock import monotonic
-from taskmq.errors import ConfigError, TransportError
+from taskmq.errors import ConfigError, InvalidArgument, RequestRejected, TransportError
+from taskmq.worker.problems import Problem
 
 FAILURES = (TransportError, ConfigError)
 """The store errors that may be temporary."""
+REJECTIONS = (RequestRejected, InvalidArgument)
+"""The store errors that are caused by the content or the size of a request, so that repeating it cannot succeed."""
 
 FAILURE_MEMORY = 10.0
 """Seconds after which a component's last failure is ignored, since the component may simply be idle."""
@@ -99,10 +102,21 @@ class Outage:
         self._what = what
         self._first = first
         self._longest = longest
+        self._last_error: tuple[BaseException, float] | None = None
+        """The last error, and when the failures began."""
+
+    def problem(self, activity: str) -> Problem | None:
+        """Return the current failure, as the problem that the worker cannot do ``activity``."""
+        last_error = self._last_error
+        if last_error is None:
+            return None
+        error, since = last_error
+        return Problem(f"cannot {activity}: {error}", since, is_temporary=getattr(error, "retryable", False))
 
     def failed(self, error: BaseException, detail: str = "", *, at_most: float = inf) -> float:
         """Record a failure and return the seconds to wait before retrying, up to ``at_most``."""
         self.failures += 1
+        self._last_error = error, monotonic() if self._last_error is None else self._last_error[1]
         seconds = min(at_most, pause(self.failures, self._first, self._longest))
         is_new = self._shared_failures.begins(self._what, error)
         also = f"{detail}, " if detail else ""
@@ -112,7 +126,7 @@ class Outage:
 
     def over(self) -> None:
         """Record a success."""
-        self.failures = 0
+        self.failures, self._last_error = 0, None
         tries = self._shared_failures.ends(self._what)
         if tries:
             log.info("%s is available again after %d failed attempts", self._what, tries)

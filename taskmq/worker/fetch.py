@@ -32,6 +32,8 @@ handed back or a task falls due.
 
 Errors. When the store fails, outcomes stay pending and are sent again after a growing delay of at most two seconds.
 That is safe because a settle is idempotent by epoch. An outcome whose lease was lost is logged and never sent again.
+A settle that keeps failing is split (``settle_size.py``). Before the first claim after a failure, the loop restores the
+queue settings and hands back the tasks of a claim whose response was lost.
 Any other exception is a bug, which ends the loop and, through ``threads.py``, the worker.
 
 The ``turn`` lock is held during each step. Only the solo pool needs it: there the loop's own thread runs the handlers,
@@ -42,6 +44,8 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from math import inf
+from operator import attrgetter
 from threading import Lock
 from time import time_ns
 
@@ -50,16 +54,23 @@ from msgspec.structs import replace
 from taskmq._utils.backoff import exponential
 from taskmq._utils.clock import monotonic
 from taskmq.errors import OutcomeUnknown, TaskMQError
-from taskmq.state import TaskInfo
-from taskmq.transport.base import Extend, Renewal, Reserve, Reserved, Settle, Store
+from taskmq.state import TaskInfo, TaskState
+from taskmq.transport.base import Extend, Line, Renewal, Reserve, Reserved, Settle, Store
+from taskmq.transport.reconnect import ServerUnreachable
 from taskmq.worker import prefetch
 from taskmq.worker.auto_reset_event import AutoResetEvent
-from taskmq.worker.backoff import FAILURES, Outage, SharedFailures
+from taskmq.worker.backoff import FAILURES, REJECTIONS, Outage, SharedFailures
+from taskmq.worker.declarations import Declarations
+from taskmq.worker.idle import IdleTimer
 from taskmq.worker.jobs import NEVER, Job, jobs_of, settlements
 from taskmq.worker.local_queue import OUT_OF_REACH, LocalQueue
+from taskmq.worker.lost_claims import hand_back_lost_claims
 from taskmq.worker.options import Options
 from taskmq.worker.outcome_buffer import OutcomeBuffer
+from taskmq.worker.problems import Problem
 from taskmq.worker.progress import ProgressBuffer
+from taskmq.worker.registration import Registration
+from taskmq.worker.settle_size import SettleSize, replace_rejected_outcome
 from taskmq.worker.shutdown import Shutdown
 from taskmq.worker.subscription import Subscription
 from taskmq.worker.waiter import Waiter
@@ -67,8 +78,12 @@ from taskmq.worker.waiter import Waiter
 MIN_RETRY_DELAY = 0.05
 MAX_RETRY_DELAY = 2.0
 """The maximum delay between retries while the store fails, in seconds."""
+FREE_SLOT_HOLD = 1.0
+"""Seconds that a job may wait for a free worker slot to take it. On a busy machine, a thread can take long to wake."""
 MIN_POLL_DELAY = 0.001
 """The delay in seconds before polling for a task that should already be due. It doubles after each empty claim."""
+
+_crashes = attrgetter("crashes")
 
 
 class Fetch:
@@ -85,6 +100,9 @@ class Fetch:
         options: Options,
         progress: ProgressBuffer,
         shared_failures: SharedFailures,
+        registration: Registration,
+        declarations: Declarations,
+        idle: IdleTimer,
     ) -> None:
         self.over = False
         self.turn = Lock()
@@ -98,6 +116,15 @@ class Fetch:
         self._subscription = subscription
         self._options = options
         self._progress = progress
+        self._registration = registration
+        self._declarations = declarations
+        self._idle = idle
+        self._isolation = outcome_buffer.isolation
+        self._settle_size = SettleSize()
+        self._has_failed = False
+        """Whether a store call has failed since the last claim."""
+        self._unanswered_claimer: str | None = None
+        """The worker id in a claim whose response was lost."""
         self.on_lease: Callable[[int], None] = lambda lease: None
         """Called with the shortest lease of each batch, in microseconds."""
         self._should_claim = True
@@ -121,6 +148,10 @@ class Fetch:
         """Set ``event`` once no job is in flight and a claim that began after this call has found nothing."""
         self._drain_requests.append(event)
         self._queue.wake()
+
+    def problem(self) -> Problem | None:
+        """Return the reason why the loop's store calls fail, if they do."""
+        return self._outage.problem("store outcomes" if self._outcome_buffer.pending else "claim tasks")
 
     # ── one iteration ──
 
@@ -174,6 +205,8 @@ class Fetch:
             self._exchange(room)
         if self._batcher.held:
             self._advance_batches()
+        if self._isolation.is_active:
+            self._advance_isolation()
 
     # ── before the exchange ──
 
@@ -201,17 +234,24 @@ class Fetch:
 
     def _hand_back(self, now: float) -> None:
         """Hand back the jobs that have been held too long, last first."""
-        level = prefetch.first_held_too_long(self._queue.oldest(), now) if self._queue.waiting() else None
+        if not self._queue.waiting():
+            return
+        level = prefetch.first_held_too_long(self._queue.oldest(), now - self._extra_hold())
         if level is not None and not self._batcher.is_splitting:
             self._prefetch_paused = True
             self._outcome_buffer.give_back(self._queue.take_back(level))
+
+    def _extra_hold(self) -> float:
+        """Return the additional seconds for which jobs may be held because a worker slot is about to take one."""
+        occupied_slots = self._outcome_buffer.in_flight - self._queue.offered() - len(self._isolation.waiting)
+        return FREE_SLOT_HOLD if occupied_slots < self._queue.slots else 0.0
 
     def _room(self, now: float) -> int:
         """Return how many tasks to claim now."""
         if self._shutdown.asked or not (self._should_claim or self._outcome_buffer.pending):
             return 0
         slots = self._queue.slots
-        if not slots:
+        if not slots or self._settle_size.limit is not None or self._isolation.blocks_claims(now):
             return 0
         if self._batcher.held:
             free = max(0, slots - self._outcome_buffer.in_flight)
@@ -234,7 +274,9 @@ class Fetch:
 
     def _exchange(self, room: int) -> None:
         """Settle the pending outcomes and claim up to ``room`` tasks, in one store call."""
-        jobs = self._outcome_buffer.pending[:]
+        jobs = self._settle_size.select(self._outcome_buffer.pending)
+        if room and self._has_failed:
+            self._recover()
         if jobs and self._progress:
             self._progress.send_last(self._store, jobs)
         sent = self._exchanged_at = monotonic()
@@ -242,19 +284,47 @@ class Fetch:
         settle = Settle(items=settlements(jobs, sent))
         reserve = self._claim(room)
         reserved: Reserved | None = None
-        if jobs and room:
-            results, reserved = self._store.settle_and_reserve(settle, reserve)
-        elif room:
-            results, reserved = [], self._store.reserve(reserve)
-        else:
-            results = self._store.settle(settle)
+        try:
+            if jobs and room:
+                results, reserved = self._store.settle_and_reserve(settle, reserve)
+            elif room:
+                results, reserved = [], self._store.reserve(reserve)
+            else:
+                results = self._store.settle(settle)
+        except TaskMQError as error:
+            if room and isinstance(error, OutcomeUnknown | ServerUnreachable):
+                self._unanswered_claimer = reserve.worker
+            if jobs and self._split_settle(jobs, error, with_claim=bool(room)):
+                return
+            raise
         self._outage.over()
         self._fatal_store_error = False
         self._freed = 0
         if jobs:
             self._outcome_buffer.answered(jobs, results)
+            self._settle_size.grow(len(self._outcome_buffer.pending))
+            self._should_claim |= reserved is None
         if reserved is not None:
             self._received(reserved, room, sent)
+
+    def _split_settle(self, jobs: list[Job], error: TaskMQError, *, with_claim: bool) -> bool:
+        """Prepare a smaller call after one has failed. Return whether to send it without a delay."""
+        is_rejected = isinstance(error, REJECTIONS)
+        if is_rejected and len(jobs) == 1 and not with_claim and not replace_rejected_outcome(jobs[0], error):
+            self._outcome_buffer.drop_first()
+            self._settle_size.grow(len(self._outcome_buffer.pending))
+            self._should_claim = True
+        elif is_rejected or self._outage.failures:
+            self._settle_size.shrink(len(jobs))
+        return is_rejected
+
+    def _recover(self) -> None:
+        """Repair what an outage may have left behind, before claiming again."""
+        self._declarations.restore_queue_settings()
+        if self._unanswered_claimer is not None:
+            received_ids = {job.delivery.id for job in self._outcome_buffer.ledger}
+            hand_back_lost_claims(self._store, self._unanswered_claimer, received_ids)
+        self._has_failed, self._unanswered_claimer = False, None
 
     def _claim(self, room: int) -> Reserve:
         """Build a claim for ``room`` tasks that excludes the handlers that this worker has found it cannot run."""
@@ -265,11 +335,12 @@ class Fetch:
         return Reserve(
             queues=self._subscription.queues,
             limit=room,
-            worker=options.name,
+            worker=self._registration.identity.listed,
             lease=options.lease,
             runs=False,
             without=left.pairs,
             batches=self._batcher.sizes if self._claims_batches else (),
+            reap_until=self._registration.reap_until(),
         )
 
     def _received(self, reserved: Reserved, room: int, sent: float) -> None:
@@ -279,15 +350,30 @@ class Fetch:
             self._accept(reserved, room, sent)
         if self._should_claim:
             return
-        if not self._outcome_buffer.ledger:
-            self._notify_drained()
         self._empty_claims = 0 if deliveries else self._empty_claims + 1
-        self._due = self._when(reserved.next_due)
+        due_in = inf if reserved.next_due is None else (reserved.next_due - self._clock_offset) / 1e6 - time_ns() / 1e9
+        self._due = self._next_poll(due_in)
+        is_empty = not self._outcome_buffer.ledger
+        self._idle.set_idle(is_empty and due_in >= 1.0 and not self._shutdown.asked)
+        if is_empty and self._drained and not self._awaits_reaping():
+            self._notify_drained()
         buffer, now = self._outcome_buffer, monotonic()
         if buffer.in_flight and prefetch.expects_outcome_soon(buffer.run_time, now - self._accepted_at):
             self._arm_waiter_at = now + prefetch.BATCH_WINDOW
         else:
             self._waiter.arm(claim_was_empty=not deliveries, without=buffer.left.pairs)
+
+    def _awaits_reaping(self) -> bool:
+        """Return whether a task of the worker's queues has an expired lease that the worker may not reap yet."""
+        if not (self._registration.grace.is_active and self._store.capabilities.lists_claims):
+            return False
+        if self._registration.reap_until() is None:
+            return False
+        now = self._store.now()
+        pages = (
+            self._store.line(Line(queue=name, state=TaskState.RUNNING, limit=1)) for name in self._subscription.queues
+        )
+        return any((task.lease_until or now + 1) <= now for page in pages for task in page.tasks)
 
     def _accept(self, reserved: Reserved, room: int, sent: float) -> None:
         """Put deliveries on the queue."""
@@ -295,11 +381,25 @@ class Fetch:
         deliveries = reserved.deliveries
         jobs = jobs_of(deliveries, sent, now)
         self._outcome_buffer.ledger.update(jobs)
+        self._idle.set_idle(False)
         self.on_lease(min([delivery.lease for delivery in deliveries]))
         self._clock_offset = deliveries[-1].lease_until - deliveries[-1].lease - time_ns() // 1000
         heads, early = _heads(jobs)
         if len(heads if self._claims_batches else jobs) >= room:  # the followers of a batch come on top of ``room``
             self._should_claim = True
+        if any(map(_crashes, deliveries)):
+            heads = self._isolation.take(heads, now)
+        self._offer(heads, early, now)
+
+    def _advance_isolation(self) -> None:
+        """Start the next task that must run alone, if the worker's other tasks have finished."""
+        now = monotonic()
+        job = None if self._shutdown.asked else self._isolation.release_next(self._outcome_buffer.ledger, now)
+        if job is not None:
+            self._offer([job], [], now)
+
+    def _offer(self, heads: list[Job], early: list[Job], now: float) -> None:
+        """Pass jobs to their batches or to the pool. ``early`` has the followers in ordered partitions, last first."""
         if self._batcher.sizes:
             heads, early = self._batcher.gather(heads, early, more=self._should_claim)
         self._outcome_buffer.give_back(early)
@@ -322,7 +422,8 @@ class Fetch:
             found = self._store.reserve(replace(self._claim(missing), queues=[queue], handlers=[(handler, version)]))
             jobs = jobs_of(found.deliveries, sent, monotonic())
             buffer.ledger.update(jobs)
-            others, early = batcher.gather(*_heads(jobs), more=found.more)
+            heads, early = _heads(jobs)
+            others, early = batcher.gather(self._isolation.take(heads, sent), early, more=found.more)
             buffer.give_back(early + others)
         is_drained = bool(self._drained) and not self._should_claim
         batcher.close_gatherings(monotonic(), 0 if is_drained else self._queue.slots - buffer.in_flight)
@@ -331,13 +432,10 @@ class Fetch:
         if calls:
             self._queue.put(calls, len(calls))
 
-    def _when(self, next_due: int | None) -> float | None:
+    def _next_poll(self, due_in: float) -> float | None:
         """Return the monotonic time of the next poll, or None if the waiter's one-second timeout comes first."""
-        if next_due is None:
-            return None
-        seconds = (next_due - self._clock_offset) / 1e6 - time_ns() / 1e9
         # Our clock may be wrong until a delivery reveals the offset, and that must not make the loop spin.
-        seconds = max(seconds, exponential(self._empty_claims + 1, MIN_POLL_DELAY))
+        seconds = max(due_in, exponential(self._empty_claims + 1, MIN_POLL_DELAY))
         return monotonic() + seconds if seconds < 1.0 else None
 
     def _notify_drained(self) -> None:
@@ -351,7 +449,8 @@ class Fetch:
         """Handle a store failure: keep all outcomes and schedule a retry."""
         if isinstance(error, OutcomeUnknown):
             self._outcome_buffer.unanswered()
-        self._should_claim = True
+        self._should_claim = self._has_failed = True
+        self._idle.set_idle(False)
         self._fatal_store_error = not error.retryable
         kept = len(self._outcome_buffer.pending)
         self._resume_at = monotonic() + self._outage.failed(error, f"{kept} outcomes kept")
@@ -398,7 +497,11 @@ class Fetch:
         if self._options.prefetch is None and self._queue.waiting():
             oldest = self._queue.oldest_held()
             if oldest is not None:
-                times.append(oldest + prefetch.MAX_HOLD + 0.0005)
+                hold_ends = oldest + prefetch.MAX_HOLD + 0.0005
+                # If a slot is about to take a job, look again soon, because the jobs behind it may have to go back.
+                times.append(max(hold_ends, monotonic() + prefetch.BATCH_WINDOW) if self._extra_hold() else hold_ends)
+        if self._isolation.is_active and (quiet_until := self._isolation.next_time(monotonic())) is not None:
+            times.append(quiet_until)
         if self._shutdown.asked:
             times.append(self._shutdown.next_time(monotonic()))
         return min(times, default=None)

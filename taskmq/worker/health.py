@@ -34,10 +34,15 @@ ALIVE, READY = "alive", "ready"
 
 
 class Health:
-    """A context manager that responds to probes. ``check_store`` must raise if the store is not usable."""
+    """A context manager that responds to probes. Each of the two checks raises an error to fail its probe."""
 
-    def __init__(self, check_store: Callable[[], object], labels: Iterable[str] = ()) -> None:
-        self._check_store = check_store
+    def __init__(
+        self,
+        check_ready: Callable[[], object],
+        labels: Iterable[str] = (),
+        check_alive: Callable[[], object] = lambda: None,
+    ) -> None:
+        self._checks = {ALIVE: check_alive, READY: check_ready}
         self._labels = labels
         self._label_sockets: list[socket.socket] = []
         self._socket: socket.socket | None = None
@@ -89,18 +94,23 @@ class Health:
             except OSError:  # the probe has disconnected
                 pass
 
-    def _state(self, asked: str) -> str:
+    def _state(self, probe: str) -> str:
         try:
-            if asked == READY:
-                self._check_store()
-        except Exception as error:  # any error means that the worker is not ready
+            if probe in self._checks:
+                self._checks[probe]()
+        except Exception as error:  # any error fails the probe
             return str(error)
-        return asked
+        return probe
 
 
 def name_label(name: str) -> str:
     """Return the label of the worker with this name."""
     return f"name {name}"
+
+
+def pid_label(pid: int) -> str:
+    """Return the label of the worker that was started as this process, and continues in a child of it."""
+    return f"pid {pid}"
 
 
 def app_label(spec: str) -> str:

@@ -19,19 +19,20 @@ from typing import TYPE_CHECKING
 
 from taskmq._utils.clock import monotonic
 from taskmq.state import Progress
-from taskmq.transport.base import Extend, Renewal, Renewed, Transport, WorkerInfo
+from taskmq.transport.base import Renewal, Renewed, Transport
 from taskmq.worker.auto_reset_event import AutoResetEvent
 from taskmq.worker.backoff import FAILURES, Outage, SharedFailures
+from taskmq.worker.idle import IdleTimer
 from taskmq.worker.jobs import NEVER, Job
-from taskmq.worker.progress import ProgressBuffer
+from taskmq.worker.problems import Problem
+from taskmq.worker.progress import ProgressBuffer, renew
+from taskmq.worker.registration import BEATS_PER_LEASE, Registration
 
 if TYPE_CHECKING:
     from taskmq.worker.pools import Pool
 
 log = logging.getLogger("taskmq.worker")
 
-BEATS_PER_LEASE = 3
-"""The number of heartbeats per lease."""
 RETRY_DELAY = 1.0
 """Seconds between retries while the store fails."""
 POLL_INTERVAL = 0.5
@@ -41,36 +42,36 @@ PROGRESS_INTERVAL = 0.9
 
 
 class Heartbeat:
-    """The thread that renews every lease in ``ledger`` and stores the worker record that ``row`` returns."""
+    """The thread that renews every lease in ``ledger`` and stores the worker's record."""
 
     def __init__(
         self,
         store: Transport,
         ledger: set[Job],
         pool: Pool,
-        row: Callable[[], WorkerInfo],
+        registration: Registration,
         lease: int,
         progress: ProgressBuffer,
         shared_failures: SharedFailures,
+        idle: IdleTimer,
+        watch_loop: Callable[[], None],
     ) -> None:
         self._store = store
         self._ledger = ledger
         self._pool = pool
         self._progress = progress
-        self._row = row
-        self._row_lease = lease
-        self._shortest = lease
-        self._row_due = 0.0
+        self._registration = registration
+        self._idle = idle
+        self._watch_loop = watch_loop
+        self._default_lease = self._shortest = lease
         self._last = monotonic()
         self._outage = Outage("heartbeat: the store", RETRY_DELAY, RETRY_DELAY, shared_failures)
         self._stopped = False
         self._event = AutoResetEvent()
 
-    def register(self) -> None:
-        """Store the worker's record."""
-        now = monotonic()
-        self._store.heartbeat(self._row(), self._row_lease)
-        self._row_due = now + self._row_lease / 1e6 / BEATS_PER_LEASE
+    def problem(self) -> Problem | None:
+        """Return the reason why leases are not being renewed, if there is one."""
+        return self._outage.problem("renew its leases")
 
     def notice(self, lease: int) -> None:
         """Record a new lease duration in microseconds. A shorter lease than before speeds up the heartbeat."""
@@ -88,10 +89,13 @@ class Heartbeat:
         """Send heartbeats until stopped."""
         while not self._stopped:
             self._pool.overdue(monotonic())  # first, because the process pool learns here which tasks have started
+            self._watch_loop()
             try:
                 self._beat()
                 self._outage.over()
-                pause = min(max(0.0, self._last + self._period - monotonic()), POLL_INTERVAL)
+                self._idle.prolong()
+                next_beat = min(self._last + self._period, self._registration.due_at)
+                pause = min(max(0.0, next_beat - monotonic()), POLL_INTERVAL)
             except FAILURES as error:
                 waiting = f"{len(self._ledger)} leases wait"
                 pause = self._outage.failed(error, waiting, at_most=self._period / 2)
@@ -116,7 +120,7 @@ class Heartbeat:
         """Renew the leases that are due and send ``reports``, which must have been read before the ledger is."""
         now = monotonic()
         jobs = list(self._ledger)
-        self._shortest = min([self._row_lease, *(job.delivery.lease for job in jobs)])
+        self._shortest = min([self._default_lease, *(job.delivery.lease for job in jobs)])
         if now >= self._last + self._period or self._outage.failures:
             self._renew(jobs, now, reports)
             self._last = now
@@ -127,15 +131,15 @@ class Heartbeat:
             alive = {id(job.delivery) for job in jobs}
             for key in reports.keys() - alive:
                 self._progress.drop(key, reports[key])
-        if now >= self._row_due:
-            self.register()
+        if now >= self._registration.due_at:
+            self._registration.renew()
 
     def _renew(self, jobs: list[Job], sent: float, reports: dict[int, Progress]) -> None:
         """Renew leases, including those of finished but unsettled jobs, whose outcomes must survive a full store."""
         if not jobs:
             return
         items = [Renewal(job.delivery, job.started > 0, reports.get(id(job.delivery))) for job in jobs]
-        results = self._store.extend(Extend(items=items))
+        results = renew(self._store, items)
         for job, item, renewed in zip(jobs, items, results, strict=True):
             if item.progress is not None:
                 job.progress_sent_at = sent

@@ -8,7 +8,7 @@ from __future__ import annotations
 import logging
 import time
 
-from taskmq.logs import JsonFormatter, TextFormatter
+from taskmq.logs import LOGGERS, JsonFormatter, TextFormatter
 
 log = logging.getLogger("taskmq.worker")
 
@@ -24,9 +24,7 @@ def log_to_stderr(level: int | str | None, form: str | None) -> None:
     global _format
     ours = logging.getLogger("taskmq")
     loggers = [one for one in logging.root.manager.loggerDict.values() if isinstance(one, logging.Logger)]
-    for logger in loggers:
-        if logger.name.startswith("taskmq"):
-            logger.disabled = False  # dictConfig disables unlisted loggers, which is rarely intended
+    keep_loggers_enabled()
     if ours.hasHandlers():
         if level is not None:
             ours.setLevel(level)
@@ -46,6 +44,24 @@ def log_to_stderr(level: int | str | None, form: str | None) -> None:
     if place is logging.root and requests.level == logging.NOTSET and not place.isEnabledFor(logging.DEBUG):
         requests.setLevel(logging.WARNING)
     _format = form
+
+
+def keep_loggers_enabled() -> None:
+    """Keep taskmq's loggers from being disabled, now or later. Their levels, filters and handlers still apply.
+
+    By default, ``dictConfig`` and ``fileConfig`` disable every logger that they do not list. A handler, or a library
+    that it imports, would otherwise silence the worker for good.
+    """
+    for name in {*LOGGERS, *(name for name in logging.root.manager.loggerDict if name.startswith("taskmq."))}:
+        logger = logging.getLogger(name)
+        if not isinstance(logger, _AlwaysEnabled):
+            logger.__class__ = type(type(logger).__name__, (_AlwaysEnabled, type(logger)), {})
+        logger.disabled = False
+
+
+class _AlwaysEnabled(logging.Logger):
+    def __setattr__(self, name: str, value: object) -> None:
+        super().__setattr__(name, False if name == "disabled" else value)
 
 
 def format_in_use() -> str | None:

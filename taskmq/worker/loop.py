@@ -8,11 +8,14 @@ from __future__ import annotations
 import logging
 import os
 import sys
+import traceback
 from threading import Event, Lock, Thread, current_thread
 from typing import TYPE_CHECKING, Any
 
 from taskmq._handlers.hooks import run_alone
+from taskmq._utils.clock import monotonic
 from taskmq._utils.fork_safety import renew_in_forks
+from taskmq.worker.problems import Problem
 
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
@@ -22,6 +25,8 @@ log = logging.getLogger("taskmq.worker")
 
 BLOCKED_AFTER = 1.0
 """Seconds without a response after which the loop is considered blocked."""
+WARN_AFTER = 5.0
+"""Seconds without a response after which the code that blocks the loop is logged."""
 
 
 class LoopThread:
@@ -32,6 +37,9 @@ class LoopThread:
         self._loop: AbstractEventLoop | None = None
         self._thread: Thread | None = None
         self._stopping = False
+        self._pinged_at: float | None = None
+        """When the loop was sent a callback that it has not run yet."""
+        self._has_warned = False
         renew_in_forks(self, LoopThread._end_fork)
 
     def _end_fork(self) -> None:
@@ -54,6 +62,32 @@ class LoopThread:
         else:
             log.error("a handler blocks the worker's event loop: the worker's hooks run on another one")
             run_alone(coroutine)
+
+    def watch(self) -> None:
+        """Check that the loop responds, and log the code that blocks it. Call this regularly from another thread."""
+        loop, thread, pinged_at = self._loop, self._thread, self._pinged_at
+        if loop is None or thread is None or self._stopping:
+            return
+        if pinged_at is None:
+            self._pinged_at, self._has_warned = monotonic(), False
+            loop.call_soon_threadsafe(self._respond)
+        elif not self._has_warned and monotonic() - pinged_at > WARN_AFTER:
+            self._has_warned = True
+            frame = sys._current_frames().get(thread.ident or 0)
+            log.warning(
+                "a coroutine has blocked the event loop for %.0f s, so no other coroutine runs; move blocking calls "
+                "to asyncio.to_thread(). It is at:\n%s",
+                monotonic() - pinged_at,
+                "".join(traceback.format_stack(frame, limit=3)).rstrip() if frame else "an unknown line",
+            )
+
+    def _respond(self) -> None:
+        self._pinged_at = None
+
+    def problem(self) -> Problem | None:
+        """Return the problem that the loop does not respond, if it does not."""
+        pinged_at = self._pinged_at
+        return None if pinged_at is None else Problem("cannot run coroutines: one blocks the event loop", pinged_at)
 
     def _start(self) -> AbstractEventLoop:
         with self._lock:

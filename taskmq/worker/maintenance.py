@@ -1,7 +1,8 @@
 """Store maintenance: promote due tasks, reap expired leases, delete old records and check workflows.
 
 Any worker can do this, and a named lease ensures that only one does at a time. It has its own thread, so that a slow
-round delays neither heartbeats nor claims. In every worker, that thread also reports the handler statistics.
+round delays neither heartbeats nor claims. In every worker, that thread also reports the handler statistics, and
+restores queue settings that the store has lost.
 """
 
 from __future__ import annotations
@@ -17,7 +18,10 @@ from taskmq.transport.base import Maintain, Store
 from taskmq.worker.backoff import FAILURES, Outage, SharedFailures
 from taskmq.worker.blocked_queues import BlockedQueueLog
 from taskmq.worker.counters import Meter
+from taskmq.worker.declarations import RESTORE_INTERVAL, Declarations, next_restore_time
 from taskmq.worker.handler_stats import HandlerStatsReporter
+from taskmq.worker.idle import IdleTimer
+from taskmq.worker.registration import Registration
 
 LOCK = "maintenance"
 LEASE = 15_000_000
@@ -58,8 +62,21 @@ class MaintenanceLease:
 class Maintenance:
     """The thread that calls ``Transport.maintain`` about once a second while it holds the maintenance lease."""
 
-    def __init__(self, store: Store, owner: str, shared_failures: SharedFailures, meter: Meter) -> None:
+    def __init__(
+        self,
+        store: Store,
+        registration: Registration,
+        declarations: Declarations,
+        shared_failures: SharedFailures,
+        meter: Meter,
+        idle: IdleTimer,
+    ) -> None:
+        owner = registration.identity.unique
         self._store = store
+        self._registration = registration
+        self._declarations = declarations
+        self._restore_at = monotonic() + RESTORE_INTERVAL
+        self._idle = idle
         self._handler_stats = HandlerStatsReporter(store, owner, meter)
         self.right = MaintenanceLease(store, owner)
         self._blocked = BlockedQueueLog()
@@ -74,7 +91,7 @@ class Maintenance:
         """Run maintenance until stopped."""
         last_check = monotonic()
         pause = _period()
-        while not self._stopped.wait(pause):
+        while not self._idle.wait(self._stopped, pause):
             pause = _period()
             try:
                 if self.right.ask() and self._rounds():
@@ -84,6 +101,7 @@ class Maintenance:
                     recover_workflows(self._store)
                     self._blocked.check_if_due(self._store)
                 self._handler_stats.report_if_due()
+                self._restore_if_due()
                 self._outage.over()
             except FAILURES as error:
                 pause = self._outage.failed(error)
@@ -94,10 +112,26 @@ class Maintenance:
                     break
                 time.sleep(0.05 * _period())
 
+    def run_once(self) -> None:
+        """Do the maintenance that is due, for a worker that may stop before its first round."""
+        if self.right.ask():
+            while self._rounds():
+                pass
+            recover_workflows(self._store)
+
+    def _restore_if_due(self) -> None:
+        began = monotonic()
+        if began >= self._restore_at:
+            self._declarations.restore_queue_settings()
+            self._restore_at = next_restore_time(began)
+
     def _rounds(self) -> bool:
         """Run rounds until no work is left, at most ``MAX_ROUNDS``. Return whether records remain to be deleted."""
         for _ in range(MAX_ROUNDS):
-            if self._stopped.is_set() or not (maintained := self._store.maintain(Maintain())).more:
+            if self._stopped.is_set():
+                return False
+            maintained = self._store.maintain(Maintain(reap_until=self._registration.reap_until()))
+            if not maintained.more:
                 return False
         return maintained.deleted > 0
 

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from taskmq._utils.containers import usable_cpu_count
 from taskmq._utils.durations import Duration, seconds
 from taskmq._utils.validation import check_int, check_name, check_queues, covers
 from taskmq.errors import InvalidArgument
@@ -19,6 +20,7 @@ ASYNCIO_CONCURRENCY = 100
 MAX_CONCURRENCY = 1000
 MAX_PREFETCH = 1000
 MAX_GRACE = 86400.0
+MAX_IDLE_POLL = 3600.0
 MAX_TASKS = 1_000_000_000
 MIB = 1 << 20
 MAX_MEMORY = 1 << 20
@@ -37,6 +39,9 @@ class Options:
     * ``weights``: The weights of the names and patterns that were given one.
     * ``max_tasks``, ``max_memory``: The task count and the bytes of memory after which a child process is replaced.
       None means no limit.
+    * ``is_named``: Whether the name was given and not generated, so that another worker may have it too.
+    * ``burst``: Whether the worker stops as soon as no task can start.
+    * ``idle_poll``: Seconds between an idle worker's calls to the store, or None for the normal intervals.
     """
 
     name: str
@@ -49,6 +54,9 @@ class Options:
     weights: Mapping[str, int]
     max_tasks: int | None
     max_memory: int | None
+    is_named: bool = False
+    burst: bool = False
+    idle_poll: float | None = None
 
     def weight(self, queue: str) -> int | None:
         """Return the weight given for a queue's name, or else for the first pattern that matches it."""
@@ -68,12 +76,16 @@ def check_options(
     lease: int,
     max_tasks_per_child: int | None = None,
     max_memory_per_child: int | None = None,
+    burst: bool = False,
+    idle_poll: Duration | None = None,
 ) -> Options:
     """Validate the user's options. Raise InvalidArgument, naming the option, for an invalid value."""
     if pool not in POOLS:
         raise InvalidArgument(f"pool {pool!r} is not one of {', '.join(POOLS)}")
     if pool != "processes" and not (max_tasks_per_child is None and max_memory_per_child is None):
         raise InvalidArgument(f"max_tasks_per_child and max_memory_per_child require pool processes, not {pool}")
+    if not isinstance(burst, bool):
+        raise InvalidArgument(f"burst must be True or False, not {burst!r}")
     names, weights = _queues(queues, default_queues)
     return Options(
         name=_default_name() if name is None else check_name("worker name", name),
@@ -86,6 +98,9 @@ def check_options(
         lease=lease,
         max_tasks=_at_most("max_tasks_per_child", max_tasks_per_child, MAX_TASKS),
         max_memory=_at_most("max_memory_per_child", max_memory_per_child, MAX_MEMORY, unit=MIB),
+        is_named=name is not None,
+        burst=burst,
+        idle_poll=None if idle_poll is None else seconds("idle_poll", idle_poll, 1.0, MAX_IDLE_POLL),
     )
 
 
@@ -129,7 +144,7 @@ def _concurrency(given: int | None, pool: str) -> int:
             raise InvalidArgument(f"pool solo runs one task at a time: concurrency cannot be {given!r}")
         return 1
     if given is None:
-        cpus = os.cpu_count() or 1
+        cpus = usable_cpu_count()
         return {"asyncio": ASYNCIO_CONCURRENCY, "processes": cpus}.get(pool, min(32, cpus + 4))
     return check_int("concurrency", given, 1, MAX_CONCURRENCY)
 

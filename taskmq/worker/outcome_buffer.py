@@ -16,6 +16,7 @@ from taskmq.outcome import Ack, Dead, Defer, Leave, Rerun, Retry, Yield
 from taskmq.worker.batcher import Batcher
 from taskmq.worker.counters import DEAD, DEFERRED, FAILED, HANDED_BACK, LOST, SUCCEEDED, Meter
 from taskmq.worker.failure import after_shutdown
+from taskmq.worker.isolation import Isolation
 from taskmq.worker.jobs import Job
 from taskmq.worker.local_queue import LocalQueue
 from taskmq.worker.prefetch import MAX_GAP, NON_BLOCKING_RUN_TIME, smooth
@@ -37,11 +38,13 @@ class OutcomeBuffer:
     * ``short_run_share``: The share of recent runs that were too short to have blocked on anything.
     * ``left``: The tasks that this worker leaves to others.
     * ``batcher``: The tasks of batch handlers, whose outcomes come from the calls that they share.
+    * ``isolation``: The tasks that must run alone.
     * ``meter``: The outcome counters.
     """
 
     def __init__(self, queue: LocalQueue, stats: Stats, left: UnhandledTasks, batcher: Batcher) -> None:
         self.batcher = batcher
+        self.isolation = Isolation()
         self.left = left
         self.meter = Meter()
         self.ledger: set[Job] = set()
@@ -133,6 +136,14 @@ class OutcomeBuffer:
         """Record that the settle of all pending jobs was sent but got no response."""
         for job in self.pending:
             job.settle_unconfirmed = True
+
+    def drop_first(self) -> None:
+        """Give up storing the outcome of the first pending job. Its lease expires."""
+        job = self.pending.pop(0)
+        self.ledger.discard(job)
+        self._queue.forget_stopped([job])
+        self._stats.lost += 1
+        self.meter.ended([job], LOST)
 
     def answered(self, jobs: list[Job], answers: list[bool]) -> None:
         """Process the store's response for these jobs, which are the first in ``pending``."""

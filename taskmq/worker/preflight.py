@@ -22,8 +22,8 @@ log = logging.getLogger("taskmq.worker")
 
 def configure_queues(
     store: Store, names: Collection[str], configured: Mapping[str, QueueConfig], options: Options, *, force: bool
-) -> None:
-    """Apply the app's settings and the worker's weights to these queues.
+) -> dict[str, QueueConfig]:
+    """Apply the app's settings and the worker's weights to these queues, and return the resulting settings.
 
     Settings that an operator has changed are only logged, so that they survive a deployment, unless ``force`` is set.
     """
@@ -36,7 +36,7 @@ def configure_queues(
         differences = set_queues(store, queues, force=force)
     except TransportError as error:
         log.warning("cannot compare the queues' settings with the app's, because the store fails (%s)", error)
-        return
+        return queues
     for queue, setting, stored, wanted, held in differences:
         if held and setting in ORDER_SETTINGS:
             log.warning("queue %s: %s stays %r, the app has %r: %s", queue, setting, stored, wanted, ORDER_KEPT)
@@ -45,6 +45,7 @@ def configure_queues(
             log.warning(text, queue, setting, stored, wanted)
         else:
             log.info("queue %s: %s was %r and is %r now, as in the app", queue, setting, stored, wanted)
+    return queues
 
 
 def _config_in(store: Store, queue: str) -> QueueConfig:

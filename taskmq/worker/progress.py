@@ -7,13 +7,18 @@ the reports until the store responds, so that an older report never overwrites a
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import logging
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from threading import Lock
 
 from taskmq.message import Delivery
 from taskmq.state import Progress
-from taskmq.transport.base import Extend, Renewal, Transport
+from taskmq.transport.base import Extend, Renewal, Renewed, Transport
+from taskmq.worker.backoff import REJECTIONS
 from taskmq.worker.jobs import Job
+
+log = logging.getLogger("taskmq.worker")
 
 
 class ProgressBuffer:
@@ -45,6 +50,19 @@ class ProgressBuffer:
         with self.sending:
             last = [self._latest[id(job.delivery)] for job in jobs if id(job.delivery) in self._latest]
             if last:
-                store.extend(Extend(items=[Renewal(delivery, True, progress) for delivery, progress in last]))
+                renew(store, [Renewal(delivery, True, progress) for delivery, progress in last])
                 for delivery, progress in last:
                     self.drop(id(delivery), progress)
+
+
+def renew(store: Transport, items: Sequence[Renewal]) -> list[Renewed]:
+    """Renew leases. If the store rejects the request, split it and leave out the progress reports that it rejects."""
+    try:
+        return store.extend(Extend(items=items))
+    except REJECTIONS as error:
+        if len(items) > 1:
+            return renew(store, items[: len(items) // 2]) + renew(store, items[len(items) // 2 :])
+        if items[0].progress is None:
+            raise
+        log.warning("task %s: the store rejected its progress report: %s", items[0].delivery.id, error)
+        return renew(store, [replace(items[0], progress=None)])

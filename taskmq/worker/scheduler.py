@@ -7,19 +7,20 @@ died.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
+from math import inf
 from threading import Event
-from typing import TYPE_CHECKING
 
-from taskmq._scheduler import PollResult, decide_due, declare, mark_created_on_import
+from taskmq._scheduler import PollResult, decide_due
 from taskmq._utils.clock import monotonic
 from taskmq.errors import ConfigError
-from taskmq.transport.base import Store, WorkerInfo
+from taskmq.transport.base import Store
 from taskmq.worker.backoff import FAILURES, Outage, SharedFailures
-
-if TYPE_CHECKING:
-    from taskmq.policy.schedule import Definition
+from taskmq.worker.declarations import Declarations, next_restore_time
+from taskmq.worker.idle import IdleTimer
+from taskmq.worker.problems import Problem
+from taskmq.worker.registration import Registration
 
 POLL_INTERVAL = 1.0
 """Seconds between the lease holder's polls, which find new schedules that are due sooner."""
@@ -55,23 +56,25 @@ class SchedulePoller:
 
 
 class SchedulerThread:
-    """The thread that processes a worker's schedule ticks."""
+    """The thread that processes a worker's schedule ticks. ``caught_up`` is set once no tick was left to process."""
 
     def __init__(
         self,
         store: Store,
-        declared: Mapping[str, Definition],
-        row: Callable[[], WorkerInfo],
-        lease: int,
+        declarations: Declarations,
+        registration: Registration,
         mine: Callable[[], bool],
         shared_failures: SharedFailures,
+        idle: IdleTimer,
     ) -> None:
-        self._store = store
-        self._declared = declared
+        self.caught_up = Event()
+        self._declarations = declarations
         self._is_declared = False
-        self._row = row
-        self._lease = lease
-        self._poller = SchedulePoller(store, mine)
+        self._restore_at = 0.0
+        self._registration = registration
+        self._idle = idle
+        # An idle worker lets the maintenance lease expire, so no other worker can be relied on for its ticks.
+        self._poller = SchedulePoller(store, lambda: mine() or idle.interval is not None)
         self._stopped = Event()
         self._outage = Outage("schedules: the store", POLL_INTERVAL, STANDBY_POLL_INTERVAL, shared_failures)
         self._missing = Outage("the table of schedules", STANDBY_POLL_INTERVAL, STANDBY_POLL_INTERVAL)
@@ -80,38 +83,47 @@ class SchedulerThread:
         """Make ``run`` return after the current poll."""
         self._stopped.set()
 
+    def problem(self) -> Problem | None:
+        """Return the reason why the schedules in the worker's code do not fire, if there is one."""
+        if not self._declarations.digests:
+            return None
+        return self._missing.problem("store its schedules") or self._outage.problem("fire its schedules")
+
     def run(self) -> None:
         """Process ticks until stopped."""
-        pause = 0.0
-        while not self._stopped.wait(pause):
+        pause = next_tick = 0.0
+        while not self._idle.wait(self._stopped, pause, longest=next_tick):
             try:
-                if not self._is_declared:
-                    self._declare()
+                self._declare_if_due()
                 result = self._poller.poll()
-                pause = 0.0 if result.more else POLL_INTERVAL
-                if result.pause is not None:
-                    pause = min(pause, max(0.0, result.pause / 1e6))
+                next_tick = inf if result.pause is None else max(0.0, result.pause / 1e6)
+                pause = 0.0 if result.more else min(POLL_INTERVAL, next_tick)
                 self._outage.over()
                 self._missing.over()
             except FAILURES as error:
-                pause = self._pause_after(error)
+                pause = next_tick = self._pause_after(error)
+            if pause:
+                self.caught_up.set()
 
     def _pause_after(self, error: Exception) -> float:
         """Return the delay after an error. A missing schedule table is reported only if the app declares schedules."""
         if isinstance(error, ConfigError):
             with suppress(*FAILURES):
-                self._store.heartbeat(self._row(), self._lease)
-                return (
-                    self._missing.failed(error) if self._declared and not self._is_declared else MIGRATION_POLL_INTERVAL
-                )
+                self._registration.renew()
+                return self._missing.failed(error) if self._declarations.digests else MIGRATION_POLL_INTERVAL
         return self._outage.failed(error)
 
-    def _declare(self) -> None:
-        """Register the worker, then its schedules: a declared schedule only runs while its worker is registered."""
-        row = self._row()
-        if row.schedules:
-            self._store.heartbeat(row, self._lease)
-            mark_created_on_import(self._store, row.schedules.keys() - self._declared.keys())
-        if self._declared:
-            declare(self._store, self._declared)
-        self._is_declared = True
+    def _declare_if_due(self) -> None:
+        """Store the worker's schedules at the start, and again whenever they are missing."""
+        began = monotonic()
+        if not self._declarations.digests:
+            return
+        # A declared schedule runs only while its worker is registered, and the record expires during a freeze.
+        if not self._registration.grace.has_contact:
+            self._registration.renew()
+        if not self._is_declared:
+            self._declarations.store_schedules()
+            self._is_declared, self._restore_at = True, next_restore_time(began)
+        elif began >= self._restore_at:
+            self._declarations.restore_schedules()
+            self._restore_at = next_restore_time(began)

@@ -6,6 +6,8 @@ import logging
 from typing import TYPE_CHECKING
 
 from taskmq._utils.clock import monotonic
+from taskmq._utils.containers import kill_subprocesses
+from taskmq._utils.text import counted
 from taskmq.outcome import Dead
 from taskmq.worker.attempt import Stop
 from taskmq.worker.jobs import NEVER, Job
@@ -32,6 +34,8 @@ class Shutdown:
     ) -> None:
         self._runtime = runtime
         self.asked = False
+        self.owns_process = False
+        """Whether the process is only a worker, so that its subprocesses belong to the handlers."""
         self.abandoned: list[Job] = []
         """The jobs that were still running after the grace period."""
         self._queue = queue
@@ -62,6 +66,7 @@ class Shutdown:
             self._pool.withdraw()
         self._outcome_buffer.give_back(self._queue.take_back_all())
         self._outcome_buffer.give_back(self._outcome_buffer.batcher.release())
+        self._outcome_buffer.give_back(self._outcome_buffer.isolation.release_all())
         self._reject_unmarked()
         if now >= self._grace_end:
             self._cancel()
@@ -108,6 +113,11 @@ class Shutdown:
         self._pool.abandon()
         self._outcome_buffer.give_up(running)
         self.abandoned += running
+        if running and self.owns_process and self._pool.runs_in_process:
+            # The subprocesses would otherwise keep running beside the next attempts.
+            count = kill_subprocesses(started_after=min(job.started for job in running))
+            if count:
+                log.warning("killed %s of unfinished tasks", counted(count, "subprocess", "subprocesses"))
         for job in running:
             task = job.delivery.id, job.delivery.handler
             if isinstance(job.outcome, Dead):

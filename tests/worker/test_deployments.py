@@ -99,7 +99,7 @@ def test_signature_mismatch_waits_then_fails(two: tuple[App, App], caplog: pytes
         assert "worker w1 cannot call send with" in old.why(handles[0].id)
         assert words in old.why(handles[0].id)
         assert [record.getMessage() for record in caplog.records if words in record.getMessage()] != []
-        worker._heartbeat.register()
+        worker._registration.renew()
         (finding,) = [one for one in old.doctor() if one.check == "misfits"]
         assert "worker w1" in finding.text
         assert words in finding.text

@@ -314,12 +314,20 @@ def versions(facts: Facts) -> Iterator[Finding]:
         yield _warning("versions", text, "this is normal during a deployment; otherwise upgrade the older workers")
 
 
+def worker_problems(facts: Facts) -> Iterator[Finding]:
+    """Report the problems that workers have recorded with their heartbeats."""
+    for worker in facts.workers:
+        for problem in worker.problems:
+            text = f"worker {worker.id} on {worker.host} {problem}"
+            yield _error("worker", text, "fix the cause, and restart the worker if it does not recover; see its log")
+
+
 def heartbeats(facts: Facts) -> Iterator[Finding]:
     """Report workers whose heartbeat is overdue."""
     lease = facts.config.lease_s
     for worker in facts.workers:
         silent = facts.now - worker.seen_at
-        if silent > lease * SECOND * 2 / 3:
+        if silent > (worker.idle_poll + lease * 2 / 3) * SECOND:
             yield _warning(
                 "heartbeat",
                 f"worker {worker.id} on {worker.host} was last seen {_seconds(silent)} ago; with a lease of "
@@ -332,6 +340,7 @@ CHECKS: tuple[Callable[[Facts], Iterable[Finding]], ...] = (
     durability,
     clock,
     without_workers,
+    worker_problems,
     handlers,
     misfits,
     paused_queues,

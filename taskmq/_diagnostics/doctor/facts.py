@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from taskmq._config.app_config import Config
+from taskmq._config.sources import APP
 from taskmq._diagnostics.doctor.workflows import examine_workflows
 from taskmq._utils.validation import covers
 from taskmq.errors import ConfigError, StoreFull, TaskMQError, TransportError, TransportUnavailable
@@ -136,7 +137,7 @@ def read_queue_facts(store: Store) -> Facts:
         clock=now,
         durable=store.capabilities.durable,
         shared=store.capabilities.shared,
-        config=Config(url="memory://"),
+        config=Config(**{name: APP[name].default for name in APP.keys() - {"queue"}}, queues={}),
         handlers={},
         queues=queues,
         workers=store.workers(),

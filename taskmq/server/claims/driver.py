@@ -337,6 +337,7 @@ class Claims:
             runs=claim.runs,
             batches=claim.batches,
             reservation=claim.lease is None,
+            reap_until=self._resources.stores.reap_until(claim.environment),
         )
 
     def _expect(self, lane: QueueSet, found: Reserved) -> None:

@@ -57,7 +57,9 @@ class MemoryTransport(MemoryCheckpoints, MemoryMoving):
     """A store in this process. ``clock`` overrides the wall clock in tests."""
 
     name = "memory"
-    capabilities = Capabilities(durable=False, shared=False, reruns=True, debounce=True, batches=True)
+    capabilities = Capabilities(
+        durable=False, shared=False, reruns=True, debounce=True, batches=True, lists_claims=True
+    )
     limitations: Mapping[str, str] = {}
 
     # ── publish ──

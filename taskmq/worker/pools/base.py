@@ -10,6 +10,7 @@ from taskmq.outcome import Dead
 from taskmq.worker.attempt import Stop
 from taskmq.worker.jobs import Job
 from taskmq.worker.local_queue import LocalQueue
+from taskmq.worker.problems import Problem
 
 if TYPE_CHECKING:
     from taskmq._handlers.hooks import Rest
@@ -31,6 +32,9 @@ class Pool:
 
     The default methods suit handlers that run in this process. Other pools override them.
     """
+
+    runs_in_process = True
+    """Whether handlers run in the worker's own process."""
 
     def __init__(self, queue: LocalQueue, executor: Executor) -> None:
         self._queue = queue
@@ -58,6 +62,17 @@ class Pool:
     def overdue(self, now: float) -> None:
         """Notify threaded handlers whose timeout has passed at ``now``. Called on the heartbeat thread."""
         self._executor.overdue(now)
+
+    def problem(self) -> Problem | None:
+        """Return the reason why the pool cannot start any task, if there is one. Safe from any thread."""
+        overdue_times = []
+        for job in list(self._queue.running):
+            bound = None if job is None else self._executor.bound(job.delivery)
+            if job is None or bound is None:
+                return None
+            overdue_times.append(job.started + bound[0])
+        text = "cannot run tasks: every worker slot has a handler that has exceeded its timeout and cannot be stopped"
+        return Problem(text, max(overdue_times))
 
     # ── shutdown ──
 

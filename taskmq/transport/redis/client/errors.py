@@ -6,7 +6,7 @@ from redis.exceptions import AuthenticationError, BusyLoadingError, MasterDownEr
 from redis.exceptions import ConnectionError as ConnectionLost
 from redis.exceptions import TimeoutError as TimedOut
 
-from taskmq.errors import ConfigError, StoreFull, TransportError, TransportUnavailable
+from taskmq.errors import ConfigError, RequestRejected, StoreFull, TransportError, TransportUnavailable
 from taskmq.transport.reconnect import RecoverableConfigError, ServerUnreachable
 
 _REPLICA = "is a read-only replica; if no failover is under way, give the URL of its primary"
@@ -70,6 +70,8 @@ _MEANINGS: tuple[tuple[str, type[TransportError] | type[ConfigError], str], ...]
     ("a slot not served", TransportUnavailable, _NO_MASTER),  # Redis 8, in a script
     ("MASTERDOWN", ServerUnreachable, "has lost its primary"),
     ("max number of clients", TransportUnavailable, "has reached its client limit (maxclients)"),
+    ("invalid bulk length", RequestRejected, "rejects a value of this size (proto-max-bulk-len): nothing was stored"),
+    ("max request size", RequestRejected, "rejects a request of this size: nothing was stored"),
     ("DB index is out of range", ConfigError, "has no database of that number"),
     ("unknown command", TransportError, "does not know a command that taskmq needs"),
 )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from taskmq.errors import InvalidArgument, StoreFull, TaskMQError, TransportError, TransportUnavailable
+from taskmq.errors import InvalidArgument, RequestRejected, StoreFull, TaskMQError, TransportError, TransportUnavailable
 from taskmq.transport.reconnect import RecoverableConfigError, ServerUnreachable
 
 CONFLICTS = frozenset({1213, 1205, 1020})
@@ -16,6 +16,8 @@ _GONE = frozenset({0, 1053, 1079, 1152, 1158, 1159, 1160, 1161, 1317, 1927, 2006
 _UNREACHABLE = frozenset({2002, 2003, 2005, 1040, 1203})
 READ_ONLY = frozenset({1290, 1792, 1836})
 _FULL = frozenset({1021, 1114, 1041, 3019})
+_BAD_CONTENT = frozenset({1118, 1264, 1300, 1301, 1366, 1406, 3140, 3157, 3819, 4025})
+"""A value is too large, is out of range, has invalid characters, is invalid JSON or violates a check constraint."""
 _RIGHTS = frozenset({1142, 1143, 1227, 1370})
 
 
@@ -84,9 +86,11 @@ def translate(error: Exception) -> TaskMQError:
     if code in _FULL:
         return StoreFull(f"the database cannot grow: {detail}; nothing was stored")
     if code == 1153:
-        return TransportError(
+        return RequestRejected(
             f"{detail}: raise max_allowed_packet, or publish fewer tasks at a time; nothing was stored"
         )
+    if code in _BAD_CONTENT:
+        return RequestRejected(f"MySQL rejects the data: {detail}; nothing was stored")
     if code in CONFLICTS:
         return TransportUnavailable(f"the transaction conflicted repeatedly ({detail}); nothing was stored")
     if code in _UNREACHABLE:

@@ -69,7 +69,7 @@ class ServerEngine(ABC, Generic[C]):
     """
 
     name: str
-    capabilities = Capabilities(durable=True, shared=True, reruns=True, debounce=True, batches=True)
+    capabilities = Capabilities(durable=True, shared=True, reruns=True, debounce=True, batches=True, lists_claims=True)
     batch: ClassVar[int] = SHARED_BATCH
     plain: ClassVar[bool] = True
     fast: ClassVar[bool] = False

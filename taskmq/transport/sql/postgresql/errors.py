@@ -7,7 +7,15 @@ from contextlib import contextmanager
 
 import psycopg
 
-from taskmq.errors import ConfigError, InvalidArgument, StoreFull, TaskMQError, TransportError, TransportUnavailable
+from taskmq.errors import (
+    ConfigError,
+    InvalidArgument,
+    RequestRejected,
+    StoreFull,
+    TaskMQError,
+    TransportError,
+    TransportUnavailable,
+)
 from taskmq.transport.reconnect import RecoverableConfigError, ServerUnreachable
 
 CONFLICTS = frozenset({"40001", "40P01"})
@@ -27,6 +35,9 @@ _GONE = frozenset({"57P01", "57P02", "57P03", "08000", "08003", "08006", "25P03"
 _FULL = frozenset({"53100", "53400", "54000"})
 _CANNOT_GROW = "could not extend file"
 """The message for a file size limit or an operating system quota, which have no SQLSTATE of their own."""
+_BAD_CONTENT = ("22", "23514")
+"""The class of data exceptions, and the violation of a check constraint."""
+_ENCODING = frozenset({"22021", "22P05"})
 _WAITED = frozenset({_LOCKED, "57014"})
 
 
@@ -97,6 +108,9 @@ def translate(error: psycopg.Error) -> TaskMQError:
         )
     if state in _FULL or detail.startswith(_CANNOT_GROW):
         return StoreFull(f"the database cannot grow: {detail}; nothing was stored")
+    if state.startswith(_BAD_CONTENT) or isinstance(error, psycopg.DataError):
+        hint = "; create the database with the encoding UTF8" if state in _ENCODING else ""
+        return RequestRejected(f"PostgreSQL rejects the data: {detail}{hint}; nothing was stored")
     if state in _WAITED:
         return TransportUnavailable(
             f"{detail}: another transaction holds a needed lock (see pg_stat_activity); nothing was stored, try again"

@@ -92,7 +92,7 @@ class SqliteEngine:
     batch = BATCH
     plain = fast = False
     restart = 0.0
-    capabilities = Capabilities(durable=True, shared=True, reruns=True, debounce=True, batches=True)
+    capabilities = Capabilities(durable=True, shared=True, reruns=True, debounce=True, batches=True, lists_claims=True)
 
     def __init__(self, settings: Settings, namespace: str, clock: Clock | None = None) -> None:
         if sqlite3.sqlite_version_info < MIN_SQLITE_VERSION:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 
-from taskmq.errors import ConfigError, StoreFull, TaskMQError, TransportError, TransportUnavailable
+from taskmq.errors import ConfigError, RequestRejected, StoreFull, TaskMQError, TransportError, TransportUnavailable
 
 
 class map_errors:  # noqa: N801 - a generator would cost each commit five times as much
@@ -24,6 +24,8 @@ def translate(error: sqlite3.Error) -> TaskMQError:
     primary = None if code is None else code & 0xFF
     if primary == sqlite3.SQLITE_FULL:
         return StoreFull("the database cannot grow: the disk, a quota or max_page_count is full; nothing was stored")
+    if primary == sqlite3.SQLITE_TOOBIG or code == sqlite3.SQLITE_CONSTRAINT_CHECK:
+        return RequestRejected(f"SQLite rejects the data: {error}; nothing was stored")
     if code == sqlite3.SQLITE_BUSY_SNAPSHOT:
         return TransportUnavailable(
             "others have written since your transaction first read, so it cannot write any more: roll it back, and "

@@ -38,7 +38,8 @@ process group, so a kill or a crash also ends the programs that its handler star
 
 Recycling. A child that has run ``max_tasks`` tasks, or that uses more than ``max_memory`` after a task, starts no
 further task and is replaced. With ``max_tasks`` the successor starts when half of the tasks are left, so there is no
-gap. With ``max_memory`` the worker slot is empty until the successor has imported the app.
+gap. With ``max_memory`` the worker slot is empty until the successor has imported the app. A replaced child that does
+not exit, usually because a library has started a thread, is killed.
 
 Credentials. The worker sends no URL or store state. A child imports the app and so gets the URL in the same way as the
 worker did, usually from the inherited environment. It connects to the store only if a handler uses it.
@@ -69,9 +70,10 @@ from taskmq.worker.pools.processes import protocol
 from taskmq.worker.pools.processes.child_state import ChildState, Slot
 from taskmq.worker.pools.processes.dispatch import Dispatch
 from taskmq.worker.pools.processes.shared_status import ProgressReport
-from taskmq.worker.pools.processes.supervisor import Supervisor
+from taskmq.worker.pools.processes.supervisor import EXIT_TIMEOUT, Supervisor
 from taskmq.worker.pools.processes.termination import Enforcement
 from taskmq.worker.prefetch import BATCH_WINDOW, MAX_HOLD
+from taskmq.worker.problems import Problem
 
 if TYPE_CHECKING:
     from threading import Thread
@@ -87,14 +89,14 @@ POLL_INTERVAL = 0.003
 """Seconds between polls of children that have jobs waiting."""
 EXIT_POLL_INTERVAL = 0.5
 """Seconds between checks of whether a child has exited, on platforms that do not report the exit."""
-EXIT_TIMEOUT = 5.0
-"""Seconds that children get for their ``worker_stop`` hooks at shutdown before they are killed."""
 WITHDRAW_TIMEOUT = 0.05
 """Seconds to wait at shutdown for all children to return their unstarted jobs, before handing back the rest."""
 
 
 class ProcessesPool(Pool):
     """The pool that runs jobs in child processes. ``hello`` returns the first message for each child."""
+
+    runs_in_process = False
 
     def __init__(
         self,
@@ -161,6 +163,10 @@ class ProcessesPool(Pool):
             child.noted = noted
             self._progress.report(job.delivery, noted.progress)
 
+    def problem(self) -> Problem | None:
+        """Return the reason why the pool has no child process, if it has none."""
+        return self._supervisor.problem()
+
     def withdraw(self) -> None:
         """Ask all children to return their unstarted jobs."""
         self._withdrawing = True
@@ -220,6 +226,8 @@ class ProcessesPool(Pool):
                 self._observe(slot, child, now)
             if not self._withdrawing:
                 self._supervisor.supervise(slot, now)
+        if self._supervisor.exiting:
+            self._supervisor.kill_lingering(now)
         if self._awaited and now >= self._await_until:
             self._awaited.clear()
             self._give_back()
@@ -230,6 +238,7 @@ class ProcessesPool(Pool):
         """Return the seconds until the next poll is needed, or None to wait for an event."""
         now = monotonic()
         times = [self._await_until] if self._awaited else []
+        times += self._supervisor.exiting.values()
         for slot in self._supervisor.slots:
             child = slot.child
             if child is None:

@@ -19,6 +19,7 @@ from taskmq.worker.local_queue import LocalQueue
 from taskmq.worker.pools.processes import protocol
 from taskmq.worker.pools.processes.child_process import Process
 from taskmq.worker.pools.processes.child_state import ChildState, Slot
+from taskmq.worker.problems import Problem
 
 if TYPE_CHECKING:
     from taskmq.worker.executor import Executor
@@ -30,6 +31,11 @@ MAX_RESTART_DELAY = 30.0
 """The maximum seconds before retrying after a child has failed to start."""
 MAX_START_FAILURES = 3
 """If no child has ever started, the worker gives up after this many failures, including one in every slot."""
+
+EXIT_TIMEOUT = 5.0
+"""Seconds that a child gets for its ``worker_stop`` hooks, at shutdown or when it is replaced, before it is killed."""
+START_TIMEOUT = 300.0
+"""Seconds after which a worker without any child reports a problem, even if no child has failed to start."""
 
 Listener = Callable[[Slot, ChildState, int], None]
 
@@ -63,7 +69,10 @@ class Supervisor:
         self._selector = selector
         self._max_tasks = max_tasks
         self._max_memory = max_memory
-        self._exiting: set[ChildState] = set()
+        self.exiting: dict[ChildState, float] = {}
+        """The children that have been replaced, each with the monotonic time at which it is killed."""
+        self._empty_since = monotonic()
+        """When the last active child was removed."""
         self._any_started = False
 
     def open(self) -> None:
@@ -73,7 +82,7 @@ class Supervisor:
     def all(self) -> list[tuple[Slot, ChildState]]:
         """Return every child that has not exited."""
         alive = [(slot, child) for slot in self.slots for child in (slot.child, slot.next) if child is not None]
-        return alive + [(self.slots[0], child) for child in self._exiting]
+        return alive + [(self.slots[0], child) for child in self.exiting]
 
     def lost(self, slot: Slot, child: ChildState, how: str) -> bool:
         """Remove a child that has exited, and return whether it was active."""
@@ -143,19 +152,36 @@ class Supervisor:
         log.debug("child %d leaves after %d tasks, with %d MiB", child.process.pid, child.count, _mib(child))
         child.leaving = True
         child.process.send(protocol.frame(protocol.Leave()))
-        self._exiting.add(child)
+        self.exiting[child] = monotonic() + EXIT_TIMEOUT
         slot.child = None
         self._change_slots(-1)
         self._promote(slot)
 
+    def kill_lingering(self, now: float) -> None:
+        """Kill the replaced children that have not exited in time."""
+        for child, deadline in self.exiting.items():
+            if now >= deadline:
+                log.warning("child %d was replaced but has not exited, and is killed", child.process.pid)
+                child.process.kill()
+                self.exiting[child] = now + EXIT_TIMEOUT
+
+    def problem(self) -> Problem | None:
+        """Return the reason why there is no active child, if there is none. Safe from any thread."""
+        if self._queue.slots:
+            return None
+        if any(slot.failures for slot in self.slots):
+            return Problem(f"cannot run tasks: no child process starts: {self.startup_error}", self._empty_since)
+        return Problem("cannot run tasks: no child process has finished starting", self._empty_since + START_TIMEOUT)
+
     def _change_slots(self, change: int) -> None:
+        self._empty_since = monotonic()
         self._queue.slots += change
         self._queue.wake()
 
     def ready(self, slot: Slot, child: ChildState, message: protocol.Ready) -> None:
         """Record that a child has imported the app."""
         child.ready = True
-        slot.failures = 0
+        slot.failures, self.startup_error = 0, ""
         took = monotonic() - child.process.started_at
         log.debug("child %d is ready after %.2f s", child.process.pid, took)
         if not self._any_started:
@@ -182,7 +208,7 @@ class Supervisor:
 
     def forget(self, child: ChildState) -> None:
         """Stop watching a child."""
-        self._exiting.discard(child)
+        self.exiting.pop(child, None)
         for source in (child.process.line, child.process.death):
             if source is not None:
                 with suppress(KeyError, ValueError):
@@ -191,9 +217,10 @@ class Supervisor:
     def _start_failed(self, slot: Slot, how: str) -> None:
         """Back off after a child failed to start. Raise ConfigError if none has ever started after several tries."""
         slot.failures += 1
+        self.startup_error = self.startup_error or f"each {how}"
         failures = [one.failures for one in self.slots]
         if not self._any_started and all(failures) and sum(failures) >= MAX_START_FAILURES:
-            raise ConfigError(f"no child process could be started: {self.startup_error or f'each {how}'}")
+            raise ConfigError(f"no child process could be started: {self.startup_error}")
         seconds = pause(slot.failures, MIN_RESTART_DELAY, MAX_RESTART_DELAY)
         slot.not_before = monotonic() + seconds
         log.error("a child process failed to start: it %s; retrying in %.1f s", how, seconds)

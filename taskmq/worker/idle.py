@@ -1,0 +1,48 @@
+"""Let an idle worker call its store rarely (the option ``idle_poll``).
+
+The fetch loop says when the worker is idle. The other threads pause through ``IdleTimer``, which prolongs their pauses
+to the interval for as long as the worker stays idle.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from threading import Event
+
+from taskmq._utils.clock import monotonic
+
+
+class IdleTimer:
+    """The idle state of a worker. With ``interval=None``, the worker never counts as idle."""
+
+    def __init__(self, interval: float | None) -> None:
+        self.interval = interval
+        self._active = Event()
+        self._active.set()
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether pauses are prolonged now."""
+        return not self._active.is_set()
+
+    def set_idle(self, is_idle: bool) -> None:
+        """Enter or leave the idle state. Leaving it ends all prolonged pauses."""
+        if is_idle and self.interval is not None:
+            self._active.clear()
+        elif self.is_idle:
+            self._active.set()
+
+    def prolong(self, longest: float = inf) -> None:
+        """Block while the worker is idle, for at most the interval or ``longest`` seconds."""
+        if self.interval is not None:
+            self._active.wait(max(0.0, min(self.interval, longest)))
+
+    def wait(self, stopped: Event, pause: float, longest: float = inf) -> bool:
+        """Pause a thread and return whether it was stopped. An idle worker pauses for up to ``longest`` seconds.
+
+        A pause of 0 is not prolonged, because the thread has more to do.
+        """
+        began = monotonic()
+        if not stopped.wait(pause) and pause:
+            self.prolong(began + longest - monotonic())
+        return stopped.is_set()
