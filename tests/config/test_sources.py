@@ -33,6 +33,8 @@ VALUES: dict[str, tuple[str, str, Any]] = {
     "max_tasks_per_child": ("9", "9", 9),
     "max_memory_per_child": ("1", "1", 1 << 20),
     "import_as": ("shop:app", '"shop:app"', "shop:app"),
+    "burst": ("true", "true", True),
+    "idle_poll": ("10m", "600", 600.0),
     "app": ("shop:app", '"shop:app"', "shop:app"),
     "log_level": ("debug", '"debug"', "debug"),
     "log_format": ("json", '"json"', "json"),
