@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import operator
 import types
 import typing
@@ -14,7 +13,8 @@ from typing import Any, Generic, Protocol, TypeVar, cast, overload
 import msgspec
 
 from taskmq._handlers.computed_options import Derived
-from taskmq._handlers.signature import Signature, _hints
+from taskmq._handlers.signature import Signature
+from taskmq._utils.annotations import resolved_annotations, signature_of
 from taskmq._utils.durations import Duration, seconds
 from taskmq._utils.validation import check_int
 from taskmq.errors import InvalidArgument
@@ -77,8 +77,8 @@ class _BatchHandler(Task[[T], R], Generic[T, R]):
     @cached_property
     def prototype(self) -> Callable[..., Any]:
         """A function with the parameter and the result type of one item."""
-        hints = _hints(self.function)
-        items = next(iter(inspect.signature(self.function).parameters))
+        hints = resolved_annotations(self.function)
+        items = next(iter(signature_of(self.function).parameters))
 
         def prototype(item: Any, /) -> Any: ...
 
@@ -158,7 +158,7 @@ def _of_item(option: str, function: Callable[..., Any]) -> Callable[[Any], Any]:
 
 def _takes_one(function: Callable[..., Any]) -> bool:
     try:
-        inspect.signature(function).bind(None)
+        signature_of(function).bind(None)
     except TypeError:
         return False
     except ValueError:  # some callables written in C have no signature
@@ -169,7 +169,7 @@ def _takes_one(function: Callable[..., Any]) -> bool:
 def _check_parameters(function: Callable[..., Any]) -> None:
     if not _takes_one(function):
         raise InvalidArgument(
-            f"the batch handler {getattr(function, '__name__', function)}{inspect.signature(function)} must take one "
+            f"the batch handler {getattr(function, '__name__', function)}{signature_of(function)} must take one "
             "argument, the list of items: combine several values in a tuple or a dataclass"
         )
 

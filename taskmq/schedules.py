@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -18,6 +17,7 @@ from taskmq._handlers.signature import Signature
 from taskmq._handlers.unwrap import may_fit
 from taskmq._scheduler import Stored, change, declare, declared_by, delete, made_by_hand, note_run, read_all, task_of
 from taskmq._utils import envelope as codec
+from taskmq._utils.annotations import signature_of
 from taskmq._utils.durations import Duration, as_datetime, microseconds, moment
 from taskmq._utils.validation import check_name, short
 from taskmq.errors import InvalidArgument, ScheduleNotFound
@@ -160,7 +160,7 @@ class Declaration:
     def __post_init__(self) -> None:
         args, kwargs = self.options.get("args", ()), self.options.get("kwargs", {})
         try:
-            inspect.signature(self.task.prototype).bind(*args, **kwargs)
+            signature_of(self.task.prototype).bind(*args, **kwargs)
         except TypeError as error:
             if not may_fit(self.task.prototype, tuple(args), dict(kwargs)):
                 raise InvalidArgument(

@@ -10,6 +10,7 @@ import inspect
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
+from taskmq._utils.annotations import signature_of
 from taskmq.errors import InvalidArgument
 from taskmq.options import check_options
 
@@ -62,7 +63,7 @@ class Derived:
 
 def _parameters(function: Callable[..., Any]) -> list[inspect.Parameter] | None:
     try:
-        return list(inspect.signature(function).parameters.values())
+        return list(signature_of(function).parameters.values())
     except (TypeError, ValueError):  # some callables written in C have no signature
         return None
 

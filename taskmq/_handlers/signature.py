@@ -18,7 +18,7 @@ import types
 import typing
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from functools import cached_property, lru_cache, partial
+from functools import cached_property, lru_cache
 from typing import Any
 
 import msgspec
@@ -27,6 +27,7 @@ from taskmq._handlers.conversion import Converter, base_value, changes, lower_fi
 from taskmq._handlers.conversion import decode_any as _decode_any
 from taskmq._handlers.conversion import encode as _encode
 from taskmq._handlers.unwrap import may_fit
+from taskmq._utils.annotations import annotations_of, innermost, resolved_annotations, signature_of
 from taskmq._utils.celery_terms import advice_for_option
 from taskmq._utils.envelope import EMPTY_ARGS, EMPTY_KWARGS
 from taskmq._utils.validation import short
@@ -146,7 +147,7 @@ class Signature:
         self._handler = handler
         self._function = function
         self._signature = _signature(function)
-        hints = _hints(function) if function is not None else {}
+        hints = resolved_annotations(function) if function is not None else {}
         self._positional: list[Parameter] = []
         self._named: dict[str, Parameter] = {}
         self._rest: Parameter | None = None
@@ -186,7 +187,7 @@ class Signature:
     @cached_property
     def mark(self) -> str:
         """A six-digit hash of the parameters' names, kinds and types, and of which are required."""
-        hints = {} if self._function is None else _hints(self._function)
+        hints = {} if self._function is None else resolved_annotations(self._function)
         parameters = [
             (name, parameter.kind.name, parameter.default is parameter.empty, _schema(hints.get(name, Any)))
             for name, parameter in self._signature.parameters.items()
@@ -375,7 +376,7 @@ def _encode_open(handler: str, value: Any) -> bytes:
 
 def _signature(function: Callable[..., Any] | None) -> inspect.Signature:
     try:
-        return inspect.signature(function) if function is not None else _ANYTHING
+        return signature_of(function) if function is not None else _ANYTHING
     except (TypeError, ValueError):  # some callables written in C have no signature
         return _ANYTHING
 
@@ -394,10 +395,10 @@ def encode_value(converter: Converter, value: Any, error_prefix: str) -> bytes:
 
 def return_annotation(function: Callable[..., Any]) -> Any:
     """Return the type of a function's result, or Any if it is unknown. A class returns its own instances."""
-    function = _innermost(function)
+    function = innermost(function)
     if isinstance(function, type):
         return function
-    annotation = getattr(function, "__annotations__", {}).get("return", Any)
+    annotation = annotations_of(function).get("return", Any)
     if annotation is Any or type(annotation) is type:
         return annotation
     return _resolved_return(getattr(function, "__func__", function))
@@ -405,29 +406,7 @@ def return_annotation(function: Callable[..., Any]) -> Any:
 
 @lru_cache(512)
 def _resolved_return(function: Callable[..., Any]) -> Any:
-    return _hints(function).get("return", Any)
-
-
-def _hints(function: Callable[..., Any]) -> dict[str, Any]:
-    """Resolve each annotation separately, so that one imported only for type checkers does not affect the others."""
-    function = _innermost(function)
-    scope = getattr(function, "__globals__", {})
-    hints: dict[str, Any] = {}
-    for name, annotation in getattr(function, "__annotations__", {}).items():
-        one = types.SimpleNamespace(__annotations__={name: annotation})
-        try:
-            hints.update(typing.get_type_hints(one, scope, include_extras=True))
-        except Exception:  # evaluating an annotation may raise anything; the parameter is then an unannotated one
-            continue
-    return hints
-
-
-def _innermost(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Return the annotated function behind decorators, partials and callable objects."""
-    function = inspect.unwrap(function)
-    if isinstance(function, partial):
-        return _innermost(function.func)
-    return function if hasattr(function, "__code__") or isinstance(function, type) else type(function).__call__
+    return resolved_annotations(function).get("return", Any)
 
 
 def _names_after(signature: inspect.Signature, positional: int) -> list[tuple[frozenset[str], frozenset[str]]]:

@@ -14,6 +14,8 @@ from functools import cache
 from types import CodeType, FunctionType
 from typing import Any
 
+from taskmq._utils.annotations import signature_of
+
 _CHANGE = re.compile(
     r"LOAD \*args\nLIST_EXTEND|LOAD \*\*kwargs\n(DICT_|LOAD (update|setdefault)\b|.*\nSTORE_SUBSCR)|STORE \*"
 )
@@ -26,7 +28,7 @@ def may_fit(function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[s
         called = function if isinstance(function, FunctionType) else getattr(type(function), "__call__", None)  # noqa: B004
         if isinstance(called, FunctionType) and not _forwards_arguments(called, function.__wrapped__):
             try:
-                inspect.signature(function, follow_wrapped=False).bind(*args, **kwargs)
+                signature_of(function, follow_wrapped=False).bind(*args, **kwargs)
             except TypeError:
                 return False
             return True

@@ -12,7 +12,6 @@ import decimal
 import inspect
 import re
 import shlex
-import typing
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from datetime import date, datetime, time
@@ -22,8 +21,9 @@ import msgspec
 
 from taskmq._handlers.conversion import from_data, lower_first
 from taskmq._handlers.unwrap import may_fit
-from taskmq._importer.locale_formats import WIDE, Decimal, Order, dates, numbers, truths
+from taskmq._importer.locale_formats import WIDE, Decimal, Order, dates, numbers, truths, with_full_year
 from taskmq._importer.reader import RowError
+from taskmq._utils.annotations import resolved_annotations, signature_of
 from taskmq.errors import ConfigError
 
 _NEVER_TEXT = (int, float, bool)
@@ -34,6 +34,11 @@ _BARE_DATE = re.compile(r"(19|20)\d\d(0[1-9]|1[0-2])[0-3]\d", re.ASCII)
 _BARE_DATE_ERROR = "A date without hyphens, or seconds since 1970"
 _SHORTENED = re.compile(r"-?\d\.\d{1,5}E\+[1-9]\d", re.ASCII)  # how Excel saves numbers of 12 or more digits
 _SHORTENED_ERROR = "A spreadsheet has cut off its last digits; format the column as numbers or text, and save it again"
+_HYPHENATED = re.compile(r"\d+-\d+-", re.ASCII)
+_SHORT_YEAR_ERROR = (
+    "the year has two digits, so its century is unknown. Pass --first-year with the earliest year in the file: "
+    "--first-year 1950 reads 50 as 1950 and 49 as 2049"
+)
 _DECIMAL = "--decimal point or --decimal comma"
 _ORDER = "--dates day-first or --dates month-first"
 _EXAMPLES = ("2026-03-04", "2026-03-04T09:30:00", "2026-03-04T09:30:00Z", "1234.50", "12", "true")
@@ -43,14 +48,20 @@ class Cells:
     """The converter from rows to one handler's arguments. ``open`` is true if the handler takes ``**kwargs``."""
 
     def __init__(
-        self, name: str, function: Callable[..., Any], mark: Decimal | None = None, order: Order | None = None
+        self,
+        name: str,
+        function: Callable[..., Any],
+        mark: Decimal | None = None,
+        order: Order | None = None,
+        first_year: int | None = None,
     ) -> None:
+        self._first_year = first_year
         self._decimal = mark
         self._order = order
         self._name = name
         self._function = function
-        self._signature = inspect.signature(function)
-        self._types = _annotations(function)
+        self._signature = signature_of(function)
+        self._types = resolved_annotations(function)
         self.open = any(p.kind is p.VAR_KEYWORD for p in self._signature.parameters.values())
 
     @property
@@ -120,6 +131,11 @@ class Cells:
         except msgspec.ValidationError:
             if (narrow := cell.translate(WIDE)) != cell:
                 return self._read(narrow, annotation, point)
+            if (full_date := with_full_year(cell, self._first_year or 2000)) and _is_day(annotation):
+                # Without an order, 26-03-27 could also begin with its year.
+                if self._first_year is None or (self._order is None and _HYPHENATED.match(cell.strip())):
+                    raise _AmbiguousCell(_SHORT_YEAR_ERROR if self._first_year is None else f"pass {_ORDER}") from None
+                return self._read(full_date, annotation, point)
             found = self._parse_local(cell, annotation)
             if found is None and _DAY_NUMBER.fullmatch(cell) and _is_day(annotation):
                 raise msgspec.ValidationError(_DAY_NUMBER_ERROR) from None
@@ -225,10 +241,3 @@ def _typed(cell: str, annotation: Any) -> Any:
             return msgspec.convert(cell, annotation, strict=False, dec_hook=from_data)
     except TypeError:  # msgspec does not know the type, so leave the check to enqueue
         return cell
-
-
-def _annotations(function: Callable[..., Any]) -> dict[str, Any]:
-    try:
-        return typing.get_type_hints(inspect.unwrap(function), include_extras=True)
-    except Exception:  # an annotation cannot be resolved, so all cells stay strings
-        return {}

@@ -38,6 +38,11 @@ class Columns:
     def _named(self) -> list[str]:
         return [name for name in (self.partition, self.priority, self.key, *(self.arguments or ())) if name is not None]
 
+    @property
+    def selected(self) -> list[str] | None:
+        """The columns that are used, or None if all of them are."""
+        return None if self.arguments is None else self._named
+
     def check(self, header: Collection[str], where: str) -> None:
         """Raise ConfigError if the header lacks a column that an option names."""
         for name in self._named:

@@ -14,7 +14,8 @@ from __future__ import annotations
 
 import csv
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import chain, islice
 from typing import Any, Literal, NamedTuple
 
@@ -73,8 +74,12 @@ def read_table(
     separator: str | None = None,
     header_line: int | None = None,
     totals: Totals | None = None,
+    selected: Collection[str] | None = None,
 ) -> Table:
-    """Find and read the header, or raise RowError. ``fits`` tests whether column names match the handler."""
+    """Find and read the header, or raise RowError. ``fits`` tests whether column names match the handler.
+
+    ``selected`` names the columns that are used, or is None if all are. The others need no name of their own.
+    """
     csv.field_size_limit(_MAX_CELL)
     sample = list(islice(lines, max(_SAMPLE_LINES, header_line or 0)))
     first = 1
@@ -87,12 +92,30 @@ def read_table(
     header = _names(next(records, (0, []))[1])
     if not header:
         raise RowError(layout.line, "no header: the first line must name the columns")
-    for name in header:
-        if not name or header.count(name) > 1:
-            suffix = " twice" if name else "; if another line names the columns, pass --header-line"
-            raise RowError(layout.line, f"the header names a column {name!r}{suffix}")
+    header = _with_unique_names(header, selected, layout.line)
     rows = _rows(records, header)
     return Table(header, rows if totals == "publish" else _without_totals(rows, totals), layout)
+
+
+def _with_unique_names(header: list[str], selected: Collection[str] | None, line: int) -> list[str]:
+    """Give a placeholder to each unused column whose name is empty or repeated. Raise RowError for a used one."""
+    counts, names = Counter(header), []
+    for number, name in enumerate(header, 1):
+        if name and counts[name] == 1:
+            names.append(name)
+        elif selected is not None and name not in selected:
+            names.append(f"(column {number})")
+        elif name:
+            raise RowError(
+                line, f"the header names a column {name!r} twice; rename one, or leave it out of --column-arg"
+            )
+        else:
+            raise RowError(
+                line,
+                f"column {number} has no name in the header; select the other columns with --column-arg, or, if "
+                "another line names the columns, pass --header-line",
+            )
+    return names
 
 
 def _layout(sample: list[str], first: int, fits: Fits | None, separator: str | None) -> Layout:

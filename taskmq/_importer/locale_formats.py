@@ -20,12 +20,19 @@ WIDE = {0xFEE0 + code: code for code in range(0x21, 0x7F)}
 _POINTS: dict[Decimal, str] = {"point": ".", "comma": ","}
 _NUMBERS = {
     sign: re.compile(
-        rf"([+-]?)(\d+|[1-9]\d{{0,2}}([{other}'’ \xa0\u202f])\d{{3}}(?:\3\d{{3}})*)(?:\{sign}(\d+))?", re.ASCII
+        rf"([+-]?)(?=\{sign}?\d)(\d*|[1-9]\d{{0,2}}([{other}'’ \xa0\u202f])\d{{3}}(?:\3\d{{3}})*)"
+        rf"(?:\{sign}(\d*))?([eE][+-]?\d{{1,3}})?",
+        re.ASCII,
     )
     for sign, other in ((".", ","), (",", "."))
 }
 _BRACKETS = re.compile(r"\(([^-].*)\)|([^-].*)-")  # negative numbers in accounting notation
 _DATE = re.compile(r"(\d{1,4})([./-])(\d{1,2})\2(\d{1,4})(?:[ T]+(\d{1,2}:\d\d.*))?", re.ASCII)
+_SHORT_YEAR = re.compile(
+    r"(?P<day>\d{1,2}(?P<sign>[./ -])(?:\d{1,2}|[A-Za-z]{3,9})(?P=sign)|[A-Za-z]{3,9} \d{1,2}, )"
+    r"(?P<year>\d\d)(?P<time>(?:[ T]+\d{1,2}:\d\d.*)?)",
+    re.ASCII,
+)
 _HALF_DAY = re.compile(r"(0?[1-9]|1[0-2])(:[0-9:.]+)\s*([AP])M", re.IGNORECASE)
 _NAMED = ("%d %b %Y", "%d %B %Y", "%d-%b-%Y", "%b %d, %Y", "%B %d, %Y")
 _TRUTH = {"yes": "true", "y": "true", "on": "true", "no": "false", "n": "false", "off": "false"}
@@ -42,12 +49,12 @@ def numbers(text: str, decimal: Decimal | None) -> list[str]:
     text = text.strip().replace("\N{MINUS SIGN}", "-")
     if negative := _BRACKETS.fullmatch(text):
         text = f"-{negative[1] or negative[2]}"
-    found = []
+    readings = []
     for sign in [_POINTS[decimal]] if decimal else _POINTS.values():
         if match := _NUMBERS[sign].fullmatch(text):
-            whole = re.sub(r"\D", "", match[2])
-            found.append(f"{match[1]}{whole}" + (f".{match[4]}" if match[4] else ""))
-    return list(dict.fromkeys(found))
+            whole = re.sub(r"\D", "", match[2]) or "0"
+            readings.append(f"{match[1]}{whole}" + (f".{match[4]}" if match[4] else "") + (match[5] or ""))
+    return list(dict.fromkeys(readings))
 
 
 def dates(text: str, order: Order | None) -> list[datetime]:
@@ -70,6 +77,15 @@ def dates(text: str, order: Order | None) -> list[datetime]:
         with suppress(ValueError):
             found.append(datetime.fromisoformat(f"{year}-{month_:0>2}-{day_:0>2}T{_clock(time or '0:00')}"))
     return list(dict.fromkeys(found))
+
+
+def with_full_year(text: str, first_year: int) -> str | None:
+    """Return a date whose year has two digits with the first such year from ``first_year``, or None for other text."""
+    match = _SHORT_YEAR.fullmatch(text.strip())
+    if match is None:
+        return None
+    year = first_year + (int(match["year"]) - first_year) % 100
+    return f"{match['day']}{year}{match['time']}"
 
 
 def _clock(time: str) -> str:

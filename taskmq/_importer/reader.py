@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import io
 import re
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from typing import IO, Literal, NamedTuple
 
@@ -34,7 +34,9 @@ class Reading(NamedTuple):
     totals: Totals | None = None
 
 
-def read_rows(source: IO[bytes], reading: Reading, fits: Fits | None = None) -> tuple[Table | None, Iterator[Row]]:
+def read_rows(
+    source: IO[bytes], reading: Reading, fits: Fits | None = None, selected: Collection[str] | None = None
+) -> tuple[Table | None, Iterator[Row]]:
     """Return the table and its rows. For JSON, which has no header, the table is None.
 
     An invalid header raises RowError immediately, and an invalid row raises it during iteration.
@@ -42,7 +44,7 @@ def read_rows(source: IO[bytes], reading: Reading, fits: Fits | None = None) -> 
     lines = _decoded(source, reading)
     if reading.form != "csv":
         return None, read_objects(lines)
-    table = read_table(lines, fits, reading.separator, reading.header_line, reading.totals)
+    table = read_table(lines, fits, reading.separator, reading.header_line, reading.totals, selected)
     return table, table.rows
 
 

@@ -80,7 +80,8 @@ class Recipe:
         keys = RowKeys(self.source_id, self.task.name)
         task = self.task.using(key="row", key_ttl=self.key_ttl)
         with source.open() as lines:
-            table, rows = read_rows(lines, source.reading, self._fits if self.cells and not self.cells.open else None)
+            fits = self._fits if self.cells and not self.cells.open else None
+            table, rows = read_rows(lines, source.reading, fits, self.columns.selected)
             if table is not None:
                 names = self._matched(table.header, source.name)
                 if names != table.header:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import inspect
 import re
 from collections.abc import Callable
 from re import Pattern
 from typing import Any
 
 import msgspec
+
+from taskmq._utils.annotations import signature_of
 
 HIDE = re.compile(r"passw|secret|token|api[-_]?key|authorization|credential|private[-_]?key", re.IGNORECASE)
 MASK = "•••"
@@ -42,7 +43,7 @@ def by_name(args: list[Any], kwargs: dict[str, Any], function: Callable[..., Any
 def positional_names(function: Callable[..., Any]) -> tuple[list[str], str]:
     """Return the names of a function's positional parameters, and the name of its ``*args`` or an empty string."""
     try:
-        parameters = inspect.signature(function).parameters.values()
+        parameters = signature_of(function).parameters.values()
     except (TypeError, ValueError):  # some C callables have no signature
         return [], ""
     names = [one.name for one in parameters if one.kind in (one.POSITIONAL_ONLY, one.POSITIONAL_OR_KEYWORD)]

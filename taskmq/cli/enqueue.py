@@ -54,6 +54,7 @@ _FILE_OPTIONS = {
     "header_line": "--header-line",
     "decimal": "--decimal",
     "dates": "--dates",
+    "first_year": "--first-year",
     "totals": "--totals",
     "partition_column": "--partition-column",
     "ordered_by_column": "--ordered-by-column",
@@ -124,6 +125,12 @@ def _encoding(_ctx: click.Context, _param: click.Parameter, name: str | None) ->
     "--dates",
     type=click.Choice(get_args(Order)),
     help="Date order. Required if a date such as 03/04/2026 is ambiguous.",
+)
+@click.option(
+    "--first-year",
+    metavar="YEAR",
+    type=click.IntRange(1000, 9900),
+    help="Earliest year that a two-digit year can mean, e.g. 1950. Required for dates such as 3/27/26.",
 )
 @click.option(
     "--totals",
@@ -318,5 +325,5 @@ def _cells(app: App, task: BoundTask[..., Any], options: dict[str, Any]) -> Cell
     return (
         None
         if registered is None
-        else Cells(registered.name, registered.prototype, options["decimal"], options["dates"])
+        else Cells(registered.name, registered.prototype, options["decimal"], options["dates"], options["first_year"])
     )

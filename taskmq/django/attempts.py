@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import inspect
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, suppress
 from contextvars import ContextVar
@@ -16,11 +15,13 @@ from asgiref.sync import AsyncToSync, ThreadSensitiveContext, sync_to_async
 from django.db import connections
 
 from taskmq._handlers.context import IN_CALLER, Context
+from taskmq._utils.annotations import signature_of
 from taskmq.app import App
 from taskmq.django.framework import Task, TaskContext, task_backends, task_finished, task_started
 from taskmq.django.mapping import info_of_message, to_result
 from taskmq.django.sqlite import guard_commits
 from taskmq.django.testing import in_test_case
+from taskmq.django.values import with_normalized_result
 from taskmq.errors import TaskNotFound, TransportError
 from taskmq.outcome import Ack, Dead, Outcome
 from taskmq.state import Attempt, TaskInfo, TaskState
@@ -31,7 +32,7 @@ _thread: ContextVar[AsyncExitStack | None] = ContextVar("taskmq.django.thread", 
 
 def handler_of(task: Task, backend: str) -> Callable[..., Any]:
     """Return the task's function as a handler. For a task with ``takes_context``, supply the context argument."""
-    function: Callable[..., Any] = task.func
+    function = with_normalized_result(task.func)
     if not task.takes_context:
         return function
 
@@ -41,7 +42,7 @@ def handler_of(task: Task, backend: str) -> Callable[..., Any]:
         assert info is not None, "the before_run hook has failed"
         return function(TaskContext(task_result=to_result(info, task, backend)), *args, **kwargs)
 
-    signature = inspect.signature(function)
+    signature = signature_of(function)
     run.__signature__ = signature.replace(parameters=list(signature.parameters.values())[1:])  # type: ignore[attr-defined]
     return run
 

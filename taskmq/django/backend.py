@@ -32,6 +32,7 @@ from taskmq.django.registry import declared_queues, is_declared, register, tasks
 from taskmq.django.sqlite import configured_mode
 from taskmq.django.task import TaskmqTask
 from taskmq.django.testing import running_tests
+from taskmq.django.values import normalize_arguments
 from taskmq.errors import ConfigError, InvalidArgument, TaskNotFound
 from taskmq.task import default_name
 from taskmq.transport.registry import open_schema
@@ -143,6 +144,7 @@ class TaskmqBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no typ
             run_after = timezone.make_aware(run_after)
         handler = app.handlers[default_name(task.func)]
         bound = handler.using(queue=task.queue_name, priority=to_priority(task.priority), run_after=run_after)
+        args, kwargs = normalize_arguments(handler.function, args, kwargs)
         try:
             message = bound.message(*args, **kwargs)
         except InvalidArgument as error:

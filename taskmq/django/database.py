@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import re
+from functools import partial
+from types import SimpleNamespace
 from typing import Any
 from urllib.parse import quote, urlencode
 
@@ -14,6 +16,9 @@ from taskmq._utils.extras import how_to_install
 
 IN_MEMORY = "memory://"
 """The store for an in-memory database, such as a test database."""
+
+logins = SimpleNamespace()
+"""The password callbacks of the databases that are used as stores."""
 
 _MYSQL_PASSED = ("unix_socket", "connect_timeout", "read_timeout")
 _MYSQL_HANDLED = {"user", "password", "passwd", "database", "db", "host", "port", "ssl", "ssl_mode", *_MYSQL_PASSED}
@@ -37,6 +42,25 @@ def store_url(alias: str) -> str:
     raise _unusable(alias, f"taskmq has no store for {connection.display_name}")
 
 
+def _login_callback(alias: str) -> dict[str, str]:
+    """Return the URL option that makes each new connection ask Django's backend for its user and password.
+
+    A backend may return a short-lived token as the password, so the URL must not contain it.
+    """
+    name = re.sub(r"\W", lambda character: f"_{ord(character[0]):x}_", f"of_{alias}")
+    setattr(logins, name, partial(_current_login, alias))
+    return {"password_callback": f"{__name__}:logins.{name}"}
+
+
+def _current_login(alias: str) -> tuple[str | None, str]:
+    parameters = connections[alias].get_connection_params()
+    return str(parameters.get("user") or "") or None, _password(parameters)
+
+
+def _password(parameters: dict[str, Any]) -> str:
+    return str(parameters.get("password") or parameters.get("passwd") or "")
+
+
 def _libpq(alias: str, connection: Any) -> dict[str, Any]:
     """Return the connection's libpq parameters, without those that only the Python driver understands."""
     try:
@@ -46,6 +70,8 @@ def _libpq(alias: str, connection: Any) -> dict[str, Any]:
 
     known = {option.keyword.decode() for option in Conninfo.get_defaults()}
     found = {name: value for name, value in connection.get_connection_params().items() if name in known}
+    if found.pop("password", None):
+        found |= _login_callback(alias)
     if connection.settings_dict.get("DISABLE_SERVER_SIDE_CURSORS"):  # implies a pooler in transaction mode
         found["prepared"] = "off"
     if role := connection.settings_dict["OPTIONS"].get("assume_role"):
@@ -62,11 +88,14 @@ def _mysql(alias: str, given: dict[str, Any]) -> str:
     if re.search(r"\bSET\s+ROLE\b", given.get("init_command") or "", re.IGNORECASE):
         raise _unusable(alias, "the store cannot apply the SET ROLE in init_command")
     options = _mysql_tls(alias, given) | {name: given[name] for name in _MYSQL_PASSED if given.get(name)}
-    login = {"password": given.get("passwd", ""), "database": given.get("db", ""), "user": "", **given}
-    user, password, database = (quote(str(login[name]), safe="") for name in ("user", "password", "database"))
+    if _password(given):
+        options |= _login_callback(alias)
+    user, database = (
+        quote(str(name), safe="") for name in (given.get("user", ""), given.get("database") or given.get("db", ""))
+    )
     host = given.get("host", "localhost")
     address = f"{f'[{host}]' if ':' in host else host}:{given.get('port', 3306)}"
-    return f"mysql+mysqldb://{user}:{password}@{address}/{database}?{urlencode(options)}"
+    return f"mysql+mysqldb://{user}:@{address}/{database}?{urlencode(options)}"
 
 
 def _mysql_tls(alias: str, given: dict[str, Any]) -> dict[str, Any]:
@@ -78,10 +107,8 @@ def _mysql_tls(alias: str, given: dict[str, Any]) -> dict[str, Any]:
         raise _unusable(alias, f"the store cannot apply the ssl option {unknown[0]!r}")
     if mode == "DISABLED":
         return {}
-    if mode not in ("", "PREFERRED") and not ssl.get("ca"):
-        raise _unusable(alias, f"the store can enforce ssl_mode {mode!r} only with a CA file, 'ssl': {{'ca': …}}")
     options = {f"ssl_{name}": value for name, value in ssl.items() if value}
-    return options | {"ssl_verify_identity": "off"} if mode in ("REQUIRED", "VERIFY_CA") else options
+    return options | {"ssl_mode": mode} if mode else options
 
 
 def _unusable(alias: str, why: str) -> ImproperlyConfigured:

@@ -13,6 +13,7 @@ import msgspec
 
 from taskmq._utils.envelope import decode
 from taskmq.django.framework import Task, TaskError, TaskResult, TaskResultStatus
+from taskmq.django.values import return_value
 from taskmq.message import Delivery, Message
 from taskmq.state import TaskInfo, TaskState
 
@@ -95,7 +96,7 @@ def to_result(info: TaskInfo, task: Task, backend: str) -> TaskResult:
         errors=list(_errors(info)),
         worker_ids=_workers(info),
     )
-    object.__setattr__(result, "_return_value", info.result)  # as Django's own backends do
+    object.__setattr__(result, "_return_value", return_value(task.func, info.result))  # as Django's own backends do
     return result
 
 

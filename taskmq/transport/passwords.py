@@ -17,13 +17,17 @@ from taskmq.transport.reconnect import RecoverableConfigError
 
 PASSWORD_OPTIONS = ("password_file", "password_callback")
 MAX_PASSWORD_BYTES = 65_536
+_SURROGATE = re.compile("[\ud800-\udfff]")
 _IMPORT_PATH = re.compile(r"[^\W\d][\w.]*:[^\W\d][\w.]*")
 
 
-def password_source(shown: str, options: Mapping[str, str], has_password: bool) -> Callable[[], dict[str, str]]:
+def password_source(
+    shown: str, options: Mapping[str, str], has_password: bool, user_argument: str = "user"
+) -> Callable[[], dict[str, str]]:
     """Return a function to call for each new connection, which returns the ``password`` argument of the driver.
 
-    Its result is empty if the URL has neither option. ``shown`` is the URL without secrets.
+    Its result is empty if the URL has neither option. If a callback also returns a user, the result has that as
+    ``user_argument``. ``shown`` is the URL without secrets.
     """
     given = [name for name in PASSWORD_OPTIONS if name in options]
     if not given:
@@ -32,10 +36,14 @@ def password_source(shown: str, options: Mapping[str, str], has_password: bool) 
         raise ConfigError(f"{shown}: give only one of a password, password_file and password_callback")
     value = options[given[0]]
     if given == ["password_file"]:
-        return partial(_current, f"{shown}: the password file", partial(_read_file, Path(value).absolute()))
+        return partial(
+            _current, user_argument, f"{shown}: the password file", partial(_read_file, Path(value).absolute())
+        )
     if not _IMPORT_PATH.fullmatch(value):
         raise ConfigError(f"{shown}: password_callback must name a function as module:function")
-    return partial(_current, f"{shown}: the password callback {value}", lambda: pkgutil.resolve_name(value)())
+    return partial(
+        _current, user_argument, f"{shown}: the password callback {value}", lambda: pkgutil.resolve_name(value)()
+    )
 
 
 def _read_file(path: Path) -> str:
@@ -43,14 +51,22 @@ def _read_file(path: Path) -> str:
         return file.read(MAX_PASSWORD_BYTES).decode().rstrip("\r\n")
 
 
-def _current(source: str, fetch: Callable[[], object]) -> dict[str, str]:
+def _current(user_argument: str, source: str, fetch: Callable[[], object]) -> dict[str, str]:
     """Fetch the password. A failure is recoverable, because a secret may be missing briefly while it is replaced."""
+    failure = None
     try:
-        password = fetch()
+        secret = fetch()
     except Exception as error:
-        raise RecoverableConfigError(f"{source} failed: {type(error).__name__}: {mask_secrets(str(error))}") from error
-    if not isinstance(password, str):
-        raise RecoverableConfigError(f"{source} returned {type(password).__name__}; it must return str")
+        failure = f"{type(error).__name__}: {mask_secrets(str(error))}"
+    if failure is not None:  # raised here, because the original exception may hold the password and must not be chained
+        raise RecoverableConfigError(f"{source} failed: {failure}")
+    user, password = secret if isinstance(secret, tuple) and len(secret) == 2 else (None, secret)
+    if not isinstance(password, str) or not isinstance(user, str | None):
+        raise RecoverableConfigError(
+            f"{source} returned {type(secret).__name__}; it must return str or (user, password)"
+        )
     if not password or "\0" in password:
         raise RecoverableConfigError(f"{source} gave a password that is empty or contains NUL")
-    return {"password": password}
+    if _SURROGATE.search(password):  # the driver's UnicodeEncodeError would quote it
+        raise RecoverableConfigError(f"{source} gave a password that is not valid Unicode")
+    return {user_argument: user, "password": password} if user else {"password": password}

@@ -95,7 +95,7 @@ def test_localized_dates_and_numbers_are_parsed(
         ("", "1.234", "cost is '1.234': 1.234 or 1234? Pass --decimal point or --decimal comma"),
         ("46085", "", "at is '46085': a spreadsheet's day number; format the column as dates"),
         ("", "$5", "a valid example is 1234.50"),
-        ("3/4/26", "", "a valid example is 2026-03-04"),
+        ("3/4/26", "", "the year has two digits"),
     ],
 )
 def test_ambiguous_cell_is_rejected(taskmq: Taskmq, shop: Path, at: str, cost: str, told: str) -> None:
@@ -435,3 +435,11 @@ def test_duplicate_key_error_names_both_lines(taskmq: Taskmq, shop: Path) -> Non
     assert ran.code == 1
     assert "n.csv, line 2 and line 3: the key '1'" in ran.err
     assert not tasks()
+
+
+def test_column_that_is_not_selected_needs_no_name(taskmq, shop):
+    command = ("enqueue", "shop.send", "--app", "shop", "--from", write("p.csv", ",to,x,x,n\n0,a,,,1\n1,b,,,2\n"))
+    assert "column 1 has no name in the header; select the other columns with --column-arg" in taskmq(*command).err
+    assert "'x' twice" in taskmq(*command, "--column-arg", "x=to").err
+    assert taskmq(*command, "--column-arg", "to", "--column-arg", "n").code == 0
+    assert kwargs() == [{"to": "a", "n": 1}, {"to": "b", "n": 2}]

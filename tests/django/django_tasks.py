@@ -70,3 +70,18 @@ async def orm_thread() -> int:
 
 
 meeting = threading.Barrier(2)
+
+
+@task
+def echo(value):
+    return value
+
+
+@task
+async def render_page():
+    return {"content": b"<p>hello</p>"}
+
+
+@task
+def reverse_bytes(data: bytes) -> bytes:
+    return data[::-1]

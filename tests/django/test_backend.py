@@ -614,9 +614,9 @@ def test_context_and_signals_on_rabbitmq(tasks: Any, backend: Settings, tmp_path
     ("engine", "options", "expected"),
     [
         ("postgresql", {"assume_role": "shop owner"}, r"options=-c role=shop\ owner"),
-        ("mysql", {"ssl_mode": "VERIFY_CA", "ssl": {"ca": "ca.pem"}}, "ssl_ca=ca.pem&ssl_verify_identity=off"),
+        ("mysql", {"ssl_mode": "VERIFY_CA", "ssl": {"ca": "ca.pem"}}, "ssl_ca=ca.pem&ssl_mode=VERIFY_CA"),
         ("mysql", {"connect_timeout": 3, "charset": "utf8mb4"}, "?connect_timeout=3"),
-        ("mysql", {"ssl_mode": "VERIFY_IDENTITY"}, "only with a CA file"),
+        ("mysql", {"ssl_mode": "VERIFY_IDENTITY"}, "ssl_mode=VERIFY_IDENTITY"),
         ("mysql", {"ssl": {"capath": "/certs"}}, "cannot apply the ssl option 'capath'"),
         ("mysql", {"auth_plugin": "other"}, "cannot apply the option 'auth_plugin'"),
     ],
@@ -654,3 +654,33 @@ def test_eager_task_runs_after_the_commit_and_keeps_the_connection(site: Any, ta
 def test_model_instance_as_argument_gets_advice(site: Any, backend: Settings) -> None:
     with backend(url="memory://") as app, pytest.raises(TaskMQError, match="User is a database model"):
         app.ref("h").enqueue(site.User(username="ada"))
+
+
+def test_values_become_json_as_with_djangos_own_backend(backend, tasks):
+    from django.http import QueryDict
+
+    with backend(url="memory://") as app:
+        results = [
+            tasks.echo.enqueue([QueryDict("email=a@example.com"), b"text", range(2)]),
+            tasks.render_page.enqueue(),
+            tasks.reverse_bytes.enqueue(b"abc"),
+        ]
+        work_off(app)
+        for result in results:
+            result.refresh()
+    expected = [[{"email": "a@example.com"}, "text", [0, 1]], {"content": "<p>hello</p>"}, "cba"]
+    assert [result.return_value for result in results] == expected
+
+
+def test_each_new_connection_asks_django_for_the_password(site, monkeypatch):
+    from django.db.utils import ConnectionHandler
+
+    from taskmq.django import database
+    from taskmq.transport.sql.postgresql.settings import Settings as PostgresSettings
+
+    settings = {"ENGINE": "django.db.backends.postgresql", "NAME": "shop", "USER": "shop", "PASSWORD": "token-1"}
+    monkeypatch.setattr(database, "connections", ConnectionHandler({"default": {}, "main-db": settings}))
+    url = database.store_url("main-db")
+    settings |= {"USER": "rotated", "PASSWORD": "token-2"}
+    assert "token-1" not in url
+    assert PostgresSettings(url).password() == {"user": "rotated", "password": "token-2"}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import datetime
+from datetime import date, datetime
 
 import pytest
 
@@ -49,3 +49,28 @@ def test_lossy_cell_conversion_is_rejected(name: str, cell: str, told: str) -> N
 def test_untyped_json_value_is_unchanged() -> None:
     """3.0 stays a number for a parameter without an annotation."""
     assert CELLS.fix_row(1, {"plain": 3.0, "other": 2.0}) == {"plain": 3.0, "other": 2.0}
+
+
+def discount(share: float, due: date) -> None:
+    pass
+
+
+@pytest.mark.parametrize(
+    ("cell", "number"), [(".75", 0.75), ("-.5", -0.5), (",25", 0.25), ("5.", 5), ("1,5E-03", 0.0015)]
+)
+def test_number_without_leading_or_trailing_digits_is_parsed(cell, number):
+    assert Cells("discount", discount).convert(1, {"share": cell}) == {"share": number}
+
+
+@pytest.mark.parametrize(
+    ("cell", "day"), [("3/27/26", "2026-03-27"), ("3/27/50", "1950-03-27"), ("27-Mar-49", "2049-03-27")]
+)
+def test_two_digit_year_needs_the_first_year(cell, day):
+    with pytest.raises(RowError, match=r"year has two digits.*--first-year"):
+        Cells("discount", discount, order="month-first").convert(1, {"due": cell})
+    assert Cells("discount", discount, None, "month-first", 1950).convert(1, {"due": cell})["due"].isoformat() == day
+
+
+def test_short_date_that_could_begin_with_its_year_needs_the_order():
+    with pytest.raises(RowError, match="--dates"):
+        Cells("discount", discount, first_year=1950).convert(1, {"due": "26-03-27"})

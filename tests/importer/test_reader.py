@@ -54,7 +54,7 @@ def test_json_is_read_object_by_object(data: bytes, expected: list[tuple[int, di
     [
         ("csv", b"", "line 1: no header"),
         ("csv", b"a,a\n", "line 1: the header names a column 'a' twice"),
-        ("csv", b"a,,b\n", "line 1: the header names a column ''"),
+        ("csv", b"a,,b\n", "line 1: column 2 has no name"),
         ("csv", b"a,b\n1,2\n3\n", "line 3: 1 cell, but the header has 2; it begins with '3'"),
         ("csv", b"a,b\n1,2,3\n", "line 2: 3 cells, but the header has 2; a value that contains the separator"),
         ("csv", b"a\n1,2\n", "line 2: 2 cells, but the header has 1"),

@@ -18,9 +18,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.torture.cell import torment
+from tests.torture.cell import stage_incident, torment
 from tests.torture.checker import Verdict
 from tests.torture.faults import FAULTS, ONCE
+from tests.torture.incidents import INCIDENTS
 from tests.torture.stores import PLACES, suffers
 from tests.torture.workloads import WORKLOADS, supported
 
@@ -31,7 +32,7 @@ TOLD = 5
 def main() -> int:
     """Print a line for each run as it ends, then the table."""
     parser = argparse.ArgumentParser(prog="make torture", description=(__doc__ or "").splitlines()[0])
-    known = [*PLACES, *FAULTS, "tasks", *WORKLOADS]
+    known = [*PLACES, *FAULTS, *INCIDENTS, "tasks", *WORKLOADS]
     parser.add_argument("words", nargs="*", metavar="STORE|FAULT|WORKLOAD", help=", ".join(known))
     parser.add_argument("--times", type=int, default=3, help="how often each fault happens in a run (3)")
     parser.add_argument("--at-once", type=int, default=2, help="how many stores at a time (2)")
@@ -40,7 +41,7 @@ def main() -> int:
     if unknown:
         parser.error(f"unknown store, fault or workload: {', '.join(sorted(unknown))}")
     stores = [name for name in PLACES if name in options.words] or list(PLACES)
-    faults = [name for name in FAULTS if name in options.words] or list(FAULTS)
+    faults = [name for name in (*FAULTS, *INCIDENTS) if name in options.words] or [*FAULTS, *INCIDENTS]
     workloads = [name for name in ("tasks", *WORKLOADS) if name in options.words] or list(WORKLOADS)
     with ThreadPoolExecutor(options.at_once) as pool:
         rows = pool.map(lambda store: [_run(store, fault, workloads, options.times) for fault in faults], stores)
@@ -57,7 +58,10 @@ def _run(store: str, fault: str, workloads: list[str], times: int) -> Verdict | 
     begin = time.monotonic()
     try:
         extra = [name for name in workloads if name in supported(store)]
-        verdict = torment(store, [fault] * (1 if fault in ONCE else times), folder, extra)
+        if fault in INCIDENTS:
+            verdict = stage_incident(store, fault, folder)
+        else:
+            verdict = torment(store, [fault] * (1 if fault in ONCE else times), folder, extra)
     except (Exception, pytest.skip.Exception) as error:  # a server that is missing or does not come up
         verdict = Verdict(idle=str(error))
     took = f"{time.monotonic() - begin:.0f} s"

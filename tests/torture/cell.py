@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import closing
 from pathlib import Path
 
 from tests.torture.checker import Verdict, judge
 from tests.torture.faults import FAULTS
 from tests.torture.history import read
+from tests.torture.incidents import INCIDENTS, Deployment
 from tests.torture.rig import DidNotHappen, Rig
 from tests.torture.stores import LEASE, PLACES
 
@@ -27,3 +29,12 @@ def torment(store: str, faults: Sequence[str], folder: Path, workloads: Sequence
         finally:
             rig.end()
     return judge(read(folder), LEASE, len(faults))
+
+
+def stage_incident(store: str, incident: str, folder: Path, lease: float = LEASE) -> Verdict:
+    """Let one incident happen to workers on this store, and return what went wrong."""
+    with PLACES[store](folder, [incident]) as place, closing(Deployment(place, folder, lease)) as deployment:
+        try:
+            return INCIDENTS[incident](deployment)
+        except DidNotHappen as error:
+            return Verdict(idle=str(error))

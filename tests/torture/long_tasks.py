@@ -91,16 +91,16 @@ def _credit_handler(url: str, journal: Journal) -> Callable[[str], None]:
 
 def create_ledger(url: str) -> None:
     """Create the table of credits. It has no unique key, so only ``complete`` prevents a second row."""
-    _execute(url, "CREATE TABLE torture_credits (ref varchar(64))")
+    execute(url, "CREATE TABLE torture_credits (ref varchar(64))")
 
 
 def record_ledger(url: str, journal: Journal) -> None:
     """Write the booked credits to the history, and drop their table."""
-    journal.tell("long", kind="ledger", booked=_execute(url, "SELECT ref FROM torture_credits"))
-    _execute(url, "DROP TABLE torture_credits")
+    journal.tell("long", kind="ledger", booked=execute(url, "SELECT ref FROM torture_credits"))
+    execute(url, "DROP TABLE torture_credits")
 
 
-def _execute(url: str, statement: str) -> list[Any]:
+def execute(url: str, statement: str) -> list[Any]:
     from taskmq.server.database.engine import Database
 
     with closing(Database(url)) as database, database.write() as connection:

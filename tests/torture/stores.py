@@ -39,6 +39,27 @@ KEEPING = ("--appendonly", "yes", "--appendfsync", "always", "--repl-diskless-sy
 
 
 @dataclass
+class Restart:
+    """The means to kill a server and to start it again. Call it for a short outage."""
+
+    kill: Callable[[], object]
+    start: Callable[[], object]
+
+    def __call__(self) -> None:
+        with self.down():
+            time.sleep(OUTAGE)
+
+    @contextmanager
+    def down(self) -> Iterator[None]:
+        """Keep the server down during the block."""
+        self.kill()
+        try:
+            yield
+        finally:
+            self.start()
+
+
+@dataclass
 class Place:
     """The location of a run's tasks. Faults that the store does not support are None.
 
@@ -50,7 +71,7 @@ class Place:
     """
 
     url: str
-    restart: Callable[[], None] | None = None
+    restart: Restart | None = None
     promote: Callable[[], None] | None = None
     stall: Callable[[bool], None] | None = None
     alarm: Callable[[Alarm, bool], None] | None = None
@@ -79,7 +100,7 @@ def postgresql(folder: Path, faults: Sequence[str]) -> Iterator[Place]:
     with ExitStack() as stack:
         server = PostgresServer() if "failover" in faults else postgres_server()
         schema = server.place(str(folder))
-        place = Place(server.url(schema), partial(_restart, partial(server.halt, crash=True), server.start))
+        place = Place(server.url(schema), Restart(partial(server.halt, crash=True), server.start))
         if _behind_proxy(faults):
             proxy = stack.enter_context(closing(Proxy(f"{server.folder}/.s.PGSQL.5432")))
             search = f"options=-csearch_path%3D{schema}"
@@ -100,7 +121,7 @@ def mariadb(folder: Path, faults: Sequence[str]) -> Iterator[Place]:
         else:
             server = mariadb_server()
         database = server.place(str(folder))
-        place = Place(server.url(database), partial(_restart, partial(server.halt, crash=True), server.start))
+        place = Place(server.url(database), Restart(partial(server.halt, crash=True), server.start))
         if _behind_proxy(faults):
             proxy = stack.enter_context(closing(Proxy(server.socket)))
             place.lead_through(proxy, f"mariadb://root@127.0.0.1:{proxy.port}/{database}")
@@ -117,7 +138,7 @@ def redis(folder: Path, faults: Sequence[str], **options: str) -> Iterator[Place
         port = free_port()
         server = RedisServer(*KEEPING, "--port", str(port))
         stack.callback(server.stop)
-        place = Place(server.url(**options), partial(_restart, server.kill, server.start))
+        place = Place(server.url(**options), Restart(server.kill, server.start))
         if _behind_proxy(faults):
             proxy = stack.enter_context(closing(Proxy(server.socket)))
             more = "".join(f"&{name}={value}" for name, value in options.items())
@@ -135,7 +156,7 @@ def redis_cluster(folder: Path, faults: Sequence[str]) -> Iterator[Place]:
         cluster = RedisCluster(3, replicas, None, *KEEPING)
         stack.callback(cluster.stop)
         victim = cluster.node_of(key_slot(b"orders"))
-        place = Place(cluster.url(min_replicas=replicas), partial(_restart, victim.kill, victim.start))
+        place = Place(cluster.url(min_replicas=replicas), Restart(victim.kill, victim.start))
         if "answers" in faults:
             place.proxies = [stack.enter_context(closing(_announced(node))) for node in cluster.nodes]
             hosts = ",".join(f"127.0.0.1:{proxy.port}" for proxy in place.proxies)
@@ -176,7 +197,7 @@ def behind_server(folder: Path, faults: Sequence[str], worker: str = "worker", v
     with ExitStack() as stack:
         start()
         stack.callback(kill)
-        place = Place(url, partial(_restart, kill, start), stall=stall, worker=worker, version=version)
+        place = Place(url, Restart(kill, start), stall=stall, worker=worker, version=version)
         place.credentials = credentials
         with Client(url, credentials) as api:
             api.update_queue(next(iter(api.list_queues())).queue_id, lease=LEASE)
@@ -194,7 +215,7 @@ def rabbitmq(folder: Path, faults: Sequence[str]) -> Iterator[Place]:
     try:
         proxy = Proxy(("127.0.0.1", server.port)) if _behind_proxy(faults) else None
         url = server.url(heartbeat="2", state=f"sqlite:///{folder}/state.db")
-        place = Place(url, partial(_restart, server.kill, server.start), stall=server.freeze, alarm=server.alarm)
+        place = Place(url, Restart(server.kill, server.start), stall=server.freeze, alarm=server.alarm)
         if proxy is not None:
             place.lead_through(proxy, url.replace(str(server.port), str(proxy.port)))
         yield place
@@ -228,12 +249,6 @@ def _behind_proxy(faults: Sequence[str]) -> bool:
     return "answers" in faults or "failover" in faults
 
 
-def _restart(kill: Callable[[], object], start: Callable[[], object]) -> None:
-    kill()
-    time.sleep(OUTAGE)
-    start()
-
-
 PLACES: dict[str, Any] = {
     "sqlite": sqlite,
     "postgresql": postgresql,
@@ -257,12 +272,18 @@ IMPOSSIBLE: dict[str, tuple[str, ...]] = {
 }
 """What a store cannot suffer: a file has no server, and its clock is the machine's (docs/reliability.md). Behind a
 server several others may stand; which of them is asked is not the store's doing (docs/server-operation.md)."""
+_DIRECT_STORES = ("sqlite", "postgresql", "mariadb", "redis", "redis-nolua", "redis-cluster")
 ONLY = {
     "stall": ("server", "websocket", "rabbitmq"),
     "memory": ("rabbitmq",),
     "disk": ("rabbitmq",),
     "kill-node": ("rabbitmq-cluster",),
     "rolling-restart": ("rabbitmq-cluster",),
+    "data-loss": _DIRECT_STORES,
+    "long-outage": (*_DIRECT_STORES, "server"),
+    "crashing-task": (*_DIRECT_STORES, "server", "rabbitmq"),
+    "rejected-outcome": ("postgresql", "mariadb", "redis"),
+    "missing-code": (*_DIRECT_STORES, "server", "rabbitmq"),
 }
 """Faults that some stores alone are made to suffer."""
 

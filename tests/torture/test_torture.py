@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.sizes import exhaustive
-from tests.torture.cell import torment
+from tests.torture.cell import stage_incident, torment
 
 
 @pytest.mark.parametrize(
@@ -23,4 +23,19 @@ from tests.torture.cell import torment
 def test_no_fault_loses_repeats_or_reorders_work(tmp_path: Path, store: str, faults: list[str]) -> None:
     """All faults happen, and the history of producers and workers shows nothing wrong."""
     verdict = torment(store, faults, tmp_path)
+    assert verdict.passed, verdict
+
+
+@pytest.mark.parametrize(
+    ("store", "incident"),
+    [
+        ("redis", "data-loss"),
+        ("postgresql", "long-outage"),
+        ("mariadb", "rejected-outcome"),
+        ("sqlite", "missing-code"),
+        pytest.param("sqlite", "crashing-task", marks=exhaustive),
+    ],
+)
+def test_workers_recover_from_incident(tmp_path: Path, store: str, incident: str) -> None:
+    verdict = stage_incident(store, incident, tmp_path)
     assert verdict.passed, verdict

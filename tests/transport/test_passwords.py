@@ -7,6 +7,7 @@ import time
 import uuid
 from collections.abc import Callable, Iterator
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -16,6 +17,7 @@ import redis
 from taskmq import App, ConfigError
 from taskmq.transport.passwords import password_source
 from taskmq.transport.registry import open_schema, open_store
+from tests.support.mariadb_server import mariadb_server
 from tests.support.servers import RedisServer
 from tests.support.waiting import until
 from tests.transport.sql.server_faults import shared
@@ -131,3 +133,39 @@ def test_wrong_password_from_a_file_is_reported_without_the_password(account: Ac
 def test_invalid_password_source_is_named(options: dict[str, str], has_password: bool, message: str) -> None:
     with pytest.raises(ConfigError, match=message):
         password_source("url", options, has_password)()
+
+
+def with_surrogate():
+    return "hunter2\udc80"
+
+
+def quoting_url():
+    raise OSError("cannot reach https://vault:" + "hunter2@vault.example.com")
+
+
+def with_user():
+    return "rotated", "hunter2"
+
+
+@pytest.mark.parametrize("callback", ["with_surrogate", "quoting_url"])
+def test_error_of_callback_reveals_no_password(callback):
+    with pytest.raises(ConfigError) as caught:
+        password_source("url", {"password_callback": f"{__name__}:{callback}"}, has_password=False)()
+    assert "hunter2" not in repr(caught.value)
+    assert (caught.value.__cause__, caught.value.__context__) == (None, None)
+
+
+def test_callback_can_change_the_user():
+    source = password_source("url", {"password_callback": f"{__name__}:with_user"}, has_password=False)
+    assert source() == {"user": "rotated", "password": "hunter2"}
+
+
+@pytest.mark.parametrize("account", ["mariadb"], indirect=True)
+def test_probe_of_slow_mysql_server_logs_in_with_the_current_password(account, monkeypatch):
+    monkeypatch.setenv(VARIABLE, "current")
+    account.rotate("current")
+    with closing(open_store(f"{account.url}&password_callback={__name__}:from_environment")) as store:
+        denied_logins = partial(mariadb_server().execute, "SHOW GLOBAL STATUS LIKE 'Access_denied_errors'")
+        before = denied_logins()
+        assert not store._engine._is_silent()
+        assert denied_logins() == before

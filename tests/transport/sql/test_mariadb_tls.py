@@ -11,7 +11,7 @@ import pytest
 
 from taskmq.errors import ConfigError
 from taskmq.transport.registry import open_store
-from tests.support.mariadb_server import MariadbServer
+from tests.support.mariadb_server import MariadbServer, mariadb_server
 from tests.support.mysqldb import need_mysqldb
 from tests.support.servers import openssl
 
@@ -68,3 +68,16 @@ def test_untrusted_server_is_rejected(server: str, scheme: str, host: str, ca: s
     """Before it hears the password; and the error names the options that settle it."""
     with pytest.raises(ConfigError, match=r"ssl_ca=FILE.*ssl_verify_identity"):
         open_store(f"{scheme}{server.replace('HOST', host)}{ca}")
+
+
+def test_tls_can_be_required_without_a_ca(server, scheme):
+    url = f"{scheme}{server.replace('HOST', '127.0.0.1').partition('?')[0]}?ssl-mode=REQUIRED"
+    with closing(open_store(url)) as store:
+        assert store._engine.read(lambda queries: queries._query("SHOW SESSION STATUS LIKE 'Ssl_cipher'"))[0][1]
+
+
+def test_server_without_tls_is_rejected_if_tls_is_required(scheme):
+    plain_server = mariadb_server()
+    url = plain_server.url(plain_server.place("without tls")).replace("mariadb://", f"{scheme}://")
+    with pytest.raises(ConfigError, match="no connection with TLS"):
+        open_store(f"{url}&ssl_mode=required")

@@ -34,6 +34,13 @@ _DRIVER_OPTIONS = frozenset(
         *(*_FILES, "ssl_password", "ssl_cert_reqs", "ssl_check_hostname"),
     }
 )
+_IGNORED = frozenset(
+    {
+        *("health_check_interval", "retry_on_timeout", "retry_on_error", "max_connections", "timeout"),
+        *("decode_responses", "encoding", "encoding_errors", "protocol", "family"),
+    }
+)
+"""Options for an application's own connections, which are common in URLs that it shares with taskmq."""
 _OWN_OPTIONS = ("prefix", "lua", "cluster", "min_replicas", "allow_eviction", *PASSWORD_OPTIONS)
 _OF_SENTINELS = ("sentinel_username", "sentinel_password")
 _SENTINEL = "+sentinel"
@@ -53,7 +60,11 @@ class Settings:
 
     def __init__(self, url: str) -> None:
         parts = urlsplit(url)
-        query = parse_qsl(parts.query, keep_blank_values=True)
+        query = [
+            (name, value.lower().removeprefix("ssl.").removeprefix("cert_") if name == "ssl_cert_reqs" else value)
+            for name, value in parse_qsl(parts.query, keep_blank_values=True)
+            if name not in _IGNORED
+        ]
         given = dict(query)
         self.shown = without_secrets(url)
         scheme, sentinels, _ = parts.scheme.partition(_SENTINEL)
@@ -63,7 +74,9 @@ class Settings:
             known = ", ".join((*own, *sorted(_DRIVER_OPTIONS)))
             raise ConfigError(f"{self.shown}: unknown option {unknown[0]!r}; there are {known}")
         check_files(self.shown, given, _FILES)
-        self.password = password_source(self.shown, given, bool(parts.password))
+        self.password = password_source(self.shown, given, bool(parts.password), user_argument="username")
+        if scheme != "rediss" and (tls_option := next((name for name in given if name.startswith("ssl_")), None)):
+            raise ConfigError(f"{self.shown}: {tls_option} needs TLS: write rediss:// instead of {scheme}://")
         self.prefix = given.get("prefix", DEFAULT_PREFIX)
         self.lua = self._switch(given, "lua", {"on": True, "off": False}, True)
         self.cluster = self._switch(given, "cluster", {"1": True, "0": False}, False)

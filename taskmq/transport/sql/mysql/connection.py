@@ -11,7 +11,7 @@ from typing import Any, ClassVar, TypeVar
 
 from taskmq._utils import system
 from taskmq._utils.clock import Clock
-from taskmq.errors import TaskMQError
+from taskmq.errors import ConfigError, TaskMQError
 from taskmq.transport.base import Finding
 from taskmq.transport.sql.mysql import statements
 from taskmq.transport.sql.mysql.dialect import DIALECT, NEXT_DUE
@@ -87,9 +87,10 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
     def _is_silent(self) -> bool:
         """Probe the server with a complete login, because MySQL blocks hosts that abort too many handshakes."""
         try:
-            self.driver.connect(
-                {**self.settings.parameters, "connect_timeout": PROBE_TIMEOUT}, self.settings.tls, PROBE_TIMEOUT
-            ).close()
+            parameters = self.settings.parameters | self.settings.password() | {"connect_timeout": PROBE_TIMEOUT}
+            self.driver.connect(parameters, self.settings.tls, PROBE_TIMEOUT).close()
+        except ConfigError:  # the password is unavailable, which says nothing about the server
+            return False
         except self.error as error:
             return not from_server(error)
         return False

@@ -15,12 +15,13 @@ from functools import cache
 from importlib import import_module
 from tempfile import NamedTemporaryFile
 from time import monotonic
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Protocol
 
 from taskmq._utils import system
 from taskmq._utils.extras import how_to_install
 from taskmq.errors import ConfigError
 from taskmq.transport.reconnect import keep_alive
+from taskmq.transport.sql.mysql.tls import Tls
 from taskmq.transport.sql.networked.timeouts import PROBE_INTERVAL, FailoverDetector
 from taskmq.transport.sql.networked.user_connection import Awaited
 
@@ -89,16 +90,7 @@ class MysqlConnection(Protocol):
         ...
 
 
-class Tls(NamedTuple):
-    """TLS settings. If ``ca`` is given, the server's certificate must be signed by it.
-
-    With ``identity``, the certificate must also match the host name.
-    """
-
-    ca: str | None
-    cert: str | None
-    key: str | None
-    identity: bool
+NO_TLS, NO_TLS_TEXT = 2026, "TLS is required, but the server does not support it"
 
 
 class Driver(Protocol):
@@ -177,6 +169,10 @@ class PyMysql:
         class TidyConnection(pymysql.connections.Connection):
             """A connection that closes its Unix socket if connecting fails, which the driver does not do."""
 
+            def __init__(self, *, requires_tls: bool, **arguments: Any) -> None:
+                self.requires_tls = requires_tls
+                super().__init__(**arguments)
+
             def connect(self, sock: Any = None) -> None:
                 if sock is None and self.unix_socket:
                     sock = system.unix_socket()
@@ -192,6 +188,12 @@ class PyMysql:
                     line: socket.socket = self._sock  # type: ignore[attr-defined]
                     for option, value in keep_alive().items():
                         line.setsockopt(socket.IPPROTO_TCP, option, value)
+
+            def _request_authentication(self) -> None:
+                """Reject a server without TLS before sending the password. Older drivers would continue without TLS."""
+                if self.requires_tls and not self.server_capabilities & CLIENT.SSL:  # type: ignore[attr-defined]
+                    raise pymysql.OperationalError(NO_TLS, NO_TLS_TEXT)
+                super()._request_authentication()  # type: ignore[misc]
 
             def _create_ssl_ctx(self, sslp: Any) -> Any:
                 """Share one context among unverified connections, because loading system certificates is slow."""
@@ -217,10 +219,13 @@ class PyMysql:
         }  # the driver would encode a str as latin-1
         if tls.ca is not None:
             arguments |= {"ssl_ca": tls.ca, "ssl_verify_cert": True, "ssl_verify_identity": tls.identity}
+        elif tls.required:
+            arguments["ssl"] = {"check_hostname": False}
         wait = parameters["connect_timeout"]  # a server may accept the connection and then not respond
         try:
             created = self._connection(
                 **arguments,
+                requires_tls=tls.required,
                 ssl_cert=tls.cert,
                 ssl_key=tls.key,
                 charset="utf8mb4",
@@ -301,14 +306,23 @@ class MysqlClient:
 
     def connect(self, parameters: Mapping[str, Any], tls: Tls, answer: float | None) -> MysqlConnection:
         given = {name: value for name, value in parameters.items() if value is not None}
-        ssl = {name: value for name, value in tls._asdict().items() if name != "identity" and value is not None}
+        ssl = {name: path for name, path in (("ca", tls.ca), ("cert", tls.cert), ("key", tls.key)) if path is not None}
         if ssl:
             given["ssl"] = ssl
         if tls.ca is not None:
             given |= self._verifying(tls.identity)
+        elif tls.required:
+            given |= {"ssl_mode": "REQUIRED"} if self._modern else {"ssl": ssl or {"cipher": "DEFAULT"}}
         if answer is not None:
             given |= dict.fromkeys(("read_timeout", "write_timeout"), math.ceil(answer))
         created: MysqlConnection = self.connection(**given, charset="utf8mb4", autocommit=True, client_flag=self._flag)
+        if tls.required:  # MariaDB's client library continues without TLS if the server has none
+            with self.cursor(created) as cursor:
+                cursor.execute("SHOW SESSION STATUS LIKE 'Ssl_cipher'")
+                is_encrypted = any(row[1] for row in cursor.fetchall())
+            if not is_encrypted:
+                created.close()
+                raise self.error(NO_TLS, NO_TLS_TEXT)
         return created
 
     def _verifying(self, identity: bool) -> dict[str, Any]:

@@ -10,22 +10,21 @@ from taskmq._utils.urls import check_files, without_secrets
 from taskmq.errors import ConfigError
 from taskmq.transport.passwords import PASSWORD_OPTIONS, password_source
 from taskmq.transport.server_probe import MYSQL, ServerProbe
-from taskmq.transport.sql.mysql.drivers import Tls, driver_of
+from taskmq.transport.sql.mysql import tls
+from taskmq.transport.sql.mysql.drivers import driver_of
 from taskmq.transport.sql.networked.timeouts import CONNECT_TIMEOUT, OPTIONS, READ_TIMEOUT
 
 POOL, POOL_TIMEOUT = 4, 30.0
-_FILES = ("ssl_ca", "ssl_cert", "ssl_key")
 _KNOWN = (
     "pool",
     "timeout",
     "read_timeout",
     "connect_timeout",
     "unix_socket",
-    *_FILES,
-    "ssl_verify_identity",
+    *tls.OPTIONS,
     *PASSWORD_OPTIONS,
 )
-_IGNORED = ("charset", "use_unicode", "binary_prefix", "reconnect")
+_IGNORED = ("charset", "use_unicode", "binary_prefix", "reconnect", "connection_limit", "pool_timeout")
 """Options for an application's own connections, which are common in URLs that it shares with taskmq."""
 
 MODE = "STRICT_ALL_TABLES,NO_ZERO_DATE,NO_ZERO_IN_DATE,ERROR_FOR_DIVISION_BY_ZERO,NO_ENGINE_SUBSTITUTION"
@@ -46,13 +45,12 @@ class Settings:
         except ValueError as error:
             raise ConfigError(f"{shown!r}: {error}") from error
         self.driver = driver_of(parts.scheme)
-        options = {
-            name: value for name, value in parse_qsl(parts.query, keep_blank_values=True) if name not in _IGNORED
-        }
+        query = parse_qsl(parts.query, keep_blank_values=True)
+        options = dict(tls.translate_option(name, value) for name, value in query if name not in _IGNORED)
         unknown = sorted(options.keys() - set(_KNOWN))
         if unknown:
             raise ConfigError(f"{shown!r}: unknown option {unknown[0]!r}; known: {', '.join(_KNOWN)}")
-        check_files(repr(shown), options, _FILES)
+        check_files(repr(shown), options, tls.FILES)
         self.password = password_source(repr(shown), options, bool(parts.password))
         if options.get("unix_socket"):
             system.UNIX_SOCKETS.require()
@@ -69,15 +67,7 @@ class Settings:
             self.pool_timeout = self.answer = 0.0
         if not 1 <= self.pool <= 1000 or not 0 < self.pool_timeout < 1e6 or not 0 < self.answer < 1e6 or wait < 1:
             raise ConfigError(f"{shown!r}: {OPTIONS}")
-        verify = options.pop("ssl_verify_identity", "on")
-        if verify not in ("on", "off"):
-            raise ConfigError(f"{shown!r}: ssl_verify_identity is on or off")
-        self.tls = Tls(
-            options.pop("ssl_ca", None),
-            options.pop("ssl_cert", None),
-            options.pop("ssl_key", None),
-            verify == "on" and "unix_socket" not in options,
-        )
+        self.tls = tls.parse_tls(repr(shown), options)
         self.parameters: dict[str, Any] = {
             "host": parts.hostname or "localhost",
             "port": port or 3306,
@@ -85,7 +75,7 @@ class Settings:
             "password": unquote(parts.password) if parts.password else "",
             "database": self.database,
             "connect_timeout": wait,
-            **{name: value for name, value in options.items() if name not in PASSWORD_OPTIONS},
+            **{name: value for name, value in options.items() if name not in (*PASSWORD_OPTIONS, *tls.OPTIONS)},
         }
         place = options.get("unix_socket") or f"{self.parameters['host']}:{self.parameters['port']}"
         self.where = f"database {self.database} on {place}"

@@ -35,6 +35,7 @@ from taskmq.transport.sql.postgresql.errors import (
 )
 from taskmq.transport.sql.postgresql.listener import Listener, Notifier, channel
 from taskmq.transport.sql.postgresql.pipeline import Exchanger, PipelineConnection, Sent
+from taskmq.transport.sql.postgresql.sequences import advance_sequences
 from taskmq.transport.sql.postgresql.session import PgSession
 from taskmq.transport.sql.postgresql.settings import ALIVE, PLANS, Settings
 from taskmq.transport.sql.postgresql.shortlist import PgRanker
@@ -97,6 +98,12 @@ class PgEngine(ServerEngine[PipelineConnection]):
     def _connect(self) -> PipelineConnection:
         options = {**PLANS, **self.settings.limits()} if self.settings.prepared else {}
         connection = plain_connection(self.settings, PipelineConnection, options)
+        try:
+            with map_errors():
+                advance_sequences(connection)
+        except BaseException:
+            connection.close()
+            raise
         connection.adapters.register_dumper(int, Int8Dumper)  # a single integer type gives each statement a single plan
         if self.settings.prepared:
             connection.prepare_threshold = 0

@@ -63,6 +63,7 @@ def checkup(connection: Connection, settings: Settings, namespace: str) -> list[
         *replica(connection),
         *rights(connection),
         *durability(connection),
+        *encoding(connection),
         *pooler(connection, settings),
         *old_transactions(connection),
         *vacuum(connection),
@@ -114,6 +115,18 @@ def durability(connection: Connection) -> Iterator[Finding]:
             level="warning",
             text="synchronous_commit=off: a crash may lose the last moments of what was published and settled",
             fix="set synchronous_commit=on, for the user of the workers at least",
+        )
+
+
+def encoding(connection: Connection) -> Iterator[Finding]:
+    """Report a database that cannot store every character."""
+    name = _setting(connection, "server_encoding")
+    if name not in ("UTF8", "SQL_ASCII"):
+        yield Finding(
+            check="encoding",
+            level="warning",
+            text=f"the database has the encoding {name}: arguments and results with other characters are rejected",
+            fix="keep the tasks in a database with the encoding UTF8",
         )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from urllib.parse import parse_qsl, quote, unquote, urlencode, urlsplit
 
 from psycopg import ProgrammingError
@@ -54,6 +55,7 @@ FAILOVER_READ_TIMEOUT = 5.0
 FAILOVER_PARAMETERS = {"target_session_attrs": "read-write", "connect_timeout": 2}
 """Default libpq parameters for several hosts: select the primary, and skip a dead host quickly."""
 _OWN_OPTIONS = ("prepared", "pool", "timeout", "read_timeout", "listen", *PASSWORD_OPTIONS)
+_HOST_AND_PORT = re.compile(r"([\w.-]+|\[[\w:.%]+\]):(\d+)")
 _CREDENTIALS = ("user", "password", "sslpassword", "oauth_client_secret")
 
 
@@ -68,7 +70,8 @@ class Settings:
         shown = without_secrets(url)
         parts = urlsplit(url)
         options = parse_qsl(parts.query.replace("+", "%2B"), keep_blank_values=True)  # for libpq, + is not a space
-        options = [_translated(name, value) for name, value in options]
+        options = [_translated(name, value) for name, value in options if not _is_ignored(name, value)]
+        options = _with_host_lists(options)
         own = {name: value for name, value in options if name in _OWN_OPTIONS}
         # libpq splits at the first @ and quotes what it cannot decode, so the credentials bypass its URL parser.
         userinfo = {"user": parts.username, "password": parts.password}
@@ -139,10 +142,32 @@ def _places(hosts: list[str], ports: list[str]) -> list[tuple[str, int]]:
     return [(host, int(port or 5432)) for host, port in pairs if host]
 
 
+def _is_ignored(name: str, value: str) -> bool:
+    """Return whether an option concerns only the connections of another tool, such as Prisma."""
+    return name in ("connection_limit", "pool_timeout", "supa") or (name, value) == ("schema", "public")
+
+
+def _with_host_lists(options: list[tuple[str, str]]) -> list[tuple[str, str]]:
+    """Convert SQLAlchemy's ``host=a:5432&host=b:5433`` to libpq's ``host=a,b&port=5432,5433``."""
+    addresses = [value for name, value in options if name == "host"]
+    matches = [_HOST_AND_PORT.fullmatch(address) for address in addresses]
+    if len(addresses) < 2 and not any(matches):
+        return options
+    default_port = dict(options).get("port", "")
+    pairs = [
+        (match[1].strip("[]"), match[2]) if match else (address, default_port)
+        for address, match in zip(addresses, matches, strict=True)
+    ]
+    hosts, ports = map(",".join, zip(*pairs, strict=True))
+    return [*(option for option in options if option[0] not in ("host", "port")), ("host", hosts), ("port", ports)]
+
+
 def _translated(name: str, value: str) -> tuple[str, str]:
     """Return the equivalent of an option of asyncpg or of a hosting service, and any other option unchanged."""
     if name == "ssl":
         return "sslmode", {"true": "require", "false": "disable"}.get(value.lower(), value)
+    if (name, value) == ("sslmode", "no-verify"):
+        return name, "require"
     if name == "pgbouncer":
         return "prepared", "off" if value.lower() == "true" else "on"
     if name in ("statement_cache_size", "prepared_statement_cache_size"):

@@ -1,0 +1,61 @@
+"""Read signatures and annotations that may name types which are not defined at run time.
+
+Since Python 3.14, a module without ``from __future__ import annotations`` may annotate with a name that is imported
+only for type checkers, or defined further down. Reading such an annotation in the usual way raises NameError.
+"""
+
+from __future__ import annotations
+
+import inspect
+import sys
+import types
+import typing
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any
+
+if sys.version_info >= (3, 14):
+    from annotationlib import Format, get_annotations
+
+    def signature_of(function: Callable[..., Any], *, follow_wrapped: bool = True) -> inspect.Signature:
+        """Return a function's signature, in which undefined names are forward references."""
+        return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
+
+    def annotations_of(function: Callable[..., Any]) -> Mapping[str, Any]:
+        """Return a function's own annotations, in which undefined names are forward references."""
+        try:
+            return get_annotations(function, format=Format.FORWARDREF)
+        except TypeError:  # the object cannot have annotations
+            return {}
+
+else:
+
+    def signature_of(function: Callable[..., Any], *, follow_wrapped: bool = True) -> inspect.Signature:
+        """Return a function's signature."""
+        return inspect.signature(function, follow_wrapped=follow_wrapped)
+
+    def annotations_of(function: Callable[..., Any]) -> Mapping[str, Any]:
+        """Return a function's own annotations."""
+        return getattr(function, "__annotations__", {})
+
+
+def resolved_annotations(function: Callable[..., Any]) -> dict[str, Any]:
+    """Resolve each annotation separately, so that one imported only for type checkers does not affect the others."""
+    function = innermost(function)
+    scope = getattr(function, "__globals__", {})
+    hints: dict[str, Any] = {}
+    for name, annotation in annotations_of(function).items():
+        holder = types.SimpleNamespace(__annotations__={name: annotation})
+        try:
+            hints.update(typing.get_type_hints(holder, scope, include_extras=True))
+        except Exception:  # evaluating an annotation may raise anything; the parameter is then an unannotated one
+            continue
+    return hints
+
+
+def innermost(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Return the annotated function behind decorators, partials and callable objects."""
+    function = inspect.unwrap(function)
+    if isinstance(function, partial):
+        return innermost(function.func)
+    return function if hasattr(function, "__code__") or isinstance(function, type) else type(function).__call__

@@ -1,0 +1,50 @@
+"""Advance the sequences that are behind their tables.
+
+Logical replication copies rows but not sequences. After a move to a new server, new tasks would sort before the waiting
+ones, and new queues would collide with existing ones. Every new connection therefore checks the sequences.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Any
+
+import psycopg
+
+from taskmq.transport.reconnect import RecoverableConfigError
+
+log = logging.getLogger("taskmq")
+
+BEHIND = """
+SELECT name::text, highest FROM (VALUES
+  ('taskmq_seq'::regclass, greatest(
+    (SELECT max(flow_id) FROM taskmq_flows WHERE flow_id<1::bigint<<61),
+    (SELECT max(seq) FROM taskmq_tasks), (SELECT seq FROM taskmq_history ORDER BY id DESC LIMIT 1))),
+  ('taskmq_flow_seq', (SELECT max(flow_id) FROM taskmq_flows WHERE flow_id>1::bigint<<61)),
+  (pg_get_serial_sequence('taskmq_queues', 'queue_id')::regclass, (SELECT max(queue_id) FROM taskmq_queues)),
+  (pg_get_serial_sequence('taskmq_handlers', 'handler_id')::regclass, (SELECT max(handler_id) FROM taskmq_handlers))
+) used(name, highest) WHERE NOT pg_is_in_recovery() AND highest>coalesce(pg_sequence_last_value(name), 0)
+"""
+LOCK = "SELECT pg_advisory_xact_lock(hashtext('taskmq sequences'))"
+
+
+def advance_sequences(connection: psycopg.Connection[Any]) -> None:
+    """Advance each sequence to the highest value in use. Raise RecoverableConfigError if this user may not."""
+    try:
+        lagging = connection.execute(BEHIND, prepare=False).fetchall()
+    except psycopg.ProgrammingError:  # the schema or a privilege is missing, which the first operation reports
+        return
+    if not lagging:
+        return
+    try:
+        with connection.transaction():
+            connection.execute(LOCK, prepare=False)
+            for name, highest in connection.execute(BEHIND, prepare=False).fetchall():
+                connection.execute("SELECT setval(%s::regclass, %s)", (name, highest), prepare=False)
+                log.warning("the sequence %s was behind its table and has been advanced to %d", name, highest)
+    except (psycopg.errors.InsufficientPrivilege, psycopg.errors.ReadOnlySqlTransaction) as error:
+        statements = " ".join(f"SELECT setval('{name}', {highest});" for name, highest in lagging)
+        raise RecoverableConfigError(
+            "a sequence is behind its table, as after a move by logical replication, so new tasks would run out of "
+            f"order. This user may not advance it; run as its owner: {statements}"
+        ) from error

@@ -1,0 +1,53 @@
+"""The app that the workers of incidents.py run. Each incident copies this file into its own folder."""
+
+from __future__ import annotations
+
+import os
+import signal
+import time
+from pathlib import Path
+
+from taskmq import App, QueueConfig, current
+
+FOLDER = Path(os.environ["INCIDENT_FOLDER"])
+
+app = App(queues={name: QueueConfig(max_running=3) for name in os.environ.get("INCIDENT_LIMITED", "").split()})
+
+
+def record(*words: object) -> None:
+    with (FOLDER / "events").open("a") as events:
+        events.write(" ".join(map(str, words)) + "\n")
+
+
+@app.task(name="hold")
+def hold(label: str) -> None:
+    record("start", label, current().attempt)
+    while not (FOLDER / "release").exists():
+        time.sleep(0.05)
+
+
+@app.task(name="convert")
+def convert(label: str, seconds: float) -> None:
+    record("start", label, current().attempt)
+    time.sleep(seconds)
+    if label == "broken":
+        os.kill(os.getpid(), signal.SIGKILL)
+
+
+@app.task(name="repeat")
+def repeat(text: str, count: int) -> str:
+    return text * count
+
+
+@app.batch(name="repeat_all", size=100, wait=1)
+def repeat_all(counts: list[int]) -> list[str]:
+    return ["x" * count for count in counts]
+
+
+def tick(name: str) -> None:
+    record("tick", name)
+
+
+if os.environ.get("INCIDENT_SCHEDULES"):
+    app.every("1s", name="declared", args=("declared",))(app.task(name="tick")(tick))
+    app.schedule("created", app.handlers["tick"].message("created"), every="1s")
