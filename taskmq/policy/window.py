@@ -4,6 +4,9 @@ Time is divided into slots. ``starts`` has one digit per slot, in base ``count +
 start as its lowest digit. A start counts as if it were at the end of its slot, or at ``last`` if that is earlier. So a
 start may count for up to one slot too long, and never too briefly. There are as many slots as fit into a Lua number.
 
+The slots are a hundredth wider than the period needs. A slot's starts therefore stop counting just before another slot
+ends, and the starts that replace them still fall into that slot. Otherwise a backlog would lose a slot in each period.
+
 The Redis scripts have the same functions in ``lua/include/window.lua``.
 """
 
@@ -31,10 +34,9 @@ class Window(NamedTuple):
     def of(cls, rate: Rate) -> Window:
         """Return the empty window of a rate.
 
-        The store counts claims, and a handler starts a little after its claim. Without a margin, a full batch that
-        started late and the next batch would fall into one period.
+        The store counts claims, and a handler starts a little after its claim. A margin allows for some of that delay.
         """
-        margin = 0 if rate.count == 1 else min(rate.period_us * 3 // 20, MAX_MARGIN)
+        margin = 0 if rate.count == 1 else min(rate.period_us // 120, MAX_MARGIN)
         return cls(rate.count, rate.period_us + margin)
 
     @property
@@ -79,4 +81,4 @@ def _layout(size: int, period: int) -> tuple[int, int]:
     slots = 2
     while slots < MAX_SLOTS and (size + 1) ** (slots + 1) <= MAX_PACKED:
         slots += 1
-    return slots, -(-period // (slots - 1))
+    return slots, -(-(period + period // 100) // (slots - 1))

@@ -246,16 +246,14 @@ def test_failure_in_ordered_partition(sandbox, record, calls, queue, expected) -
 
 @says("limits.md", "never more than 100 in any minute")
 @says("limits.md", "at most 100 start in any second")
-@says("limits.md", 'a backlog runs at 99 tasks a minute under `"100/m"`, and at 87 a second under `"100/s"`')
-@pytest.mark.parametrize(
-    ("options", "period", "sustained"), [({"limit": Limit("api", rate="100/m")}, 60, 99), ({"queue": "api"}, 1, 87)]
-)
-def test_rate_holds_in_every_window(app, sandbox, calls, options, period, sustained) -> None:
+@says("limits.md", "a backlog runs at 98% of the rate or more")
+@pytest.mark.parametrize(("options", "period"), [({"limit": Limit("api", rate="100/m")}, 60), ({"queue": "api"}, 1)])
+def test_rate_holds_in_every_window(app, sandbox, calls, options, period) -> None:
     task = app.task(name="call")(lambda: calls.append(seconds(app))).using(**options)
     app.enqueue_many(task.message() for _ in range(600))
     sandbox.run(8 * period)
     assert min(later - earlier for earlier, later in zip(calls, calls[100:], strict=False)) >= period
-    assert 500 * period / (calls[500] - calls[0]) == pytest.approx(sustained, abs=1)
+    assert 500 * period / (calls[500] - calls[0]) >= 98
 
 
 # ── workflows, schedules, hooks, batches and long tasks ──

@@ -78,3 +78,23 @@ def test_string_rate_matches_the_idempotency_keys_of_earlier_releases() -> None:
 
     assert digest("100/m") == digest(Rate(count=100, per=60.0)) != digest(Rate(count=100, per=60.0, burst=5))
     assert not Rate(count=100, per=60.0).is_window
+
+
+@pytest.mark.parametrize(
+    ("rate", "slots", "duration"),
+    [("10/s", 1, 5_000), ("10/s", 4, 200_000), ("100/s", 8, 1_000), ("100/s", 32, 100_000), ("100/m", 10, 200_000)],
+)
+def test_backlog_runs_at_the_rate_with_few_worker_slots(rate, slots, duration):
+    random, limit = Random(1), Rate.parse(rate)
+    window, now, starts = Window.of(limit), 1_800_000_000_123_456, []
+    free_at = [now] * slots
+    while len(starts) <= 100 * limit.count:
+        now = max(now, min(free_at))
+        claimed = [slot for slot in range(slots) if free_at[slot] <= now][: window.tokens(now)]
+        for slot in claimed:
+            free_at[slot] = now + duration
+            starts.append(now)
+        window = window.add(len(claimed), now) if claimed else window
+        now = now + 500 if claimed else window.room_at(1) + random.randrange(500, 3000)
+    assert min(later - earlier for earlier, later in zip(starts, starts[limit.count :], strict=False)) > limit.period_us
+    assert 100 * limit.period_us / (starts[100 * limit.count] - starts[0]) >= 0.98

@@ -6,13 +6,13 @@ do
 local window = limits.window
 
 -- The period of a rate with its margin: Window.of.
-function window.span(size, period) return size == 1 and period or period + min(floor(period * 3 / 20), 500000) end
+function window.span(size, period) return size == 1 and period or period + min(floor(period / 120), 500000) end
 
 -- The number of slots and their width.
 function window.layout(w)
   local slots, base = 2, w.size + 1
   while slots < 16 and base ^ (slots + 1) <= 2 ^ 50 do slots = slots + 1 end
-  return slots, math.ceil(w.period / (slots - 1))
+  return slots, math.ceil((w.period + floor(w.period / 100)) / (slots - 1))
 end
 
 -- Each used slot's number, its starts and the time until which they count, newest first.
