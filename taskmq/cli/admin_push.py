@@ -62,7 +62,7 @@ def set_target(
 ) -> None:
     """Set the URL that receives a queue's tasks.
 
-    This also resumes a target that a 410 response has paused.
+    This also resumes a target that repeated 410 responses have paused.
     """
     import asyncio  # imported lazily to keep --help fast
 

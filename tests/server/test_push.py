@@ -132,19 +132,30 @@ def test_retry_after_pauses_delivery(own: Running) -> None:
     assert times[1] - times[0] >= 1.0
 
 
-def test_410_pauses_the_target_until_it_is_set_again(
+def test_410_fails_only_its_task(own: Running) -> None:
+    statuses = [*[410] * (pusher.GONE_THRESHOLD - 1), 200] * 2
+    tasks = [own.submit(str(number))["task_id"] for number in range(len(statuses))]
+    responses = iter(statuses)
+    with receiving(lambda _: say("answer", next(responses))) as receiver:
+        push(own, receiver.url, concurrency=1)
+        states = [own.task(task, wait_ms=10_000)["state"] for task in tasks]
+    assert states == ["FAILED" if status == 410 else "SUCCEEDED" for status in statuses]
+    assert own.http.get(path_of(own)).json()["data"].keys().isdisjoint({"paused", "trouble"})
+
+
+def test_repeated_410_pauses_the_target_until_it_is_set_again(
     own: Running, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Only the answered task fails. Neither the log nor the audit shows the secrets in the URL."""
+    """Only the answered tasks fail. Neither the log nor the audit shows the secrets in the URL."""
     monkeypatch.setattr(pusher, "PAUSE_DELAY", 1.0)
-    tasks = [own.submit(key, max_attempts=1)["task_id"] for key in "abc"]
+    tasks = [own.submit(key, max_attempts=1)["task_id"] for key in "abcdefg"][pusher.GONE_THRESHOLD - 1 :]
     with receiving(lambda _: say("closed", 410)) as receiver:
         url = f"{receiver.url}/hunter2?code=hunter2"
         push(own, url, concurrency=1)
         assert own.task(tasks[0], wait_ms=10_000)["error"] == {"type": "HTTP 410", "message": '"closed"'}
         assert own.http.get(path_of(own)).json()["data"]["paused"] is True
         assert own.task(tasks[1], wait_ms=1500)["state"] == "QUEUED"  # longer than PAUSE_DELAY
-        assert receiver.heard.qsize() == 1
+        assert receiver.heard.qsize() == pusher.GONE_THRESHOLD
         receiver.decide = lambda _: OK
         assert "paused" not in own.http.put(path_of(own), json={"url": url}).json()["data"]
         assert [own.task(task, wait_ms=10_000)["state"] for task in tasks[1:]] == ["SUCCEEDED"] * 2

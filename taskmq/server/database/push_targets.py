@@ -50,7 +50,7 @@ class Target(msgspec.Struct, frozen=True):
 
     @property
     def paused(self) -> bool:
-        """Whether the target has answered 410 since it was last set."""
+        """Whether the target has answered 410 for several tasks in a row since it was last set."""
         return self.trouble is not None and self.trouble.paused
 
     def signing(self, now: int) -> list[str]:

@@ -54,9 +54,11 @@ RETRY_INTERVAL = 1.0
 FINISH_RETRY_INTERVAL = 0.5
 """Seconds before a failed finish is retried."""
 CANCEL_TIMEOUT = 1.0
+GONE_THRESHOLD = 5
+"""The number of different tasks in a row for which the target must answer 410 before it is paused."""
 PAUSE_DELAY = 5.0
-"""Seconds without requests after a 410. By then ``Pushes`` has read the stored pause and stopped the pusher."""
-PAUSED = "the target answered 410 Gone and is paused: set it again to resume"
+"""Seconds without requests after that. By then ``Pushes`` has read the stored pause and stopped the pusher."""
+PAUSED = f"the target answered 410 Gone for {GONE_THRESHOLD} tasks in a row and is paused: set it again to resume"
 _read = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _OMITTED_FIELDS = ("payload", "handler", "epoch", "reserve_ms")
 
@@ -96,6 +98,8 @@ class Pusher:
         self._lines = lines
         self._breaker = CircuitBreaker()
         self._troubled = target.trouble is not None
+        self._gone_task_ids: set[str] = set()
+        """The tasks that got 410 since the last other response."""
         self._requests: set[asyncio.Task[None]] = set()
         identity = Identity("", "", share.application_id, "", "", target.environment_id, ())
         self._session = Session(
@@ -115,6 +119,7 @@ class Pusher:
         if target.settings.url != self.target.settings.url:
             self._lines.url, self._breaker = target.settings.url, CircuitBreaker()
             self._lines.close()
+            self._gone_task_ids.clear()
         self.target, self._session.capacity = target, target.settings.concurrency
         self._session.freed.set()
         self.notified.set()
@@ -230,7 +235,7 @@ class Pusher:
                 await self._finish(item, no_answer(NoAnswer("the server stopped before there was an answer")).finish)
                 raise
             if url == self.target.settings.url:  # a response from the previous URL says nothing about the new one
-                await self._apply_verdict(verdict)
+                await self._apply_verdict(verdict, delivery.id)
             await self._finish(item, verdict.finish)
         except ApiError as error:  # the lease expires on its own, if it has not already
             log.info("push of %s: %s", delivery.id, error)
@@ -274,9 +279,11 @@ class Pusher:
         self._lines.give_back(line)
         return answer
 
-    async def _apply_verdict(self, verdict: Verdict) -> None:
+    async def _apply_verdict(self, verdict: Verdict, task_id: str) -> None:
         """Pause, slow down or resume requests to the target, as its response asks."""
-        if verdict.gone:
+        self._gone_task_ids = self._gone_task_ids | {task_id} if verdict.gone else set()
+        if len(self._gone_task_ids) >= GONE_THRESHOLD:
+            self._gone_task_ids.clear()
             self._breaker.asked(PAUSE_DELAY)
             await self._record_status(PAUSED, paused=True)
         elif verdict.throttled:

@@ -26,7 +26,7 @@ class Verdict(NamedTuple):
     ``down``       the response did not come from the target itself
     ``rest``       the seconds that the target asked for in ``Retry-After``
     ``throttled``  the target asked for fewer requests without naming a delay
-    ``gone``       the target asked for no more requests
+    ``gone``       the target rejected the task permanently, and may be gone itself
     """
 
     finish: dict[str, Any]
