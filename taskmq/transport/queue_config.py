@@ -29,7 +29,7 @@ class StoredConfig(NamedTuple):
 class Difference(NamedTuple):
     """A stored setting that differed from the app's.
 
-    ``held``: the stored value stays, because an operator has set it or because a change would sort waiting tasks.
+    ``held``: the stored value stays, because an operator has set it or because a change would sort too many tasks.
     """
 
     queue: str

@@ -1,7 +1,7 @@
 """Decide when a queue's ``order`` or ``aging_step`` may change.
 
 A store sorts all unfinished tasks of the queue in one step, which blocks the queue, and on Redis and SQLite the whole
-store. An explicit change is therefore limited to short queues, and a starting worker only changes empty ones.
+store. A change is therefore limited to short queues.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ MAX_TASKS = 5000
 MAX_PARTITIONS = 500
 """Largest number of partitions that a change of order may sort; each costs as much as many tasks."""
 ORDER_KEPT = (
-    "a worker does not change the order of a queue that has tasks or that an operator has configured; use `taskmq "
-    f"queue configure` or --apply-config while it has at most {MAX_TASKS:,} tasks and {MAX_PARTITIONS:,} partitions"
+    "a worker does not change the order of a long queue, or one that an operator has set; use `taskmq queue "
+    f"configure` or --apply-config while it has at most {MAX_TASKS:,} tasks and {MAX_PARTITIONS:,} partitions"
 )
 """The reason that a worker logs when it leaves the order of a queue unchanged."""
 
@@ -83,6 +83,6 @@ def allowed_settings(store: HasStats, queues: Mapping[str, QueueConfig], overwri
 
 
 def queues_to_sort(store: HasStats, queues: Mapping[str, QueueConfig]) -> set[str]:
-    """Return the names of the queues whose unfinished tasks these settings would sort."""
-    found = store.stats(list(queues)) if queues else []
-    return {one.name for one in found if _unfinished(one) and one.config.aging_us != queues[one.name].aging_us}
+    """Return the names of the queues for which these settings would sort too many tasks."""
+    all_stats = store.stats(list(queues)) if queues else []
+    return {stats.name for stats in all_stats if _would_block(stats, queues[stats.name])}
