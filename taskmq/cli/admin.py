@@ -13,7 +13,7 @@ from taskmq.cli.admin_tenants import application, environment, namespace, queue
 from taskmq.cli.admin_tokens import token
 from taskmq.cli.credentials import credentials, file_options, new_file, scope_options, validate_name, write
 from taskmq.cli.database import check_migrated, database_option, opened
-from taskmq.cli.output import echo_fields, echo_json, echo_table, iso, json_option
+from taskmq.cli.output import RowLimit, echo_fields, echo_json, echo_table, iso, json_option
 
 if TYPE_CHECKING:
     from taskmq.server.database.queues import QueueRecord
@@ -83,9 +83,7 @@ def bootstrap(
 
 @command.command()
 @database_option
-@click.option(
-    "--limit", metavar="N", type=click.IntRange(1), default=100, show_default=True, help="Show at most N entries."
-)
+@click.option("--limit", metavar="N", type=RowLimit(), default=100, show_default=True, help="Show at most N entries.")
 @json_option
 def audit(database: str | None, limit: int, as_json: bool) -> None:
     """Show the audit log of all applications.

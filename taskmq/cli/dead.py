@@ -20,7 +20,7 @@ from taskmq.cli.formatters import (
     purge_outcomes,
     replay_outcomes,
 )
-from taskmq.cli.output import echo_json, json_option
+from taskmq.cli.output import RowLimit, echo_json, json_option
 from taskmq.cli.target import Target, opened_store, target_options
 from taskmq.cli.terminal import echo
 from taskmq.control import TaskQuery, task_query
@@ -61,9 +61,7 @@ def _check_selection(task_ids: tuple[str, ...], everything: bool, queue: str | N
 @command.command("list")
 @target_options
 @_filters
-@click.option(
-    "--limit", metavar="N", type=click.IntRange(min=1), default=50, show_default=True, help="Show at most N tasks."
-)
+@click.option("--limit", metavar="N", type=RowLimit(), default=50, show_default=True, help="Show at most N tasks.")
 @json_option
 def list_dead(
     target: Target,

@@ -23,7 +23,7 @@ from taskmq.transport.base import Inspect, QueueStats, Store, WorkerInfo
 
 _TIMES = ("created_at", "available_at", "dispatch_at", "started_at", "finished_at", "lease_until", "delete_at")
 MAX_CELL = 200
-_LIST = ("id", "state", "queue", "handler", "priority", "partition", "attempt", "created")
+TASK_COLUMNS = ("id", "state", "queue", "handler", "priority", "partition", "attempt", "created")
 _DEAD = ("id", "queue", "handler", "partition", "attempt", "died", "reason", "error")
 
 
@@ -106,20 +106,21 @@ def echo_tasks(tasks: Iterable[TaskInfo], as_json: bool) -> None:
         for task in tasks:
             echo_json(task_json(task))
         return
-    rows = (
-        (
-            task.id,
-            f"{task.state}{' (cancel requested)' if task.cancel_requested else ''}",
-            task.queue,
-            task.handler,
-            str(task.priority),
-            task.partition or "",
-            f"{task.attempt}/{task.max_attempts}",
-            short_time(task.created_at),
-        )
-        for task in tasks
+    echo_table(TASK_COLUMNS, map(task_row, tasks), numbers=("priority", "attempt"))
+
+
+def task_row(task: TaskInfo) -> tuple[str, ...]:
+    """Return a task's values for ``TASK_COLUMNS``."""
+    return (
+        task.id,
+        f"{task.state}{' (cancel requested)' if task.cancel_requested else ''}",
+        task.queue,
+        task.handler,
+        str(task.priority),
+        task.partition or "",
+        f"{task.attempt}/{task.max_attempts}",
+        short_time(task.created_at),
     )
-    echo_table(_LIST, rows, numbers=("priority", "attempt"))
 
 
 def echo_matches(tasks: Iterable[TaskInfo], handlers: Mapping[str, Any]) -> None:

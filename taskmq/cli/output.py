@@ -28,6 +28,17 @@ _COLOURS = {
 """The colour for the first word of a cell in the ``_COLOURED`` columns. rich omits it if NO_COLOR is set."""
 
 
+class RowLimit(click.IntRange):
+    """A maximum number of rows. A number that no store could hold means the same as the largest that all can."""
+
+    def __init__(self) -> None:
+        super().__init__(min=1)
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        """Parse the option's value."""
+        return min(int(super().convert(value, param, ctx)), 2**31 - 2)
+
+
 def json_option(command: _Command) -> _Command:
     """Add ``--json`` to a command, as ``as_json``."""
     return click.option("--json", "as_json", is_flag=True, help="Print JSON, one object per line.")(command)

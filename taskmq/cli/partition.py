@@ -13,7 +13,7 @@ from taskmq._utils.text import counted
 from taskmq._utils.validation import MAX_CODE_BYTES, check_code, check_name
 from taskmq.cli.completion import complete_queues
 from taskmq.cli.errors import FAILED, NOT_FOUND, CliError
-from taskmq.cli.output import echo_json, echo_table, iso, json_option, short_time
+from taskmq.cli.output import RowLimit, echo_json, echo_table, iso, json_option, short_time
 from taskmq.cli.target import Target, opened_store, target_options
 from taskmq.cli.terminal import echo
 from taskmq.control import PartitionControl
@@ -54,7 +54,7 @@ def intended_code(store: Store, queues: Sequence[str], code: str) -> str:
 @target_options
 @_queue
 @click.option("--stopped", is_flag=True, help="List only partitions that are paused, blocked or held by a failed task.")
-@click.option("--limit", metavar="N", type=click.IntRange(min=1), help="Show only the first N, ordered by code.")
+@click.option("--limit", metavar="N", type=RowLimit(), help="Show only the first N, ordered by code.")
 @json_option
 def list_partitions(target: Target, queue: str, stopped: bool, limit: int | None, as_json: bool) -> None:
     """List a queue's active partitions.

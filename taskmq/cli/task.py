@@ -24,7 +24,7 @@ from taskmq.cli.formatters import (
     replay_outcomes,
     run_now_outcomes,
 )
-from taskmq.cli.output import json_option
+from taskmq.cli.output import RowLimit, json_option
 from taskmq.cli.partition import intended_code
 from taskmq.cli.target import Target, opened_app, opened_store, target_options
 from taskmq.handle import find_task
@@ -70,9 +70,7 @@ def _time(ctx: click.Context, param: click.Parameter, text: str | None) -> datet
 @click.option("--search", metavar="TEXT", help="Filter by literal text in arguments, errors or tags, or part of an id.")
 @click.option("--since", metavar="TIME", callback=_time, help="Enqueued since: a duration ago (2h), or an ISO time.")
 @click.option("--until", metavar="TIME", callback=_time, help="Enqueued before this time, in the same form.")
-@click.option(
-    "--limit", metavar="N", type=click.IntRange(min=1), default=50, show_default=True, help="Show at most N tasks."
-)
+@click.option("--limit", metavar="N", type=RowLimit(), default=50, show_default=True, help="Show at most N tasks.")
 @json_option
 def list_tasks(
     target: Target,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections import Counter
 from collections.abc import Iterator
 from itertools import islice
@@ -12,6 +13,7 @@ from taskmq._diagnostics.blockers import WorkflowView
 from taskmq._search import full_id
 from taskmq._workflows.runtime import cancel_tasks, names_of, root_of, waits_for
 from taskmq.cli.formatters import (
+    TASK_COLUMNS,
     cancel_outcome,
     check_ids,
     echo_outcomes,
@@ -19,8 +21,9 @@ from taskmq.cli.formatters import (
     full_ids,
     replay_outcomes,
     task_json,
+    task_row,
 )
-from taskmq.cli.output import duration, echo_json, echo_table, json_option, short_time
+from taskmq.cli.output import RowLimit, duration, echo_json, echo_table, json_option, short_time
 from taskmq.cli.target import Target, opened_store, target_options
 from taskmq.cli.terminal import echo
 from taskmq.control import workflow_query
@@ -48,9 +51,7 @@ def command() -> None:
     type=click.Choice(TaskState, case_sensitive=False),
     help="Filter by state. Repeatable.",
 )
-@click.option(
-    "--limit", metavar="N", type=click.IntRange(min=1), default=50, show_default=True, help="Show at most N workflows."
-)
+@click.option("--limit", metavar="N", type=RowLimit(), default=50, show_default=True, help="Show at most N workflows.")
 @json_option
 def list_workflows(target: Target, states: tuple[TaskState, ...], limit: int, as_json: bool) -> None:
     """List workflows, newest first."""
@@ -60,6 +61,10 @@ def list_workflows(target: Target, states: tuple[TaskState, ...], limit: int, as
             echo_tasks(roots, as_json)
             return
         names = names_of(store, roots)
+    if not sys.stdout.isatty():  # scripts select columns by position, so new ones come last
+        columns = (*TASK_COLUMNS, "name", "key")
+        echo_table(columns, [(*task_row(root), names[root.id], root.key or "") for root in roots])
+        return
     rows = [
         (root.id, root.state, root.queue, names[root.id], root.key or "", short_time(root.created_at)) for root in roots
     ]

@@ -82,7 +82,9 @@ def test_step_id_resolves_to_workflow(shell: Shell) -> None:
 def test_retry_resumes_workflow(shell: Shell) -> None:
     """``workflow retry`` queues what failed again, and ``list`` shows how the workflow stands."""
     shell.work()
-    assert "FAILED" in shell("workflow", "list").output
+    header, row = (line.split("\t") for line in shell("workflow", "list").output.splitlines())
+    assert header == ["id", "state", "queue", "handler", "priority", "partition", "attempt", "created", "name", "key"]
+    assert row[1] == "FAILED"
     shell.declined = False
     assert shell("workflow", "retry", shell.run.id).exit_code == 0
     shell.work()
