@@ -2,6 +2,7 @@
 
 A store may use ``Find.text`` to skip records whose stored form cannot match, which makes a scan fast. ``Matcher`` then
 decides on the decoded task, so that a search gives the same result on every store and never finds a hidden value.
+The stored form does contain hidden values, so ``search_page`` makes sure that they do not affect its cursor either.
 """
 
 from __future__ import annotations
@@ -9,18 +10,22 @@ from __future__ import annotations
 import dataclasses
 import re
 import string
+import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
 from re import Pattern
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
-from taskmq._utils.redaction import HIDE, redacted_by_position
+from taskmq._utils.redaction import HIDE, redacted_call
+from taskmq._utils.urls import mask_secrets
 from taskmq._utils.validation import check_id, check_key, short
 from taskmq.errors import InvalidArgument, TaskNotFound
 from taskmq.state import TaskInfo
-from taskmq.transport.base import Find, Inspect
+from taskmq.transport.base import Find, Found, Inspect
+
+F = TypeVar("F", bound=Find)
 
 MIN_ID_PART = 6
 """The number of digits from which text is also compared with task ids. Fewer would match many ids by chance."""
@@ -43,8 +48,8 @@ class NamesArguments(Protocol):
 class Matcher:
     """A test for text in a task's id, handler, arguments, errors, tags, partition or key.
 
-    The text is literal, and ASCII letters match in either case. Values whose names match ``hide`` are ignored.
-    ``handlers`` provides the names of positional arguments.
+    The text is literal, and ASCII letters match in either case. Values whose names match ``hide`` are ignored, and so
+    are the passwords of URLs. ``handlers`` provides the names of positional arguments.
     """
 
     def __init__(self, text: str, handlers: Mapping[str, NamesArguments] = {}, hide: Pattern[str] = HIDE) -> None:
@@ -60,19 +65,21 @@ class Matcher:
         """Return whether the task matches."""
         if self._id is not None and self._id in task.id:
             return True
-        return any(text is not None and self._text in _folded(text) for text in self._texts(task))
+        return any(
+            text is not None and self._text in _folded(text) and self._text in _folded(mask_secrets(text))
+            for text in self._texts(task)
+        )
 
     def _texts(self, task: TaskInfo) -> Iterator[str | None]:
         yield from (task.handler, task.error, task.reason, task.partition, task.key, task.external_id, *task.tags)
         yield from (attempt.error for attempt in task.attempts)
-        handler = self._handlers.get(task.handler)
-        args = task.args if handler is None else redacted_by_position(task.args, handler.names_from, self._hide, None)
-        values: list[Any] = [*args, task.kwargs]
+        args, kwargs = redacted_call(task, self._handlers.get(task.handler), self._hide, None)
+        values: list[Any] = [*args, kwargs]
         while values:
             value = values.pop()
             if isinstance(value, dict):
                 yield from value
-                values += (inner for name, inner in value.items() if not self._hide.search(name))
+                values += value.values()
             elif isinstance(value, list):
                 values += value
             elif value is not None:
@@ -110,6 +117,42 @@ def scan(store: Inspect, find: Find, selects: Callable[[TaskInfo], bool], second
         if found.cursor is None or len(tasks) >= find.limit or time.monotonic() >= end:
             return Scan(tasks, found.cursor, examined)
         find = dataclasses.replace(find, after=found.cursor)
+
+
+def search_page(
+    read: Callable[[F], Found], find: F, selects: Callable[[TaskInfo], bool], budget: int, max_limit: int | None = None
+) -> Scan:
+    """Return up to ``find.limit`` selected tasks from about ``budget`` tasks, whichever candidates the store returns.
+
+    The cursor and the count depend only on the selected tasks. A store also returns tasks whose hidden values contain
+    the text, and these would fill its pages and use up time. The scan therefore advances in ranges of a fixed size, and
+    has no timeout. ``max_limit`` is the largest ``Find.limit`` that ``read`` accepts.
+    """
+    size = SCAN_SIZE if max_limit is None else min(SCAN_SIZE, (max_limit - 1) // 2)  # a SQL store scans two tables
+    tasks: list[TaskInfo] = []
+    cursor, examined = find.after, 0
+    while True:
+        one_range = dataclasses.replace(find, after=cursor, look=size, limit=find.limit - len(tasks))
+        found = _search_range(read, one_range, selects, max_limit or sys.maxsize)
+        tasks += found.tasks
+        cursor = found.cursor
+        examined += size if cursor is not None and len(tasks) < find.limit else len(found.tasks)
+        if cursor is None or len(tasks) >= find.limit or examined >= budget:
+            return Scan(tasks, cursor, examined)
+
+
+def _search_range(read: Callable[[F], Found], find: F, selects: Callable[[TaskInfo], bool], max_limit: int) -> Found:
+    """Return the selected tasks of one range. The cursor is its end, unless more than the limit are selected."""
+    limit = min(find.limit + 1, max_limit)
+    while True:
+        found = read(dataclasses.replace(find, limit=limit))
+        positions = [position for position, task in enumerate(found.tasks) if selects(task)]
+        if len(positions) > find.limit:  # read again, to get the cursor that follows the last task of the page
+            found = read(dataclasses.replace(find, limit=positions[find.limit - 1] + 1))
+            return Found(tasks=list(filter(selects, found.tasks)), cursor=found.cursor)
+        if found.cursor is None or len(found.tasks) < limit or limit == max_limit:
+            return Found(tasks=[found.tasks[position] for position in positions], cursor=found.cursor)
+        limit = min(8 * limit, max_limit)
 
 
 def full_id(store: Inspect, text: str) -> str:

@@ -10,6 +10,7 @@ _UNSAFE = r"\x00-\x08\x0b-\x1f\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u20
 """Control characters, invisible and bidirectional formatting characters, and lone surrogates."""
 _IN_LINE = re.compile(rf"[\t\n{_UNSAFE}]")
 _IN_BLOCK = re.compile(rf"[{_UNSAFE}]")
+_ESCAPED_INVISIBLE = re.compile(r"\\u(061c|200[bef]|202[89a-e]|206[0-9]|feff)")
 
 
 def escape_controls(text: str, *, multiline: bool = False) -> str:
@@ -18,6 +19,11 @@ def escape_controls(text: str, *, multiline: bool = False) -> str:
     The escapes are those of JSON, so an encoded JSON value still decodes to the same value.
     """
     return (_IN_BLOCK if multiline else _IN_LINE).sub(lambda match: f"\\u{ord(match[0]):04x}", text)
+
+
+def restore_invisible(text: str) -> str:
+    """Undo ``escape_controls`` for invisible and bidirectional characters, in text that a user has copied."""
+    return _ESCAPED_INVISIBLE.sub(lambda match: chr(int(match[1], 16)), text)
 
 
 def sanitize(text: str, *, multiline: bool = False) -> str:

@@ -2,69 +2,129 @@
 
 from __future__ import annotations
 
+import inspect
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Hashable, Mapping
+from functools import lru_cache, partial
+from itertools import chain, repeat
 from re import Pattern
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
 from taskmq._utils.annotations import signature_of
+from taskmq._utils.field_types import part_of, resolved_hints
 
 HIDE = re.compile(r"passw|secret|token|api[-_]?key|authorization|credential|private[-_]?key", re.IGNORECASE)
 MASK = "•••"
+MAX_DEPTH, OMITTED = 50, "…"
+"""The number of levels of a nested value that are shown and searched, and the text that replaces deeper ones."""
 
 
-def redacted(value: Any, hide: Pattern[str]) -> Any:
-    """Return a value in which the values of keys that match ``hide`` are masked."""
-    if isinstance(value, dict):
-        return {name: MASK if hide.search(str(name)) else redacted(one, hide) for name, one in value.items()}
-    if isinstance(value, list):
-        return [redacted(one, hide) for one in value]
-    return value
+class Parameters(NamedTuple):
+    """The names of a function's positional parameters, of its ``*args`` and ``**kwargs``, and all annotations."""
+
+    positional: tuple[str, ...] = ()
+    rest: str = ""
+    rest_named: str = ""
+    hints: Mapping[str, Any] = {}
+
+    def annotations(self, name: str) -> tuple[Any, ...]:
+        """Return the annotation of a parameter or of ``"return"``, as a tuple that is empty if there is none."""
+        return (self.hints[name],) if name in self.hints else ()
 
 
-def redacted_by_position(
-    args: list[Any], function: Callable[..., Any], hide: Pattern[str], mask: str | None = MASK
-) -> list[Any]:
-    """Mask secret positional arguments. They are stored without names, so the function's parameter names are used."""
-    names, rest = positional_names(function)
-    return [
-        mask if hide.search(name) else value for name, value in zip([*names, *[rest] * len(args)], args, strict=False)
-    ]
+def parameters_of(function: Callable[..., Any] | None) -> Parameters:
+    """Describe a function's parameters. The result is empty for None."""
+    if function is None:
+        return Parameters()
+    return _parameters(function) if isinstance(function, Hashable) else _parameters.__wrapped__(function)
 
 
-def by_name(args: list[Any], kwargs: dict[str, Any], function: Callable[..., Any]) -> tuple[list[Any], dict[str, Any]]:
-    """Return a call with its positional arguments turned into keyword arguments, if each of them has a name."""
-    named = dict(zip(positional_names(function)[0], args, strict=False))
-    return ([], named | kwargs) if len(named) == len(args) and named.keys().isdisjoint(kwargs) else (args, kwargs)
+@lru_cache(maxsize=1024)
+def _parameters(function: Callable[..., Any]) -> Parameters:
+    try:
+        parameters = signature_of(function).parameters.values()
+    except (TypeError, ValueError):  # some C callables have no signature
+        return Parameters()
+    by_position = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
+    name_by_kind = {parameter.kind: parameter.name for parameter in parameters}
+    return Parameters(
+        tuple(parameter.name for parameter in parameters if parameter.kind in by_position),
+        name_by_kind.get(inspect.Parameter.VAR_POSITIONAL, ""),
+        name_by_kind.get(inspect.Parameter.VAR_KEYWORD, ""),
+        resolved_hints(function.func if isinstance(function, partial) else function),
+    )
 
 
 def positional_names(function: Callable[..., Any]) -> tuple[list[str], str]:
     """Return the names of a function's positional parameters, and the name of its ``*args`` or an empty string."""
-    try:
-        parameters = signature_of(function).parameters.values()
-    except (TypeError, ValueError):  # some C callables have no signature
-        return [], ""
-    names = [one.name for one in parameters if one.kind in (one.POSITIONAL_ONLY, one.POSITIONAL_OR_KEYWORD)]
-    return names, next((one.name for one in parameters if one.kind is one.VAR_POSITIONAL), "")
+    parameters = parameters_of(function)
+    return list(parameters.positional), parameters.rest
 
 
-def as_call(args: list[Any], kwargs: dict[str, Any], hide: Pattern[str], between: str = ", ") -> str:
-    """Format arguments as in a function call."""
-    positional = [msgspec.json.encode(redacted(value, hide)).decode() for value in args]
-    named = [f"{name}={msgspec.json.encode(value).decode()}" for name, value in redacted(kwargs, hide).items()]
-    return between.join([*positional, *named]) or "none"
+def redacted(
+    value: Any, hide: Pattern[str], annotations: tuple[Any, ...] = (), mask: str | None = MASK, depth: int = 0
+) -> Any:
+    """Return a value in which the parts whose names match ``hide`` are masked, and very deep parts are left out.
+
+    ``annotations`` provide the names that JSON lacks, such as those of the fields of a ``NamedTuple``.
+    """
+    if not isinstance(value, dict | list):
+        return value
+    if depth == MAX_DEPTH:
+        return None if mask is None else OMITTED
+
+    def redact(key: int | str, item: Any) -> Any:
+        names, inner = part_of(annotations, key) if annotations else ((), ())
+        if (isinstance(key, str) and hide.search(key)) or any(map(hide.search, names)):
+            return mask
+        return redacted(item, hide, inner, mask, depth + 1)
+
+    if isinstance(value, dict):
+        return {key: redact(str(key), item) for key, item in value.items()}
+    if not annotations:
+        return [redacted(item, hide, (), mask, depth + 1) for item in value]
+    return [redact(index, item) for index, item in enumerate(value)]
 
 
-def as_json(value: Any, hide: Pattern[str]) -> str:
-    """Format a value as indented JSON, with secrets masked."""
-    return msgspec.json.format(msgspec.json.encode(redacted(value, hide)), indent=2).decode()
+def redacted_call(
+    task: Any, handler: Any, hide: Pattern[str], mask: str | None = MASK
+) -> tuple[list[Any], dict[str, Any]]:
+    """Return a ``TaskInfo``'s arguments with secrets masked. ``handler`` provides their names, and may be None."""
+    parameters = parameters_of(None if handler is None else handler.names_from)
+
+    def redact(name: str, value: Any, default_name: str = "") -> Any:
+        annotations = parameters.annotations(name) or parameters.annotations(default_name)
+        return mask if name and hide.search(name) else redacted(value, hide, annotations, mask)
+
+    names = chain(parameters.positional, repeat(parameters.rest))
+    args = [redact(name, value) for value, name in zip(task.args, names, strict=False)]
+    return args, {name: redact(name, value, parameters.rest_named) for name, value in task.kwargs.items()}
+
+
+def redacted_result(task: Any, handler: Any, hide: Pattern[str]) -> Any:
+    """Return a ``TaskInfo``'s result with secrets masked. ``handler`` provides its annotation, and may be None."""
+    parameters = parameters_of(None if handler is None else handler.names_from)
+    return redacted(task.result, hide, parameters.annotations("return"))
+
+
+def as_json(value: Any) -> str:
+    """Format a redacted value as indented JSON."""
+    return msgspec.json.format(msgspec.json.encode(value), indent=2).decode()
+
+
+def as_line(value: Any) -> str:
+    """Format a redacted value as compact JSON."""
+    return msgspec.json.encode(value).decode()
 
 
 def call_of(task: Any, handler: Any, hide: Pattern[str] = HIDE, between: str = ", ") -> str:
-    """Format a ``TaskInfo``'s arguments with secrets masked. ``handler`` provides their names, and may be None."""
-    args, kwargs = task.args, task.kwargs
-    if handler is not None:
-        args, kwargs = by_name(redacted_by_position(args, handler.names_from, hide), kwargs, handler.names_from)
-    return as_call(args, kwargs, hide, between)
+    """Format a ``TaskInfo``'s arguments as in a call, with secrets masked and with names if all of them have one."""
+    args, kwargs = redacted_call(task, handler, hide)
+    named = dict(zip(parameters_of(None if handler is None else handler.names_from).positional, args, strict=False))
+    if len(named) == len(args) and named.keys().isdisjoint(kwargs):
+        args, kwargs = [], named | kwargs
+    return (
+        between.join([*map(as_line, args), *(f"{name}={as_line(value)}" for name, value in kwargs.items())]) or "none"
+    )

@@ -15,6 +15,7 @@ from taskmq.transport.checkpoints import Sent
 class ServerCheckpoints:
     """A base class of ``ServerStore``."""
 
+    skips_suspended_tasks = True
     _request: Callable[..., Any]
 
     def _checkpoint_request(self, operation: str, body: Any, kind: Any) -> Any:

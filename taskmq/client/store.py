@@ -121,6 +121,7 @@ class ServerStore(ServerCheckpoints):
     capabilities = Capabilities(durable=True, shared=True, reruns=True, debounce=True, batches=True)
     limitations: Mapping[str, str] = LIMITATIONS
     max_batch_bytes = MAX_REQUEST_BYTES
+    max_page_size = store_api.MAX_TASKS
     _client: Client
 
     def __init__(self, connect: Callable[[], Client]) -> None:

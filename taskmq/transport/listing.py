@@ -7,6 +7,7 @@ in claim order, it runs the claim rule (``policy/claim.py``) over the entries re
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from itertools import islice
 from typing import Any, TypeVar
 
@@ -61,10 +62,25 @@ def cursor(place: msgspec.Struct) -> str:
 
 def decode_cursor(text: str | None, kind: type[P]) -> P | None:
     """Decode a cursor. Raise InvalidArgument if it does not belong to this kind of listing."""
-    try:
-        return None if text is None else msgspec.json.decode(text, type=kind)
-    except (msgspec.DecodeError, UnicodeEncodeError):
-        raise InvalidArgument(f"{short(text)} is not a valid cursor for this listing; start without a cursor") from None
+    if text is None:
+        return None
+    with suppress(msgspec.DecodeError, UnicodeEncodeError):
+        position = msgspec.json.decode(text, type=kind)
+        if _is_storable(msgspec.to_builtins(position)):
+            return position
+    raise invalid_cursor(text)
+
+
+def _is_storable(value: object) -> bool:
+    """Return whether every store can compare the numbers and strings of a cursor with its own."""
+    if isinstance(value, list | tuple):
+        return all(map(_is_storable, value))
+    return abs(value) < 2**63 if isinstance(value, int) else not isinstance(value, str) or "\0" not in value
+
+
+def invalid_cursor(text: str) -> InvalidArgument:
+    """Return the error for a cursor that the store has not issued."""
+    return InvalidArgument(f"{short(text)} is not a valid cursor for this listing; start without a cursor")
 
 
 def page(

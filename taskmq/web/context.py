@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from urllib.parse import parse_qsl, quote, urlencode
 from zoneinfo import ZoneInfo
 
-from taskmq._utils.redaction import call_of, redacted_by_position
+from taskmq._utils.redaction import call_of, redacted_call, redacted_result
 from taskmq._utils.validation import check_name
 from taskmq.app import App
 from taskmq.errors import ConfigError, TransportError
@@ -98,10 +98,13 @@ class PageContext:
             raise Refused(404, f"there is no queue {name}: no task was ever enqueued in it, or it was deleted")
         return found
 
-    def args(self, task: TaskInfo) -> list[Any]:
-        """Return a task's positional arguments, with secrets hidden if the app defines its handler."""
-        handler = self.app.handlers.get(task.handler)
-        return task.args if handler is None else redacted_by_position(task.args, handler.names_from, self.hide)
+    def call(self, task: TaskInfo) -> tuple[list[Any], dict[str, Any]]:
+        """Return a task's positional and keyword arguments, with secrets hidden."""
+        return redacted_call(task, self.app.handlers.get(task.handler), self.hide)
+
+    def result(self, task: TaskInfo) -> Any:
+        """Return a task's result, with secrets hidden."""
+        return redacted_result(task, self.app.handlers.get(task.handler), self.hide)
 
     def arguments(self, task: TaskInfo, between: str = ", ") -> str:
         """Format a task's arguments with secrets hidden, and with their names if the app defines its handler."""

@@ -11,6 +11,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 from taskmq import __version__
+from taskmq._utils.escaping import escape_controls
 from taskmq._utils.extras import how_to_install
 from taskmq._utils.urls import without_secrets
 from taskmq.errors import ConfigError
@@ -22,7 +23,7 @@ from taskmq.web.http import Refused, Request, Response
 
 try:
     from jinja2 import Environment, FileSystemLoader, StrictUndefined
-    from markupsafe import Markup
+    from markupsafe import Markup, escape
 except ImportError as error:
     raise ConfigError(f"the dashboard needs {error.name!r}, which is not installed: {how_to_install('web')}") from error
 
@@ -68,12 +69,23 @@ def say(text: object, most: int = formatting.SHOWN) -> Markup:
     return Markup("<bdi>{}</bdi>").format(formatting.plain(text, most))
 
 
+def exact(text: object) -> Markup:
+    """Escape the value of a form field that the browser must send back unchanged."""
+    return Markup(str(escape(text)).encode("ascii", "xmlcharrefreplace").decode())  # noqa: S704  # escaped before
+
+
+def _finalize(value: object) -> object:
+    """Make control characters visible in every text that a template has not escaped in another way."""
+    return escape_controls(value, multiline=True) if type(value) is str else value
+
+
 @cache
 def _templates() -> Environment:
     """Return the template environment that all dashboards in the process share."""
     templates = Environment(
         loader=FileSystemLoader(HERE / "templates"),
         autoescape=True,
+        finalize=_finalize,
         undefined=StrictUndefined,
         trim_blocks=True,
         lstrip_blocks=True,
@@ -84,6 +96,7 @@ def _templates() -> Environment:
         "span": formatting.span,
         "bound": formatting.bound,
         "say": say,
+        "exact": exact,
         "short": formatting.short_id,
         "cut": formatting.plain,
         "sentence": formatting.sentence,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
+from taskmq._handlers import early_start
 from taskmq._handlers.checkpoint_values import parse_entry, same_value
 from taskmq._protocol import store_api, strict_json
 from taskmq.errors import ConfigError
@@ -13,7 +14,6 @@ from taskmq.server.errors import ApiError
 from taskmq.server.http.endpoint import Call, Reply
 from taskmq.server.store_api.consume import held_delivery
 from taskmq.server.store_api.responses import answer, answer_with_items
-from taskmq.transport import delays
 from taskmq.transport.checkpoints import Checkpoints, Sent, checkpoints_of
 
 T = TypeVar("T")
@@ -81,7 +81,7 @@ async def clear_checkpoints(call: Call) -> Reply:
 async def end_delays(call: Call) -> Reply:
     """Make delayed tasks due now."""
     infos = await call.on_thread(call.access.get, REPLAY, call.body.ids)
-    ended = await call.on_thread(delays.end_delays, call.node.store_of(call.identity), call.body.ids)
+    ended = await call.on_thread(early_start.run_now, call.node.store_of(call.identity), call.body.ids)
     for queue in {info.queue for info in infos if info is not None}:
         call.node.claims.wake(call.identity.environment_id, queue)
     return answer(ended)

@@ -6,8 +6,10 @@ import inspect
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
+from taskmq._handlers.signature import Signature
+from taskmq._utils.annotations import signature_of
 from taskmq._utils.validation import short
-from taskmq.errors import InvalidArgument
+from taskmq.errors import InvalidArgument, TaskMQError
 from taskmq.message import Message
 from taskmq.task import BoundTask, Task
 from taskmq.web.context import Page, PageContext
@@ -52,11 +54,29 @@ def enqueue_form(
     """Show the form with the user's input and the errors."""
     fields = [
         Field(_PREFIX + one.name, one.name, _describe(one, secret := bool(context.hide.search(one.name))), secret)
-        for one in task.signature.named_parameters
+        for one in _signature_of(task).named_parameters
     ]
     options = [Field(name, name.capitalize(), text) for name, text in OPTIONS.items()]
     words = {"task": task, "fields": fields, "options": options, "values": values, "errors": errors}
     return Page("enqueue.html", f"Enqueue {task.name}", words, "/handlers", 400 if errors else 200)
+
+
+def _signature_of(task: Task[..., Any]) -> Signature:
+    """Return the signature that the form shows. The handler of a Celery task accepts anything and calls another."""
+    if task.names_from is task.function:
+        return task.signature
+    try:
+        return Signature(task.name, task.names_from)
+    except TaskMQError:  # Celery ignores annotations, so they may be types that taskmq cannot convert
+
+        def untyped(*args: Any, **kwargs: Any) -> None: ...
+
+        parameters = signature_of(task.names_from).parameters.values()
+        untyped.__signature__ = inspect.Signature(  # type: ignore[attr-defined]
+            [parameter.replace(annotation=parameter.empty) for parameter in parameters]
+        )
+        untyped.__annotations__ = {}
+        return Signature(task.name, untyped)
 
 
 def _describe(parameter: inspect.Parameter, secret: bool) -> str:
@@ -73,11 +93,12 @@ def message_from(task: Task[..., Any], form: Mapping[str, str]) -> Message:
     errors: dict[str, str] = {}
     args: list[Any] = []
     kwargs: dict[str, Any] = {}
-    for parameter in task.signature.named_parameters:
+    signature = _signature_of(task)
+    for parameter in signature.named_parameters:
         name, value = _PREFIX + parameter.name, parameter.default
         try:
             if form.get(name):
-                value = task.signature.parse(parameter.name, form[name].replace("\r\n", "\n"))
+                value = signature.parse(parameter.name, form[name].replace("\r\n", "\n"))
             elif value is parameter.empty:
                 errors[name] = "enter a value"
         except InvalidArgument as error:

@@ -11,7 +11,8 @@ from taskmq._diagnostics.explain import reasons
 from taskmq._handlers import task_log
 from taskmq._handlers.messages import list_checkpoints
 from taskmq._utils.ids import is_step, workflow_of
-from taskmq._utils.redaction import MASK, as_call, as_json
+from taskmq._utils.redaction import MASK, as_json, as_line, redacted
+from taskmq._utils.urls import mask_secrets
 from taskmq._utils.validation import check_id
 from taskmq.state import UNKNOWN, Checkpoint, LogLine, TaskInfo, TaskState
 from taskmq.transport.delays import can_end_delays
@@ -70,7 +71,7 @@ def task(context: PageContext, task_id: str) -> Page:
             "kinds": {part.kind for part in parts},
             "end": found.finished_at or context.now,
             "arguments": context.arguments(found, "\n"),
-            "result": None if found.result is None else as_json(found.result, context.hide),
+            "result": None if found.result is None else as_json(context.result(found)),
             "checkpoints": [(one, _value(one, context)) for one in checkpoints[-MAX_CHECKPOINTS:]],
             "checkpoint_count": len(checkpoints),
             "log": [(attempt, list(own)) for attempt, own in groupby(lines, lambda line: line.attempt)][::-1],
@@ -85,7 +86,7 @@ def task(context: PageContext, task_id: str) -> Page:
 
 def _value(checkpoint: Checkpoint, context: PageContext) -> str:
     """Format a checkpoint's value. Its name counts as a key, so a checkpoint named like a secret is masked."""
-    return MASK if context.hide.search(checkpoint.name) else as_call([checkpoint.value], {}, context.hide)
+    return MASK if context.hide.search(checkpoint.name) else as_line(redacted(checkpoint.value, context.hide))
 
 
 def _alike(context: PageContext, found: TaskInfo) -> Group | None:
@@ -127,9 +128,10 @@ def find(context: PageContext, task_id: str) -> TaskInfo:
 def part(context: PageContext, task_id: str, name: str) -> Response:
     """Return a task's complete arguments or result as a text download."""
     found = find(context, task_id)
-    value = {"args": context.args(found), "kwargs": found.kwargs} if name == "arguments" else found.result
+    args, kwargs = context.call(found)
+    value = {"args": args, "kwargs": kwargs} if name == "arguments" else context.result(found)
     headers = {"content-disposition": f'attachment; filename="{found.id}-{name}.txt"'}
-    return Response(body=as_json(value, context.hide).encode(), kind="text/plain; charset=utf-8", headers=headers)
+    return Response(body=mask_secrets(as_json(value)).encode(), kind="text/plain; charset=utf-8", headers=headers)
 
 
 def _workflow(found: TaskInfo) -> str | None:

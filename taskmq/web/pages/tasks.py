@@ -5,7 +5,8 @@ from __future__ import annotations
 import dataclasses
 from datetime import datetime
 
-from taskmq._search import scan
+from taskmq._search import scan, search_page
+from taskmq._utils.escaping import restore_invisible
 from taskmq._workflows.runtime import ROOT
 from taskmq.control import task_query
 from taskmq.errors import ConfigError
@@ -17,6 +18,8 @@ FILTERS = ("q", "state", "queue", "handler", "tag", "partition", "since", "until
 PAGE_SIZE = 50
 FIRST_SCAN_SECONDS, NEXT_SCAN_SECONDS = 0.15, 1.0
 """How long a request keeps scanning for matches. The first page appears quickly, and further ones cover more."""
+FIRST_SEARCH_SIZE, NEXT_SEARCH_SIZE = 20_000, 100_000
+"""How many tasks a request searches for text. A timeout would reveal hidden values, which take time to reject."""
 MAX_CHOICES = 500
 """Maximum number of queues and handlers that the form suggests."""
 
@@ -24,7 +27,7 @@ MAX_CHOICES = 500
 def tasks(context: PageContext) -> Page:
     """List the tasks that match the filters, as far as one bounded scan gets."""
     asked = context.asked(*FILTERS, "after", "examined")
-    filters = {name: asked[name].strip() for name in FILTERS if asked.get(name, "").strip()}
+    filters = {name: restore_invisible(asked[name].strip()) for name in FILTERS if asked.get(name, "").strip()}
     query = task_query(
         context.store,
         state=filters.get("state", ()),
@@ -42,9 +45,13 @@ def tasks(context: PageContext) -> Page:
     found: list[TaskInfo] = []
     cursor, examined, unavailable = None, 0, None
     try:
-        found, cursor, examined = scan(
-            context.store, find, query._selects, NEXT_SCAN_SECONDS if find.after else FIRST_SCAN_SECONDS
-        )
+        if "q" in filters:
+            size = NEXT_SEARCH_SIZE if find.after else FIRST_SEARCH_SIZE
+            max_limit = getattr(context.app.store, "max_page_size", None)
+            found, cursor, examined = search_page(context.store.find, find, query._selects, size, max_limit)
+        else:
+            seconds = NEXT_SCAN_SECONDS if find.after else FIRST_SCAN_SECONDS
+            found, cursor, examined = scan(context.store, find, query._selects, seconds)
     except ConfigError as error:  # RabbitMQ without a state database
         unavailable = str(error)
     text = filters.get("q", "").lower()

@@ -12,7 +12,7 @@ from typing import Any
 from msgspec import UNSET
 
 from taskmq._protocol.times import parse_time
-from taskmq._search import Matcher
+from taskmq._search import Matcher, Scan, search_page
 from taskmq._utils.ids import is_step
 from taskmq._workflows.runtime import cancel_steps
 from taskmq.outcome import storable
@@ -31,6 +31,8 @@ from taskmq.transport.server_store import Revival, Search, ServingStore
 
 SCAN_LIMIT, SCAN_TIMEOUT = 5000, 2.0
 """Number of tasks that one read of a listing scans, and seconds after which an empty page with a cursor is returned."""
+SEARCH_SIZE = 100_000
+"""Number of tasks that one request searches for text."""
 REPLAYABLE = (TaskState.FAILED, TaskState.EXPIRED, TaskState.CANCELLED)
 Look = Callable[[ServingStore, str], TaskInfo | None]
 
@@ -126,20 +128,23 @@ async def list_tasks(call: Call) -> Reply:
     )
 
     def work() -> Reply:
-        found = _page(store, search, lambda task: matcher is None or matcher(call.access.redacted(task)))
+        found: Found | Scan
+        if matcher is None:
+            found = _page(store, search)
+        else:
+            found = search_page(store.search, search, lambda task: matcher(call.access.redacted(task)), SEARCH_SIZE)
         return call.page(call.task_objects(_of_states(found.tasks, query), full=False), found.cursor, filters)
 
     return await call.on_thread(work)
 
 
-def _page(store: ServingStore, search: Search, selects: Callable[[TaskInfo], bool]) -> Found:
+def _page(store: ServingStore, search: Search) -> Found:
     """Return a page, which may be short. It is empty only at the end, or if nothing was found before the timeout."""
     until = time.monotonic() + SCAN_TIMEOUT
     while True:
         found = store.search(search)
-        tasks = list(filter(selects, found.tasks))
-        if tasks or found.cursor is None or time.monotonic() > until:
-            return Found(tasks=tasks, cursor=found.cursor)
+        if found.tasks or found.cursor is None or time.monotonic() > until:
+            return found
         search = replace(search, after=found.cursor)
 
 

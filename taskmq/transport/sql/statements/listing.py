@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 from taskmq.policy import claim
 from taskmq.state import UNKNOWN, TaskState
 from taskmq.transport.base import MAX_COUNTED, Line, Order, PartitionInfo
-from taskmq.transport.listing import Moment, Place, Turn, cursor, decode_cursor, head_of, in_turn, page
+from taskmq.transport.listing import Moment, Place, Turn, cursor, decode_cursor, head_of, in_turn, invalid_cursor, page
 from taskmq.transport.sql.constants import DUE, FAILED, READY, RUNNING, STOPPED
 from taskmq.transport.sql.statements.dialect import Dialect
 
@@ -180,6 +180,8 @@ class Listings:
     def _by_time(self, params: Line, now: int) -> Iterator[tuple[Moment, Entry]]:
         """Yield the tasks in one state, ordered by the timestamp that applies to that state."""
         start = decode_cursor(params.after, Moment)
+        if start is not None and isinstance(start.tie, str) != (params.state is TaskState.FAILED):
+            raise invalid_cursor(params.after or "")
         behind = None if start is None else (start.at, start.tie)
         backwards = params.backwards
         if params.state is TaskState.FAILED:

@@ -1,0 +1,103 @@
+"""Find the names and annotations of the parts of a JSON value, given the annotation of the whole value."""
+
+from __future__ import annotations
+
+import inspect
+import types
+import typing
+from collections.abc import Mapping
+from functools import lru_cache
+from typing import Any, NamedTuple
+
+import msgspec
+
+_WRAPPERS = (typing.Annotated, typing.Required, typing.NotRequired)
+
+
+class Part(NamedTuple):
+    """The field names and the annotations that a part of a value may have. A union allows several of each."""
+
+    names: tuple[str, ...] = ()
+    annotations: tuple[Any, ...] = ()
+
+
+def resolved_hints(owner: Any) -> dict[str, Any]:
+    """Return the annotations of a function or class, without those that cannot be evaluated."""
+    try:
+        return typing.get_type_hints(owner)
+    except Exception:  # evaluating an annotation can raise anything
+        namespace = getattr(inspect.unwrap(owner), "__globals__", None) or vars(inspect.getmodule(owner) or types)
+    hints: dict[str, Any] = {}
+    for name, annotation in _raw_annotations(owner).items():
+        try:
+            hints |= typing.get_type_hints(types.SimpleNamespace(__annotations__={name: annotation}), namespace)
+        except Exception:  # for example, a name that is imported only under TYPE_CHECKING
+            continue
+    return hints
+
+
+def _raw_annotations(owner: Any) -> Mapping[str, Any]:
+    try:
+        return dict(owner.__annotations__)
+    except (AttributeError, NameError):
+        return {}
+
+
+def part_of(annotations: tuple[Any, ...], key: int | str) -> Part:
+    """Describe the element ``key`` of a list, or the entry ``key`` of a dict, that has one of these annotations."""
+    names: list[str] = []
+    inner: list[Any] = []
+    for annotation in _alternatives(annotations):
+        origin, arguments = typing.get_origin(annotation) or annotation, typing.get_args(annotation)
+        field = _fields(origin).get(key) if isinstance(origin, type) else None
+        if field is not None:
+            names.append(field[0])
+            inner += (field[1], *arguments)  # the field's annotation may be one of the class's type variables
+        elif origin is tuple and isinstance(key, int) and ... not in arguments:
+            inner += arguments[key : key + 1]
+        else:
+            inner += arguments
+    return Part(tuple(names), tuple(annotation for annotation in inner if annotation not in _WITHOUT_FIELDS))
+
+
+_WITHOUT_FIELDS = (Any, ..., object, str, int, float, bool, bytes, type(None))
+
+
+def _alternatives(annotations: tuple[Any, ...]) -> list[Any]:
+    """Expand unions, and remove aliases and wrappers such as ``Annotated``."""
+    pending, alternatives, aliases = list(annotations), [], set()
+    while pending:
+        annotation = pending.pop()
+        origin = typing.get_origin(annotation)
+        if origin in (typing.Union, types.UnionType):
+            pending += typing.get_args(annotation)
+        elif origin in _WRAPPERS:
+            pending.append(typing.get_args(annotation)[0])
+        elif isinstance(annotation, typing.NewType):
+            pending.append(annotation.__supertype__)
+        elif type(annotation).__name__ != "TypeAliasType":
+            alternatives.append(annotation)
+        elif annotation not in aliases:  # an alias can refer to itself
+            aliases.add(annotation)
+            pending.append(annotation.__value__)
+    return alternatives
+
+
+@lru_cache(maxsize=1024)
+def _fields(cls: type) -> Mapping[int | str, tuple[str, Any]]:
+    """Return the name and annotation of each field of a class, by its position or key in JSON."""
+    hints = resolved_hints(cls)
+    keys: Mapping[Any, str]
+    if issubclass(cls, msgspec.Struct):
+        config, names = cls.__struct_config__, cls.__struct_fields__
+        if config.array_like:
+            keys = dict(enumerate(names, 0 if config.tag is None else 1))
+        else:
+            keys = dict(zip(cls.__struct_encode_fields__, names, strict=True))
+    elif issubclass(cls, tuple):
+        keys = dict(enumerate(getattr(cls, "_fields", ())))
+    else:
+        keys = {name: name for name in hints}
+        for name, field in getattr(cls, "model_fields", {}).items():  # pydantic
+            keys |= dict.fromkeys(filter(None, (field.alias, field.serialization_alias)), name)
+    return {key: (name, hints.get(name, Any)) for key, name in keys.items()}
