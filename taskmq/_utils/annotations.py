@@ -39,10 +39,10 @@ else:
         return getattr(function, "__annotations__", {})
 
 
-def resolved_annotations(function: Callable[..., Any]) -> dict[str, Any]:
+def resolved_annotations(function: Callable[..., Any], scope: dict[str, Any] | None = None) -> dict[str, Any]:
     """Resolve each annotation separately, so that one imported only for type checkers does not affect the others."""
     function = innermost(function)
-    scope = getattr(function, "__globals__", {})
+    scope = getattr(function, "__globals__", {}) if scope is None else scope
     hints: dict[str, Any] = {}
     for name, annotation in annotations_of(function).items():
         holder = types.SimpleNamespace(__annotations__={name: annotation})

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import inspect
+import sys
 import types
 import typing
 from collections.abc import Mapping
@@ -10,6 +10,8 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 
 import msgspec
+
+from taskmq._utils.annotations import resolved_annotations
 
 _WRAPPERS = (typing.Annotated, typing.Required, typing.NotRequired)
 
@@ -21,26 +23,12 @@ class Part(NamedTuple):
     annotations: tuple[Any, ...] = ()
 
 
-def resolved_hints(owner: Any) -> dict[str, Any]:
-    """Return the annotations of a function or class, without those that cannot be evaluated."""
-    try:
-        return typing.get_type_hints(owner)
-    except Exception:  # evaluating an annotation can raise anything
-        namespace = getattr(inspect.unwrap(owner), "__globals__", None) or vars(inspect.getmodule(owner) or types)
+def _class_annotations(cls: type) -> dict[str, Any]:
+    """Return the annotations of a class and its bases, without those that cannot be evaluated."""
     hints: dict[str, Any] = {}
-    for name, annotation in _raw_annotations(owner).items():
-        try:
-            hints |= typing.get_type_hints(types.SimpleNamespace(__annotations__={name: annotation}), namespace)
-        except Exception:  # for example, a name that is imported only under TYPE_CHECKING
-            continue
+    for base in reversed(cls.__mro__):
+        hints |= resolved_annotations(base, getattr(sys.modules.get(base.__module__), "__dict__", {}))
     return hints
-
-
-def _raw_annotations(owner: Any) -> Mapping[str, Any]:
-    try:
-        return dict(owner.__annotations__)
-    except (AttributeError, NameError):
-        return {}
 
 
 def part_of(annotations: tuple[Any, ...], key: int | str) -> Part:
@@ -86,7 +74,7 @@ def _alternatives(annotations: tuple[Any, ...]) -> list[Any]:
 @lru_cache(maxsize=1024)
 def _fields(cls: type) -> Mapping[int | str, tuple[str, Any]]:
     """Return the name and annotation of each field of a class, by its position or key in JSON."""
-    hints = resolved_hints(cls)
+    hints = _class_annotations(cls)
     keys: Mapping[Any, str]
     if issubclass(cls, msgspec.Struct):
         config, names = cls.__struct_config__, cls.__struct_fields__

@@ -5,15 +5,15 @@ from __future__ import annotations
 import inspect
 import re
 from collections.abc import Callable, Hashable, Mapping
-from functools import lru_cache, partial
+from functools import lru_cache
 from itertools import chain, repeat
 from re import Pattern
 from typing import Any, NamedTuple
 
 import msgspec
 
-from taskmq._utils.annotations import signature_of
-from taskmq._utils.field_types import part_of, resolved_hints
+from taskmq._utils.annotations import resolved_annotations, signature_of
+from taskmq._utils.field_types import part_of
 
 HIDE = re.compile(r"passw|secret|token|api[-_]?key|authorization|credential|private[-_]?key", re.IGNORECASE)
 MASK = "•••"
@@ -53,7 +53,7 @@ def _parameters(function: Callable[..., Any]) -> Parameters:
         tuple(parameter.name for parameter in parameters if parameter.kind in by_position),
         name_by_kind.get(inspect.Parameter.VAR_POSITIONAL, ""),
         name_by_kind.get(inspect.Parameter.VAR_KEYWORD, ""),
-        resolved_hints(function.func if isinstance(function, partial) else function),
+        resolved_annotations(function),
     )
 
 
