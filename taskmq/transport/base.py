@@ -214,12 +214,14 @@ class Maintained:
 class Wait:
     """A request to block for at most ``timeout`` seconds until these queues may have work.
 
-    ``without`` is as in ``Reserve``: tasks of these (handler, version) pairs do not count as work.
+    ``without`` is as in ``Reserve``: tasks of these (handler, version) pairs do not count as work. With
+    ``poll_interval``, a store polls its server only that many seconds apart, and otherwise relies on notifications.
     """
 
     queues: Sequence[str]
     timeout: float
     without: Sequence[tuple[str, str]] = ()
+    poll_interval: float | None = None
 
 
 class Transport(Protocol):

@@ -26,15 +26,13 @@ from taskmq.worker.idle import IdleTimer
 from taskmq.worker.jobs import NEVER, Job
 from taskmq.worker.problems import Problem
 from taskmq.worker.progress import ProgressBuffer, renew
-from taskmq.worker.registration import BEATS_PER_LEASE, Registration
+from taskmq.worker.registration import BEATS_PER_LEASE, RETRY_DELAY
 
 if TYPE_CHECKING:
     from taskmq.worker.pools import Pool
 
 log = logging.getLogger("taskmq.worker")
 
-RETRY_DELAY = 1.0
-"""Seconds between retries while the store fails."""
 POLL_INTERVAL = 0.5
 """Seconds between checks for expired timeouts and new progress."""
 PROGRESS_INTERVAL = 0.9
@@ -42,14 +40,13 @@ PROGRESS_INTERVAL = 0.9
 
 
 class Heartbeat:
-    """The thread that renews every lease in ``ledger`` and stores the worker's record."""
+    """The thread that renews every lease in ``ledger``."""
 
     def __init__(
         self,
         store: Transport,
         ledger: set[Job],
         pool: Pool,
-        registration: Registration,
         lease: int,
         progress: ProgressBuffer,
         shared_failures: SharedFailures,
@@ -60,7 +57,6 @@ class Heartbeat:
         self._ledger = ledger
         self._pool = pool
         self._progress = progress
-        self._registration = registration
         self._idle = idle
         self._watch_loop = watch_loop
         self._default_lease = self._shortest = lease
@@ -94,8 +90,7 @@ class Heartbeat:
                 self._beat()
                 self._outage.over()
                 self._idle.prolong()
-                next_beat = min(self._last + self._period, self._registration.due_at)
-                pause = min(max(0.0, next_beat - monotonic()), POLL_INTERVAL)
+                pause = min(max(0.0, self._last + self._period - monotonic()), POLL_INTERVAL)
             except FAILURES as error:
                 waiting = f"{len(self._ledger)} leases wait"
                 pause = self._outage.failed(error, waiting, at_most=self._period / 2)
@@ -131,8 +126,6 @@ class Heartbeat:
             alive = {id(job.delivery) for job in jobs}
             for key in reports.keys() - alive:
                 self._progress.drop(key, reports[key])
-        if now >= self._registration.due_at:
-            self._registration.renew()
 
     def _renew(self, jobs: list[Job], sent: float, reports: dict[int, Progress]) -> None:
         """Renew leases, including those of finished but unsettled jobs, whose outcomes must survive a full store."""

@@ -1,26 +1,33 @@
-"""Store the worker's record, which lists it as alive. Each write also shows that the store is reachable."""
+"""Store the worker's record, which lists it as alive. Each write also shows that the store is reachable.
+
+This has its own thread, because it may wait for a connection or a lock, and that must never delay a lease's renewal.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import replace
-from threading import Lock
+from threading import Event, Lock
 
 from taskmq._utils.clock import SECOND, monotonic
 from taskmq.errors import RequestRejected
 from taskmq.transport.base import Store, WorkerInfo
+from taskmq.worker.backoff import FAILURES, Outage, SharedFailures
 from taskmq.worker.identity import WorkerIdentity
+from taskmq.worker.idle import IdleTimer
 from taskmq.worker.options import Options
 from taskmq.worker.outage_grace import OutageGrace
 
 BEATS_PER_LEASE = 3
 """The number of heartbeats per lease."""
+RETRY_DELAY = 1.0
+"""Seconds between retries while the store fails."""
 START_GRACE = 3.0
 """Seconds for which a new worker reaps nothing, in case it is the first to reach a store that has just returned."""
 
 
 class Registration:
-    """The record of one worker, which ``describe`` returns. ``due_at`` is the monotonic time of the next write.
+    """The record of one worker, which ``describe`` returns.
 
     ``queue_leases`` are the leases that the app sets for single queues, in microseconds.
     """
@@ -35,7 +42,8 @@ class Registration:
         self._writing = Lock()
         self.identity = WorkerIdentity(options.name, is_generated=not options.is_named)
         self.grace = OutageGrace(options.lease / SECOND, self._interval)
-        self.due_at = 0.0
+        self._due_at = 0.0
+        self._stopped = Event()
 
     def begin(self, *, after_outage: bool) -> None:
         """Protect other workers' leases at the start. ``after_outage`` says that this worker waited for the store."""
@@ -44,6 +52,22 @@ class Registration:
     def reap_until(self) -> int | None:
         """Return the latest expiry time of the leases that this worker may reap, or None if there is no limit."""
         return self.grace.reap_until() if self._store.capabilities.shared else None
+
+    def run(self, shared_failures: SharedFailures, idle: IdleTimer) -> None:
+        """Renew the record until stopped."""
+        outage = Outage("the worker's record: the store", RETRY_DELAY, RETRY_DELAY, shared_failures)
+        pause = self._due_at - monotonic()
+        while not idle.wait(self._stopped, max(0.0, pause)):
+            try:
+                self.renew()
+                outage.over()
+                pause = self._due_at - monotonic()
+            except FAILURES as error:
+                pause = outage.failed(error, at_most=self._interval / 2)
+
+    def stop(self) -> None:
+        """Make ``run`` return."""
+        self._stopped.set()
 
     def renew(self) -> None:
         """Store the worker's record."""
@@ -57,7 +81,7 @@ class Registration:
                 misfits = {handler: ascii(reason) for handler, reason in record.misfits.items()}
                 self._store.heartbeat(replace(record, misfits=misfits), self._ttl)
             self.grace.record_contact(self._store.now())
-            self.due_at = sent_at + self._interval
+            self._due_at = sent_at + self._interval
 
     def end(self) -> None:
         """Delete the worker's record, if the store is reachable."""

@@ -1,7 +1,7 @@
 """The waiter, a thread that blocks in the store's ``wait`` so that the fetch loop does not have to.
 
 The fetch loop arms it after a claim has emptied the queues, and claims again whenever it returns. An idle worker
-therefore polls once a second. A store's ``wait`` may return immediately although nothing can be claimed, for example
+therefore polls once a second, unless ``idle_poll`` is set. A store's ``wait`` may return immediately although nothing can be claimed, for example
 when a queue is at its rate limit. To prevent a busy loop, the waiter backs off after a few such false alarms.
 """
 
@@ -15,6 +15,7 @@ from taskmq._utils.clock import monotonic
 from taskmq.transport.base import Transport, Wait
 from taskmq.worker.auto_reset_event import AutoResetEvent
 from taskmq.worker.backoff import FAILURES, Outage, SharedFailures
+from taskmq.worker.idle import IdleTimer
 
 MAX_WAIT = 1.0
 SHORT_WAIT = 0.02
@@ -37,7 +38,9 @@ class Waiter:
         queues: Callable[[], Sequence[str]],
         wake: Callable[[], None],
         shared_failures: SharedFailures,
+        idle: IdleTimer | None = None,
     ) -> None:
+        self._idle = idle or IdleTimer(None)
         self._store = store
         self._queues = queues
         self._without: Sequence[tuple[str, str]] = ()
@@ -96,7 +99,11 @@ class Waiter:
         self._soon = False
         self._backoff = 0.0
         try:
-            work = self._store.wait(Wait(queues=self._queues(), timeout=self._timeout, without=self._without))
+            interval = self._idle.interval if self._idle.is_idle else None
+            timeout = interval or self._timeout
+            work = self._store.wait(
+                Wait(queues=self._queues(), timeout=timeout, without=self._without, poll_interval=interval)
+            )
         except FAILURES as error:
             if not self._stopped:  # otherwise closing the store caused the error
                 self._backoff = self._outage.failed(error)

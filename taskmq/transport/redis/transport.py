@@ -309,7 +309,7 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisMovi
             work, due = self._has_work(params)
             return bool(work), (int(due) - self.now()) / 1e6 if due else None
 
-        return self._wakeup.wait(params.queues, params.timeout, poll, filtered=bool(params.without))
+        return self._wakeup.wait(params, poll)
 
     def _has_work(self, params: Wait) -> Any:
         if len(params.queues) >= self.many:

@@ -21,9 +21,10 @@ import os
 import threading
 import time
 import uuid
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 from taskmq.errors import OutcomeUnknown, TransportUnavailable
+from taskmq.transport.base import Wait
 from taskmq.transport.redis.client.runner import Runner
 from taskmq.transport.redis.keys import WAKE
 
@@ -58,14 +59,14 @@ class Wakeup:
         """Return the key of the list that wakes a queue's workers."""
         return self._start + queue.encode()
 
-    def wait(self, queues: Sequence[str], timeout: float, poll: Poll, *, filtered: bool) -> bool:
+    def wait(self, params: Wait, poll: Poll) -> bool:
         """Block until there may be work and return True. Return False on timeout or after ``wake``.
 
-        ``filtered`` means that the caller excludes some tasks, so only ``poll`` can confirm that there is work.
+        If the caller excludes some tasks, only ``poll`` can confirm that there is work.
         """
         if self._pid != os.getpid():
             self._reset_state()
-        deadline = time.monotonic() + timeout
+        deadline, interval = time.monotonic() + params.timeout, params.poll_interval or POLL_INTERVAL
         lists: list[bytes] = []
         with self._mutex:
             wakes = self._wakes
@@ -75,16 +76,16 @@ class Wakeup:
                 work, due = poll()
                 if work:
                     return True
-                left = min(deadline - time.monotonic(), POLL_INTERVAL if due is None else min(POLL_INTERVAL, due))
+                left = min(deadline - time.monotonic(), interval if due is None else min(interval, due))
                 if self._wakes != wakes or deadline <= time.monotonic() or self._runner.closed:
                     return False
                 left = max(MIN_BLOCK_TIMEOUT, left)
-                lists = lists or [self._own, *map(self.list_of, queues)]
+                lists = lists or [self._own, *map(self.list_of, params.queues)]
                 began = time.monotonic()
                 token = self._runner.block(("BLPOP", *lists, f"{left:.3f}"), left)
                 if self._wakes != wakes or self._runner.closed:
                     return False
-                if token is not None and not filtered and time.monotonic() - began > IDLE_BEFORE_DIRECT_CLAIM:
+                if token is not None and not params.without and time.monotonic() - began > IDLE_BEFORE_DIRECT_CLAIM:
                     return True
         finally:
             with self._mutex:

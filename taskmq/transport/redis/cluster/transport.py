@@ -498,16 +498,17 @@ class RedisClusterTransport(ClusterWorkflows):
     def wait(self, params: Wait) -> bool:
         """Block until a task of these queues can be claimed."""
         queues, left = list(dict.fromkeys(params.queues)), left_out(params)
+        waiting_ms = WAITING_MS + round((params.poll_interval or 0) * 1000)
 
         def look() -> tuple[bool, float | None]:
             self._runner.commands(
-                [("SET", self._at(self._home(q)).of_queue("waiting", q), 1, "PX", WAITING_MS) for q in queues]
+                [("SET", self._at(self._home(q)).of_queue("waiting", q), 1, "PX", waiting_ms) for q in queues]
             )
             replies = self._replies([self._call(HAS_WORK, *left, q, home=self._home(q)) for q in queues], again=True)
             dues = [int(due) for _, due in replies if due]
             return any(work for work, _ in replies), (min(dues) - self.now()) / 1e6 if dues else None
 
-        return self._wakeup.wait(queues, params.timeout, look, filtered=bool(params.without))
+        return self._wakeup.wait(params, look)
 
     # ── operators ──
 
