@@ -1,8 +1,9 @@
 """The waiter, a thread that blocks in the store's ``wait`` so that the fetch loop does not have to.
 
 The fetch loop arms it after a claim has emptied the queues, and claims again whenever it returns. An idle worker
-therefore polls once a second, unless ``idle_poll`` is set. A store's ``wait`` may return immediately although nothing can be claimed, for example
-when a queue is at its rate limit. To prevent a busy loop, the waiter backs off after a few such false alarms.
+therefore polls once a second, unless ``idle_poll`` is set. A store's ``wait`` may return immediately although nothing
+can be claimed, for example when a queue is at its rate limit. To prevent a busy loop, the waiter backs off after a few
+such false alarms.
 """
 
 from __future__ import annotations

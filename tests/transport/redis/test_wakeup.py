@@ -8,7 +8,7 @@ import pytest
 
 from taskmq._utils.ids import new_id
 from taskmq.message import Message
-from taskmq.transport.base import Publish
+from taskmq.transport.base import Publish, Wait
 from taskmq.transport.redis import wakeup
 from taskmq.transport.redis.open import open_url
 from tests.support.servers import redis_server
@@ -26,7 +26,7 @@ def test_only_filtering_worker_peeks_before_claim(monkeypatch: pytest.MonkeyPatc
         return len(looks) > 1, None
 
     store.publish(Publish(messages=[Message(id=new_id(), queue="q", handler="h", body=b"{}")]))
-    assert store._wakeup.wait(["q"], 20, look, filtered=filtered)
+    assert store._wakeup.wait(Wait(queues=["q"], timeout=20, without=[("other", "")] if filtered else []), look)
     assert len(looks) == 1 + filtered
     store.close()
 
@@ -40,6 +40,6 @@ def test_wait_for_imminent_task_returns(monkeypatch: pytest.MonkeyPatch) -> None
         asked.append(float(command[-1]))
 
     monkeypatch.setattr(store._wakeup._runner, "block", block)
-    assert store._wakeup.wait(["q"], 20, lambda: (bool(asked), 0.0), filtered=True)
+    assert store._wakeup.wait(Wait(queues=["q"], timeout=20), lambda: (bool(asked), 0.0))
     assert asked == [0.002]
     store.close()
