@@ -13,7 +13,7 @@ N    ?= $(shell $(PYTHON) -c 'import os; print(min(8, 2 * os.cpu_count()))')
 # The tests start about a thousand Python processes, which would each recompile every module.
 unexport PYTHONDONTWRITEBYTECODE
 
-SOURCES := taskmq tests bench $(wildcard docs/*.py) $(wildcard examples)
+SOURCES := taskmq tests bench hatch_build.py $(wildcard docs/*.py) $(wildcard examples)
 QUICK   := $(wildcard tests/test_*.py) $(addprefix tests/,config handlers importer policy testing utils) \
 	$(addprefix tests/worker/test_,executor.py local_queue.py outcome_buffer.py prefetch.py) \
 	$(addprefix tests/conformance/test_,memory.py sqlite.py suite.py) \
@@ -57,10 +57,10 @@ test-redis-cluster: $(VENV)/ready  ## run only the Redis Cluster tests, on three
 	$(BIN)/pytest -n $(N) tests/transport/redis/test_cluster.py tests/transport/redis/test_cluster_changes.py $(ARGS)
 
 redis-cluster-up: $(VENV)/ready  ## start three masters on ports 7380 to 7382 for manual testing
-	@$(BIN)/python -m tests.support.redis_cluster up
+	@$(BIN)/python -m taskmq.testing.redis_cluster up
 
 redis-cluster-down: $(VENV)/ready  ## stop the masters that redis-cluster-up started
-	@$(BIN)/python -m tests.support.redis_cluster down
+	@$(BIN)/python -m taskmq.testing.redis_cluster down
 
 torture: $(VENV)/ready  ## kill, freeze and disconnect processes on each store, and count lost tasks; ARGS="redis freeze"
 	$(BIN)/python -m tests.torture $(ARGS)

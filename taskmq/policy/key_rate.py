@@ -79,3 +79,7 @@ def opens_at(rate: Rate, booked: int, now: int, windows: Sequence[Window] = ()) 
 def tokens_gained(rate: Rate, booked: int, seen: int, now: int, windows: Sequence[Window] = ()) -> int:
     """Return how many tokens have come since ``seen``."""
     return max(0, tokens(rate, booked, now, windows)) - max(0, tokens(rate, booked, seen, windows))
+
+
+# Names of 0.1.0, which third-party stores import.
+came = tokens_gained

@@ -192,3 +192,9 @@ class Parking:
         """Count one more parked task, and return whether it is within the limit."""
         self._parked += 1
         return self._parked <= MAX_PARKED
+
+
+# Names of 0.1.0, which third-party stores import.
+LOOK = MAX_SCANNED
+PARK = MAX_PARKED
+ParkedLine = ParkedCounters

@@ -56,3 +56,7 @@ def in_turn(ranks: Iterable[tuple[int, float, str]]) -> list[QueueRank]:
         tops[band] = max(service, tops.get(band, 0.0))
     found = [QueueRank(band, service, name, tops[band]) for band, service, name in given]
     return sorted(found, key=lambda rank: (-rank.band, max(rank.service, rank.top - CATCH_UP), rank.name))
+
+
+# Names of 0.1.0, which third-party stores import.
+Line = QueueRank

@@ -517,3 +517,8 @@ def same_times(one: Definition, other: Definition, after: int) -> bool:
         return True
     pairs = zip_longest(ticks(one, after), ticks(other, after))
     return all(first == second for first, second in islice(pairs, _COMPARED_TICKS))
+
+
+# Names of 0.1.0, which third-party stores import.
+MOST = MAX_CATCH_UP
+FORGET = UNDECLARED_RETENTION

@@ -277,3 +277,7 @@ class Ledger:
             follower = self._stages[first]
             if fulfils(when, False) and follower.waits:
                 follower.waits += 1
+
+
+# Names of 0.1.0, which third-party stores import.
+next_look = next_review

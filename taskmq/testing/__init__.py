@@ -5,7 +5,8 @@ To test a program that uses taskmq (docs/testing.md)::
     from taskmq.testing import Sandbox, running
 
 To test a store, use the conformance suite (``conformance``), the fake clock (``clock``) and the randomized comparison
-with the memory store (``machine``).
+with the memory store (``machine``). ``vectors`` runs programs with known results, ``faulty`` injects errors, and
+``servers``, ``sql_servers`` and their neighbours start servers that stop when the process exits.
 """
 
 from __future__ import annotations

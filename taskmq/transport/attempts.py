@@ -29,3 +29,8 @@ def append_attempt(log: list[Attempt], attempt: Attempt) -> None:
     log.append(attempt)
     if len(log) > KEEP_FIRST + KEEP_LAST:
         del log[KEEP_FIRST]
+
+
+# Names of 0.1.0, which third-party stores import.
+FIRST = KEEP_FIRST
+LAST = KEEP_LAST

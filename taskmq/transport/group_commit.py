@@ -175,3 +175,7 @@ def _wake(call: GroupCall[T, R]) -> None:
 
 def _is_pending(call: GroupCall[T, R]) -> bool:
     return not call.settled and call.error is None
+
+
+# Names of 0.1.0, which third-party stores import.
+Call = GroupCall

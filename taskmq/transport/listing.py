@@ -169,3 +169,9 @@ def check_samples(slots: Sequence[int], data: str = "") -> None:
             raise InvalidArgument(f"slot {slot} is not between 0 and {SLOTS - 1}")
     if len(data.encode()) > MAX_SAMPLE_BYTES:
         raise InvalidArgument(f"a sample of {len(data.encode())} bytes exceeds the maximum of {MAX_SAMPLE_BYTES}")
+
+
+# Names of 0.1.0, which third-party stores import.
+place_of = decode_cursor
+LONGEST_SAMPLE = MAX_SAMPLE_BYTES
+SAMPLES_AT_ONCE = MAX_SAMPLES_PER_CALL

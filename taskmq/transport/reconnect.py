@@ -114,3 +114,12 @@ def until_stored(store: Callable[[], list[Receipt]], messages: Sequence[Message]
         return receipts
     own = {message.id for message in messages}
     return [Receipt(one.id, one.duplicate and one.id not in own) for one in receipts]
+
+
+# Names of 0.1.0, which third-party stores import.
+RESTART = RESTART_TIMEOUT
+SILENT = DEAD_HOST_TIMEOUT
+ALIVE = KEEPALIVE_OPTIONS
+ServerAway = ServerUnreachable
+Mendable = RecoverableConfigError
+until_back = retry_while_unreachable

@@ -113,3 +113,10 @@ class ServerProbe:
             raise
         self.known = True
         return connection
+
+
+# Names of 0.1.0, which third-party stores import.
+LISTENED = PROBE_TIMEOUT
+who_answers = identify_server
+refuse_strangers = reject_wrong_server
+Door = ServerProbe

@@ -271,3 +271,8 @@ class Serving(Protocol):
 
 class ServingStore(Store, Serving, Protocol):
     """A store that supports everything the server needs."""
+
+
+# Names of 0.1.0, which third-party stores import.
+Call = NamespaceSteps
+Held = HeldDelivery

@@ -67,3 +67,7 @@ def key_fields(key: str | None, life: int, until: int | None, now: int) -> dict[
 def tags_of(text: str | None) -> tuple[str, ...]:
     """Decode tags from their stored JSON form."""
     return tuple(msgspec.json.decode(text, type=list[str])) if text else ()
+
+
+# Names of 0.1.0, which third-party stores import.
+WHERE = MOVED_ERROR

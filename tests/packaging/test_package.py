@@ -16,6 +16,7 @@ import pytest
 from packaging.requirements import Requirement
 
 from taskmq import __version__
+from taskmq._compat import MOVED
 from taskmq._utils.extras import EXTRAS
 from tests.sizes import exhaustive
 
@@ -56,6 +57,13 @@ def test_the_wheel_has_every_file(built: tuple[Path, Path]) -> None:
     assert files - set(zipfile.ZipFile(wheel).namelist()) == set()
     with tarfile.open(sdist) as archive:
         assert {f"{NAME}-{__version__}/{file}" for file in files} - set(archive.getnames()) == set()
+
+
+def test_type_checkers_find_the_import_paths_of_earlier_releases(built, tmp_path):
+    zipfile.ZipFile(built[0]).extractall(tmp_path)
+    assert [path for path in MOVED if not (tmp_path / f"{path.replace('.', '/')}.pyi").exists()] == []
+    stub = (tmp_path / "taskmq/context.pyi").read_text()
+    assert stub == "from taskmq._handlers.context import *\n"
 
 
 @pytest.fixture(scope="module")
