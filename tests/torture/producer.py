@@ -68,10 +68,12 @@ class Producer:
             self._rest()
 
     def _rest(self) -> None:
-        """Wait a limited time for the workers to catch up. Lost tasks would never finish."""
-        end = time.monotonic() + LONGEST_REST
+        """Wait for the workers to catch up, as long as they make progress. Lost tasks would never finish."""
+        end, smallest_backlog = time.monotonic() + LONGEST_REST, self._scene.look().waiting
         time.sleep(PAUSE)
-        while self._scene.look().waiting > BACKLOG and time.monotonic() < end and not self.stopping:
+        while (backlog := self._scene.look().waiting) > BACKLOG and time.monotonic() < end and not self.stopping:
+            if backlog < smallest_backlog:
+                end, smallest_backlog = time.monotonic() + LONGEST_REST, backlog
             time.sleep(PAUSE)
 
     def stop(self, *_: object) -> None:
