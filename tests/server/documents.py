@@ -85,6 +85,8 @@ def check_answer(response: httpx2.Response) -> None:
         return
     validator, headers = _answers(path, method, str(response.status_code))
     validator.validate(json.loads(response.read(), parse_int=_short))
+    if codes := API["paths"][path][method]["responses"][str(response.status_code)].get("x-codes"):
+        assert response.json()["error"]["code"] in codes
     for name in NEEDED:
         assert (name in response.headers) is (name in headers), f"{method} {path} {response.status_code}: {name}"
     assert "Idempotency-Replayed" not in response.headers or "Idempotency-Replayed" in headers

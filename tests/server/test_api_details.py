@@ -267,10 +267,21 @@ def test_concurrent_submit_aborts_queue_deletion(own: Running, monkeypatch: pyte
     assert own.submit("again", queue="q")["queue_id"] == made["queue_id"]
 
 
+def test_openapi_avoids_shapes_that_client_generators_mishandle(own: Running) -> None:
+    document = own.http.get("/openapi.json").json()
+    schemas = document["components"]["schemas"].values()
+    fields = [field for schema in schemas for field in schema.get("properties", {}).values()]
+    assert [field for field in fields if "default" in field] == []
+    assert any("The default is `0`." in field.get("description", "") for field in fields)
+    assert [schema for schema in schemas if "oneOf" in schema] == []
+    responses = [r for path in document["paths"].values() for op in path.values() for r in op["responses"].values()]
+    errors = [response["content"]["application/json"]["schema"] for response in responses if "x-codes" in response]
+    assert {tuple(schema.items()) for schema in errors} == {(("$ref", "#/components/schemas/ErrorEnvelope"),)}
+
+
 def test_openapi_requires_either_queue_or_queue_id(own: Running) -> None:
     """In requests; an answer has both."""
     schemas = own.http.get("/openapi.json").json()["components"]["schemas"]
-    either = [{"required": ["queue"]}, {"required": ["queue_id"]}]
-    bound = {name for name, schema in schemas.items() if schema.get("oneOf") == either}
+    bound = {name for name, schema in schemas.items() if "exactly one of `queue`" in schema.get("description", "")}
     assert bound >= {"BatchItem", "ReplayMany"}
     assert all(schemas[name]["additionalProperties"] is False for name in bound)

@@ -63,8 +63,24 @@ def _schemas(kinds: list[type[Any]]) -> tuple[dict[type[Any], Any], dict[str, An
     schemas, components = msgspec.json.schema_components(kinds, ref_template=_REF)
     for schema in components.values():
         if schema.get("properties", {}).keys() - set(schema.get("required", ())) >= set(_QUEUE):
-            schema["oneOf"] = [{"required": [name]} for name in _QUEUE]
+            _describe(schema, "Give exactly one of `queue` and `queue_id`.")
+        for field in schema.get("properties", {}).values():
+            _describe_default(field)
     return dict(zip(kinds, schemas, strict=True)), plain(components)
+
+
+def _describe(schema: dict[str, Any], sentence: str) -> None:
+    """Add a sentence to a schema's description.
+
+    Client generators mishandle the keywords for these rules: they drop a schema whose ``oneOf`` lists only
+    ``required``, and treat a property with a ``default`` as required.
+    """
+    schema["description"] = f"{schema.get('description', '')} {sentence}".strip()
+
+
+def _describe_default(schema: dict[str, Any]) -> None:
+    if "default" in schema:
+        _describe(schema, f"The default is `{msgspec.json.encode(schema.pop('default')).decode()}`.")
 
 
 def plain(value: Any) -> Any:
@@ -110,9 +126,8 @@ def _responses(route: Route, schemas: dict[type[Any], Any]) -> dict[str, Any]:
         responses["200" if route.public else "101"] = {"description": "done"}
     for status in sorted({*route.errors, *_implied(route)}):
         codes = route.conflicts if status == 409 else [name for name, code in CODES.items() if code.status == status]
-        error = {"properties": {"error": {"properties": {"code": {"enum": list(codes)}}}}}
         names = {401: ["WWW-Authenticate"], 429: ["Retry-After"], 503: ["Retry-After"]}.get(status, [])
-        responses[str(status)] = _response(" or ".join(codes), {"allOf": [schemas[ErrorEnvelope], error]}, names)
+        responses[str(status)] = _response(" or ".join(codes), schemas[ErrorEnvelope], names) | {"x-codes": list(codes)}
     return responses
 
 
