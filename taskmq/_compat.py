@@ -36,7 +36,6 @@ MOVED = {
     "taskmq.policy.allowance": "taskmq.policy.quota",
     "taskmq.policy.ending": "taskmq.policy.transitions",
     "taskmq.policy.pace": "taskmq.policy.key_rate",
-    "taskmq.policy.rate": "taskmq.policy.queue_rate",
     "taskmq.policy.rivals": "taskmq.policy.queue_ranking",
     "taskmq.policy.steps": "taskmq.policy.workflow",
     "taskmq.policy.turns": "taskmq.policy.partition_fairness",

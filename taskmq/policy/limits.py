@@ -90,6 +90,11 @@ class LimitedKey(Generic[L]):
         self.now = now
         self.parked_lists: dict[tuple[L, Limit], ParkedCounters] = {}
 
+    @property
+    def lines(self) -> dict[tuple[L, Limit], ParkedCounters]:
+        """Return ``parked_lists``. This is its name in 0.1.0."""
+        return self.parked_lists
+
     def free(self, limit: Limit) -> int:
         """Return how many tasks with this limit may start. The result may be negative."""
         rate = limit.pace
