@@ -20,7 +20,7 @@ QUICK   := $(wildcard tests/test_*.py) $(addprefix tests/,config handlers import
 	-k "not (redis or postgresql or mariadb or pytest_plugin or crowd)"
 
 .DEFAULT_GOAL := help
-.PHONY: help demo quick test test-all test-windows types-win32 types-darwin lint packages servers torture test-redis-cluster redis-cluster-up redis-cluster-down pytest check schema format bench docs dist changelog clean
+.PHONY: help demo quick test test-all test-releases test-windows types-win32 types-darwin lint packages servers torture test-redis-cluster redis-cluster-up redis-cluster-down pytest check schema format bench docs dist changelog clean
 
 help:  ## list these commands
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-18s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
@@ -40,6 +40,9 @@ types-win32 types-darwin: types-%: $(VENV)/ready
 
 test-windows: packages $(VENV)/ready  ## run the smoke test and SQLite's conformance suite with Windows' Python under Wine
 	tests/platforms/windows.sh $(BIN)/python $(ARGS)
+
+test-releases: packages $(VENV)/ready  ## run each release's tests, examples and manual, and a rolling upgrade; ARGS="a19ad39 upgrade"
+	$(BIN)/python -m tests.releases $(ARGS)
 
 test-all: export TASKMQ_TEST_ALL = 1
 test-all: test  ## like test, with large sizes, more seeds and every driver

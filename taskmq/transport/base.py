@@ -489,3 +489,6 @@ __all__ = [
     "WorkerInfo",
     "Workflows",
 ]
+
+# Names of 0.1.0, which third-party stores import.
+MOST_SHOWN, MOST_LOOKED_AT, MOST_COUNTED = MAX_PAGE_SIZE, MAX_SCANNED, MAX_COUNTED

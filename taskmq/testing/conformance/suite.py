@@ -65,6 +65,28 @@ FAMILIES = (
 )
 """The scenario families. Each is a module of this package."""
 _ADJECTIVES = ("durable", "shared")
+_CAPABILITIES_OF_1_0 = ("reruns", "debounce", "batches")
+"""A store that declares none of these was written for 0.1.0."""
+_RULES_OF_1_0 = frozenset(
+    {
+        "rate_string_is_a_sliding_window",
+        "rate_window_says_when_it_opens",
+        "key_rate_string_is_a_sliding_window",
+        "key_rate_window_outlives_its_tasks",
+        "claim_handles_due_work_of_its_queues_by_name",
+        "replay_promotes_due_tasks_of_the_queue_it_leaves",
+        "stats_measure_what_is_due_while_no_worker_runs",
+        "chain_of_skipped_steps_is_read_in_parts",
+        "deadlock_of_ordered_partitions_fails_one_task",
+        "failure_makes_maintenance_check_for_a_final_step",
+        "final_step_runs_behind_a_blocked_step_once",
+        "final_step_waits_for_the_running_part_but_not_for_other_branches",
+        "optional_steps_give_partial_results",
+        "skipped_step_has_ended_but_not_failed",
+        "workflow_whose_start_broke_off_fails_visibly",
+    }
+)
+"""The scenarios for rules that 0.1.0 did not have, and that have no capability of their own."""
 
 pytest.register_assert_rewrite(f"{__package__}.claimers", *(f"{__package__}.{family}" for family in FAMILIES))
 
@@ -110,6 +132,9 @@ def run(scenario: Scenario, factory: Factory, folder: Path) -> None:
             raise Skipped(reason)
         if family_of(scenario) == "checkpoints" and not has_checkpoints(kit.store):
             raise Skipped("this store does not implement the optional protocol Checkpoints")
+        is_current = any(getattr(kit.store.capabilities, name) for name in _CAPABILITIES_OF_1_0)
+        if scenario.__name__ in _RULES_OF_1_0 and not is_current:
+            raise Skipped(f"this rule is new in 1.0, and the store declares none of {', '.join(_CAPABILITIES_OF_1_0)}")
         for capability in getattr(scenario, "needs", ()):
             if not getattr(kit.store.capabilities, capability):
                 raise Skipped(

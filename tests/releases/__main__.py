@@ -1,0 +1,137 @@
+"""Check this checkout against each release, which is read from git.
+
+python -m tests.releases [RELEASE …] [PART …] [-k EXPRESSION]
+
+tests     the release's tests that use only public names, need no server, and have changed since
+examples  its examples, through their tests
+manual    the code in its README and manual, through their tests
+store     its memory store as a third-party store, under today's conformance suite
+upgrade   a rolling upgrade from it, on SQLite, Redis and PostgreSQL
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+import traceback
+from pathlib import Path
+
+from tests.releases.prune import drop_unchanged_tests, prune_folder
+from tests.releases.upgrade import ROOT, STORES, check_upgrade
+
+RELEASES = ("6114b79", "a19ad39", "4f55eea9")
+"""The commits of 0.1.0 (the first two) and 1.0.0."""
+PARTS = ("tests", "examples", "manual", "store", "upgrade")
+NEEDS_SERVER = re.compile(
+    "redis|valkey|postgres|pgbouncer|maria|mysql|amqp|rabbit|nginx|browser|strangers|server_probe|other_languages"
+)
+ABOUT_THE_CHECKOUT = re.compile(
+    r"tests/(conformance|torture|packaging|platforms|sql|transport|support|typing|releases)/"
+    r"|test_(package|container|public_surface|benchmarks_page|bench|random_programs|partition_programs)\.py"
+)
+"""Tests of stores, which the parts ``store`` and ``upgrade`` replace, and tests of the repository itself."""
+STORE_TEST = """
+from released_store import MemoryTransport
+from taskmq.testing.conformance import conformance
+
+globals().update(conformance(lambda clock, place: MemoryTransport(clock), lacks=("durable", "shared")))
+"""
+
+
+def main() -> int:
+    """Run the selected parts for the selected releases, and print the result of each."""
+    parser = argparse.ArgumentParser(
+        prog="make test-releases", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("names", nargs="*", metavar="RELEASE|PART", help=", ".join((*RELEASES, *PARTS)))
+    parser.add_argument("-k", default="", help="select tests as pytest does, or the store of an upgrade")
+    parser.add_argument("-n", default="4", help="the number of test processes")
+    options = parser.parse_args()
+    if unknown := sorted(set(options.names) - {*RELEASES, *PARTS}):
+        parser.error(f"unknown release or part: {', '.join(unknown)}")
+    results = {}
+    for release in [name for name in RELEASES if name in options.names] or RELEASES:
+        with tempfile.TemporaryDirectory(prefix=f"taskmq-{release}-") as name:
+            folder = Path(name).resolve()
+            _unpack(release, folder)
+            for part in [name for name in PARTS if name in options.names] or PARTS:
+                print(f"\n── {release} {part} ──", flush=True)
+                start = time.monotonic()
+                passed = _upgrade(folder, options.k) if part == "upgrade" else _pytest(release, part, folder, options)
+                results[f"{release} {part}"] = passed, time.monotonic() - start
+    print()
+    for name, (passed, seconds) in results.items():
+        print(f"{name:18} {'passed' if passed else 'FAILED'} in {seconds:.0f} s")
+    return int(not all(passed for passed, _ in results.values()))
+
+
+def _unpack(release: str, folder: Path) -> None:
+    """Write a release's files to ``project``, except for its package, which goes to ``package``."""
+    archive = subprocess.run(["git", "archive", release], cwd=ROOT, capture_output=True, check=False)
+    if archive.returncode:
+        sys.exit(f"cannot read the release {release} from git; in a shallow clone, run git fetch --unshallow")
+    project = folder / "project"
+    project.mkdir()
+    subprocess.run(["tar", "-x", "-C", project], input=archive.stdout, check=True)
+    shutil.move(project / "taskmq", folder / "package" / "taskmq")
+    (project / "taskmq").symlink_to(ROOT / "taskmq")  # some tests put their project's folder on the path
+    for path in project.glob("tests/**/test_*.py"):
+        relative_path = path.relative_to(project)
+        if _part_of(relative_path.as_posix()) == "tests":
+            drop_unchanged_tests(path, ROOT / relative_path)
+    prune_folder(project)
+    shutil.copy(Path(__file__).with_name("plugin.py"), project / "release_plugin.py")
+    shutil.copy(Path(__file__).with_name("expected_failures.txt"), project)
+    (project / "released_store").mkdir()
+    for path in folder.glob("package/taskmq/transport/memory/*.py"):
+        source = path.read_text().replace("taskmq.transport.memory", "released_store")
+        (project / "released_store" / path.name).write_text(source)
+    (project / "test_released_store.py").write_text(STORE_TEST)
+
+
+def _part_of(path: str) -> str | None:
+    """Return the part that a test file belongs to, or None if it does not run."""
+    if NEEDS_SERVER.search(path) or ABOUT_THE_CHECKOUT.search(path):
+        return None
+    if path.startswith("tests/examples/"):
+        return "examples"
+    return "manual" if re.search(r"tests/docs/|_(manual|readme|page)\.py", path) else "tests"
+
+
+def _pytest(release: str, part: str, folder: Path, options: argparse.Namespace) -> bool:
+    project = folder / "project"
+    paths = sorted(path.relative_to(project).as_posix() for path in project.glob("tests/**/test_*.py"))
+    paths = [path for path in paths if "def test_" in (project / path).read_text()]
+    files = ["test_released_store.py"] if part == "store" else [path for path in paths if _part_of(path) == part]
+    if not files:
+        print("the release has no such tests")
+        return True
+    selection = f"not ({NEEDS_SERVER.pattern.replace('|', ' or ')})" + (options.k and f" and ({options.k})")
+    command = [sys.executable, "-m", "pytest", "-q", "--tb=short", "-rfE", "-p", "release_plugin", "-n", options.n]
+    environment = os.environ | {"TASKMQ_TESTED_RELEASE": release}
+    process = subprocess.run([*command, "-k", selection, *files], cwd=project, env=environment, check=False)
+    return process.returncode == 0 or (process.returncode == 5 and bool(options.k))  # 5: no test was selected
+
+
+def _upgrade(folder: Path, selection: str) -> bool:
+    passed = True
+    for store in [name for name in STORES if selection in name]:
+        (folder / store).mkdir()
+        try:
+            check_upgrade(store, folder / "package", folder / store)
+        except (AssertionError, subprocess.TimeoutExpired):
+            traceback.print_exc()
+            passed = False
+        else:
+            print(f"{store}: no task was lost, repeated or reordered", flush=True)
+    return passed
+
+
+if __name__ == "__main__":
+    sys.exit(main())

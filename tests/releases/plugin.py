@@ -1,0 +1,30 @@
+"""The pytest plugin for a release's tests. It marks those in ``expected_failures.txt``."""
+
+from __future__ import annotations
+
+import os
+from fnmatch import fnmatchcase
+from pathlib import Path
+
+import pytest
+
+
+def expected_failures(release: str) -> dict[str, str]:
+    """Return the reason for each test of a release that must fail, by a pattern for the test's name."""
+    reasons, reason = {}, ""
+    for line in Path(__file__).with_name("expected_failures.txt").read_text().splitlines():
+        if line.startswith(" "):
+            name, *releases = line.split()
+            if release in releases:
+                reasons[name] = reason
+        elif line and not line.startswith("#"):
+            reason = line
+    return reasons
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    reasons = expected_failures(os.environ["TASKMQ_TESTED_RELEASE"])
+    for item in items:
+        for pattern, reason in reasons.items():
+            if fnmatchcase(item.name, pattern):
+                item.add_marker(pytest.mark.xfail(reason=reason, strict=True))

@@ -1,0 +1,117 @@
+"""A rolling upgrade in the documented order, with workers and producers of a release and of this checkout."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import uuid
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any
+
+from taskmq.testing.servers import redis_server
+from taskmq.testing.sql_servers import postgres_server
+from tests.support.waiting import until
+
+ROOT = Path(__file__).parents[2]
+TIMEOUT = 120.0
+GROUPS = ("plain", "delayed", "retry", "limited", "large", "ordered")
+BATCH_SIZE, PARTITIONS = 60, 3
+"""As in ``program.py``, which cannot be imported without a store."""
+
+
+def _postgresql(_folder: Path) -> str:
+    """Return the URL of an empty schema, so that the release creates the tables."""
+    server, schema = postgres_server(), f"upgrade_{uuid.uuid4().hex}"
+    server.execute(f"CREATE SCHEMA {schema}")
+    return server.url(schema)
+
+
+STORES: dict[str, Callable[[Path], str]] = {
+    "sqlite": lambda folder: f"sqlite:///{folder}/tasks.db",
+    "redis": lambda folder: redis_server().url(f"{uuid.uuid4().hex}:"),
+    "postgresql": _postgresql,
+}
+
+
+class Deployment:
+    """One version of taskmq, which runs ``program.py`` in its own processes."""
+
+    def __init__(self, name: str, package_folder: Path, url: str, folder: Path) -> None:
+        self._folder = folder
+        path = os.pathsep.join([str(package_folder), str(Path(__file__).parent)])
+        variables = {"PYTHONPATH": path, "TASKMQ_URL": url, "LEDGER": str(folder / "ledger"), "RELEASE": name}
+        self._environment = os.environ | variables
+
+    def run(self, *arguments: str) -> str:
+        """Run a module to its end and return its output."""
+        command = [sys.executable, "-m", *arguments]
+        options: dict[str, Any] = {"cwd": self._folder, "env": self._environment, "timeout": TIMEOUT}
+        process = subprocess.run(command, capture_output=True, text=True, check=False, **options)
+        assert process.returncode == 0, f"{arguments} failed: {process.stderr}"
+        return process.stdout.strip()
+
+    @contextmanager
+    def worker(self) -> Iterator[None]:
+        """Run a worker, and stop it with SIGTERM."""
+        command = [sys.executable, "-m", "taskmq", "worker", "--app", "program:app", "--concurrency", "2"]
+        with (self._folder / "workers.log").open("a") as log:
+            process = subprocess.Popen(command, cwd=self._folder, env=self._environment, stdout=log, stderr=log)
+        try:
+            yield
+            process.terminate()
+            assert process.wait(TIMEOUT) == 0, (self._folder / "workers.log").read_text()
+        finally:
+            process.kill()
+            process.wait()
+
+
+def check_upgrade(store: str, package_folder: Path, folder: Path) -> None:
+    """Upgrade from the release in ``package_folder``. Raise AssertionError if a task is lost, repeated or reordered."""
+    url, ledger = STORES[store](folder), folder / "ledger"
+    old, new = Deployment("old", package_folder, url, folder), Deployment("new", ROOT, url, folder)
+    keyed_ids: list[str] = []
+    ledger.touch()
+
+    def calls() -> list[list[str]]:
+        return [line.split() for line in ledger.read_text().splitlines()]
+
+    def enqueue(deployment: Deployment) -> None:
+        keyed_ids.append(deployment.run("program", "enqueue", str(len(keyed_ids))))
+
+    def wait_for_all_tasks() -> None:
+        total = len(keyed_ids) * BATCH_SIZE * len(GROUPS) + 1
+        until(lambda: len(calls()) >= total, f"tasks are left; see {folder}", TIMEOUT)
+
+    if store == "postgresql":
+        old.run("taskmq", "migrate", "up", "--database", url)
+    with ExitStack() as old_worker:
+        old_worker.enter_context(old.worker())
+        enqueue(old)
+        until(calls, "the old worker runs no task", TIMEOUT)
+        if store == "postgresql":
+            new.run("taskmq", "migrate", "up", "--database", url)
+        enqueue(new)
+        wait_for_all_tasks()
+        with new.worker():
+            while {release for *_, release in calls()[-BATCH_SIZE * len(GROUPS) :]} != {"old", "new"}:
+                assert len(keyed_ids) < 10, "the two workers never share a batch"
+                enqueue(old)
+                wait_for_all_tasks()
+            enqueue(old)
+            old_worker.close()
+            enqueue(new)
+            wait_for_all_tasks()
+
+    numbers = range(len(keyed_ids) * BATCH_SIZE)
+    expected = Counter([("keyed", 7), *((group, number) for group in GROUPS for number in numbers)])
+    actual = Counter((group, int(number)) for group, number, _ in calls())
+    assert actual == expected, f"lost: {[*(expected - actual)]}, repeated: {[*(actual - expected)]}"
+    ordered = [int(number) for group, number, _ in calls() if group == "ordered"]
+    for partition in range(PARTITIONS):
+        assert [number for number in ordered if number % PARTITIONS == partition] == [*numbers[partition::PARTITIONS]]
+    assert len(set(keyed_ids)) == 1, "the releases do not recognize each other's idempotency keys"
+    assert new.run("program", "result", keyed_ids[0]) == "7"
