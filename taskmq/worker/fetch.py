@@ -133,6 +133,7 @@ class Fetch:
         """Whether a last attempt was marked since the last exchange."""
         self._exchanged_at = self._accepted_at = 0.0
         self._freed = 0
+        self._store_time = 0.0
         self._due: float | None = None
         self._empty_claims = 0
         self._wake_threads_at: float | None = None
@@ -260,7 +261,12 @@ class Fetch:
             if self._batcher.batches:  # run times do not predict the end of a batch, so do not prefetch
                 return min(free, self._batcher.max_heads or free)
         cap = prefetch.max_in_flight(
-            slots, self._options.prefetch, self._outcome_buffer.run_time, self._elapsed(now), self._prefetch_paused
+            slots,
+            self._options.prefetch,
+            self._outcome_buffer.run_time,
+            self._elapsed(now),
+            self._prefetch_paused,
+            self._store_time,
         )
         room = prefetch.room(cap, self._outcome_buffer.in_flight, min(self._freed, slots))
         return room if self._batcher.max_heads is None else min(room, slots, self._batcher.max_heads)
@@ -297,6 +303,7 @@ class Fetch:
             if jobs and self._split_settle(jobs, error, with_claim=bool(room)):
                 return
             raise
+        self._store_time = prefetch.smooth(self._store_time, monotonic() - sent, 1)
         self._outage.over()
         self._fatal_store_error = False
         self._freed = 0

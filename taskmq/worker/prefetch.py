@@ -11,8 +11,8 @@ forecast from recent run times, which fails when tasks change from short to long
 
 A priority level is handed back as a whole, because its remaining jobs would otherwise overtake the returned ones. The
 worker fills only half of the 20 ms, so that a slightly late batch is not handed back. It also counts only whole tasks
-per thread. Otherwise each thread that finished would take a held task before an urgent one could be claimed. An urgent
-task can still start a few milliseconds later than with ``prefetch=0`` when nearly all threads run long tasks.
+per thread, or the tasks that finish during two store calls. Otherwise each thread that finished would take a held task
+before an urgent one could be claimed. An urgent task can still start a few milliseconds later than with ``prefetch=0``.
 
 After a hand-back the forecast is known to be wrong, so nothing is prefetched until a task finishes. An explicit
 ``prefetch=N`` replaces both the forecast and the time limit.
@@ -58,7 +58,7 @@ def smooth(average: float | None, mean: float, count: int) -> float:
 
 
 def max_in_flight(
-    concurrency: int, fixed: int | None, run_time: float | None, elapsed: float | None, recently_revoked: bool = False
+    concurrency: int, fixed: int | None, run_time: float | None, elapsed: float | None, recently_revoked: bool = False, store_time: float = 0.0
 ) -> int:
     """Return the maximum number of jobs that a worker may hold, including running ones.
 
@@ -66,13 +66,16 @@ def max_in_flight(
     * ``run_time``: The average duration of recent runs, or None before the first.
     * ``elapsed``: The mean elapsed time of the running jobs, or None if there are none.
     * ``recently_revoked``: Whether jobs were handed back for being held too long since a task last finished.
+    * ``store_time``: The average duration of recent store calls. A freed slot waits for up to two of them, so the
+      worker also holds the jobs that its pool finishes in that time.
     """
     if fixed is not None:
         return concurrency + fixed
     if run_time is None or recently_revoked:
         return concurrency
     forecast = max(run_time, elapsed or 0.0, MIN_RUN_TIME)
-    return concurrency + min(MAX_PREFETCHED, concurrency * int(FILL / forecast))
+    during_store_calls = int(concurrency * min(FILL, 2 * store_time) / forecast)
+    return concurrency + min(MAX_PREFETCHED, max(during_store_calls, concurrency * int(FILL / forecast)))
 
 
 def room(cap: int, in_flight: int, freed: int) -> int:

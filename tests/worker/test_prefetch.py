@@ -89,3 +89,8 @@ def test_short_jobs_wake_one_thread_and_long_jobs_wake_all() -> None:
     assert prefetch.threads_to_wake(100, 0.5) == 100
     assert prefetch.threads_to_wake(100, None) == 100
     assert prefetch.threads_to_wake(0, 0.99) == 0
+
+
+@pytest.mark.parametrize(("store_time", "prefetched"), [(0.0, 0), (0.001, 6), (0.005, 32), (1.0, 32)])
+def test_prefetch_covers_two_store_calls_of_at_most_ten_milliseconds(store_time, prefetched):
+    assert prefetch.max_in_flight(64, None, 0.02, None, store_time=store_time) == 64 + prefetched
