@@ -336,21 +336,19 @@ class _StopClaim(Exception):
 
 
 Pick = tuple[Queue, Flow, Key]
-PrefetchFollowers = Callable[[Sequence[tuple[Queue, Flow]], int], None]
 
 
 def choose(
     queues: Sequence[Queue],
     n: int,
-    prefetch: PrefetchFollowers | None = None,
     *,
     runs: bool = True,
     unopened: UnopenedQueue | None = None,
 ) -> list[Pick]:
     """Return the next ``n`` tasks in order, and update the queues and flows to the state that must be stored.
 
-    Followers are taken only if ``runs`` is true. Before that, ``prefetch(flows, k)`` may read k more keys of each flow
-    in one round trip. ``unopened`` is the best unopened queue of the claim, which stops when that queue's turn comes.
+    Followers are taken only if ``runs`` is true. ``unopened`` is the best unopened queue of the claim, which stops when
+    that queue's turn comes.
     """
     if n < 1:
         return []
@@ -360,7 +358,7 @@ def choose(
     with suppress(_StopClaim):
         claimed = _take_heads(picks, queues, n, unopened)
         if runs and unopened is None:
-            _take_followers(picks, claimed, n, prefetch)
+            _take_followers(picks, claimed, n)
     return picks
 
 
@@ -378,8 +376,9 @@ def take_batches(
     for queue, flow, head in [pick for pick in picks if pick[1].ordered]:
         wanted, spec = min(size_of(queue, head) - 1, end - len(picks)), spec_of(queue, head)
         missing = flow.position + wanted - len(flow.keys)
-        if missing > 0 and flow.read is not None:
-            flow.keys += flow.read(missing)
+        while missing > 0 and flow.read is not None and (more := flow.read(missing)):
+            flow.keys += more
+            missing -= len(more)
         for key in flow.keys[flow.position : flow.position + wanted]:
             if queue.room == 0 or spec_of(queue, key) != spec or queue.follow(flow) is None:
                 break
@@ -429,13 +428,9 @@ def _next_queue(candidates: Sequence[Queue], unopened: UnopenedQueue | None) -> 
     return queue
 
 
-def _take_followers(
-    picks: list[Pick], claimed: list[tuple[Queue, Flow]], n: int, prefetch: PrefetchFollowers | None
-) -> None:
+def _take_followers(picks: list[Pick], claimed: list[tuple[Queue, Flow]], n: int) -> None:
     """Fill the remaining slots with runs, taking one more task from each claimed ordered partition per round."""
     while claimed and len(picks) < n:
-        if prefetch is not None:
-            prefetch([pair for pair in claimed if pair[0].room != 0], -(-(n - len(picks)) // len(claimed)))
         remaining = []
         for queue, flow in claimed:
             if len(picks) == n:

@@ -17,10 +17,13 @@ from taskmq.transport.base import (
     Order,
     PartitionInfo,
     QueueStats,
+    Reserve,
+    Reserved,
 )
 from taskmq.transport.queue_config import StoredConfig
 from taskmq.transport.scheduling import DueSchedules, ScheduleRow
 from taskmq.transport.server_store import Keyed
+from taskmq.transport.sql.fast_session import Notice
 from taskmq.transport.sql.rows import (
     Due,
     Found,
@@ -234,10 +237,19 @@ class Engine(Protocol):
         """
         ...
 
-    def signal(self, queues: Iterable[str] | None = None) -> None:
+    def notice(self, queues: Collection[str]) -> Notice | None:
+        """Return a notification like that of ``signal`` for the next commit to send, if one is due."""
+        ...
+
+    def claim_begins(self, claim: Reserve) -> Callable[[Reserved], None]:
+        """Return a function that records the result of this claim, so that the next ``wait`` can poll less."""
+        ...
+
+    def signal(self, queues: Iterable[str] | None = None, *, notified: bool = False) -> None:
         """Announce a commit by this process that may have made tasks claimable in ``queues``, or anywhere for None.
 
-        An empty ``queues`` means that tasks have finished without making any claimable.
+        An empty ``queues`` means that tasks have finished without making any claimable. ``notified`` means that other
+        processes need no notification, because the commit has carried the ``notice``.
         """
         ...
 

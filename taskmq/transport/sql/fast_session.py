@@ -6,12 +6,14 @@ from collections.abc import Callable, Collection, Sequence
 from typing import Protocol, TypeVar
 
 from taskmq.message import Message
-from taskmq.transport.base import Reserve
+from taskmq.transport.base import Renewal, Renewed, Reserve
 from taskmq.transport.sql.rows import CountRow, KeyRow, NewTask, PlainClaim, PlainSuccess, QueueRow, StageCount
 
 T = TypeVar("T")
 Promise = Callable[[], T]
 """A result that is read after the transaction ends. No decision depends on it, so it needs no extra round trip."""
+Notice = tuple[str, str]
+"""A notification's channel and payload."""
 
 
 class Unlocked(Protocol):
@@ -64,6 +66,21 @@ class PlainPublish(Protocol):
 
 class FastSession(Protocol):
     """Statements that check their own conditions, using the server's current time (see operations/fast_path.py)."""
+
+    def publish_locked(self, message: Message) -> Promise[bool]:
+        """Lock the queue and store one task that may start now, updating the serving order.
+
+        The result is False, and nothing is stored, if the queue has limits or due timers, or as for ``publish_plain``.
+        """
+        ...
+
+    def extend_distinct(self, items: Sequence[Renewal]) -> Promise[list[Renewed]]:
+        """Renew the leases of distinct tasks, as operations/leases.py does."""
+        ...
+
+    def notify_after_commit(self, notice: Notice) -> None:
+        """Send a notification in the round trip of COMMIT, but outside the transaction."""
+        ...
 
     def succeed_plain(
         self, rows: Sequence[PlainSuccess], queues: Collection[str], keep: int, counts: Sequence[StageCount] = ()

@@ -121,6 +121,17 @@ class PartitionRow(msgspec.Struct, array_like=True):
         return not (self.head or self.n_run or self.n_wait or self.stopped())
 
 
+class ReadyPrefix(NamedTuple):
+    """The first keys of a ready list. ``complete`` means that the list has no others."""
+
+    keys: list[Key]
+    complete: bool
+
+    def has(self, count: int) -> bool:
+        """Return whether the first ``count`` keys of the list are known."""
+        return self.complete or count <= len(self.keys)
+
+
 class TaskRow(msgspec.Struct, array_like=True):
     """The columns that settle, extend and reap need of a task that is claimed or about to be dropped.
 
@@ -315,6 +326,29 @@ class ParkedRow(NamedTuple):
     owed: int
     v: int
     j: int
+
+
+class ParkedTurn(NamedTuple):
+    """A parked task's place in its list. The fields are in sort order."""
+
+    s1: int
+    s2: int
+    tag: int
+    seq: int
+    lane: int
+
+
+class ParkedFront(NamedTuple):
+    """The first ``turns`` of a parked list, and for each turn one more of its partition's first ``tasks``."""
+
+    turns: list[ParkedTurn]
+    tasks: list[TaskRow]
+
+
+ParkedList = tuple[int, Limit]
+"""Identifies a list of parked tasks: (handler_id, limit)."""
+ParkedLane = tuple[int, int, Limit]
+"""Identifies one partition's tasks in a parked list: (lane, handler_id, limit)."""
 
 
 class Due(NamedTuple):
@@ -544,6 +578,17 @@ class Renewal(msgspec.Struct):
 
     seq: int
     due_at: int
+    started: bool
+    progress: str | None
+
+
+class LeaseRequest(msgspec.Struct):
+    """A renewal for the fast path, which also matches on id and epoch and takes the lease's duration."""
+
+    seq: int
+    id: str
+    epoch: int
+    lease: int
     started: bool
     progress: str | None
 

@@ -34,12 +34,16 @@ from taskmq.transport.sql.rows import (
     InsertTarget,
     KeyRow,
     NewTask,
+    ParkedFront,
+    ParkedLane,
+    ParkedList,
     ParkedRow,
     PartitionRow,
     Position,
     QueueRow,
     QuotaRow,
     RateRow,
+    ReadyPrefix,
     Record,
     Renewal,
     Row,
@@ -60,6 +64,8 @@ class Expected(NamedTuple):
     messages: Sequence[Message] = ()
     """The messages to enqueue."""
     settlements: Sequence[Settlement] = ()
+    runs: bool = False
+    """Whether a claim may take several tasks of an ordered partition."""
 
 
 class Session(CheckpointSession, Protocol):
@@ -176,6 +182,10 @@ class Session(CheckpointSession, Protocol):
         """Return the sort keys of a ready list's tasks, in order."""
         ...
 
+    def cached_prefix(self, lane: int) -> ReadyPrefix | None:
+        """Return the first keys of a ready list, if the session has them without a query."""
+        ...
+
     def heads(self, lanes: Sequence[int], offset: int, limit: int) -> dict[int, list[Key]]:
         """Like ``line``, for many ready lists in one round trip. Empty lists may be omitted."""
         ...
@@ -284,10 +294,6 @@ class Session(CheckpointSession, Protocol):
         """Return the limits of those of these tasks that have one."""
         ...
 
-    def limits_of_ready(self, lane: int, first: int) -> list[tuple[int, Limit]]:
-        """Return handler and limit of the limited tasks among the ``first`` tasks of a ready list, in order."""
-        ...
-
     def load_limits(self, keys: Sequence[str]) -> tuple[dict[str, int], list[ParkedRow]]:
         """Lock these keys, and return their running counts and lists of parked tasks."""
         ...
@@ -297,7 +303,10 @@ class Session(CheckpointSession, Protocol):
         ...
 
     def owing(self, queue_id: int) -> list[tuple[int, str, int]]:
-        """Return handler, key and n of the queue's parked lists that are owed an unparking, by handler name."""
+        """Return handler, key and n of the queue's parked lists that are owed an unparking.
+
+        Like ``opening``, this may ignore the changes of this transaction.
+        """
         ...
 
     def load_rates(self, keys: Sequence[str]) -> list[RateRow]:
@@ -312,7 +321,7 @@ class Session(CheckpointSession, Protocol):
         """Return handler and limit of the queue's parked lists that have a token available, earliest first."""
         ...
 
-    def next_token(self, names: Sequence[str]) -> int | None:
+    def next_token(self, names: Sequence[str]) -> Promise[int | None]:
         """Return when the next rate token becomes available for a parked task of these queues."""
         ...
 
@@ -324,12 +333,12 @@ class Session(CheckpointSession, Protocol):
         """Delete all rate state of the namespace."""
         ...
 
-    def next_parked(self, handler_id: int, limit: Limit) -> TaskRow:
-        """Return the next task to unpark: the first task of the partition with the next turn, given that tag."""
+    def parked_fronts(self, counts: Mapping[ParkedList, int]) -> dict[ParkedList, ParkedFront]:
+        """Return the fronts of these parked lists. ``counts`` has the numbers of turns that will probably be needed."""
         ...
 
-    def last_turn(self, lane: int, handler_id: int, limit: Limit) -> int | None:
-        """Return the largest tag of a partition's tasks in this parked list."""
+    def last_turns(self, lanes: Sequence[ParkedLane]) -> list[int | None]:
+        """Return the largest tag of each partition's tasks in a parked list."""
         ...
 
     def first_parked(self, lane: int) -> Key | None:

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, replace
 from functools import partial
-from typing import Any
+from typing import Any, Protocol, TypeVar
 
 import msgspec
 
 from taskmq._utils.ids import is_step
 from taskmq.errors import ConfigError, IdempotencyConflict, TaskMQError
 from taskmq.message import Message
-from taskmq.outcome import Await
+from taskmq.outcome import Await, Defer, Retry
 from taskmq.policy.queue_ranking import QueueRank
 from taskmq.policy.quota import SUBMITS
 from taskmq.policy.workflow import Stage, next_review
@@ -39,7 +39,7 @@ from taskmq.transport.queue_config import Difference, StoredConfig, config_drift
 from taskmq.transport.reconnect import until_stored
 from taskmq.transport.sql.constants import RATED
 from taskmq.transport.sql.engine import Engine
-from taskmq.transport.sql.fast_session import Promise
+from taskmq.transport.sql.fast_session import Notice, Promise
 from taskmq.transport.sql.inspect import SqlInspect, task_info
 from taskmq.transport.sql.operations import control, leases, workflows
 from taskmq.transport.sql.operations.fast_path import FastPath
@@ -54,8 +54,16 @@ from taskmq.transport.sql.operations.schedules import SqlSchedules
 from taskmq.transport.sql.operations.settle import settle
 from taskmq.transport.sql.operations.workflows import Opened
 from taskmq.transport.sql.server_store import SqlServing
-from taskmq.transport.sql.session import Session
+from taskmq.transport.sql.session import Expected, Session
 from taskmq.transport.sql.statements.queue_ranking import QueueRanker
+
+T = TypeVar("T")
+
+
+class Writer(Protocol):
+    """Runs work in a transaction."""
+
+    def __call__(self, work: Callable[[Session], T]) -> T: ...
 
 
 def _nothing() -> Reserved:
@@ -69,7 +77,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
 
     def __init__(self, engine: Engine) -> None:
         super().__init__(engine)
-        self._fast_path = FastPath()
+        self._fast_path = FastPath(engine.fast)
         self._rated = set()
         self._maintenance_cursor = ""
         self._spare = ExtraQueues()
@@ -84,9 +92,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
         messages = params.messages
         if not messages:
             return []
-        receipts = self._publishes.call(messages)
-        self._engine.signal({message.queue for message in messages})
-        return receipts
+        return self._publishes.call(messages)
 
     def _publish_together(self, calls: Sequence[GroupCall[Sequence[Message], list[Receipt]]]) -> None:
         """Combine several ``publish`` calls into one. If the store rejects it, run each call separately."""
@@ -105,13 +111,34 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
                     call.error = error
 
     def _publish(self, messages: Sequence[Message]) -> list[Receipt]:
+        queues = {message.queue for message in messages}
+        notice = self._engine.notice(queues)
+        write = self._writer(notice)
+
         def store() -> list[Receipt]:
             bounded = self._enforced and any(name in self._enforced for name in SUBMITS)
-            if self._engine.plain and not bounded and self._fast_path.publish(self._engine.write, messages):
+            if self._engine.plain and not bounded and self._fast_path.publish(write, messages):
                 return [Receipt(message.id, duplicate=False) for message in messages]
-            return self._engine.write(lambda session: publish(session, messages, of_submits(session, self._enforced)))
+            return write(lambda session: publish(session, messages, of_submits(session, self._enforced)))
 
-        return until_stored(store, messages, self._engine.restart)
+        receipts = until_stored(store, messages, self._engine.restart)
+        self._engine.signal(queues, notified=notice is not None)
+        return receipts
+
+    def _writer(self, notice: Notice | None) -> Writer:
+        """Return a variant of ``Engine.write`` that sends this notification with the commit."""
+        if notice is None:
+            return self._engine.write
+
+        def write(work: Callable[[Session], T]) -> T:
+            def work_and_notify(session: Session) -> T:
+                assert session.fast is not None
+                session.fast.notify_after_commit(notice)
+                return work(session)
+
+            return self._engine.write(work_and_notify)
+
+        return write
 
     def publish_within(self, params: Publish, connection: Any) -> list[Receipt]:
         messages = params.messages
@@ -136,54 +163,68 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
         return result
 
     def reserve(self, params: Reserve) -> Reserved:
-        return self._settle_then_reserve((), params)[1]
+        return self._settle_then_reserve((), params, self._engine.write)[1]
 
     def settle(self, params: Settle) -> list[bool]:
-        results = self._settle_then_reserve(params.items, None)[0]
-        self._engine.signal(_queues(params.items))
+        queues = _queues(params.items)
+        notice = self._engine.notice(queues)
+        results = self._settle_then_reserve(params.items, None, self._writer(notice))[0]
+        self._engine.signal(queues, notified=notice is not None)
         return results
 
     def settle_and_reserve(self, settle: Settle, reserve: Reserve) -> tuple[list[bool], Reserved]:
         """Settle and claim in one transaction, which saves a commit."""
-        results, reserved = self._settle_then_reserve(settle.items, reserve)
+        write = self._writer(self._engine.notice(()) if settle.items else None)
+        results, reserved = self._settle_then_reserve(settle.items, reserve, write)
         if settle.items:
             queues = _queues(settle.items)
-            self._engine.signal(queues if _may_leave_work(settle, reserve, reserved, queues) else ())
+            leaves_work = _may_leave_work(settle, reserve, reserved, queues)
+            self._engine.signal(queues if leaves_work else (), notified=not leaves_work)
         return results, reserved
 
-    def _settle_then_reserve(self, items: Sequence[Settlement], claim: Reserve | None) -> tuple[list[bool], Reserved]:
+    def _settle_then_reserve(
+        self, items: Sequence[Settlement], claim: Reserve | None, write: Writer
+    ) -> tuple[list[bool], Reserved]:
         """Settle and then claim. With a large set of queues, lock only those that may have work."""
-        if claim is None or len(claim.queues) < QueueRanker.many:
-            return self._settle_and_claim(items, claim)
+        if claim is None:
+            return self._settle_and_claim(items, None, write)
+        if len(claim.queues) < QueueRanker.many:
+            record_result = self._engine.claim_begins(claim)
+            settled, reserved = self._settle_and_claim(items, claim, write)
+            record_result(reserved)
+            return settled, reserved
         results: list[bool] = []
         if any(is_step(item.delivery.id) or isinstance(item.outcome, Await) for item in items):
-            results, items = self._settle_and_claim(items, None)[0], ()  # finished steps may release tasks in any queue
+            results, items = (
+                self._settle_and_claim(items, None, write)[0],
+                (),
+            )  # finished steps may release tasks in any queue
         some = opening(self._engine, claim, _queues(items), self._clock.now(), self._spare.queues)
-        settled, reserved = self._settle_and_claim(items, some.claim, some.unopened)
+        settled, reserved = self._settle_and_claim(items, some.claim, write, some.unopened)
         self._spare.learn(some, reserved)
         return results or settled, some.reserved(reserved)
 
     def _settle_and_claim(
-        self, items: Sequence[Settlement], claim: Reserve | None, unopened: QueueRank | None = None
+        self, items: Sequence[Settlement], claim: Reserve | None, write: Writer, unopened: QueueRank | None = None
     ) -> tuple[list[bool], Reserved]:
         """Use the fast path where possible, and the general path for the rest."""
         if claim is not None and not claim.queues:
-            return self._settle_and_claim(items, None)[0] if items else [], Reserved(deliveries=[])
+            return self._settle_and_claim(items, None, write)[0] if items else [], Reserved(deliveries=[])
         if unopened is not None or not self._engine.fast or not self._fast_path.fits(items, claim):
-            return self._general_path(items, claim, unopened)
-        done, got = self._engine.write(lambda session: self._fast_path.go(session, items, claim))()
+            return self._general_path(items, claim, write, unopened)
+        done, got = write(lambda session: self._fast_path.go(session, items, claim))()
         if got is not None and all(done):
             return done, got
         left = [item for item, ended in zip(items, done, strict=True) if not ended]
         rest = claim if got is None else None
-        results, reserved = self._general_path(left, rest, unopened)
+        results, reserved = self._general_path(left, rest, write, unopened)
         late = iter(results)
         return [ended or next(late) for ended in done], got or reserved
 
     def _general_path(
-        self, items: Sequence[Settlement], claim: Reserve | None, unopened: QueueRank | None
+        self, items: Sequence[Settlement], claim: Reserve | None, write: Writer, unopened: QueueRank | None
     ) -> tuple[list[bool], Reserved]:
-        results, reserved, opened = self._engine.write(lambda session: self._exchange(session, items, claim, unopened))
+        results, reserved, opened = write(lambda session: self._exchange(session, items, claim, unopened))
         self._release_remaining_steps(opened)
         return results, reserved()
 
@@ -194,18 +235,32 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
         names = [item.delivery.queue for item in items]
         look = 0 if claim is None else claim.limit
         wanted = [*names, *(claim.queues if claim else ())]
+        session.expect(Expected(settlements=items, runs=claim is not None and (claim.runs or bool(claim.batches))))
         with locked_queues(
             session, wanted, look=look, seqs=[item.delivery.token or 0 for item in items], new=False, settled=names
         ) as queue_states:
             now = session.now()
+            served = {name: state.row.served for name, state in queue_states.items()}
             opened = Opened()
             results = settle(session, items, queue_states, now, opened) if items else []
             reserved = _nothing if claim is None else reserve(session, claim, queue_states, now, unopened=unopened)
             self._rated.update(name for name, state in queue_states.items() if state.row.limited == RATED)
+        if self._engine.fast:
+            for name, state in queue_states.items():
+                self._fast_path.observe(state, now, claimed=state.row.served != served[name])
+            self._fast_path.avoid(item.delivery.queue for item in items if isinstance(item.outcome, (Retry, Defer)))
         return results, reserved, opened
 
     def extend(self, params: Extend) -> list[Renewed]:
-        return self._engine.write(lambda session: leases.extend(session, params.items), renewal=True)
+        items = params.items
+
+        def renew(session: Session) -> Promise[list[Renewed]]:
+            if session.fast is not None and len({item.delivery.token for item in items}) == len(items):
+                return session.fast.extend_distinct(items)
+            results = leases.extend(session, items)
+            return lambda: results
+
+        return self._engine.write(renew, renewal=True)()
 
     # ── workflows ──
 

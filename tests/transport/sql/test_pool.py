@@ -68,3 +68,24 @@ def test_failed_connect_releases_slot() -> None:
         pass
     with shared.connection():
         pass
+
+
+def test_a_part_of_a_pool_leaves_connections_for_the_other_parts():
+    shared = pool(size=2, timeout=0.01)
+    writers, readers = shared.part(1), shared.part(1)
+    with writers.connection():
+        with pytest.raises(TransportUnavailable), writers.connection():
+            pass
+        with readers.connection(), pytest.raises(TransportUnavailable), shared.connection():
+            pass
+
+
+def test_spare_connections_are_closed(monkeypatch):
+    shared = pool(size=3)
+    with shared.connection(), shared.connection(), shared.connection():
+        pass
+    assert len(shared._idle) == 3
+    monkeypatch.setattr("taskmq.transport.sql.networked.pool.SPARE_TIMEOUT", 0.0)
+    with shared.connection():
+        pass
+    assert len(shared._idle) == 1

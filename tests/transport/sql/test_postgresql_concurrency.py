@@ -169,8 +169,9 @@ def test_another_process_is_woken(two: tuple[Store, Store], monkeypatch: pytest.
         work_off(one)
 
 
-def test_notifications_are_rate_limited(server: PostgresServer, two: tuple[Store, Store]) -> None:
+def test_notifications_are_rate_limited_in_bursts(server, two, monkeypatch) -> None:
     """A process notifies immediately and then at most every 25 ms, and always announces its last enqueue."""
+    monkeypatch.setattr("taskmq.transport.sql.postgresql.listener.BURST_GAP", 60.0)
     one, _ = two
     publish(one)
     time.sleep(0.1)

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+
 import psycopg
 import pytest
 
 from taskmq.errors import TransportUnavailable
 from taskmq.transport.registry import open_store
+from taskmq.transport.sql.postgresql import diagnostics
 from taskmq.transport.sql.postgresql.session import PgSession
 from tests.support.sql_servers import postgres_server
-from tests.transport.sql.helpers import publish
+from tests.support.waiting import until
+from tests.transport.sql.helpers import publish, work_off
 
 
 def test_a_serialization_failure_is_run_again(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -35,3 +39,23 @@ def test_the_oldest_server_is_15() -> None:
     """The range that the docs promise."""
     ((version,),) = postgres_server().execute("SHOW server_version_num")
     assert 150000 <= int(version) < 170000
+
+
+def test_doctor_names_an_open_transaction_early_if_many_tasks_have_run(server, url, monkeypatch):
+    lowered = diagnostics.OLDEST.replace(f"secs => {diagnostics.COSTLY_TRANSACTION})", "secs => 0)")
+    monkeypatch.setattr(diagnostics, "OLDEST", lowered.replace(f">={diagnostics.COSTLY_DEAD_ROWS}", ">=200"))
+    server.execute("VACUUM")
+
+    def warnings():
+        with closing(open_store(url)) as store:
+            return [finding.text for finding in store.checkup() if finding.check == "snapshot"]
+
+    with psycopg.connect(url) as backup:
+        backup.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY")
+        backup.execute("SELECT 1")
+        assert warnings() == []
+        with closing(open_store(url)) as store:
+            publish(store, 150)
+            work_off(store)
+        until(warnings, "the transaction is not reported")
+        assert f"pid {backup.info.backend_pid}" in warnings()[0]

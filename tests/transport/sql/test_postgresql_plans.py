@@ -24,7 +24,7 @@ from taskmq.message import Message
 from taskmq.queue import QueueConfig
 from taskmq.transport.base import Store
 from taskmq.transport.registry import open_store
-from taskmq.transport.sql.postgresql import fast_statements, statements
+from taskmq.transport.sql.postgresql import fast_statements, prefetch_statements, statements
 from taskmq.transport.sql.postgresql.dialect import COUNTS, DIALECT, NEXT_DUE
 from taskmq.transport.sql.postgresql.plain_enqueue import plain_enqueue
 from taskmq.transport.sql.postgresql.settings import PLANS
@@ -126,14 +126,14 @@ STATEMENTS: dict[str, tuple[str, dict[str, Any] | tuple[Any, ...], str]] = {
     "the line of a handler": (statements.LINE, (-1, 10, 0), "ix_taskmq_tasks_line"),
     "the first of several lines": (statements.HEADS, ("{-1,-2}", 10, 0), "ix_taskmq_tasks_line"),
     "the first of a queue's lines": (
-        statements.FIRST_READY_LISTS,
-        {"namespace": "default", "names": ["plain"], "look": 10},
+        prefetch_statements.READY_LISTS,
+        {"namespace": "default", "names": ["plain"], "keys": 10},
         "ix_taskmq_tasks_line",
     ),
     "flows in turn": (statements.PARTITIONS_IN_TURN, (2, 10, 0), "ix_taskmq_flows_turn"),
     "the first flows of queues": (
-        statements.FIRST_PARTITIONS,
-        {"namespace": "default", "names": ["parts"], "look": 10},
+        prefetch_statements.PARTITIONS_IN_TURN,
+        {"namespace": "default", "names": ["parts"], "look": 10, "partitions": 10, "runs": 0},
         "ix_taskmq_flows_turn",
     ),
     "flows by their codes": (statements.PARTITIONS_BY_CODE, ("{!1,!2}", 2), "uq_taskmq_flows_code"),

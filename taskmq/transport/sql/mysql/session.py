@@ -358,10 +358,6 @@ class MysqlSession(MysqlCheckpoints):
         rows = self._rows(statements.LIMITS_OF.format(numbers(seqs))) if seqs else ()
         return {seq: part(key, n) for seq, key, n in rows}
 
-    def limits_of_ready(self, lane: int, first: int) -> list[tuple[int, Limit]]:
-        rows = self._rows(statements.LIMITS_OF_READY, (lane, first))
-        return [(handler_id, part(key, n)) for handler_id, key, n in rows if key is not None]
-
     def load_limits(self, keys: Sequence[str]) -> tuple[dict[str, int], list[ParkedRow]]:
         if not self._limits_locked:
             self._limits_locked = True

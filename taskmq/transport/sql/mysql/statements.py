@@ -211,10 +211,6 @@ DELETE_TASKS = "DELETE t FROM {} STRAIGHT_JOIN taskmq_tasks t FORCE INDEX (PRIMA
 # ── concurrency limits ──
 
 LIMITS_OF = "SELECT seq, limit_key, limit_n FROM taskmq_tasks WHERE seq IN {} AND limit_key IS NOT NULL"
-LIMITS_OF_READY = f"""
-SELECT handler_id, limit_key, limit_n FROM taskmq_tasks FORCE INDEX (ix_taskmq_tasks_line)
-WHERE lane=%s AND state={READY} ORDER BY s1, s2, seq LIMIT %s
-"""
 LIMITS_RUNNING = "SELECT limit_key, running FROM taskmq_limits WHERE namespace=%s AND limit_key IN %s"
 LIMITS_PARKED = """
 SELECT limit_key, handler_id, n, parked, owed, v, j FROM taskmq_parked WHERE namespace=%s AND limit_key IN %s

@@ -11,9 +11,10 @@ from __future__ import annotations
 
 import os
 import random
+import threading
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from copy import copy
 from functools import partial
@@ -22,9 +23,10 @@ from typing import Any, ClassVar, Generic, Protocol, Self, TypeVar
 from taskmq._utils.backoff import exponential
 from taskmq._utils.clock import Clock
 from taskmq.errors import OutcomeUnknown, TaskMQError, TransportError
-from taskmq.transport.base import Capabilities, Finding
+from taskmq.transport.base import Capabilities, Finding, Reserve, Reserved
 from taskmq.transport.reconnect import RESTART_TIMEOUT, RecoverableConfigError, retry_while_unreachable
 from taskmq.transport.sql.constants import SHARED_BATCH
+from taskmq.transport.sql.fast_session import Notice
 from taskmq.transport.sql.networked.clock import ClockReading, ServerClock
 from taskmq.transport.sql.networked.pool import Closable, Pool
 from taskmq.transport.sql.networked.shortlist import ShortlistRanker
@@ -44,7 +46,6 @@ MAX_ATTEMPTS = 8
 """Maximum number of attempts for a transaction that conflicts."""
 RETRY_DELAY = 0.002
 """Seconds before the second attempt. The delay has jitter and doubles with each attempt."""
-READERS = 4
 
 
 class Transaction(Session, Protocol):
@@ -59,10 +60,10 @@ class Transaction(Session, Protocol):
 
 
 class ServerEngine(ABC, Generic[C]):
-    """A database with separate connection pools for writes, lease renewals and reads.
+    """A database with a connection pool for reads and writes, and one connection for lease renewals.
 
     * ``where``: the server's description, for messages.
-    * ``size``: the number of write connections.
+    * ``size``: the number of connections for reads and writes. At least two are allowed.
     * ``pool_timeout``: seconds to wait for a connection.
     * ``answer``: the read timeout in seconds (timeouts.py).
     * ``clock``: replaces the server's clock in tests.
@@ -87,12 +88,14 @@ class ServerEngine(ABC, Generic[C]):
         self._test_clock = clock
         self.clock: Clock = clock or ServerClock(self._read_server_clock)
         self._where = where
-        self._size = size
+        self._size = max(2, size)
         self._pool_timeout = pool_timeout
         self._answer = answer
         self.restart = min(pool_timeout, RESTART_TIMEOUT)
         self._closed = False
-        self._claimable = self.dialect.text(claimable(self.dialect.counts))
+        self._reading = threading.local()
+        """The ``connection`` on which a thread is reading."""
+        self._poll = self._poll_statement(without=False)
         self._unfinished = self.dialect.text(UNFINISHED)
         self._ranker = self._new_ranker(namespace)
         self._open_pools()
@@ -171,22 +174,27 @@ class ServerEngine(ABC, Generic[C]):
 
     def _open_pools(self) -> None:
         self._pid = os.getpid()
-        self._writers, self._renewers, self._readers = (
-            Pool(self._connect, self._usable, self._answers, size, self._pool_timeout)
-            for size in (self._size, 1, READERS)
+        self._shared, self._renewers = (
+            Pool(self._connect, self._usable, self._answers, size, self._pool_timeout) for size in (self._size, 1)
         )
+        self._divide_pool()
         self._waiters = Waiters()
+
+    def _divide_pool(self) -> None:
+        """Let neither writes nor reads take every connection, because slow ones must not block the other kind."""
+        self._writers, self._readers = self._shared.part(self._size - 1), self._shared.part(self._size - 1)
 
     def for_namespace(self, namespace: str) -> Self:
         self._check()
         other = copy(self)
         other.namespace, other._waiters, other._ranker = namespace, Waiters(), self._new_ranker(namespace)
-        other._writers, other._renewers, other._readers = (pool.share() for pool in self._pools())
+        other._shared, other._renewers = self._shared.share(), self._renewers.share()
+        other._divide_pool()
         other._take_channel()
         return other
 
     def _pools(self) -> tuple[Pool[C], ...]:
-        return self._writers, self._renewers, self._readers
+        return self._shared, self._writers, self._renewers, self._readers
 
     def _check(self) -> None:
         if self._closed:
@@ -297,22 +305,42 @@ class ServerEngine(ABC, Generic[C]):
     def _on_reader(self, query: Callable[[C], T], long: bool = False) -> T:
         """Run ``query`` on a read connection. If the connection was lost, retry once on a new one."""
         self._check()
+        if (outer := getattr(self._reading, "connection", None)) is not None:
+            return query(outer)  # a read that asks for the time must not wait for a second connection
         for last in (False, True):
             with self._readers.connection() as connection:
                 self._allow(connection, self._answer * (LONG_TIMEOUT_FACTOR if long else 1))
                 try:
+                    self._reading.connection = connection
                     return query(connection)
                 except self.error as error:
                     gone = self._lost(error)
                     self._undo(connection)
                     if last or not gone:
                         raise self._translate(error) from error
+                finally:
+                    self._reading.connection = None
             self._discard()
         raise AssertionError("unreachable")
 
     # ── waking ──
 
-    def signal(self, queues: Iterable[str] | None = None) -> None:
+    def notice(self, queues: Collection[str]) -> Notice | None:
+        """Return None, because commits carry no notifications."""
+        return None
+
+    def claim_begins(self, claim: Reserve) -> Callable[[Reserved], None]:
+        stamp = self._waiters.stamp(claim.queues)
+
+        def record(reserved: Reserved) -> None:
+            emptied = claim.takes_all and len(reserved.deliveries) < claim.limit and not reserved.more
+            self._waiters.claimed(
+                claim.queues, stamp, reserved.next_due, emptied=emptied, won=bool(reserved.deliveries)
+            )
+
+        return record
+
+    def signal(self, queues: Iterable[str] | None = None, *, notified: bool = False) -> None:
         """Wake this process's waiters."""
         self._waiters.signal(queues)
 
@@ -326,11 +354,18 @@ class ServerEngine(ABC, Generic[C]):
 
         return self._on_reader(read)
 
+    def _poll_statement(self, *, without: bool) -> str:
+        """Return a query for FOUND if the queues have something to claim, and otherwise for their next due time."""
+        has_work = self.dialect.text(claimable(self.dialect.counts, without=without))
+        return f"SELECT CASE WHEN ({has_work}) IS NOT NULL THEN {FOUND} ELSE ({self.next_due}) END"
+
+    def _is_notified(self) -> bool:
+        """Return whether notifications from other processes are arriving."""
+        return False
+
     def wait(self, queues: Sequence[str], timeout: float, now: Callable[[], int], without: Sequence[int]) -> bool:
         names = list(queues)
-        statement = self._claimable
-        if without:
-            statement = self.dialect.text(claimable(self.dialect.counts, without=True))
+        statement = self._poll_statement(without=True) if without else self._poll
 
         def read(connection: C) -> int:
             some = self._ranker.names(partial(self._rows, connection), names, sure=not without)
@@ -338,11 +373,10 @@ class ServerEngine(ABC, Generic[C]):
                 return NEVER
             parameters = {"namespace": self.namespace, "names": self.dialect.pack(some), "now": now()}
             left = {"without": self.dialect.pack(without)} if without else {}
-            if self._rows(connection, statement, {**parameters, **left}):
-                return FOUND
-            return int(self._rows(connection, self.next_due, parameters)[0][0])
+            return int(self._rows(connection, statement, {**parameters, **left})[0][0])
 
-        return self._waiters.wait(partial(self._on_reader, read), names, timeout, now, self._pause)
+        poll = partial(self._on_reader, read)
+        return self._waiters.wait(poll, names, timeout, now, self._pause, trusting=not without and self._is_notified())
 
     def watch(self, task_id: str, timeout: float) -> bool:
         parameters = {"id": task_id, "namespace": self.namespace}

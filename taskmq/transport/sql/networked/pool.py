@@ -2,6 +2,9 @@
 
 A semaphore is not fair enough: a thread that returns a connection and immediately asks again would overtake the waiting
 threads, and could starve them.
+
+Connections are scarce on a database server. The pool therefore closes those that it has not needed lately, and a caller
+that finds the others busy only now and then waits a moment instead of opening one more.
 """
 
 from __future__ import annotations
@@ -29,12 +32,23 @@ C = TypeVar("C", bound=Closable)
 
 _inherited: list[object] = []
 """Connections inherited through a fork. They are kept because garbage collection would close the parent's sessions."""
+SPARE_TIMEOUT = 2.0
+"""Seconds after which an idle connection is closed, unless it is the most recently used one."""
+BRIEF_WAIT, BRIEF_WAITS_PER_SECOND = 0.025, 5
+"""How many seconds a caller waits for the only connection before it opens another, and how often callers do so."""
 
 
 class _Idle(deque[tuple[C, float]]):
     """Idle connections and when each became idle. ``cleared`` counts how often the pool has been cleared."""
 
-    cleared = 0
+    def __init__(self) -> None:
+        super().__init__()
+        self.cleared = 0
+        self.in_use: set[int] = set()
+        """The ids of the connections that are lent."""
+        self.returned = threading.Event()
+        self.waits: deque[float] = deque([float("-inf")] * BRIEF_WAITS_PER_SECOND, BRIEF_WAITS_PER_SECOND)
+        """When the last brief waits began."""
 
 
 class Pool(Generic[C]):
@@ -58,6 +72,7 @@ class Pool(Generic[C]):
         self._size = size
         self._timeout = timeout
         self._idle: _Idle[C] = _Idle()
+        self._parent: Pool[C] | None = None
         self._closed = False
         self._reset_state()
 
@@ -69,25 +84,63 @@ class Pool(Generic[C]):
     @contextmanager
     def connection(self) -> Iterator[C]:
         """Lend a connection to one caller. Raise TransportUnavailable if none becomes free in time."""
-        self._take_turn()
+        self._take_turns()
         try:
             connection = self._take_idle() or self._connect()
-            cleared = self._idle.cleared
+            idle = self._idle
+            cleared = idle.cleared
+            idle.in_use.add(id(connection))
             try:
                 yield connection
             finally:
-                if self._closed or cleared != self._idle.cleared or not self._usable(connection):
+                if self._closed or cleared != idle.cleared or not self._usable(connection):
                     with suppress(Exception):  # PyMySQL raises if it is already closed
                         connection.close()
                 else:
-                    self._idle.append((connection, time.monotonic()))
-                    if self._closed:  # the pool was closed concurrently
-                        self.clear()
+                    self._keep(connection)
+                idle.in_use.discard(id(connection))
         finally:
             self._end_turn()
+            if self._parent is not None:
+                self._parent._end_turn()
+
+    def _take_turns(self) -> None:
+        self._take_turn()
+        if self._parent is not None:
+            try:
+                self._parent._take_turn()
+            except BaseException:
+                self._end_turn()
+                raise
+
+    def _keep(self, connection: C) -> None:
+        """Add a connection to the idle ones, and close those that have not been needed lately."""
+        idle, now = self._idle, time.monotonic()
+        idle.append((connection, now))
+        if not idle.returned.is_set():
+            idle.returned.set()
+        if self._closed:  # the pool was closed concurrently
+            self.clear()
+        with suppress(Exception):  # another thread took the last one, or it is already closed
+            while idle[0][1] < now - SPARE_TIMEOUT:
+                idle.popleft()[0].close()
+
+    def _wait_briefly(self) -> None:
+        """Wait a moment for the only connection, unless callers have often had to. Opening one takes longer."""
+        idle, now = self._idle, time.monotonic()
+        if len(idle.in_use) > 1 or now < idle.waits[0] + 1.0:
+            return
+        idle.waits.append(now)
+        while len(idle.in_use) == 1 and (remaining := now + BRIEF_WAIT - time.monotonic()) > 0:
+            idle.returned.clear()
+            if idle:
+                return
+            idle.returned.wait(remaining)
 
     def _take_idle(self) -> C | None:
         """Return the most recently used idle connection. If that one is dead, discard the older ones too."""
+        if not self._idle and self._idle.in_use:
+            self._wait_briefly()
         try:
             connection, since = self._idle.pop()
         except IndexError:
@@ -131,6 +184,13 @@ class Pool(Generic[C]):
         other._reset_state()
         return other
 
+    def part(self, size: int) -> Pool[C]:
+        """Return a pool for at most ``size`` of this pool's connections."""
+        other = copy(self)
+        other._size, other._parent = size, self
+        other._reset_state()
+        return other
+
     def clear(self) -> None:
         """After an outage, close the idle connections, and close those in use when they are returned."""
         self._idle.cleared += 1
@@ -147,4 +207,5 @@ class Pool(Generic[C]):
         """In a forked child, abandon the parent's connections without closing them."""
         _inherited.extend(connection for connection, _ in self._idle)
         self._idle.clear()
+        self._idle.in_use.clear()
         self._reset_state()

@@ -1,7 +1,9 @@
 """Waiting for work on a database server: sleep until a notification, a due time or the next poll.
 
 Notifications come from this process's commits and, if the server relays them, from other processes. A notification is
-only a hint. The waiter always queries the database to see whether anything can be claimed.
+only a hint, so a waiter normally queries the database to see whether anything can be claimed. After a claim that took
+tasks and left none, it skips two of these queries: the first one, and the one after the next notification. A process
+that then loses the task to another one goes back to querying, so idle workers do not crowd at the queue's lock.
 """
 
 from __future__ import annotations
@@ -10,6 +12,7 @@ import threading
 import time
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
+from typing import NamedTuple
 
 from taskmq.transport.sql.statements.fragments import NEVER
 
@@ -17,6 +20,18 @@ FOUND = -1
 """The result of a poll that found work."""
 MIN_WATCH_INTERVAL, MAX_WATCH_INTERVAL = 0.010, 0.250
 """The first and the longest interval, in seconds, between polls of an awaited task (defaults.md)."""
+CLAIM_VALIDITY = 0.1
+"""Seconds for which a claim that emptied its queues replaces the first poll of a wait."""
+
+
+class _LastClaim(NamedTuple):
+    """A claim that emptied its queues. ``stamp`` is from before the claim, and ``won`` means that it took tasks."""
+
+    queues: Collection[str]
+    stamp: int
+    next_due: int
+    won: bool
+    ended: float
 
 
 class _Sleeper:
@@ -41,10 +56,24 @@ class Waiters:
     def __init__(self) -> None:
         self._sleepers: set[_Sleeper] = set()
         self._wakes = 0
+        self._signals: dict[str | None, int] = {None: 0}
+        """The number of signals for each queue that has been claimed from, and under None for all queues."""
+        self._last_claim: _LastClaim | None = None
+
+    def stamp(self, queues: Iterable[str]) -> int:
+        """Return a number that grows with each signal for one of these queues."""
+        return sum([self._signals.setdefault(name, 0) for name in (None, *queues)])
+
+    def claimed(self, queues: Collection[str], stamp: int, next_due: int | None, *, emptied: bool, won: bool) -> None:
+        """Record the result of a claim. ``stamp`` is that of its queues from before the claim."""
+        self._last_claim = _LastClaim(queues, stamp, next_due or NEVER, won, time.monotonic()) if emptied else None
 
     def signal(self, queues: Iterable[str] | None = None) -> None:
         """Wake the waiters for these queues and those that watch a task. With None, wake all waiters."""
         wanted = None if queues is None else set(queues)
+        for name in (None,) if wanted is None else wanted:
+            if name in self._signals:
+                self._signals[name] += 1
         for sleeper in tuple(self._sleepers):
             if wanted is None or sleeper.queues is None or not wanted.isdisjoint(sleeper.queues):
                 sleeper.signal()
@@ -61,16 +90,33 @@ class Waiters:
         timeout: float,
         now: Callable[[], int],
         pause: Callable[[], float],
+        *,
+        trusting: bool = False,
     ) -> bool:
         """Call ``poll`` immediately, on each notification, at the due time that it returned, and every ``pause``.
 
         ``poll`` returns FOUND, the next due time, or NEVER. Returns False on timeout or after ``wake``.
+        ``trusting`` means that notifications are reliable enough for the last claim to replace polls.
         """
+        claim, self._last_claim = self._last_claim, None
+        if not trusting or (claim and list(claim.queues) != list(queues)):
+            claim = None
+        is_first, wakes = True, self._wakes
+
+        def poll_unless_known() -> int:
+            nonlocal is_first
+            was_first, is_first = is_first, False
+            if claim is None:
+                return poll()
+            if self.stamp(queues) != claim.stamp:
+                return FOUND if claim.won and self._wakes == wakes else poll()
+            is_recent = was_first and time.monotonic() < claim.ended + CLAIM_VALIDITY
+            return claim.next_due if is_recent and now() < claim.next_due else poll()
 
         def seconds(due: int) -> float:
             return pause() if due == NEVER else min(pause(), (due - now()) / 1e6)
 
-        return self._until(poll, queues, timeout, seconds)
+        return self._until(poll_unless_known, queues, timeout, seconds)
 
     def watch(self, poll: Callable[[], bool], timeout: float) -> bool:
         """Call ``poll`` immediately and then at growing intervals, until it returns True or the timeout expires."""

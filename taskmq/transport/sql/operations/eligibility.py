@@ -7,6 +7,7 @@ from taskmq.policy.order import Key
 from taskmq.queue import Limit
 from taskmq.transport.base import Reserve
 from taskmq.transport.sql.operations.queue_state import QueueState
+from taskmq.transport.sql.operations.ready_lists import ReadyLists
 
 
 class SqlGate:
@@ -14,6 +15,7 @@ class SqlGate:
 
     * ``handlers``: the ids of the handlers that the claim can run, or None for all handlers of the queue.
     * ``pages``: the sort keys read so far, whose limits are fetched together.
+    * ``ready_lists``: the reader of the partitions' keys.
     """
 
     def __init__(self, queue_state: QueueState, claim: Reserve, parking: Parking) -> None:
@@ -21,6 +23,7 @@ class SqlGate:
         self._keyed = queue_state.keyed() if queue_state.row.limited else frozenset()
         self._limits: dict[int, Limit] = {}
         self.pages: list[list[Key]] = []
+        self.ready_lists = ReadyLists(queue_state.session, self.pages)
         self.may_park = parking.may_park
         self.handlers: frozenset[int] | None = None
         if not claim.takes_all:

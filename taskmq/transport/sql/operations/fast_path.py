@@ -1,8 +1,9 @@
 """The fast path: enqueue plain tasks, or acknowledge them and claim from one plain queue, in one round trip.
 
 A *plain task* has no partition or concurrency limit. Enqueueing it is one statement that checks the queue itself
-(publish.py lists the conditions). Unless it has an idempotency key, acknowledging it is one statement without the queue
-lock, which finds the task by epoch, removes it and decrements the running count.
+(publish.py lists the conditions). Unless its idempotency key ends with it, acknowledging it is one statement without
+the queue lock, which finds the task by epoch, removes it and decrements the running count. A single task that changes
+the serving order of a queue without limits is enqueued by one statement after the queue's lock.
 
 A *plain queue* has no partitions, limits or rate. If it is the only queue in a claim and has nothing due, its ready
 list is the result, and the claim is one statement after the queue's row lock. The lock is held only while the server
@@ -16,8 +17,8 @@ so a concurrent acknowledgement either precedes them or fails.
 A workflow step is acknowledged in the same way and counted under its stages' locks, as long as those stages still wait
 for other steps. This covers all but the last members of a group.
 
-Everything else falls back to the general path (settle.py, reserve.py) in a following transaction. After repeated
-fallbacks, a queue briefly skips the fast path.
+Everything else falls back to the general path (settle.py, reserve.py) in a following transaction. A store remembers
+which queues are not plain, and sends their operations to the general path directly.
 
 On PostgreSQL, the fast path is 1.0 to 1.5 times as fast as the general path with one claimer, and 2.4 to 2.9 times with
 ten claimers of one queue. The remaining cost is in the server. In a large batch, a task takes 20 µs to claim (a new row
@@ -29,21 +30,29 @@ from __future__ import annotations
 
 import random
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from taskmq._utils.ids import is_step
 from taskmq.message import DEFAULT_RETENTION_OK, Delivery, Message
 from taskmq.outcome import Ack
 from taskmq.transport.base import Reserve, Reserved, Settlement
+from taskmq.transport.debouncing import held_until_started
 from taskmq.transport.sql.fast_session import Promise
 from taskmq.transport.sql.operations.publish import are_plain
+from taskmq.transport.sql.operations.queue_state import QueueState
 from taskmq.transport.sql.operations.reserve import delivery
 from taskmq.transport.sql.operations.workflows import counts_of
 from taskmq.transport.sql.rows import PlainClaim, PlainSuccess
 from taskmq.transport.sql.session import Session
 
 FALLBACK_PERIOD = 0.25
-"""Seconds for which a queue skips the fast path after falling back twice within that time."""
+"""Seconds for which enqueues to a queue skip the fast path after falling back twice within that time."""
+GENERAL_CLAIMS = 4
+"""How many claims must take tasks from a queue that is plain again before the next one tries the fast path."""
+PREPARED_ENQUEUES = 20
+"""How many unpartitioned enqueues after one that needed the queue lock also send the statement that takes it."""
+TIMER_HORIZON = 1_000_000
+"""A queue whose first timer is at most this many microseconds away does not count as plain."""
 
 Write = Callable[[Callable[[Session], Promise[bool]]], Promise[bool]]
 """``Engine.write``."""
@@ -52,37 +61,74 @@ Done = tuple[list[bool], Reserved | None]
 
 
 class FastPath:
-    """Decides which operations of one store use the fast path."""
+    """Decides which operations of one store use the fast path. ``locks`` means that its sessions have ``fast``."""
 
-    def __init__(self) -> None:
+    def __init__(self, locks: bool) -> None:
+        self._locks = locks
         self._skip_until: dict[str, float] = {}
-        """The time until which to skip the fast path, by queue name for claims and by "publish <name>" for enqueues.
+        """The time until which enqueues skip the fast path, by "publish <queue>".
 
-        Enqueues with idempotency keys use "keyed <name>", so that duplicates do not slow down tasks without keys.
+        Enqueues with idempotency keys use "keyed <queue>", so that duplicates do not slow down tasks without keys.
         """
+        self._partitioned: dict[str, int] = {}
+        """For each queue that has had partitions, how many more unpartitioned enqueues come prepared to lock it."""
+        self._general_claims: dict[str, int] = {}
+        """For each queue that was seen not to be plain, how many more claims use the general path."""
 
     def publish(self, write: Write, messages: Sequence[Message]) -> bool:
-        """Store plain tasks. Return False, with nothing stored, if the fast path does not apply."""
+        """Store plain tasks or one partitioned task. Return False, with nothing stored, if that is not possible."""
         kind = "keyed" if any(message.key is not None for message in messages) else "publish"
         keys = [f"{kind} {name}" for name in {message.queue for message in messages}]
-        if any(map(self._is_skipped, keys)) or not are_plain(messages):
+        plain, message = are_plain(messages), messages[0]
+        may_lock = self._locks and len(messages) == 1 and _takes_turn(message)
+        if not (plain or may_lock) or any(map(self._is_skipped, keys)):
             return False
-
-        def store(session: Session) -> Promise[bool]:
-            assert session.plain is not None
-            return session.plain.publish_plain(messages)
-
-        stored = write(store)()
+        lock = may_lock and (not plain or self._partitioned.get(message.queue, 0) > 0)
+        stored = self._store(write, messages, plain=plain, lock=lock)
+        if not stored and may_lock and not lock:
+            stored = self._store(write, messages, plain=False, lock=True)
         if not stored:
             self._record_fallback(keys)
         return stored
+
+    def _store(self, write: Write, messages: Sequence[Message], *, plain: bool, lock: bool) -> bool:
+        """Try to store the messages without the queue lock, then with it, or both in one round trip."""
+        queue = messages[0].queue
+
+        def send(session: Session) -> Promise[bool]:
+            assert session.plain is not None
+            unlocked = session.plain.publish_plain(messages) if plain else bool
+            if not lock or session.fast is None:
+                return unlocked
+            locked = session.fast.publish_locked(messages[0])
+
+            def stored() -> bool:
+                self._partitioned[queue] = PREPARED_ENQUEUES if locked() else self._partitioned.get(queue, 0) - 1
+                return locked() or unlocked()
+
+            return stored
+
+        return write(send)()
+
+    def observe(self, queue_state: QueueState, now: int, *, claimed: bool) -> None:
+        """Note the state in which the general path has left a queue, so that no claim tries the fast path in vain."""
+        row = queue_state.row
+        due_soon = queue_state.promoted or (row.due_at is not None and row.due_at <= now + TIMER_HORIZON)
+        if row.flows or row.limited or row.rate or row.paused or due_soon or queue_state.freed_keys:
+            self._general_claims[row.name] = GENERAL_CLAIMS
+        elif claimed and self._general_claims.get(row.name):
+            self._general_claims[row.name] -= 1
+
+    def avoid(self, names: Iterable[str]) -> None:
+        """Use the general path for the next claims from these queues."""
+        self._general_claims.update(dict.fromkeys(names, GENERAL_CLAIMS))
 
     def fits(self, items: Sequence[Settlement], claim: Reserve | None) -> bool:
         """Return whether the fast path is worth trying for these settlements and this claim."""
         if claim is not None:
             if not claim.takes_all or claim.reservation or len(claim.queues) != 1 or claim.limit < 1:
                 return False
-            if self._is_skipped(claim.queues[0]):
+            if self._general_claims.get(claim.queues[0]):
                 return False
         return all(_is_plain(item) for item in items) and counts_of(_steps(items)) is not None
 
@@ -124,14 +170,20 @@ class FastPath:
     def _reserved(self, claim: Reserve, claimed: PlainClaim | None) -> Reserved | None:
         name = claim.queues[0]
         if claimed is None:
-            self._record_fallback([name])
             return None
         now, lease = claimed.now, claimed.lease_us or claim.lease
+        if claimed.due_at is not None and claimed.due_at <= now + TIMER_HORIZON:
+            self.avoid([name])
         deliveries = [delivery(task, name, bool(claimed.aging_us), now + lease, lease) for task in claimed.tasks]
         if len(deliveries) == claim.limit:
             return Reserved(deliveries=deliveries)
         ends = [claimed.due_at, claimed.lease_end, now + lease if deliveries else None]
         return Reserved(deliveries=deliveries, next_due=min((end for end in ends if end is not None), default=None))
+
+
+def _takes_turn(message: Message) -> bool:
+    """Return whether a message changes nothing but its queue's serving order and its own rows."""
+    return not (message.limit or message.origin or message.run_after or held_until_started(message))
 
 
 def _is_plain(item: Settlement) -> bool:

@@ -13,8 +13,6 @@ from taskmq.transport.base import Renewal as RenewalRequest
 from taskmq.transport.sql.constants import (
     COMPLETING,
     EXPIRED,
-    RATED,
-    READY,
     RUNNING,
     STARTS_TOGETHER,
 )
@@ -148,33 +146,6 @@ def drop(
         for task in tasks:
             endings.finish(task, state, reason=reason, error=error)
         endings.flush()
-
-
-def return_parked(session: Session, queue_state: QueueState, limit: int) -> int:
-    """Move parked tasks that are owed a slot back to their ready lists, in key order, and return the count."""
-    if not queue_state.row.limited:
-        return 0
-    moved = opened = 0
-    queue_state.limits.flush()  # a settle in this transaction may have freed a slot
-    if queue_state.row.limited == RATED:
-        opened = queue_state.limits.open(queue_state.row.queue_id, limit)
-    for handler_id, owed in queue_state.limits.owing(queue_state.row.queue_id):
-        key = queue_state.limits.change(owed)
-        while moved < limit and key.owed(handler_id, owed):
-            task = session.next_parked(handler_id, owed)
-            session.move([task.seq], READY)
-            queue_state.load_ids([task.lane])
-            partition = queue_state.lane(task.lane)
-            queue_state.unpark(partition, owed, task)
-            queue_state.make_ready(partition, task.key)
-            queue_state.update_eligibility(partition)
-            moved += 1
-            # If this task cannot use the slot, the next one is unparked as well.
-            if partition is queue_state.plain or (
-                partition.live and not (partition.ordered and partition.head != task.key)
-            ):
-                key.returned(handler_id, owed)
-    return max(moved, opened)
 
 
 def maintain_queue(session: Session, queue: str, limit: int, reap_until: int | None) -> Maintained:

@@ -6,13 +6,13 @@ state is in ``taskmq_rates``, which is accessed only for keys that have a rate.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from taskmq.policy.limits import LimitedKey, ParkedCounters
 from taskmq.policy.order import Key
 from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import terms, with_terms
-from taskmq.transport.sql.rows import ParkedRow, RateRow, TaskRow
+from taskmq.transport.sql.rows import ParkedLane, ParkedList, ParkedRow, RateRow, TaskRow
 from taskmq.transport.sql.session import Session
 
 
@@ -25,7 +25,12 @@ class LimitState:
         self._rated: dict[str, dict[int, Limit]] = {}
         """For each key with a rate, the limits of its parked lists by their negative list numbers."""
         self._dirty: set[str] = set()
-        self._last: dict[tuple[int, int, Limit], int] = {}
+        self._last: dict[ParkedLane, int | None] = {}
+        self._stored_lists: set[ParkedList] = set()
+        """The parked lists whose last tags may be missing from ``_last``."""
+        self._unparked_lanes: set[int] = set()
+        self._opens_at: dict[str, dict[ParkedList, int | None]] = {}
+        """For each key, when its parked lists get their next tokens, as stored."""
         self._turns: list[tuple[int, int]] = []
 
     def load(self, limits: Iterable[Limit | None]) -> None:
@@ -46,6 +51,9 @@ class LimitState:
             limit = Limit(row.limit_key, row.n) if rate is None else self._rated[row.limit_key][row.n]
             parked_list = ParkedCounters(row.parked, row.owed, row.v, row.j, 0 if rate is None else rate.moment)
             self._keys[row.limit_key].parked_lists[row.handler_id, limit] = parked_list
+            self._stored_lists.add((row.handler_id, limit))
+            if rate is not None:
+                self._opens_at.setdefault(row.limit_key, {})[row.handler_id, limit] = rate.opens_at
 
     def _load_rates(self, keys: list[str]) -> dict[tuple[str, int], RateRow]:
         self._rated.update({key: {} for key in keys})
@@ -70,44 +78,75 @@ class LimitState:
         self._dirty.add(limit.key)
         return self.peek(limit)
 
-    def open(self, queue_id: int, maximum: int) -> int:
-        """Credit newly available tokens to at most ``maximum`` parked lists of this queue. Return the list count."""
-        opening = self._session.opening(queue_id, self._session.now(), maximum)
-        self.load(limit for _, limit in opening)
+    def open(self, queue_id: int, handlers: Mapping[int, tuple[str, str]], maximum: int) -> int:
+        """Credit newly available tokens to at most ``maximum`` parked lists of this queue. Return the list count.
+
+        ``handlers`` has the names and versions of the queue's handlers, by id.
+        """
+        self.flush()
+        now = self._session.now()
+        self.load(limit for _, limit in self._session.opening(queue_id, now, maximum))
+        due = {
+            (handler_id, limit): (opens_at, terms(limit), limit.key, handlers[handler_id])
+            for lists in self._opens_at.values()
+            for (handler_id, limit), opens_at in lists.items()
+            if handler_id in handlers and opens_at is not None and opens_at <= now
+        }
+        opening = sorted(due, key=due.__getitem__)[:maximum]
         for handler_id, limit in opening:
             self.change(limit).open(handler_id, limit)
-        self.flush()
         return len(opening)
 
-    def owing(self, queue_id: int) -> list[tuple[int, Limit]]:
-        """Return handler and limit of the queue's lists that are owed an unparking, by terms, key, n and handler."""
+    def owing(self, queue_id: int, handlers: Mapping[int, tuple[str, str]]) -> dict[ParkedList, int]:
+        """Return how many unparkings the queue's lists are owed at most, ordered by terms, key, n and handler."""
         rows = self._session.owing(queue_id)
         self._load({key for _, key, _ in rows}, {key for _, key, n in rows if n < 0})
-        found = [(handler, Limit(key, n) if n > 0 else self._rated[key][n]) for handler, key, n in rows]
-        return sorted(found, key=lambda parked_list: (terms(parked_list[1]), parked_list[1].key, parked_list[1].n or 0))
+        owed = [
+            ((handler_id, limit), min(counters.owed, counters.parked))
+            for key in self._keys.values()
+            for (handler_id, limit), counters in key.parked_lists.items()
+            if counters.owed > 0 and handler_id in handlers
+        ]
 
-    def park(self, limit: Limit, key: Key, lane: int, weight: int | None) -> None:
+        def order(entry: tuple[ParkedList, int]) -> tuple[str, str, int, tuple[str, str]]:
+            (handler_id, limit), _ = entry
+            return terms(limit), limit.key, limit.n or 0, handlers[handler_id]
+
+        return dict(sorted(owed, key=order))
+
+    def load_turns(self, lanes: Iterable[ParkedLane]) -> None:
+        """Load the last tags of these partitions in one round trip, before their tasks are parked."""
+        missing = list({at: None for at in lanes if at not in self._last and at[1:] in self._stored_lists})
+        if missing:
+            self._last.update(zip(missing, self._session.last_turns(missing), strict=True))
+
+    def park(self, limit: Limit, key: Key, lane: int, weight: int | None, *, new_lane: bool = False) -> None:
         """Park a task. ``weight`` is its partition's weight, or None in an aging queue, which has no turns."""
         _, _, seq, handler_id = key
         parked_list = self.change(limit).park(handler_id, limit)
         tag = 0
         if weight is not None:
             at = (lane, handler_id, limit)
-            last = self._last.get(at)
-            if last is None:
-                last = self._session.last_turn(*at)
-            tag = self._last[at] = parked_list.tag(last, weight)
+            if not new_lane or lane in self._unparked_lanes:
+                self.load_turns([at])
+            tag = self._last[at] = parked_list.tag(self._last.get(at), weight)
         self._turns.append((seq, tag))
 
     def unpark(self, limit: Limit, task: TaskRow) -> None:
         """Remove a task from the parked tasks."""
         self._last.pop((task.lane, task.handler_id, limit), None)
+        self._stored_lists.add((task.handler_id, limit))
+        self._unparked_lanes.add(task.lane)
         self.change(limit).unpark(task.handler_id, limit, task.rtag or 0)
+
+    def flush_turns(self) -> None:
+        """Write the tags of newly parked tasks."""
+        self._session.write_turns(self._turns)
+        self._turns = []
 
     def flush(self) -> None:
         """Write the changes."""
-        self._session.write_turns(self._turns)
-        self._turns = []
+        self.flush_turns()
         if not self._dirty:
             return
         running = {key: self._keys[key].running for key in sorted(self._dirty)}
@@ -115,6 +154,7 @@ class LimitState:
         for key in running:
             known = self._keys[key]
             numbers = self._number(key)
+            self._opens_at[key] = {at: known.opens_at(*at) for at in numbers}
             if numbers or (
                 key in self._rated and known.kept_until > known.now
             ):  # parked lists need these rows to count their tokens
@@ -125,7 +165,7 @@ class LimitState:
                 n = limit.n or 0
                 if limit.rate is not None:
                     n = numbers[handler_id, limit]
-                    opens_at = known.opens_at(handler_id, limit)
+                    opens_at = self._opens_at[key][handler_id, limit]
                     rates.append(RateRow(key, n, parked_list.seen, handler_id, terms(limit), opens_at))
                 parked_lists.append(
                     ParkedRow(key, handler_id, n, parked_list.parked, parked_list.owed, parked_list.v, parked_list.j)

@@ -43,7 +43,7 @@ from taskmq.transport.sql.operations.idempotency import check_batch, holders_of,
 from taskmq.transport.sql.operations.queue_state import QueueState, known_handlers, locked_queues
 from taskmq.transport.sql.operations.quotas import Quota
 from taskmq.transport.sql.rows import CountRow, InsertTarget, NewTask, Position, QueueRow
-from taskmq.transport.sql.session import Session
+from taskmq.transport.sql.session import Expected, Session
 
 REJECTIONS = (IdempotencyConflict, QueueFull)
 """The errors with which a store rejects valid messages."""
@@ -53,6 +53,7 @@ def publish(session: Session, messages: Sequence[Message], quota: Quota | None =
     """Store the messages, all or none. A rejection leaves the tables consistent, so it needs no rollback."""
     if quota is None and len(messages) == 1 and _publish_alone(session, messages[0]):
         return [Receipt(messages[0].id, duplicate=False)]
+    session.expect(Expected(messages=messages))
     with locked_queues(session, (message.queue for message in messages)) as queues:
         now = session.now()
         try:
@@ -200,6 +201,15 @@ def _load_partitions(queues: dict[str, QueueState], messages: Sequence[Message])
     limits = [message.limit for message in messages if message.limit is not None]
     for queue_state in queues.values() if limits else ():
         queue_state.limits.load(limits)
+        queue_state.load_turns(
+            (
+                queue_state.loaded_partition(message.partition.code if message.partition else None),
+                queue_state.handlers.get(handler_of(message)),
+                message.limit,
+            )
+            for message in messages
+            if message.limit is not None and message.queue == queue_state.row.name
+        )
 
 
 def _accept(queue_state: QueueState, message: Message, seq: int, now: int) -> NewTask:

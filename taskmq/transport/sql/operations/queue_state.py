@@ -98,6 +98,7 @@ class QueueState:
         plain.tag, plain.live = row.utag, row.ulive
         plain.head = _SOME_HEAD if plain.live else None
         self.promoted = 0
+        self.freed_keys = False
         self.has_backlog = False
         """Whether tasks from callers' transactions may still await promotion, so that new tasks must follow them."""
         self._plain_entered = False
@@ -111,6 +112,18 @@ class QueueState:
     def load_ids(self, flow_ids: Sequence[int]) -> None:
         """Load the partitions with these ids."""
         self._keep(self.session.partitions_by_id([i for i in flow_ids if i > 0 and i not in self.by_id]))
+
+    def load_turns(self, tasks: Iterable[tuple[PartitionRow | None, int | None, Limit]]) -> None:
+        """Prepare to park tasks, each given by its partition and handler id, which are None if they are new."""
+        self.limits.load_turns(
+            (self.lane_of(partition, handler_id), handler_id, limit)
+            for partition, handler_id, limit in tasks
+            if partition is not None and handler_id is not None and not self.row.aging_us
+        )
+
+    def loaded_partition(self, code: str | None) -> PartitionRow | None:
+        """Return the partition for a loaded code or for unpartitioned tasks, or None if it does not exist."""
+        return self.plain if code is None else self.by_code.get(code)
 
     def keep(self, partition: PartitionRow) -> PartitionRow:
         """Add a partition that a statement returned, unless it is already loaded, and return the loaded row."""
@@ -252,7 +265,8 @@ class QueueState:
 
     def park(self, partition: PartitionRow, limit: Limit, key: Key) -> None:
         """Keep a task out of the ready list until its limit has a slot. This blocks an ordered partition."""
-        self.limits.park(limit, key, self.lane_of(partition, key[3]), None if self.row.aging_us else partition.weight)
+        weight = None if self.row.aging_us else partition.weight
+        self.limits.park(limit, key, self.lane_of(partition, key[3]), weight, new_lane=partition.new)
         if partition is not self.plain:
             partition.n_wait, partition.dirty = partition.n_wait + 1, True
             if partition.ordered and (partition.parked is None or key < partition.parked):
@@ -264,7 +278,7 @@ class QueueState:
         if partition is not self.plain:
             partition.n_wait, partition.dirty = partition.n_wait - 1, True
             if partition.ordered:
-                partition.parked = self.session.first_parked(partition.flow_id)
+                partition.parked = self.session.first_parked(partition.flow_id) if partition.n_wait else None
 
     def update_eligibility(self, partition: PartitionRow) -> None:
         """After a change to a partition, add it to or remove it from the serving order, or delete it if empty."""
@@ -298,10 +312,23 @@ class QueueState:
     def release_missed_slots(self) -> None:
         """Give up the limit slots counted for the first tasks of partitions that this operation stopped or filled."""
         stopped, self._stopped = self._stopped, []
-        for partition in stopped:
-            if self.row.limited and not partition.live and partition is not self.plain:
-                for handler_id, limit in self.session.limits_of_ready(partition.flow_id, MAX_SCANNED):
-                    self.limits.change(limit).missed(handler_id, limit)
+        if not self.row.limited:
+            return
+        lanes = [
+            partition.flow_id
+            for partition in stopped
+            if not partition.live
+            and partition is not self.plain
+            and (partition.head or (partition.ordered and partition.n_run))
+        ]
+        if not lanes:
+            return
+        heads, keyed = self.session.heads(sorted(set(lanes)), 0, MAX_SCANNED), self.keyed()
+        keys = [key for lane in lanes for key in heads.get(lane, ()) if key[3] in keyed]
+        limits = self.session.limits_of(sorted({key[2] for key in keys}))
+        self.limits.load(limits.values())
+        for _, _, seq, handler_id in keys:
+            self.limits.change(limits[seq]).missed(handler_id, limits[seq])
 
     def block(self, partition: PartitionRow, until: int, seq: int) -> None:
         """Block a partition until the given time, unless it is already blocked for longer."""
@@ -381,6 +408,9 @@ class QueueState:
         self.load_codes([task.code for task in tasks if task.code is not None])
         limits = {task.seq: part(task.limit_key, task.limit_n) for task in tasks if task.limit_key is not None}
         self.limits.load(limits.values())
+        if limits:
+            limited = (task for task in tasks if task.seq in limits)
+            self.load_turns((self.loaded_partition(task.code), task.handler_id, limits[task.seq]) for task in limited)
         events: list[tuple[int, int, DueTask | PartitionRow]] = [(task.due_at, task.seq, task) for task in tasks]
         events += [(partition.blocked_until or 0, partition.blocked_seq or 0, partition) for partition in partitions]
         events.sort(key=lambda event: event[:2])

@@ -29,6 +29,7 @@ from taskmq.transport.sql.operations import leases
 from taskmq.transport.sql.operations.eligibility import SqlGate
 from taskmq.transport.sql.operations.queue_state import QueueState
 from taskmq.transport.sql.operations.quotas import Quota
+from taskmq.transport.sql.operations.unparking import return_parked
 from taskmq.transport.sql.queue_config import stored_rate
 from taskmq.transport.sql.rows import ClaimedTask, PartitionRow, QueueRow
 from taskmq.transport.sql.session import Session
@@ -66,7 +67,7 @@ def reserve(
     for queue_state in queue_states:
         queue_state.release_missed_slots()
     for queue_state in queue_states:
-        more |= leases.return_parked(session, queue_state, MAX_PARKED) >= MAX_PARKED
+        more |= return_parked(session, queue_state, MAX_PARKED) >= MAX_PARKED
     parking = Parking()
     allowed = params.limit + claim.MAX_BATCH_FOLLOWERS if quota is None else _free(quota, queue_states, now)
     limit = min(params.limit, allowed)
@@ -75,11 +76,10 @@ def reserve(
         for queue_state in queue_states
         if limit > 0 and not queue_state.row.paused
     ]
-    followers = partial(_prefetch_followers, session)
-    picks = claim.choose(candidates, limit, followers, runs=params.runs, unopened=unopened)
+    picks = claim.choose(candidates, limit, runs=params.runs, unopened=unopened)
     if params.batches:
         _take_batches(picks, dict(params.batches), min(claim.MAX_BATCH_FOLLOWERS, allowed - len(picks)))
-    _read_next_heads(session, candidates)
+    _read_next_heads(candidates)
     deliveries = _mark(session, picks, params, now, shares or [(params.worker, len(picks))])
     for candidate in candidates:
         _park(session, candidate)
@@ -95,12 +95,12 @@ def reserve(
     rated = [queue_state.row.name for queue_state in queue_states if queue_state.row.limited == RATED]
     if rated:
         queue_states[0].limits.flush()
-    next_token = session.next_token(rated) if rated else None
+    next_token = session.next_token(rated) if rated else lambda: None
     opens_at = None if quota is None else quota.opens_at(now)
     next_due = session.next_due([queue_state.row.name for queue_state in queue_states], now)
 
     def reserved() -> Reserved:
-        times = [at for at in (next_due(), next_token, opens_at) if at is not None]
+        times = [at for at in (next_due(), next_token(), opens_at) if at is not None]
         return Reserved(deliveries=deliveries(), more=more, next_due=min(times, default=None))
 
     return reserved
@@ -176,12 +176,13 @@ def _partition_reader(
         if partition.live and partition.head and (gate.handlers is None or partition.head[3] in gate.handlers)
     ]
     handlers = [None] if gate.handlers is None else sorted(gate.handlers)  # skips partitions that it cannot run
+    page += len(changed)  # their stored rows are skipped
     pages = [_pages(partial(_stored_partitions, session, queue_id, handler), page) for handler in handlers]
     stored = [(row for row in rows if row.flow_id not in changed) for rows in pages]
     rows = merge(sorted(eligible, key=turn), *stored, key=turn) if eligible or len(stored) != 1 else stored[0]
 
     def read(k: int) -> list[claim.Flow]:
-        return [_partition_view(session, queue_state.keep(row), gate) for row in islice(rows, k)]
+        return [_partition_view(gate, queue_state.keep(row)) for row in islice(rows, k)]
 
     return read
 
@@ -217,14 +218,15 @@ def _pages(read: Callable[[int, int], list[E]], page: int, first: list[E] | None
         entries = read(offset, page)
 
 
-def _partition_view(session: Session, row: PartitionRow, gate: SqlGate) -> claim.Flow:
+def _partition_view(gate: SqlGate, row: PartitionRow) -> claim.Flow:
     assert row.head is not None
     keys: list[Key] = [row.head]
     gate.pages.append(keys)
+    gate.ready_lists.add(row)
     parked = row.parked
 
     def read(k: int) -> list[Key]:
-        more = session.line(row.flow_id, len(keys), k)
+        more = gate.ready_lists.read(row, len(keys), k)
         # No task behind a parked task of an ordered partition may start.
         return more if parked is None else [key for key in more if key < parked]
 
@@ -244,7 +246,7 @@ def _unpartitioned_view(session: Session, queue_state: QueueState, gate: SqlGate
     """Return the unpartitioned tasks, merging the ready lists of their handlers."""
     if queue_state.partitioned and not queue_state.plain.live and not queue_state.sync_unpartitioned():
         return None
-    lanes, page = gate.lanes(), max(1, page)
+    lanes, page = gate.lanes(), max(1, page + queue_state.partitioned)  # with partitions, the next head is needed too
     heads = {lanes[0]: session.line(lanes[0], 0, page)} if len(lanes) == 1 else session.heads(lanes, 0, page)
     lines = [_pages(partial(_line, session, lane), page, first) for lane, first in heads.items()]
     keys = lines[0] if len(lines) == 1 else merge(*lines)
@@ -263,21 +265,6 @@ def _line(session: Session, lane: int, offset: int, k: int) -> list[Key]:
     return session.line(lane, offset, k)
 
 
-def _prefetch_followers(session: Session, pairs: Sequence[tuple[claim.Queue, claim.Flow]], k: int) -> None:
-    partitions = [
-        partition for _, partition in pairs if partition.read is not None and len(partition.keys) == partition.position
-    ]
-    short = [partition for partition in partitions if partition.ref.parked is None]
-    if len(short) < 2:
-        return
-    heads = session.heads([partition.ref.flow_id for partition in short], 1, k)
-    for partition in short:
-        if len(partition.keys) == 1:
-            partition.keys += heads.get(partition.ref.flow_id, [])
-            if len(partition.keys) <= k:
-                partition.read = None
-
-
 def _take_batches(picks: list[claim.Pick], sizes: Mapping[str, int], maximum: int) -> None:
     def size_of(queue: claim.Queue, key: Key) -> int:
         return next(sizes.get(name, 1) for (name, _, _), number in queue.ref.handlers.items() if number == key[3])
@@ -294,20 +281,15 @@ def _views(candidate: claim.Queue) -> list[claim.Flow]:
     return [partition for partition in partitions if partition.position]
 
 
-def _read_next_heads(session: Session, candidates: Sequence[claim.Queue]) -> None:
-    """Read each partition's next head before the lists change, in one round trip for each distinct depth."""
-    by_depth: dict[int, dict[int, claim.Flow]] = {}
+def _read_next_heads(candidates: Sequence[claim.Queue]) -> None:
+    """Read each partition's next head before the ready lists change."""
     for candidate in candidates:
-        for partition in _views(candidate) if candidate.ref.partitioned else ():
-            if partition is candidate.plain:
-                partition.head()
-            elif not partition.ordered and partition.read is not None and partition.position == len(partition.keys):
-                by_depth.setdefault(partition.position, {})[partition.ref.flow_id] = partition
-    for depth, partitions in by_depth.items():
-        heads = session.heads(list(partitions), depth, 1)
-        for lane, partition in partitions.items():
-            partition.keys += heads.get(lane, [])
-            partition.read = None
+        for view in _views(candidate) if candidate.ref.partitioned else ():
+            if not view.ordered:
+                view.head()
+            elif not view.taken:  # a parked head blocks the partition, and the next task becomes the cached head
+                assert isinstance(candidate.gate, SqlGate)
+                view.ref.head = next(iter(candidate.gate.ready_lists.read(view.ref, view.position, 1)), None)
 
 
 def _mark(
@@ -370,6 +352,7 @@ def _park(session: Session, candidate: claim.Queue) -> None:
     if candidate.parked:
         queue_state, gate = candidate.ref, candidate.gate
         assert isinstance(gate, SqlGate)
+        queue_state.load_turns((view.ref, key[3], gate.limit(key)) for view, key in candidate.parked)
         for view, key in candidate.parked:
             queue_state.park(view.ref, gate.limit(key), key)
         session.move([key[2] for _, key in candidate.parked], PARKED)
@@ -388,10 +371,10 @@ def _write_back(session: Session, candidate: claim.Queue, now: int) -> None:
         if view is not candidate.plain:
             partition.tag, partition.dirty = view.tag, True
             partition.n_run += view.taken
-            if partition.ordered:  # a parked head blocks the partition, and the next task becomes the cached head
-                partition.head = None if view.taken else _head_behind(session, partition)
-            else:
+            if not partition.ordered:
                 partition.head = view.head()
+            elif view.taken:
+                partition.head = None
             queue_state.update_eligibility(partition)
         elif queue_state.partitioned:
             partition.tag, partition.dirty = view.tag, True
@@ -401,10 +384,6 @@ def _write_back(session: Session, candidate: claim.Queue, now: int) -> None:
                     (keys[0] for keys in session.heads(queue_state.lanes(), 0, 1).values() if keys), None
                 )
             queue_state.update_eligibility(partition)
-
-
-def _head_behind(session: Session, partition: PartitionRow) -> Key | None:
-    return next(iter(session.line(partition.flow_id, 0, 1)), None)
 
 
 def _count_starts(row: QueueRow, started: int, now: int) -> None:

@@ -354,6 +354,7 @@ class Endings:
     def _free_key(self, task: TaskRow, key: str, keep: int) -> None:
         if task.key_mode == KEY_UNTIL_END or (task.key_mode == KEY_WITH_RECORD and keep <= 0):
             self._freed.append((task.queue_id, key, task.id))
+            self.queue_states[task.queue_id].freed_keys = True
 
     def _hold_unreported(self) -> None:
         """Postpone the deletion of the aborted tasks that must be reported."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import atexit
 import os
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, ClassVar, TypeVar
 from weakref import WeakSet
@@ -17,6 +17,7 @@ from taskmq.errors import TaskMQError
 from taskmq.transport.base import Finding
 from taskmq.transport.reconnect import DEAD_HOST_TIMEOUT
 from taskmq.transport.server_probe import is_silent
+from taskmq.transport.sql.fast_session import Notice
 from taskmq.transport.sql.networked.engine import ServerEngine
 from taskmq.transport.sql.networked.timeouts import PROBE_TIMEOUT, FailoverDetector
 from taskmq.transport.sql.networked.user_connection import separate_transactions
@@ -35,6 +36,7 @@ from taskmq.transport.sql.postgresql.errors import (
 )
 from taskmq.transport.sql.postgresql.listener import Listener, Notifier, channel
 from taskmq.transport.sql.postgresql.pipeline import Exchanger, PipelineConnection, Sent
+from taskmq.transport.sql.postgresql.prefetch import QueueHints
 from taskmq.transport.sql.postgresql.sequences import advance_sequences
 from taskmq.transport.sql.postgresql.session import PgSession
 from taskmq.transport.sql.postgresql.settings import ALIVE, PLANS, Settings
@@ -127,7 +129,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
         return gone
 
     def _transaction(self, connection: PipelineConnection) -> PgSession:
-        return PgSession(connection, self.namespace, self._begin, self._held())
+        return PgSession(connection, self.namespace, self._begin, self._held(), self._hints)
 
     def _autocommit_session(self, connection: PipelineConnection) -> PgSession:
         return PgSession(connection, self.namespace, (), self._held())
@@ -175,6 +177,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
 
     def _take_channel(self) -> None:
         self._channel = channel(self._schema, self.namespace)
+        self._hints = QueueHints()
         self._notifier = Notifier(self._notify, self._channel, self._listener) if self.settings.listen else None
         self._commit_watcher = CommitWatcher(self._transaction_states, self.signal) if self.settings.listen else None
         _engines.add(self)
@@ -194,7 +197,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
 
     def _notify(self, name: str, payload: str) -> None:
         with self._writers.connection() as connection:  # a write has just finished, so a connection exists
-            connection.exchanger.run([Sent("SELECT pg_notify(%s, %s)", (name, payload))])
+            connection.exchanger.run([Sent(statements.NOTIFY, (name, payload))])
 
     def _new_ranker(self, namespace: str) -> PgRanker:
         return PgRanker(namespace)
@@ -206,13 +209,18 @@ class PgEngine(ServerEngine[PipelineConnection]):
             else POLL_INTERVAL
         )
 
-    def signal(self, queues: Iterable[str] | None = None) -> None:
+    def _is_notified(self) -> bool:
+        return self._test_clock is None and self._listener is not None and self._listener.is_listening(self._channel)
+
+    def notice(self, queues: Collection[str]) -> Notice | None:
+        self._check()
+        return None if self._notifier is None else self._notifier.notice(queues)
+
+    def signal(self, queues: Iterable[str] | None = None, *, notified: bool = False) -> None:
         """Wake this process's waiters now, and notify other processes shortly."""
         names = None if queues is None else list(queues)
         super().signal(names)
-        if self._notifier is not None and names == []:
-            self._notifier.notify_finished()
-        elif self._notifier is not None:
+        if self._notifier is not None and not notified:
             self._notifier.notify(names)
 
     def wait(self, queues: Sequence[str], timeout: float, now: Callable[[], int], without: Sequence[int]) -> bool:

@@ -17,12 +17,16 @@ Connection = psycopg.Connection[tuple[Any, ...]]
 
 OLD_TRANSACTION = 300
 """Seconds after which an open transaction is reported. It prevents vacuum from removing deleted rows."""
+COSTLY_TRANSACTION, COSTLY_DEAD_ROWS = 5, 10_000
+"""A transaction is reported after this many seconds if the tasks have this many dead rows. Each task leaves two."""
 LATE = 10
 
 OLDEST = f"""
 SELECT pid, coalesce(usename, ''), coalesce(application_name, ''), state, extract(epoch FROM now()-xact_start)::bigint
 FROM pg_stat_activity WHERE coalesce(backend_xmin, backend_xid) IS NOT NULL AND pid<>pg_backend_pid()
-  AND datname=current_database() AND xact_start<now()-make_interval(secs => {OLD_TRANSACTION})
+  AND datname=current_database() AND (xact_start<now()-make_interval(secs => {OLD_TRANSACTION})
+    OR xact_start<now()-make_interval(secs => {COSTLY_TRANSACTION}) AND age(coalesce(backend_xmin, backend_xid))>1
+      AND pg_stat_get_dead_tuples(to_regclass('taskmq_tasks'))>={COSTLY_DEAD_ROWS})
 ORDER BY xact_start LIMIT 1
 """
 BLOATED = """
@@ -142,15 +146,16 @@ def pooler(connection: Connection, settings: Settings) -> Iterator[Finding]:
 
 
 def old_transactions(connection: Connection) -> Iterator[Finding]:
-    """Report a long-running transaction."""
+    """Report a transaction that has been open for long, or while many tasks have run."""
     row = connection.execute(OLDEST).fetchone()
     if row:
         pid, user, program, state, seconds = row
         session = f"pid {pid}" + (f", user {user}" if user else "") + (f", {program}" if program else "")
+        age = counted(seconds // 60, "minute") if seconds >= 120 else counted(seconds, "second")
         yield Finding(
             check="snapshot",
             level="warning",
-            text=f"a transaction has been open for {seconds // 60:,} minutes ({session}, {state}): nothing that was "
+            text=f"a transaction has been open for {age} ({session}, {state}): nothing that was "
             "deleted since can be cleaned away, and claims keep getting slower",
             fix=f"end it: SELECT pg_terminate_backend({pid}); and set idle_in_transaction_session_timeout",
         )

@@ -8,10 +8,18 @@ from collections.abc import Collection, Sequence
 import msgspec
 
 from taskmq.message import Message
-from taskmq.transport.base import Reserve
-from taskmq.transport.sql.constants import COUNT_READY, COUNT_RUNNING, READY, RUNNING, SUCCEEDED
+from taskmq.transport.base import Renewal, Renewed, Reserve
+from taskmq.transport.sql.constants import (
+    COUNT_READY,
+    COUNT_RUNNING,
+    KEY_WITH_RECORD,
+    KEY_WITH_TTL,
+    READY,
+    RUNNING,
+    SUCCEEDED,
+)
 from taskmq.transport.sql.fast_session import Promise
-from taskmq.transport.sql.postgresql.dialect import COUNTS
+from taskmq.transport.sql.postgresql.dialect import COUNTS, integers
 from taskmq.transport.sql.postgresql.pipeline import Parameters, Sent
 from taskmq.transport.sql.postgresql.plain_enqueue import plain_enqueue
 from taskmq.transport.sql.postgresql.statements import (
@@ -26,13 +34,16 @@ from taskmq.transport.sql.postgresql.statements import (
     record_columns,
     records,
 )
-from taskmq.transport.sql.rows import ClaimedTask, PlainClaim, PlainSuccess, StageCount
+from taskmq.transport.sql.postgresql.turn_statements import LOCK_FOR_TURN
+from taskmq.transport.sql.rows import ClaimedTask, LeaseRequest, PlainClaim, PlainSuccess, StageCount
 from taskmq.transport.sql.statements.fragments import EXPIRY, LEASE, TASK, counted, first
 
 _RUNS = f"state+0={RUNNING}"
 _MINE = (
     f" AND g.id||''=r.id AND g.epoch=r.epoch AND g.{_RUNS} AND g.code IS NULL AND g.limit_key IS NULL"
-    " AND g.idem_key IS NULL AND g.queue_id = ANY(ARRAY("
+    f" AND (g.idem_key IS NULL OR g.key_mode={KEY_WITH_TTL}"
+    f" OR g.key_mode={KEY_WITH_RECORD} AND coalesce(g.retention, 1)>0)"
+    " AND g.queue_id = ANY(ARRAY("
     "SELECT queue_id FROM taskmq_queues WHERE namespace=%(namespace)s AND name = ANY(%(names)s)))"
 )
 
@@ -96,6 +107,19 @@ WITH
 SELECT idle.now, idle.aging_us, idle.lease_us, idle.due_at, idle.lease_end, claimed.*
 FROM idle LEFT JOIN claimed ON true
 """
+LOCK_TASKS = "SELECT 1 FROM taskmq_tasks WHERE seq = ANY(%s::bigint[]) FOR UPDATE"
+_LEASED = (
+    f" AND g.id||''=r.id AND g.epoch=r.epoch AND g.{_RUNS}"
+    " AND (SELECT namespace FROM taskmq_queues q WHERE q.queue_id=g.queue_id)=%(namespace)s"
+)
+EXTEND = f"""
+{given_tasks(records(LeaseRequest, "%(rows)s"), _LEASED)}
+UPDATE taskmq_tasks t SET due_at={FAST_PATH_NOW}+r.lease,
+  started_at=CASE WHEN t.started=0 AND r.started THEN {FAST_PATH_NOW} ELSE t.started_at END,
+  started=greatest(t.started, r.started::int), progress=coalesce(r.progress, t.progress)
+FROM r WHERE t.ctid=r.place RETURNING t.seq, t.due_at, t.cancel_requested
+"""
+"""Runs after LOCK_TASKS."""
 
 
 class PlainStatements:
@@ -119,6 +143,35 @@ class PlainStatements:
         parameters.update(namespace=self.namespace, now=self.held, slot=random.choice(self.slots))
         stored = self._later(statement, parameters)
         return lambda: stored.count > 0
+
+    def publish_locked(self, message: Message) -> Promise[bool]:
+        self._later(LOCK_FOR_TURN, {"namespace": self.namespace, "name": message.queue, "id": message.id})
+        statement, parameters = plain_enqueue([message], locked=True)
+        parameters.update(namespace=self.namespace, now=self.held, slot=random.choice(self.slots))
+        stored = self._later(statement, parameters)
+        return lambda: stored.count > 0
+
+    def extend_distinct(self, items: Sequence[Renewal]) -> Promise[list[Renewed]]:
+        requests = [
+            LeaseRequest(
+                item.delivery.token or 0,
+                item.delivery.id,
+                item.delivery.epoch,
+                item.delivery.lease,
+                item.started,
+                None if item.progress is None else msgspec.json.encode(item.progress).decode(),
+            )
+            for item in items
+        ]
+        self._later(LOCK_TASKS, (integers(request.seq for request in requests),))
+        parameters = {"rows": msgspec.json.encode(requests).decode(), "namespace": self.namespace, "now": self.held}
+        sent = self._later(EXTEND, parameters)
+
+        def results() -> list[Renewed]:
+            renewed = {seq: Renewed(until, bool(cancel)) for seq, until, cancel in sent.rows}
+            return [renewed.get(request.seq) or Renewed(None) for request in requests]
+
+        return results
 
     def succeed_plain(
         self, rows: Sequence[PlainSuccess], queues: Collection[str], keep: int, counts: Sequence[StageCount] = ()

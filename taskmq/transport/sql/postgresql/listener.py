@@ -1,9 +1,9 @@
 """Notifications between processes: LISTEN on one connection, and rate-limited NOTIFY.
 
 NOTIFY takes a server-wide lock at commit and wakes every listener. Notifying on every enqueue costs 16 processes a
-quarter of their throughput, and more than half if 16 listeners are present. Each process therefore notifies after the
-commit, outside the transaction, and at most once every 25 ms. The first notification is sent immediately, and later
-ones in the interval are combined into one at its end. A notified waiter only checks whether something can be claimed.
+quarter of their throughput, and more than half if 16 listeners are present. Each process therefore notifies outside
+the transaction, in the round trip of its COMMIT. During a burst of writes it notifies at most once every 25 ms, and
+combines the other notifications into one at the end of that interval.
 
 Correctness does not depend on notifications. A waiter polls once a second anyway, and every 50 ms while its process
 cannot listen.
@@ -14,7 +14,7 @@ from __future__ import annotations
 import threading
 import time
 import uuid
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from hashlib import blake2b
 
@@ -22,11 +22,14 @@ import psycopg
 
 from taskmq._utils import system
 from taskmq.errors import TaskMQError
+from taskmq.transport.sql.fast_session import Notice
 from taskmq.transport.sql.networked.wakeup import Waiters
 from taskmq.transport.sql.postgresql.pipeline import PipelineConnection, Sent
 
 NOTIFY_INTERVAL, FINISHED_NOTIFY_INTERVAL = 0.025, 0.25
-"""Minimum seconds between a process's notifications, and before one that only reports finished tasks."""
+"""Minimum seconds between a process's notifications in a burst, and between those that only report finished tasks."""
+BURST_GAP = 0.002
+"""Writes that begin less than this many seconds apart are a burst."""
 ENDED = "!"
 """The payload that only reports finished tasks. It is not a valid queue name."""
 FIRST_RETRY, LAST_RETRY = 0.1, 2.0
@@ -140,32 +143,51 @@ class Notifier:
         self._name = name
         self._token = "-" if listener is None else listener.token
         self._mutex = threading.Lock()
-        self._last = float("-inf")
+        self._last = self._pending_since = self._last_notice = self._last_write = self._last_finished = float("-inf")
         self._pending_queues: set[str] | None = set()
         self._timer: threading.Timer | None = None
 
     def notify(self, queues: Sequence[str] | None) -> None:
         """Announce work in these queues, or in any queue for None. The notification may be delayed and combined."""
+        if queues is not None and not queues:
+            self._publish(notice[1] if (notice := self.notice(())) else None)
+            return
         with self._mutex:
+            if self._pending_queues == set():
+                self._pending_since = time.monotonic()  # later notices must not postpone these queues
             self._pending_queues = (
                 None if queues is None or self._pending_queues is None else self._pending_queues | set(queues)
             )
             payload = self._due()
         self._publish(payload)
 
-    def notify_finished(self) -> None:
-        """Announce that tasks have finished, unless a notification was sent recently. Watchers also poll."""
+    def notice(self, queues: Collection[str]) -> Notice | None:
+        """Return the notification to send behind the next COMMIT, or None if there has been one too recently.
+
+        Without ``queues``, it only reports finished tasks, for which watchers also poll.
+        """
         with self._mutex:
-            if self._last + FINISHED_NOTIFY_INTERVAL > time.monotonic():
-                return
-            self._last = time.monotonic()
-        self._publish(f"{self._token} {ENDED}")
+            now = time.monotonic()
+            if not queues:
+                if now < self._last_finished + FINISHED_NOTIFY_INTERVAL:
+                    return None
+                self._last_finished = now
+                return self._name, f"{self._token} {ENDED}"
+            previous, self._last_write = self._last_write, now
+            if now < min(previous + BURST_GAP, max(self._last, self._last_notice) + NOTIFY_INTERVAL):
+                return None
+            self._last_notice = now
+        return self._name, self._payload(queues)
+
+    def _payload(self, queues: Collection[str] | None) -> str:
+        names = "" if queues is None else ",".join(sorted(queues))
+        return f"{self._token} {names if len(names) < MAX_PAYLOAD else ''}"
 
     def _due(self) -> str | None:
         """Return the payload to send now, or start a timer if it is too early. The caller holds the mutex."""
         if self._pending_queues == set():
             return None
-        wait = self._last + NOTIFY_INTERVAL - time.monotonic()
+        wait = max(self._last, min(self._last_notice, self._pending_since)) + NOTIFY_INTERVAL - time.monotonic()
         if wait <= 0:
             return self._take()
         if self._timer is None:
@@ -175,9 +197,8 @@ class Notifier:
         return None
 
     def _take(self) -> str:
-        names = "" if self._pending_queues is None else ",".join(sorted(self._pending_queues))
-        self._pending_queues, self._last = set(), time.monotonic()
-        return f"{self._token} {names if len(names) < MAX_PAYLOAD else ''}"
+        queues, self._pending_queues, self._last = self._pending_queues, set(), time.monotonic()
+        return self._payload(queues)
 
     def _send_if_due(self) -> None:
         with self._mutex:

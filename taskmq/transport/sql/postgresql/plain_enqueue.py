@@ -3,7 +3,7 @@
 PostgreSQL initializes every node and expression of a plan on each execution, which for a small batch costs more than
 the insert itself. The statement is therefore built for the shape of its batch. A column is an array if it has a value
 for each task, a scalar if all tasks share the value, and a constant if no task uses it. The planner then removes the
-unused parts. There are twelve shapes, and each is prepared once on a connection.
+unused parts. Each shape is prepared once on a connection.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from taskmq.transport.sql.constants import COUNT_READY, COUNT_SCHEDULED, DUE, RE
 from taskmq.transport.sql.operations.publish import key_mode
 from taskmq.transport.sql.postgresql.dialect import integers
 from taskmq.transport.sql.postgresql.statements import FAST_PATH_NOW as NOW
+from taskmq.transport.sql.postgresql.turn_statements import IS_LOCKED, PARTITION_TURN, SORT_KEY, UNPARTITIONED_TURN
 from taskmq.transport.sql.statements.fragments import BLOCK, TASK, exists, first
 
 _TASK = ("id", "body")
@@ -36,10 +37,11 @@ _options_of = attrgetter(*_REQUIRED, "run_after", "expires", "deadline", "retent
 _NO_OPTIONS = (None, None, None, None, (), None)
 
 
-def plain_enqueue(messages: Sequence[Message]) -> tuple[str, dict[str, Any]]:
+def plain_enqueue(messages: Sequence[Message], *, locked: bool = False) -> tuple[str, dict[str, Any]]:
     """Return the statement for these messages, and its parameters other than ``namespace``, ``now`` and ``slot``.
 
-    The statement stores all messages or none. Its row count is 0 if it has stored none.
+    The statement stores all messages or none. Its row count is 0 if it has stored none. ``locked`` is for a single
+    task that may start now, and follows LOCK_FOR_TURN. The statement then also updates the serving order.
     """
     options = list(map(_options_of, messages))
     mixed = options.count(options[0]) < len(options)
@@ -47,7 +49,8 @@ def plain_enqueue(messages: Sequence[Message]) -> tuple[str, dict[str, Any]]:
         del options[1:]
     keyed = any(message.key is not None for message in messages)
     optional = any(row[len(_REQUIRED) :] != _NO_OPTIONS for row in options)
-    statement, names, arrays = _statement(len(messages) > 1, mixed, keyed, optional)
+    turn = "" if not locked else UNPARTITIONED_TURN if messages[0].partition is None else PARTITION_TURN
+    statement, names, arrays = _statement(len(messages) > 1, mixed, keyed, optional, turn)
     columns: list[Sequence[Any]] = [[one.id for one in messages], [one.body.decode() for one in messages]]
     if keyed:
         columns += zip(*map(_key_values, messages), strict=True)
@@ -85,11 +88,13 @@ def _time(moment: Moment | None) -> int | None:
 
 
 @cache
-def _statement(several: bool, mixed: bool, keyed: bool, optional: bool) -> tuple[str, Sequence[str], Sequence[str]]:
+def _statement(
+    several: bool, mixed: bool, keyed: bool, optional: bool, turn: str
+) -> tuple[str, Sequence[str], Sequence[str]]:
     """Return the statement for one shape, the names of its columns, and the names of those that are arrays.
 
     ``target`` has the ids of the queue and the handler if the tasks can be stored. It has one row for each task if the
-    tasks have ``mixed`` options, and otherwise one row for all.
+    tasks have ``mixed`` options, and otherwise one row for all. ``turn`` has the CTEs of a ``locked`` statement.
     """
     own = _TASK + _KEY * keyed
     names = own + _REQUIRED + _OPTIONAL * optional
@@ -107,13 +112,19 @@ def _statement(several: bool, mixed: bool, keyed: bool, optional: bool) -> tuple
     ready = f"coalesce({time('run_after')}<=now, true)"
     key_taken = exists(f"""(SELECT {per_task}) r CROSS JOIN LATERAL (SELECT FROM taskmq_keys k
       WHERE k.queue_id=t.queue_id AND k.idem_key={value["idem_key"]} LIMIT 1) k""")
-    target = f"""SELECT * FROM (SELECT {per_target}) r CROSS JOIN LATERAL (
-    SELECT queue_id, aging_us, handler_id, {NOW} AS now FROM taskmq_queues q
+    sort_key = queue_state = ""
+    queue_fits = "(flows=0 OR ulive=1)"
+    task_fits = f"({value['code']} IS NULL OR NOT {ready})"
+    if turn:
+        sort_key, queue_state = SORT_KEY.format(priority=value["priority"]), "v, j, flows, ulive, "
+        queue_fits, task_fits = f"limited=0 AND {IS_LOCKED}", "true"
+    target = f"""SELECT *{sort_key} FROM (SELECT {per_target}) r CROSS JOIN LATERAL (
+    SELECT queue_id, aging_us, {queue_state}handler_id, {NOW} AS now FROM taskmq_queues q
     CROSS JOIN LATERAL (SELECT handler_id FROM taskmq_handlers h WHERE h.queue_id=q.queue_id
       AND h.name={value["handler"]} AND h.version=coalesce({value["version"]}, '') AND h.keyed=0 OFFSET 0) h
-    WHERE namespace=%(namespace)s AND name={value["queue"]} AND max_queued IS NULL AND (flows=0 OR ulive=1)
+    WHERE namespace=%(namespace)s AND name={value["queue"]} AND max_queued IS NULL AND {queue_fits}
       AND coalesce(least({first(TASK)}, {first(BLOCK)})>{NOW}, true) OFFSET 0) t
-  WHERE ({value["code"]} IS NULL OR NOT {ready}) AND NOT {key_taken if keyed else "false"}
+  WHERE {task_fits} AND NOT {key_taken if keyed else "false"}
     AND NOT EXISTS (SELECT FROM taskmq_tasks WHERE id={ids})
     AND NOT EXISTS (SELECT FROM taskmq_history WHERE id={ids})"""
     row = {
@@ -130,6 +141,11 @@ def _statement(several: bool, mixed: bool, keyed: bool, optional: bool) -> tuple
         "lane": f"CASE WHEN {ready} THEN -handler_id END",
         "due_at": f"CASE WHEN NOT {ready} THEN {time('run_after')} END",
     }
+    if turn:
+        row |= {
+            "seq": "seq",
+            "lane": "(SELECT flow_id FROM stored_partition)" if turn == PARTITION_TURN else "-handler_id",
+        }
     source = f"FROM target, (SELECT {per_task}) r WHERE {complete}"
     tasks = f"INSERT INTO taskmq_tasks({', '.join(row)}) SELECT {', '.join(row.values())} {source}"
     keys = f"""INSERT INTO taskmq_keys(queue_id, idem_key, task_id, digest, expires_at)
@@ -141,4 +157,4 @@ def _statement(several: bool, mixed: bool, keyed: bool, optional: bool) -> tuple
   ON CONFLICT (handler_id, kind, priority, slot) DO UPDATE SET n=c.n+excluded.n"""
     # The main statement runs before the others, so no count is locked during a wait for another transaction's key.
     main = f", stored AS ({tasks})\n{keys}" if keyed else f"\n{tasks}"
-    return f"WITH target AS MATERIALIZED ({target}),\n  counted AS ({counts}){main}", names, arrays
+    return f"WITH target AS MATERIALIZED ({target}),{turn}\n  counted AS ({counts}){main}", names, arrays

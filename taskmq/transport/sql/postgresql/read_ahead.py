@@ -1,67 +1,122 @@
-"""A cache of the heads that were prefetched with the queue lock, for the claim that follows."""
+"""A cache of the rows that prefetch.py has read, which follows the writes of its transaction."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from bisect import insort
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 import msgspec
 
-from taskmq.policy.order import Key
-from taskmq.transport.sql.rows import PartitionRow, QueueRow
+from taskmq.policy.order import Key, is_aging
+from taskmq.transport.sql.constants import PARKED, READY
+from taskmq.transport.sql.rows import (
+    DueTask,
+    ParkedFront,
+    ParkedLane,
+    ParkedList,
+    PartitionRow,
+    ReadyPrefix,
+    TaskRow,
+    TaskUpdate,
+)
+
+Row = tuple[Any, ...]
+_KEYS = msgspec.json.Decoder(list[tuple[int, int, int, int, str | None, int | None]])
 
 
 class ReadAhead:
-    """The first ``look`` keys of some ready lists and partitions of some queues, valid until they change.
-
-    Lookups return None on a cache miss.
-    """
+    """Rows of locked queues. A missing entry means that the database must be asked."""
 
     def __init__(self) -> None:
         self.clear()
 
     def clear(self) -> None:
-        """Invalidate everything, after a ready list has changed."""
-        self._on_reader = 0
-        self._lines: dict[int, list[Key]] = {}
-        self._partitions: dict[int, list[tuple[Any, ...]]] = {}
+        """Invalidate everything."""
+        self.prefixes: dict[int, ReadyPrefix] = {}
+        self.sort_keys: dict[int, Key] = {}
+        """The keys of due and parked tasks, which may enter a ready list, by seq."""
+        self.limits: dict[int, tuple[str, int | None]] = {}
+        """The stored limits of tasks, by seq."""
+        self.due: dict[int, list[DueTask]] = {}
+        self.running: dict[int, TaskRow] = {}
+        self.run_mates: list[Row] | None = None
+        self.attempt_logs: dict[int, str | None] = {}
+        self.fronts: dict[ParkedList, ParkedFront] = {}
+        self.last_turns: dict[ParkedLane, int | None] = {}
+        self.parked_lanes: dict[int, int] = {}
+        """The ready list of each task in ``fronts``, by seq."""
+        self.forget_partitions()
 
     def forget_partitions(self) -> None:
         """Invalidate the partitions, after one has changed."""
-        self._partitions = {}
+        self.in_turn: dict[int, tuple[list[Row], bool]] = {}
+        """For each queue, its first eligible partitions and whether these are all."""
+        self.by_id: dict[int, Row] = {}
+        self.by_code: dict[tuple[int, str], Row | None] = {}
+        self.blocked: dict[int, list[Row]] = {}
 
-    def take(
-        self,
-        queues: Sequence[QueueRow],
-        lines: Sequence[tuple[Any, ...]],
-        partitions: Sequence[tuple[Any, ...]],
-        look: int,
-    ) -> None:
-        """Store the prefetched rows of these queues: (lane, key …) and (queue_id, partition …).
+    # ── filling ──
 
-        Rows of a queue that another session created during the read are ignored.
-        """
-        self._on_reader = look
-        self._lines = {-row[0]: [] for queue in queues for row in msgspec.json.decode(queue.handlers)}
-        for lane, s1, s2, seq, handler in lines:
-            if lane in self._lines:
-                self._lines[lane].append((s1, s2, seq, handler))
-        self._partitions = {queue.queue_id: [] for queue in queues}
-        for queue_id, *partition in partitions:
-            if queue_id in self._partitions:
-                self._partitions[queue_id].append(tuple(partition))
+    def add_keys(self, lane: int, rows: Sequence[Sequence[Any]], depth: int) -> list[Key]:
+        """Store the result of reading ``depth`` keys, each followed by its limit, from the start of a ready list."""
+        keys: list[Key] = [(row[0], row[1], row[2], row[3]) for row in rows]
+        self.limits.update((row[2], (row[4], row[5])) for row in rows if row[4] is not None)
+        if lane not in self.prefixes or not self.prefixes[lane].has(depth):
+            self.prefixes[lane] = ReadyPrefix(keys[:], len(keys) < depth)
+        return keys
+
+    def add_partition(self, row: Row) -> Row | None:
+        """Store a partition with keys (prefetch_statements.py). Return its row, or None if its columns are NULL."""
+        (queue_id, depth, keys), partition = row[:3], row[3:]
+        if partition[0] is None:
+            return None
+        self.by_id[partition[0]] = self.by_code[queue_id, partition[1]] = partition
+        if depth:
+            self.add_keys(partition[0], _KEYS.decode(keys) if keys else (), depth)
+        return partition
+
+    # ── following writes ──
+
+    def enter(self, seq: int, lane: int, state: int, key: Key | None = None) -> None:
+        """Record that a task that was in no ready list has changed to this state."""
+        key = key or self.sort_keys.get(seq)
+        if state == PARKED:
+            self.fronts, self.last_turns = {}, {}
+        if state != READY or (prefix := self.prefixes.get(lane)) is None:
+            return
+        if key is None:
+            del self.prefixes[lane]
+        elif prefix.complete or (prefix.keys and key < prefix.keys[-1]):
+            insort(prefix.keys, key)
+
+    def release(self, updates: Iterable[TaskUpdate]) -> None:
+        """Record the new states of tasks. Only running tasks can be followed."""
+        self.run_mates = None
+        for update in updates:
+            self.attempt_logs.pop(update.seq, None)
+            if (task := self.running.pop(update.seq, None)) is None:
+                self.clear()
+                return
+            s1 = task.s1 + (update.available_at - task.available_at if is_aging(task.s1) else 0)
+            self.enter(task.seq, task.lane, update.state, (s1, task.s2, task.seq, task.handler_id))
+
+    def remove(self, seqs: Iterable[int]) -> None:
+        """Record that tasks have been deleted. Only running tasks can be followed."""
+        self.run_mates = None
+        if not all(self.running.pop(seq, None) for seq in seqs):
+            self.clear()
+
+    # ── lookups ──
 
     def line(self, lane: int, offset: int, limit: int) -> list[Key] | None:
         """Return keys of a ready list, if they are cached."""
-        keys = self._lines.get(lane)
-        return None if keys is None or not self._knows(len(keys), offset, limit) else keys[offset : offset + limit]
+        prefix = self.prefixes.get(lane)
+        return prefix.keys[offset : offset + limit] if prefix and prefix.has(offset + limit) else None
 
     def partitions_in_turn(self, queue_id: int, offset: int, limit: int) -> list[PartitionRow] | None:
         """Return new row objects for a queue's partitions, if they are cached."""
-        partitions = self._partitions.get(queue_id)
-        if partitions is None or not self._knows(len(partitions), offset, limit):
+        rows, complete = self.in_turn.get(queue_id, ([], False))
+        if not complete and offset + limit > len(rows):
             return None
-        return [PartitionRow(*row) for row in partitions[offset : offset + limit]]
-
-    def _knows(self, known: int, offset: int, limit: int) -> bool:
-        return known < self._on_reader or offset + limit <= known
+        return [PartitionRow(*row) for row in rows[offset : offset + limit]]

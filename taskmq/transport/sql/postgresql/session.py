@@ -10,9 +10,10 @@ after its queues.
 lock therefore reads stale data from all other rows. The lock is a separate statement, and the next statement in the
 same round trip reads the current data.
 
-*Round trips.* Writes are deferred (``_later``) and pipelined with the next query or with COMMIT. BEGIN, the lock, the
-queue rows and the first heads take one round trip. The claimed tasks come back with COMMIT, as a ``Promise``. A claim
-or a settle thus takes two round trips, and the fast path takes one (operations/fast_path.py).
+*Round trips.* Writes are deferred (``_later``) and pipelined with the next query or with COMMIT. BEGIN, the lock and
+the rows that the operation will read take one round trip, and limits take another (prefetch.py). The claimed tasks come
+back with COMMIT, as a ``Promise``. An operation thus takes two or three round trips, and the fast path takes one
+(operations/fast_path.py).
 
 *Without the lock.* A plain enqueue is one statement. It checks that only its own rows will change (no partition, limit,
 used key, ``max_queued`` or due timer), inserts the task and counts it in ``taskmq_count_deltas``. It holds a shared
@@ -25,34 +26,42 @@ the caller's transaction, see operations/publish_in_transaction.py.
 from __future__ import annotations
 
 import random
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, ClassVar
 
 import msgspec
 import psycopg
 
+from taskmq.policy.limits import MAX_PARKED
 from taskmq.policy.order import Key
 from taskmq.queue import Limit
-from taskmq.transport.limit_encoding import part
-from taskmq.transport.sql.fast_session import FastSession, PlainPublish, Promise, Unlocked
+from taskmq.transport.limit_encoding import part, with_terms
+from taskmq.transport.sql.constants import DUE, READY
+from taskmq.transport.sql.fast_session import FastSession, Notice, PlainPublish, Promise, Unlocked
 from taskmq.transport.sql.networked.session import SLOTS, Statements
-from taskmq.transport.sql.postgresql import statements
+from taskmq.transport.sql.postgresql import prefetch_statements, statements
 from taskmq.transport.sql.postgresql.checkpoints import PgCheckpoints
 from taskmq.transport.sql.postgresql.dialect import DIALECT, NEXT_DUE, integers
 from taskmq.transport.sql.postgresql.fast_statements import PlainStatements
 from taskmq.transport.sql.postgresql.pipeline import NotSent, Parameters, PipelineConnection, Sent
-from taskmq.transport.sql.postgresql.read_ahead import ReadAhead
+from taskmq.transport.sql.postgresql.prefetch import Prefetch, QueueHints
+from taskmq.transport.sql.postgresql.read_ahead import ReadAhead, Row
 from taskmq.transport.sql.rows import (
     ClaimedTask,
     CountRow,
+    DueTask,
     Ending,
     Entry,
     KeyRow,
     NewTask,
+    ParkedFront,
+    ParkedLane,
+    ParkedList,
     ParkedRow,
     PartitionRow,
     QueueRow,
     RateRow,
+    ReadyPrefix,
     Renewal,
     Success,
     TaskRow,
@@ -63,7 +72,7 @@ from taskmq.transport.sql.session import Expected
 from taskmq.transport.sql.statements.dialect import Dialect
 
 
-def _json(rows: Sequence[msgspec.Struct]) -> str:
+def _json(rows: Sequence[msgspec.Struct | dict[str, Any]]) -> str:
     return msgspec.json.encode(rows).decode()
 
 
@@ -88,12 +97,21 @@ class PgSession(PlainStatements, PgCheckpoints):
         namespace: str,
         begin: Sequence[str],
         held: int | None = None,
+        hints: QueueHints | None = None,
     ) -> None:
         super().__init__(namespace, [Sent(statement, ()) for statement in begin], held)
         self._connection = connection
         self._ahead = ReadAhead()
         self._expected = Expected()
-        self._keys: Sent | None = None
+        self._notice: Notice | None = None
+        self.hints = hints or QueueHints()
+        self._prefetch: Prefetch | None = None
+        self._locked_names: Sequence[str] = ()
+        self._enqueue_rows: dict[str, list[Row] | None] = {}
+        """The prefetched ids, keys and seqs of an enqueue, by statement. Each result is used once."""
+        self._limit_rows: dict[str, tuple[int, list[ParkedRow]]] = {}
+        self._rate_rows: dict[str, list[RateRow]] = {}
+        """The prefetched state of limit keys. Each is used once, before this transaction changes it."""
         self.unlocked: Unlocked | None = self
         self.plain: PlainPublish | None = self
         self.fast: FastSession | None = self
@@ -117,21 +135,32 @@ class PgSession(PlainStatements, PgCheckpoints):
         earlier statement was rejected.
         """
         before = self._pending[:]
-        self._later("COMMIT")
+        commit = self._later("COMMIT")
+        if self._notice is not None:
+            self._later(statements.NOTIFY, self._notice)
         self.committing = True
         try:
             self.send()
         except psycopg.Error as error:
-            self.committing = not (isinstance(error, NotSent) or any(sent.failed for sent in before))
-            raise
+            if not hasattr(commit, "count"):  # otherwise only the notification has failed, and waiters also poll
+                self.committing = not (isinstance(error, NotSent) or any(sent.failed for sent in before))
+                raise
         self.committing = False
 
+    def notify_after_commit(self, notice: Notice) -> None:
+        self._notice = notice
+
     def _execute(self, statement: str, /, **parameters: Any) -> None:
-        self._ahead.clear()
-        self._later(DIALECT.text(statement), DIALECT.values(parameters))
+        self._write(statement, parameters)
+
+    def _write(self, statement: str, parameters: dict[str, Any]) -> Sent:
+        """Defer a portable statement. The cache cannot follow its changes to tasks or partitions."""
+        if "taskmq_tasks" in statement or "taskmq_flows" in statement:
+            self._ahead.clear()
+        return self._later(DIALECT.text(statement), DIALECT.values(parameters))
 
     def _count(self, statement: str, /, **parameters: Any) -> int:
-        sent = self._later(DIALECT.text(statement), DIALECT.values(parameters))
+        sent = self._write(statement, parameters)
         self.send()
         return sent.count
 
@@ -146,29 +175,32 @@ class PgSession(PlainStatements, PgCheckpoints):
         wanted = sorted(set(names))
         if not wanted:
             return []
-        parameters = {"namespace": self.namespace, "names": wanted, "look": look}
-        locked, rows = self._lock(parameters, look, seqs)
+        parameters = {"namespace": self.namespace, "names": wanted, "look": look, "now": self.held}
+        locked, rows = self._lock(parameters, seqs)
         if locked < (len(wanted) if new else len(rows)):
             if new:
                 self._later(statements.NEW_QUEUES, parameters)
-            locked, rows = self._lock(parameters, look, seqs)
+            locked, rows = self._lock(parameters, seqs)
+        self._prefetch_limits(rows)
+        self._expected, self._locked_names = Expected(), wanted
         return rows
 
-    def _lock(self, parameters: dict[str, Any], look: int, seqs: Sequence[int]) -> tuple[int, list[QueueRow]]:
+    def _lock(self, parameters: dict[str, Any], seqs: Sequence[int]) -> tuple[int, list[QueueRow]]:
         """Return the number of locked rows, and the rows. A queue created concurrently is returned but not locked."""
-        locked, found = self._later(statements.LOCK, parameters), self._later(statements.QUEUES, parameters)
-        if look:
-            lines, partitions = (
-                self._later(statements.FIRST_READY_LISTS, parameters),
-                self._later(statements.FIRST_PARTITIONS, parameters),
-            )
+        locked, queues = self._later(statements.LOCK, parameters), self._later(statements.QUEUES, parameters)
         tasks = self._later(statements.BY_SEQ_LOCKED, (integers(seqs), self.namespace)) if seqs else None
+        prefetch = self._prefetch = Prefetch(self._later, parameters, self._expected, self.hints)
+        prefetch.ask_with_lock()
         self.send()
         self._prefetched = None if tasks is None else (list(seqs), tasks)
-        rows = [QueueRow(*row) for row in found.rows]
+        rows = [QueueRow(*row) for row in queues.rows]
         self._read_clock(rows)
-        if look:
-            self._ahead.take(rows, lines.rows, partitions.rows, look)
+        self._ahead.clear()
+        prefetch.fill(self._ahead, rows, () if tasks is None else tasks.rows)
+        enqueue_statements = (statements.KNOWN_IDS, prefetch_statements.KEYS, prefetch_statements.NEXT_SEQS)
+        self._enqueue_rows = {statement: prefetch.rows(statement) for statement in enqueue_statements}
+        if rows:
+            self.hints.update(rows, self.now())
         return locked.count, rows
 
     def add_handler(self, queue_id: int, name: str, version: str, keyed: bool) -> int:
@@ -183,10 +215,10 @@ class PgSession(PlainStatements, PgCheckpoints):
     def read_queues_unlocked(self, names: Sequence[str], ids: Sequence[str]) -> tuple[list[QueueRow], set[str]]:
         parameters = {"namespace": self.namespace, "names": sorted(set(names))}
         found, known = self._later(statements.QUEUES, parameters), self._later(statements.KNOWN_IDS, {"ids": list(ids)})
-        if keyed := [message for message in self._expected.messages if message.key is not None]:
-            pairs = {"queues": [message.queue for message in keyed], "values": [message.key for message in keyed]}
-            self._keys = self._later(statements.KEYS_BY_QUEUE_NAME, parameters | pairs)
+        prefetch = Prefetch(self._later, parameters | {"look": 0}, self._expected, self.hints)
+        prefetch.ask_for_keys()
         self.send()
+        self._enqueue_rows = {prefetch_statements.KEYS: prefetch.rows(prefetch_statements.KEYS)}
         rows = [QueueRow(*row) for row in found.rows]
         self._read_clock(rows)
         return rows, {row[0] for row in known.rows}
@@ -212,10 +244,23 @@ class PgSession(PlainStatements, PgCheckpoints):
     # ── partitions ──
 
     def partitions_by_code(self, queue_id: int, codes: Sequence[str]) -> list[PartitionRow]:
-        return self._partitions(statements.PARTITIONS_BY_CODE, (list(codes), queue_id)) if codes else []
+        cached = self._ahead.by_code
+        if all((queue_id, code) in cached for code in codes):
+            return [PartitionRow(*row) for code in codes if (row := cached[queue_id, code])]
+        return self._partitions(statements.PARTITIONS_BY_CODE, (list(codes), queue_id))
 
     def partitions_by_id(self, flow_ids: Sequence[int]) -> list[PartitionRow]:
-        return self._partitions(statements.PARTITIONS_BY_ID, (integers(flow_ids),)) if flow_ids else []
+        cached = self._ahead.by_id
+        if all(flow_id in cached for flow_id in flow_ids):
+            return [PartitionRow(*cached[flow_id]) for flow_id in flow_ids]
+        return self._partitions(statements.PARTITIONS_BY_ID, (integers(flow_ids),))
+
+    def partitions_due(self, queue_id: int, now: int, limit: int) -> list[PartitionRow]:
+        cached = self._ahead.blocked.pop(queue_id, None)
+        if cached is None or limit > self.batch:
+            return super().partitions_due(queue_id, now, limit)
+        partitions = (PartitionRow(*row) for row in cached)
+        return [partition for partition in partitions if (partition.blocked_until or 0) <= now][:limit]
 
     def partitions_in_turn(
         self, queue_id: int, offset: int, limit: int, handler: int | None = None
@@ -229,6 +274,8 @@ class PgSession(PlainStatements, PgCheckpoints):
         if not partitions:
             return
         self._ahead.forget_partitions()
+        if any(partition.blocked_until is not None for partition in partitions):
+            self.hints.expect_timers(self._locked_names)
         gone = [partition.flow_id for partition in partitions if partition.gone and not partition.new]
         old = [
             partition_values(partition, queue_id, aging)
@@ -264,14 +311,33 @@ class PgSession(PlainStatements, PgCheckpoints):
                 unknown.append(lane)
             else:
                 heads[lane] = known
-        for row in self._rows(statements.HEADS, (integers(unknown), limit, offset)) if unknown else ():
-            heads.setdefault(row[0], []).append((row[1], row[2], row[3], row[4]))
+        rows: dict[int, list[Row]] = {lane: [] for lane in unknown}
+        for row in self._rows(statements.HEADS, (integers(unknown), offset + limit, 0)) if unknown else ():
+            rows[row[0]].append(row[1:])
+        for lane, keys in rows.items():
+            heads[lane] = self._ahead.add_keys(lane, keys, offset + limit)[offset:]
         return heads
+
+    def cached_prefix(self, lane: int) -> ReadyPrefix | None:
+        return self._ahead.prefixes.get(lane)
 
     # ── tasks ──
 
     def next_seqs(self, count: int) -> Sequence[int]:
-        return sorted(row[0] for row in self._rows(statements.NEXT_SEQS, (count,))) if count else ()
+        rows = self._enqueue_rows.pop(prefetch_statements.NEXT_SEQS, None) or []
+        if len(rows) < count:
+            rows = self._rows(statements.NEXT_SEQS, (count,))
+        return sorted(row[0] for row in rows)[:count]
+
+    def known_ids(self, ids: Sequence[str]) -> set[str]:
+        rows = self._enqueue_rows.pop(statements.KNOWN_IDS, None)
+        return super().known_ids(ids) if rows is None else {row[0] for row in rows}
+
+    def due_tasks(self, queue_id: int, now: int, limit: int) -> list[DueTask]:
+        cached = self._ahead.due.pop(queue_id, None)
+        if cached is None or limit > self.batch:
+            return super().due_tasks(queue_id, now, limit)
+        return [task for task in cached if task.due_at <= now][:limit]
 
     def insert_tasks(self, rows: Sequence[NewTask]) -> None:
         if rows:
@@ -280,13 +346,15 @@ class PgSession(PlainStatements, PgCheckpoints):
 
     def make_ready(self, rows: Sequence[Entry]) -> None:
         if rows:
-            self._ahead.clear()
+            for entry in rows:
+                self._ahead.enter(*entry)
             self._later(statements.MAKE_READY, [integers(column) for column in zip(*rows, strict=True)])
 
     def claim(
         self, picks: Sequence[tuple[int, int | None]], worker: str, until: int, batch: int
     ) -> Promise[list[ClaimedTask]]:
         self._ahead.clear()
+        self.hints.runs |= any(run is not None for _, run in picks)
         seqs = integers(seq for seq, _ in picks)
         runs = "{" + ",".join("f" if run is None else "t" for _, run in picks) + "}"
         claimed = self._later(statements.CLAIM, (seqs, runs, until, worker, batch))
@@ -300,7 +368,11 @@ class PgSession(PlainStatements, PgCheckpoints):
         return self._tasks(statement, (integers(seqs), self.namespace)) if seqs else []
 
     def running_in_runs(self, lanes: Sequence[int]) -> list[TaskRow]:
-        return self._tasks(statements.RUN_MATES, (integers(lanes),)) if lanes else []
+        cached, self._ahead.run_mates = self._ahead.run_mates, None
+        tasks = [task for row in cached or () if (task := TaskRow(*row)).run_lane in lanes]
+        if len({task.run_lane for task in tasks}) == len(lanes):
+            return tasks
+        return self._tasks(statements.RUN_MATES, (integers(lanes),))
 
     def ended_leases(self, queue_id: int, now: int, limit: int) -> list[TaskRow]:
         return self._tasks(statements.ENDED_LEASES, {"queue": queue_id, "now": now, "last": limit - 1})
@@ -311,11 +383,16 @@ class PgSession(PlainStatements, PgCheckpoints):
         )
 
     def attempt_logs(self, seqs: Sequence[int]) -> dict[int, str | None]:
-        return {row[0]: row[1] for row in self._rows(statements.ATTEMPT_LOGS, (integers(seqs),))} if seqs else {}
+        cached = self._ahead.attempt_logs
+        if all(seq in cached for seq in seqs):
+            return {seq: cached[seq] for seq in seqs}
+        return {row[0]: row[1] for row in self._rows(statements.ATTEMPT_LOGS, (integers(seqs),))}
 
     def update_tasks(self, rows: Sequence[TaskUpdate]) -> None:
         if rows:
-            self._ahead.clear()
+            self._ahead.release(rows)
+            if any(row.state == DUE for row in rows):
+                self.hints.expect_timers(self._locked_names)
             self._later(statements.UPDATE_TASKS, (_json(rows),))
 
     def renew(self, rows: Sequence[Renewal], now: int) -> None:
@@ -328,33 +405,92 @@ class PgSession(PlainStatements, PgCheckpoints):
 
     def finish(self, rows: Sequence[Ending], now: int) -> None:
         if rows:
-            self._ahead.clear()
+            self._ahead.remove(row.seq for row in rows)
             self._later(statements.FINISH, (_json(rows), now))
 
     # ── concurrency limits ──
 
-    def limits_of(self, seqs: Sequence[int]) -> dict[int, Limit]:
-        rows = self._rows(statements.LIMITS_OF, (integers(seqs),)) if seqs else ()
-        return {seq: part(key, n) for seq, key, n in rows}
+    def _prefetch_limits(self, queues: Sequence[QueueRow]) -> None:
+        """Lock and read the limits that the operation may use, in one round trip."""
+        prefetch, cache = self._prefetch, self._ahead
+        assert prefetch is not None
+        keys, rated = prefetch.limit_keys(cache)
+        if not keys:
+            return
+        running, parked = self._ask_for_limits(sorted(keys))
+        rates = self._later(statements.LIMITS_RATES, (sorted(rated), self.namespace)) if rated else None
+        prefetch.ask_for_parked(cache, queues)
+        self.send()
+        prefetch.fill_parked(cache)
+        counts = {row[0]: row[1] for row in running.rows}
+        self._limit_rows = {key: (counts.get(key, 0), []) for key in keys}
+        for row in parked.rows:
+            self._limit_rows[row[0]][1].append(ParkedRow(*row))
+        self._rate_rows = {key: [] for key in rated}
+        for row in rates.rows if rates else ():
+            self._rate_rows[row[0]].append(RateRow(*row))
 
-    def limits_of_ready(self, lane: int, first: int) -> list[tuple[int, Limit]]:
-        rows = self._rows(statements.LIMITS_OF_READY, (lane, first))
-        return [(handler_id, part(key, n)) for handler_id, key, n in rows]
-
-    def load_limits(self, keys: Sequence[str]) -> tuple[dict[str, int], list[ParkedRow]]:
+    def _ask_for_limits(self, keys: Collection[str]) -> tuple[Sent, Sent]:
         if not self._limits_locked:
             self._limits_locked = True
             self._later(statements.LOCK_LIMITS, (self.namespace,))
         parameters = (list(keys), self.namespace)
-        running, lines = (
-            self._later(statements.LIMITS_RUNNING, parameters),
-            self._later(statements.LIMITS_PARKED, parameters),
-        )
+        return self._later(statements.LIMITS_RUNNING, parameters), self._later(statements.LIMITS_PARKED, parameters)
+
+    def limits_of(self, seqs: Sequence[int]) -> dict[int, Limit]:
+        cached = self._ahead.limits
+        if all(seq in cached for seq in seqs):
+            return {seq: part(*cached[seq]) for seq in seqs}
+        return {seq: part(key, n) for seq, key, n in self._rows(statements.LIMITS_OF, (integers(seqs),))}
+
+    def load_limits(self, keys: Sequence[str]) -> tuple[dict[str, int], list[ParkedRow]]:
+        if all(key in self._limit_rows for key in keys):
+            cached = {key: self._limit_rows[key] for key in keys}
+            return {key: rows[0] for key, rows in cached.items()}, [row for rows in cached.values() for row in rows[1]]
+        running, parked = self._ask_for_limits(keys)
         self.send()
-        return {row[0]: row[1] for row in running.rows}, [ParkedRow(*row) for row in lines.rows]
+        return {row[0]: row[1] for row in running.rows}, [ParkedRow(*row) for row in parked.rows]
+
+    def write_limits(self, running: Mapping[str, int], rows: Sequence[ParkedRow]) -> None:
+        for key in running:
+            self._limit_rows.pop(key, None)
+        for statement in (statements.DELETE_LIMITS, statements.DELETE_PARKED):
+            self._later(statement, (list(running), self.namespace))
+        waiting = {row.limit_key for row in rows}
+        if kept := {key: count for key, count in running.items() if count or key in waiting}:
+            self._later(statements.INSERT_LIMITS, (self.namespace, list(kept), integers(kept.values())))
+        if rows:
+            self._later(statements.INSERT_PARKED, (self.namespace, _json([row._asdict() for row in rows])))
 
     def load_rates(self, keys: Sequence[str]) -> list[RateRow]:
+        if keys and all(key in self._rate_rows for key in keys):
+            return [row for key in keys for row in self._rate_rows[key]]
         return [RateRow(*row) for row in self._rows(statements.LIMITS_RATES, (list(keys), self.namespace))]
+
+    def write_rates(self, keys: Sequence[str], rows: Sequence[RateRow]) -> None:
+        for key in keys:
+            self._rate_rows.pop(key, None)
+        self._later(statements.DELETE_RATES, (list(keys), self.namespace))
+        if rows:
+            self._later(statements.INSERT_RATES, (self.namespace, _json([row._asdict() for row in rows])))
+
+    def owing(self, queue_id: int) -> list[tuple[int, str, int]]:
+        rows = self._prefetch.rows(prefetch_statements.OWING) if self._prefetch else None
+        return super().owing(queue_id) if rows is None else [row[1:4] for row in rows if row[0] == queue_id]
+
+    def opening(self, queue_id: int, now: int, limit: int) -> list[tuple[int, Limit]]:
+        rows = self._prefetch.rows(prefetch_statements.OPENING) if self._prefetch else None
+        if rows is None or len(rows) >= MAX_PARKED:
+            return super().opening(queue_id, now, limit)
+        return [(row[1], with_terms(row[2], row[3])) for row in rows if row[0] == queue_id]
+
+    def parked_fronts(self, counts: Mapping[ParkedList, int]) -> dict[ParkedList, ParkedFront]:
+        cached = {at: self._ahead.fronts.pop(at) for at in counts if at in self._ahead.fronts}
+        return cached | super().parked_fronts({at: count for at, count in counts.items() if at not in cached})
+
+    def last_turns(self, lanes: Sequence[ParkedLane]) -> list[int | None]:
+        cached = self._ahead.last_turns
+        return [cached[at] for at in lanes] if all(at in cached for at in lanes) else super().last_turns(lanes)
 
     def write_turns(self, rows: Sequence[tuple[int, int]]) -> None:
         if rows:
@@ -362,7 +498,14 @@ class PgSession(PlainStatements, PgCheckpoints):
 
     def move(self, seqs: Sequence[int], state: int) -> None:
         if seqs:
-            self._ahead.clear()
+            cache = self._ahead
+            if state == READY and all(seq in cache.parked_lanes for seq in seqs):
+                lanes = {cache.parked_lanes[seq] for seq in seqs}
+                cache.last_turns = {at: tag for at, tag in cache.last_turns.items() if at[0] not in lanes}
+                for seq in seqs:
+                    cache.enter(seq, cache.parked_lanes.pop(seq), READY)
+            else:
+                cache.clear()
             self._later(statements.MOVE, (state, integers(seqs)))
 
     # ── idempotency keys ──
@@ -370,8 +513,7 @@ class PgSession(PlainStatements, PgCheckpoints):
     def find_keys(self, pairs: Sequence[tuple[int, str]]) -> list[KeyRow]:
         if not pairs:
             return []
-        cached = {row[:2]: row for row in self._keys.rows} if self._keys else {}
-        self._keys = None
+        cached = {row[:2]: row for row in self._enqueue_rows.pop(prefetch_statements.KEYS, None) or ()}
         if all(pair in cached for pair in pairs):
             return [KeyRow(*cached[pair]) for pair in pairs if cached[pair][2] is not None]
         rows = self._rows(statements.FIND_KEYS, (integers(pair[0] for pair in pairs), [pair[1] for pair in pairs]))

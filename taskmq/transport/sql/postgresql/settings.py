@@ -22,7 +22,7 @@ from taskmq.transport.sql.networked.timeouts import (
 )
 
 POOL = 4
-"""The default number of write connections. Lease renewals, reads and the listener use additional ones."""
+"""The default number of connections for reads and writes. Lease renewals and the listener use one more each."""
 POOL_TIMEOUT = 30.0
 
 PLANS = {

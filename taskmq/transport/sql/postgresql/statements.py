@@ -24,7 +24,7 @@ from typing import Any
 import msgspec
 
 from taskmq.transport.sql.constants import COUNT_QUEUED, COUNT_RUNNING, DUE, READY, RUNNING, SUCCEEDED
-from taskmq.transport.sql.postgresql.dialect import COUNTS, DIALECT
+from taskmq.transport.sql.postgresql.dialect import COUNTS
 from taskmq.transport.sql.rows import (
     ClaimedTask,
     DueTask,
@@ -38,7 +38,6 @@ from taskmq.transport.sql.rows import (
 from taskmq.transport.sql.statements.fragments import (
     BLOCK,
     EXPIRY,
-    JOIN_HANDLERS,
     LEASE,
     TASK,
     TASK_ROW,
@@ -81,7 +80,7 @@ def given_tasks(rows: str, condition: str = "") -> str:
     return _given(rows, "taskmq_tasks", "seq", condition)
 
 
-_PARTITION = (
+PARTITION_ROW = (
     "flow_id, code, weight, tag, h1, h2, hseq, hhandler, elig, n_run, n_wait, blocked_until, blocked_seq, held_by, "
     "paused, max_running, p1, p2, pseq"
 )
@@ -107,23 +106,9 @@ SELECT queue_id, name, aging_us, weight, served, v, j, utag, ulive, flows, pause
   {CLOCK}
 FROM taskmq_queues q WHERE {_WANTED} {_IN_ORDER}
 """
-OF_QUEUE_NAMES = """unnest(%(queues)s::text[], %(values)s::text[]) r(name, value) CROSS JOIN LATERAL (
-  SELECT queue_id FROM taskmq_queues q WHERE namespace=%(namespace)s AND q.name=r.name LIMIT 1) q"""
-"""Pairs of a queue's name and a text as ``r``, each with its queue as ``q``."""
 NEW_QUEUES = """
 INSERT INTO taskmq_queues(namespace, name) SELECT %(namespace)s, n FROM unnest(%(names)s::text[]) n ORDER BY n
 ON CONFLICT DO NOTHING
-"""
-FIRST_READY_LISTS = f"""
-SELECT y.lane, y.s1, y.s2, y.seq, y.handler_id FROM taskmq_queues q {DIALECT.text(JOIN_HANDLERS)}
-CROSS JOIN LATERAL (SELECT lane, s1, s2, seq, handler_id FROM taskmq_tasks t
-  WHERE t.lane=-h.handler_id AND t.state={READY} ORDER BY s1, s2, seq LIMIT %(look)s) y
-WHERE q.{_WANTED.replace("AND name", "AND q.name")}
-"""
-FIRST_PARTITIONS = f"""
-SELECT q.queue_id, y.* FROM taskmq_queues q CROSS JOIN LATERAL (SELECT {_PARTITION} FROM taskmq_flows f
-  WHERE f.queue_id=q.queue_id AND elig=1 ORDER BY h1, k2, k3, code LIMIT %(look)s) y
-WHERE q.{_WANTED.replace("AND name", "AND q.name")}
 """
 WRITE_QUEUE = """
 UPDATE taskmq_queues SET served=%s, v=%s, j=%s, utag=%s, ulive=%s, flows=%s, level=%s, level_at=%s, open_at=%s,
@@ -159,18 +144,18 @@ GUARD = "SELECT pg_advisory_xact_lock(hashtextextended(n, 0)) FROM unnest(%s::te
 
 PARTITIONS_BY_CODE = f"""
 SELECT f.* FROM unnest(%s::text[]) c(code)
-CROSS JOIN LATERAL (SELECT {_PARTITION} FROM taskmq_flows WHERE queue_id=%s AND code=c.code LIMIT 1) f
+CROSS JOIN LATERAL (SELECT {PARTITION_ROW} FROM taskmq_flows WHERE queue_id=%s AND code=c.code LIMIT 1) f
 """
-PARTITIONS_BY_ID = f"SELECT {_PARTITION} FROM taskmq_flows WHERE flow_id = ANY(%s::bigint[])"
+PARTITIONS_BY_ID = f"SELECT {PARTITION_ROW} FROM taskmq_flows WHERE flow_id = ANY(%s::bigint[])"
 PARTITIONS_IN_TURN = f"""
-SELECT {_PARTITION} FROM taskmq_flows WHERE queue_id=%s AND elig=1 ORDER BY h1, k2, k3, code LIMIT %s OFFSET %s
+SELECT {PARTITION_ROW} FROM taskmq_flows WHERE queue_id=%s AND elig=1 ORDER BY h1, k2, k3, code LIMIT %s OFFSET %s
 """
 PARTITIONS_OF_HANDLER = f"""
-SELECT {_PARTITION} FROM taskmq_flows WHERE hhandler=%s AND elig=1
+SELECT {PARTITION_ROW} FROM taskmq_flows WHERE hhandler=%s AND elig=1
 ORDER BY h1, k2, k3, code LIMIT %s OFFSET %s
 """
 PARTITIONS_DUE = f"""
-SELECT {_PARTITION} FROM taskmq_flows WHERE queue_id=%s AND blocked_until IS NOT NULL AND blocked_until<=%s
+SELECT {PARTITION_ROW} FROM taskmq_flows WHERE queue_id=%s AND blocked_until IS NOT NULL AND blocked_until<=%s
 ORDER BY blocked_until, blocked_seq LIMIT %s
 """
 _PARTITION_FIELDS = PartitionValues.__struct_fields__
@@ -188,8 +173,8 @@ LINE = f"""
 SELECT {_LINE} FROM taskmq_tasks WHERE lane=%s AND state={READY} ORDER BY s1, s2, seq LIMIT %s OFFSET %s
 """
 HEADS = f"""
-SELECT l.lane, y.s1, y.s2, y.seq, y.handler_id FROM unnest(%s::bigint[]) l(lane)
-CROSS JOIN LATERAL (SELECT {_LINE} FROM taskmq_tasks t WHERE t.lane=l.lane AND t.state={READY}
+SELECT l.lane, y.* FROM unnest(%s::bigint[]) l(lane)
+CROSS JOIN LATERAL (SELECT {_LINE}, limit_key, limit_n FROM taskmq_tasks t WHERE t.lane=l.lane AND t.state={READY}
   ORDER BY s1, s2, seq LIMIT %s OFFSET %s) y
 """
 
@@ -299,10 +284,6 @@ LOCK_LIMITS = "SELECT pg_advisory_xact_lock(hashtextextended(%s, 1))"
 LIMITS_OF = """
 SELECT seq, limit_key, limit_n FROM taskmq_tasks WHERE seq = ANY(%s::bigint[]) AND limit_key IS NOT NULL
 """
-LIMITS_OF_READY = f"""
-SELECT handler_id, limit_key, limit_n FROM (SELECT handler_id, limit_key, limit_n, s1, s2, seq FROM taskmq_tasks
-  WHERE lane=%s AND state={READY} ORDER BY s1, s2, seq LIMIT %s) l WHERE limit_key IS NOT NULL ORDER BY s1, s2, seq
-"""
 
 
 def _of_limits(columns: str, table: str) -> str:
@@ -320,6 +301,23 @@ WRITE_TURNS = f"""
 {given_tasks("unnest(%s::bigint[], %s::bigint[]) r(seq, tag)")}
 UPDATE taskmq_tasks t SET rtag=r.tag FROM r WHERE t.ctid=r.place
 """
+_DELETE_OF_KEYS = """
+DELETE FROM taskmq_{0} WHERE ctid = ANY(ARRAY(SELECT k.ctid FROM unnest(%s::text[]) r(key)
+  CROSS JOIN LATERAL (SELECT ctid FROM taskmq_{0} WHERE namespace=%s AND limit_key=r.key OFFSET 0) k))
+"""
+DELETE_LIMITS, DELETE_PARKED, DELETE_RATES = map(_DELETE_OF_KEYS.format, ("limits", "parked", "rates"))
+INSERT_LIMITS = """
+INSERT INTO taskmq_limits(namespace, limit_key, running) SELECT %s, * FROM unnest(%s::text[], %s::bigint[])
+"""
+INSERT_PARKED = """
+INSERT INTO taskmq_parked(namespace, limit_key, handler_id, n, parked, owed, v, j) SELECT %s, * FROM json_to_recordset(
+  %s::json) r(limit_key text, handler_id bigint, n bigint, parked bigint, owed bigint, v bigint, j bigint)
+"""
+INSERT_RATES = """
+INSERT INTO taskmq_rates(namespace, limit_key, n, moment, handler_id, terms, opens_at) SELECT %s, *
+FROM json_to_recordset(%s::json)
+  r(limit_key text, n bigint, moment bigint, handler_id bigint, terms text, opens_at bigint)
+"""
 MOVE = "UPDATE taskmq_tasks SET state=%s WHERE seq = ANY(%s::bigint[])"
 
 # ── idempotency keys ──
@@ -330,11 +328,6 @@ FIND_KEYS = """
 SELECT k.* FROM unnest(%s::bigint[], %s::text[]) r(queue_id, key)
 CROSS JOIN LATERAL (SELECT queue_id, idem_key, task_id, digest, expires_at FROM taskmq_keys
   WHERE queue_id=r.queue_id AND idem_key=r.key LIMIT 1) k
-"""
-KEYS_BY_QUEUE_NAME = f"""
-SELECT q.queue_id, r.value, k.* FROM {OF_QUEUE_NAMES}
-LEFT JOIN LATERAL (SELECT task_id, digest, expires_at FROM taskmq_keys
-  WHERE queue_id=q.queue_id AND idem_key=r.value LIMIT 1) k ON true
 """
 WRITE_KEYS = """
 INSERT INTO taskmq_keys(queue_id, idem_key, task_id, digest, expires_at)
@@ -349,3 +342,4 @@ DELETE FROM taskmq_keys WHERE ctid = ANY(ARRAY(SELECT ctid FROM taskmq_keys
   WHERE expires_at IS NOT NULL AND expires_at<=:now ORDER BY expires_at LIMIT :limit FOR UPDATE SKIP LOCKED))
 """
 NOW = f"SELECT {CLOCK}"
+NOTIFY = "SELECT pg_notify(%s, %s)"

@@ -7,7 +7,7 @@ import sqlite3
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from copy import copy
 from pathlib import Path
@@ -20,8 +20,9 @@ from taskmq._utils.clock import Clock, SystemClock
 from taskmq._utils.fork_safety import renew_in_forks
 from taskmq._utils.urls import without_secrets
 from taskmq.errors import ConfigError, InvalidArgument, TransportError
-from taskmq.transport.base import Capabilities, Finding
+from taskmq.transport.base import Capabilities, Finding, Reserve, Reserved
 from taskmq.transport.sql.constants import ADDED_INDEXES, ADDED_TABLES, ADDED_TO_FILES, BATCH, SCHEMA_VERSION
+from taskmq.transport.sql.fast_session import Notice
 from taskmq.transport.sql.networked.user_connection import Awaited, connection_lock, driver_connection, no_transaction
 from taskmq.transport.sql.rows import Found
 from taskmq.transport.sql.schema.version import is_older
@@ -217,7 +218,15 @@ class SqliteEngine:
                 if self._pid != os.getpid():
                     self._open()
 
-    def signal(self, queues: Iterable[str] | None = None) -> None:
+    def notice(self, queues: Collection[str]) -> Notice | None:
+        """Return None, because commits carry no notifications."""
+        return None
+
+    def claim_begins(self, claim: Reserve) -> Callable[[Reserved], None]:
+        """Return a function that ignores the claim's result."""
+        return lambda _: None
+
+    def signal(self, queues: Iterable[str] | None = None, *, notified: bool = False) -> None:
         self._wakeup.signal()
 
     def wake(self) -> None:

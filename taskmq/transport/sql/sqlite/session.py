@@ -305,11 +305,6 @@ class SqliteSession(SharedStatements):
             else {}
         )
 
-    def limits_of_ready(self, lane: int, first: int) -> list[tuple[int, Limit]]:
-        return [
-            (handler_id, part(key, n)) for handler_id, key, n in self._read(statements.LIMITS_OF_READY, (lane, first))
-        ]
-
     def load_limits(self, keys: Sequence[str]) -> tuple[dict[str, int], list[ParkedRow]]:
         parameters = (self.namespace, as_json_list(keys))
         running = {row[0]: row[1] for row in self._read(statements.LIMITS_RUNNING, parameters)}

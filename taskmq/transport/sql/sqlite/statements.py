@@ -218,11 +218,6 @@ LIMITS_OF = _as_json(
     "SELECT seq, limit_key, limit_n FROM taskmq_tasks WHERE seq IN (SELECT value FROM json_each(?)) "
     "AND limit_key IS NOT NULL",
 )
-LIMITS_OF_READY = _as_json(
-    "handler_id, limit_key, limit_n",
-    f"SELECT * FROM (SELECT * FROM taskmq_tasks WHERE lane=? AND state={READY} ORDER BY s1, s2, seq LIMIT ?) "
-    "WHERE limit_key IS NOT NULL ORDER BY s1, s2, seq",
-)
 LIMITS_RUNNING = """
 SELECT json_group_array(json_array(limit_key, running)) FROM taskmq_limits
 WHERE namespace=? AND limit_key IN (SELECT value FROM json_each(?))

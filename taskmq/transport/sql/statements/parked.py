@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from taskmq.policy.order import Key
 from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import join, with_terms
 from taskmq.transport.sql.constants import PARKED
-from taskmq.transport.sql.rows import ParkedRow, RateRow, TaskRow
-from taskmq.transport.sql.statements.fragments import JOIN_HANDLERS
+from taskmq.transport.sql.rows import ParkedFront, ParkedLane, ParkedList, ParkedRow, ParkedTurn, RateRow, TaskRow
+from taskmq.transport.sql.statements.fragments import JOIN_HANDLERS, TASK_ROW
 
 DELETE_LIMITS = tuple(
     f"DELETE FROM taskmq_{table} WHERE namespace=:namespace AND limit_key=:key" for table in ("limits", "parked")
@@ -26,8 +27,12 @@ SELECT h.handler_id, limit_key, n FROM taskmq_handlers h JOIN taskmq_parked p ON
 WHERE h.queue_id=:queue ORDER BY h.name, h.version
 """
 _OF_LINE = f"handler_id=:handler AND limit_key=:key AND limit_n=:n AND state={PARKED}"
-NEXT_TURN = f"SELECT lane, seq, rtag FROM taskmq_tasks WHERE {_OF_LINE} ORDER BY s1, s2, rtag, seq LIMIT 1"
-FIRST_OF_LANE = f"SELECT seq, rtag FROM taskmq_tasks WHERE lane=:lane AND {_OF_LINE} ORDER BY s1, s2, seq LIMIT 1"
+FIRST_TURNS = (
+    f"SELECT s1, s2, rtag, seq, lane FROM taskmq_tasks WHERE {_OF_LINE} ORDER BY s1, s2, rtag, seq LIMIT :limit"
+)
+FIRST_OF_LANE = (
+    f"SELECT {TASK_ROW} FROM taskmq_tasks t WHERE lane=:lane AND {_OF_LINE} ORDER BY s1, s2, seq LIMIT :limit"
+)
 LAST_TURN = f"SELECT max(rtag) FROM taskmq_tasks WHERE lane=:lane AND {_OF_LINE}"
 FIRST_PARKED = f"SELECT s1, s2, seq FROM taskmq_tasks WHERE lane=:lane AND state={PARKED} ORDER BY s1, s2, seq LIMIT 1"
 
@@ -54,6 +59,11 @@ FORGET_RATES = f"{DELETE_RATES} AND (n=0 OR n>1) AND moment<=:now"
 FLUSH_RATES = "DELETE FROM taskmq_rates WHERE namespace=:namespace"
 
 
+def _list_values(handler_id: int, limit: Limit) -> dict[str, Any]:
+    key, n = join(limit)
+    return {"handler": handler_id, "key": key, "n": n}
+
+
 class ParkedStatements:
     """A session mixin for parked tasks. Engines implement the methods that raise NotImplementedError."""
 
@@ -66,6 +76,14 @@ class ParkedStatements:
     def _execute(self, statement: str, /, **parameters: Any) -> None:
         """Run a statement that returns no rows."""
         raise NotImplementedError
+
+    def _query_later(self, statement: str, /, **parameters: Any) -> Callable[[], Sequence[Sequence[Any]]]:
+        """Run a query whose rows are needed only after ``send`` or the commit, so that it shares their round trip."""
+        rows = self._query(statement, **parameters)
+        return lambda: rows
+
+    def send(self) -> None:
+        """Send the deferred statements. By default, none are deferred."""
 
     def tasks_by_seq(self, seqs: Sequence[int], *, lock: bool = False) -> list[TaskRow]:
         raise NotImplementedError
@@ -100,9 +118,9 @@ class ParkedStatements:
         rows = self._query(OPENING, queue=queue_id, now=now, limit=limit)
         return [(handler_id, with_terms(key, text)) for handler_id, key, text in rows]
 
-    def next_token(self, names: Sequence[str]) -> int | None:
-        moment: int | None = self._query(OPENS_AT, namespace=self.namespace, names=names)[0][0]
-        return moment
+    def next_token(self, names: Sequence[str]) -> Callable[[], int | None]:
+        rows = self._query_later(OPENS_AT, namespace=self.namespace, names=names)
+        return lambda: rows()[0][0]
 
     def forget_rates(self, keys: Sequence[str], now: int) -> None:
         for key in keys:
@@ -111,19 +129,32 @@ class ParkedStatements:
     def flush_rates(self) -> None:
         self._execute(FLUSH_RATES, namespace=self.namespace)
 
-    def next_parked(self, handler_id: int, limit: Limit) -> TaskRow:
-        key, n = join(limit)
-        row = {"handler": handler_id, "key": key, "n": n}
-        lane, seq, tag = self._query(NEXT_TURN, **row)[0]
-        first, other = self._query(FIRST_OF_LANE, lane=lane, **row)[0]
-        if first != seq:
-            self.write_turns([(first, tag), (seq, other)])
-        return self.tasks_by_seq([first])[0]
+    def parked_fronts(self, counts: Mapping[ParkedList, int]) -> dict[ParkedList, ParkedFront]:
+        answers = [self._query_later(FIRST_TURNS, **_list_values(*at), limit=count) for at, count in counts.items()]
+        if answers:
+            self.send()
+        fronts = {
+            at: ParkedFront([ParkedTurn(*row) for row in rows()], []) for at, rows in zip(counts, answers, strict=True)
+        }
+        tasks = [
+            (front, self._query_later(FIRST_OF_LANE, **_list_values(*at), lane=lane, limit=count))
+            for at, front in fronts.items()
+            for lane, count in Counter(turn.lane for turn in front.turns).items()
+        ]
+        if tasks:
+            self.send()
+        for front, rows in tasks:
+            front.tasks.extend(TaskRow(*row) for row in rows())
+        return fronts
 
-    def last_turn(self, lane: int, handler_id: int, limit: Limit) -> int | None:
-        key, n = join(limit)
-        last: int | None = self._query(LAST_TURN, lane=lane, handler=handler_id, key=key, n=n)[0][0]
-        return last
+    def last_turns(self, lanes: Sequence[ParkedLane]) -> list[int | None]:
+        answers = [
+            self._query_later(LAST_TURN, lane=lane, **_list_values(handler_id, limit))
+            for lane, handler_id, limit in lanes
+        ]
+        if answers:
+            self.send()
+        return [rows()[0][0] for rows in answers]
 
     def first_parked(self, lane: int) -> Key | None:
         rows = self._query(FIRST_PARKED, lane=lane)

@@ -16,7 +16,7 @@ from taskmq.message import Message
 from taskmq.transport.queue_config import StoredConfig
 from taskmq.transport.sql.constants import DUE, FAILED, PARKED, READY, RUNNING, SUCCEEDED
 from taskmq.transport.sql.queue_config import QUEUE_CONFIGS, config_columns, stored_configs
-from taskmq.transport.sql.rows import DeadLetter, InsertTarget, Position, QueueRow, Record, Row
+from taskmq.transport.sql.rows import DeadLetter, InsertTarget, Position, QueueRow, ReadyPrefix, Record, Row
 from taskmq.transport.sql.session import Expected
 from taskmq.transport.sql.statements import aborted
 from taskmq.transport.sql.statements.checkpoints import CheckpointStatements
@@ -144,6 +144,10 @@ class SharedStatements(StageStatements, ScheduleStatements, QuotaStatements, Che
 
     def expect(self, expected: Expected) -> None:
         """Do nothing. By default, rows are read when they are needed."""
+
+    def cached_prefix(self, lane: int) -> ReadyPrefix | None:
+        """Return None. By default, no rows are cached."""
+        return None
 
     def insert_target(self, message: Message) -> InsertTarget | None:
         """Return None. Engines with concurrent writers use ``plain`` instead."""

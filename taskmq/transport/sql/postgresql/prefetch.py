@@ -1,0 +1,258 @@
+"""Read what an operation will need together with its queue lock, so that the lock is held for few round trips.
+
+The first round trip takes the lock and reads ready lists, partitions, due tasks and the operation's own rows. If any of
+these tasks has a limit, a second one locks and reads the limits. The results go to a ``ReadAhead``. The predictions
+affect only speed: the session reads any row that is missing when it is needed.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+from taskmq.message import Message
+from taskmq.outcome import Dead, Retry
+from taskmq.policy.limits import MAX_PARKED
+from taskmq.queue import Limit
+from taskmq.transport.limit_encoding import join, part, with_terms
+from taskmq.transport.sql.constants import KEYS_PER_READ, RATED, RUNNING, SHARED_BATCH
+from taskmq.transport.sql.operations.publish import handler_of
+from taskmq.transport.sql.operations.queue_state import known_handlers
+from taskmq.transport.sql.postgresql import prefetch_statements as queries
+from taskmq.transport.sql.postgresql import statements
+from taskmq.transport.sql.postgresql.dialect import integers
+from taskmq.transport.sql.postgresql.pipeline import Parameters, Sent
+from taskmq.transport.sql.postgresql.read_ahead import ReadAhead, Row
+from taskmq.transport.sql.rows import DueTask, ParkedFront, ParkedLane, ParkedList, ParkedTurn, QueueRow, TaskRow
+from taskmq.transport.sql.session import Expected
+
+TIMER_HORIZON = 2.0
+"""Due tasks are prefetched from this many seconds before a queue's first timer, and for as long after the last."""
+SPARE_PARTITIONS = 8
+"""How many more partitions are read than a claim and its settlements can use, to allow for promoted tasks."""
+_DUE_WIDTH, _TASK_WIDTH = len(DueTask._fields), len(TaskRow.__struct_fields__)
+
+
+class QueueHints:
+    """What one store has last seen of its queues, which decides the optional queries. Its sessions share it."""
+
+    def __init__(self) -> None:
+        self.timers_at: dict[str, float] = {}
+        """The monotonic time from which each queue may have due timers."""
+        self.limited: dict[str, int] = {}
+        self.runs = False
+        """Whether this process has claimed a run."""
+
+    def update(self, rows: Sequence[QueueRow], now: int) -> None:
+        """Remember the timers and limits of these queues."""
+        clock = time.monotonic()
+        for row in rows:
+            self.limited[row.name] = row.limited
+            timers = [at for at in (row.due_at, row.unblock_at) if at is not None]
+            timer_at = clock + max(0, min(timers) - now) / 1e6 - TIMER_HORIZON if timers else float("inf")
+            previous = self.timers_at.get(row.name, timer_at)
+            recent = clock - 2 * TIMER_HORIZON < previous < clock < timer_at
+            self.timers_at[row.name] = previous if recent else timer_at
+
+    def expect_timers(self, names: Sequence[str]) -> None:
+        """Note that a transaction on these queues has set a timer."""
+        self.timers_at.update(dict.fromkeys(names, time.monotonic() - TIMER_HORIZON))
+
+
+class Prefetch:
+    """The reads of one ``lock_queues`` call. ``later`` defers a statement, and ``common`` has its parameters."""
+
+    def __init__(
+        self, later: Callable[[str, Parameters], Sent], common: Mapping[str, Any], expected: Expected, hints: QueueHints
+    ) -> None:
+        self._later, self._expected, self._hints = later, expected, hints
+        self._sent: dict[str, Sent] = {}
+        names, self._look = common["names"], common["look"]
+        self._limited = max((hints.limited.get(name, 1) for name in names), default=0)
+        deliveries = (item.delivery for item in expected.settlements if item.delivery.partition is not None)
+        self._partitioned = [*{(delivery.queue, delivery.partition): delivery for delivery in deliveries}.values()]
+        """One settled delivery of each partition."""
+        self._parameters = {
+            **common,
+            "batch": SHARED_BATCH,
+            "runs": int(expected.runs),
+            "limited": min(self._limited, 1),
+            "depth": min(self._look + 1, max(3, KEYS_PER_READ // max(1, len(self._partitioned)))),
+            "keys": self._look + 1,
+            "partitions": self._look + len(self._partitioned) + SPARE_PARTITIONS,
+            "lists": MAX_PARKED,
+        }
+        self._fronts: list[ParkedList] = []
+        self._lanes: list[ParkedLane] = []
+
+    def _ask(self, statement: str, **parameters: Any) -> None:
+        self._sent[statement] = self._later(statement, self._parameters | parameters)
+
+    def rows(self, statement: str) -> list[Row] | None:
+        """Return the result of one of the queries, or None if it was not sent."""
+        return self._sent[statement].rows if statement in self._sent else None
+
+    # ── with the queue lock ──
+
+    def ask_with_lock(self) -> None:
+        """Defer the queries for the first round trip."""
+        messages, clock = self._expected.messages, time.monotonic()
+        partitioned = [(message.queue, message.partition.code) for message in messages if message.partition]
+        timers = any(self._hints.timers_at.get(name, 0.0) <= clock for name in self._parameters["names"])
+        if self._look or partitioned or timers:
+            self._ask(queries.READY_LISTS)
+        if self._look:
+            self._ask(queries.PARTITIONS_IN_TURN)
+            if self._limited:
+                self._ask(queries.OWING)
+            if self._limited == RATED:
+                self._ask(queries.OPENING)
+        if timers:
+            self._ask(queries.DUE_TASKS)
+            self._ask(queries.DUE_PARTITIONS)
+        if self._partitioned:
+            seqs = integers(delivery.token or 0 for delivery in self._partitioned)
+            self._ask(queries.PARTITIONS_OF_TASKS, seqs=seqs)
+            if self._hints.runs:
+                self._ask(queries.RUN_MATES, seqs=seqs)
+        settlements = self._expected.settlements
+        if failed := [item.delivery.token or 0 for item in settlements if isinstance(item.outcome, (Retry, Dead))]:
+            self._sent[statements.ATTEMPT_LOGS] = self._later(statements.ATTEMPT_LOGS, (integers(failed),))
+        if partitioned:
+            self._ask(queries.PARTITIONS_BY_CODE, **_pairs(list(dict.fromkeys(partitioned))))
+        if messages:
+            self._ask_for_messages(messages)
+
+    def _ask_for_messages(self, messages: Sequence[Message]) -> None:
+        ids, keys = [message.id for message in messages], self.ask_for_keys()
+        self._ask(statements.KNOWN_IDS, ids=ids)
+        if len(set(ids)) == len(ids) and len(set(keys)) == len(keys):
+            self._ask(queries.NEXT_SEQS, ids=ids, count=len(ids), **_pairs(keys))
+
+    def ask_for_keys(self) -> list[tuple[str, str]]:
+        """Defer the query for the messages' idempotency keys, and return these with their queues."""
+        keys = [(message.queue, message.key) for message in self._expected.messages if message.key is not None]
+        if keys:
+            self._ask(queries.KEYS, **_pairs(keys))
+        return keys
+
+    def fill(self, cache: ReadAhead, queues: Sequence[QueueRow], settled: Sequence[Row]) -> None:
+        """Store the results of the first round trip. Rows of a queue that was created meanwhile are ignored."""
+        cache.running = {row[0]: TaskRow(*row) for row in settled if row[3] == RUNNING}
+        cache.limits = {seq: (task.limit_key, task.limit_n) for seq, task in cache.running.items() if task.limit_key}
+        cache.attempt_logs = {row[0]: row[1] for row in self.rows(statements.ATTEMPT_LOGS) or ()}
+        cache.run_mates = self.rows(queries.RUN_MATES)
+        if (rows := self.rows(queries.READY_LISTS)) is not None:
+            lanes = [-number for queue in queues for number in known_handlers(queue.handlers).values()]
+            for lane, keys in _grouped(lanes, rows).items():
+                cache.add_keys(lane, [row[1:] for row in keys], self._parameters["keys"])
+        queue_ids = [queue.queue_id for queue in queues]
+        if (rows := self.rows(queries.PARTITIONS_IN_TURN)) is not None:
+            for queue_id, group in _grouped(queue_ids, rows).items():
+                partitions = [*filter(None, map(cache.add_partition, group))]
+                cache.in_turn[queue_id] = partitions, len(partitions) < self._parameters["partitions"]
+        for row in self.rows(queries.PARTITIONS_OF_TASKS) or ():
+            cache.add_partition(row)
+        for row in self.rows(queries.PARTITIONS_BY_CODE) or ():
+            cache.by_code[row[:2]] = None if row[2] is None else row[2:]
+        if (rows := self.rows(queries.DUE_PARTITIONS)) is not None:
+            for queue_id, group in _grouped(queue_ids, rows).items():
+                cache.blocked[queue_id] = [*filter(None, map(cache.add_partition, group))]
+            self._fill_due(cache, queue_ids)
+
+    def _fill_due(self, cache: ReadAhead, queue_ids: Sequence[int]) -> None:
+        cache.due = {queue_id: [] for queue_id in queue_ids}
+        for row in self.rows(queries.DUE_TASKS) or ():
+            task, queue_id = DueTask(*row[:_DUE_WIDTH]), row[_DUE_WIDTH]
+            cache.due.setdefault(queue_id, []).append(task)
+            cache.sort_keys[task.seq] = (task.s1, task.s2, task.seq, task.handler_id)
+            if task.limit_key is not None:
+                cache.limits[task.seq] = (task.limit_key, task.limit_n)
+            if task.code is not None and cache.add_partition(row[_DUE_WIDTH:]) is None:
+                cache.by_code[queue_id, task.code] = None
+
+    # ── with the lock of the limits ──
+
+    def limit_keys(self, cache: ReadAhead) -> tuple[set[str], set[str]]:
+        """Return the limit keys that the operation may use, and those among them that have a rate."""
+        changing = [*cache.running, *(task.seq for tasks in cache.due.values() for task in tasks)]
+        stored = cache.limits.values() if self._look else filter(None, map(cache.limits.get, changing))
+        limits = [part(*limit) for limit in set(stored)]
+        limits += [message.limit for message in self._expected.messages if message.limit is not None]
+        owing = self.rows(queries.OWING) or ()
+        rated = {limit.key for limit in limits if limit.rate is not None} | {row[2] for row in owing if row[3] < 0}
+        rated.update(row[2] for row in self.rows(queries.OPENING) or ())
+        return {limit.key for limit in limits} | {row[2] for row in owing} | rated, rated
+
+    def ask_for_parked(self, cache: ReadAhead, queues: Sequence[QueueRow]) -> None:
+        """Defer the queries for the tasks that may be unparked, and for the tags of those that may be parked."""
+        counts = Counter((task.handler_id, task.limit) for task in cache.running.values() if task.limit and self._look)
+        for _, handler_id, key, n, owed in self.rows(queries.OWING) or ():
+            if n > 0:
+                counts[handler_id, Limit(key, n)] += owed
+        opening = self.rows(queries.OPENING) or ()
+        for _, handler_id, key, terms in opening:
+            counts[handler_id, with_terms(key, terms)] += max(2, MAX_PARKED // len(opening))
+        if counts:
+            self._fronts = list(counts)[:MAX_PARKED]
+            lists = _lists([(min(counts[at], MAX_PARKED), *at) for at in self._fronts])
+            self._ask(queries.PARKED_TURNS, **lists)
+            self._ask(queries.PARKED_TASKS, **lists)
+        self._lanes = list(self._lanes_to_park(cache, queues))
+        if self._lanes:
+            self._ask(queries.LAST_TURNS, **_lists(self._lanes))
+
+    def _lanes_to_park(self, cache: ReadAhead, queues: Sequence[QueueRow]) -> set[ParkedLane]:
+        def lane_of(queue_id: int, code: str | None, handler_id: int) -> int:
+            return -handler_id if code is None else (cache.by_code.get((queue_id, code)) or (0,))[0]
+
+        tasks = [(lane, key[3], key[2]) for lane, prefix in cache.prefixes.items() for key in prefix.keys]
+        tasks += [(task.lane, task.handler_id, task.seq) for task in cache.running.values()]
+        for queue_id, due in cache.due.items():
+            tasks += [(lane_of(queue_id, task.code, task.handler_id), task.handler_id, task.seq) for task in due]
+        stored = {(lane, handler_id, cache.limits[seq]) for lane, handler_id, seq in tasks if seq in cache.limits}
+        lanes = {(lane, handler_id, part(*limit)) for lane, handler_id, limit in stored}
+        by_name = {queue.name: queue for queue in queues}
+        for message in self._expected.messages:
+            queue = by_name[message.queue]
+            if message.limit and (number := known_handlers(queue.handlers).get(handler_of(message))):
+                code = message.partition.code if message.partition else None
+                lanes.add((lane_of(queue.queue_id, code, number), number, message.limit))
+        return lanes
+
+    def fill_parked(self, cache: ReadAhead) -> None:
+        """Store the results of ``ask_for_parked``."""
+        fronts = [ParkedFront([], []) for _ in self._fronts]
+        for row in self.rows(queries.PARKED_TURNS) or ():
+            fronts[row[0]].turns.append(ParkedTurn(*row[1:]))
+        for row in self.rows(queries.PARKED_TASKS) or ():
+            task = TaskRow(*row[1 : 1 + _TASK_WIDTH])
+            fronts[row[0]].tasks.append(task)
+            cache.sort_keys[task.seq], cache.parked_lanes[task.seq] = task.key, task.lane
+            cache.limits[task.seq] = (task.limit_key or "", task.limit_n)
+            cache.add_partition(row[1 + _TASK_WIDTH :])
+        cache.fronts = dict(zip(self._fronts, fronts, strict=True))
+        tags = [row[0] for row in self.rows(queries.LAST_TURNS) or ()]
+        cache.last_turns = dict(zip(self._lanes, tags, strict=True))
+
+
+def _pairs(pairs: Sequence[tuple[str, str]]) -> dict[str, list[str]]:
+    return {"queues": [queue for queue, _ in pairs], "values": [value for _, value in pairs]}
+
+
+def _lists(lists: Sequence[tuple[int, int, Limit]]) -> dict[str, Any]:
+    """Return the parameters for parked lists, each given as (number, handler_id, limit)."""
+    numbers, handler_ids, limits = zip(*lists, strict=True)
+    keys, ns = zip(*map(join, limits), strict=True)
+    return {"numbers": integers(numbers), "handlers": integers(handler_ids), "keys": keys, "ns": integers(ns)}
+
+
+def _grouped(ids: Sequence[int], rows: Sequence[Row]) -> dict[int, list[Row]]:
+    """Group rows by their first column, and drop those in which it is not among ``ids``."""
+    groups: dict[int, list[Row]] = {id_: [] for id_ in ids}
+    for row in rows:
+        if row[0] in groups:
+            groups[row[0]].append(row)
+    return groups

@@ -1,0 +1,130 @@
+"""A proxy that counts round trips and connections, and can delay responses like a network.
+
+Requests to PostgreSQL and MySQL are counted by parsing their protocols, so the counts do not depend on timing.
+"""
+
+from __future__ import annotations
+
+import socket
+import threading
+import time
+from collections.abc import Callable, Generator
+from contextlib import suppress
+from urllib.parse import parse_qs, urlencode, urlsplit
+
+Parser = Generator[int, bytes, None]
+"""Yields the number of bytes that it needs next, and receives them."""
+
+
+def _postgresql(count: Callable[[], None]) -> Parser:
+    """Count Sync and Query messages, after each of which the client waits."""
+    yield int.from_bytes((yield 4)) - 4  # the startup message has no type
+    while True:
+        header = yield 5
+        if header[:1] in b"SQ":
+            count()
+        yield int.from_bytes(header[1:]) - 4
+
+
+def _mysql(count: Callable[[], None]) -> Parser:
+    """Count the packets that begin a command."""
+    while True:
+        header = yield 4
+        if header[3] == 0:
+            count()
+        yield int.from_bytes(header[:3], "little")
+
+
+class CountingProxy:
+    """Forwards a loopback port to the Unix socket in a store's URL. ``url`` leads to the same store through it.
+
+    ``round_trips`` excludes the login. ``connections`` is the number of open ones, and ``delay`` is added to each
+    response, in seconds. Without ``exact``, requests are not parsed, which needs less CPU time.
+    """
+
+    def __init__(self, url: str, delay: float = 0.0, *, exact: bool = True) -> None:
+        self.delay = delay
+        self.round_trips = self.connections = self.most_connections = 0
+        self._mutex = threading.Lock()
+        self._listener = socket.create_server(("127.0.0.1", 0))
+        parts = urlsplit(url)
+        options = {name: values[0] for name, values in parse_qs(parts.query).items()}
+        address = f"127.0.0.1:{self._listener.getsockname()[1]}"
+        self._parser: Callable[[Callable[[], None]], Parser] | None = None
+        if parts.scheme == "unix":
+            self._socket, base = parts.path, f"redis://{address}/0"
+        else:
+            base = f"{parts.scheme}://{parts.username}@{address}{parts.path}"
+            if parts.scheme == "postgresql":
+                self._socket, self._parser = f"{options.pop('host')}/.s.PGSQL.5432", _postgresql
+                options["sslmode"] = "disable"
+            else:
+                self._socket, self._parser = options.pop("unix_socket"), _mysql
+        if not exact:
+            self._parser = None
+        self.url = f"{base}?{urlencode(options)}"
+        threading.Thread(target=self._accept, name="counting-proxy", daemon=True).start()
+
+    def close(self) -> None:
+        """Stop accepting connections. The open ones end when their clients close them."""
+        with suppress(OSError):
+            self._listener.shutdown(socket.SHUT_RDWR)
+        self._listener.close()
+
+    def count(self, call: Callable[[], object]) -> int:
+        """Return the number of round trips during a call."""
+        before = self.round_trips
+        call()
+        return self.round_trips - before
+
+    def _accept(self) -> None:
+        with suppress(OSError):  # closed
+            while True:
+                threading.Thread(target=self._serve, args=(self._listener.accept()[0],), daemon=True).start()
+
+    def _add(self, round_trips: int = 1, connections: int = 0) -> None:
+        with self._mutex:
+            self.round_trips += round_trips
+            self.connections += connections
+            self.most_connections = max(self.most_connections, self.connections)
+
+    def _serve(self, client: socket.socket) -> None:
+        with client, socket.socket(socket.AF_UNIX) as server, suppress(OSError):
+            client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            server.connect(self._socket)
+            answered = threading.Event()
+            answered.set()
+            responses = threading.Thread(target=self._forward_responses, args=(server, client, answered), daemon=True)
+            responses.start()
+            self._add(0, 1)
+            try:
+                self._forward_requests(client, server, answered)
+            finally:
+                self._add(0, -1)
+                server.shutdown(socket.SHUT_RDWR)
+                responses.join()
+
+    def _forward_requests(self, client: socket.socket, server: socket.socket, answered: threading.Event) -> None:
+        parser = self._parser(self._add) if self._parser else None
+        needed, buffer = next(parser) if parser else 0, bytearray()
+        while data := client.recv(1 << 20):
+            if parser is not None:
+                buffer += data
+                while len(buffer) >= needed:
+                    message = bytes(buffer[:needed])
+                    del buffer[:needed]
+                    needed = parser.send(message)
+            elif answered.is_set():
+                self._add()
+            answered.clear()
+            server.sendall(data)
+
+    def _forward_responses(self, server: socket.socket, client: socket.socket, answered: threading.Event) -> None:
+        with suppress(OSError):
+            while data := server.recv(1 << 20):
+                if self.delay and not answered.is_set():
+                    time.sleep(self.delay)
+                answered.set()
+                client.sendall(data)
+        with suppress(OSError):
+            client.shutdown(socket.SHUT_RDWR)

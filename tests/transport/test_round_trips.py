@@ -1,0 +1,199 @@
+"""Budgets for the round trips and connections of the networked stores, counted by a proxy.
+
+A store takes one more round trip for the first task of a handler, and when a queue turns out to have changed its kind.
+Each test therefore repeats its operation before it counts.
+"""
+
+import time
+import uuid
+from contextlib import closing
+from urllib.parse import urlsplit
+
+import psycopg
+import psycopg2
+import pytest
+
+from taskmq import App, Limit
+from taskmq.outcome import Ack, Dead, Retry, Yield
+from taskmq.testing.clock import FakeClock
+from taskmq.transport.base import Extend, Publish, Renewal, Reserve, Settle, Settlement
+from taskmq.transport.registry import open_store
+from taskmq.transport.sql.networked import pool
+from taskmq.transport.sql.postgresql import commit_watcher, listener
+from tests.support.counting_proxy import CountingProxy
+from tests.support.mariadb_server import mariadb_server
+from tests.support.servers import redis_server
+from tests.support.sql_servers import postgres_server
+
+STORES = ["postgresql", "mariadb", "redis"]
+SMALL, LARGE = 4, 32
+OPTIONS = {
+    "plain": lambda n: {},
+    "keys": lambda n: {"key": f"k{n}"},
+    "keys until the end": lambda n: {"key": f"k{n}", "key_until": "finished"},
+    "one ordered partition": lambda n: {"ordered_by": "account"},
+    "ordered partitions": lambda n: {"ordered_by": n % 100, "key": f"k{n}"},
+    "new partitions": lambda n: {"partition": n},
+    "parallel partitions": lambda n: {"partition": n % 100},
+    "one large partition": lambda n: {"partition": 0 if n % 16 else n},
+    "some partitions": lambda n: {"ordered_by": n % 50} if n % 2 else {},
+    "three queues": lambda n: {"queue": "qrs"[n % 3], "partition": n % 7},
+    "free limits": lambda n: {"limit": Limit(f"l{n % 100}", 100)},
+    "full limits": lambda n: {"limit": Limit(f"l{n % 40}", 1)},
+    "limits and partitions": lambda n: {"limit": Limit(f"l{n % 40}", 1), "partition": n % 70},
+    "limits and ordered partitions": lambda n: {"limit": Limit(f"l{n % 100}", 1), "ordered_by": n % 100},
+    "rate limit": lambda n: {"limit": Limit("l", rate="1000/s")},
+}
+"""The options of the n-th task of each workload."""
+
+
+def budget(store, operation, workload):
+    """Return the most round trips that an operation may take, however many tasks it has."""
+    limits = "limit" in workload
+    if store == "postgresql":
+        return 3 if limits else 1 if operation == "enqueue" else 2
+    if store == "mariadb":
+        if workload == "three queues":
+            return 14 if operation == "exchange" else 7
+        return 6 if operation != "exchange" else 13 if limits else 6
+    return 1
+
+
+@pytest.fixture
+def proxy(request, monkeypatch):
+    monkeypatch.setattr(listener, "BURST_GAP", 0.0)  # in a burst, a timer sends the notifications of several calls
+    name = uuid.uuid4().hex
+    if request.param == "redis":
+        url = redis_server().url(f"{name}:")
+    else:
+        server = postgres_server() if request.param == "postgresql" else mariadb_server()
+        url = server.url(server.place(name))
+    with closing(CountingProxy(url)) as proxy:
+        proxy.store_name = request.param
+        yield proxy
+
+
+class Workload:
+    """A store behind the proxy, with a test clock that needs no round trips."""
+
+    def __init__(self, proxy, name):
+        self.clock = FakeClock()
+        self.store = open_store(proxy.url, clock=self.clock)
+        self._task = App("memory://").ref("h", queue="q")
+        self._options, self._count = OPTIONS[name], 0
+        self.queues = ["q", "r", "s"] if name == "three queues" else ["q"]
+        self.deliveries = []
+
+    def enqueue(self, count):
+        numbers, self._count = range(self._count, self._count + count), self._count + count
+        self.store.publish(Publish(messages=[self._task.using(**self._options(n)).message() for n in numbers]))
+
+    def exchange(self, count, outcome=lambda position: Ack(), runs=False):
+        """Settle the previous claim and claim again."""
+        self.clock.advance(0.01)
+        items = [Settlement(delivery, outcome(position)) for position, delivery in enumerate(self.deliveries)]
+        claim = Reserve(queues=self.queues, limit=count, worker="w", runs=runs)
+        self.deliveries = self.store.settle_and_reserve(Settle(items=items), claim)[1].deliveries
+
+    def close(self):
+        self.store.close()
+
+
+@pytest.mark.parametrize("proxy", STORES, indirect=True)
+@pytest.mark.parametrize("name", OPTIONS)
+def test_operations_stay_within_their_budgets(proxy, name):
+    with closing(Workload(proxy, name)) as workload:
+        workload.enqueue(200)
+        counts = {"batch": [], "enqueue": [], "exchange": []}
+        for size in (SMALL, LARGE):
+            for _ in range(3):
+                workload.exchange(size)
+                workload.enqueue(1)
+            for _ in range(3):
+                counts["batch"].append(proxy.count(lambda size=size: workload.enqueue(size)))
+                counts["enqueue"].append(proxy.count(lambda: workload.enqueue(1)))
+                counts["exchange"].append(proxy.count(lambda size=size: workload.exchange(size)))
+                assert workload.deliveries
+    over = {kind: trips for kind, trips in counts.items() if max(trips) > budget(proxy.store_name, kind, name)}
+    assert over == {}
+
+
+@pytest.mark.parametrize("proxy", STORES, indirect=True)
+@pytest.mark.parametrize("name", ["plain", "ordered partitions", "parallel partitions", "some partitions"])
+def test_failures_and_retries_stay_within_the_budget(proxy, name):
+    outcomes = [Ack(), Retry(delay=5_000, error="x"), Retry(delay=0, error="x"), Dead("failed", "x"), Yield()]
+    with closing(Workload(proxy, name)) as workload:
+        workload.enqueue(200)
+        counts = [proxy.count(lambda: workload.exchange(LARGE, lambda n: outcomes[n % 5])) for _ in range(7)]
+    assert max(counts[2:]) <= budget(proxy.store_name, "exchange", name) + 5 * (proxy.store_name == "mariadb")
+
+
+@pytest.mark.parametrize("proxy", STORES, indirect=True)
+@pytest.mark.parametrize("name", ["one ordered partition", "ordered partitions"])
+def test_runs_stay_within_the_budget(proxy, name):
+    with closing(Workload(proxy, name)) as workload:
+        workload.enqueue(700)
+        counts = [proxy.count(lambda: workload.exchange(120, runs=True)) for _ in range(5)]
+    assert max(counts[2:]) <= budget(proxy.store_name, "exchange", name) + 2 * (proxy.store_name == "mariadb")
+
+
+@pytest.mark.parametrize(("proxy", "expected"), [("postgresql", 1), ("mariadb", 2), ("redis", 1)], indirect=["proxy"])
+def test_renewing_leases(proxy, expected):
+    with closing(Workload(proxy, "plain")) as workload:
+        workload.enqueue(LARGE)
+        workload.exchange(LARGE)
+        renewals = Extend(items=[Renewal(delivery, started=True) for delivery in workload.deliveries])
+        workload.store.extend(renewals)
+        assert proxy.count(lambda: workload.store.extend(renewals)) == expected
+
+
+@pytest.mark.parametrize("proxy", ["postgresql"], indirect=True)
+@pytest.mark.parametrize("connect", [psycopg.connect, psycopg2.connect], ids=["psycopg", "psycopg2"])
+def test_enqueue_in_the_callers_transaction_takes_two_round_trips(proxy, connect, monkeypatch):
+    monkeypatch.setattr(commit_watcher.CommitWatcher, "watch", lambda *_: None)  # it polls in the background
+    with App(proxy.url) as app, closing(connect(proxy.url)) as connection:
+        task = app.ref("h", queue="q", connection=connection)
+        task.enqueue()
+        for options in ({}, {"key": "k"}, {"ordered_by": 1, "key": "l"}, {"delay": 5}):
+            assert proxy.count(task.using(**options).enqueue) == 2
+        messages = [task.using(key=f"k{n}", partition=n).message() for n in range(LARGE)]
+        assert proxy.count(lambda: app.enqueue_many(messages, connection=connection)) == 2
+
+
+@pytest.mark.parametrize("proxy", ["mariadb"], indirect=True)
+def test_enqueue_in_the_callers_transaction_on_mariadb_does_not_grow(proxy):
+    import pymysql
+
+    address = urlsplit(proxy.url)
+    connection = pymysql.connect(host=address.hostname, port=address.port, user="root", database=address.path[1:])
+    with App(proxy.url) as app, closing(connection):
+        task = app.ref("h", queue="q")
+        task.enqueue()
+
+        def count(size):
+            messages = [task.using(key=f"{size}-{n}", partition=n).message() for n in range(size)]
+            return proxy.count(lambda: app.enqueue_many(messages, connection=connection))
+
+        count(1)
+        assert count(LARGE) == count(SMALL)
+
+
+@pytest.mark.parametrize("proxy", ["postgresql"], indirect=True)
+def test_an_idle_worker_has_three_connections_and_a_busy_one_two_more_than_its_pool(proxy, monkeypatch):
+    monkeypatch.setattr(pool, "SPARE_TIMEOUT", 0.1)
+    with App(f"{proxy.url}&pool=2") as app:
+
+        @app.task
+        def parent(n: int) -> None:
+            handle = app.ref("child", queue="elsewhere").enqueue()
+            handle.state()
+
+        handles = app.enqueue_many(parent.message(n) for n in range(50))
+        with app.worker(concurrency=12):
+            for handle in handles:
+                handle.result(timeout=60)
+            deadline = time.monotonic() + 30
+            while proxy.connections > 3 and time.monotonic() < deadline:
+                time.sleep(0.05)
+            assert proxy.connections <= 3
+    assert proxy.most_connections <= 4
