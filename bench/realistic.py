@@ -3,7 +3,9 @@
 One worker process with 64 slots first drains a backlog, which gives its throughput and CPU time per task. A producer
 then enqueues 200 tasks a second, which gives the latency from enqueueing to the start of the first attempt.
 
-python -m bench.realistic [redis] [sqlite] [postgresql] [TASKS]
+The variants of PostgreSQL add a round-trip time through a proxy, or give taskmq exactly the work that pgqueuer does.
+
+python -m bench.realistic [redis] [sqlite] [postgresql] [postgresql-same] [postgresql-1ms] [postgresql-5ms] [TASKS]
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from contextlib import ExitStack, closing
 from dataclasses import replace
 from typing import IO, NamedTuple
 
@@ -21,6 +24,7 @@ from bench.others import fresh_url
 from bench.peers import CELERY, DRAMATIQ, HERE, OURS, PGQUEUER, TIMEOUT, Peer, environment_with, stop
 from bench.stores import NAMES, read_words, settle_down
 from bench.workers import tree_cpu_time
+from tests.support.counting_proxy import CountingProxy
 
 ROUNDS, CONCURRENCY = 3, 64
 STEADY_TASKS, STEADY_RATE = 600, 200
@@ -38,6 +42,23 @@ LIBRARIES = {
     ),
     "postgresql": (_TASKMQ, replace(PGQUEUER, worker=("python", "realistic_pgqueuer.py"), pace=1)),
     "sqlite": (_TASKMQ,),
+}
+
+
+class Variant(NamedTuple):
+    """A store under certain conditions. ``same_work`` means coroutines and no partitions for taskmq too."""
+
+    store: str
+    title: str
+    round_trip: float = 0.0
+    same_work: bool = False
+
+
+VARIANTS = {
+    **{store: Variant(store, NAMES[store]) for store in LIBRARIES},
+    "postgresql-same": Variant("postgresql", "PostgreSQL with the same work", same_work=True),
+    "postgresql-1ms": Variant("postgresql", "PostgreSQL at 1 ms", 0.001),
+    "postgresql-5ms": Variant("postgresql", "PostgreSQL at 5 ms", 0.005),
 }
 
 
@@ -72,11 +93,13 @@ class Attempts:
                     self.latencies[int(number)] = float(latency)
 
 
-def run(store: str, tasks: int, peer: Peer) -> Result:
+def run(variant: Variant, tasks: int, peer: Peer) -> Result:
     """Run one round on an empty store."""
+    store = variant.store
     url = fresh_url(store, "flushed", peer)
     sizes = {"TASKS": tasks, "STEADY_TASKS": STEADY_TASKS, "STEADY_RATE": STEADY_RATE, "CONCURRENCY": CONCURRENCY}
-    with tempfile.NamedTemporaryFile("r") as marks:
+    sizes["SAME_WORK"] = int(variant.same_work)
+    with tempfile.NamedTemporaryFile("r") as marks, ExitStack() as stack:
         environment = environment_with(URL=url, MARKS=marks.name, **{name: str(n) for name, n in sizes.items()})
 
         def produce(mode: str) -> None:
@@ -85,6 +108,9 @@ def run(store: str, tasks: int, peer: Peer) -> Result:
 
         produce("fill")
         settle_down(store)
+        if variant.round_trip:
+            proxy = stack.enter_context(closing(CountingProxy(url, variant.round_trip, exact=False)))
+            url = environment["URL"] = proxy.url
         with subprocess.Popen(
             peer.command(url), cwd=HERE, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
         ) as worker:
@@ -105,12 +131,12 @@ def run(store: str, tasks: int, peer: Peer) -> Result:
     return Result(done / seconds, cpu_time / done, steady)
 
 
-def measure(store: str, tasks: int) -> None:
+def measure(variant: Variant, tasks: int) -> None:
     """Report each library's figures. The libraries take turns."""
-    peers = LIBRARIES[store]
-    rounds = [[run(store, tasks // peer.pace, peer) for peer in peers] for _ in range(ROUNDS)]
+    peers = LIBRARIES[variant.store]
+    rounds = [[run(variant, tasks // peer.pace, peer) for peer in peers] for _ in range(ROUNDS)]
     for peer, results in zip(peers, zip(*rounds, strict=True), strict=True):
-        row = f"{'taskmq' if peer is _TASKMQ else f'{peer.name} {peer.version()}'}, {NAMES[store]}"
+        row = f"{'taskmq' if peer is _TASKMQ else f'{peer.name} {peer.version()}'}, {variant.title}"
         report(row, "throughput", Median([result.throughput for result in results]))
         report(row, "worker CPU per task", Median([result.cpu_time for result in results]), duration)
         for column, percentile in (("median start latency", 50), ("99th percentile of start latency", 99)):
@@ -119,6 +145,6 @@ def measure(store: str, tasks: int) -> None:
 
 
 if __name__ == "__main__":
-    stores, size = read_words(sys.argv[1:], 6000, LIBRARIES)
+    stores, size = read_words(sys.argv[1:], 6000, VARIANTS)
     for name in stores:
-        measure(name, size)
+        measure(VARIANTS[name], size)

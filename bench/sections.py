@@ -34,12 +34,25 @@ REALISTIC = Section(
     "Handlers wait 10 ms, and 5% of the tasks fail once. Half of the tasks have 2 KB of arguments, an idempotency key "
     "and one of 1,000 ordered partitions. Celery and Dramatiq have neither keys nor partitions, and pgqueuer has no "
     "partitions, so they do less work. Each library has one worker process with 64 slots, which caps the throughput at "
-    "about 6,000 tasks a second, and its default logging. Start latency is measured separately, at 200 tasks a second.",
-    ["realistic redis 6000", "realistic postgresql 4000", "realistic sqlite 4000"],
+    "about 6,000 tasks a second, and its default logging. Start latency is measured separately, at 200 tasks a second. "
+    "In the rows with the same work, taskmq also runs coroutines and has no partitions. In the rows at 1 and 5 ms, a "
+    "proxy adds that round-trip time.",
+    [
+        "realistic redis 6000",
+        "realistic postgresql postgresql-same 4000",
+        "realistic postgresql-1ms postgresql-5ms 3000",
+        "realistic sqlite 4000",
+    ],
 )
 SECTIONS = (
     COMPARISON,
     REALISTIC,
+    Section(
+        "Production conditions",
+        "A proxy adds the round-trip time. `commit_delay` imitates a disk that needs 20 ms for a flush. The open "
+        "transaction is read-only, like a backup, and tasks are claimed eight at a time meanwhile.",
+        ["production 20000"],
+    ),
     Section("Enqueueing", "One process enqueues the tasks.", _each_store("publish", 1000, 300)),
     Section(
         "Workers",
@@ -103,6 +116,7 @@ LIMITS = """\
   created between them. It inspects every queue while dozens of them hold tasks that are more urgent than the claimed
   ones, while a thousand due tasks wait for maintenance, or during a long write transaction on PostgreSQL.
 * PostgreSQL: after a million rows have changed, claims can take twice as long until autovacuum has run.
+* PostgreSQL: claims get slower with every task while [a transaction stays open](capacity.md#open-transactions).
 * MariaDB plans every statement again and has no notifications, so an idle worker polls every 40 ms.
 * Redis: when hundreds of thousands of tasks become due together, single scripts block the server for up to 10 ms.
 * Redis with `?lua=off`: concurrent claims from one queue conflict, so several processes are no faster than one.

@@ -3,6 +3,9 @@
 # mypy: ignore-errors
 from __future__ import annotations
 
+import asyncio
+import time
+
 import workload
 
 from taskmq import App, Retry, current
@@ -10,12 +13,22 @@ from taskmq import App, Retry, current
 app = App(workload.URL)
 
 
-@app.task(name="job", retry=Retry(max_attempts=2, backoff="fixed", base=workload.RETRY_DELAY, jitter=False))
-def job(number: int, enqueued: float, payload: str) -> None:
+def in_thread(number: int, enqueued: float, payload: str) -> None:
     workload.run(number, enqueued, current().attempt)
+
+
+async def in_coroutine(number: int, enqueued: float, payload: str) -> None:
+    started = time.monotonic()
+    await asyncio.sleep(workload.WAIT)
+    workload.finish(number, enqueued, started, current().attempt)
+
+
+retry = Retry(max_attempts=2, backoff="fixed", base=workload.RETRY_DELAY, jitter=False)
+job = app.task(name="job", retry=retry)(in_coroutine if workload.SAME_WORK else in_thread)
 
 
 def publish():
     for number in workload.numbers():
-        task = job.using(key=f"job-{number}", ordered_by=number // 2 % 1000) if workload.is_large(number) else job
+        partition = {} if workload.SAME_WORK else {"ordered_by": number // 2 % 1000}
+        task = job.using(key=f"job-{number}", **partition) if workload.is_large(number) else job
         task.enqueue(*workload.arguments(number))

@@ -18,6 +18,8 @@ URL = os.environ["URL"]
 TASKS = int(os.environ["TASKS"])
 STEADY_TASKS, STEADY_RATE = int(os.environ["STEADY_TASKS"]), int(os.environ["STEADY_RATE"])
 CONCURRENCY = int(os.environ["CONCURRENCY"])
+SAME_WORK = os.environ["SAME_WORK"] == "1"
+"""Whether taskmq does only what pgqueuer does: its handler is a coroutine, and its tasks have no partitions."""
 WAIT, RETRY_DELAY = 0.010, 0.100
 _marks = os.open(os.environ["MARKS"], os.O_WRONLY | os.O_APPEND)
 
