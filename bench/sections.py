@@ -131,6 +131,7 @@ OTHER_BENCHMARKS = {
     "workflows": "workflow steps, relative to plain tasks",
     "schedules": "thousands of schedules that are due at the same time",
     "long_tasks": "checkpoints, messages and sleeping tasks; with `dbos`, a comparison with DBOS",
+    "children": "children relative to a workflow, and the delay of events",
     "celery_bridge": "a Celery project on taskmq, relative to Celery's own worker",
     "dashboard": "each dashboard page among two million tasks",
     "search": "searches among a million finished tasks",

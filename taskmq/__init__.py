@@ -43,6 +43,7 @@ if TYPE_CHECKING:
         ResultTimeout,
         ScheduleNotFound,
         SoftTimeout,
+        StepFailed,
         StoreFull,
         TaskFailed,
         TaskFinished,
@@ -56,7 +57,7 @@ if TYPE_CHECKING:
     from taskmq.message import Message
     from taskmq.policy.retry import Retry
     from taskmq.queue import Limit, Partition, QueueConfig, Rate
-    from taskmq.state import Checkpoint, TaskInfo, TaskState, TaskStatus
+    from taskmq.state import Checkpoint, Event, TaskInfo, TaskState, TaskStatus
     from taskmq.task import Task
     from taskmq.worker.worker import Worker
 
@@ -73,6 +74,7 @@ __all__ = [
     "Dead",
     "Debounce",
     "Defer",
+    "Event",
     "Handle",
     "IdempotencyConflict",
     "InvalidArgument",
@@ -92,6 +94,7 @@ __all__ = [
     "RetryLater",
     "ScheduleNotFound",
     "SoftTimeout",
+    "StepFailed",
     "StoreFull",
     "Task",
     "TaskFailed",
@@ -114,6 +117,7 @@ __all__ = [
 
 
 _MODULES = (
+    "state",
     "app",
     "_handlers.context",
     "errors",
@@ -121,7 +125,6 @@ _MODULES = (
     "queue",
     "debounce",
     "_handlers.control_flow",
-    "state",
     "_workflows.builder",
     "worker.worker",
 )

@@ -37,15 +37,13 @@ from taskmq.logs import sanitize_own_records
 from taskmq.message import Message
 from taskmq.options import PublishOptions, refuse_unknown
 from taskmq.state import TaskInfo, TaskState
-from taskmq.task import DEFAULT_QUEUE, AsyncTask, P, R, Ref, Task, TaskOptions, gives_coroutine, ref
+from taskmq.task import DEFAULT_QUEUE, AsyncCaller, AsyncTask, P, R, Ref, Task, TaskOptions, gives_coroutine, ref
 from taskmq.transport import aborted, batching, debouncing, external_ids, idempotency
 from taskmq.transport.base import Finding, Publish, Receipt, Store, Transactional, WorkerInfo
 from taskmq.transport.reconnect import RESTART_TIMEOUT, retry_while_unreachable
 from taskmq.transport.registry import open_store
 
 if TYPE_CHECKING:
-    from asyncio import AbstractEventLoop
-
     from taskmq.policy.schedule import Cron, Definition, Interval
     from taskmq.schedules import Declaration, DeclareOptions, Schedule, ScheduleOptions
     from taskmq.worker.worker import Worker
@@ -536,6 +534,8 @@ class App:
 
         def send(messages: Sequence[Message]) -> list[Receipt]:
             params = Publish(messages=messages)
+            if len(messages) > 1 or b'"external_id":' in messages[0].body:
+                external_ids.clear_slots(store, messages, connection)
             if connection is None:
                 return store.publish(params)
             if isinstance(store, Transactional):
@@ -765,10 +765,10 @@ class App:
 
     # ── internals ────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _apply(self, message: Message, loop: AbstractEventLoop | None = None) -> Any:
+    def _apply(self, message: Message, caller: AsyncCaller | None = None) -> Any:
         from taskmq.worker.eager import apply  # imported lazily to keep startup fast
 
-        return apply(self, message, loop)
+        return apply(self, message, caller)
 
     def _open_store(self) -> Store:
         return self.store

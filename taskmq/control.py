@@ -12,7 +12,8 @@ from re import Pattern
 from typing import Any
 
 from taskmq._async import StoreUser, async_iterator_variant, async_variant
-from taskmq._handlers import messages
+from taskmq._handlers.child_outcomes import children_of
+from taskmq._handlers.replay import replay
 from taskmq._search import SCAN_SIZE, Matcher, NamesArguments
 from taskmq._utils.ids import is_step
 from taskmq._utils.redaction import HIDE
@@ -24,6 +25,7 @@ from taskmq.options import refuse_unknown
 from taskmq.queue import QueueConfig
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Find, PartitionInfo, QueueStats, Store
+from taskmq.transport.checkpoints import has_checkpoints, is_remote
 from taskmq.transport.purge import Emptying
 from taskmq.transport.queue_config import delete_queue
 
@@ -87,7 +89,7 @@ class TaskQuery(StoreUser):
                 return False
             return True
 
-        plain = sum(state is not None for ids in self._ids(is_plain) for state in self._store.cancel(ids))
+        plain = sum(state is not None for ids in self._ids(is_plain) for state in cancel_tasks(self._store, ids))
         return plain + sum(state is not None for state in cancel_tasks(self._store, of_workflows))
 
     def retry_all(self, queue: str | None = None, *, start_over: bool = False) -> int:
@@ -101,7 +103,7 @@ class TaskQuery(StoreUser):
         target = _target(queue)
         # Pagination is by id, so a task that fails again in the meantime is not retried twice.
         pages = self._ids(lambda task: task.state is _DEAD)
-        return sum(sum(messages.replay(self._store, ids, target, start_over=start_over)) for ids in pages)
+        return sum(sum(replay(self._store, ids, target, start_over=start_over)) for ids in pages)
 
     def purge_all(self) -> int:
         """Delete the records of the finished tasks and return how many there were.
@@ -268,7 +270,7 @@ class DeadLetters(StoreUser):
 
         """
         ids = [check_id(task_id) for task_id in task_ids]
-        return messages.replay(self._store, ids, _target(queue), start_over=start_over)
+        return replay(self._store, ids, _target(queue), start_over=start_over)
 
     def replay_all(self, queue: str | None = None, *, start_over: bool = False) -> int:
         """Retry all failed tasks, into ``queue`` if given, and return how many there were."""
@@ -367,7 +369,13 @@ def _cancel_waiting(store: Store, queue: str, partition: str | None = None) -> i
     def selects(task: TaskInfo) -> bool:
         return task.state in WAITING and task.queue == queue and partition in (None, task.partition)
 
-    return purging.purge(store, selects, cancel_selected)
+    children: list[str] = []
+    if has_checkpoints(store) and not is_remote(store):
+        for page in task_query(store, queue=queue, partition=partition, state=TaskState.RETRYING).pages():
+            children += children_of(store, [task.id for task in page])
+    cancelled = purging.purge(store, selects, cancel_selected)
+    cancel_tasks(store, children)
+    return cancelled
 
 
 def _target(queue: str | None) -> str | None:

@@ -12,6 +12,7 @@ TaskMQError
 ├── LeaseLost                   the delivery's lease is no longer valid; nothing was changed
 ├── TaskFinished                a message was sent to a task that has finished
 ├── MessageConflict             the task has another message of that name, or has timed out waiting for it
+├── StepFailed                  stands in for a checkpoint's stored exception that cannot be rebuilt
 ├── TaskFailed                  ``result()`` was called on a task that finished without success
 ├── ResultTimeout               (also TimeoutError) ``result(timeout=…)`` timed out; the task continues
 ├── SoftTimeout                 raised inside a handler whose ``soft_timeout`` has passed
@@ -119,6 +120,14 @@ class TaskFinished(TaskMQError):
 
 class MessageConflict(TaskMQError):
     """The task already has another message of that name, or has timed out waiting for it. Nothing was stored."""
+
+
+class StepFailed(TaskMQError):
+    """A checkpoint failed in an earlier run, and its exception cannot be rebuilt from JSON.
+
+    The message has the original class and text. Where Python allows it, the exception is also an instance of the
+    original class, so that the same ``except`` clause catches it.
+    """
 
 
 class TaskFailed(TaskMQError):

@@ -5,22 +5,26 @@ from __future__ import annotations
 import logging
 import math
 import time
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeVar, cast
 from uuid import UUID
 
 from taskmq._async import StoreUser, async_iterator_variant, async_variant, run_in_thread, under_async_to_sync
 from taskmq._diagnostics.explain import why
-from taskmq._handlers import early_start, messages, task_log
-from taskmq._handlers.context import about_to_block, about_to_wait
+from taskmq._handlers import early_start, messages, stored_log, streams
+from taskmq._handlers.checkpoint_listing import list_checkpoints, status_of
+from taskmq._handlers.messages import Outgoing
+from taskmq._handlers.replay import replay
+from taskmq._handlers.running import about_to_block, about_to_wait
 from taskmq._utils.celery_terms import celery_attribute
 from taskmq._utils.durations import TEN_YEARS, Duration, seconds
-from taskmq._utils.validation import check_id
-from taskmq._workflows.runtime import cancel_steps, filled, steps_of
+from taskmq._utils.validation import Key, check_id, check_int
+from taskmq._workflows.runtime import cancel_tasks, filled, steps_of
 from taskmq.errors import OutcomeUnknown, ResultTimeout, TaskFailed, TaskMQError, TaskNotFound, TransportUnavailable
-from taskmq.state import Checkpoint, LogLine, TaskInfo, TaskState, TaskStatus
+from taskmq.state import Checkpoint, Event, LogLine, TaskInfo, TaskState, TaskStatus
 from taskmq.transport.base import AsyncWatch, Store
+from taskmq.transport.checkpoints import checkpoints_of
 from taskmq.transport.reconnect import RESTART_TIMEOUT
 
 R = TypeVar("R")
@@ -96,22 +100,21 @@ class Handle(StoreUser, Generic[R]):
 
     def status(self) -> TaskStatus:
         """Return the task's state, progress and result, without its arguments and errors. A route can return this."""
-        return self.info().status()
+        return status_of(self._store, self.info())
 
     def cancel(self) -> TaskState:
         """Cancel the task.
 
         A waiting task is cancelled immediately, and a running task is asked to stop. For a workflow, all unfinished
-        steps are cancelled.
+        steps are cancelled, and for a parent all unfinished children.
 
         Returns:
             The task's state after the request.
 
         """
-        state = self._store.cancel([self.id])[0]
+        state = cancel_tasks(self._store, [self.id])[0]
         if state is None:
             _not_found(self.id)
-        cancel_steps(self._store, [self.id])
         return state
 
     def run_now(self) -> bool:
@@ -135,9 +138,9 @@ class Handle(StoreUser, Generic[R]):
 
     def log(self) -> list[LogLine]:
         """Return the stored log lines of the task's latest attempts, oldest first. See the setting ``task_log``."""
-        return task_log.read(self._store, self.info().id)
+        return stored_log.read(self._store, self.info().id)
 
-    def send(self, name: str, value: object = None) -> None:
+    def send(self, name: str, value: object = None, *, connection: Any = None) -> None:
         """Deliver a message that the task gets from ``current().receive(name)``, before or after it asks for it.
 
         The first value for a name wins. Sending the same value again is harmless, even after the task has finished.
@@ -145,33 +148,99 @@ class Handle(StoreUser, Generic[R]):
         Args:
             name: The message's name, of up to 200 bytes.
             value: Any value that can be a task's argument, of up to 256 KiB as JSON.
+            connection: A connection or session to the store's database. The message exists only if its open
+                transaction commits. Inside Django's ``atomic()`` it is not needed.
 
         Raises:
             MessageConflict: The task has another value for this name, or has timed out waiting for it.
-            TaskFinished: The task has finished.
-            InvalidArgument: The name is invalid, or the value cannot be stored or exceeds a limit.
+            TaskFinished: The task has finished and cannot be retried.
+            InvalidArgument: The name is invalid, or the value cannot be stored or exceeds a limit, or the task
+                is a workflow, whose steps receive messages instead.
             ConfigError: The store does not keep checkpoints.
 
         """
-        messages.send(self._store, self.id, name, value)
+        self._send(Outgoing.message(name, value), connection)
+
+    def post(self, topic: str, value: object = None, key: Key | None = None, *, connection: Any = None) -> None:
+        """Append a message to a topic, from which each ``current().receive(name, topic=topic)`` takes the next.
+
+        Args:
+            topic: The topic's name, of up to 200 bytes.
+            value: Any value that can be a task's argument, of up to 256 KiB as JSON.
+            key: Makes the call safe to repeat: a topic takes one message for each key.
+            connection: As for ``send``.
+
+        Raises:
+            MessageConflict: The topic has another value with this key.
+            TaskFinished: The task has finished and cannot be retried.
+            InvalidArgument: As for ``send``.
+            ConfigError: The store does not keep checkpoints.
+
+        """
+        self._send(Outgoing.post(topic, value, key), connection)
+
+    def _send(self, outgoing: Outgoing, connection: Any) -> None:
+        messages.send(self._store, self.id, outgoing, connection)
+
+    def events(self, after: int = 0) -> Iterator[Event]:
+        """Yield the events that the task emits, in order, until it has finished.
+
+        Like ``result``, the call survives a restart of the store.
+
+        Args:
+            after: The offset of the last event that the caller already has.
+
+        Raises:
+            ConfigError: The store does not keep checkpoints.
+
+        """
+        follower = StreamFollower(self, after)
+        while (events := follower.poll()) is not None:
+            yield from events
+            if not events:
+                about_to_block("events()", "write async for event in handle.aevents()")
+                if follower.substitute is None:
+                    time.sleep(follower.pause)
+                else:
+                    with follower.running_tasks():
+                        follower.substitute.watch(self.id, follower.pause)
+
+    async def aevents(self, after: int = 0) -> AsyncIterator[Event]:
+        """Async variant of ``events``. Iterate over the result with ``async for``."""
+        import asyncio  # imported lazily: it would add 35 ms to every import of taskmq
+
+        follower = StreamFollower(self, after)
+        while (events := await run_in_thread(lambda _: follower.poll(), None)) is not None:
+            for event in events:
+                yield event
+            if not events and isinstance(follower.substitute, AsyncWatch):
+                with follower.running_tasks():
+                    await follower.substitute.awatch(self.id, follower.pause)
+            elif not events:
+                await asyncio.sleep(follower.pause)
 
     def checkpoints(self) -> list[Checkpoint]:
         """Return the task's checkpoints, cursors, sleeps and messages, in the order in which the task reached them."""
-        return messages.list_checkpoints(self._store, self.info())
+        return list_checkpoints(self._store, self.info())
 
-    def retry(self, *, start_over: bool = False) -> bool:
+    def retry(self, *, start_over: bool = False, from_checkpoint: str | None = None) -> bool:
         """Enqueue a FAILED task again with a new retry budget.
 
         For a workflow, the failed steps are enqueued again, and the steps that depend on them continue.
 
         Args:
             start_over: Whether to discard the task's checkpoints and messages. By default it resumes from them.
+            from_checkpoint: The name of a checkpoint, wait or child to discard, together with all later ones and the
+                messages that they have received.
 
         Returns:
             False if the task was not FAILED, in which case nothing changes.
 
+        Raises:
+            InvalidArgument: The task has no value with the name in ``from_checkpoint``.
+
         """
-        return messages.replay(self._store, [self.id], None, start_over=start_over)[0]
+        return replay(self._store, [self.id], None, start_over=start_over, from_checkpoint=from_checkpoint)[0]
 
     def steps(self) -> Iterator[TaskInfo]:
         """Iterate in order over the steps of the workflow, or the steps that the handler returned, if any."""
@@ -273,6 +342,7 @@ class Handle(StoreUser, Generic[R]):
     arun_now = async_variant(run_now)
     alog = async_variant(log)
     asend = async_variant(send)
+    apost = async_variant(post)
     acheckpoints = async_variant(checkpoints)
     aretry = async_variant(retry)
     asteps = async_iterator_variant(steps)
@@ -306,6 +376,60 @@ class _Outage:
             self._since = now
             log.warning("still waiting for task %s while its store is unreachable: %s", self._task_id, error)
         return now < self._since + RESTART_TIMEOUT
+
+
+class StreamFollower:
+    """Reads a task's stream until the task has finished.
+
+    * ``pause``: The seconds to wait after an empty poll.
+    * ``substitute``: The store of a sandbox or an eager app, which runs the task while it is watched.
+    """
+
+    def __init__(self, handle: Handle[Any], after: int) -> None:
+        self._handle = handle
+        self._reader = streams.StreamReader(handle.id, check_int("after", after, 0, 2**53))
+        self._outage = _Outage(handle.id, math.inf)
+        self._is_finished = False
+        self._state_due_at, self._event_at = 0.0, time.monotonic()
+        self._stall: ResultTimeout | None = None
+        self.substitute: Store | None = None
+        self.pause = streams.POLL_INTERVAL
+
+    def poll(self) -> list[Event] | None:
+        """Return the new events, or None if there will be no more."""
+        with self._outage:
+            store = self._handle._store
+            checkpoints, now = checkpoints_of(store, "events()"), time.monotonic()
+            self.substitute = store if getattr(store, "assumes_commit", False) else None
+            if not self._is_finished and (now >= self._state_due_at or self.substitute is not None):
+                self._check_state(now)
+            events = self._reader.read(checkpoints)  # after the state, so that the last events are not missed
+            self._outage.over()
+            stall, self._stall = self._stall, None
+            if stall is not None and not events:
+                raise stall
+            self._event_at = now if events else self._event_at
+            is_idle = now - self._event_at > streams.IDLE_AFTER
+            self.pause = streams.MAX_POLL_INTERVAL if is_idle else streams.POLL_INTERVAL
+            return None if self._is_finished and not events else events
+        return []
+
+    @contextmanager
+    def running_tasks(self) -> Iterator[None]:
+        """Postpone a sandbox's report that the task cannot finish, until its events so far have been read."""
+        try:
+            yield
+        except ResultTimeout as stall:
+            self._stall = stall
+
+    def _check_state(self, now: float) -> None:
+        try:
+            self._is_finished = self._handle.state().terminal
+        except TaskNotFound:
+            if not self._state_due_at:
+                raise
+            self._is_finished = True  # it has finished, and its retention is 0
+        self._state_due_at = now + MAX_POLL_INTERVAL
 
 
 class Decoding(Protocol):

@@ -4,13 +4,20 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 import msgspec
 
 from taskmq._utils import envelope as codec
 from taskmq._utils.durations import Moment
 from taskmq.queue import Limit, Partition
+
+if TYPE_CHECKING:
+    import typing_extensions  # type checkers include it; TypeVar has no default before Python 3.13
+
+    R_co = typing_extensions.TypeVar("R_co", covariant=True, default=Any)
+else:
+    R_co = TypeVar("R_co", covariant=True)
 
 DAY = 86400 * 1_000_000
 DEFAULT_RETENTION_OK = DAY
@@ -55,11 +62,12 @@ class Debouncing(msgspec.Struct, frozen=True):
     max_wait: int
 
 
-class Message(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
+class Message(msgspec.Struct, Generic[R_co], frozen=True, kw_only=True, omit_defaults=True, gc=False):
     """A task that is ready to be enqueued. Create one with ``task.message(...)``.
 
     The app validates a message, and stores accept it unchecked. ``body`` is the encoded envelope, which is opaque to
     stores. ``version`` qualifies the handler's name for claims that list what they can run. Durations are microseconds.
+    The optional type argument is the type of the task's result.
     """
 
     id: str
@@ -148,6 +156,10 @@ class Message(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=
         return _hash(msgspec.msgpack.encode(content))
 
 
+class MessageWithPriority(Message, frozen=True):
+    """A message whose call has asked for the default priority, so that a child does not inherit another."""
+
+
 def _hash(content: bytes) -> str:
     return hashlib.blake2b(content, digest_size=16).hexdigest()
 
@@ -205,6 +217,11 @@ class Delivery(msgspec.Struct):
         """Whether the task belongs to an ordered partition."""
         return self.partition is not None and self.partition.startswith("!")
 
+    @property
+    def has_own_partition(self) -> bool:
+        """Whether the task's ordered partition only stands for its debounce key."""
+        return self.partition is not None and self.partition.startswith("!debounce:")
+
 
 class BatchDelivery(Delivery, kw_only=True):
     """The deliveries of one call of a batch handler. The inherited fields are those of the first."""
@@ -215,6 +232,11 @@ class BatchDelivery(Delivery, kw_only=True):
     def of(cls, items: list[Delivery]) -> BatchDelivery:
         """Combine deliveries. Only those of an ordered partition share their partition."""
         batch = cls(*msgspec.structs.astuple(items[0]), items=items)
-        if not batch.ordered:
+        if not are_one_run(items):
             batch.partition = None
         return batch
+
+
+def are_one_run(deliveries: Sequence[Delivery]) -> bool:
+    """Return whether the deliveries of a batch are in one ordered partition, and not each in its own."""
+    return deliveries[0].ordered and deliveries[0].partition == deliveries[-1].partition

@@ -63,9 +63,10 @@ class Await(Defer, frozen=True, tag="await"):
 
 
 class Suspend(Defer, frozen=True, tag="suspend"):
-    """Defer a task that sleeps or waits for a message, and record the ``key`` of the value that it waits for.
+    """Defer a task that sleeps or waits for a message, and record what it waits for.
 
-    If that is a message that has already arrived, the delay is 0. A later message ends the delay.
+    ``key`` has the key of each awaited value on a line of its own. If one is a message that has already arrived, the
+    delay is 0. A later message for any of the keys ends the delay.
     """
 
     key: str = ""

@@ -145,23 +145,41 @@ class Checkpoint(Record, frozen=True, kw_only=True):
     """A value that a long task has stored, as ``Handle.checkpoints`` returns it.
 
     * ``kind``: ``checkpoint``, ``cursor``, ``sleep`` or ``message``. A ``receive`` has no message yet, and a
-      ``timeout`` got none in time.
-    * ``value``: The result, position or message, as JSON data.
+      ``timeout`` got none in time. A ``failure`` is an exception that the handler has caught from a checkpoint, a
+      ``backoff`` is the wait before a checkpoint's next try, and a ``child`` is a spawned task.
+    * ``value``: The result, position, message, error text or child's id, as JSON data.
     * ``until``: When a sleep ends or a receive times out, in microseconds since the epoch.
-    * ``waiting``: Whether the task is now suspended in this sleep or receive.
+    * ``waiting``: Whether the task is now suspended in this wait, or waits for this child.
+    * ``topic``: The topic of a receive or a message, if it has one.
     """
 
     name: str
-    kind: Literal["checkpoint", "cursor", "sleep", "receive", "message", "timeout"]
+    kind: Literal["checkpoint", "cursor", "sleep", "receive", "message", "timeout", "failure", "backoff", "child"]
     value: Any = None
     until: int | None = None
     waiting: bool = False
+    topic: str | None = None
+
+
+class Event(Record, frozen=True, kw_only=True):
+    """A value that a task has emitted, as ``Handle.events`` yields it.
+
+    * ``offset``: The event's number in the stream, from 1.
+    * ``attempt``: The attempt that emitted it. It increases after every failure.
+    * ``epoch``: The run that emitted it. It also increases after a suspension or a shutdown.
+    * ``value``: The value, as JSON data.
+    """
+
+    offset: int
+    attempt: int
+    epoch: int
+    value: Any
 
 
 class TaskInfo(Record, frozen=True, kw_only=True):
     """A snapshot of a stored task. Times are microseconds since the epoch; ``when()`` converts one to a datetime.
 
-    * ``attempt``: The number of attempts that have started.
+    * ``attempt``: The number of attempts that have started. A long task's progress sets it back.
     * ``epoch``: The number of claims, which serves as the fencing token.
     * ``reason``: Why the task failed: ``failed``, ``max_attempts``, ``poison``, ``arguments``, or a reason given by the
       handler.
@@ -225,6 +243,8 @@ class TaskInfo(Record, frozen=True, kw_only=True):
     returned: Returned | None = None
     misfit: Misfit | None = None
     """The signature mismatch that last made a worker leave the task to other workers."""
+    parent: str | None = None
+    """The id of the task that has spawned this one."""
     damaged: bool = False
     """Its stored body cannot be read in full, so ``args`` and ``kwargs`` may be missing."""
 
@@ -240,14 +260,17 @@ class TaskInfo(Record, frozen=True, kw_only=True):
 
     def status(self) -> TaskStatus:
         """Return the fields that are safe to show to the user who requested the task."""
-        return TaskStatus(**{name: getattr(self, name) for name in TaskStatus.__struct_fields__})
+        return TaskStatus(
+            **{name: getattr(self, name) for name in TaskStatus.__struct_fields__ if name != "waiting_for"}
+        )
 
 
 class TaskStatus(Record, frozen=True, kw_only=True):
     """A task's state, progress and result, for a status route.
 
     Unlike ``TaskInfo``, it has no arguments, headers, errors, tracebacks or names of workers. Times are microseconds
-    since the epoch.
+    since the epoch. ``Handle.status`` fills in ``waiting_for``: the names of the sleeps, receives and children that a
+    suspended task waits for.
     """
 
     id: str
@@ -257,3 +280,4 @@ class TaskStatus(Record, frozen=True, kw_only=True):
     result: Any
     created_at: int
     finished_at: int | None
+    waiting_for: list[str] = []

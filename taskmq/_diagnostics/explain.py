@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from taskmq._diagnostics.blockers import WorkflowView, describe_deadlock, find_deadlock, partition_holder
 from taskmq._diagnostics.suspensions import awaited, finished_text
-from taskmq._handlers.messages import list_checkpoints
+from taskmq._handlers.checkpoint_listing import list_checkpoints
 from taskmq._utils.ids import number_of
 from taskmq._utils.text import counted
 from taskmq._utils.validation import covers
@@ -257,7 +257,15 @@ def _suspended(task: TaskInfo, awaits: Checkpoint, finished: str) -> Reason:
             "due", f"it sleeps in {awaits.name!r} until {_time(awaits.until)}{finished}", "sleep", awaits.until
         )
     timeout = "" if awaits.until is None else f" until {_time(awaits.until)}"
-    command = f"taskmq task send {task.id} {shlex.quote(awaits.name)} VALUE"
+    if awaits.kind == "backoff":
+        return Reason(
+            "due", f"it waits{timeout} to retry checkpoint {awaits.name!r}{finished}", "not_due", awaits.until
+        )
+    if awaits.kind == "child":
+        text = f"it waits for child {awaits.name!r}{timeout} (taskmq why {awaits.value}){finished}"
+        return Reason("due", text, "child", awaits.until)
+    verb, name = ("send", awaits.name) if awaits.topic is None else ("post", awaits.topic)
+    command = f"taskmq task {verb} {task.id} {shlex.quote(name)} VALUE"
     return Reason(
         "due", f"it waits for message {awaits.name!r}{timeout} ({command}){finished}", "message", awaits.until
     )

@@ -11,7 +11,7 @@ MAX_NAMED = 3
 
 
 def awaited(checkpoints: Sequence[Checkpoint]) -> Checkpoint | None:
-    """Return the sleep or receive in which the task is suspended, if any."""
+    """Return the first wait or child on which the task is suspended, if any."""
     return next((one for one in checkpoints if one.waiting), None)
 
 

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from contextlib import suppress
+from collections.abc import Callable
 from functools import lru_cache, partial
-from typing import Any
+from typing import Any, TypedDict, cast
 
 import msgspec
 
@@ -14,15 +13,31 @@ from taskmq._handlers.signature import encode_value, return_annotation
 from taskmq._utils.envelope import decode_value
 from taskmq._utils.validation import check_text, short
 from taskmq.errors import InvalidArgument, PayloadTooLarge
-from taskmq.policy.checkpoints import MAX_NAME_BYTES, MAX_VALUE_BYTES, MESSAGE, awaited_key
-from taskmq.state import UNKNOWN, Checkpoint, TaskInfo, TaskState
+from taskmq.policy.checkpoints import (
+    MAX_NAME_BYTES,
+    MAX_VALUE_BYTES,
+    MESSAGE,
+    REJECTED,
+    RENEWED,
+    SEPARATOR,
+)
+from taskmq.state import UNKNOWN
 
 STEP, CURSOR, SLEEP, RECEIVE = "step:", "cursor:", "sleep:", "receive:"
-"""The key prefixes that only the handler writes. ``receive:`` has the timeout, and ``message:`` the outcome."""
-OWN_PREFIXES = (STEP, CURSOR, SLEEP, RECEIVE)
+"""``receive:`` has the timeout of a wait for a message. For a topic, it also has the outcome."""
+FAILURE, BACKOFF = "failure:", "backoff:"
+"""The exceptions of a step that the handler has caught, and the state of a step that has its own retries."""
+CHILD, RESULTS = "child:", "results:"
+OWN_PREFIXES = (STEP, CURSOR, SLEEP, RECEIVE, FAILURE, BACKOFF, CHILD, RESULTS)
+"""The prefixes of the entries that only the handler writes, and that count towards the limits on checkpoints."""
+EVENTS, LOG = "events:", "log:"
+LAST_PROGRESS, HAS_CHILDREN = "task:progress", "task:children"
+WRITABLE_PREFIXES = (*OWN_PREFIXES, MESSAGE, REJECTED, EVENTS, LOG, RENEWED, LAST_PROGRESS, HAS_CHILDREN)
+AWAITABLE_PREFIXES = (SLEEP, MESSAGE, RECEIVE, BACKOFF, RESULTS)
 
 UNTYPED = Converter(Any)
-_MAX_ENTRY_OVERHEAD = 100
+_MAX_ENTRY_OVERHEAD = 1024
+_MAX_KEY_SUFFIX = 32
 
 
 class Entry(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -30,12 +45,18 @@ class Entry(msgspec.Struct, frozen=True, omit_defaults=True):
 
     * ``position``: The order in which the handler first wrote its entries.
     * ``until``: The end of a sleep or of the wait for a message, by the store's clock.
+    * ``checked``: The result of a step matched its function's annotation when it was stored.
+    * ``message``: The key of the topic's message that a wait has taken.
+    * ``rank``: The order in which concurrent waits have finished.
     """
 
     value: msgspec.Raw = msgspec.Raw(b"null")
     position: int = 0
     until: int | None = None
     timed_out: bool = False
+    checked: bool = False
+    message: str | None = None
+    rank: int = 0
 
     def text(self) -> str:
         """Return the entry as JSON."""
@@ -43,6 +64,21 @@ class Entry(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 parse_entry = msgspec.json.Decoder(Entry).decode
+
+
+class Awaited(msgspec.Struct, frozen=True):
+    """The value of a wait for children: the positions of their entries, and when the wait began."""
+
+    children: list[int]
+    since: int
+
+
+parse_awaited = msgspec.json.Decoder(Awaited).decode
+
+
+def name_of(key: str) -> str:
+    """Return the name or topic that the handler gave."""
+    return key.partition(":")[2].partition(SEPARATOR)[0]
 
 
 def key_of(prefix: str, what: str, name: str) -> str:
@@ -54,7 +90,11 @@ def check_stored_key(key: str, prefixes: tuple[str, ...]) -> None:
     """Raise InvalidArgument unless a client's key is one of these prefixes followed by a valid name."""
     if not key.startswith(prefixes):
         raise InvalidArgument(f"{short(key)} does not begin with one of {', '.join(prefixes)}")
-    check_text("the name", key.partition(":")[2], MAX_NAME_BYTES)
+    name, separator, suffix = key.partition(":")[2].partition(SEPARATOR)
+    if name or not separator:  # the topic of children's outcomes has an empty name
+        check_text("the name", name, MAX_NAME_BYTES)
+    if separator:
+        check_text("the index or digest", suffix, _MAX_KEY_SUFFIX)
 
 
 def check_entry(text: str) -> Entry:
@@ -71,15 +111,15 @@ def check_entry(text: str) -> Entry:
     return entry
 
 
-def encode(what: str, value: Any, converter: Converter = UNTYPED) -> msgspec.Raw:
+def encode(what: str, value: Any, converter: Converter = UNTYPED, limit: int = MAX_VALUE_BYTES) -> msgspec.Raw:
     """Encode a value as JSON. Raise InvalidArgument if that is impossible or the value is too large."""
     data = encode_value(converter, value, f"{what} cannot be stored as JSON")
-    if len(data) > MAX_VALUE_BYTES:
+    if len(data) > limit:
         raise PayloadTooLarge(
-            f"{what} is {len(data):,} bytes, and the limit is {MAX_VALUE_BYTES:,}: "
+            f"{what} is {len(data):,} bytes, and the limit is {limit:,}: "
             "store the data elsewhere and use a reference to it",
             size=len(data),
-            limit=MAX_VALUE_BYTES,
+            limit=limit,
         )
     return msgspec.Raw(data)
 
@@ -90,6 +130,39 @@ def decode(data: msgspec.Raw, converter: Converter) -> Any:
         return converter.decode(data)
     except Exception:  # a class that validates itself may raise anything
         return decode_value(data)
+
+
+def decode_like(data: msgspec.Raw, example: Any) -> Any:
+    """Convert a stored value to the type of ``example``, including the types of its items if they match."""
+    try:
+        value = converter_for(_type_of(example)).decode(data)
+        return decode_value(data) | value if type(example) is dict and _has_text_keys(value) else value
+    except Exception:  # a class that validates itself may raise anything
+        return decode(data, converter_for(Any if example is None else type(example)))
+
+
+def _has_text_keys(mapping: dict[Any, Any]) -> bool:
+    return all(type(key) is str for key in mapping)
+
+
+def _type_of(example: Any) -> Any:
+    kind: Any = type(example)
+    if example is None:
+        return Any
+    if kind is tuple and example:
+        return kind[tuple(map(_type_of, example))]
+    if kind in (list, set, frozenset, dict) and example:
+        item_types = set(map(_type_of, example.values() if kind is dict else example))
+        if len(item_types) == 1:
+            return kind[_type_of(next(iter(example))), item_types.pop()] if kind is dict else kind[item_types.pop()]
+        if kind is dict:
+            return _record_type(tuple((key, _type_of(value)) for key, value in example.items()))
+    return kind
+
+
+@lru_cache(64)
+def _record_type(fields: tuple[tuple[str, Any], ...]) -> Any:
+    return cast(Any, TypedDict)("Cursor", dict(fields), total=False)
 
 
 def same_value(first: msgspec.Raw, second: msgspec.Raw) -> bool:
@@ -112,30 +185,3 @@ _cached_converter = lru_cache(512)(Converter)
 def result_converter(function: Callable[..., Any]) -> Converter:
     """Return the converter for a function's return annotation."""
     return converter_for(return_annotation(function))
-
-
-def describe(info: TaskInfo, values: Mapping[str, str]) -> list[Checkpoint]:
-    """Return a task's stored values in the order in which it reached them, then the messages it has not asked for."""
-    entries: dict[str, Entry] = {}
-    for key, text in values.items():
-        with suppress(msgspec.DecodeError):  # one damaged value must not hide the others
-            if key.startswith((*OWN_PREFIXES, MESSAGE)):
-                entries[key] = parse_entry(text)
-    is_waiting = info.state in (TaskState.RETRYING, TaskState.SCHEDULED)
-    awaited = awaited_key(values, info.epoch) if is_waiting else None
-    found = []
-    for key, entry in sorted(entries.items(), key=lambda item: (not item[1].position, item[1].position, item[0])):
-        prefix, _, name = key.partition(":")
-        kind: Any = "checkpoint" if key.startswith(STEP) else prefix
-        outcome, waits = entry, key == awaited
-        if key.startswith(RECEIVE):
-            waits = awaited == MESSAGE + name
-            if MESSAGE + name in entries:
-                kind, outcome = "message", entries[MESSAGE + name]
-        elif key.startswith(MESSAGE) and RECEIVE + name in entries:
-            continue
-        kind = "timeout" if outcome.timed_out else kind
-        found.append(
-            Checkpoint(name=name, kind=kind, value=decode_value(outcome.value), until=entry.until, waiting=waits)
-        )
-    return found

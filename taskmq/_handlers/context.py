@@ -9,8 +9,9 @@ from contextvars import ContextVar
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Protocol
 
-from taskmq._handlers.journal import Runtime
+from taskmq._handlers.long_task_runtime import Runtime
 from taskmq._handlers.long_tasks import Guard, LongTaskMethods
+from taskmq._handlers.running import current_context
 from taskmq._utils.durations import as_datetime
 from taskmq._utils.envelope import Envelope, decode
 from taskmq.errors import InvalidArgument, TaskMQError
@@ -47,7 +48,7 @@ class Context(LongTaskMethods):
     """Information about the running task, and its checkpoints. Call ``current()`` inside a handler to get it."""
 
     # One is created for every task, so nothing is copied: the properties read the delivery and the envelope.
-    __slots__ = ("_cancel_seen", "_cancelled", "_log", "_opened", "_report")
+    __slots__ = ("_cancel_seen", "_cancelled", "_log", "_opened")
 
     _host: Host | None
 
@@ -60,7 +61,7 @@ class Context(LongTaskMethods):
         runtime: Runtime | None = None,
     ) -> None:
         self._runtime = runtime
-        self._journal = None
+        self._journal = self._progress = self._handler_task = None
         self._delivery = delivery
         self._opened = envelope
         self._log: _Adapter | None = None
@@ -85,6 +86,9 @@ class Context(LongTaskMethods):
     def cancelled(self, value: bool) -> None:
         self._cancelled = value
 
+    def _must_stop(self) -> bool:
+        return self.cancelled
+
     @property
     def _envelope(self) -> Envelope:
         if self._opened is None:
@@ -98,7 +102,7 @@ class Context(LongTaskMethods):
 
     @property
     def attempt(self) -> int:
-        """The number of this attempt, starting at 1."""
+        """The number of this attempt, starting at 1. A long task's progress sets it back for the next attempt."""
         return self._delivery.attempt
 
     @property
@@ -190,9 +194,11 @@ class Context(LongTaskMethods):
                 encoded as UTF-8.
 
         """
-        said = Progress(_amount("done", done), None if total is None else _amount("total", total), _note(note))
+        self._progress = Progress(
+            _amount("done", done), None if total is None else _amount("total", total), _note(note)
+        )
         if self._report is not None:
-            self._report(self._delivery, said)
+            self._report(self._delivery, self._progress)
 
     @property
     def log(self) -> _Adapter:
@@ -222,7 +228,7 @@ class _TaskLog(logging.LoggerAdapter):  # type: ignore[type-arg]  # not subscrip
         return msg, {**kwargs, "extra": {**(self.extra or {}), **(kwargs.get("extra") or {})}}
 
 
-_current: ContextVar[Context] = ContextVar("taskmq.context")
+_current: ContextVar[Context] = current_context
 
 killed_after: ContextVar[float | None] = ContextVar("taskmq.killed_after", default=None)
 """Seconds that an attempt had run when its child process died. Set for the hooks that the worker calls in its place."""
@@ -255,20 +261,6 @@ def task_fields() -> Mapping[str, object]:
     """Return the log record fields of the running task, or an empty mapping outside a handler."""
     context = _current.get(None)
     return {} if context is None else context.log.extra or {}
-
-
-def about_to_block(call: str, instead: str) -> None:
-    """Raise TaskMQError if ``call`` would block a worker's event loop. ``instead`` describes the alternative."""
-    context = _current.get(None)
-    if context is not None and context._host is not None:
-        context._host.may_block(call, instead)
-
-
-def about_to_wait(queue: str) -> None:
-    """Notify the worker, if the caller runs in one, that the caller is about to wait for a task in this queue."""
-    context = _current.get(None)
-    if context is not None and context._host is not None:
-        context._host.waits_for(context, queue)
 
 
 enter = _current.set

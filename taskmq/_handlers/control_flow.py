@@ -7,11 +7,13 @@ them outside such a block.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, TypeVar
 
 from taskmq._utils.durations import TEN_YEARS, Duration, microseconds
 from taskmq._utils.validation import check_attachment
-from taskmq.errors import InvalidArgument
+from taskmq.errors import ConfigError, InvalidArgument
+
+E = TypeVar("E", bound=BaseException)
 
 
 class Signal(Exception):
@@ -91,3 +93,35 @@ class Dead(Signal):
             raise InvalidArgument(f"the reason of Dead must be a non-empty string, not {reason!r}")
         super().__init__(reason)
         self.reason = reason
+
+
+class Suspended(BaseException):
+    """Ends an attempt that waits, or is handed back during a shutdown. Do not catch it."""
+
+
+class Stopped(BaseException):
+    """Ends an attempt at a checkpoint after a cancellation or a timeout. Do not catch it."""
+
+
+def permanent(error: E) -> E:
+    """Mark an error that a retry cannot fix, so that it fails the task at once, and return it."""
+    vars(error)["_is_permanent"] = True
+    return error
+
+
+def is_permanent(error: BaseException) -> bool:
+    """Return whether an error, or one in its group, has been marked by ``permanent``."""
+    if isinstance(error, BaseExceptionGroup):
+        return any(map(is_permanent, error.exceptions))
+    return "_is_permanent" in vars(error)
+
+
+class permanent_errors:  # noqa: N801  # named like contextlib's context managers
+    """A context manager that marks errors about bad arguments or a missing feature as permanent."""
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if isinstance(error, InvalidArgument | ConfigError):
+            permanent(error)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from taskmq.policy.checkpoints import awaited_key
+from taskmq.policy.checkpoints import awaited_keys
 from taskmq.state import TaskState
 from taskmq.transport.base import Store
 from taskmq.transport.checkpoints import stored_values
@@ -19,6 +19,6 @@ def run_now(store: Store, task_ids: Sequence[str]) -> list[bool]:
     tasks = store.get(task_ids) if can_end_delays(store) else []
     delayed = [task for task in tasks if task is not None and task.state in (TaskState.SCHEDULED, TaskState.RETRYING)]
     values = stored_values(store, [task.id for task in delayed])
-    chosen = [task.id for task, own in zip(delayed, values, strict=True) if awaited_key(own, task.epoch) is None]
+    chosen = [task.id for task, own in zip(delayed, values, strict=True) if not awaited_keys(own, task.epoch)]
     ended = {task_id for task_id, done in zip(chosen, end_delays(store, chosen), strict=True) if done}
     return [task_id in ended for task_id in task_ids]

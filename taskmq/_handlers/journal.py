@@ -1,7 +1,7 @@
 """The stored values of one running attempt. ``long_tasks.py`` has the methods that handlers call.
 
-A ``Journal`` is created at the attempt's first use of a checkpoint, so other tasks pay nothing. Its methods block on
-the store, and may be called from several threads.
+A ``Journal`` is created at the attempt's first use of a checkpoint, so other tasks pay nothing. Its methods may be
+called from several threads. A value is either *put*, which waits for the store, or *deferred* to the next write.
 """
 
 from __future__ import annotations
@@ -10,364 +10,505 @@ import logging
 import threading
 import time
 from collections.abc import Callable, Mapping
-from typing import Any, NoReturn, TypeVar, cast
+from contextvars import ContextVar
+from functools import partial
+from typing import Any, NamedTuple, NoReturn, TypeVar
 
 import msgspec
 from msgspec.structs import replace
 
-from taskmq._handlers.checkpoint_values import OWN_PREFIXES, RECEIVE, Entry, parse_entry
+from taskmq._handlers.checkpoint_values import CURSOR, OWN_PREFIXES, Entry, name_of, parse_entry
+from taskmq._handlers.control_flow import Stopped, Suspended, permanent
+from taskmq._handlers.long_task_runtime import Runtime
+from taskmq._handlers.step_failures import Failures
+from taskmq._handlers.streams import StreamWriter, mark_of
+from taskmq._handlers.transactions import ConnectionTransaction, Transaction
 from taskmq._utils.backoff import exponential
 from taskmq._utils.clock import SECOND
-from taskmq._utils.durations import TEN_YEARS
-from taskmq._utils.fork_safety import renew_in_forks
-from taskmq.errors import InvalidArgument, LeaseLost, OutcomeUnknown, TaskMQError, TransportUnavailable
+from taskmq.errors import ConfigError, InvalidArgument, LeaseLost, TaskMQError, TransportError
 from taskmq.message import Delivery
-from taskmq.outcome import Defer, Suspend
-from taskmq.policy.checkpoints import COMPLETED, MAX_CHECKPOINTS, MAX_TOTAL_BYTES, MESSAGE
+from taskmq.policy.checkpoints import COMPLETED, MAX_CHECKPOINTS, MAX_TOTAL_BYTES, RENEWED
 from taskmq.transport.base import Store
-from taskmq.transport.checkpoints import Checkpoints, Completing, checkpoints_of
+from taskmq.transport.checkpoints import Checkpoints, checkpoints_of, joining_of
 
 T = TypeVar("T")
 log = logging.getLogger("taskmq.worker")
 
 FLUSH_INTERVAL = 1.0
-"""Seconds between two writes of a task's cursors."""
+"""Seconds between two writes of a task's cursors and other deferred values."""
 MAX_OUTAGE = 60.0
 """Seconds for which a store call is retried while the store is unreachable, unless the lease is shorter."""
 FIRST_RETRY_DELAY, MAX_RETRY_DELAY = 0.05, 1.0
-FOREVER = round(TEN_YEARS * SECOND)
-"""The delay of a task that waits for a message without a timeout. It then runs again and keeps waiting."""
+
+enclosing_steps: ContextVar[tuple[object, ...]] = ContextVar("taskmq.steps", default=())
+"""The steps whose functions are running in this context, outermost first."""
+_anchor: ContextVar[tuple[int, str]] = ContextVar("taskmq.anchor", default=(0, ""))
+"""The id of a journal, and the last of its calls that has ended in this context."""
 
 
-def _name_of(key: str) -> str:
-    """Return the name that the handler gave, without the key's prefix."""
-    return key.partition(":")[2]
+class Pending(NamedTuple):
+    """What an unfinished wait needs: one of these keys, or the end of a delay in microseconds."""
+
+    keys: tuple[str, ...]
+    delay: int
 
 
-class Suspended(BaseException):
-    """Ends an attempt that sleeps, waits for a message or is handed back during a shutdown. Do not catch it."""
+HAND_BACK = Pending((), 0)
 
 
-class Runtime:
-    """The state that the journals of one worker process share.
+class Renewal(msgspec.Struct, frozen=True):
+    """The value of ``RENEWED``: the last epoch that made progress, and the attempts that no longer count."""
 
-    ``draining`` is set when the worker begins to shut down. A thread stores changed cursors while there are any.
-    """
+    epoch: int = 0
+    forgiven: int = 0
 
-    def __init__(self, store: Callable[[], Store], encode_result: Callable[[str, Any], bytes | None]) -> None:
-        self.store = store
-        self.encode_result = encode_result
-        self.implied_connection: Callable[[], Any] = lambda: None
-        """Returns the connection of the framework's current transaction."""
-        self.assumes_commit: Callable[[], bool] = lambda: getattr(self.store(), "assumes_commit", False)
-        """Returns whether the store is a substitute for tests, which cannot see the handler's transaction."""
-        self.draining = False
-        renew_in_forks(self, Runtime._reset)
 
-    def _reset(self) -> None:
-        self.lock = threading.Lock()
-        self._changed: set[Journal] = set()
-        self._flushing = False
-
-    def flush_soon(self, journal: Journal) -> None:
-        """Store the journal's cursors within ``FLUSH_INTERVAL``."""
-        with self.lock:
-            self._changed.add(journal)
-            if not self._flushing:
-                threading.Thread(target=self._flush_periodically, name="taskmq-cursors", daemon=True).start()
-                self._flushing = True
-
-    def _flush_periodically(self) -> None:
-        while True:
-            time.sleep(FLUSH_INTERVAL)
-            with self.lock:
-                changed, self._changed = self._changed, set()
-                if not changed:
-                    self._flushing = False
-                    return
-            for journal in changed:
-                journal.flush_in_background()
+def renewal_in(values: Mapping[str, str]) -> Renewal:
+    """Return the last renewal of a task's retry budget."""
+    return msgspec.json.decode(parse_entry(values[RENEWED]).value, type=Renewal) if RENEWED in values else Renewal()
 
 
 class Journal:
     """The values of a task, as one attempt sees them.
 
-    * ``suspension``: The outcome, once the attempt has suspended itself. It applies even if ``Suspended`` is caught.
+    * ``suspension``: The waits on which the attempt has suspended itself. They apply even if ``Suspended`` is caught.
+    * ``fatal``: An error that fails the task even if it is caught, because going on could repeat a finished step.
+    * ``outage``: The error that kept a step's result from being stored. It ends the attempt even if it is caught,
+      because the handler would take it for a failure of the step.
     * ``lost``: Whether the store has rejected a write because the lease is lost.
+    * ``ending``: Whether the handler has ended. Only its running steps may still store values.
+    * ``running``: The steps whose functions are running, or whose results are being stored.
+    * ``has_progressed``: Whether the attempt has stored a new checkpoint or moved a cursor.
     * ``completion``: The JSON result that was passed to ``complete``, whose transaction may not have committed.
+    * ``rejections``: The names of the messages that did not match their type, with the errors.
     """
 
-    def __init__(self, runtime: Runtime, delivery: Delivery) -> None:
+    def __init__(
+        self,
+        runtime: Runtime,
+        delivery: Delivery,
+        must_stop: Callable[[], bool] = bool,
+        on_load: Callable[[Mapping[str, str]], object] = bool,
+    ) -> None:
         self.runtime = runtime
-        self.suspension: Defer | None = None
-        self.lost = self.closed = False
+        self.delivery = delivery
+        self.suspension: list[Pending] = []
+        self.fatal: Exception | None = None
+        self.outage: TransportError | None = None
+        self.lost = self.ending = self.closed = self.has_progressed = False
+        self.running: set[object] = set()
         self.completion: str | None = None
-        self._delivery = delivery
-        self._stored: dict[str, str] | None = None if delivery.epoch > 1 else {}  # nothing precedes the first claim
-        self._messages: dict[str, str] = {}
-        """The messages that had arrived when the values were loaded."""
-        self._count = self._bytes = 0
+        self.rejections: dict[str, Exception] = {}
+        self.failures = Failures(self.get, self.defer)
+        self.stream = StreamWriter()
+        self.lock = threading.RLock()
+        self._on_load = on_load
+        self._must_stop = must_stop
+        self._values: dict[str, str] | None = None if delivery.epoch > 1 else {}  # nothing precedes the first claim
+        self._count = self._bytes = self._last_position = self._forgiven = 0
         self._used: set[str] = set()
-        self._unsaved_cursors: dict[str, str] = {}
-        """The cursor entries that have changed since the last write."""
-        self._cursor_positions: dict[str, int] = {}
-        self._lock = threading.RLock()
+        self._deferred: dict[str, str] = {}
+        self._uncommitted: dict[str, Callable[[], bool]] = {}
+        """For each step that belongs to a transaction, a function that returns whether the transaction is open."""
+        self._uncommitted_cursors: dict[str, list[tuple[msgspec.Raw, Callable[[], bool]]]] = {}
+        self._cursor_marks: set[str] = set()
         self._write_lock = threading.Lock()
         """Held during a write, so that an older cursor value never overwrites a newer one."""
 
-    # ── names ──
+    # ── calls ──
 
     def check_active(self) -> None:
         """Raise if the attempt must not do more work."""
-        if self.closed:
-            raise TaskMQError(f"the attempt of task {self._delivery.id} has ended: use checkpoints inside the handler")
+        if self.closed or (self.ending and self.running.isdisjoint(enclosing_steps.get())):
+            raise TaskMQError(f"the attempt of task {self.delivery.id} has ended: use checkpoints inside the handler")
         if self.lost:
             self._raise_lost()
-        if self.suspension is not None:
+        if (error := self.fatal or self.outage) is not None:
+            raise error
+        if self.suspension:
             raise Suspended
 
+    def stop_if_asked(self) -> None:
+        """Raise Stopped after a cancellation or a timeout, unless that would roll back a finished step."""
+        if self.uncommitted_step() is None and self._must_stop():
+            raise Stopped
+
     def use(self, key: str, kind: str) -> None:
-        """Reserve a key for one call in this attempt. Raise InvalidArgument if another call has used it."""
+        """Begin a call: reserve its key in this attempt. Raise InvalidArgument if another call has used the key."""
         self.check_active()
-        with self._lock:
+        self.stop_if_asked()
+        if key in self._uncommitted:
+            self._is_uncommitted(key)
+        with self.lock:
             if key in self._used:
                 raise InvalidArgument(
-                    f"{kind} {_name_of(key)!r} is used twice in one run: give each call its own name, "
+                    f"{kind} {name_of(key)!r} is used twice in one run: give each call its own name, "
                     'such as f"page-{n}" in a loop'
                 )
             self._used.add(key)
+            self.failures.confirm(except_key=key)
 
     def release(self, key: str) -> None:
         """Allow a key to be used again, because its call has failed."""
         self._used.discard(key)
 
+    def passed(self, anchor: str) -> None:
+        """Record that a call has ended in this context, which identifies the events that follow it."""
+        _anchor.set((id(self), anchor))
+
     # ── reading ──
 
     @property
-    def is_loaded(self) -> bool:
-        """Whether ``get`` and ``advance`` return without calling the store."""
-        return self._stored is not None
+    def may_block(self) -> bool:
+        """Whether beginning a call, ``get`` or ``advance`` may have to call the store."""
+        return self._values is None or bool(self._uncommitted)
 
     def load(self) -> dict[str, str]:
-        """Return the entries that the handler has written, reading them from the store at the first call."""
-        if self._stored is None:
-            values = self._read(None)
-            with self._lock:
-                if self._stored is None:
-                    own = {key: text for key, text in values.items() if key.startswith(OWN_PREFIXES)}
-                    self._count, self._bytes = len(own), sum(len(text.encode()) for text in own.values())
-                    self._messages = {key: text for key, text in values.items() if key.startswith(MESSAGE)}
-                    self._stored = own
-        return self._stored
+        """Return the task's values, reading them from the store at the first call. Messages may be missing."""
+        if self._values is None:
+            values = self.read(None)
+            with self.lock:
+                if self._values is None:
+                    own_texts = [text for key, text in values.items() if key.startswith(OWN_PREFIXES)]
+                    self._count, self._bytes = len(own_texts), sum(len(text.encode()) for text in own_texts)
+                    self._last_position = max((parse_entry(text).position for text in own_texts), default=0)
+                    self._forgiven = renewal_in(values).forgiven
+                    self._values = values
+                    self._on_load(values)
+        return self._values
 
     def get(self, key: str) -> Entry | None:
         """Return the entry that this or an earlier attempt has written."""
         text = self.load().get(key)
         return None if text is None else parse_entry(text)
 
-    def _open(self) -> Store:
+    def entries(self, prefix: str) -> dict[str, Entry]:
+        """Return the entries of one kind by key."""
+        values = self.load()
+        with self.lock:
+            return {key: parse_entry(text) for key, text in values.items() if key.startswith(prefix)}
+
+    def open_store(self) -> Store:
         """Return the store. A child process opens it here, and must then wait through an outage as other calls do."""
-        return self._retrying(self.runtime.store)
+        return self.retrying(self.runtime.store)
 
-    def _store(self) -> Checkpoints:
-        return checkpoints_of(self._open(), "a checkpoint, cursor, sleep or receive")
+    def checkpoints(self) -> Checkpoints:
+        """Return the store, or raise a permanent ConfigError if it keeps no checkpoints."""
+        try:
+            return checkpoints_of(self.open_store(), "a checkpoint, cursor, wait, child or event")
+        except ConfigError as error:
+            raise permanent(error) from None
 
-    def _read(self, key: str | None) -> dict[str, str]:
-        store = self._store()
-        return self._retrying(lambda: store.load_checkpoints([self._delivery.id], key)[0])
+    def read(self, key: str | None) -> dict[str, str]:
+        """Read one value or all values from the store."""
+        store = self.checkpoints()
+        return self.retrying(lambda: store.load_checkpoints([self.delivery.id], key)[0])
+
+    def retrying(self, call: Callable[[], T]) -> T:
+        """Repeat a store call while the store is unreachable or full, for as long as the lease can last."""
+        end, failures = time.monotonic() + min(self.delivery.lease / SECOND, MAX_OUTAGE), 0
+        while True:
+            try:
+                return call()
+            except TransportError as error:
+                if not error.retryable or time.monotonic() >= end:
+                    raise
+            failures += 1
+            time.sleep(min(exponential(failures, FIRST_RETRY_DELAY), MAX_RETRY_DELAY))
 
     # ── writing ──
 
     def check_room(self, key: str) -> None:
         """Raise unless the store keeps checkpoints and the task may have one more."""
-        self._store()
+        self.checkpoints()
         if self._count >= MAX_CHECKPOINTS:
-            raise InvalidArgument(
-                f"{_name_of(key)!r} cannot be stored, because the task has the maximum of "
+            message = (
+                f"{name_of(key)!r} cannot be stored, because the task has the maximum of "
                 f"{MAX_CHECKPOINTS:,} checkpoints: use cursor() and advance() in long loops"
             )
+            raise permanent(InvalidArgument(message))
 
     def _set_in_memory(self, key: str, entry: Entry) -> str:
         """Check the limits, add the entry to the loaded values, and return its stored form."""
-        stored = self.load()
-        old = stored.get(key)
-        if old is None:
+        values = self.load()
+        old_text = values.get(key)
+        if old_text is None:
             self.check_room(key)
-        text = replace(entry, position=entry.position or self._count + 1).text()
-        size = self._bytes + len(text.encode()) - len((old or "").encode())
-        if size > MAX_TOTAL_BYTES:
-            raise InvalidArgument(
-                f"{_name_of(key)!r} cannot be stored, because the task's checkpoints would have {size:,} bytes "
+        position = self._last_position + 1 if old_text is None else parse_entry(old_text).position
+        text = replace(entry, position=position).text()
+        size = self._bytes + len(text.encode()) - len((old_text or "").encode())
+        if size > max(MAX_TOTAL_BYTES, self._bytes):
+            message = (
+                f"{name_of(key)!r} cannot be stored, because the task's checkpoints would have {size:,} bytes "
                 f"and the limit is {MAX_TOTAL_BYTES:,}: store the data elsewhere and return a reference to it"
             )
-        self._count, self._bytes = self._count + (old is None), size
-        stored[key] = text
+            raise permanent(InvalidArgument(message))
+        self._count, self._bytes = self._count + (old_text is None), size
+        self._last_position = max(position, self._last_position)
+        values[key] = text
         return text
 
-    def put(self, key: str, entry: Entry) -> None:
-        """Store a new entry, together with the changed cursors."""
-        stored = self.load()
-        with self._lock:
-            text = self._set_in_memory(key, entry)
+    def _remove_from_memory(self, key: str) -> None:
+        with self.lock:
+            self._count, self._bytes = self._count - 1, self._bytes - len(self.load().pop(key).encode())
+            self._deferred.pop(key, None)
+            self._used.discard(key)
+
+    def defer(self, key: str, entry: Entry) -> None:
+        """Set an entry in memory, and have it stored soon, whether or not the handler's transaction commits."""
+        self.load()
+        with self.lock:
+            text = self._set_in_memory(key, entry) if key.startswith(OWN_PREFIXES) else entry.text()
+            was_clean = not self._deferred
+            self._deferred[key] = text
+        if was_clean:
+            self.runtime.flush_within(FLUSH_INTERVAL, self)
+
+    def put(self, key: str, entry: Entry, transaction: Transaction | None = None) -> None:
+        """Store a finished step, together with the deferred values. In a transaction, it counts if that commits."""
+        self.load()
+        with self.lock:
+            self.failures.confirm()
+            values = {key: self._set_in_memory(key, entry)}
         try:
-            self._write({key: text})
+            if transaction is None:
+                self._commit(values)
+                return
+            if transaction.connection is not None:
+                self._write_within(values, transaction.connection)
         except BaseException:
-            with self._lock:
-                del stored[key]
-                self._count, self._bytes = self._count - 1, self._bytes - len(text.encode())
+            if self.outage is None:
+                self._remove_from_memory(key)
             raise
 
-    def advance(self, key: str, value: msgspec.Raw) -> None:
-        """Set a cursor in memory, and have it stored soon."""
-        self.load()
-        with self._lock:
-            position = self._cursor_positions.get(key)
-            if position is None:
-                position = (self.get(key) or Entry(position=self._count + 1)).position
-            text = self._set_in_memory(key, Entry(value, position))
-            was_clean = not self._unsaved_cursors
-            self._unsaved_cursors[key], self._cursor_positions[key] = text, position
-        if was_clean:
-            self.runtime.flush_soon(self)
+        def on_commit() -> None:
+            if self._uncommitted.pop(key, None) is not None and not self.closed:
+                self._commit(values if transaction.connection is None else {})
+
+        self._uncommitted[key] = transaction.follow(on_commit, lambda: key in self.read(key))
+
+    def _commit(self, values: Mapping[str, str]) -> None:
+        """Store values that are progress. Those that are not written now are written when the attempt ends."""
+        self._note_progress()
+        try:
+            if values:
+                self.write(values)
+        except TransportError as error:
+            with self.lock:
+                self._deferred |= values
+            self.outage = error
+            raise
+
+    def _note_progress(self) -> None:
+        self.stream.seal()
+        if not self.has_progressed:
+            self.has_progressed = True
+            if self.delivery.epoch > 1:
+                renewal = Renewal(self.delivery.epoch, self._forgiven + self.delivery.attempt - 1)
+                self.defer(RENEWED, Entry(msgspec.Raw(msgspec.json.encode(renewal))))
 
     @property
-    def has_unsaved_cursors(self) -> bool:
-        """Whether a cursor has changed since it was last stored, or is being stored now."""
-        return not self.lost and (bool(self._unsaved_cursors) or self._write_lock.locked())
+    def has_unsaved(self) -> bool:
+        """Whether a value has been deferred, or is being stored now."""
+        return not self.lost and (bool(self._deferred) or self.stream.has_unsaved or self._write_lock.locked())
 
-    def flush(self) -> None:
-        """Store the changed cursors."""
-        self._write({})
+    @property
+    def may_write_at_end(self) -> bool:
+        """Whether ending the attempt may call the store."""
+        has_decisions = self.suspension or self.rejections or self.failures.count or self.completion is not None
+        return bool(has_decisions or self.running or self._uncommitted) or self.has_unsaved
+
+    def flush(self, transaction: Transaction | None = None) -> None:
+        """Store the deferred values, unless the transaction would block the write."""
+        if self._deferred and not self._locks_store(transaction):
+            self.write({})
 
     def flush_in_background(self) -> None:
-        """Store the changed cursors without retrying or raising. The handler's next call reports a lost lease."""
+        """Store the deferred values without retrying or raising. The handler's next call reports a lost lease."""
         if self.closed or self.lost:
             return
+        delay = 0.0
         try:
             if not self._write_lock.locked():
-                self._write({}, retry=False)
+                self._write_alone({}, retry=False)
         except LeaseLost:
             return
         except Exception as error:  # the thread serves other tasks too
-            log.warning("the cursors of task %s could not be stored; trying again: %s", self._delivery.id, error)
-        if self._unsaved_cursors:
-            self.runtime.flush_soon(self)
+            log.warning("the values of task %s could not be stored; trying again: %s", self.delivery.id, error)
+            delay = FLUSH_INTERVAL
+        if self._deferred or self.stream.has_unsaved:
+            self.runtime.flush_within(delay if self.stream.has_unsaved else FLUSH_INTERVAL, self)
 
-    def _write(self, values: Mapping[str, str], *, retry: bool = True) -> None:
+    def write(self, values: Mapping[str, str]) -> None:
+        """Store these values and the deferred ones, whether or not the handler's transaction commits."""
+        transaction = self.runtime.transaction()
+        if transaction is not None and self._locks_store(transaction):
+            with self.lock:
+                self._deferred |= values
+            self._write_within({}, transaction.connection)
+        else:
+            self._write_alone(values, retry=True)
+
+    def _write_alone(self, values: Mapping[str, str], *, retry: bool) -> None:
         with self._write_lock:
-            with self._lock:
-                cursors, self._unsaved_cursors = self._unsaved_cursors, {}
-            if not (values or cursors):
+            stored = self.load()
+            with self.lock:
+                if self.stream.has_unsaved:
+                    attempt = self._forgiven + self.delivery.attempt
+                    self._deferred |= self.stream.take_chunks(stored, attempt, self.delivery.epoch)
+                deferred = dict(self._deferred)
+            if not (values or deferred):
                 return
-            try:
-                store = self._store()
-
-                def save() -> bool:
-                    return store.save_checkpoints(self._delivery, {**cursors, **values})
-
-                saved = self._retrying(save) if retry else save()
-            except BaseException:
-                with self._lock:
-                    self._unsaved_cursors = cursors | self._unsaved_cursors
-                raise
-        if not saved:
-            self._raise_lost()
-
-    def _retrying(self, call: Callable[[], T]) -> T:
-        """Repeat a store call while the store is unreachable, for as long as the lease can last."""
-        end, failures = time.monotonic() + min(self._delivery.lease / SECOND, MAX_OUTAGE), 0
-        while True:
-            try:
-                return call()
-            except (TransportUnavailable, OutcomeUnknown):
-                if time.monotonic() >= end:
-                    raise
-            failures += 1
-            time.sleep(min(exponential(failures, FIRST_RETRY_DELAY), MAX_RETRY_DELAY))
+            save = partial(self.checkpoints().save_checkpoints, self.delivery, {**deferred, **values})
+            if not (self.retrying(save) if retry else save()):
+                self._raise_lost()
+            with self.lock:
+                self._deferred = {key: text for key, text in self._deferred.items() if text is not deferred.get(key)}
 
     def _raise_lost(self) -> NoReturn:
         self.lost = True
         raise LeaseLost(
-            f"this worker no longer holds task {self._delivery.id} (epoch {self._delivery.epoch}); nothing was stored"
+            f"this worker no longer holds task {self.delivery.id} (epoch {self.delivery.epoch}); nothing was stored"
         )
+
+    # ── transactions ──
+
+    def transaction(self, connection: Any = None) -> Transaction | None:
+        """Return the transaction of ``connection``, or else the framework's. Raise if the store cannot join it."""
+        if connection is None:
+            return self.runtime.transaction()
+        assumes_commit = self.runtime.assumes_commit()
+        self._require_joining("connection=")
+        return ConnectionTransaction(connection, assumes_commit=assumes_commit)
+
+    def _require_joining(self, call: str) -> None:
+        store = self.open_store()
+        if not (self.runtime.assumes_commit() and getattr(store, "stands_for_sql", True)):
+            joining_of(store, call)
+
+    def _locks_store(self, transaction: Transaction | None) -> bool:
+        """Return whether the transaction holds SQLite's only write lock, for which any other write would wait."""
+        return transaction is not None and transaction.connection is not None and self.open_store().name == "sqlite"
+
+    def _write_within(self, values: Mapping[str, str], connection: Any) -> None:
+        """Write in the handler's transaction. Deferred values stay deferred, because it may be rolled back."""
+        store = self.open_store()
+        with self.lock:
+            values = {**self._deferred, **values} if store.name == "sqlite" else values
+        if not joining_of(store, "connection=").save_within(self.delivery, values, connection):
+            self._raise_lost()
+
+    def uncommitted_step(self) -> str | None:
+        """Return the key of a finished step whose transaction is still open, or None."""
+        return next(filter(self._is_uncommitted, list(self._uncommitted)), None) if self._uncommitted else None
+
+    def settle_transactions(self) -> None:
+        """Find out which of the steps in transactions have been committed."""
+        for key in list(self._uncommitted):
+            self._is_uncommitted(key)
+
+    def _is_uncommitted(self, key: str) -> bool:
+        """Return whether a step's transaction is open. Forget the step if it was rolled back."""
+        is_open = self._uncommitted.get(key)
+        if is_open is not None and is_open():
+            return True
+        if self._uncommitted.pop(key, None) is not None:
+            self._remove_from_memory(key)
+        return False
+
+    # ── cursors and events ──
+
+    def cursor(self, key: str) -> msgspec.Raw | None:
+        """Return a cursor's value, as the handler's transaction sees it."""
+        advances = self._uncommitted_cursors.get(key, [])
+        while advances and not advances[-1][1]():
+            advances.pop()
+        entry = Entry(advances[-1][0]) if advances else self.get(key)
+        self._pass_cursor(key, None if entry is None else entry.value)
+        return None if entry is None else entry.value
+
+    def advance(self, key: str, value: msgspec.Raw) -> None:
+        """Set a cursor in memory, and have it stored soon, or soon after the open transaction commits."""
+        transaction = self.runtime.transaction()
+        if transaction is None or isinstance(transaction, ConnectionTransaction):
+            self._move_cursor(key, value)
+        else:
+            is_open = transaction.follow(partial(self._move_cursor, key, value), bool)
+            self._uncommitted_cursors.setdefault(key, []).append((value, is_open))
+        self._pass_cursor(key, value)
+
+    def _move_cursor(self, key: str, value: msgspec.Raw) -> None:
+        entry = self.get(key)
+        self._uncommitted_cursors.pop(key, None)
+        with self.lock:
+            self.failures.confirm()
+            if entry is None or entry.value != value:
+                self.defer(key, Entry(value))
+                self.stream.discard_unsealed(self._cursor_marks)
+                self._cursor_marks.clear()
+                self._note_progress()
+
+    def _pass_cursor(self, key: str, value: msgspec.Raw | None) -> None:
+        self.passed(key if value is None else f"{key}={bytes(value).decode()}")
+
+    def emit(self, value: msgspec.Raw) -> None:
+        """Add an event to the stream, and have it stored soon."""
+        mark = None
+        if self.running.isdisjoint(enclosing_steps.get()):
+            journal_id, anchor = _anchor.get()
+            if journal_id == id(self) and anchor.startswith(CURSOR):
+                # A resumed run reaches this position from another place in the handler, so only equal events match.
+                mark = mark_of(f"{anchor} {bytes(value).decode()}")
+                self._cursor_marks.add(mark)
+            else:
+                mark = mark_of(anchor if journal_id == id(self) else "")
+        if self.stream.append(value, mark):
+            self.runtime.flush_within(0.0, self)
 
     # ── suspending ──
 
-    def hand_back_if_draining(self) -> None:
-        """Hand the task back without consuming an attempt if the worker is shutting down."""
-        if self.runtime.draining:
-            self._suspend(Defer(0))
+    def must_hand_back(self) -> bool:
+        """Return whether the task should go back to its queue now. That waits for the end of a transaction."""
+        is_due = self.runtime.draining or (self.runtime.replays and self.has_progressed)
+        return is_due and not self.ending and self.runtime.transaction() is None and self.uncommitted_step() is None
 
-    def _suspend(self, outcome: Defer) -> NoReturn:
-        with self._lock:
-            if self.suspension is None or outcome.delay < self.suspension.delay:
-                self.suspension = outcome
+    def hand_back_if_due(self) -> None:
+        """Hand the task back without consuming an attempt if the worker is shutting down."""
+        if self.must_hand_back():
+            self.suspend(HAND_BACK)
+
+    def suspend(self, pending: Pending) -> NoReturn:
+        """End the attempt, so that the task waits in the store."""
+        self.suspension.append(pending)
         raise Suspended
 
-    def _deadline(self, key: str, duration: int | None) -> tuple[int | None, int]:
-        """Return the end of a wait, which the first call sets, and the store's time."""
-        entry, claimed_at = self.get(key), self._delivery.lease_until - self._delivery.lease
-        if entry is not None and (entry.until or 0) <= claimed_at:
-            return entry.until, claimed_at  # every run passes all earlier sleeps, so these must not call the store
-        now = max(claimed_at, self._retrying(self._open().now))  # the store's time may be an estimate
-        if entry is None:
-            entry = Entry(until=None if duration is None else now + duration)
-            self.put(key, entry)
-        return entry.until, now
-
-    def sleep(self, key: str, duration: int) -> None:
-        """Suspend the attempt unless the sleep is over."""
-        skip = getattr(self._open(), "skips_sleep", False)
-        until, now = self._deadline(key, 0 if skip else duration)
-        if until is not None and until > now:
-            self._suspend(Suspend(until - now, key=key))
-
-    def receive(self, name: str, timeout: int | None) -> Entry:
-        """Return the message or the record of its timeout. Suspend the attempt if there is neither."""
-        key = MESSAGE + name
-        if not getattr(self._open(), "has_senders", True):
-            if timeout is None:
-                raise TaskMQError(
-                    f"receive({name!r}) would wait forever, because no message can reach a task that apply() runs: "
-                    "enqueue the task, or test it with taskmq.testing.Sandbox"
-                )
-            timeout = 0
-        if self.get(RECEIVE + name) is not None and key in self._messages:
-            return parse_entry(self._messages[key])
-        until, now = self._deadline(RECEIVE + name, timeout)
-        text = self._read(key).get(key)
-        if text is None:
-            if until is None or until > now:
-                self._suspend(Suspend(FOREVER if until is None else until - now, key=key))
-            self._write({key: Entry(timed_out=True).text()})
-            text = self._read(key)[key]  # a message may have arrived first
-        return parse_entry(text)
+    def fail(self, error: Exception) -> NoReturn:
+        """Fail the task permanently, even if the handler catches the error."""
+        self.fatal = permanent(error)
+        raise error
 
     # ── completing ──
 
     def complete(self, value: Any, connection: Any) -> None:
         """Make the task's success part of the caller's transaction."""
-        store = self._open()
-        result = (self.runtime.encode_result(self._delivery.handler, value) or b"null").decode()
-        if connection is None:
-            connection = self.runtime.implied_connection()
+        store = self.open_store()
+        result = (self.runtime.encode_result(self.delivery.handler, value) or b"null").decode()
+        self._require_joining("complete()")
         if self.runtime.assumes_commit():
             self.completion = result
             return
-        if not hasattr(store, "complete_within"):
-            raise InvalidArgument(
-                f"complete() requires a SQL store in the same database, and {store.name} cannot join your transaction"
-            )
+        if connection is None and (transaction := self.runtime.transaction()) is not None:
+            connection = transaction.connection
         earlier, self.completion = self.completion, result
         try:
-            held = cast(Completing, store).complete_within(self._delivery, result, connection)
+            is_held = joining_of(store, "complete()").complete_within(self.delivery, result, connection)
         except InvalidArgument:
             self.completion = earlier
             raise
-        if not held:
+        if not is_held:
             self.lost = True
             raise LeaseLost(
-                f"task {self._delivery.id} is already completed, or another worker holds it: roll the transaction back"
+                f"task {self.delivery.id} is already completed, or another worker holds it: roll the transaction back"
             )
 
     def committed_result(self, *, failed: bool) -> str | None:
@@ -379,4 +520,4 @@ class Journal:
             return None
         if self.runtime.assumes_commit():
             return None if failed else self.completion
-        return self._read(COMPLETED).get(COMPLETED)
+        return self.read(COMPLETED).get(COMPLETED)

@@ -1,22 +1,37 @@
-"""The methods of ``Context`` for long tasks: checkpoints, cursors, durable sleep, messages and ``complete``."""
+"""The methods of ``Context`` for long tasks: checkpoints, cursors, waits, children, events and ``complete``."""
 
 # ruff: noqa: A002, ASYNC109  # type= is named as in msgspec, and timeout= is a durable one
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from inspect import isawaitable, iscoroutine, iscoroutinefunction
-from typing import Any, ParamSpec, Protocol, TypeVar, cast, overload
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from datetime import datetime
+from functools import partial
+from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, cast, overload
 
 from taskmq._async import run_in_thread
 from taskmq._handlers import checkpoint_values as values
-from taskmq._handlers.checkpoint_values import CURSOR, RECEIVE, SLEEP, STEP, Entry
-from taskmq._handlers.conversion import Converter, lower_first
-from taskmq._handlers.journal import Journal, Runtime
-from taskmq._utils.durations import TEN_YEARS, Duration, microseconds
+from taskmq._handlers.checkpoint_listing import last_progress
+from taskmq._handlers.checkpoint_values import CURSOR
+from taskmq._handlers.children import Children, ResultsWait
+from taskmq._handlers.control_flow import permanent, permanent_errors
+from taskmq._handlers.journal import Journal
+from taskmq._handlers.long_task_runtime import Runtime
+from taskmq._handlers.steps import Step
+from taskmq._handlers.streams import MAX_EVENT_BYTES
+from taskmq._handlers.waits import Receive, Sleep, TopicReceive
+from taskmq._utils.durations import Duration
 from taskmq._utils.validation import short
 from taskmq.errors import InvalidArgument, TaskMQError
-from taskmq.message import Delivery
+from taskmq.handle import Handle
+from taskmq.message import Delivery, Message
+from taskmq.policy.retry import Retry
+from taskmq.state import Progress
+
+if TYPE_CHECKING:
+    import asyncio
+
+    from taskmq._handlers.concurrency import Coordinator
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -33,12 +48,24 @@ class Guard(Protocol):
 class LongTaskMethods:
     """A base class of ``Context``."""
 
-    __slots__ = ("_delivery", "_host", "_journal", "_runtime")
+    __slots__ = (
+        *("_delivery", "_handler_task", "_host", "_journal", "_progress", "_report", "_runtime"),
+        *("_children", "_coordinator", "_topic_indexes"),  # these are set together with the journal
+    )
 
     _delivery: Delivery
+    _handler_task: asyncio.Task[Any] | None
     _host: Guard | None
     _journal: Journal | None
+    _progress: Progress | None
+    _report: Callable[[Delivery, Progress], None] | None
     _runtime: Runtime | None
+    _children: Children | None
+    _coordinator: Coordinator | None
+    _topic_indexes: dict[str, int]
+
+    def _must_stop(self) -> bool:
+        raise NotImplementedError
 
     def _open_journal(self, blocking_call: str | None = None) -> Journal:
         """Return the attempt's journal. Raise TaskMQError if ``blocking_call`` would block an event loop."""
@@ -46,21 +73,63 @@ class LongTaskMethods:
             self._host.may_block(f"{blocking_call}()", f"write await task.a{blocking_call}(…)")
         if self._journal is None:
             if self._runtime is None:
-                raise TaskMQError(
-                    "checkpoints, cursors, sleep(), receive() and complete() work only while the task's own handler "
-                    "runs, and not in a batch handler or after the attempt has ended"
+                message = (
+                    "checkpoints, cursors, waits, children, events and complete() work only while the task's own "
+                    "handler runs, and not in a batch handler or after the attempt has ended"
                 )
+                raise permanent(TaskMQError(message))
             with self._runtime.lock:
-                self._journal = self._journal or Journal(self._runtime, self._delivery)
+                if self._journal is None:
+                    self._children = self._coordinator = None
+                    self._topic_indexes = {}
+                    self._journal = Journal(self._runtime, self._delivery, self._must_stop, self._restore_progress)
         return self._journal
 
+    def _restore_progress(self, stored: Mapping[str, str]) -> None:
+        if self._progress is None and self._report is not None and (progress := last_progress(stored)) is not None:
+            self._report(self._delivery, progress)
+
+    def _open_children(self, blocking_call: str | None = None) -> Children:
+        journal = self._open_journal(blocking_call)
+        with journal.lock:
+            self._children = self._children or Children(journal)
+        return self._children
+
+    def _open_coordinator(self) -> Coordinator:
+        """Return the coordinator for the running event loop."""
+        import asyncio  # imported lazily: it would add 35 ms to every import of taskmq
+
+        from taskmq._handlers.concurrency import Coordinator
+
+        journal = self._open_journal()
+        if self._coordinator is None or self._coordinator.loop is not asyncio.get_running_loop():
+            self._coordinator = Coordinator(journal, lambda: self._handler_task)
+        return self._coordinator
+
     # ── checkpoints ──
+
+    def using(self, *, retry: Retry | None = None, connection: Any = None) -> StepOptions:
+        """Return an object whose ``checkpoint`` and ``acheckpoint`` have these options.
+
+        Args:
+            retry: Retries of the function alone. A backoff of more than a second suspends the task.
+            connection: A connection or session to the store's database. The result is stored in its open transaction,
+                and counts only if that commits. Inside Django's ``atomic()`` it is not needed.
+
+        Raises:
+            InvalidArgument: ``retry`` is not a ``Retry``.
+
+        """
+        if not isinstance(retry, Retry | None):
+            raise permanent(InvalidArgument(f"retry {short(retry)} is not a Retry, e.g. Retry(max_attempts=5)"))
+        return StepOptions(self, retry, connection)
 
     def checkpoint(self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Call ``function(*args, **kwargs)`` and store its result, or return the result that an earlier run stored.
 
         If the worker dies between the function's end and the write, the function runs again. During a shutdown, the
-        task is handed back after the write, without consuming an attempt.
+        task is handed back after the write, without consuming an attempt. If the handler catches the function's
+        exception and goes on, later runs get the same exception.
 
         Args:
             name: The checkpoint's name, of up to 200 bytes. Each call in a run needs its own.
@@ -77,22 +146,7 @@ class LongTaskMethods:
             ConfigError: The store does not keep checkpoints.
 
         """
-        journal = self._open_journal("checkpoint")
-        key, converter = _begin_step(journal, name, function)
-        try:
-            entry = journal.get(key)
-            if entry is None:
-                journal.check_room(key)
-                result = function(*args, **kwargs)
-                if isawaitable(result):
-                    if iscoroutine(result):
-                        result.close()
-                    raise InvalidArgument(f"checkpoint {name!r} returned an awaitable: write await task.acheckpoint(…)")
-                entry = _store_step(journal, key, name, result, converter)
-        except BaseException:
-            journal.release(key)
-            raise
-        return cast(T, values.decode(entry.value, converter))
+        return StepOptions(self, None, None).checkpoint(name, function, *args, **kwargs)
 
     @overload
     async def acheckpoint(
@@ -102,24 +156,7 @@ class LongTaskMethods:
     async def acheckpoint(self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
     async def acheckpoint(self, name: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         """Async variant of ``checkpoint``. A function that is not ``async def`` is called in a thread."""
-        journal = self._open_journal()
-        key, converter = _begin_step(journal, name, function)
-        try:
-            await _load(journal)
-            entry = journal.get(key)
-            if entry is None:
-                journal.check_room(key)
-                if iscoroutinefunction(function):
-                    result = function(*args, **kwargs)
-                else:
-                    result = await _in_thread(lambda: function(*args, **kwargs))
-                if isawaitable(result):
-                    result = await result
-                entry = await _in_thread(lambda: _store_step(journal, key, name, result, converter))
-        except BaseException:
-            journal.release(key)
-            raise
-        return values.decode(entry.value, converter)
+        return await StepOptions(self, None, None).acheckpoint(name, function, *args, **kwargs)
 
     # ── cursors ──
 
@@ -153,7 +190,7 @@ class LongTaskMethods:
     async def acursor(self, name: str, default: Any = None, *, type: Any = None) -> Any:
         """Async variant of ``cursor``."""
         journal = self._open_journal()
-        await _load(journal)
+        await self._open_coordinator().call_journal(journal.load)
         return _cursor(journal, name, default, type)
 
     def advance(self, name: str, value: object) -> None:
@@ -167,39 +204,62 @@ class LongTaskMethods:
             LeaseLost: An earlier write has found that another worker holds the task.
 
         """
-        _advance(self._open_journal("advance"), name, value)
+        journal = self._open_journal("advance")
+        _advance(journal, name, value)
+        journal.stop_if_asked()
+        journal.hand_back_if_due()
 
     async def aadvance(self, name: str, value: object) -> None:
         """Async variant of ``advance``."""
-        journal = self._open_journal()
-        await _load(journal)
+        journal, coordinator = self._open_journal(), self._open_coordinator()
+        await coordinator.call_journal(journal.load)
         _advance(journal, name, value)
+        await coordinator.call_journal(journal.stop_if_asked)
+        await coordinator.hand_back_if_due()
 
     # ── waiting ──
 
-    def sleep(self, name: str, duration: Duration) -> None:
+    def sleep(self, name: str, duration: Duration | None = None, *, until: datetime | None = None) -> None:
         """Suspend the task without holding a worker slot or consuming an attempt.
 
         The attempt ends with an exception derived from ``BaseException``. After the sleep the handler runs again from
-        the top, and this call returns. The first call sets the wake-up time.
+        the top, and this call returns. The first call sets the wake-up time, and later runs ignore the arguments.
 
         Args:
             name: The sleep's name, of up to 200 bytes. Each call in a run needs its own.
             duration: Seconds, a string such as ``"30m"``, or a timedelta. At most ten years.
+            until: An aware datetime, instead of ``duration``. If it is in the past, the call returns immediately.
 
         """
-        _sleep(self._open_journal("sleep"), name, duration)
+        Sleep.named(self._open_journal("sleep"), name, duration, until).run()
 
-    async def asleep(self, name: str, duration: Duration) -> None:
+    async def asleep(self, name: str, duration: Duration | None = None, *, until: datetime | None = None) -> None:
         """Async variant of ``sleep``."""
-        journal = self._open_journal()
-        await _in_thread(lambda: _sleep(journal, name, duration))
+        await self._open_coordinator().wait(Sleep.named(self._open_journal(), name, duration, until))
 
     @overload
-    def receive(self, name: str, timeout: Duration | None = None) -> Any: ...
+    def receive(
+        self, name: str, timeout: Duration | None = None, *, until: datetime | None = None, topic: str | None = None
+    ) -> Any: ...
     @overload
-    def receive(self, name: str, timeout: Duration | None = None, *, type: type[T]) -> T: ...
-    def receive(self, name: str, timeout: Duration | None = None, *, type: Any = None) -> Any:
+    def receive(
+        self,
+        name: str,
+        timeout: Duration | None = None,
+        *,
+        until: datetime | None = None,
+        topic: str | None = None,
+        type: type[T],
+    ) -> T: ...
+    def receive(
+        self,
+        name: str,
+        timeout: Duration | None = None,
+        *,
+        until: datetime | None = None,
+        topic: str | None = None,
+        type: Any = None,
+    ) -> Any:
         """Return the message that ``Handle.send`` delivered under this name, suspending the task until there is one.
 
         The task is suspended as in ``sleep``. Every later run gets the same message, or the same timeout.
@@ -207,6 +267,9 @@ class LongTaskMethods:
         Args:
             name: The message's name, of up to 200 bytes. Each call in a run needs its own.
             timeout: How long to wait, counted from the first call. None waits indefinitely.
+            until: An aware datetime, instead of ``timeout``.
+            topic: Take the next message that ``Handle.post`` has delivered to this topic. ``name`` then only
+                identifies the call.
             type: The type to convert the message to. By default it is returned as JSON data.
 
         Raises:
@@ -214,16 +277,131 @@ class LongTaskMethods:
             InvalidArgument: The name is invalid or repeated, or the message does not match ``type``.
 
         """
-        return _received(name, _receive(self._open_journal("receive"), name, timeout), type)
+        return self._receive(self._open_journal("receive"), name, timeout, until, topic, type).run()
 
     @overload
-    async def areceive(self, name: str, timeout: Duration | None = None) -> Any: ...
+    async def areceive(
+        self, name: str, timeout: Duration | None = None, *, until: datetime | None = None, topic: str | None = None
+    ) -> Any: ...
     @overload
-    async def areceive(self, name: str, timeout: Duration | None = None, *, type: type[T]) -> T: ...
-    async def areceive(self, name: str, timeout: Duration | None = None, *, type: Any = None) -> Any:
+    async def areceive(
+        self,
+        name: str,
+        timeout: Duration | None = None,
+        *,
+        until: datetime | None = None,
+        topic: str | None = None,
+        type: type[T],
+    ) -> T: ...
+    async def areceive(
+        self,
+        name: str,
+        timeout: Duration | None = None,
+        *,
+        until: datetime | None = None,
+        topic: str | None = None,
+        type: Any = None,
+    ) -> Any:
         """Async variant of ``receive``."""
+        wait = self._receive(self._open_journal(), name, timeout, until, topic, type)
+        return await self._open_coordinator().wait(wait)
+
+    def _receive(
+        self,
+        journal: Journal,
+        name: str,
+        timeout: Duration | None,
+        until: datetime | None,
+        topic: str | None,
+        kind: Any,
+    ) -> Receive:
+        if topic is None:
+            return Receive(journal, name, timeout, until, kind)
+        return TopicReceive(journal, name, timeout, until, kind, topic, self._topic_indexes)
+
+    # ── children ──
+
+    def spawn(self, name: str, message: Message[T]) -> Handle[T]:
+        """Enqueue a child task exactly once, however often the handler runs, and return its handle.
+
+        The child inherits this task's parallel partition, priority, tags and headers, unless it sets its own.
+        Cancelling this task cancels its unfinished children.
+
+        Args:
+            name: The child's name, of up to 200 bytes. Each call in a run needs its own.
+            message: The result of ``task.message(...)``.
+
+        Raises:
+            InvalidArgument: The name is invalid or repeated, the task has 5,000 children, or the child is debounced or
+                in an ordered partition that this task blocks.
+            QueueFull: The child's queue has reached ``max_queued``.
+
+        """
+        children = self._open_children("spawn")
+        child = children.spawn(name, message)
+        children.journal.passed(values.CHILD + name)
+        children.journal.hand_back_if_due()
+        return child
+
+    async def aspawn(self, name: str, message: Message[T]) -> Handle[T]:
+        """Async variant of ``spawn``."""
+        children, coordinator = self._open_children(), self._open_coordinator()
+        child = await coordinator.call_store(partial(children.spawn, name, message))
+        children.journal.passed(values.CHILD + name)
+        await coordinator.hand_back_if_due()
+        return child
+
+    def result(self, child: Handle[T], timeout: Duration | None = None) -> T:
+        """Return the result of one child, as ``results`` does."""
+        return cast(T, ResultsWait.of(self._open_children("result"), [child], timeout).run()[0])
+
+    async def aresult(self, child: Handle[T], timeout: Duration | None = None) -> T:
+        """Async variant of ``result``."""
+        return (await self.aresults([child], timeout))[0]
+
+    def results(self, children: Iterable[Handle[T]], timeout: Duration | None = None) -> list[T]:
+        """Return the results of children in order, suspending the task until all of them have finished.
+
+        Args:
+            children: Handles that ``spawn`` has returned.
+            timeout: How long to wait, counted from the first call. None waits indefinitely.
+
+        Raises:
+            TaskFailed: A child finished as FAILED, CANCELLED or EXPIRED.
+            ResultTimeout: The timeout passed. The children are not cancelled.
+            InvalidArgument: A handle is not a child of this task, or a result exceeds a limit.
+
+        """
+        return cast(list[T], ResultsWait.of(self._open_children("results"), list(children), timeout).run())
+
+    async def aresults(self, children: Iterable[Handle[T]], timeout: Duration | None = None) -> list[T]:
+        """Async variant of ``results``."""
+        coordinator = self._open_coordinator()
+        await coordinator.call_journal(self._open_journal().load)
+        return cast(list[T], await coordinator.wait(ResultsWait.of(self._open_children(), list(children), timeout)))
+
+    # ── events ──
+
+    def emit(self, value: object) -> None:
+        """Append an event to the task's stream, which ``Handle.events`` reads.
+
+        The call does not wait for the store, so coroutines may use it too. Events are stored about 20 times a second.
+        A resumed run does not repeat the events that an earlier run emitted before its last stored value.
+
+        Raises:
+            InvalidArgument: The value cannot be stored, or exceeds a limit.
+            ConfigError: The store does not keep checkpoints.
+
+        """
         journal = self._open_journal()
-        return _received(name, await _in_thread(lambda: _receive(journal, name, timeout)), type)
+        journal.check_active()
+        journal.checkpoints()
+        with permanent_errors():
+            journal.emit(values.encode("the event", value, limit=MAX_EVENT_BYTES))
+
+    async def aemit(self, value: object) -> None:
+        """Async variant of ``emit``."""
+        self.emit(value)
 
     # ── exactly once ──
 
@@ -246,80 +424,58 @@ class LongTaskMethods:
         """
         journal = self._open_journal()
         journal.check_active()
-        journal.complete(result, connection)
+        with permanent_errors():
+            journal.complete(result, connection)
 
     async def acomplete(self, connection: Any = None, *, result: object = None) -> None:
         """Async variant of ``complete``, which also accepts async connections and sessions."""
         await run_in_thread(lambda own: self.complete(own, result=result), connection)
 
 
-async def _in_thread(call: Callable[[], T]) -> T:
-    return await run_in_thread(lambda _: call(), None)
+class StepOptions:
+    """The options of a checkpoint. Returned by ``current().using(...)``."""
 
+    __slots__ = ("_connection", "_context", "_retry")
 
-async def _load(journal: Journal) -> None:
-    if not journal.is_loaded:
-        await _in_thread(journal.load)
+    def __init__(self, context: LongTaskMethods, retry: Retry | None, connection: Any) -> None:
+        self._context = context
+        self._retry = retry
+        self._connection = connection
 
+    def checkpoint(self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        """Call ``Context.checkpoint`` with these options."""
+        step = Step(self._context._open_journal("checkpoint"), name, function, self._retry)
+        return cast(T, step.run(partial(function, *args, **kwargs), self._connection))
 
-def _begin_step(journal: Journal, name: str, function: Callable[..., Any]) -> tuple[str, Converter]:
-    key = values.key_of(STEP, "checkpoint", name)
-    if not callable(function):
-        if iscoroutine(function):
-            function.close()  # avoids a "never awaited" warning
-        raise InvalidArgument(
-            f"checkpoint {name!r} needs a function, not {short(function)}: pass the function and then its arguments, "
-            'as in checkpoint("charge", charge, order)'
-        )
-    journal.use(key, "checkpoint")
-    return key, values.result_converter(function)
+    @overload
+    async def acheckpoint(
+        self, name: str, function: Callable[P, Awaitable[T]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T: ...
+    @overload
+    async def acheckpoint(self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
+    async def acheckpoint(self, name: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+        """Call ``Context.acheckpoint`` with these options. The connection may be an async one."""
+        from taskmq._handlers.async_steps import AsyncStep  # imported lazily, because it imports asyncio
 
-
-def _store_step(journal: Journal, key: str, name: str, result: Any, converter: Converter) -> Entry:
-    entry = Entry(values.encode(f"the result of checkpoint {name!r}", result, converter))
-    journal.put(key, entry)
-    journal.hand_back_if_draining()
-    return entry
+        step = Step(self._context._open_journal(), name, function, self._retry)
+        call = partial(function, *args, **kwargs)
+        return await AsyncStep(step, self._context._open_coordinator(), call, self._connection).run()
 
 
 def _cursor(journal: Journal, name: str, default: Any, kind: Any) -> Any:
-    key = values.key_of(CURSOR, "cursor", name)
+    with permanent_errors():
+        key = values.key_of(CURSOR, "cursor", name)
     journal.check_active()
-    entry = journal.get(key)
-    if entry is None:
+    data = journal.cursor(key)
+    if data is None:
         journal.check_room(key)
         return default
-    return values.decode(entry.value, values.converter_for(kind or (Any if default is None else type(default))))
+    return values.decode_like(data, default) if kind is None else values.decode(data, values.converter_for(kind))
 
 
 def _advance(journal: Journal, name: str, value: object) -> None:
-    key = values.key_of(CURSOR, "cursor", name)
-    data = values.encode(f"the value of cursor {name!r}", value)
+    with permanent_errors():
+        key = values.key_of(CURSOR, "cursor", name)
+        data = values.encode(f"the value of cursor {name!r}", value)
     journal.check_active()
     journal.advance(key, data)
-    journal.hand_back_if_draining()
-
-
-def _sleep(journal: Journal, name: str, duration: Duration) -> None:
-    key = values.key_of(SLEEP, "sleep", name)
-    length = microseconds(f"the duration of sleep {name!r}", duration, 0.0, TEN_YEARS)
-    journal.use(key, "sleep")
-    journal.sleep(key, length)
-
-
-def _receive(journal: Journal, name: str, timeout: Duration | None) -> Entry:
-    key = values.key_of(RECEIVE, "message", name)
-    length = None if timeout is None else microseconds(f"the timeout of receive {name!r}", timeout, 0.0, TEN_YEARS)
-    journal.use(key, "message")
-    return journal.receive(key.removeprefix(RECEIVE), length)
-
-
-def _received(name: str, entry: Entry, kind: Any) -> Any:
-    if entry.timed_out:
-        raise TimeoutError(f"message {name!r} did not arrive in time")
-    if kind is None:
-        return values.decode(entry.value, values.UNTYPED)
-    try:
-        return values.converter_for(kind).decode(entry.value)
-    except Exception as error:  # a class that validates itself may raise anything
-        raise InvalidArgument(f"message {name!r} does not match its type: {lower_first(error)}") from error

@@ -1,52 +1,111 @@
-"""Send messages to tasks, read their checkpoints, and replay failed tasks from the start."""
+"""Send messages to tasks, and post to their topics."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any
+import hashlib
+from typing import Any, NamedTuple
+
+import msgspec
 
 from taskmq._handlers import checkpoint_values as values
 from taskmq._handlers.checkpoint_values import Entry, parse_entry
-from taskmq._utils.validation import short
+from taskmq._utils.ids import new_id
+from taskmq._utils.validation import Key, as_text, check_key, short
 from taskmq.errors import InvalidArgument, MessageConflict, TaskFinished, TaskNotFound
-from taskmq.policy.checkpoints import MAX_MESSAGES, MAX_TOTAL_BYTES, MESSAGE
-from taskmq.state import Checkpoint, TaskInfo
-from taskmq.transport.base import Store
-from taskmq.transport.checkpoints import checkpoints_of, has_checkpoints, stored_values
+from taskmq.policy.checkpoints import (
+    MAX_MESSAGES,
+    MAX_TOTAL_BYTES,
+    MESSAGE,
+    POST,
+    SEPARATOR,
+    companion_of,
+    earlier_message,
+)
+from taskmq.state import TaskInfo, TaskState
+from taskmq.transport.base import Inspect
+from taskmq.transport.checkpoints import Sent, checkpoints_of, is_remote, joining_of, stored_values
 
 
-def send(store: object, task_id: str, name: str, value: Any) -> bool:
-    """Deliver a message as ``Handle.send`` describes. Return False if the task already had the same message."""
-    key = values.key_of(MESSAGE, "message", name)
-    data = values.encode(f"message {name!r}", value)
-    sent = checkpoints_of(store, "send()").send_message(task_id, key, Entry(data).text())
+class Outgoing(NamedTuple):
+    """A validated message or post. ``label`` names it in errors, and ``advice`` says how to avoid a conflict."""
+
+    key: str
+    data: msgspec.Raw
+    label: str
+    advice: str
+
+    @classmethod
+    def message(cls, name: str, value: Any) -> Outgoing:
+        """Return a message for ``receive(name)``."""
+        key, label = values.key_of(MESSAGE, "message", name), f"message {name!r}"
+        return cls(key, values.encode(label, value), label, "use a new name for a new message")
+
+    @classmethod
+    def post(cls, topic: str, value: Any, key: Key | None) -> Outgoing:
+        """Return a message for a topic. Without a key it gets a random one, so that the store call may be repeated."""
+        stem = values.key_of(POST, "topic", topic)
+        text = None if key is None else check_key("the key of a post", as_text(key))
+        digest = new_id() if text is None else hashlib.blake2b(text.encode(), digest_size=16).hexdigest()
+        label = f"a post to topic {topic!r}" + ("" if text is None else f" with the key {short(text)}")
+        return cls(f"{stem}{SEPARATOR}{digest}", values.encode(label, value), label, "use a new key for a new post")
+
+
+def check_recipient(store: object, task: TaskInfo, key: str) -> None:
+    """Raise InvalidArgument if a new message could never be read, because the task only waits for its steps."""
+    can_take = not task.state.terminal or task.state is TaskState.FAILED
+    if task.returned is not None and can_take and not stored_values(store, [task.id], key)[0]:
+        raise InvalidArgument(
+            f"task {task.id} waits for the steps of a workflow and reads no messages: send the message to the step "
+            f"that receives it. handle.steps() and taskmq workflow show {task.id} list the steps"
+        )
+
+
+def check_sendable(store: object, task: TaskInfo, outgoing: Outgoing) -> None:
+    """Raise the error that sending would raise now, as far as reading can tell, for a message that is sent later."""
+    key = outgoing.key
+    checkpoints = checkpoints_of(store, "sending a message")
+    check_recipient(store, task, key)
+    stored = checkpoints.load_checkpoints([task.id], key)[0]
+    if stored:
+        stored |= checkpoints.load_checkpoints([task.id], companion_of(key))[0]
+    if earlier_message(key, stored) == key:
+        _raise_for(Sent("exists", stored[key]), task.id, outgoing)
+    elif not stored and task.state.terminal and task.state is not TaskState.FAILED:
+        _raise_for(Sent("finished"), task.id, outgoing)
+
+
+def send(store: Inspect, task_id: str, outgoing: Outgoing, connection: Any = None) -> bool:
+    """Deliver a message or a post. Return False if the task already had it."""
+    checkpoints, key, data = checkpoints_of(store, "sending a message"), outgoing.key, outgoing.data
+    if not is_remote(store) and (task := store.get([task_id])[0]) is not None:
+        check_recipient(store, task, key)
+    if connection is None or (getattr(store, "assumes_commit", False) and getattr(store, "stands_for_sql", True)):
+        sent = checkpoints.send_message(task_id, key, Entry(data).text())
+    else:
+        sent = joining_of(store, "connection=").send_within(task_id, key, Entry(data).text(), connection)
+    _raise_for(sent, task_id, outgoing)
+    return sent.status == "stored"
+
+
+def _raise_for(sent: Sent, task_id: str, outgoing: Outgoing) -> None:
+    """Raise unless the message was stored, now or earlier."""
+    key, data, label, advice = outgoing
     if sent.status == "missing":
         raise TaskNotFound(f"there is no task {task_id}: it was never enqueued, or its retention period has passed")
     if sent.status == "finished":
-        raise TaskFinished(f"task {task_id} has finished, so it cannot receive message {name!r}")
+        raise TaskFinished(f"task {task_id} has finished, so it cannot receive {label}")
     if sent.status == "full":
         raise InvalidArgument(
-            f"task {task_id} cannot take message {name!r}: a task accepts at most {MAX_MESSAGES:,} messages and "
+            f"task {task_id} cannot take {label}: a task accepts at most {MAX_MESSAGES:,} messages and "
             f"{MAX_TOTAL_BYTES:,} bytes of them in total"
         )
     existing = None if sent.existing is None else parse_entry(sent.existing)
     if existing is not None and existing.timed_out:
-        raise MessageConflict(f"message {name!r} is too late: task {task_id} has timed out waiting for it")
+        if key.startswith(POST):  # a retry from a checkpoint has dropped the earlier post
+            raise MessageConflict(f"task {task_id} has dropped {label}: {advice}")
+        raise MessageConflict(f"{label} is too late: task {task_id} has timed out waiting for it")
     if sent.status == "conflict" or (existing is not None and not values.same_value(existing.value, data)):
         raise MessageConflict(
-            f"task {task_id} already has message {name!r} with another value than "
-            f"{short(values.decode(data, values.UNTYPED))}: use a new name for a new message"
+            f"task {task_id} already has {label} with another value than "
+            f"{short(values.decode(data, values.UNTYPED))}: {advice}"
         )
-    return sent.status == "stored"
-
-
-def list_checkpoints(store: object, info: TaskInfo) -> list[Checkpoint]:
-    """Return the checkpoints of a task."""
-    return values.describe(info, stored_values(store, [info.id])[0])
-
-
-def replay(store: Store, task_ids: Sequence[str], queue: str | None, *, start_over: bool) -> list[bool]:
-    """Replay dead letters as ``Store.replay`` does. With ``start_over``, first delete their stored values."""
-    if start_over and has_checkpoints(store):
-        checkpoints_of(store, "start_over").replace_checkpoints("", {task_id: {} for task_id in task_ids})
-    return store.replay(task_ids, queue)

@@ -17,17 +17,15 @@ from functools import partial
 import msgspec
 
 from taskmq._async import run_in_thread
-from taskmq._handlers.checkpoint_values import Entry, parse_entry
+from taskmq._handlers.checkpoint_values import LOG, Entry
 from taskmq._handlers.context import IN_CALLER, Context
 from taskmq._handlers.hooks import Hooks
+from taskmq._handlers.stored_log import AttemptLog
 from taskmq._utils.escaping import sanitize
 from taskmq.errors import TaskMQError
 from taskmq.message import Delivery
-from taskmq.state import LogLine
-from taskmq.transport.checkpoints import checkpoints_of, stored_values
+from taskmq.transport.checkpoints import checkpoints_of
 
-LOG = "log:"
-"""The prefix of the keys under which logs are stored."""
 MAX_RUNS = 10
 MAX_LINES = 100
 MAX_LINE_LENGTH = 2000
@@ -36,14 +34,6 @@ MAX_BYTES = 16 * 1024
 
 log = logging.getLogger("taskmq.worker")
 _records: ContextVar[deque[logging.LogRecord] | None] = ContextVar("taskmq_task_log", default=None)
-
-
-class _Run(msgspec.Struct, frozen=True):
-    """The stored log of one attempt. Each line is a time in microseconds, a level, a logger's name and a message."""
-
-    epoch: int
-    attempt: int
-    lines: list[tuple[int, str, str, str]]
 
 
 def collect(record: logging.LogRecord) -> None:
@@ -58,16 +48,6 @@ def install(hooks: Hooks, store: Callable[[], object]) -> None:
     hooks.add("worker_start", partial(_open_early, store))
     hooks.add("before_run", lambda _: _records.set(deque(maxlen=MAX_LINES)))
     hooks.add("after_run", partial(_finish, store))
-
-
-def read(store: object, task_id: str) -> list[LogLine]:
-    """Return the stored lines of a task, oldest first."""
-    runs = []
-    for key, text in stored_values(store, [task_id])[0].items():
-        if key.startswith(LOG):
-            with suppress(msgspec.DecodeError):  # one damaged log must not hide the others
-                runs.append(msgspec.json.decode(parse_entry(text).value, type=_Run))
-    return [LogLine(run.attempt, *line) for run in sorted(runs, key=lambda run: run.epoch) for line in run.lines]
 
 
 def _open_early(store: Callable[[], object], _: object) -> None:
@@ -110,7 +90,7 @@ def _message(record: logging.LogRecord) -> str:
 
 
 def _save(store: Callable[[], object], delivery: Delivery, lines: list[tuple[int, str, str, str]]) -> None:
-    entry = Entry(msgspec.Raw(msgspec.json.encode(_Run(delivery.epoch, delivery.attempt, lines))))
+    entry = Entry(msgspec.Raw(msgspec.json.encode(AttemptLog(delivery.epoch, delivery.attempt, lines))))
     try:
         checkpoints = checkpoints_of(store(), "task_log")
         checkpoints.save_checkpoints(delivery, {f"{LOG}{delivery.epoch % MAX_RUNS}": entry.text()})

@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 
 from taskmq.message import Message
-from taskmq.policy.checkpoints import MESSAGE
+from taskmq.policy.checkpoints import MESSAGE, POST, SUSPENDED, suspended_on, topic_of
 from taskmq.transport.checkpoints import checkpoints_of, stored_values
 
 Values = Mapping[str, Mapping[str, str]]
@@ -17,6 +17,13 @@ def read(store: object, messages: Sequence[Message]) -> Values:
     """Return the values of those of these tasks that have any."""
     task_ids = [message.id for message in messages]
     return {task_id: own for task_id, own in zip(task_ids, stored_values(store, task_ids), strict=True) if own}
+
+
+def suspended(store: object, messages: Sequence[Message]) -> list[Message]:
+    """Return those of these waiting tasks that have suspended themselves."""
+    started = [(message, message.origin.epoch) for message in messages if message.origin and message.origin.epoch]
+    marks = stored_values(store, [message.id for message, _ in started], SUSPENDED) if started else []
+    return [message for (message, epoch), mark in zip(started, marks, strict=True) if suspended_on(mark, epoch)]
 
 
 def write(store: object, messages: Sequence[Message], values: Values) -> None:
@@ -34,6 +41,8 @@ def forward_messages(source: object, target: object, messages: Sequence[Message]
     final = read(source, messages)
     copied = read(target, [message for message in messages if message.id in final]) if final else {}
     for task_id, own in final.items():
-        for key in sorted(own.keys() - copied.get(task_id, {}).keys()):
-            if key.startswith(MESSAGE):
-                checkpoints_of(target, "moving a long task").send_message(task_id, key, own[key])
+        new_keys = own.keys() - copied.get(task_id, {}).keys()
+        named = {key: key for key in new_keys if key.startswith(MESSAGE) and topic_of(key) is None}
+        posts = {own[key]: key for key in new_keys if key.startswith(POST)}
+        for message_key, key in sorted((named | posts).items(), key=lambda item: (len(item[0]), item[0])):
+            checkpoints_of(target, "moving a long task").send_message(task_id, key, own[message_key])

@@ -12,8 +12,12 @@ move paused them. It enqueues and releases the same tasks again, and checks all 
 Schedules stop at the source before the tasks move, and continue at the target afterwards (``schedules.py``).
 
 An ordered partition stays at the source while one of its tasks runs, waits for a retry, holds it or belongs to a
-workflow. The move then pauses the partition at the target, so that newer tasks cannot overtake it, and the next move
-resumes it. If a task is rejected after the tasks ahead of it have moved, the partition is paused in both stores.
+workflow. A suspended task moves as due, because a delayed task would not block its partition at the target. It then
+runs to its wait and suspends itself again.
+
+For a partition that stays, the move pauses the partition at the target, so that newer tasks cannot overtake it, and the
+next move resumes it. If a task is rejected after the tasks ahead of it have moved, the partition is paused in both
+stores.
 
 Tasks that were enqueued at the target before the move are ahead of older ones (``order.py``). They are appended again:
 copied to the source as a backup, released at the target from last to first, and moved like any other task.
@@ -36,6 +40,7 @@ from taskmq._move import checkpoints
 from taskmq._move.order import Entry, PartitionKey, created_at, ordered_partition, to_append_again
 from taskmq._move.schedules import stop_schedules, transfer_schedules
 from taskmq._utils import envelope
+from taskmq._utils.durations import Moment
 from taskmq._utils.ids import is_step, new_id
 from taskmq._utils.text import counted
 from taskmq._utils.validation import covers
@@ -110,6 +115,8 @@ class Move:
     _appended: dict[PartitionKey, set[str]] = field(default_factory=lambda: defaultdict(set), init=False)
     _blocked: set[PartitionKey] = field(default_factory=set, init=False)
     """Partitions whose tasks stay at the source."""
+    _suspended: set[str] = field(default_factory=set, init=False)
+    """The ids of the suspended tasks that block ordered partitions."""
     _split: set[PartitionKey] = field(default_factory=set, init=False)
     """Ordered partitions with a task that the target has rejected."""
     _full: set[str] = field(default_factory=set, init=False)
@@ -370,11 +377,19 @@ class Move:
         """Return the ordered partitions that cannot move now, and the parallel ones that are blocked."""
         now = self.source.now()
         stopped: set[str] = set()
+        delayed: set[str] = set()
         for info in self.source.partitions(queue, stopped=True):
             if info.paused:
                 self.target.pause_partition(queue, info.code, True)
-            if info.held_by is not None or (info.blocked_until or 0) > now:
+            if info.held_by is not None:
                 stopped.add(info.code)
+            elif (info.blocked_until or 0) > now:
+                delayed.add(info.code)
+        for batch in self.source.waiting([queue]) if delayed and has_checkpoints(self.target) else ():
+            for message in checkpoints.suspended(self.source, list(filter(ordered_partition, batch))):
+                self._suspended.add(message.id)
+                delayed.discard(message.partition.code if message.partition else "")
+        stopped |= delayed
         page = self.source.line(Line(queue=queue, state=TaskState.RUNNING, limit=_PAGE, brief=True))
         while True:
             stopped.update(task.partition for task in page.tasks if (task.partition or "").startswith("!"))  # type: ignore[misc]
@@ -414,7 +429,11 @@ class Move:
         why = [self._why_it_stays(message, values) for message in batch]
         self._stay.update(filter(None, why))
         self._reject([message for message, reason in zip(batch, why, strict=True) if reason == "full"])
-        messages = [message for message, reason in zip(batch, why, strict=True) if reason is None]
+        messages = [
+            replace(message, run_after=Moment(created_at(message), False)) if message.id in self._suspended else message
+            for message, reason in zip(batch, why, strict=True)
+            if reason is None
+        ]
         if not messages:
             return 0
         self._renew_lock()

@@ -93,6 +93,14 @@ class SendMessage(msgspec.Struct, frozen=True):
     data: str
 
 
+class ClearCheckpoints(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A request to delete all values of dead letters, or those from a checkpoint on. ``queue`` is ignored."""
+
+    ids: Sequence[str]
+    from_checkpoint: str | None = None
+    queue: str | None = None
+
+
 class Wait(msgspec.Struct, frozen=True):
     """A request to wait until these queues may have work, for at most ``timeout`` seconds."""
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import Any
 
 import msgspec
@@ -16,6 +16,7 @@ from taskmq._diagnostics.blockers import (
     find_deadlock,
     in_ordered_partition,
 )
+from taskmq._handlers.child_outcomes import cancel_generation
 from taskmq._utils.envelope import Place, Returned
 from taskmq._utils.ids import is_step, number_of, step_id, workflow_of
 from taskmq._utils.text import counted
@@ -37,12 +38,16 @@ STALLED_AFTER = 30_000_000
 """Microseconds without an active or newly stored step after which an unfinished workflow counts as stalled."""
 
 
+class WorkflowsUnsupported(ConfigError):
+    """The store cannot hold workflows. Unlike during a deployment, waiting does not help."""
+
+
 def workflows_in(store: Inspect) -> Workflows:
     """Return the store's workflow interface. Raise ConfigError if it does not support workflows."""
-    if not isinstance(store, Workflows):
+    if not isinstance(store, Workflows) or not getattr(store, "holds_workflows", True):
         name = getattr(store, "name", type(store).__name__)
         why = getattr(store, "limitations", {}).get("workflows", "it was written for an earlier taskmq, upgrade it")
-        raise ConfigError(f"the store {name} does not support workflows: {why}")
+        raise WorkflowsUnsupported(f"the store {name} does not support workflows: {why}")
     return store
 
 
@@ -148,17 +153,27 @@ def steps_of(store: Store, task: TaskInfo) -> Iterator[TaskInfo]:
             yield filled(store, step)
 
 
-def cancel_tasks(store: Inspect, task_ids: Sequence[str]) -> list[TaskState | None]:
-    """Cancel tasks and all steps that they wait for; return the state of each task, None if it does not exist.
+def cancel_tasks(
+    store: Inspect,
+    task_ids: Sequence[str],
+    cancel_page: Callable[[Sequence[str]], list[TaskState | None]] | None = None,
+) -> list[TaskState | None]:
+    """Cancel tasks, their children and the steps that they wait for. Return each state, None for a missing task.
 
     Later steps are cancelled before earlier ones, so that none of the given tasks starts because of another.
+    ``cancel_page`` replaces the store's ``cancel`` for the given tasks.
     """
-    ordered = sorted(set(task_ids), key=_cancel_order)
     states: dict[str, TaskState | None] = {}
-    for start in range(0, len(ordered), PAGE):
-        page = ordered[start : start + PAGE]
-        states.update(zip(page, store.cancel(page), strict=True))
-        cancel_steps(store, page)
+    generation = sorted(set(task_ids), key=_cancel_order)
+    while generation:
+        children: list[str] = []
+        for start in range(0, len(generation), PAGE):
+            page = generation[start : start + PAGE]
+            page_states, page_children = cancel_generation(store, page, cancel_page or store.cancel)
+            states.update(zip(page, page_states, strict=True))
+            children += page_children
+            cancel_steps(store, page)
+        generation, cancel_page = [child for child in children if child not in states], None
     return [states[task_id] for task_id in task_ids]
 
 
@@ -194,7 +209,7 @@ def cancel(store: Inspect, workflow: str, stages: Iterable[Stage]) -> None:
         numbers = [number for stage in some if stage.first for number in stage.numbers]
         for end in range(len(numbers), 0, -PAGE):
             page = [step_id(workflow, number) for number in reversed(numbers[max(0, end - PAGE) : end])]
-            store.cancel(page)
+            cancel_tasks(store, cancel_generation(store, page, store.cancel)[1])
             left += ((nested, None) for nested in _awaited(store, page))
 
 

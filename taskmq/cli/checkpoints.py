@@ -9,8 +9,8 @@ from typing import Any
 import click
 import msgspec
 
-from taskmq._handlers import task_log
-from taskmq._handlers.messages import list_checkpoints
+from taskmq._handlers import stored_log
+from taskmq._handlers.checkpoint_listing import activities, list_checkpoints
 from taskmq._utils.validation import short
 from taskmq.cli.formatters import echo_task, task_json
 from taskmq.cli.output import echo_json, iso
@@ -38,13 +38,13 @@ def parse_value(text: str) -> Any:
 
 def show_task(store: Store, task: TaskInfo, as_json: bool) -> None:
     """Print a task with its checkpoints and its log."""
-    checkpoints, lines = list_checkpoints(store, task), task_log.read(store, task.id)
+    checkpoints, lines = list_checkpoints(store, task), stored_log.read(store, task.id)
     if as_json:
         listed = [msgspec.structs.asdict(one) | {"until": iso(one.until)} for one in checkpoints]
         logged = [msgspec.structs.asdict(line) | {"time": iso(line.time)} for line in lines]
         echo_json(task_json(task) | ({"checkpoints": listed} if listed else {}) | ({"log": logged} if logged else {}))
     else:
-        echo_task(task)
+        echo_task(task, activities(store, [task]).get(task.id))
         _echo_checkpoints(checkpoints)
         _echo_log(lines)
 
@@ -73,7 +73,7 @@ def _echo_checkpoints(checkpoints: Sequence[Checkpoint]) -> None:
 
 
 def _state(one: Checkpoint) -> str:
-    if one.kind in ("sleep", "receive", "timeout"):
+    if one.kind in ("sleep", "receive", "timeout", "backoff"):
         return ("waiting " if one.waiting else "") + ("" if one.until is None else f"until {iso(one.until)}")
     text = msgspec.json.encode(one.value).decode()
     return text if len(text) <= MAX_VALUE_WIDTH else f"{text[:MAX_VALUE_WIDTH]}…"

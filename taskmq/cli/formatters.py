@@ -8,7 +8,9 @@ from typing import Any
 import click
 import msgspec
 
-from taskmq._handlers import early_start, messages
+from taskmq._handlers import early_start
+from taskmq._handlers.checkpoint_listing import activities
+from taskmq._handlers.replay import replay
 from taskmq._search import check_id_part, full_id
 from taskmq._utils.envelope import Place
 from taskmq._utils.redaction import call_of
@@ -100,20 +102,24 @@ def worker_json(worker: WorkerInfo) -> dict[str, Any]:
     return fields | {"started_at": iso(worker.started_at), "seen_at": iso(worker.seen_at)}
 
 
-def echo_tasks(tasks: Iterable[TaskInfo], as_json: bool) -> None:
-    """Print tasks, one per line."""
+def echo_tasks(tasks: Iterable[TaskInfo], as_json: bool, store: Store | None = None) -> None:
+    """Print tasks, one per line. With ``store``, a suspended task is shown with what it waits for."""
     if as_json:
         for task in tasks:
             echo_json(task_json(task))
         return
-    echo_table(TASK_COLUMNS, map(task_row, tasks), numbers=("priority", "attempt"))
+    tasks = list(tasks)
+    activity_of = {} if store is None else activities(store, tasks)
+    echo_table(
+        TASK_COLUMNS, (task_row(task, activity_of.get(task.id)) for task in tasks), numbers=("priority", "attempt")
+    )
 
 
-def task_row(task: TaskInfo) -> tuple[str, ...]:
+def task_row(task: TaskInfo, activity: str | None = None) -> tuple[str, ...]:
     """Return a task's values for ``TASK_COLUMNS``."""
     return (
         task.id,
-        f"{task.state}{' (cancel requested)' if task.cancel_requested else ''}",
+        f"{activity or task.state}{' (cancel requested)' if task.cancel_requested else ''}",
         task.queue,
         task.handler,
         str(task.priority),
@@ -171,10 +177,11 @@ def _limit_text(limit: Limit) -> str:
     return f"{limit.key}: {'; '.join(bounds)}"
 
 
-def echo_task(task: TaskInfo) -> None:
+def echo_task(task: TaskInfo, activity: str | None = None) -> None:
     """Print all non-empty fields of a task."""
     fields = task_json(task)
     del fields["attachment"]
+    fields["state"] = activity or task.state
     traceback, attempts = fields.pop("traceback"), fields.pop("attempts")
     fields["attempt"] = f"{fields['attempt']} of {fields.pop('max_attempts')}"
     fields["limit"] = None if task.limit is None else _limit_text(task.limit)
@@ -263,11 +270,20 @@ def purge_outcomes(store: Inspect, task_ids: Sequence[str]) -> Iterator[tuple[st
 
 
 def replay_outcomes(
-    store: Store, task_ids: Sequence[str], queue: str | None, *, start_over: bool = False
+    store: Store,
+    task_ids: Sequence[str],
+    queue: str | None,
+    *,
+    start_over: bool = False,
+    from_checkpoint: str | None = None,
 ) -> Iterator[tuple[str, int, str]]:
     """Retry failed tasks and yield the outcome for each."""
-    replayed = messages.replay(
-        store, task_ids, None if queue is None else check_name("queue", queue), start_over=start_over
+    replayed = replay(
+        store,
+        task_ids,
+        None if queue is None else check_name("queue", queue),
+        start_over=start_over,
+        from_checkpoint=from_checkpoint,
     )
     found = store.get(task_ids) if store.capabilities.records else [None] * len(task_ids)
     for task_id, done, task in zip(task_ids, replayed, found, strict=True):

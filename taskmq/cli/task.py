@@ -100,7 +100,7 @@ def list_tasks(
             until=until,
         )
         if search is None or as_json:
-            echo_tasks(islice(found, limit), as_json)
+            echo_tasks(islice(found, limit), as_json, app.store)
         else:
             echo_matches(islice(found, limit), app.handlers)
 
@@ -130,8 +130,27 @@ def send(target: Target, task_id: str, name: str, value: str, as_json: bool) -> 
     parsed = parse_value(value)
     with opened_store(target) as store:
         task_id = full_id(store, task_id)
-        is_new = messages.send(store, task_id, name, parsed)
+        is_new = messages.send(store, task_id, messages.Outgoing.message(name, parsed))
     return echo_outcomes([(task_id, OK, f"{'was sent' if is_new else 'already has'} message {name!r}")], as_json)
+
+
+@command.command("post")
+@target_options
+@click.argument("task_id", metavar="ID")
+@click.argument("topic")
+@click.argument("value", default="null")
+@click.option("--key", metavar="KEY", help="Post only once for this key, so that the command is safe to repeat.")
+@json_option
+def post(target: Target, task_id: str, topic: str, value: str, key: str | None, as_json: bool) -> int:
+    """Append a message to a task's TOPIC.
+
+    VALUE is JSON, as for send.
+    """
+    outgoing = messages.Outgoing.post(topic, parse_value(value), key)
+    with opened_store(target) as store:
+        task_id = full_id(store, task_id)
+        is_new = messages.send(store, task_id, outgoing)
+    return echo_outcomes([(task_id, OK, f"{'was sent' if is_new else 'already has'} {outgoing.label}")], as_json)
 
 
 @command.command("cancel")
@@ -153,11 +172,16 @@ def cancel(target: Target, task_ids: tuple[str, ...], as_json: bool) -> int:
 @target_options
 @click.argument("task_ids", metavar="ID...", nargs=-1, required=True, callback=check_ids)
 @start_over_option
+@click.option("--from-checkpoint", metavar="NAME", help="Discard this checkpoint, wait or child, and all later ones.")
 @json_option
-def retry(target: Target, task_ids: tuple[str, ...], start_over: bool, as_json: bool) -> int:
+def retry(
+    target: Target, task_ids: tuple[str, ...], start_over: bool, from_checkpoint: str | None, as_json: bool
+) -> int:
     """Enqueue failed tasks again with a new retry budget."""
     with opened_store(target) as store:
-        return echo_outcomes(replay_outcomes(store, full_ids(store, task_ids), None, start_over=start_over), as_json)
+        ids = full_ids(store, task_ids)
+        outcomes = replay_outcomes(store, ids, None, start_over=start_over, from_checkpoint=from_checkpoint)
+        return echo_outcomes(outcomes, as_json)
 
 
 @command.command("run")

@@ -106,6 +106,10 @@ class AsyncClient(Configured):
         """Deliver a message to a long task. The result's ``duplicate`` says whether the task had it already."""
         return await self._run(requests.send_message(task_id, name, value))
 
+    async def post_message(self, task_id: str, topic: str, value: Any = None, key: str | None = None) -> dict[str, Any]:
+        """Append a message to a task's topic. The result's ``duplicate`` says whether the topic had this key."""
+        return await self._run(requests.post_message(task_id, topic, value, key))
+
     async def replay_task(
         self, task_id: str, *, expected_replay_count: int | None = None, available_at: datetime | None = None
     ) -> Task:

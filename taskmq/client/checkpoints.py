@@ -49,7 +49,13 @@ class ServerCheckpoints:
         """Delete the values of dead letters. A server is never the target of a move."""
         if any(values.values()):
             raise ConfigError("a token cannot store the checkpoints of a moved task: name the server's database")
-        self._for_tasks("clear_checkpoints", list(values))
+        self.clear_checkpoints(list(values), None)
+
+    def clear_checkpoints(self, task_ids: Sequence[str], from_checkpoint: str | None) -> None:
+        """Delete all values of dead letters, or those from a checkpoint on."""
+        for start in range(0, len(task_ids), store_api.MAX_TASKS):
+            page = store_api.ClearCheckpoints(list(task_ids[start : start + store_api.MAX_TASKS]), from_checkpoint)
+            self._checkpoint_request("clear_checkpoints", page, list[bool])
 
     def _for_tasks(self, operation: str, task_ids: Sequence[str]) -> list[bool]:
         results: list[bool] = []

@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 import httpx2
 
-from taskmq._handlers.context import about_to_block
+from taskmq._handlers.running import about_to_block
 from taskmq.client import requests
 from taskmq.client.models import (
     Firing,
@@ -134,6 +134,10 @@ class Client(Configured):
     def send_message(self, task_id: str, name: str, value: Any = None) -> dict[str, Any]:
         """Deliver a message to a long task. The result's ``duplicate`` says whether the task had it already."""
         return self._run(requests.send_message(task_id, name, value))
+
+    def post_message(self, task_id: str, topic: str, value: Any = None, key: str | None = None) -> dict[str, Any]:
+        """Append a message to a task's topic. The result's ``duplicate`` says whether the topic had this key."""
+        return self._run(requests.post_message(task_id, topic, value, key))
 
     def replay_task(
         self, task_id: str, *, expected_replay_count: int | None = None, available_at: datetime | None = None

@@ -19,6 +19,7 @@ from taskmq._protocol.fields import defaults_of, required, unconstrained
 from taskmq._protocol.queues import QueueSettings
 from taskmq._protocol.strict_json import dumps
 from taskmq._protocol.tasks import DEFAULTS, RETRY_DEFAULTS, Submit
+from taskmq._utils.ids import new_id
 from taskmq._utils.validation import check_priority
 from taskmq.client.errors import InvalidArgument, of_error
 from taskmq.client.models import (
@@ -308,6 +309,13 @@ def send_message(task_id: str, name: str, value: Any) -> Call[dict[str, Any]]:
     """``POST /v1/tasks/{id}/messages``."""
     body = {"name": name, "value": value}
     call: Call[dict[str, Any]] = _json("POST", f"/v1/tasks/{_id(task_id)}/messages", data_of, body, again=True)
+    return call
+
+
+def post_message(task_id: str, topic: str, value: Any, key: str | None) -> Call[dict[str, Any]]:
+    """``POST /v1/tasks/{id}/posts``. Without a key it gets a random one, so that the request may be repeated."""
+    body = {"topic": topic, "value": value, "key": new_id() if key is None else key}
+    call: Call[dict[str, Any]] = _json("POST", f"/v1/tasks/{_id(task_id)}/posts", data_of, body, again=True)
     return call
 
 

@@ -13,6 +13,7 @@ import msgspec
 from django.db import connections
 
 from taskmq._config.sources import named
+from taskmq._handlers.transactions import ConnectionTransaction, Transaction
 from taskmq._utils.ids import new_workflow
 from taskmq._utils.validation import check_id, check_name
 from taskmq._workflows.builder import Plan, decoder
@@ -20,13 +21,14 @@ from taskmq.app import App
 from taskmq.debounce import for_store
 from taskmq.django.attempts import handler_of, watch
 from taskmq.django.database import IN_MEMORY, store_url
-from taskmq.django.deferred import DeferredHandle, after_commit, find_deferred, must_defer
+from taskmq.django.deferred import DeferredHandle, DjangoHandle, after_commit, find_deferred, must_defer
 from taskmq.django.framework import Task
 from taskmq.django.joined import join
 from taskmq.django.mapping import NORMAL, to_priority
 from taskmq.django.registry import tasks_for
 from taskmq.django.task import options_of
 from taskmq.django.testing import running_tests
+from taskmq.django.transactions import AtomicTransaction
 from taskmq.django.zones import project_zone, zone_for
 from taskmq.errors import ConfigError, TaskNotFound
 from taskmq.handle import Handle
@@ -42,7 +44,7 @@ from taskmq.transport.debouncing import held_until_started
 from taskmq.transport.sql.transport import SqlTransport
 
 if TYPE_CHECKING:
-    from taskmq._handlers.journal import Runtime
+    from taskmq._handlers.long_task_runtime import Runtime
     from taskmq.worker.worker import Worker
 
 R = TypeVar("R")
@@ -188,9 +190,9 @@ class DjangoApp(App):
         task_id = check_id(task_id)
         deferred = find_deferred(connections[self._database], task_id)
         if deferred is None:
-            return super().handle(task_id)
+            return self._following_transactions([super().handle(task_id)])[0]
         handle: DeferredHandle[Any] = DeferredHandle(self._open_store, task_id, None, False, self._typed)
-        handle.deferred = deferred
+        handle.deferred, handle.transaction = deferred, self._transaction
         return handle
 
     def why(self, task_id: str | UUID) -> str:
@@ -206,11 +208,14 @@ class DjangoApp(App):
         return must_defer(connections[self._database]) and self._shared_store() is None
 
     def _following_transactions(self, handles: list[Handle[R]]) -> list[Handle[R]]:
-        """Make the handles read the store as the caller's transaction sees it at that time."""
-        if self._shared_store() is not None:
-            for handle in handles:
-                handle._source = self._open_store
-        return handles
+        """Return handles that read the store and send messages in the caller's transaction at that time."""
+        is_shared = self._store is not None and self._shared_store() is not None
+        return [self._follower(handle, self._open_store if is_shared else handle._source) for handle in handles]
+
+    def _follower(self, handle: Handle[R], store: Store | Callable[[], Store]) -> Handle[R]:
+        follower: DjangoHandle[R] = DjangoHandle(store, handle.id, handle._queue, handle.duplicate, handle._typed)
+        follower.transaction = self._transaction
+        return follower
 
     def _defer(
         self,
@@ -229,7 +234,7 @@ class DjangoApp(App):
 
         deferred = after_commit(connections[self._database], commit, [*messages, *steps])
         for handle in handles:
-            handle.deferred = deferred
+            handle.deferred, handle.transaction = deferred, self._transaction
         return list(handles)
 
     def _defer_workflow(self, plan: Plan, decode: Callable[[Any], Any], options: PublishOptions) -> Handle[Any]:
@@ -261,9 +266,19 @@ class DjangoApp(App):
             return None
         return None if self._shared_store() is None else connection.connection
 
+    def _transaction(self) -> Transaction | None:
+        """Return this thread's open transaction, or None."""
+        connection, driver = connections[self._database], self._driver_connection()
+        if must_defer(connection):
+            return AtomicTransaction(connection, driver)
+        return None if driver is None else ConnectionTransaction(driver, assumes_commit=False)  # autocommit is off
+
     def _configure_long_tasks(self, runtime: Runtime) -> None:
-        """Let ``complete()`` use the current transaction. On SQLite, checkpoints inside it must join it too."""
-        runtime.store, runtime.implied_connection = self._open_store, self._driver_connection
+        """Let checkpoints and ``complete()`` follow the current transaction."""
+        runtime.store, runtime.transaction = self._open_store, self._transaction
+        plain_handle = runtime.spawner.handle
+        runtime.spawner.handle = lambda task_id, queue: self._follower(plain_handle(task_id, queue), runtime.store)
+        runtime.release_thread = connections.close_all
         is_substitute = runtime.assumes_commit
         runtime.assumes_commit = lambda: is_substitute() or self.config is self._test_config
 

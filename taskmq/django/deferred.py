@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import Any, TypeVar
 
+from taskmq._handlers.messages import Outgoing, check_sendable
+from taskmq._handlers.transactions import Transaction
 from taskmq._utils.durations import Duration
 from taskmq._workflows.runtime import ROOT
 from taskmq.django.mapping import info_of_message
 from taskmq.django.testing import in_own_savepoint, in_test_case
-from taskmq.errors import TaskMQError, TaskNotFound
+from taskmq.errors import TaskMQError, TaskNotFound, TransportError
 from taskmq.handle import Handle
 from taskmq.message import Message
 from taskmq.state import TaskInfo, TaskState
+from taskmq.transport.checkpoints import joining_of
 
 R = TypeVar("R")
 
@@ -38,7 +43,29 @@ class Deferred:
             self._action()
 
 
-class DeferredHandle(Handle[R]):
+class DjangoHandle(Handle[R]):
+    """A handle whose messages exist only if Django's current transaction commits."""
+
+    __slots__ = ("transaction",)
+    transaction: Callable[[], Transaction | None]
+
+    def _send(self, outgoing: Outgoing, connection: Any) -> None:
+        transaction = self.transaction() if connection is None else None
+        if transaction is None:
+            super()._send(outgoing, connection)
+        elif transaction.connection is not None:
+            super()._send(outgoing, transaction.connection)
+            transaction.follow(self._deliver_outbox, bool)
+        else:
+            check_sendable(self._store, self.info(), outgoing)
+            transaction.follow(partial(super()._send, outgoing, None), bool)
+
+    def _deliver_outbox(self) -> None:
+        with suppress(TransportError):  # the message is committed, so maintenance delivers it
+            joining_of(self._store, "send()").deliver_outbox()
+
+
+class DeferredHandle(DjangoHandle[R]):
     """The handle of a task that is enqueued when a transaction commits."""
 
     __slots__ = ("deferred",)

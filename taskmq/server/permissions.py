@@ -58,6 +58,8 @@ MATRIX: Mapping[str, Mapping[str, Access]] = {
     "GET /v1/tasks/{task_id}/why": {_R: "q"},
     "POST /v1/tasks/{task_id}/cancel": {_S: "q", _M: "q"},
     "POST /v1/tasks/{task_id}/messages": {_S: "q", _M: "q"},
+    "POST /v1/tasks/{task_id}/posts": {_S: "q", _M: "q"},
+    "GET /v1/tasks/{task_id}/events": {_R: "q"},
     "GET /v1/tasks/{task_id}/checkpoints": {_R: "q"},
     "POST /v1/tasks/{task_id}/replay": {_M: "q"},
     "POST /v1/tasks:replay": {_M: "q"},

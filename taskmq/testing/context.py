@@ -9,7 +9,7 @@ from typing import Any
 
 from taskmq._handlers.context import Context, _current
 from taskmq._handlers.conversion import encode
-from taskmq._handlers.journal import Runtime
+from taskmq._handlers.long_task_runtime import Runtime
 from taskmq._utils import envelope as codec
 from taskmq._utils.clock import SystemClock
 from taskmq._utils.envelope import Envelope, Tick
@@ -20,6 +20,7 @@ from taskmq.task import BoundTask
 from taskmq.testing.enqueued import check_task
 from taskmq.testing.sandbox_store import SandboxStore
 from taskmq.transport.base import Publish, Reserve
+from taskmq.worker.long_tasks import AppSpawner
 
 
 @contextmanager
@@ -52,7 +53,9 @@ def running(task: BoundTask[..., Any], /, *, attempt: int = 1, tick: datetime | 
     store.publish(Publish(messages=[message]))
     (delivery,) = store.reserve(Reserve(queues=[message.queue], limit=1, worker="")).deliveries
     delivery.attempt = check_int("attempt", attempt, 1, 1_000_000)
-    context = Context(delivery, envelope, runtime=Runtime(lambda: store, lambda _, value: encode(value)))
+    runtime = Runtime(lambda: store, lambda _, value: encode(value))
+    runtime.spawner = AppSpawner(runtime, lambda child: store.publish(Publish(messages=[child]))[0].id, {})
+    context = Context(delivery, envelope, runtime=runtime)
     token = _current.set(context)
     try:
         yield context

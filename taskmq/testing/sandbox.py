@@ -40,6 +40,8 @@ class Sandbox:
 
     Args:
         app: The app under test.
+        replay: Whether to suspend long tasks after every stored value. Their handlers then run again from the top,
+            which exposes code that works only if it runs once.
 
     Raises:
         InvalidArgument: If ``app`` is not an ``App``.
@@ -47,13 +49,15 @@ class Sandbox:
 
     """
 
-    def __init__(self, app: App) -> None:
+    def __init__(self, app: App, *, replay: bool = False) -> None:
         if not isinstance(app, App):
             raise InvalidArgument(f"{short(app)} is not an App")
         self._app = app
         self._clock = FakeClock(SystemClock().now())
         self._store = SandboxStore(self._clock)
-        self._worker = self._store.inline = InlineWorker(app, self._store)
+        if not app.config.eager:
+            self._store.imitate(app.config.url)
+        self._worker = self._store.inline = InlineWorker(app, self._store, replay=replay)
         self._published = Published(app.handlers)
         self._before: tuple[Store | None, bool] | None = None
         self._used = False

@@ -20,6 +20,12 @@ INLINE = "sandbox"
 """The name of the worker that runs tasks in the test's own thread."""
 POLL_INTERVAL = 0.01
 """Seconds between polls of a task that is running elsewhere."""
+_STORE_NAMES = {
+    **dict.fromkeys(("redis", "rediss", "valkey", "unix"), "redis"),
+    **dict.fromkeys(("amqp", "amqps"), "amqp"),
+    **dict.fromkeys(("http", "https"), "server"),
+}
+"""The stores that lack a feature of long tasks, by URL scheme."""
 
 
 class Inline(Protocol):
@@ -42,6 +48,16 @@ class SandboxStore(MemoryTransport):
     def __init__(self, clock: Clock) -> None:
         super().__init__(clock)
         self.published: list[Message] = []
+
+    def imitate(self, url: str) -> None:
+        """Reject the features of long tasks that the store at this URL lacks, as that store would."""
+        name = _STORE_NAMES.get(url.partition(":")[0].partition("+")[0].lower())
+        if name is not None:
+            self.name = name
+            self.stands_for_sql = False
+            self.keeps_checkpoints = name != "amqp"
+            self.holds_workflows = name == "redis"
+            self.limitations = {"workflows": "the app's real store cannot hold them"}
 
     def publish(self, params: Publish) -> list[Receipt]:
         receipts = super().publish(Publish(messages=[_by_own_clock(message) for message in params.messages]))

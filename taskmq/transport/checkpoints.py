@@ -7,7 +7,7 @@ from typing import Any, Literal, Protocol, cast
 
 import msgspec
 
-from taskmq.errors import ConfigError
+from taskmq.errors import ConfigError, InvalidArgument
 from taskmq.message import Delivery
 
 
@@ -16,7 +16,7 @@ class Sent(msgspec.Struct, frozen=True):
 
     * ``exists``: the key already has the value in ``existing``. This is reported for a finished task too.
     * ``conflict``: the key has another value, which a server does not show to this caller.
-    * ``finished``, ``missing``: the task has finished, or does not exist.
+    * ``finished``, ``missing``: the task has finished and cannot be retried, or does not exist.
     * ``full``: the task has reached its limit of messages.
     """
 
@@ -42,7 +42,7 @@ class Checkpoints(Protocol):
         ...
 
     def send_message(self, task_id: str, key: str, data: str) -> Sent:
-        """Store a write-once value for an unfinished task, and make the task due if it is suspended on this key."""
+        """Store a message or a post for an unfinished or FAILED task. Make the task due if it is suspended on it."""
         ...
 
     def replace_checkpoints(self, queue: str, values: Mapping[str, Mapping[str, str]]) -> None:
@@ -53,8 +53,20 @@ class Checkpoints(Protocol):
         ...
 
 
-class Completing(Protocol):
-    """A store with ``Checkpoints`` that lets a task succeed in the caller's database transaction."""
+class Joining(Protocol):
+    """A store with ``Checkpoints`` that can write them in the open transaction of the caller's ``connection``."""
+
+    def save_within(self, delivery: Delivery, values: Mapping[str, str], connection: Any) -> bool:
+        """Add values under new keys. Return False if the lease is lost, or another worker has added one of the keys."""
+        ...
+
+    def send_within(self, task_id: str, key: str, data: str, connection: Any) -> Sent:
+        """Store a message as ``send_message`` does. The task wakes at the first maintenance after the commit."""
+        ...
+
+    def deliver_outbox(self) -> None:
+        """Wake the tasks of the messages that ``send_within`` has committed, without waiting for maintenance."""
+        ...
 
     def complete_within(self, delivery: Delivery, result: str, connection: Any) -> bool:
         """Write ``completed`` in the open transaction of ``connection``. Return False if the lease is lost.
@@ -67,7 +79,12 @@ class Completing(Protocol):
 
 def has_checkpoints(store: object) -> bool:
     """Return whether the store implements ``Checkpoints``."""
-    return hasattr(store, "save_checkpoints")
+    return hasattr(store, "save_checkpoints") and getattr(store, "keeps_checkpoints", True)
+
+
+def is_remote(store: object) -> bool:
+    """Return whether the store is a taskmq server, which checks messages and cancels children itself."""
+    return hasattr(store, "clear_checkpoints")
 
 
 def checkpoints_of(store: object, call: str) -> Checkpoints:
@@ -80,9 +97,19 @@ def checkpoints_of(store: object, call: str) -> Checkpoints:
     return cast(Checkpoints, store)
 
 
-def stored_values(store: object, task_ids: Sequence[str]) -> list[dict[str, str]]:
+def joining_of(store: object, call: str) -> Joining:
+    """Return the store as ``Joining``, or raise InvalidArgument that names the unsupported ``call``."""
+    if not hasattr(store, "complete_within"):
+        name = getattr(store, "name", "this store")
+        raise InvalidArgument(
+            f"{call} requires a SQL store in the same database, and {name} cannot join your transaction"
+        )
+    return cast(Joining, store)
+
+
+def stored_values(store: object, task_ids: Sequence[str], key: str | None = None) -> list[dict[str, str]]:
     """Return the values of each task. They are empty if the store, or its older schema or server, keeps none."""
     try:
-        return checkpoints_of(store, "reading checkpoints").load_checkpoints(task_ids)
+        return checkpoints_of(store, "reading checkpoints").load_checkpoints(task_ids, key)
     except ConfigError:
         return [{} for _ in task_ids]

@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import logging
 from collections.abc import Callable, Sequence
+from typing import Any
 from uuid import UUID
 
 from msgspec.structs import replace
@@ -41,6 +42,22 @@ def _as_uuid(text: str) -> str | None:
     except ValueError:
         return None
     return uuid.hex if text.lower() in (uuid.hex, str(uuid)) else None
+
+
+def clear_slots(store: object, messages: Sequence[Message], connection: Any) -> None:
+    """Keep new tasks from finding the checkpoints and messages of deleted tasks that had the same ids.
+
+    Only SQL stores delete those later than the task. A UUID is taken to be unique, unless its task leaves no record.
+    """
+    forget = getattr(store, "forget_predecessors", None)
+    task_ids = [message.id for message in messages if forget is not None and _may_reuse_id(message)]
+    if forget is not None and task_ids:
+        forget(task_ids, connection)
+
+
+def _may_reuse_id(message: Message) -> bool:
+    external_id = codec.decode(message.body).external_id if b'"external_id":' in message.body else None
+    return external_id is not None and (message.retention == 0 or _as_uuid(external_id) is None)
 
 
 def find(store: Inspect, external_id: str) -> list[TaskInfo]:

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from taskmq._utils import envelope as codec
 from taskmq._utils.ids import is_step
 from taskmq.errors import InvalidArgument
-from taskmq.message import BatchDelivery, Delivery
+from taskmq.message import BatchDelivery, Delivery, are_one_run
 from taskmq.outcome import Ack, Outcome, Yield
 from taskmq.worker.batch_calls import SUCCEEDED, decode_outcomes
 from taskmq.worker.jobs import Job
@@ -30,7 +30,7 @@ class BatchPlan:
     """
 
     def __init__(self, jobs: list[Job]) -> None:
-        self.ordered = jobs[0].delivery.ordered
+        self.ordered = are_one_run([jobs[0].delivery, jobs[-1].delivery])
         self.calls = deque(_calls(jobs, self.ordered))
         self.current: list[Job] = []
         self.job: Job | None = None

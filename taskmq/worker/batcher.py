@@ -4,7 +4,8 @@ Only the fetch loop calls this module. The tasks stay in the ledger, so the hear
 worker slot and a *gathering*, which still waits for items, takes none. A gathering ends when it is full, when its
 ``wait`` is over, or when other tasks would take the last free slot and so delay it beyond its ``wait``.
 
-Tasks of an ordered partition do not gather. The store delivers them as one run (``Reserve.batches``).
+Tasks of an ordered partition do not gather. The store delivers them as one run (``Reserve.batches``). The exception
+is a debounced task that is alone in the partition of its key.
 """
 
 from __future__ import annotations
@@ -20,7 +21,9 @@ from taskmq.worker.batch_plan import BatchPlan, handed_back
 from taskmq.worker.jobs import FOREVER, NEVER, Job
 
 EXPIRY_MARGIN = 0.1
-"""Seconds before the ``expires`` of a task at which its gathering ends."""
+"""Seconds before the ``expires`` of a task at which its gathering ends, apart from the store's latency."""
+EXPIRY_ROUND_TRIPS = 5
+"""The store calls for which a gathering leaves time: its own mark, and those that the fetch loop may be making."""
 
 Kind = tuple[str, str, str]
 """The queue, handler and version that the tasks of one gathering share."""
@@ -94,11 +97,13 @@ class Batcher:
         sizes = dict(self._sizes)
         others: list[Job] = []
         runs: dict[tuple[str, str | None], list[Job]] = {}
+        followed = {(job.delivery.queue, job.delivery.partition) for job in followers}
         for job in heads:
+            partition = job.delivery.queue, job.delivery.partition
             if job.delivery.handler not in sizes:
                 others.append(job)
-            elif job.delivery.ordered:
-                runs[job.delivery.queue, job.delivery.partition] = [job]
+            elif job.delivery.ordered and (partition in followed or not job.delivery.has_own_partition):
+                runs[partition] = [job]
             else:
                 self._add(job, more)
         plans, other_followers = list(runs.values()), []
@@ -129,8 +134,9 @@ class Batcher:
             task = self._handlers[delivery.handler]
             gathering = self._gatherings[kind] = Gathering(task.batch_size, job.claimed + task.batch_wait)
         gathering.jobs.append(job)
-        if job.start_by != FOREVER:
-            gathering.due = min(gathering.due, job.start_by - EXPIRY_MARGIN)
+        if job.start_by != FOREVER and delivery.expires_at is not None:
+            round_trip = job.claimed - (job.start_by - (delivery.expires_at - job.at) / 1e6)
+            gathering.due = min(gathering.due, job.start_by - EXPIRY_MARGIN - EXPIRY_ROUND_TRIPS * round_trip)
         if len(gathering.jobs) >= gathering.size:
             self._close(kind)
         elif more:

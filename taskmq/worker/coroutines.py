@@ -69,6 +69,7 @@ class CoroutineRun:
             if not pause.handler:
                 return await pause.begin(), None
             assert pause.attempt is not None
+            pause.attempt.context._handler_task = asyncio.current_task()
             if self._cancelled or pause.attempt.must_not_begin:
                 self._cancelled = True
                 pause.drop()

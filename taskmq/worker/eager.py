@@ -11,6 +11,7 @@ import threading
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from contextvars import ContextVar
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
@@ -28,6 +29,7 @@ from taskmq.handle import Handle, typed_by
 from taskmq.message import Delivery, Message
 from taskmq.outcome import Outcome
 from taskmq.state import Progress
+from taskmq.task import AsyncCaller
 from taskmq.transport.base import Extend, Maintain, Publish, Receipt, Renewal, Reserve, Settle, Settlement, Start
 from taskmq.transport.checkpoints import Sent
 from taskmq.transport.memory.transport import MemoryTransport
@@ -46,28 +48,39 @@ POLL_INTERVAL = 0.05
 _LEASE = round(TEN_YEARS * SECOND)
 _CLAIM_SIZE = 100
 
+MAX_DEPTH = 16
+"""The number of tasks that may run inside each other. A deeper one runs when the task that enqueued it has ended."""
+MAX_CHAIN = 10_000
+"""The number of such tasks in a row after which the chain counts as endless."""
+
+_depth: ContextVar[int] = ContextVar("taskmq.eager.depth", default=0)
 _idle_loops: list[LoopThread] = []
 """Event loops for coroutine handlers. They are reused, because clients that a handler keeps are bound to a loop."""
 renew_in_forks(LoopThread, lambda _: _idle_loops.clear())
 
 
+class EndlessChain(ConfigError):
+    """Tasks keep enqueueing each other. The error ends every enclosing task, and reaches the first caller."""
+
+
 class EagerStore(MemoryTransport):
     """A memory store that runs each task before the call that made it ready returns.
 
-    Delays, sleeps, limits and the backoff of retries are ignored. ``loop`` runs coroutine handlers instead of a
-    separate loop.
+    Delays, sleeps, limits and the backoff of retries are ignored. The loop of ``caller`` runs coroutine handlers
+    instead of a separate loop.
     """
 
     assumes_commit = skips_sleep = True
     has_senders = True
     """Whether other code can reach the tasks to send them messages."""
 
-    def __init__(self, app: RunnableApp, loop: AbstractEventLoop | None = None) -> None:
+    def __init__(self, app: RunnableApp, caller: AsyncCaller | None = None) -> None:
         super().__init__()
         self._app = cast(RunnableApp, _WithStore(app, self))
-        self._given_loop = loop
+        self._caller = caller
         self._claiming = threading.RLock()
         self._changing = False
+        self._postponed = 0
         self.on_error: Callable[[str, BaseException], object] = lambda task_id, error: None
         """Receives each exception that a handler raises."""
 
@@ -101,7 +114,7 @@ class EagerStore(MemoryTransport):
 
     def watch(self, task_id: str, timeout: float) -> bool:
         """Run the tasks that have become due, then wait briefly for this one to finish."""
-        self._run_after(lambda: None)
+        self._run_after(lambda: None, is_awaited=True)
         return super().watch(task_id, min(timeout, POLL_INTERVAL))
 
     def _immediate(self, messages: Sequence[Message]) -> list[Message]:
@@ -113,7 +126,7 @@ class EagerStore(MemoryTransport):
                 )
         return [one if one.handler == ROOT else replace(one, run_after=None, limit=None) for one in messages]
 
-    def _run_after(self, change: Callable[[], T]) -> T:
+    def _run_after(self, change: Callable[[], T], *, is_awaited: bool = False) -> T:
         """Make a change, then run the tasks that it has made ready, and those that follow from them."""
         with self._claiming:
             if self._changing:  # one operation of the memory store is calling another
@@ -123,11 +136,20 @@ class EagerStore(MemoryTransport):
                 result = change()
             finally:
                 self._changing = False
+            if _depth.get() >= MAX_DEPTH and not is_awaited:
+                self._postponed += 1
+                return result
             self.maintain(Maintain())
             ready = deque(self._claim_all())
-        interrupt = None
+        interrupt: BaseException | None = None
+        postponed_before = self._postponed
         while ready:
             delivery = ready.popleft()
+            if self._postponed - postponed_before >= MAX_CHAIN:
+                interrupt = EndlessChain(
+                    f"{MAX_CHAIN:,} tasks have enqueued each other in a row, the last being {delivery.handler}. An "
+                    "eager app ignores delays, so a task that repeats itself needs a worker or a schedule"
+                )
             if interrupt is None:
                 ended, interrupt = self._attempt(delivery)
             if interrupt is not None:
@@ -151,14 +173,22 @@ class EagerStore(MemoryTransport):
                 return
 
     def _attempt(self, delivery: Delivery) -> tuple[Outcome, BaseException | None]:
-        """Run one attempt. Return its outcome, and the KeyboardInterrupt if there was one."""
+        """Run one attempt. Return its outcome, and the exception that must reach the caller, if any."""
         self.extend(Extend(items=[Renewal(delivery, started=True)]))
         with self._event_loop() as loop:
             executor = _Executor(self._app, loop, self._report)
-            ended = executor.run(delivery)
+            if self._caller is not None:
+                self._caller.on_cancel = partial(executor.cancel, delivery)
+                if self._caller.is_cancelled:
+                    return outcome.Dead("interrupted", "the caller of aapply() was cancelled"), None
+            token = _depth.set(_depth.get() + 1)
+            try:
+                ended = executor.run(delivery)
+            finally:
+                _depth.reset(token)
         if executor.error is not None:
             self.on_error(delivery.id, executor.error)
-        return ended, executor.error if isinstance(executor.error, KeyboardInterrupt) else None
+        return ended, executor.error if isinstance(executor.error, KeyboardInterrupt | EndlessChain) else None
 
     def _report(self, delivery: Delivery, progress: Progress) -> None:
         self.extend(Extend(items=[Renewal(delivery, started=True, progress=progress)]))
@@ -166,8 +196,8 @@ class EagerStore(MemoryTransport):
     @contextmanager
     def _event_loop(self) -> Iterator[Callable[[], AbstractEventLoop]]:
         """Lend a loop to one attempt. A coroutine that enqueues a task blocks its loop, so that task needs another."""
-        if (given := self._given_loop) is not None:
-            yield lambda: given
+        if (caller := self._caller) is not None:
+            yield lambda: caller.loop
             return
         try:
             loop = _idle_loops.pop()
@@ -198,6 +228,9 @@ class _Executor(Executor):
     ) -> None:
         super().__init__(app, loop, None, report, BlockingGuard(IN_CALLER, (), loop))
         self.runtime.store = lambda: app.store  # even if the real app follows a framework's transactions
+        self.runtime.transaction = lambda: None
+        if not cast(EagerStore, app.store).has_senders:  # the children of an applied task run in its temporary store
+            self.runtime.spawner.enqueue = lambda message: app.store.publish(Publish(messages=[message]))[0].id
         self._misfit_wait = 0
         self.error: BaseException | None = None
 
@@ -206,10 +239,10 @@ class _Executor(Executor):
         return super()._raised(attempt, error)
 
 
-def apply(app: RunnableApp, message: Message, loop: AbstractEventLoop | None = None) -> Any:
+def apply(app: RunnableApp, message: Message, caller: AsyncCaller | None = None) -> Any:
     """Run a task to its end in a temporary store. Return its result, or raise the exception of its last attempt."""
     errors: dict[str, BaseException] = {}
-    store = EagerStore(app, loop)
+    store = EagerStore(app, caller)
     store.on_error, store.has_senders = errors.__setitem__, False
     try:
         store.publish(Publish(messages=[replace(message, retention=None)]))

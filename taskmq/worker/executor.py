@@ -29,12 +29,13 @@ import msgspec
 from taskmq import outcome
 from taskmq._handlers import control_flow
 from taskmq._handlers.context import Context, Host, Report, enter, killed_after
-from taskmq._handlers.journal import Journal, Runtime
+from taskmq._handlers.journal import Journal
+from taskmq._handlers.long_task_runtime import Runtime
 from taskmq._utils import envelope as codec
 from taskmq._utils.clock import SECOND, monotonic
 from taskmq._utils.envelope import Envelope, Misfit
 from taskmq._workflows.builder import has_steps
-from taskmq._workflows.runtime import ROOT, STEPS
+from taskmq._workflows.runtime import ROOT, STEPS, WorkflowsUnsupported
 from taskmq.errors import ConfigError, InvalidArgument, PayloadTooLarge, TaskMQError, TransportError
 from taskmq.message import BatchDelivery, Delivery
 from taskmq.outcome import Outcome
@@ -42,8 +43,9 @@ from taskmq.policy.retry import Retry
 from taskmq.task import Publisher, Task
 from taskmq.worker import batch_calls, long_tasks, soft_timeout, workflows
 from taskmq.worker.attempt import Execution, Pause, Stop
-from taskmq.worker.failure import Interrupted, after_shutdown, describe, interrupted, timed_out, trace, write_trace
+from taskmq.worker.failure import Interrupted, describe, interrupted, timed_out, trace, write_trace
 from taskmq.worker.retries import retry_later, retry_or_dead
+from taskmq.worker.superseded import cancel_if_superseded
 from taskmq.worker.unhandled import version_for_others
 
 if TYPE_CHECKING:
@@ -110,6 +112,12 @@ class Executor:
         self._host = host
         self._misfit_wait = round(app.config.misfit_wait_s * SECOND)
         self.runtime = Runtime(lambda: app.store, lambda name, value: self._encode_result(app.handlers[name], value))
+        self.runtime.spawner = long_tasks.AppSpawner(
+            self.runtime,
+            lambda message: app.enqueue_many([message])[0].id,
+            self._handlers,
+            getattr(app, "_default_priority_level", 0),
+        )
         getattr(app, "_configure_long_tasks", lambda _: None)(self.runtime)
         self._pid = getpid()
         self._running: dict[int, Execution] = {}  # keyed by id(delivery); the value keeps the delivery alive
@@ -181,7 +189,11 @@ class Executor:
         killed_after.set(monotonic() - started)
         attempt.stop = stop
         attempt.stop_requested = attempt.context.cancelled = stop in (Stop.CANCEL, Stop.SHUTDOWN)
-        return self._ended(attempt, None, error)
+        completion = long_tasks.committed_completion(self.runtime, delivery)
+        if type(delivery) is not BatchDelivery:
+            attempt.delivery = long_tasks.with_renewed_budget(self.runtime, delivery)
+        ended = self._ended(attempt, None, error) if completion is None else self._call_end_hooks(attempt, completion)
+        return ended if attempt.envelope.parent is None else long_tasks.then_report(self.runtime, attempt, ended)
 
     def report_abandoned(self, delivery: Delivery, dead: outcome.Dead, run: Callable[[Rest], object]) -> None:
         """Call the ``dead`` hooks of a task whose handler outlasted the shutdown. ``run`` runs async hooks."""
@@ -232,9 +244,12 @@ class Executor:
 
     # ── the pipeline, in the attempt's context ──
 
-    def start(self, delivery: Delivery) -> Outcome | Pause:
+    def start(self, delivery: Delivery, is_checked: bool = False) -> Outcome | Pause:
         """Start an attempt in its own context, and run it until it finishes or has to await something."""
         task = self._handlers.get(delivery.handler)
+        is_rerun = delivery.epoch > 1 or type(delivery) is BatchDelivery
+        if is_rerun and not is_checked and (check := self._check_before_rerun(task, delivery)) is not None:
+            return long_tasks.after_store_call(check, lambda _, ended, __: ended or self.start(delivery, True))
         if (
             task is not None
             and not task.attempt_limits
@@ -246,10 +261,26 @@ class Executor:
         if type(attempt) is not Execution:
             return attempt  # type: ignore[return-value]
         envelope = attempt.envelope
+        step: Outcome | Pause
         if envelope.needs_store:
             reading = workflows.in_thread(workflows.resolve_step, self._app, delivery, envelope)
-            return Pause(self._after_read, attempt, reading, handler=False)
-        return self._enter(attempt)
+            step = Pause(self._after_read, attempt, reading, handler=False)
+        else:
+            step = self._enter(attempt)
+        is_child = envelope.parent is not None and type(delivery) is not BatchDelivery
+        return long_tasks.then_report(self.runtime, attempt, step) if is_child else step
+
+    def _check_before_rerun(self, task: Task[..., Any] | None, delivery: Delivery) -> Callable[[], Any] | None:
+        """Return a store call that may yield the outcome of a task that need not run again, or None."""
+        is_debounced = task is not None and "debounce" in task._task_options
+        checks: list[Callable[[], Outcome | None]] = [
+            partial(cancel_if_superseded, self.runtime, item)  # a batch is split until such a task is alone
+            for item in (delivery.items if isinstance(delivery, BatchDelivery) else [delivery])
+            if item.epoch > 1 and (item.has_own_partition or (is_debounced and item.ordered))
+        ]
+        if delivery.handler in self.runtime.parents:
+            checks.append(partial(long_tasks.continued_wait, self.runtime, delivery))
+        return partial(next, filter(None, (check() for check in checks)), None) if checks else None
 
     def _after_read(self, attempt: Execution, found: Any, error: BaseException | None) -> Outcome | Pause:
         """Continue after reading other steps, which yielded either the arguments or an outcome without a run."""
@@ -379,21 +410,32 @@ class Executor:
     def _close_journal(
         self, attempt: Execution, journal: Journal, result: Any, error: BaseException | None
     ) -> Outcome | Pause:
-        """Store the last cursors of a long task, and find out whether it has suspended or completed itself."""
-        self._running.pop(id(attempt.delivery), None)
-        close = partial(long_tasks.close, journal, attempt.delivery, result, error)
-        then = partial(self._journal_closed, result, error)
-        if long_tasks.would_block_loop(journal):
-            return Pause(then, attempt, long_tasks.in_thread(close), handler=False)
-        return then(attempt, close(), None)
+        """Wait for the steps of a long task, store its last values, and find out whether it has suspended itself."""
+        journal.ending = True
+        then = partial(self._journal_closed, journal, result)
+        if long_tasks.needs_loop(attempt, journal):
+            return Pause(then, attempt, long_tasks.aclose(attempt, journal, result, error), handler=False)
+        return then(attempt, long_tasks.close(attempt, journal, result, error, grace=self.runtime.grace), None)
 
     def _journal_closed(
-        self, result: Any, error: BaseException | None, attempt: Execution, ended: Any, failure: BaseException | None
+        self,
+        journal: Journal,
+        result: Any,
+        attempt: Execution,
+        ending: long_tasks.Ending,
+        failure: BaseException | None,
     ) -> Outcome | Pause:
-        """Continue after the last checkpoints are stored. ``ended`` is None if the handler's end decides."""
+        """Continue after the last values are stored."""
+        self._running.pop(id(attempt.delivery), None)
         if failure is not None:
             raise failure
-        return self._ended(attempt, result, error) if ended is None else self._call_end_hooks(attempt, ended)
+        if ending.outcome is not None:
+            return self._call_end_hooks(attempt, ending.outcome)
+        if journal.has_progressed and attempt.delivery.attempt > 1:
+            attempt.delivery = msgspec.structs.replace(attempt.delivery, attempt=1)
+        if journal.fatal is not None:
+            return self._call_end_hooks(attempt, self._raised(attempt, journal.fatal))
+        return self._ended(attempt, result, ending.error)
 
     def _call_end_hooks(self, attempt: Execution, ended: Outcome | Pause) -> Outcome | Pause:
         """Call the ``failed``, ``dead`` and ``after_run`` hooks once the outcome is known."""
@@ -425,14 +467,14 @@ class Executor:
             return self._raised(attempt, error or timed_out(attempt.timeout or 0.0, "the handler stopped early"))
         if attempt.stop is Stop.CANCEL:
             return self._raised(attempt, error or interrupted())
-        ended = after_shutdown(delivery)
+        ended = long_tasks.shutdown_outcome(self.runtime, delivery)
         if type(ended) is outcome.Dead:
             log.error(
                 "task %s (%s) failed permanently (%s): %s", delivery.id, delivery.handler, ended.reason, ended.error
             )
         else:
             log.info("task %s (%s) was interrupted by the shutdown and will run again", delivery.id, delivery.handler)
-        if type(ended) is not outcome.Defer and self._hooks.failed:
+        if isinstance(ended, outcome.Retry | outcome.Dead) and self._hooks.failed:
             attempt.failure = error or interrupted()
         return ended
 
@@ -471,7 +513,7 @@ class Executor:
     def _stored(self, attempt: Execution, ended: Any, error: BaseException | None) -> Outcome | Pause:
         """Continue after the steps that the handler returned have been stored, or storing them has failed."""
         delivery = attempt.delivery
-        if isinstance(error, InvalidArgument):
+        if isinstance(error, InvalidArgument | WorkflowsUnsupported):
             log.error("task %s (%s) failed permanently (steps): %s", delivery.id, delivery.handler, error)
             ended = outcome.Dead(STEPS, describe(error), trace(error))
         elif isinstance(error, ConfigError):  # older workers are still running during a deployment
@@ -510,7 +552,9 @@ class Executor:
         if self._hooks.failed:
             attempt.failure = error
         text = describe(error)
-        if not (attempt.task.retry.retries(error) or isinstance(error, Interrupted)):
+        if control_flow.is_permanent(error) or not (
+            attempt.task.retry.retries(error) or isinstance(error, Interrupted)
+        ):
             ended: Outcome = outcome.Dead(reason, text, trace(error))
         else:
             delay = 0 if isinstance(error, Interrupted) else _policy(attempt).delay(delivery.attempt, self._rng)

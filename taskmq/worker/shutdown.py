@@ -12,10 +12,11 @@ from taskmq.outcome import Dead
 from taskmq.worker.attempt import Stop
 from taskmq.worker.jobs import NEVER, Job
 from taskmq.worker.local_queue import LocalQueue
+from taskmq.worker.long_tasks import shutdown_outcome
 from taskmq.worker.outcome_buffer import OutcomeBuffer
 
 if TYPE_CHECKING:
-    from taskmq._handlers.journal import Runtime
+    from taskmq._handlers.long_task_runtime import Runtime
     from taskmq.worker.pools import Pool
 
 log = logging.getLogger("taskmq.worker")
@@ -33,6 +34,7 @@ class Shutdown:
         self, queue: LocalQueue, outcome_buffer: OutcomeBuffer, pool: Pool, grace: float, runtime: Runtime
     ) -> None:
         self._runtime = runtime
+        runtime.grace = grace
         self.asked = False
         self.owns_process = False
         """Whether the process is only a worker, so that its subprocesses belong to the handlers."""
@@ -119,6 +121,7 @@ class Shutdown:
             if count:
                 log.warning("killed %s of unfinished tasks", counted(count, "subprocess", "subprocesses"))
         for job in running:
+            job.outcome = shutdown_outcome(self._runtime, job.delivery)
             task = job.delivery.id, job.delivery.handler
             if isinstance(job.outcome, Dead):
                 log.error("task %s (%s) failed permanently (max_attempts): its last attempt is still running", *task)

@@ -144,6 +144,7 @@ def publish(store: Store, delivery: Delivery, envelope: Envelope, value: Any, wo
 
     This raises the same errors as ``app.start``, and is safe to repeat.
     """
+    workflows_in(store)
     plan = Plan(value)
     _reject_own_partition(plan, delivery)
     reject_old_workers(store)

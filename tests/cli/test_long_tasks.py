@@ -89,3 +89,23 @@ def test_dead_replay_can_start_over(taskmq: Taskmq, waiting: Handle[object], sel
     )
     waiting.send("approval", "yes")
     assert waiting.result(TIMEOUT) == "yes"
+
+
+def test_suspended_task_is_not_shown_as_retrying(taskmq: Taskmq, app: App, waiting: Handle[object]) -> None:
+    with opened(app) as visitor:
+        outputs = [text(visitor.get(path)).rpartition("Expired")[2] for path in ("/tasks", f"/tasks/{waiting.id}")]
+    outputs += [taskmq("task", *words, "--url", URL).out for words in (["list"], ["show", waiting.id])]
+    assert all("waiting for a message" in output.lower() for output in outputs)
+    assert not any("RETRYING" in output for output in outputs)
+
+
+def test_post_and_retry_from_a_checkpoint(taskmq: Taskmq, waiting: Handle[object]) -> None:
+    for expected in ("was sent", "already has"):
+        assert expected in taskmq("task", "post", "--url", URL, waiting.id, "notes", "1", "--key", "k").out
+    waiting.send("approval", "fail")
+    until(lambda: waiting.state().terminal)
+    assert taskmq("task", "retry", "--url", URL, waiting.id, "--from-checkpoint", "typo").code == 2
+    assert taskmq("task", "retry", "--url", URL, waiting.id, "--from-checkpoint", "approval").code == 0
+    waiting.send("approval", "yes")
+    assert waiting.result(TIMEOUT) == "yes"
+    assert [(item.name, item.topic) for item in waiting.checkpoints()][-1] == ("notes", "notes")

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 
-from taskmq import App, MessageConflict, current
+from taskmq import App, Dead, MessageConflict, TaskFailed, current
 from taskmq.client import Client
 from taskmq.client.errors import FailedPrecondition, InvalidArgument, NotFound, PayloadTooLarge
 from taskmq.server.permissions import Grant
@@ -61,3 +63,59 @@ def test_token_without_read_scope_does_not_learn_an_earlier_message(own: Running
             limited.handle(handle.id).send("approval", "secret")
             with pytest.raises(MessageConflict):
                 limited.handle(handle.id).send("approval", 1)
+
+
+def test_children_topics_and_streams_through_a_server(own: Running) -> None:
+    with App(own.url, credentials=own.credentials()) as app, Client(own.url, own.credentials()) as client:
+        child = app.task(name="child")(lambda number: number * 2)
+
+        @app.task
+        def parent() -> object:
+            task = current()
+            task.emit(task.results([task.spawn(f"child-{number}", child.message(number)) for number in (1, 2)]))
+            task.emit("line\nbreak")
+            if (decision := task.receive("decision", topic="decisions")) == "wrong":
+                raise Dead("wrong")
+            return decision
+
+        handle = parent.using(partition="tenant", headers={"a": "b"}).enqueue()
+        url = f"/v1/tasks/{handle.id}/events"
+        with app.worker():
+            with own.http.stream("GET", url) as response:
+                assert response.headers["content-type"] == "text/event-stream"
+                assert next(response.iter_lines()) == "id: 1"
+            for duplicate in (False, True):
+                assert client.post_message(handle.id, "decisions", "wrong", key="k")["duplicate"] is duplicate
+            until(lambda: handle.state() == "FAILED")
+            handle.post("decisions", "buy")
+            assert handle.retry(from_checkpoint="decision")
+            assert handle.result(TIMEOUT) == "buy"
+        assert [event.value for event in handle.events()] == [[2, 4], "line\nbreak"]
+        lines = own.http.get(url, headers={"Last-Event-ID": "1"}).text.splitlines()
+        assert (lines[0], json.loads(lines[1].removeprefix("data: "))["value"]) == ("id: 2", "line\nbreak")
+        assert lines[2:] == ["", "event: end", "data: null", ""]
+        assert own.http.get(url, headers={"Last-Event-ID": "x"}).status_code == 400
+
+
+@pytest.mark.parametrize("route", ["library", "http"])
+def test_server_cancels_the_children_of_a_cancelled_parent(own: Running, route: str) -> None:
+    with App(own.url, credentials=own.credentials()) as app, Client(own.url, own.credentials()) as client:
+
+        @app.task
+        def parent() -> None:
+            current().result(current().spawn("child", app.ref("child", delay="1h").message()))
+
+        handle = parent.enqueue()
+        with app.worker():
+            until(lambda: handle.status().waiting_for == ["child"])
+        handle.cancel() if route == "library" else client.cancel_task(handle.id)
+        assert app.handle(handle.checkpoints()[0].value).state() == "CANCELLED"
+
+
+def test_returned_steps_fail_once_on_a_server(own: Running) -> None:
+    with App(own.url, credentials=own.credentials()) as app:
+        ship = app.task(name="ship")(lambda: None)
+        handle = app.task(name="fulfil")(lambda: ship.step()).enqueue()
+        with app.worker(), pytest.raises(TaskFailed, match="does not support workflows"):
+            handle.result(TIMEOUT)
+        assert handle.info().epoch == 1

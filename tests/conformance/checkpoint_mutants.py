@@ -70,12 +70,12 @@ def suspension_consumes_an_attempt(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("checkpoints")
 def suspension_misses_an_earlier_message(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(settle, "awaited_key", lambda values, epoch: "any")
+    patch.setattr(settle, "awaited_keys", lambda values, epoch: ["any"])
 
 
 @mutant("checkpoints")
 def message_wakes_no_task(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(checkpoints, "awaited_key", lambda values, epoch: None)
+    patch.setattr(checkpoints, "wakes", lambda writes, values, epoch: False)
 
 
 @mutant("checkpoints")
@@ -89,7 +89,9 @@ def message_leaves_the_partition_blocked(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("checkpoints")
 def message_ends_a_later_retry(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(checkpoints, "awaited_key", lambda values, epoch: values.get("suspended", "").partition(" ")[2])
+    patch.setattr(
+        checkpoints, "wakes", lambda writes, values, epoch: values.get("suspended", "").partition(" ")[2] in writes
+    )
 
 
 @mutant("checkpoints")
@@ -112,7 +114,7 @@ def finished_task_accepts_a_message(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("checkpoints")
 def messages_are_unlimited(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(checkpoints, "count_message", lambda sent, data: "0,0")
+    patch.setattr(checkpoints, "accept_message", lambda key, data, values: {key: data})
 
 
 @mutant("workflows")

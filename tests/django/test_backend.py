@@ -9,8 +9,10 @@ import uuid
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from datetime import UTC, date, datetime, timedelta
+from functools import partial
 from importlib import import_module
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from urllib.parse import unquote_plus
 
@@ -22,6 +24,7 @@ from tests.support.mariadb_server import mariadb_server
 from tests.support.mysqldb import need_mysqldb
 from tests.support.rabbitmq_server import GROUP, rabbitmq_server
 from tests.support.sql_servers import postgres_server
+from tests.support.waiting import until
 
 ROOT = Path(__file__).parents[2]
 DJANGO = "examples.with_django"
@@ -187,6 +190,106 @@ def test_complete_uses_the_current_transaction(
             assert handle.result(60) == 2
         assert [user.username for user in User.objects.using(alias)] == ["user2"]
     connection.close()
+
+
+@pytest.fixture(params=[sqlite, postgresql, mariadb, "elsewhere"])
+def bank(request: pytest.FixtureRequest, backend: Settings, tmp_path: Path) -> Iterator[Any]:
+    """An app whose store is Django's database or another one, with that database's ``atomic`` and its users."""
+    from django.contrib.auth.models import User
+    from django.core.management import call_command
+    from django.db import transaction
+
+    is_shared, alias = request.param != "elsewhere", f"bank_{uuid.uuid4().hex}"
+    connection = place(alias, (request.param if is_shared else sqlite)(tmp_path))
+    with backend(database=alias, **({} if is_shared else {"url": "memory://"})) as app:
+        call_command("migrate", database=alias, verbosity=0)
+        yield SimpleNamespace(app=app, atomic=partial(transaction.atomic, using=alias), users=User.objects.using(alias))
+    connection.close()
+
+
+def test_checkpoints_and_messages_follow_the_transaction(bank: Any) -> None:
+    app, bookings = bank.app, []
+
+    def book(name: str) -> None:
+        bookings.append(bank.users.create(username=name).username)
+
+    @app.task(name="credit", retry=Retry(max_attempts=1))
+    def credit() -> list[object]:
+        task = current()
+        if task.epoch == 1:
+            with suppress(OSError), bank.atomic():
+                task.checkpoint("book", book, "rolled back")
+                task.advance("rows", 1)
+                raise OSError("a later check fails")
+        with bank.atomic():
+            task.checkpoint("book", book, "first")
+            first_worker.ask_to_stop()
+            task.checkpoint("book again", book, "second")
+        with bank.atomic():
+            task.sleep("pause", 0.05)
+        return [task.cursor("rows"), task.receive("approval"), task.receive("note", topic="notes")]
+
+    @app.task(name="waits_inside")
+    def waits_inside() -> None:
+        with bank.atomic():
+            current().checkpoint("book", book, "never")
+            current().sleep("pause", 60)
+
+    handle = credit.enqueue()
+    first_worker = app.worker(concurrency=1)
+    first_worker.start()
+    first_worker.join()
+    with app.worker(concurrency=1):
+        with pytest.raises(TaskMQError, match="would roll that checkpoint back"):
+            waits_inside.enqueue().result(60)
+        until(lambda: handle.status().waiting_for == ["approval"])
+        for value in ("rolled back", "committed"):
+            with suppress(OSError), bank.atomic():
+                app.handle(handle.id).send("approval", value)
+                handle.post("notes", value)
+                if value == "rolled back":
+                    raise OSError("a later check fails")
+        assert handle.result(60) == [None, "committed", "committed"]
+    assert bookings == ["rolled back", "first", "second", "never"]
+    assert sorted(user.username for user in bank.users) == ["first", "second"]
+
+
+def test_child_exists_only_if_the_transaction_commits(bank: Any) -> None:
+    app, names = bank.app, []
+    child = app.task(name="child")(lambda name: names.append(name) or name)
+
+    @app.task(name="parent")
+    def parent() -> object:
+        if current().epoch == 1:
+            with suppress(OSError), bank.atomic():
+                current().spawn("child", child.message("rolled back"))
+                raise OSError("a later check fails")
+        with bank.atomic():
+            handle = current().spawn("child", child.message("committed"))
+        return current().result(handle)
+
+    with app.worker(concurrency=1):
+        assert (parent.enqueue().result(60), names) == ("committed", ["committed"])
+
+
+def test_thread_of_an_async_checkpoint_keeps_no_connection(backend: Settings, tmp_path: Path) -> None:
+    from django.db import connections
+
+    place("steps", sqlite(tmp_path))
+    with backend(url="memory://", database="steps") as app:
+        wrappers = []
+
+        def query() -> None:
+            wrappers.append(connections["steps"])
+            wrappers[0].ensure_connection()
+
+        @app.task(name="async_step")
+        async def async_step() -> None:
+            await current().acheckpoint("query", query)
+
+        with app.worker():
+            async_step.enqueue().result(60)
+    assert wrappers[0].connection is None
 
 
 def test_unsupported_database_is_rejected(site: Any, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -139,7 +139,7 @@ def test_finished_sleeps_do_not_call_the_store(app: App, monkeypatch: pytest.Mon
             calls.append(call == app.store.now)
             return call()
 
-        monkeypatch.setattr(journal.Journal, "_retrying", counted)
+        monkeypatch.setattr(journal.Journal, "retrying", counted)
         handle = poll.enqueue()
         tasks.run("50m")
         assert (handle.state(), sum(calls)) == (TaskState.SUCCEEDED, 50)
@@ -310,7 +310,7 @@ def test_bad_call_is_rejected_and_keeps_earlier_checkpoints(
 
 
 @pytest.mark.parametrize(
-    ("limit", "value", "message"), [("MAX_CHECKPOINTS", 3, "maximum of 3"), ("MAX_TOTAL_BYTES", 80, "limit is 80")]
+    ("limit", "value", "message"), [("MAX_CHECKPOINTS", 3, "maximum of 3"), ("MAX_TOTAL_BYTES", 120, "limit is 120")]
 )
 def test_limits_count_the_checkpoints_of_earlier_runs(
     app: App, monkeypatch: pytest.MonkeyPatch, limit: str, value: int, message: str
@@ -327,6 +327,7 @@ def test_limits_count_the_checkpoints_of_earlier_runs(
         for _ in range(2):
             with pytest.raises(InvalidArgument, match=message):
                 tasks.run("1m")
+            assert handle.retry()
         assert [one.value for one in handle.checkpoints()] == [0, 1, 2]
 
 

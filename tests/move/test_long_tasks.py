@@ -8,7 +8,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
+from taskmq import Partition
 from taskmq._move.run import Move
 from taskmq.outcome import Suspend
 from taskmq.testing.clock import FakeClock
@@ -65,3 +67,16 @@ def test_task_stays_if_the_target_cannot_keep_its_checkpoints() -> None:
     publish_all(source, plain := message())
     assert Move(source, target).run().steps == 1
     assert [info is not None for info in target.get([task_id, plain.id])] == [False, True]
+
+
+@pytest.mark.parametrize("name", ["memory", "sqlite", "redis", "postgresql"])
+def test_suspended_task_moves_with_its_ordered_partition(name: str, tmp_path: Path) -> None:
+    clock = FakeClock()
+    with closing(STORES[name](clock, tmp_path)) as source, closing(MemoryTransport(clock)) as target:
+        first, second = (replace(message(), partition=Partition("!order")) for _ in range(2))
+        publish_all(source, first)
+        (delivery,) = claim(source)
+        source.settle(Settle(items=[Settlement(delivery, Suspend(3600 * 10**6, key=MESSAGE))]))
+        publish_all(source, second)
+        assert not any(Move(source, target, sleep=clock.advance).run())
+        assert claim(target)[0].id == first.id

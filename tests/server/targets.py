@@ -184,6 +184,8 @@ REQUESTS: dict[str, Callable[[Target], list[Request]]] = {
     "GET /v1/tasks/{task_id}/why": _tasks("/why", "queued", "workflow"),
     "POST /v1/tasks/{task_id}/cancel": _tasks("/cancel", "queued", "workflow"),
     "POST /v1/tasks/{task_id}/messages": lambda t: [Request({"name": "m"}, f"/v1/tasks/{t.queued}/messages")],
+    "POST /v1/tasks/{task_id}/posts": lambda t: [Request({"topic": "m"}, f"/v1/tasks/{t.queued}/posts")],
+    "GET /v1/tasks/{task_id}/events": _tasks("/events", "failed"),
     "GET /v1/tasks/{task_id}/checkpoints": _tasks("/checkpoints", "queued"),
     "POST /v1/tasks/{task_id}/replay": _tasks("/replay", "failed"),
     "POST /v1/tasks:replay": lambda t: [Request({"queue_id": t.queue_id, "state": "FAILED"})],

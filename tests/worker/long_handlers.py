@@ -59,3 +59,36 @@ async def async_export() -> int:
         await task.aadvance("rows", row)
         await asyncio.sleep(0.005)
     return row
+
+
+@app.task
+def quote(cents: int) -> int:
+    return cents
+
+
+@app.task(retry=Retry(max_attempts=1))
+def purchase() -> list[object]:
+    task = current()
+    quotes = task.results([task.spawn(f"quote-{cents}", quote.message(cents)) for cents in (1, 2)])
+    task.emit(quotes)
+    return [quotes, task.receive("decision", topic="decisions")]
+
+
+@app.task(retry=Retry(max_attempts=1))
+async def async_purchase() -> list[object]:
+    task = current()
+    quotes = await task.aresults([await task.aspawn(f"quote-{cents}", quote.message(cents)) for cents in (1, 2)])
+    task.emit(quotes)
+    decision, _ = await asyncio.gather(task.areceive("decision", topic="decisions"), task.asleep("pause", 0.01))
+    return [quotes, decision]
+
+
+@app.task(retry=Retry(max_attempts=1))
+def stoppable() -> None:
+    def reserve() -> None:
+        note("reserve")
+        while not current().cancelled:
+            time.sleep(0.01)
+
+    current().checkpoint("reserve", reserve)
+    current().checkpoint("charge", note, "charge")

@@ -94,3 +94,23 @@ def test_shutdown_hands_a_task_back_after_its_running_checkpoint() -> None:
         with app.worker():
             handle.result(TIMEOUT)
         assert steps == ["first", "second"]
+
+
+@pytest.mark.parametrize("pool", POOLS)
+def test_children_topics_and_streams_need_only_one_slot(tasks: Any, pool: str) -> None:
+    handles = [tasks.purchase.enqueue(), tasks.async_purchase.enqueue()]
+    with tasks.app.worker(pool=pool, concurrency=1):
+        for handle in handles:
+            until(lambda: handle.status().waiting_for == ["decision"])  # noqa: B023
+            handle.post("decisions", "buy")
+            assert [event.value for event in handle.events()] == [[1, 2]]
+            assert handle.result(TIMEOUT) == [[1, 2], "buy"]
+
+
+@pytest.mark.parametrize("pool", POOLS)
+def test_no_checkpoint_starts_after_a_timeout(tasks: Any, notes: Path, pool: str) -> None:
+    handle = tasks.stoppable.using(timeout=0.5).enqueue()
+    with tasks.app.worker(pool=pool, concurrency=1):
+        until(lambda: handle.state().terminal)
+    assert (handle.state(), "timeout" in handle.info().error) == ("FAILED", True)
+    assert "charge" not in (notes.read_text() if notes.exists() else "")

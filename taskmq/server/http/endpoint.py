@@ -167,13 +167,17 @@ class Call:
 
 @dataclass(slots=True)
 class Reply:
-    """A handler's response: ``data`` for the JSON envelope, or an encoded ``raw`` body, whole or in parts."""
+    """A handler's response: ``data`` for the JSON envelope, or an encoded ``raw`` body, whole or in parts.
+
+    The parts of a ``stream`` are sent as they arrive, until it ends or the client disconnects.
+    """
 
     data: dict[str, Any] | None = None
     status: int = 200
     headers: dict[str, str] = field(default_factory=dict)
     raw: bytes | list[bytes] | None = None
     content_type: str = "application/json"
+    stream: AsyncIterator[bytes] | None = None
 
     def encoded(self) -> Reply:
         """Return the reply with its body encoded. Call this on a thread if the data can be large."""
@@ -192,6 +196,7 @@ class Route:
     * ``answers``: the type of the data for each status.
     * ``errors``: error statuses in addition to those implied by the other fields.
     * ``conflicts``: the error codes with status 409.
+    * ``streams``: whether the response consists of server-sent events.
 
     A ``library`` route is internal to the Python library. It is omitted from the document, and its body is decoded
     directly into its type.
@@ -212,6 +217,7 @@ class Route:
     conflicts: tuple[str, ...] = ()
     public: bool = False
     library: bool = False
+    streams: bool = False
 
     @property
     def name(self) -> str:
@@ -250,6 +256,8 @@ class Endpoint:
         await respond(send, reply, request_id, head=scope["method"] == "HEAD", rest=rest)
         path = route.path if route is not None else "other"
         self._node.metrics.request(scope["method"], path, reply.status, time.perf_counter() - started)
+        if reply.stream is not None:
+            await _send_stream(send, receive, None if scope["method"] == "HEAD" else reply.stream)
 
     async def _answer(
         self, route: Route, scope: Scope, headers: dict[bytes, bytes], request_id: str, receive: Receive
@@ -404,8 +412,12 @@ async def respond(
     }
     if rest is not None:
         headers["connection"] = "close"
+    if reply.stream is not None:
+        del headers["content-length"]
     raw = [(name.encode(), value.encode("latin-1")) for name, value in headers.items()]
     await send({"type": "http.response.start", "status": reply.status, "headers": raw})
+    if reply.stream is not None:
+        return
     pending = b""
     for chunk in () if head else _chunks(parts):
         if pending:
@@ -417,6 +429,29 @@ async def respond(
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(_drop(rest), DISCARD_SECONDS)
         await send({"type": "http.response.body", "body": b""})
+
+
+async def _send_stream(send: Send, receive: Receive, parts: AsyncIterator[bytes] | None) -> None:
+    """Send the body of a response whose headers have been sent."""
+
+    async def send_parts() -> None:
+        if parts is not None:
+            async for part in parts:
+                await send({"type": "http.response.body", "body": part, "more_body": True})
+        await send({"type": "http.response.body", "body": b""})
+
+    async def await_disconnect() -> None:
+        while (await receive())["type"] != "http.disconnect":
+            pass
+
+    sending, watching = asyncio.create_task(send_parts()), asyncio.create_task(await_disconnect())
+    try:
+        await asyncio.wait([sending, watching], return_when=asyncio.FIRST_COMPLETED)
+        if sending.done():
+            sending.result()
+    finally:
+        sending.cancel()
+        watching.cancel()
 
 
 def _chunks(parts: list[bytes]) -> Iterator[bytes]:

@@ -25,6 +25,7 @@ from taskmq.transport.server_store import ServingStore
 Holds = list[dict[str, Any]]
 RULES = {
     "message": ("not_due", "it waits for a message"),
+    "child": ("not_due", "it waits for its children"),
     "sleep": ("not_due", "it sleeps"),
     "not_due": ("not_due", "it is not due yet"),
     "paused": ("paused", "its queue is paused"),

@@ -122,6 +122,10 @@ def _responses(route: Route, schemas: dict[type[Any], Any]) -> dict[str, Any]:
     for status, kind in route.answers.items():
         data = {"type": "object", "required": ["data"], "properties": {"data": schemas[kind]}}
         responses[str(status)] = _response("done" if status < 400 else "not done", data, _headers(route, status, kind))
+    if route.streams:
+        responses["200"] = _response("server-sent events", {}, []) | {
+            "content": {"text/event-stream": {"schema": _TEXT}}
+        }
     if not responses:
         responses["200" if route.public else "101"] = {"description": "done"}
     for status in sorted({*route.errors, *_implied(route)}):

@@ -53,6 +53,14 @@ class SendMessage(msgspec.Struct, forbid_unknown_fields=True):
     value: Any = None
 
 
+class PostMessage(msgspec.Struct, forbid_unknown_fields=True):
+    """The next message of a topic. With a ``key``, repeating the request posts the message only once."""
+
+    topic: Annotated[str, Meta(min_length=1, max_length=200)]
+    value: Any = None
+    key: Annotated[str, Meta(min_length=1, max_length=200)] | None = None
+
+
 class Replay(msgspec.Struct, forbid_unknown_fields=True):
     """A replay. With ``expected_replay_count``, repeating the request replays the task only once."""
 

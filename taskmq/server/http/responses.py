@@ -168,11 +168,19 @@ class MessageSent(msgspec.Struct):
     duplicate: bool
 
 
+class MessagePosted(msgspec.Struct):
+    """A message that was appended to a topic. ``duplicate`` means that the topic already had its key."""
+
+    task_id: str
+    topic: str
+    duplicate: bool
+
+
 class CheckpointObject(msgspec.Struct, omit_defaults=True):
-    """A value of a long task. ``waiting`` marks the sleep or receive in which it is suspended, ``until`` its end."""
+    """A value of a long task. ``waiting`` marks a wait or child that it is suspended on, ``until`` the end."""
 
     name: str
-    kind: Literal["checkpoint", "cursor", "sleep", "receive", "message", "timeout"]
+    kind: Literal["checkpoint", "cursor", "sleep", "receive", "message", "timeout", "failure", "backoff", "child"]
     value: Any
     waiting: bool
     until: str | None = None

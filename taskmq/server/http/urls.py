@@ -12,6 +12,7 @@ from taskmq.server.http.routes import (
     audit,
     checkpoints,
     environments,
+    events,
     limits,
     meta,
     queues,
@@ -77,6 +78,16 @@ ROUTES = (
         operation_id="tasks.send",
         method="POST", path="/v1/tasks/{task_id}/messages", handler=checkpoints.send, body=b.SendMessage,
         summary="Send a message to a task", answers={200: a.MessageSent}, errors=(404,), conflicts=_STATE,
+    ),
+    Route(
+        operation_id="tasks.post",
+        method="POST", path="/v1/tasks/{task_id}/posts", handler=checkpoints.post, body=b.PostMessage,
+        summary="Append a message to a task's topic", answers={200: a.MessagePosted}, errors=(404,), conflicts=_STATE,
+    ),
+    Route(
+        operation_id="tasks.events",
+        method="GET", path="/v1/tasks/{task_id}/events", handler=events.follow, query=events.QUERY, streams=True,
+        summary="Follow a task's stream as server-sent events", errors=(404,),
     ),
     Route(
         operation_id="tasks.checkpoints",

@@ -7,6 +7,8 @@ from typing import TypeVar
 
 from taskmq._handlers import early_start
 from taskmq._handlers.checkpoint_values import parse_entry, same_value
+from taskmq._handlers.messages import check_recipient
+from taskmq._handlers.replay import discard
 from taskmq._protocol import store_api, strict_json
 from taskmq.errors import ConfigError
 from taskmq.server.authorization import READ, REPLAY, SEND
@@ -61,6 +63,8 @@ async def send_message(call: Call) -> Reply:
     (info,) = await call.on_thread(call.access.get, SEND, [body.task_id])
     if info is None:
         return answer(Sent("missing"))
+    if info.returned is not None:
+        await call.on_thread(check_recipient, call.node.store_of(call.identity), info, body.key)
     sent = await call.on_thread(_on_store, call, lambda store: store.send_message(info.id, body.key, body.data))
     call.node.claims.wake(call.identity.environment_id, info.queue)
     if sent.existing is not None and not call.access.allows(READ, info.queue):
@@ -73,8 +77,8 @@ async def send_message(call: Call) -> Reply:
 async def clear_checkpoints(call: Call) -> Reply:
     """Delete the values of dead letters."""
     infos = await call.on_thread(call.access.get, REPLAY, call.body.ids)
-    empty: dict[str, dict[str, str]] = {info.id: {} for info in infos if info is not None}
-    await call.on_thread(_on_store, call, lambda store: store.replace_checkpoints("", empty))
+    store, task_ids = call.node.store_of(call.identity), [info.id for info in infos if info is not None]
+    await call.on_thread(_on_store, call, lambda _: discard(store, task_ids, call.body.from_checkpoint))
     return answer([info is not None for info in infos])
 
 

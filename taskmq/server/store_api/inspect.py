@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from taskmq._protocol import store_api, strict_json
 from taskmq._protocol.strict_json import ITEMS
 from taskmq._utils.ids import is_step
-from taskmq._workflows.runtime import cancel_steps
+from taskmq._workflows.runtime import cancel_tasks
 from taskmq.server.authorization import CANCEL, READ, REPLAY
 from taskmq.server.errors import ApiError, denied, invalid
 from taskmq.server.http.endpoint import Call, Reply
@@ -113,10 +113,7 @@ async def cancel(call: Call) -> Reply:
 
     def work() -> tuple[list[TaskInfo | None], list[TaskState | None]]:
         infos = call.access.get(CANCEL, ids)
-        states = store.cancel(ids)
-        steps = [info.id for info in infos if info is not None and (info.returned is not None or is_step(info.id))]
-        if steps:
-            cancel_steps(store, steps)
+        states = cancel_tasks(store, ids)
         for task_id, state in zip(ids, states, strict=True):
             if state is TaskState.RUNNING:
                 note_cancel(call, task_id, None)

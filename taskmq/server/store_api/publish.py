@@ -17,7 +17,7 @@ from taskmq.server.http.endpoint import Call, Reply
 from taskmq.server.http.publishing import notify_claims
 from taskmq.server.store_api.names import queue_of
 from taskmq.server.store_api.responses import answer
-from taskmq.transport import idempotency
+from taskmq.transport import external_ids, idempotency
 from taskmq.transport.base import Publish, Receipt
 from taskmq.transport.server_store import QuotaReached, ServingStore
 
@@ -59,6 +59,7 @@ def _store(call: Call, store: ServingStore, messages: Sequence[Message]) -> list
     """
 
     def send(batch: Sequence[Message]) -> list[Receipt]:
+        external_ids.clear_slots(store, batch, None)
         return idempotency.publish(store, batch, lambda some: store.publish(Publish(messages=some)))
 
     receipts = send(messages)

@@ -46,7 +46,7 @@ ROUTES = (
     _route("save_checkpoints", checkpoints.save_checkpoints, store_api.SaveCheckpoints),
     _route("load_checkpoints", checkpoints.load_checkpoints, store_api.LoadCheckpoints),
     _route("send_message", checkpoints.send_message, store_api.SendMessage),
-    _route("clear_checkpoints", checkpoints.clear_checkpoints, store_api.Tasks),
+    _route("clear_checkpoints", checkpoints.clear_checkpoints, store_api.ClearCheckpoints),
     _route("end_delays", checkpoints.end_delays, store_api.Tasks),
     _route("stats", inspect.stats, store_api.Names),
     _route("partitions", inspect.partitions, store_api.Partitions),

@@ -7,7 +7,17 @@ from concurrent.futures import ThreadPoolExecutor
 from taskmq._utils.ids import new_id
 from taskmq.message import Delivery
 from taskmq.outcome import Suspend
-from taskmq.policy.checkpoints import MAX_TOTAL_BYTES, MAX_VALUE_BYTES, SENT, SUSPENDED
+from taskmq.policy.checkpoints import (
+    IS_REJECTED,
+    MAX_TOTAL_BYTES,
+    MAX_VALUE_BYTES,
+    POST,
+    RENEWED,
+    SENT,
+    SEPARATOR,
+    SUSPENDED,
+    topic_key,
+)
 from taskmq.queue import Limit
 from taskmq.state import TaskState
 from taskmq.testing.conformance.kit import LEASE, Kit, names, us
@@ -254,15 +264,69 @@ def message_keeps_its_first_value(kit: Kit) -> None:
 
 
 def message_to_a_finished_task_is_rejected(kit: Kit) -> None:
-    """A finished or unknown task takes no message, but a message that it has received is still recognized (§14)."""
+    """A finished task takes no message unless it can be retried. An earlier message is still recognized (§14)."""
     kit.publish("done", "dead")
     kit.claim(2)
     _send(kit, "done")
     kit.ack("done")
     kit.die("dead")
-    assert [_send(kit, "done", OTHER_MESSAGE), _send(kit, "dead"), _send(kit, "done")] == ["finished"] * 2 + ["exists"]
+    assert [_send(kit, "done", OTHER_MESSAGE), _send(kit, "done"), _send(kit, "dead")] == [
+        "finished",
+        "exists",
+        "stored",
+    ]
     assert _store(kit).send_message(new_id(), MESSAGE, ONE) == Sent("missing")
-    assert _values(kit, "dead") == {}
+    assert (_values(kit, "dead"), kit.state("dead")) == ({MESSAGE: ONE}, TaskState.FAILED)
+
+
+def message_for_any_awaited_key_wakes_the_task(kit: Kit) -> None:
+    """A task that waits for several keys is due when a message for one of them has arrived (§14)."""
+    kit.publish("early", "late")
+    kit.claim(2)
+    _send(kit, "early", OTHER_MESSAGE)
+    for name in ("early", "late"):
+        _suspend(kit, name, f"{MESSAGE}\n{SLEEP}\n{OTHER_MESSAGE}")
+    _send(kit, "late", "message:oth")
+    assert kit.states("early", "late") == [TaskState.QUEUED, TaskState.RETRYING]
+    _send(kit, "late", OTHER_MESSAGE)
+    assert kit.state("late") is TaskState.QUEUED
+
+
+def message_replaces_a_rejected_one(kit: Kit) -> None:
+    """A message that the task has marked as rejected can be replaced once (§14)."""
+    kit.publish("A")
+    kit.claim()
+    _send(kit, "A")
+    _save(kit, "A", {"rejected:approval": IS_REJECTED})
+    assert [_send(kit, "A", data=TWO), _send(kit, "A")] == ["stored", "exists"]
+    assert _values(kit, "A")[MESSAGE] == TWO
+
+
+def messages_of_a_topic_keep_their_order(kit: Kit) -> None:
+    """Each post takes the next index of its topic, unless its key is known, and wakes a task that awaits it (§14)."""
+    kit.publish("A")
+    kit.claim()
+    _suspend(kit, "A", topic_key("chat", 1))
+    first, second = (f"{POST}chat{SEPARATOR}{digest}" for digest in "ba")
+    assert _send(kit, "A", first) == "stored"
+    assert _store(kit).send_message(kit.id("A"), first, TWO) == Sent("exists", ONE)
+    assert kit.state("A") is TaskState.RETRYING
+    assert (_send(kit, "A", second, TWO), kit.state("A")) == ("stored", TaskState.QUEUED)
+    assert [_values(kit, "A").get(topic_key("chat", index)) for index in range(3)] == [ONE, TWO, None]
+
+
+def checkpoints_can_renew_the_retry_budget(kit: Kit) -> None:
+    """After a write that renews the budget, only the running attempt counts (§14)."""
+    kit.publish("A")
+    for _ in range(2):
+        kit.claim()
+        kit.retry("A", 0)
+    kit.claim()
+    assert kit.delivery("A").attempt == 3
+    assert _save(kit, "A", {STEP: ONE, RENEWED: ONE})
+    kit.retry("A", 0)
+    kit.claim()
+    assert kit.delivery("A").attempt == 2
 
 
 def messages_are_limited_in_total(kit: Kit) -> None:

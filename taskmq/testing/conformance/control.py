@@ -99,13 +99,13 @@ def skip_leaves_a_running_head_alone(kit: Kit) -> None:
 
 
 def replay_of_a_held_head_frees_its_partition(kit: Kit) -> None:
-    """Replaying the dead head releases its partition and puts the head behind the waiting tasks (§6)."""
+    """Replaying the dead head releases its partition, and the head keeps its position (§6)."""
     kit.configure(on_dead="hold")
     kit.publish("A", "B", partition="!x")
     kit.claim()
     kit.die("A")
     assert kit.replay("A") == [True]
-    assert kit.work_off() == ["B", "A"]
+    assert kit.work_off() == ["A", "B"]
 
 
 def replay_of_a_held_head_that_is_alone_works(kit: Kit) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from taskmq.message import Delivery
-from taskmq.policy.checkpoints import SENT, awaited_key, count_message, is_write_once
+from taskmq.policy.checkpoints import RENEWED, accept_message, earlier_message, is_write_once, wakes
 from taskmq.state import UNKNOWN, TaskState
 from taskmq.transport.checkpoints import Sent
 from taskmq.transport.memory.records import TaskRecord
@@ -18,8 +18,11 @@ class MemoryCheckpoints(MemorySettle):
     def save_checkpoints(self, delivery: Delivery, values: Mapping[str, str]) -> bool:
         with self._lock:
             self._now()
-            if self._held(delivery) is None:
+            task = self._held(delivery)
+            if task is None:
                 return False
+            if RENEWED in values:
+                task.attempts = task.blamed = task.expiries = 0
             stored = self._checkpoints.setdefault(delivery.id, {})
             stored.update({key: data for key, data in values.items() if not (is_write_once(key) and key in stored)})
             return True
@@ -36,16 +39,16 @@ class MemoryCheckpoints(MemorySettle):
             task, values = self._tasks.get(task_id), self._checkpoints.get(task_id, {})
             if task is None:
                 return Sent("missing")
-            if key in values:
-                return Sent("exists", values[key])
-            if task.place == task.ENDED:
+            if (earlier_key := earlier_message(key, values)) is not None:
+                return Sent("exists", values[earlier_key])
+            if task.place == task.ENDED and task.state is not TaskState.FAILED:
                 return Sent("finished")
-            sent = count_message(values.get(SENT), data)
-            if sent is None:
+            writes = accept_message(key, data, values)
+            if writes is None:
                 return Sent("full")
-            if awaited_key(values, task.epoch) == key:
+            if wakes(writes, values, task.epoch):
                 self._end_delay(task, now)
-            self._checkpoints.setdefault(task_id, {}).update({key: data, SENT: sent})
+            self._checkpoints.setdefault(task_id, {}).update(writes)
             return Sent("stored")
 
     def end_delays(self, task_ids: Sequence[str]) -> list[bool]:

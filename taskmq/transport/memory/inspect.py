@@ -223,10 +223,14 @@ class MemoryInspect(MemoryWorkflows):
             self._promote(self._queue(one), now)
         if target is not own:
             self._free_key(task, delete=True)
-        if self._holds(task):
-            self._lift_hold(task)
-        task.queue = target
-        self._revive(task, next(self._seq), now)
+        if self._holds(task) and target is own:
+            own.partitions[task.code].held_by = None
+            self._revive(task, task.seq, task.available_at)
+        else:
+            if self._holds(task):
+                self._lift_hold(task)
+            task.queue = target
+            self._revive(task, next(self._seq), now)
         self._take_key(task, now)
         own.release_missed_slots()
         target.release_missed_slots()

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from itertools import chain
 
 from taskmq.message import Delivery
-from taskmq.policy.checkpoints import MAX_MESSAGES, MAX_TOTAL_BYTES
+from taskmq.policy.checkpoints import MESSAGE, POST, SEPARATOR, companion_of, quota_of, topic_of
 from taskmq.transport.checkpoints import Sent
 from taskmq.transport.redis.client.scripts import script
 from taskmq.transport.redis.inspect import RedisInspect
@@ -47,7 +47,8 @@ class RedisCheckpoints(RedisInspect):
         (home,) = self._homes_of([task_id])
         if home is None:
             return Sent("missing")
-        reply = self._run(SEND, task_id, key, data, MAX_MESSAGES, MAX_TOTAL_BYTES, home=home, again=True)
+        stem = f"{MESSAGE}{topic_of(key)}{SEPARATOR}" if key.startswith(POST) else ""
+        reply = self._run(SEND, task_id, key, data, companion_of(key), *quota_of(key), stem, home=home, again=True)
         return Sent(*(word.decode() for word in reply))
 
     def end_delays(self, task_ids: Sequence[str]) -> list[bool]:

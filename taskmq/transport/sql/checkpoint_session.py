@@ -23,6 +23,18 @@ class CheckpointSession(Protocol):
         """Store values. Until ``keep_until`` they are kept even if the task does not exist."""
         ...
 
+    def add_value(self, task_id: str, key: str, data: str, keep_until: int | None = None) -> bool:
+        """Insert a value. Return False if the key has one, after waiting for a transaction that has inserted it."""
+        ...
+
+    def delete_value(self, task_id: str, key: str) -> bool:
+        """Delete a value. Return False if there was none."""
+        ...
+
+    def renew_budget(self, delivery: Delivery) -> None:
+        """Set the task's counts of attempts and expired leases to zero, if the delivery holds it."""
+        ...
+
     def clear_values(self, task_ids: Sequence[str]) -> None:
         """Delete the values of these tasks, except a committed completion."""
         ...

@@ -8,8 +8,8 @@ from itertools import groupby
 from typing import NamedTuple
 
 from taskmq._diagnostics.explain import reasons
-from taskmq._handlers import task_log
-from taskmq._handlers.messages import list_checkpoints
+from taskmq._handlers import stored_log
+from taskmq._handlers.checkpoint_listing import activities, list_checkpoints
 from taskmq._utils.ids import is_step, workflow_of
 from taskmq._utils.redaction import MASK, as_json, as_line, redacted
 from taskmq._utils.urls import mask_secrets
@@ -47,11 +47,13 @@ def task(context: PageContext, task_id: str) -> Page:
         with context.part("what it waits for"):
             rules = reasons(context.store, found)
     checkpoints: list[Checkpoint] = []
+    activity = None
     with context.part("its checkpoints"):
+        activity = activities(context.store, [found]).get(found.id)
         checkpoints = list_checkpoints(context.store, found)
     lines: list[LogLine] = []
     with context.part("its log"):
-        lines = task_log.read(context.store, found.id)
+        lines = stored_log.read(context.store, found.id)
     is_suspended = any(one.waiting for one in checkpoints)
     is_delayed = found.state in (TaskState.SCHEDULED, TaskState.RETRYING) and not is_suspended
     holding = next((rule for rule in rules if rule.rule is not None), None)
@@ -73,6 +75,7 @@ def task(context: PageContext, task_id: str) -> Page:
             "arguments": context.arguments(found, "\n"),
             "result": None if found.result is None else as_json(context.result(found)),
             "checkpoints": [(one, _value(one, context)) for one in checkpoints[-MAX_CHECKPOINTS:]],
+            "activity": activity,
             "checkpoint_count": len(checkpoints),
             "log": [(attempt, list(own)) for attempt, own in groupby(lines, lambda line: line.attempt)][::-1],
             "can_run_now": is_delayed and can_end_delays(context.store),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 from datetime import datetime
 
+from taskmq._handlers.checkpoint_listing import activities
 from taskmq._search import scan, search_page
 from taskmq._utils.escaping import restore_invisible
 from taskmq._workflows.runtime import ROOT
@@ -57,7 +58,11 @@ def tasks(context: PageContext) -> Page:
     text = filters.get("q", "").lower()
     before = asked.get("examined", "")
     names = {name for queue in context.snapshot.queues for name in queue.by_handler} | {*context.app.handlers}
+    activity_of: dict[str, str] = {}
+    with context.part("what the tasks wait for"):
+        activity_of = activities(context.store, found)
     words = {
+        "activities": activity_of,
         "filters": filters,
         "tasks": sorted(found, key=lambda task: (task.created_at, task.id), reverse=True),
         "arguments": {task.id: context.arguments(task) for task in found},

@@ -62,6 +62,8 @@ class Drive:
         self._task = asyncio.current_task()
         ended = None
         while ended is None:
+            if self._pause.handler and self._pause.attempt is not None:
+                self._pause.attempt.context._handler_task = self._task
             timer = self._schedule_timeout(self._pause)
             value, error = await _Rest(self._context, self._coroutine, self._future)
             if timer is not None:

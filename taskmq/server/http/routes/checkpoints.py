@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
-from taskmq._handlers import messages
+from taskmq._handlers import checkpoint_listing, messages
 from taskmq._protocol.times import format_time
 from taskmq._utils.validation import check_text
 from taskmq.errors import InvalidArgument, PayloadTooLarge, TaskNotFound
@@ -19,19 +20,39 @@ from taskmq.state import Checkpoint
 async def send(call: Call) -> Reply:
     """Deliver a message to a task."""
     name = call.body.name
+    _check_text("name", name)
+    task_id, is_new = await _deliver(call, lambda: messages.Outgoing.message(name, call.body.value))
+    return Reply({"task_id": task_id, "name": name, "duplicate": not is_new})
+
+
+async def post(call: Call) -> Reply:
+    """Append a message to a topic of a task."""
+    topic, key = call.body.topic, call.body.key
+    _check_text("topic", topic)
+    if key is not None:
+        _check_text("key", key)
+    task_id, is_new = await _deliver(call, lambda: messages.Outgoing.post(topic, call.body.value, key))
+    return Reply({"task_id": task_id, "topic": topic, "duplicate": not is_new})
+
+
+def _check_text(field: str, text: str) -> None:
     try:
-        check_text("the name", name, MAX_NAME_BYTES)
+        check_text(f"the {field}", text, MAX_NAME_BYTES)
     except InvalidArgument as error:
-        raise invalid(str(error), "name") from None
-    info = await find(call, SEND)
+        raise invalid(str(error), field) from None
+
+
+async def _deliver(call: Call, build: Callable[[], messages.Outgoing]) -> tuple[str, bool]:
+    """Send a message to the request's task. Return the task's id, and whether the message is new."""
+    info, store = await find(call, SEND), call.node.store_of(call.identity)
     try:
-        is_new = await call.on_thread(messages.send, call.node.store_of(call.identity), info.id, name, call.body.value)
+        is_new = await call.on_thread(lambda: messages.send(store, info.id, build()))
     except PayloadTooLarge as error:
         raise too_large("value", error.limit, "value") from None
     except TaskNotFound:
         raise not_found("there is no such task") from None
     call.node.claims.wake(call.identity.environment_id, info.queue)
-    return Reply({"task_id": info.id, "name": name, "duplicate": not is_new})
+    return info.id, is_new
 
 
 async def list_checkpoints(call: Call) -> Reply:
@@ -39,7 +60,7 @@ async def list_checkpoints(call: Call) -> Reply:
     info = await find(call, READ)
 
     def work() -> Reply:
-        found = messages.list_checkpoints(call.node.store_of(call.identity), info)
+        found = checkpoint_listing.list_checkpoints(call.node.store_of(call.identity), info)
         return Reply({"items": [_shown(one) for one in found]}).encoded()
 
     return await call.on_thread(work)

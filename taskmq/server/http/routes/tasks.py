@@ -14,7 +14,7 @@ from msgspec import UNSET
 from taskmq._protocol.times import parse_time
 from taskmq._search import Matcher, Scan, search_page
 from taskmq._utils.ids import is_step
-from taskmq._workflows.runtime import cancel_steps
+from taskmq._workflows.runtime import cancel_tasks
 from taskmq.outcome import storable
 from taskmq.server.authorization import CANCEL, READ, REPLAY, Scopes
 from taskmq.server.database import sessions as session_rows
@@ -191,9 +191,8 @@ async def cancel(call: Call) -> Reply:
         raise ApiError("FAILED_PRECONDITION", "the task has already finished", details={"state": info.state.value})
     if reason or (info.state is TaskState.RUNNING and not reserved(info)):
         await call.on_thread(note_cancel, call, info.id, reason or None)
-    (state,) = await call.on_thread(store.withdraw, [info.id])
+    (state,) = await call.on_thread(cancel_tasks, store, [info.id], store.withdraw)
     if info.returned is not None or is_step(info.id):
-        await call.on_thread(cancel_steps, store, [info.id])
         call.node.conclude(call.identity.environment_id)
     if state is not None and state.terminal and state is not TaskState.CANCELLED:
         raise ApiError("FAILED_PRECONDITION", "the task has already finished", details={"state": state.value})

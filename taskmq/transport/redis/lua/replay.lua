@@ -1,4 +1,4 @@
--- Requeue dead letters at the end of a ready list.
+-- Requeue dead letters at the end of a ready list. A task that holds its partition keeps its position.
 --
 -- ARGV   3 the queue, or "" for each task's own queue, then the ids
 -- reply  a character for each id: "1" replayed, "0" not a dead letter, "2" moving to another queue (depart.lua)
@@ -19,12 +19,17 @@ for i = 1, #ids do
     promote(target)
     if target ~= own then task_key.free(t, true) end
     local f = get_partition(own, code(t))
-    if f.exists and f.held_by == t.id then
+    local holds = f.exists and f.held_by == t.id
+    if holds then
       f.held_by = nil
       touch(own, f)
-      update_eligibility(own, f)
     end
-    requeue.failed(own, target, t, next_seq(), now)
+    if holds and target == own then
+      requeue.failed(own, own, t, t.seq, available_at(t))
+    else
+      if holds then update_eligibility(own, f) end
+      requeue.failed(own, target, t, next_seq(), now)
+    end
     release_missed_slots(own)
     release_missed_slots(target)
   end

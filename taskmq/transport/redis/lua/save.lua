@@ -8,12 +8,22 @@
 local epoch = match(redis.call('GET', H .. 't:' .. ARGV[3]) or '', pattern.EPOCH_OF_RUNNING)
 if epoch ~= ARGV[4] then return 0 end
 local key = H .. 'values:' .. ARGV[3]
-local command = {'HSET', key}
+local command, renews = {'HSET', key}, false
 for i = 5, #ARGV, 2 do
+  renews = renews or ARGV[i] == 'renewed:budget'
   if not (match(ARGV[i], pattern.MESSAGE) and redis.call('HGET', key, ARGV[i])) then
     command[#command + 1], command[#command + 2] = ARGV[i], ARGV[i + 1]
   end
 end
 in_pieces(command, 2)
-send()
+if renews then
+  local t = task(ARGV[3])
+  t.attempts = 0
+  set(t, 'blamed', nil)
+  set(t, 'expiries', nil)
+  change(t)
+  commit()
+else
+  send()
+end
 return 1

@@ -1,19 +1,33 @@
 -- Store a message for a task, and make the task due if it is suspended on it. Port of memory/checkpoints.py.
 --
--- ARGV   3 id, 4 key, 5 value, 6 the maximum number of messages, 7 their maximum total size
+-- ARGV   3 id, 4 key, 5 value, 6 the key's companion, 7 the key of its quota, 8 the maximum number of messages,
+--        9 their maximum total size, 10 for a post the key of its message without the index, and otherwise ""
 -- reply  {status} as in transport/checkpoints.py, or {"exists", the earlier value}
 
 -- @body
 
-local t, key = task(ARGV[3]), H .. 'values:' .. ARGV[3]
+local t, hash = task(ARGV[3]), H .. 'values:' .. ARGV[3]
 if not t then return {'missing'} end
-local existing, sent, suspended = unpack(redis.call('HMGET', key, ARGV[4], 'sent', 'suspended'), 1, 3)
-if existing then return {'exists', existing} end
-if match(t.state, '[SFCE]') then return {'finished'} end
+local key, is_post = ARGV[4], ARGV[10] ~= ''
+local existing, companion, sent, suspended = unpack(redis.call('HMGET', hash, key, ARGV[6], ARGV[7], 'suspended'), 1, 4)
+if existing and companion ~= '{"value":true}' then
+  return {'exists', is_post and redis.call('HGET', hash, existing) or existing}
+end
+if match(t.state, '[SCE]') then return {'finished'} end
 local messages, bytes = match(sent or '0,0', '^(%d+),(%d+)$')
 messages, bytes = messages + 1, bytes + #ARGV[5]
-if messages > tonumber(ARGV[6]) or bytes > tonumber(ARGV[7]) then return {'full'} end
-write('HSET', key, ARGV[4], ARGV[5], 'sent', I(messages) .. ',' .. I(bytes))
-if suspended == I(t.epoch) .. ' ' .. ARGV[4] then requeue.delayed(t) end
+if messages > tonumber(ARGV[8]) or bytes > tonumber(ARGV[9]) then return {'full'} end
+if is_post then
+  local index = tonumber(companion or '0')
+  key = ARGV[10] .. I(index)
+  write('HSET', hash, ARGV[4], key, ARGV[6], I(index + 1))
+elseif companion then
+  write('HSET', hash, ARGV[6], '{}')
+end
+write('HSET', hash, key, ARGV[5], ARGV[7], I(messages) .. ',' .. I(bytes))
+local epoch, awaited = match(suspended or '', '^(%d+) (.*)$')
+if t.state ~= 'F' and epoch == I(t.epoch) and string.find('\n' .. awaited .. '\n', '\n' .. key .. '\n', 1, true) then
+  requeue.delayed(t)
+end
 commit()
 return {'stored'}

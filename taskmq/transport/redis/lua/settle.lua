@@ -8,7 +8,7 @@
 --          r  retry            "delay,whole", error, traceback     whole: block the whole partition
 --          n  retry with a new body: the arguments of r, then the body and max_attempts
 --          d  defer            "delay,whole"
---          s  suspend          the argument of d, then the key that the task waits for (save.lua)
+--          s  suspend          the argument of d, then the keys that the task waits for (save.lua)
 --          y  yield
 --          l  leave            version, new body
 --          x  dead             reason, error, traceback
@@ -55,10 +55,13 @@ local function relabel(q, t, version)
   count(q, 'h' .. t.spec, 1)
 end
 
--- Record what a task waits for. Returns false if that is a message that has already arrived.
+-- Record what a task waits for. Returns false if that includes a message that has already arrived.
 local function suspend(t, awaited)
   local key = H .. 'values:' .. t.id
-  local arrived = match(awaited, pattern.MESSAGE) and redis.call('HGET', key, awaited)
+  local arrived = false
+  for field in gmatch(awaited, '[^\n]+') do
+    arrived = arrived or (match(field, pattern.MESSAGE) and redis.call('HGET', key, field))
+  end
   write('HSET', key, 'suspended', I(t.epoch) .. ' ' .. awaited)
   return not arrived
 end

@@ -21,7 +21,7 @@ class MysqlCheckpoints(NetworkedSession):
     """A session mixin for checkpoints and completions. ``own`` runs other transactions on the same server."""
 
     write_value_text: ClassVar[str] = INSERT + _REPLACE
-    add_completion_text: ClassVar[str] = INSERT.replace("INSERT", "INSERT IGNORE")
+    add_value_text: ClassVar[str] = INSERT.replace("INSERT", "INSERT IGNORE")
     own: OwnTransactions
 
     def save_values(self, delivery: Delivery, values: Mapping[str, str]) -> Callable[[], bool]:

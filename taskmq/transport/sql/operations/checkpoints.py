@@ -3,28 +3,49 @@
 They are in a separate table that no operation on other tasks touches. The values of a task are deleted right after
 its record. Maintenance also scans the table for values whose task was deleted in another way: with a retention of 0,
 together with its queue, or by an older version.
+
+On a database server, a caller's transaction must lock neither the task's row nor its queue, because heartbeats and
+claims would wait for it. It only inserts rows. To send a message, it adds a row to the outbox, and maintenance then
+counts the message and wakes the task.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import logging
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
+import msgspec
+
 from taskmq._utils.clock import SECOND
+from taskmq._utils.ids import new_id
 from taskmq.errors import ConfigError, InvalidArgument, LeaseLost
 from taskmq.message import Delivery
-from taskmq.policy.checkpoints import COMPLETED, SENT, SUSPENDED, awaited_key, count_message
+from taskmq.policy.checkpoints import (
+    COMPLETED,
+    POST,
+    RENEWED,
+    accept_message,
+    earlier_message,
+    keys_for_sending,
+    wakes,
+)
 from taskmq.state import UNKNOWN
 from taskmq.transport.checkpoints import Sent
-from taskmq.transport.sql.constants import DUE, RUNNING
+from taskmq.transport.sql.constants import DUE, FAILED, RUNNING
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.operations.completion import OTHER_DATABASE, complete
 from taskmq.transport.sql.operations.queue_state import QueueState, locked_queues
+from taskmq.transport.sql.operations.settle import held_tasks
 from taskmq.transport.sql.rows import TaskRow
 from taskmq.transport.sql.session import Session
 
+log = logging.getLogger("taskmq")
+
+OUTBOX = "outbox"
+"""Stands in for the task id in the rows of messages that were committed by a caller and are not delivered yet."""
 SCAN_INTERVAL = 60 * SECOND
 """The pause after a scan for the values of deleted tasks has reached the end of the table."""
 SCAN_PAGE = 500
@@ -33,7 +54,7 @@ MOVE_GRACE = 3600 * SECOND
 
 
 class SqlCheckpoints:
-    """``Checkpoints``, ``Completing`` and ``Delays`` for the SQL store."""
+    """``Checkpoints``, ``Joining`` and ``Delays`` for the SQL store."""
 
     _engine: Engine
     _scan_after = ""
@@ -41,7 +62,26 @@ class SqlCheckpoints:
 
     def save_checkpoints(self, delivery: Delivery, values: Mapping[str, str]) -> bool:
         """Store values under the delivery's lease."""
-        return self._engine.write(lambda session: session.save_values(delivery, values))()
+        return self._engine.write(lambda session: _save(session, delivery, values))()
+
+    def save_within(self, delivery: Delivery, values: Mapping[str, str], connection: Any) -> bool:
+        """Add values in the caller's transaction."""
+        try:
+            self._engine.within(connection, (), lambda session: _add_for_caller(session, delivery, values))
+        except LeaseLost:
+            return False
+        return True
+
+    def send_within(self, task_id: str, key: str, data: str, connection: Any) -> Sent:
+        """Store a message in the caller's transaction."""
+        return self._engine.within(connection, (), lambda session: _send_for_caller(session, task_id, key, data))
+
+    def deliver_outbox(self) -> None:
+        """Deliver the messages that callers have committed, in the order in which they were sent."""
+        with suppress(ConfigError):  # an older database without the table
+            for name, row in sorted(self.load_checkpoints([OUTBOX])[0].items()):
+                if (queue := self._engine.write(partial(_deliver, name=name, row=row))) is not None:
+                    self._engine.signal([queue])
 
     def load_checkpoints(self, task_ids: Sequence[str], key: str | None = None) -> list[dict[str, str]]:
         """Return the values of each task."""
@@ -85,6 +125,16 @@ class SqlCheckpoints:
             raise InvalidArgument(OTHER_DATABASE) from error
         return True
 
+    def forget_predecessors(self, task_ids: Sequence[str], connection: Any) -> None:
+        """Delete the values that deleted tasks have left under these ids, before new tasks take the ids."""
+        with suppress(ConfigError):  # an older database without the table
+            owners = self._engine.read(lambda queries: queries.checkpoint_owners(task_ids))
+            orphans = sorted(task_id for task_id, exists in owners.items() if not exists)
+            if orphans and connection is not None:
+                self._engine.within(connection, (), lambda session: _delete_unowned(session, orphans))
+            elif orphans:
+                self._engine.write(lambda session: _delete_unowned(session, orphans))
+
     def _delete_checkpoints(self, task_ids: Sequence[str]) -> None:
         """Delete the values of each of these tasks that no longer exists."""
         if task_ids:
@@ -92,7 +142,11 @@ class SqlCheckpoints:
                 self._delete_orphans(self._engine.read(lambda queries: queries.checkpoint_owners(task_ids)), UNKNOWN)
 
     def _scan_checkpoints(self) -> bool:
-        """Delete the values of deleted tasks in the next page of the table. Return whether to continue now."""
+        """Deliver the outbox, and delete the values of deleted tasks in the next page of the table.
+
+        Return whether to continue now.
+        """
+        self.deliver_outbox()
         now = self._engine.clock.now()
         if self._scan_at - SCAN_INTERVAL <= now < self._scan_at:
             return False
@@ -107,30 +161,113 @@ class SqlCheckpoints:
         return not all(owners.values())
 
     def _delete_orphans(self, owners: Mapping[str, bool], now: int) -> None:
-        if deleted := sorted(task_id for task_id, exists in owners.items() if not exists):
+        if deleted := sorted(task_id for task_id, exists in owners.items() if not exists and task_id != OUTBOX):
             self._engine.write(lambda session: session.delete_orphaned_values(deleted, now), long=True)
 
 
-def _send(session: Session, task_id: str, key: str, data: str) -> tuple[Sent, str | None]:
-    """Store a message. Return the result, and the task's queue if the task has become due."""
-    found = session.unfinished([task_id]).get(task_id)
-    if found is not None:
-        seq, queue = found
+def _delete_unowned(session: Session, task_ids: Sequence[str]) -> None:
+    if orphans := sorted(set(task_ids) - session.known_ids(task_ids)):
+        session.delete_orphaned_values(orphans, session.now())
+
+
+def _save(session: Session, delivery: Delivery, values: Mapping[str, str]) -> Callable[[], bool]:
+    if RENEWED in values:
+        session.renew_budget(delivery)
+    return session.save_values(delivery, values)
+
+
+def _add_for_caller(session: Session, delivery: Delivery, values: Mapping[str, str]) -> None:
+    """Add values in the caller's transaction. Raise LeaseLost, so that they are undone, if they must not count.
+
+    The lease can end before the commit. The primary key then lets only one worker's transaction add the value.
+    """
+    if session.caller is None:
+        is_saved = _save(session, delivery, values)()
+    else:
+        is_held = session.caller.own.read_committed(lambda own: held_tasks(own, [delivery])[0] is not None)
+        is_saved = is_held and all(session.add_value(delivery.id, key, data) for key, data in values.items())
+    if not is_saved:
+        raise LeaseLost(delivery.id)
+
+
+def _send(session: Session, task_id: str, key: str, data: str, *, inserted: bool = False) -> tuple[Sent, str | None]:
+    """Store a message. Return the result, and the task's queue if the task has become due.
+
+    ``inserted`` means that a caller's transaction has already added the message's own row.
+    """
+    location = session.unfinished([task_id]).get(task_id)
+    if location is not None:
+        seq, queue = location
         with locked_queues(session, [queue], seqs=[seq], new=False) as queue_states:
             for task in session.tasks_by_seq([seq], lock=True):  # it may have finished in the meantime
-                values = session.read_values(task_id, [key, SENT, SUSPENDED])
-                if key in values:
-                    return Sent("exists", values[key]), None
-                sent = count_message(values.get(SENT), data)
-                if sent is None:
-                    return Sent("full"), None
-                session.write_values(task_id, {key: data, SENT: sent})
-                woken = awaited_key(values, task.epoch) == key and _end_delay(session, queue_states[queue], task)
-                return Sent("stored"), queue if woken else None
+                sent, is_awaited = _store_message(session, task_id, key, data, task.epoch, inserted=inserted)
+                return sent, queue if is_awaited and _end_delay(session, queue_states[queue], task) else None
+    if session.lock_failed([task_id]):
+        return _store_message(session, task_id, key, data, 0, inserted=inserted)[0], None
+    if session.unfinished([task_id]):  # it was retried in the meantime
+        return _send(session, task_id, key, data, inserted=inserted)
     if not session.tasks_by_id([task_id]):
         return Sent("missing"), None
-    existing = session.read_values(task_id, [key]).get(key)
-    return Sent("finished" if existing is None else "exists", existing), None
+    return _earlier(session, task_id, key, session.read_values(task_id, [key])) or Sent("finished"), None
+
+
+def _store_message(
+    session: Session, task_id: str, key: str, data: str, epoch: int, *, inserted: bool
+) -> tuple[Sent, bool]:
+    """Store a message for a locked task. Return the result, and whether the task is suspended on the message."""
+    values = session.read_values(task_id, keys_for_sending(key))
+    if not inserted and (earlier := _earlier(session, task_id, key, values)) is not None:
+        return earlier, False
+    writes = accept_message(key, data, values) or ({key: data} if inserted else None)
+    if writes is None:
+        return Sent("full"), False
+    session.write_values(task_id, writes)
+    return Sent("stored"), wakes(writes, values, epoch)
+
+
+def _earlier(session: Session, task_id: str, key: str, values: Mapping[str, str]) -> Sent | None:
+    """Return the result for a message that the task already has, or None."""
+    earlier_key = earlier_message(key, values)
+    if earlier_key is None:
+        return None
+    return Sent("exists", values.get(earlier_key) or session.read_values(task_id, [earlier_key]).get(earlier_key))
+
+
+def _send_for_caller(session: Session, task_id: str, key: str, data: str) -> Sent:
+    """Store a message in the caller's transaction."""
+    if session.caller is None:
+        return _send(session, task_id, key, data)[0]
+
+    def read(source: Session) -> tuple[bool | None, dict[str, str], Sent | None]:
+        values = source.read_values(task_id, keys_for_sending(key))
+        is_open = source.unfinished([task_id]) or [row["state"] == FAILED for row in source.tasks_by_id([task_id])]
+        return any(is_open) if is_open else None, values, _earlier(source, task_id, key, values)
+
+    is_open, values, earlier = session.caller.own.read_committed(read)
+    if is_open is None:  # this transaction may have enqueued the task
+        is_open, values, earlier = read(session)
+    if is_open is None:
+        return Sent("missing")
+    if earlier is not None or not is_open:
+        return earlier or Sent("finished")
+    if accept_message(key, data, values) is None:
+        return Sent("full")
+    inserted = not key.startswith(POST) and key not in values
+    if inserted and not session.add_value(task_id, key, data):
+        return session.caller.own.read_committed(read)[2] or read(session)[2] or Sent("conflict")
+    session.add_value(OUTBOX, new_id(), msgspec.json.encode([task_id, key, data, inserted]).decode(), UNKNOWN)
+    return Sent("stored")
+
+
+def _deliver(session: Session, name: str, row: str) -> str | None:
+    """Deliver one message of the outbox. Return its task's queue if the task has become due."""
+    if not session.delete_value(OUTBOX, name):
+        return None
+    task_id, key, data, inserted = msgspec.json.decode(row)
+    sent, queue = _send(session, task_id, key, data, inserted=inserted)
+    if not inserted and sent.status != "stored" and sent.existing != data:
+        log.warning("a committed message for task %s could not be delivered: %s", task_id, sent.status)
+    return queue
 
 
 def _end_delay_of(session: Session, task_id: str) -> str | None:

@@ -82,9 +82,15 @@ def _replay(session: Session, task_id: str, queue: str | None) -> bool:
     target = queue or dead.queue
     with locked_queues(session, [dead.queue, target]) as queue_states:
         now = session.now()
-        lift_hold(queue_states[dead.queue], dead.code, task_id)
+        partition = None if dead.code is None or target != dead.queue else _partition(queue_states[target], dead.code)
+        if partition is not None and partition.held_by == task_id:  # the tasks behind it must not overtake it
+            partition.held_by, partition.dirty = None, True
+            position = dead.seq, dead.available_at
+        else:
+            lift_hold(queue_states[dead.queue], dead.code, task_id)
+            position = session.next_seqs(1)[0], now
         queue_states[dead.queue].count(dead.handler_id, dead.priority, out=COUNT_DEAD)
-        enter_again(session, queue_states[target], task_id, dead, session.next_seqs(1)[0], now)
+        enter_again(session, queue_states[target], task_id, dead, *position)
         if target != dead.queue and dead.idem_key is not None and dead.key_mode != KEY_WITH_TTL:
             session.free_keys([(dead.queue_id, dead.idem_key, task_id)])
         take_key(session, queue_states[target], task_id, dead, now)

@@ -199,7 +199,8 @@ class Endings:
 
     def _suspend(self, task: TaskRow, outcome: Suspend) -> Defer:
         """Record what a task waits for, and return its delay. The queue's lock keeps messages out meanwhile."""
-        arrived = is_write_once(outcome.key) and self.session.read_values(task.id, [outcome.key])
+        message_keys = [key for key in outcome.key.split("\n") if is_write_once(key)]
+        arrived = message_keys and self.session.read_values(task.id, message_keys)
         self.session.write_values(task.id, {SUSPENDED: suspension(task.epoch, outcome.key)})
         return Defer(0 if arrived else outcome.delay)
 

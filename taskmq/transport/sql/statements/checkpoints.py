@@ -43,6 +43,11 @@ MAKE_DUE = """
 UPDATE taskmq_tasks SET due_at=:now, available_at=:now, retry_at=CASE WHEN retry_at>:now THEN :now ELSE retry_at END
 WHERE seq=:seq
 """
+RENEW_BUDGET = (
+    "UPDATE taskmq_tasks SET attempts=0, blamed=0, expiries=0 "
+    f"WHERE seq=:seq AND id=:id AND epoch=:epoch AND state+0={RUNNING}"
+)
+DELETE_VALUE = "DELETE FROM taskmq_checkpoints WHERE task_id=:id AND name=:name AND namespace=:namespace"
 MARK_COMPLETING = f"UPDATE taskmq_tasks SET started_at=coalesce(started_at, :now), started={COMPLETING} WHERE seq=:seq"
 
 
@@ -52,7 +57,7 @@ class CheckpointStatements:
     namespace: str
     dialect: ClassVar[Dialect]
     write_value_text: ClassVar[str] = INSERT + _REPLACE
-    add_completion_text: ClassVar[str] = f"{INSERT} ON CONFLICT DO NOTHING"
+    add_value_text: ClassVar[str] = f"{INSERT} ON CONFLICT DO NOTHING"
 
     _query: Callable[..., Any]
     _execute: Callable[..., None]
@@ -87,6 +92,16 @@ class CheckpointStatements:
                 self.write_value_text, id=task_id, name=key, namespace=self.namespace, data=data, keep_until=keep_until
             )
 
+    def add_value(self, task_id: str, key: str, data: str, keep_until: int | None = None) -> bool:
+        row = {"id": task_id, "name": key, "namespace": self.namespace, "data": data, "keep_until": keep_until}
+        return self._count(self.add_value_text, **row) > 0
+
+    def delete_value(self, task_id: str, key: str) -> bool:
+        return self._count(DELETE_VALUE, id=task_id, name=key, namespace=self.namespace) > 0
+
+    def renew_budget(self, delivery: Delivery) -> None:
+        self._execute(RENEW_BUDGET, seq=delivery.token or 0, id=delivery.id, epoch=delivery.epoch)
+
     def clear_values(self, task_ids: Sequence[str]) -> None:
         self._execute(CLEAR, ids=task_ids, namespace=self.namespace)
 
@@ -104,8 +119,7 @@ class CheckpointStatements:
         self._execute(MAKE_DUE, seq=seq, now=now)
 
     def add_completion(self, task_id: str, result: str) -> bool:
-        row = {"id": task_id, "name": COMPLETED, "namespace": self.namespace, "data": result, "keep_until": None}
-        return self._count(self.add_completion_text, **row) > 0
+        return self.add_value(task_id, COMPLETED, result)
 
     def is_completing(self, task_id: str) -> bool:
         """Return False. By default no other transaction is open during this one."""

@@ -1,0 +1,134 @@
+"""Show the stored values of a task, and what it waits for."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from taskmq._handlers.checkpoint_values import (
+    BACKOFF,
+    CHILD,
+    FAILURE,
+    LAST_PROGRESS,
+    OWN_PREFIXES,
+    RECEIVE,
+    RESULTS,
+    SLEEP,
+    STEP,
+    Entry,
+    name_of,
+    parse_awaited,
+    parse_entry,
+)
+from taskmq._handlers.child_outcomes import parse_child, parse_outcome
+from taskmq._handlers.step_failures import parse_failures
+from taskmq._utils.envelope import decode_value
+from taskmq.policy.checkpoints import MESSAGE, OUTCOMES, SEPARATOR, SUSPENDED, awaited_keys, suspended_on, topic_of
+from taskmq.state import Checkpoint, Progress, TaskInfo, TaskState, TaskStatus
+from taskmq.transport.checkpoints import stored_values
+
+_SUSPENDED_STATES = (TaskState.RETRYING, TaskState.SCHEDULED)
+
+
+def list_checkpoints(store: object, task: TaskInfo) -> list[Checkpoint]:
+    """Return a task's stored values in the order in which it reached them, then the messages it has not asked for."""
+    return _Listing(task, stored_values(store, [task.id])[0]).checkpoints()
+
+
+def status_of(store: object, task: TaskInfo) -> TaskStatus:
+    """Return a task's status, with the names that it waits for and the progress of its earlier runs."""
+    status = task.status()
+    if task.progress is None and task.epoch > 1:
+        status = replace(status, progress=last_progress(stored_values(store, [task.id], LAST_PROGRESS)[0]))
+    if task.id not in activities(store, [task]):
+        return status
+    return replace(status, waiting_for=[item.name for item in list_checkpoints(store, task) if item.waiting])
+
+
+def last_progress(values: Mapping[str, str]) -> Progress | None:
+    """Return the progress that the task had reported when it was last suspended."""
+    text = values.get(LAST_PROGRESS)
+    return None if text is None else msgspec.json.decode(parse_entry(text).value, type=Progress)
+
+
+def activities(store: object, tasks: Sequence[TaskInfo]) -> dict[str, str]:
+    """Return what each suspended task is doing, such as "sleeping", by task id."""
+    candidates = [task for task in tasks if task.state in _SUSPENDED_STATES and task.epoch]
+    marks = stored_values(store, [task.id for task in candidates], SUSPENDED) if candidates else []
+    keys = {task.id: suspended_on(mark, task.epoch) for task, mark in zip(candidates, marks, strict=True)}
+    return {task_id: _activity(task_keys) for task_id, task_keys in keys.items() if task_keys}
+
+
+def _activity(keys: list[str]) -> str:
+    if any(key.startswith(MESSAGE) and topic_of(key) != OUTCOMES for key in keys):
+        return "waiting for a message"
+    if any(key.startswith(RESULTS) for key in keys):
+        return "waiting for children"
+    return "sleeping" if any(key.startswith(SLEEP) for key in keys) else "retrying a checkpoint"
+
+
+class _Listing:
+    def __init__(self, task: TaskInfo, values: Mapping[str, str]) -> None:
+        self._entries: dict[str, Entry] = {}
+        for key, text in values.items():
+            with suppress(msgspec.DecodeError):  # one damaged value must not hide the others
+                if key.startswith((*OWN_PREFIXES, MESSAGE)):
+                    self._entries[key] = parse_entry(text)
+        self._awaited = set(awaited_keys(values, task.epoch) if task.state in _SUSPENDED_STATES else ())
+        self._taken = {entry.message for entry in self._entries.values()}
+        self._finished_children: set[str] = set()
+        self._child_deadlines: dict[int, int | None] = {}
+        for key, entry in self._entries.items():
+            with suppress(msgspec.DecodeError):
+                if key.startswith(MESSAGE) and topic_of(key) == OUTCOMES:
+                    self._finished_children.add(parse_outcome(entry.value).id)
+                elif key.startswith(RESULTS) and key in self._awaited:
+                    self._child_deadlines |= dict.fromkeys(parse_awaited(entry.value).children, entry.until)
+
+    def checkpoints(self) -> list[Checkpoint]:
+        def order(key: str) -> tuple[bool, int, str, int, str]:
+            position = self._entries[key].position
+            return not position, position, name_of(key), len(key), key
+
+        items = []
+        for key in sorted(self._entries, key=order):
+            with suppress(msgspec.DecodeError):
+                items.append(self._describe(key, self._entries[key]))
+        return [item for item in items if item is not None]
+
+    def _describe(self, key: str, entry: Entry) -> Checkpoint | None:
+        name, is_awaited = name_of(key), key in self._awaited
+        if key.startswith(RECEIVE):
+            message = entry if entry.timed_out else self._entries.get(entry.message or MESSAGE + name)
+            topic = decode_value(entry.value)
+            if message is None:
+                is_awaited = is_awaited or MESSAGE + name in self._awaited
+                return Checkpoint(name=name, kind="receive", until=entry.until, waiting=is_awaited, topic=topic)
+            return replace(_message(name, message), until=entry.until, topic=topic)
+        if key.startswith(MESSAGE):
+            is_plain = topic_of(key) is None
+            is_hidden = RECEIVE + name in self._entries if is_plain else key in self._taken or entry.timed_out
+            return (
+                None if is_hidden or topic_of(key) == OUTCOMES else replace(_message(name, entry), topic=topic_of(key))
+            )
+        if key.startswith(CHILD):
+            child_id = parse_child(entry.value).id
+            is_awaited = entry.position in self._child_deadlines and child_id not in self._finished_children
+            until = self._child_deadlines[entry.position] if is_awaited else None
+            return Checkpoint(name=name, kind="child", value=child_id, until=until, waiting=is_awaited)
+        if key.startswith(FAILURE):
+            failures = parse_failures(entry.value)
+            is_shown = failures and not RESULTS.startswith(key.rpartition(SEPARATOR)[2])
+            return Checkpoint(name=name, kind="failure", value=failures[-1].summary) if is_shown else None
+        if key.startswith(RESULTS) or (key.startswith(BACKOFF) and not is_awaited):
+            return None
+        kind: Any = "checkpoint" if key.startswith(STEP) else key.partition(":")[0]
+        return Checkpoint(name=name, kind=kind, value=decode_value(entry.value), until=entry.until, waiting=is_awaited)
+
+
+def _message(name: str, entry: Entry) -> Checkpoint:
+    return Checkpoint(name=name, kind="timeout" if entry.timed_out else "message", value=decode_value(entry.value))

@@ -1,0 +1,334 @@
+"""Spawn children and wait for their results.
+
+A parent is suspended on the index that its topic of outcomes reaches when every awaited child has reported, so it
+wakes once. A child that the store finishes reports nothing. The suspension therefore has a delay, after which a worker
+checks the children's records without running the handler (``still_waiting``).
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections import Counter
+from collections.abc import Sequence
+from functools import cached_property
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from taskmq._handlers import checkpoint_values as values
+from taskmq._handlers.checkpoint_values import CHILD, HAS_CHILDREN, RESULTS, Entry, name_of, parse_entry
+from taskmq._handlers.child_outcomes import Child, ChildOutcome, parse_child, parse_outcome, report
+from taskmq._handlers.control_flow import permanent, permanent_errors
+from taskmq._handlers.inheritance import Heritage, inherit
+from taskmq._handlers.journal import Journal, Pending
+from taskmq._handlers.step_failures import failure_key
+from taskmq._handlers.waits import Wait
+from taskmq._utils import envelope as codec
+from taskmq._utils.clock import SECOND
+from taskmq._utils.durations import Duration
+from taskmq._utils.ids import new_id
+from taskmq._utils.validation import short
+from taskmq._workflows.runtime import filled
+from taskmq.errors import InvalidArgument, ResultTimeout, TaskFailed, TaskMQError, TaskNotFound
+from taskmq.handle import Handle
+from taskmq.message import Message
+from taskmq.policy.checkpoints import (
+    MAX_CHILDREN,
+    MAX_OUTCOME_BYTES,
+    MAX_VALUE_BYTES,
+    OUTCOMES,
+    POSTED,
+    suspended_on,
+    topic_key,
+    topic_of,
+)
+from taskmq.state import TaskInfo, TaskState
+
+MIN_RECHECK, MAX_RECHECK = 5 * SECOND, 600 * SECOND
+"""The range of the delay after which the children's records are checked: a quarter of the time waited so far."""
+STOPPING_RECHECK = SECOND
+"""That delay while a child has been asked to stop."""
+MAX_SINGLE_READS = 4
+"""The number of new outcomes above which all values are read at once."""
+MAX_ANCESTORS = 100
+
+
+class Children:
+    """The children of a task, as one attempt sees them."""
+
+    def __init__(self, journal: Journal) -> None:
+        self.journal = journal
+        self.has_spawned = False
+        self.outcomes: dict[str, ChildOutcome] = {}
+        self.reported = 0
+        """The number of outcomes that have been read from the topic."""
+        self._waits = Counter[str]()
+
+    @cached_property
+    def positions(self) -> dict[str, int]:
+        """The position of each child's entry, by the child's id."""
+        return {parse_child(entry.value).id: entry.position for entry in self.journal.entries(CHILD).values()}
+
+    @cached_property
+    def _heritage(self) -> Heritage:
+        journal = self.journal
+        envelope = codec.decode(journal.delivery.body)
+        return journal.retrying(lambda: Heritage.of(journal.open_store(), journal.delivery, envelope))
+
+    # ── spawning ──
+
+    def spawn(self, name: str, message: Message) -> Handle[Any]:
+        """Enqueue a child unless an earlier run has, and return its handle."""
+        journal = self.journal
+        with permanent_errors():
+            key = values.key_of(CHILD, "child", name)
+            if not isinstance(message, Message):
+                raise InvalidArgument(f"child {name!r} needs the result of task.message(…), not {short(message)}")
+            journal.load()
+            journal.use(key, "child")
+        journal.running.add(key)
+        try:
+            journal.failures.replay(key)
+            entry = journal.get(key)
+            child = None if entry is None else parse_child(entry.value)
+            if child is None or not child.enqueued:
+                child = self._enqueue(key, child, message)
+        except BaseException:
+            journal.release(key)
+            raise
+        finally:
+            journal.running.discard(key)
+        return journal.runtime.spawner.handle(child.id, child.queue)
+
+    def _enqueue(self, key: str, child: Child | None, message: Message) -> Child:
+        journal, transaction = self.journal, self.journal.transaction()
+        with permanent_errors():
+            message = self._prepare(name_of(key), message, None if child is None else child.id)
+        if child is None:
+            if len(self.positions) >= MAX_CHILDREN:
+                text = f"child {name_of(key)!r} exceeds the limit of {MAX_CHILDREN:,} children: nest them"
+                raise permanent(InvalidArgument(text))
+            if not self.positions:
+                journal.defer(HAS_CHILDREN, Entry())
+            if transaction is not None:
+                journal.flush(transaction)
+            journal.put(key, _entry(Child(message.id, message.queue)), transaction)
+        self.has_spawned = True
+        if child is None or not self._exists(child):
+            try:
+                with permanent_errors():
+                    child_id = journal.retrying(lambda: journal.runtime.spawner.enqueue(message))
+            except TaskMQError as error:
+                journal.failures.add(key, error)
+                raise
+            child = Child(child_id, message.queue)
+        if transaction is None:  # otherwise the child may be rolled back, and the next run checks that it exists
+            journal.defer(key, _entry(replace(child, enqueued=True)))
+        self.positions[child.id] = (journal.get(key) or Entry()).position
+        return child
+
+    def _prepare(self, name: str, message: Message, child_id: str | None) -> Message:
+        journal = self.journal
+        journal.checkpoints()
+        if message.debounce is not None:
+            raise InvalidArgument(f"child {name!r} is debounced, so it could share a task with other calls: enqueue it")
+        if message.partition is not None and message.partition.ordered:
+            self._reject_deadlock(name, message.queue, message.partition.code)
+        message = inherit(message, self._heritage, sets_priority=journal.runtime.spawner.sets_priority(message))
+        envelope = replace(codec.decode(message.body), parent=journal.delivery.id)
+        task_id = (child_id or new_id()) if envelope.external_id is None else message.id
+        return replace(message, id=task_id, body=codec.encode(envelope))
+
+    def _reject_deadlock(self, name: str, queue: str, partition: str) -> None:
+        """Raise InvalidArgument if this task or one of its unfinished ancestors blocks the child's partition."""
+        task_id: str | None = self.journal.delivery.id
+        for _ in range(MAX_ANCESTORS):
+            task = None if task_id is None else self.records([task_id])[0]
+            if task is None or task.state.terminal:
+                return
+            if (task.queue, task.partition) == (queue, partition):
+                raise InvalidArgument(
+                    f"child {name!r} would deadlock: it is in the ordered partition {partition}, where it cannot start "
+                    f"before task {task.id} has finished. Use another partition, or enqueue it instead"
+                )
+            task_id = task.parent
+
+    def _exists(self, child: Child) -> bool:
+        (task,) = self.records([child.id])
+        self.refresh()
+        return child.id in self.outcomes or (task is not None and task.parent == self.journal.delivery.id)
+
+    # ── outcomes ──
+
+    def records(self, task_ids: Sequence[str]) -> list[TaskInfo | None]:
+        """Read tasks from the store."""
+        return self.journal.retrying(lambda: self.journal.open_store().get(task_ids))
+
+    def refresh(self) -> None:
+        """Read the outcomes that have been reported since the last call."""
+        journal = self.journal
+        self.add_outcomes(journal.load())
+        count = int(journal.read(POSTED + OUTCOMES).get(POSTED + OUTCOMES, 0))
+        if count - self.reported > MAX_SINGLE_READS:
+            self.add_outcomes(journal.read(None))
+        for index in range(self.reported, count):
+            self.add_outcomes(journal.read(topic_key(OUTCOMES, index)))
+
+    def add_outcomes(self, stored: dict[str, str]) -> None:
+        """Take the next outcomes from these values. A child's first success is final."""
+        with self.journal.lock:
+            while (text := stored.get(topic_key(OUTCOMES, self.reported))) is not None:
+                outcome = parse_outcome(parse_entry(text).value)
+                if not self.has_succeeded(outcome.id):
+                    self.outcomes[outcome.id] = outcome
+                self.reported += 1
+
+    def has_succeeded(self, child_id: str) -> bool:
+        """Return whether a child is known to have succeeded."""
+        return child_id in self.outcomes and self.outcomes[child_id].state is TaskState.SUCCEEDED
+
+    def unfinished(self, child_ids: Sequence[str]) -> list[TaskInfo]:
+        """Return the records of the children that have not finished, and copy the outcomes of the others."""
+        self.add_outcomes(self.journal.load())
+        if not all(map(self.has_succeeded, child_ids)):
+            self.refresh()
+        open_ids = [child_id for child_id in dict.fromkeys(child_ids) if not self.has_succeeded(child_id)]
+        if not open_ids:
+            return []
+        tasks = dict(zip(open_ids, self.records(open_ids), strict=True))
+        self.refresh()  # a child reports before its record changes
+        unreported = [child_id for child_id, task in tasks.items() if self._is_unreported(child_id, task)]
+        for child_id in unreported:
+            self._copy(child_id, tasks[child_id])
+        if unreported:
+            self.refresh()
+        return [task for task in tasks.values() if task is not None and not self._has_finished(task)]
+
+    def _is_unreported(self, child_id: str, task: TaskInfo | None) -> bool:
+        outcome = self.outcomes.get(child_id)
+        if task is None or self.has_succeeded(child_id):
+            return outcome is None
+        return task.state.terminal and (outcome is None or (outcome.state, outcome.epoch) != (task.state, task.epoch))
+
+    def _has_finished(self, task: TaskInfo) -> bool:
+        """Return whether a child has finished. A reported failure no longer counts once the child has been retried."""
+        outcome = self.outcomes.get(task.id)
+        is_settling = outcome is not None and task.state is TaskState.RUNNING and task.epoch == outcome.epoch
+        return task.state.terminal or is_settling or self.has_succeeded(task.id)
+
+    def _copy(self, child_id: str, task: TaskInfo | None) -> None:
+        journal, store = self.journal, self.journal.open_store()
+        outcome = ChildOutcome(child_id) if task is None else ChildOutcome.of(filled(store, task))
+        if journal.retrying(lambda: report(store, journal.delivery.id, outcome)) == "full":
+            raise InvalidArgument(
+                f"the result of child {child_id} cannot be copied, because a task takes {MAX_OUTCOME_BYTES:,} bytes "
+                "of results in total: store the data elsewhere and return references to it"
+            )
+
+    def key_for(self, positions: list[int]) -> str:
+        """Return the key of a wait for these children. Each further wait for the same children gets its own."""
+        digest = hashlib.blake2b(msgspec.json.encode(positions), digest_size=8).hexdigest()
+        with self.journal.lock:
+            self._waits[digest] += 1
+            return f"{RESULTS}{digest}-{self._waits[digest]}"
+
+    def still_waiting(self) -> list[Pending]:
+        """Return the waits of a parent that was woken only to check its children, if none of the waits is over."""
+        keys = suspended_on(self.journal.load(), self.journal.delivery.epoch - 1)
+        if not all(key.startswith(RESULTS) or topic_of(key) == OUTCOMES for key in keys):
+            return []
+        child_ids = {position: child_id for child_id, position in self.positions.items()}
+        waits = []
+        for key in (key for key in keys if key.startswith(RESULTS)):
+            entry = self.journal.get(key)
+            positions = [] if entry is None else values.parse_awaited(entry.value).children
+            pending = ResultsWait(self, key, [child_ids[position] for position in positions], None).poll()
+            if pending is None:
+                return []
+            waits.append(pending)
+        return waits
+
+
+class ResultsWait(Wait):
+    """A wait until all of some children have finished."""
+
+    kind = "results"
+
+    def __init__(self, children: Children, key: str, child_ids: list[str], timeout: Duration | None) -> None:
+        super().__init__(children.journal, key, timeout, None)
+        self._children = children
+        self._child_ids = child_ids
+        self._is_late = False
+
+    @classmethod
+    def of(cls, children: Children, handles: Sequence[Handle[Any]], timeout: Duration | None) -> ResultsWait:
+        """Return the wait that a handler has asked for."""
+        for handle in handles:
+            if not isinstance(handle, Handle) or handle.id not in children.positions:
+                text = f"{short(handle)} is not a child of this task: pass a handle that spawn() has returned"
+                raise permanent(InvalidArgument(text))
+        children.journal.runtime.parents.add(children.journal.delivery.handler)
+        key = children.key_for([children.positions[handle.id] for handle in handles])
+        return cls(children, key, [handle.id for handle in handles], timeout)
+
+    def __str__(self) -> str:
+        return "the wait for children"
+
+    def _poll(self) -> Pending | None:
+        children, entry = self._children, self.journal.get(self.key)
+        failures = self.journal.get(failure_key(self.key))
+        if not self._child_ids or (entry is not None and entry.timed_out) or (failures and failures.value != _NONE):
+            return None
+        if entry is None:
+            self._remaining(values.Awaited([children.positions[child_id] for child_id in self._child_ids], self._now()))
+        unfinished = children.unfinished(self._child_ids)
+        remaining = self._remaining() if unfinished else 0
+        self._is_late = bool(unfinished)
+        if not remaining:
+            return None
+        waited = 0 if entry is None else self._now() - values.parse_awaited(entry.value).since
+        recheck = min(max(MIN_RECHECK, waited // 4), MAX_RECHECK)
+        if any(task.cancel_requested for task in unfinished):
+            recheck = STOPPING_RECHECK
+        return Pending(
+            (self.key, topic_key(OUTCOMES, children.reported + len(unfinished) - 1)), min(remaining, recheck)
+        )
+
+    def take(self) -> list[Any]:
+        """Return the results in order, or raise the exception of the first child that has not succeeded."""
+        journal, entry = self.journal, self.journal.get(self.key)
+        journal.failures.replay(self.key)
+        if entry is not None and (entry.timed_out or self._is_late):
+            journal.defer(self.key, replace(entry, timed_out=True))
+            raise ResultTimeout(
+                f"the children of task {journal.delivery.id} did not finish in time; none was cancelled"
+            )
+        try:
+            return [self._result(self._children.outcomes[child_id]) for child_id in self._child_ids]
+        except (TaskFailed, TaskNotFound) as error:
+            journal.failures.add(self.key, error)
+            raise
+
+    def _result(self, outcome: ChildOutcome) -> Any:
+        if outcome.state is None:
+            raise TaskNotFound(f"child {outcome.id} reported no result, and its record has been deleted")
+        if outcome.excess_size:
+            text = (
+                f"the result of child {outcome.id} is {outcome.excess_size:,} bytes, and a parent takes "
+                f"{MAX_VALUE_BYTES:,}: store the data elsewhere and return a reference to it"
+            )
+            raise permanent(InvalidArgument(text))
+        task = TaskInfo(
+            id=outcome.id, queue="", handler=outcome.handler, state=outcome.state, priority=0, seq=0, attempt=0,
+            max_attempts=0, epoch=outcome.epoch, result=codec.decode_value(outcome.result), reason=outcome.reason,
+            error=outcome.error,
+        )  # fmt: skip
+        return self.journal.runtime.spawner.handle(outcome.id, "")._result(task)
+
+
+_NONE = msgspec.Raw(b"[]")
+
+
+def _entry(child: Child) -> Entry:
+    return Entry(msgspec.Raw(msgspec.json.encode(child)))

@@ -1,0 +1,210 @@
+"""Coordinate the concurrent steps and waits of a coroutine handler.
+
+A wait that cannot finish does not raise, because ``gather`` could return that exception as a value, and ``TaskGroup``
+would cancel running steps. It *parks*. Once no step is running and no wait can finish, the handler's task is cancelled
+and the attempt is suspended on all parked waits.
+
+Waits outside the handler's own task finish one at a time, in the order in which they finished in earlier runs. A race
+between them therefore has the same winner in every run.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from time import monotonic
+from typing import Any, TypeVar
+
+from msgspec.structs import replace
+
+from taskmq._handlers.control_flow import Suspended
+from taskmq._handlers.journal import HAND_BACK, Journal, Pending, enclosing_steps
+from taskmq._handlers.long_task_runtime import in_own_thread
+from taskmq._handlers.waits import POLL_AGAIN, Wait
+from taskmq.policy.checkpoints import MAX_CHECKPOINTS
+
+T = TypeVar("T")
+
+MAX_THREAD_STEPS = 32
+"""The number of functions that one attempt runs in threads at a time."""
+MAX_STORE_CALLS = 4
+QUIET_PERIOD = 0.05
+"""Seconds that the concurrent branches of a handler get to reach their next call before the task is suspended."""
+POLL_INTERVAL = 1.0
+"""Seconds between polls of parked waits while a step keeps the attempt running."""
+TICK = 0.005
+LOOP_TURNS = 10
+"""Iterations of the event loop in which the result of one wait reaches the code that awaits it."""
+
+
+@dataclass(eq=False)
+class _Parked:
+    wait: Wait | None
+    pending: Pending | None
+    order: tuple[float, bool, int]
+    task: asyncio.Task[Any] | None = field(default_factory=asyncio.current_task)
+    steps: tuple[object, ...] = field(default_factory=enclosing_steps.get)
+    future: asyncio.Future[None] = field(default_factory=lambda: asyncio.get_running_loop().create_future())
+
+
+class Coordinator:
+    """The concurrent calls of one attempt on one event loop.
+
+    * ``step_tasks``: The asyncio task of each running step, by key.
+    * ``interruptible``: The tasks of the steps that are awaiting a coroutine function.
+    * ``abandoned``: The running steps that the handler no longer awaits.
+    """
+
+    def __init__(self, journal: Journal, handler_task: Callable[[], asyncio.Task[Any] | None]) -> None:
+        self.loop = asyncio.get_running_loop()
+        self.thread_slots = asyncio.Semaphore(MAX_THREAD_STEPS)
+        self.step_tasks: dict[str, asyncio.Task[Any]] = {}
+        self.interruptible: set[asyncio.Task[Any]] = set()
+        self.abandoned: set[object] = set()
+        self._journal = journal
+        self._handler_task = handler_task
+        self._store_slots = asyncio.Semaphore(MAX_STORE_CALLS)
+        self._store_calls = self._finished_waits = 0
+        self._parked: list[_Parked] = []
+        self._supervisor: asyncio.Task[None] | None = None
+        self._quiet_at = self._polled_at = 0.0
+
+    @property
+    def is_active(self) -> bool:
+        """Whether a step is running, or a wait is parked."""
+        return bool(self._journal.running) or not (self._supervisor is None or self._supervisor.done())
+
+    def note_activity(self) -> None:
+        """Give the current task time for its next call, unless it is the handler's own task."""
+        if asyncio.current_task() is not self._handler_task():
+            self._quiet_at = monotonic() + QUIET_PERIOD
+
+    async def call_store(self, call: Callable[[], T]) -> T:
+        """Run a blocking call of the journal in a thread."""
+        self._store_calls += 1
+        try:
+            async with self._store_slots:
+                return await in_own_thread(call)
+        finally:
+            self._store_calls -= 1
+            self.note_activity()
+
+    async def call_journal(self, call: Callable[[], T]) -> T:
+        """Run a call of the journal that blocks only if the journal has to read from the store."""
+        return await self.call_store(call) if self._journal.may_block else call()
+
+    async def hand_back_if_due(self) -> None:
+        """During a shutdown, hand the task back once its running steps have finished."""
+        if await self.call_journal(self._journal.must_hand_back):
+            await self._park(None, HAND_BACK)
+
+    async def wait(self, wait: Wait) -> Any:
+        """Return the wait's result, or suspend the attempt."""
+        await self.call_journal(wait.begin)
+        try:
+            return await self.finish_wait(wait)
+        finally:
+            self._journal.passed(wait.key)
+
+    async def finish_wait(self, wait: Wait) -> Any:
+        """Continue a wait that has begun."""
+        is_concurrent = asyncio.current_task() is not self._handler_task()
+        while True:
+            pending = await self.call_store(wait.poll)
+            if pending is not None or is_concurrent:
+                await self._park(wait, pending)
+            if is_concurrent:
+                self._record_order(wait)
+            if (result := wait.take()) is not POLL_AGAIN:
+                return result
+
+    def _record_order(self, wait: Wait) -> None:
+        entry = self._journal.get(wait.key)
+        if entry is not None and not entry.rank:
+            self._finished_waits += 1
+            rank = self._journal.delivery.epoch * MAX_CHECKPOINTS + self._finished_waits
+            self._journal.defer(wait.key, replace(entry, rank=rank))
+
+    async def _park(self, wait: Wait | None, pending: Pending | None) -> None:
+        self._journal.check_active()
+        entry = None if wait is None else self._journal.get(wait.key)
+        order = (
+            (0.0, False, 0)
+            if wait is None or entry is None
+            else (entry.rank or math.inf, wait.is_timer, entry.position)
+        )
+        parked = _Parked(wait, pending, order)
+        self._parked.append(parked)
+        if self._supervisor is None or self._supervisor.done():
+            self._polled_at = monotonic()
+            self._supervisor = self.loop.create_task(self._supervise())
+        await parked.future
+        self.note_activity()
+
+    async def _supervise(self) -> None:
+        """Let parked waits finish one at a time, and suspend the attempt when nothing else can happen."""
+        while True:
+            for _ in range(LOOP_TURNS):
+                await asyncio.sleep(0)
+            self._parked = [parked for parked in self._parked if not parked.future.done()]
+            if not self._parked:
+                return
+            is_quiet = monotonic() >= self._quiet_at
+            ready = [parked for parked in self._parked if parked.pending is None]
+            ready = list(filter(self._is_awaited, ready)) or (ready if is_quiet else [])
+            if self._store_calls:
+                await asyncio.sleep(TICK / 5)
+            elif ready:
+                min(ready, key=lambda parked: parked.order).future.set_result(None)
+            elif monotonic() >= self._polled_at + POLL_INTERVAL:
+                await self._poll_again()
+            elif is_quiet and any(map(self._is_awaited, self._parked)) and not self._has_running_step():
+                self._suspend()
+                return
+            else:
+                await asyncio.sleep(TICK)
+
+    def _is_awaited(self, parked: _Parked) -> bool:
+        """Return False for a task that nothing awaits, such as the loser of a race that was not cancelled."""
+        # asyncio has no public way to ask. If the attribute disappears, every task counts as awaited.
+        handler_task = self._handler_task()
+        return handler_task is None or parked.task is handler_task or bool(getattr(parked.task, "_callbacks", True))
+
+    def _has_running_step(self) -> bool:
+        waiting_steps = {step for parked in self._parked for step in parked.steps}
+        return bool(self._journal.running - waiting_steps - self.abandoned)
+
+    async def _poll_again(self) -> None:
+        for parked in list(self._parked):
+            if parked.wait is not None:
+                try:
+                    parked.pending = await in_own_thread(parked.wait.poll)
+                except Exception as error:
+                    if not parked.future.done():
+                        parked.future.set_exception(error)
+        self._polled_at = monotonic()
+
+    def _suspend(self) -> None:
+        self._journal.suspension += [parked.pending for parked in self._parked if parked.pending is not None]
+        handler_task = self._handler_task()
+        for parked in self._parked:
+            if handler_task is None or parked.task is handler_task:
+                parked.future.set_exception(Suspended())
+            else:
+                parked.future.cancel()
+        if handler_task is not None and all(parked.task is not handler_task for parked in self._parked):
+            handler_task.cancel()
+
+    def cancel_waits(self) -> None:
+        """Cancel the waits that the handler has left behind."""
+        for parked in self._parked:
+            parked.future.cancel()
+        if self._supervisor is not None:
+            self._supervisor.cancel()
+
+    def interrupt_steps(self) -> None:
+        """Cancel the running coroutine functions. A function in a thread cannot be stopped."""
+        while self.interruptible:
+            self.interruptible.pop().cancel()

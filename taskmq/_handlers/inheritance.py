@@ -1,0 +1,57 @@
+"""What a task inherits from the task that has created it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+from taskmq._utils import envelope as codec
+from taskmq._utils.envelope import Envelope
+from taskmq.message import Delivery, Message
+from taskmq.options import check_labels
+from taskmq.queue import Partition
+from taskmq.transport import aborted
+from taskmq.transport.base import Store
+
+_OWN_HEADERS = frozenset({"http", "traceparent", "tracestate", "baggage", "sentry-trace"})
+"""The headers that describe one enqueue: the server's fields of a submit, and the trace context."""
+
+
+class Heritage(NamedTuple):
+    """The options that a task passes on. An ordered partition, a key and a limit are never among them."""
+
+    partition: Partition | None
+    priority: int
+    tags: Sequence[str]
+    headers: Mapping[str, str]
+
+    @classmethod
+    def of(cls, store: Store, delivery: Delivery, envelope: Envelope) -> Heritage:
+        """Return what a running task passes on. This reads the settings of its partition from the store."""
+        partition = None
+        if delivery.partition is not None and not delivery.ordered:
+            infos = store.partitions(delivery.queue, [delivery.partition])
+            settings: dict[str, Any] = {"weight": infos[0].weight, "max_running": infos[0].max_running} if infos else {}
+            partition = Partition(delivery.partition, **settings)
+        tags = [tag for tag in envelope.tags if tag != aborted.TAG]
+        headers = {name: value for name, value in envelope.headers.items() if name not in _OWN_HEADERS}
+        return cls(partition, delivery.priority, tags, headers)
+
+
+def inherit(message: Message, heritage: Heritage, *, sets_priority: bool) -> Message:
+    """Return the message with the inherited options that its handler or call has not set.
+
+    Headers are inherited one by one. A debounced message keeps the ordered partition that its key stands for.
+    """
+    envelope = codec.decode(message.body)
+    tags, headers = list(envelope.tags or heritage.tags), {**heritage.headers, **envelope.headers}
+    check_labels({"headers": headers, "tags": tags})
+    return replace(
+        message,
+        partition=message.partition or (heritage.partition if message.debounce is None else None),
+        priority=message.priority if sets_priority else heritage.priority,
+        tags=tuple(tags),
+        body=codec.encode(replace(envelope, tags=tags, headers=headers)),
+    )

@@ -1,0 +1,155 @@
+"""The state and the threads that the long tasks of one worker process share."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from contextvars import copy_context
+from queue import Empty, SimpleQueue
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
+
+from taskmq._async import run_in_thread, under_async_to_sync
+from taskmq._utils.fork_safety import renew_in_forks
+from taskmq.message import Message
+
+if TYPE_CHECKING:
+    from taskmq._handlers.transactions import Transaction
+    from taskmq.handle import Handle
+    from taskmq.transport.base import Store
+
+T = TypeVar("T")
+
+FLUSH_TICK = 0.045
+"""Seconds between two checks for values whose write is due."""
+IDLE_THREAD_TIMEOUT = 10.0
+DEFAULT_GRACE = 25.0
+
+
+class Flushable(Protocol):
+    """An attempt with values that are stored in the background."""
+
+    def flush_in_background(self) -> None: ...
+
+
+class Spawner(Protocol):
+    """The part of an app that enqueues children."""
+
+    enqueue: Callable[[Message], str]
+    """Enqueues a task and returns its id."""
+
+    handle: Callable[[str, str], Handle[Any]]
+    """Takes a task's id and queue, and returns a handle whose result has the type that its handler declares."""
+
+    def sets_priority(self, message: Message) -> bool:
+        """Return whether the message's handler or call has chosen its priority."""
+        ...
+
+
+class Runtime:
+    """The services that a worker provides to the journals of its attempts. A framework may replace the functions.
+
+    * ``draining``: Whether the worker has begun to shut down.
+    * ``grace``: The seconds for which an attempt that has ended waits for its running steps.
+    * ``replays``: Whether attempts are handed back after every stored value, for tests.
+    * ``parents``: The handlers that have waited for children in this process.
+    """
+
+    spawner: Spawner
+
+    def __init__(self, store: Callable[[], Store], encode_result: Callable[[str, Any], bytes | None]) -> None:
+        self.store = store
+        self.encode_result = encode_result
+        self.transaction: Callable[[], Transaction | None] = lambda: None
+        """Returns the framework's open transaction in this thread."""
+        self.release_thread: Callable[[], object] = lambda: None
+        """Closes the framework's resources in a thread that has run a step."""
+        self.assumes_commit: Callable[[], bool] = lambda: getattr(self.store(), "assumes_commit", False)
+        """Returns whether the store is a substitute for tests, which cannot see the handler's transaction."""
+        self.draining = self.replays = False
+        self.grace = DEFAULT_GRACE
+        self.parents: set[str] = set()
+        renew_in_forks(self, Runtime._reset)
+
+    def _reset(self) -> None:
+        self.lock = threading.Lock()
+        self._flush_times: dict[Flushable, float] = {}
+        self._is_flushing = False
+
+    def flush_within(self, seconds: float, journal: Flushable) -> None:
+        """Have the journal's values stored in the background after about this many seconds."""
+        flush_time = time.monotonic() + seconds
+        with self.lock:
+            self._flush_times[journal] = min(flush_time, self._flush_times.get(journal, flush_time))
+            if not self._is_flushing:
+                threading.Thread(target=self._flush_periodically, name="taskmq-flush", daemon=True).start()
+                self._is_flushing = True
+
+    def _flush_periodically(self) -> None:
+        while True:
+            time.sleep(FLUSH_TICK)
+            with self.lock:
+                if not self._flush_times:
+                    self._is_flushing = False
+                    return
+                now = time.monotonic()
+                journals = [journal for journal, flush_time in self._flush_times.items() if flush_time <= now]
+                for journal in journals:
+                    del self._flush_times[journal]
+            for journal in journals:
+                journal.flush_in_background()
+
+
+class _Threads:
+    """A pool that starts a thread whenever none is idle, so that no call waits for another."""
+
+    def __init__(self) -> None:
+        renew_in_forks(self, _Threads._reset)
+
+    def _reset(self) -> None:
+        self._calls: SimpleQueue[Callable[[], None]] = SimpleQueue()
+        self._idle = threading.Semaphore(0)
+
+    def submit(self, call: Callable[[], None]) -> None:
+        if not self._idle.acquire(blocking=False):
+            threading.Thread(target=self._serve, name="taskmq-step", daemon=True).start()
+        self._calls.put(call)
+
+    def _serve(self) -> None:
+        while True:
+            try:
+                self._calls.get(timeout=IDLE_THREAD_TIMEOUT)()
+            except Empty:
+                if self._idle.acquire(blocking=False):
+                    return
+            else:
+                self._idle.release()
+
+
+_threads = _Threads()
+
+
+async def in_own_thread(call: Callable[[], T]) -> T:
+    """Run ``call`` in a thread at once. Unlike asyncio's default pool, these threads are never all busy."""
+    import asyncio  # imported lazily: it would add 35 ms to every import of taskmq
+
+    if under_async_to_sync():
+        return await run_in_thread(lambda _: call(), None)
+    loop, context = asyncio.get_running_loop(), copy_context()
+    future: asyncio.Future[tuple[Any, BaseException | None]] = loop.create_future()
+
+    def run() -> None:
+        ending: tuple[Any, BaseException | None]
+        try:
+            ending = context.run(call), None
+        except BaseException as error:
+            ending = None, error
+        with suppress(RuntimeError):  # the loop is closed
+            loop.call_soon_threadsafe(lambda: None if future.done() else future.set_result(ending))
+
+    _threads.submit(run)
+    result, error = await future
+    if error is not None:
+        raise error
+    return cast(T, result)

@@ -1,0 +1,22 @@
+"""The task that runs in the current context, for the modules on which ``Context`` itself depends."""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from typing import Any
+
+current_context: ContextVar[Any] = ContextVar("taskmq.context")
+
+
+def about_to_block(call: str, instead: str) -> None:
+    """Raise TaskMQError if ``call`` would block a worker's event loop. ``instead`` describes the alternative."""
+    context = current_context.get(None)
+    if context is not None and context._host is not None:
+        context._host.may_block(call, instead)
+
+
+def about_to_wait(queue: str) -> None:
+    """Notify the worker, if the caller runs in one, that the caller is about to wait for a task in this queue."""
+    context = current_context.get(None)
+    if context is not None and context._host is not None:
+        context._host.waits_for(context, queue)

@@ -1,0 +1,192 @@
+"""The stream of a task: ``emit`` on the worker, and the reader behind ``Handle.events``.
+
+Events are stored in numbered chunks that never change. To recognize what an earlier run has emitted, an event outside
+a step has a *mark*, which is derived from the call that preceded it. Storing a value *seals* the count of each mark,
+and a later run drops that many events with the same mark.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import threading
+from collections import Counter
+from collections.abc import Collection, Mapping
+
+import msgspec
+from msgspec.structs import replace
+
+from taskmq._handlers.checkpoint_values import EVENTS, Entry, parse_entry
+from taskmq._utils.envelope import decode_value
+from taskmq.errors import InvalidArgument
+from taskmq.policy.checkpoints import MAX_TOTAL_BYTES
+from taskmq.state import Event
+from taskmq.transport.checkpoints import Checkpoints
+
+MAX_EVENTS = 100_000
+MAX_EVENT_BYTES = 64 * 1024
+MAX_CHUNK_BYTES = 128 * 1024
+"""The size from which a chunk takes no further event."""
+POLL_INTERVAL = 0.025
+"""Seconds between a reader's checks for the next chunk."""
+MAX_POLL_INTERVAL = 0.25
+IDLE_AFTER = 30.0
+"""Seconds without an event after which a reader polls at the longer interval."""
+
+
+class Chunk(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Consecutive events. ``offset`` is that of the event before the first."""
+
+    offset: int
+    attempt: int
+    epoch: int
+    values: list[msgspec.Raw] = []
+    sealed: dict[str, int] = {}
+
+
+def mark_of(anchor: str) -> str:
+    """Return the mark of the events that follow a call."""
+    return hashlib.blake2b(anchor.encode(), digest_size=8).hexdigest()
+
+
+def _parse(text: str) -> Chunk:
+    return msgspec.json.decode(parse_entry(text).value, type=Chunk)
+
+
+def _text(chunk: Chunk) -> str:
+    return Entry(msgspec.Raw(msgspec.json.encode(chunk))).text()
+
+
+def _chunks(values: Mapping[str, str]) -> list[Chunk]:
+    chunks: list[Chunk] = []
+    while (text := values.get(f"{EVENTS}{len(chunks)}")) is not None:
+        chunks.append(_parse(text))
+    return chunks
+
+
+def unseal(values: Mapping[str, str], keys: Collection[str]) -> dict[str, str]:
+    """Return the chunks without the seals that follow these calls, which are about to be made again."""
+    marks = set(map(mark_of, keys))
+    return {
+        f"{EVENTS}{number}": _text(replace(chunk, sealed={k: n for k, n in chunk.sealed.items() if k not in marks}))
+        for number, chunk in enumerate(_chunks(values))
+    }
+
+
+class StreamWriter:
+    """The events that one attempt has emitted and not yet stored."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._buffer: list[tuple[str | None, int, msgspec.Raw]] = []
+        self._counts = Counter[str]()
+        self._unsealed: dict[str, int] = {}
+        self._newly_sealed: dict[str, int] = {}
+        self._sealed_earlier: dict[str, int] = {}
+        self._has_resumed = False
+        self._next_chunk = self._offset = self._events = self._bytes = 0
+
+    @property
+    def has_unsaved(self) -> bool:
+        """Whether ``take_chunks`` may return anything."""
+        return bool(self._buffer or self._newly_sealed)
+
+    def append(self, value: msgspec.Raw, mark: str | None) -> bool:
+        """Add an event, and return whether it is the first since the last write. Raise InvalidArgument at a limit."""
+        with self._lock:
+            number = 0
+            if mark is not None:
+                self._counts[mark] += 1
+                number = self._counts[mark]
+                if number <= self._sealed_earlier.get(mark, 0):
+                    return False
+            if self._events >= MAX_EVENTS or self._bytes + len(value) > MAX_TOTAL_BYTES:
+                raise InvalidArgument(
+                    f"the task's stream is full: it takes {MAX_EVENTS:,} events and {MAX_TOTAL_BYTES:,} bytes in "
+                    "total. Emit fewer events, or references to data that is stored elsewhere"
+                )
+            if mark is not None:
+                self._unsealed[mark] = number
+            self._events, self._bytes = self._events + 1, self._bytes + len(value)
+            self._buffer.append((mark, number, value))
+            return len(self._buffer) == 1
+
+    def seal(self) -> None:
+        """Record with the next write that later runs must not repeat the events so far."""
+        with self._lock:
+            self._newly_sealed |= self._unsealed
+            self._unsealed = {}
+
+    def discard_unsealed(self, marks: Collection[str]) -> None:
+        """Forget marks that no later run reaches, because a cursor has moved past them."""
+        with self._lock:
+            for mark in marks:
+                self._unsealed.pop(mark, None)
+                self._counts.pop(mark, None)
+
+    def take_chunks(self, stored: Mapping[str, str], attempt: int, epoch: int) -> dict[str, str]:
+        """Return the new chunks by key. ``stored`` has the values of earlier runs."""
+        with self._lock:
+            if not self._has_resumed:
+                self._resume(_chunks(stored))
+            groups: list[list[msgspec.Raw]] = [[]]
+            size = 0
+            for _, _, value in self._buffer:
+                if size >= MAX_CHUNK_BYTES:
+                    groups.append([])
+                    size = 0
+                groups[-1].append(value)
+                size += len(value) + 1
+            sealed = {mark: n for mark, n in self._newly_sealed.items() if n > self._sealed_earlier.get(mark, 0)}
+            self._buffer, self._newly_sealed = [], {}
+            texts = {}
+            for group in groups if groups[0] or sealed else ():
+                chunk = Chunk(self._offset, attempt, epoch, group, sealed if group is groups[-1] else {})
+                texts[f"{EVENTS}{self._next_chunk}"] = _text(chunk)
+                self._next_chunk, self._offset = self._next_chunk + 1, self._offset + len(group)
+            return texts
+
+    def _resume(self, chunks: list[Chunk]) -> None:
+        """Continue after the stored chunks. ``emit`` cannot wait for them, so it may have accepted repeated events."""
+        self._has_resumed, self._next_chunk = True, len(chunks)
+        for chunk in chunks:
+            self._sealed_earlier |= chunk.sealed
+        self._buffer = [
+            (mark, number, value)
+            for mark, number, value in self._buffer
+            if mark is None or number > self._sealed_earlier.get(mark, 0)
+        ]
+        stored_values = [value for chunk in chunks for value in chunk.values]
+        self._offset = len(stored_values)
+        self._events = self._offset + len(self._buffer)
+        self._bytes = sum(map(len, stored_values)) + sum(len(value) for _, _, value in self._buffer)
+
+
+class StreamReader:
+    """A position in a task's stream."""
+
+    def __init__(self, task_id: str, after: int) -> None:
+        self._task_id = task_id
+        self._after = after
+        self._next_chunk: int | None = None
+
+    def read(self, store: Checkpoints) -> list[Event]:
+        """Return the next stored events. The list is empty only at the current end of the stream."""
+        events: list[Event] = []
+        while not events and (chunks := self._read_chunks(store)):
+            events = [
+                Event(offset=offset, attempt=chunk.attempt, epoch=chunk.epoch, value=decode_value(value))
+                for chunk in chunks
+                for offset, value in enumerate(chunk.values, chunk.offset + 1)
+                if offset > self._after
+            ]
+        return events
+
+    def _read_chunks(self, store: Checkpoints) -> list[Chunk]:
+        if self._next_chunk is None:
+            chunks = _chunks(store.load_checkpoints([self._task_id])[0])
+        else:
+            chunks = list(
+                map(_parse, store.load_checkpoints([self._task_id], f"{EVENTS}{self._next_chunk}")[0].values())
+            )
+        self._next_chunk = (self._next_chunk or 0) + len(chunks)
+        return chunks

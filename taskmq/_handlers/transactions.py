@@ -1,0 +1,63 @@
+"""The handler's database transactions, as far as checkpoints have to follow them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Protocol
+
+from taskmq._utils.connections import Bridge
+
+_MYSQL_IN_TRANSACTION = 1
+"""The flag in the server's status."""
+
+
+class Transaction(Protocol):
+    """An open transaction. ``connection`` is None if the store cannot join it."""
+
+    @property
+    def connection(self) -> Any: ...
+
+    def follow(self, on_commit: Callable[[], None], is_stored: Callable[[], bool]) -> Callable[[], bool]:
+        """Arrange for ``on_commit`` to be called, and return a function that says whether the work is uncommitted.
+
+        That function returns False after a commit and after a rollback. ``is_stored`` asks the store whether the
+        joined write has been committed.
+        """
+        ...
+
+
+class ConnectionTransaction:
+    """The transaction of a connection that the handler has passed. Drivers do not announce commits, so this polls.
+
+    A store that ``assumes_commit`` cannot join the transaction, and takes its end for a commit.
+    """
+
+    def __init__(self, connection: Any, *, assumes_commit: bool) -> None:
+        self.connection = None if assumes_commit else connection
+        self._source = connection.connection if isinstance(connection, Bridge) else connection
+
+    def follow(self, on_commit: Callable[[], None], is_stored: Callable[[], bool]) -> Callable[[], bool]:
+        """Return a function that checks the transaction, and calls ``on_commit`` if it has been committed."""
+
+        def is_open() -> bool:
+            in_transaction = _in_transaction(self._source)  # read first, so that a commit in between is not missed
+            if not in_transaction if self.connection is None else is_stored():
+                on_commit()
+                return False
+            return in_transaction is not False
+
+        return is_open
+
+
+def _in_transaction(connection: Any) -> bool | None:
+    """Return whether a connection or session has an open transaction, or None if its driver does not say."""
+    try:
+        for name in ("in_atomic_block", "in_transaction", "is_in_transaction"):
+            if (flag := getattr(connection, name, None)) is not None:
+                return bool(flag() if callable(flag) else flag)
+        if (status := getattr(getattr(connection, "info", None), "transaction_status", None)) is not None:
+            return not connection.closed and status != 0
+        status = getattr(connection, "server_status", None)
+        return None if status is None else bool(status & _MYSQL_IN_TRANSACTION)
+    except Exception:  # drivers raise their own errors for a closed connection
+        return False

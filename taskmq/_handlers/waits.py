@@ -1,0 +1,260 @@
+"""Sleeps and waits for messages.
+
+A wait is first polled, which may call the store, and its result is then taken, which never does. That lets
+``concurrency.py`` choose among the concurrent waits of a coroutine.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from taskmq._handlers import checkpoint_values as values
+from taskmq._handlers.checkpoint_values import RECEIVE, SLEEP, Entry, name_of, parse_entry
+from taskmq._handlers.control_flow import permanent, permanent_errors
+from taskmq._handlers.conversion import lower_first
+from taskmq._handlers.journal import HAND_BACK, Journal, Pending
+from taskmq._utils.clock import SECOND, SystemClock
+from taskmq._utils.durations import TEN_YEARS, Duration, microseconds
+from taskmq._utils.validation import check_text, short
+from taskmq.errors import InvalidArgument, TaskMQError
+from taskmq.policy.checkpoints import IS_REJECTED, MAX_NAME_BYTES, MESSAGE, NOT_REJECTED, REJECTED, topic_key
+
+FOREVER = round(TEN_YEARS * SECOND)
+"""The delay of a task that waits for a message without a timeout. It then runs again and keeps waiting."""
+POLL_AGAIN: Any = object()
+"""Returned by ``take`` if another wait has taken the message since the poll."""
+
+
+class Wait(ABC):
+    """One call that may suspend the task. Only the first call of a task reads ``duration`` and ``until``."""
+
+    kind = "wait"
+    is_timer = False
+
+    def __init__(self, journal: Journal, key: str, duration: Duration | None, until: datetime | None) -> None:
+        self.journal = journal
+        self.key = key
+        self._duration, self._until = duration, until
+
+    def begin(self) -> None:
+        """Reserve the wait's name. Fail the task if a suspension would roll back a finished step."""
+        with permanent_errors():
+            self.journal.use(self.key, self.kind)
+        self.reject_uncommitted_step()
+
+    def reject_uncommitted_step(self) -> None:
+        """Fail the task if the open transaction holds a finished step."""
+        if (step := self.journal.uncommitted_step()) is not None:
+            message = (
+                f"{self} is inside the transaction of checkpoint {name_of(step)!r}, and suspending the task would roll "
+                "that checkpoint back: wait before the transaction or after it"
+            )
+            self.journal.fail(InvalidArgument(message))
+
+    def __str__(self) -> str:
+        return f"{self.kind} {name_of(self.key)!r}"
+
+    def poll(self) -> Pending | None:
+        """Return what the wait still needs, or None if its result can be taken."""
+        with permanent_errors():
+            return self._poll() or (HAND_BACK if self.journal.must_hand_back() else None)
+
+    @abstractmethod
+    def _poll(self) -> Pending | None: ...
+
+    @abstractmethod
+    def take(self) -> Any:
+        """Return the wait's result, or raise its exception."""
+
+    def run(self) -> Any:
+        """Return the wait's result, or suspend the attempt."""
+        self.begin()
+        try:
+            while (pending := self.poll()) is None:
+                if (result := self.take()) is not POLL_AGAIN:
+                    return result
+            self.journal.suspend(pending)
+        finally:
+            self.journal.passed(self.key)
+
+    def _remaining(self, first_value: Any = None) -> int:
+        """Return the microseconds until the wait's time is up. The first call sets that time."""
+        journal = self.journal
+        entry, claimed_at = journal.get(self.key), journal.delivery.lease_until - journal.delivery.lease
+        if entry is not None and (entry.until is None or entry.until <= claimed_at):
+            return FOREVER if entry.until is None else 0  # every run passes all earlier sleeps, without a store call
+        now = self._now()
+        if entry is None:
+            entry = Entry(msgspec.Raw(msgspec.json.encode(first_value)), until=self._end(now))
+            journal.defer(self.key, entry)
+        return FOREVER if entry.until is None else max(0, entry.until - now)
+
+    def _now(self) -> int:
+        delivery = self.journal.delivery  # the store's time may be an estimate
+        return max(delivery.lease_until - delivery.lease, self.journal.retrying(self.journal.open_store().now))
+
+    def _end(self, now: int) -> int | None:
+        argument = "duration" if self.is_timer else "timeout"
+        if self._until is None:
+            if self._duration is None:
+                return None
+            return now + microseconds(f"the {argument} of {self}", self._duration, 0.0, TEN_YEARS)
+        if self._duration is not None:
+            raise InvalidArgument(f"{self} has both a {argument} and until: pass only one of them")
+        if not isinstance(self._until, datetime) or self._until.utcoffset() is None:
+            raise InvalidArgument(f"until {short(self._until)} of {self} is not a datetime with a time zone")
+        end = (self._until - datetime(1970, 1, 1, tzinfo=UTC)) // timedelta(microseconds=1)
+        if end > max(now, SystemClock().now()) + FOREVER:
+            raise InvalidArgument(f"until {self._until.isoformat()} of {self} is more than ten years ahead")
+        return max(0, end)
+
+
+class Sleep(Wait):
+    """A wait for a time."""
+
+    kind = "sleep"
+    is_timer = True
+
+    @classmethod
+    def named(cls, journal: Journal, name: str, duration: Duration | None, until: datetime | None) -> Sleep:
+        """Return the sleep that a handler has asked for."""
+        with permanent_errors():
+            return cls(journal, values.key_of(SLEEP, "sleep", name), duration, until)
+
+    def _end(self, now: int) -> int | None:
+        end = super()._end(now)
+        if end is None:
+            raise InvalidArgument(f'{self} needs a duration such as "30m", or until=')
+        return now if getattr(self.journal.open_store(), "skips_sleep", False) else end
+
+    def _poll(self) -> Pending | None:
+        remaining = self._remaining()
+        return Pending((self.key,), remaining) if remaining else None
+
+    def take(self) -> None:
+        """Return, because the time is up."""
+
+
+class Receive(Wait):
+    """A wait for the message with the wait's own name."""
+
+    kind = "receive"
+
+    def __init__(
+        self, journal: Journal, name: str, timeout: Duration | None, until: datetime | None, kind: Any
+    ) -> None:
+        with permanent_errors():
+            super().__init__(journal, values.key_of(RECEIVE, "message", name), timeout, until)
+        self._name = name
+        self._type = kind
+        self._message: Entry | None = None
+
+    def _end(self, now: int) -> int | None:
+        end = super()._end(now)
+        if getattr(self.journal.open_store(), "has_senders", True):
+            return end
+        if end is None:
+            message = (
+                f"receive({self._name!r}) would wait forever, because no message can reach a task that apply() runs: "
+                "enqueue the task, or test it with taskmq.testing.Sandbox"
+            )
+            raise permanent(TaskMQError(message))
+        return now
+
+    def _poll(self) -> Pending | None:
+        journal, key = self.journal, MESSAGE + self._name
+        if journal.load().get(REJECTED + self._name) == IS_REJECTED:  # from now on, the message cannot be replaced
+            journal.write({REJECTED + self._name: NOT_REJECTED})
+            with journal.lock:
+                del journal.load()[REJECTED + self._name]
+                journal.load().pop(key, None)
+        self._message = self._message or self._read(key)
+        remaining = 0 if self._message and journal.get(self.key) else self._remaining()
+        if self._message is None:
+            if remaining:
+                return Pending((key,), remaining)
+            journal.write({key: Entry(timed_out=True).text()})
+            self._message = self._read(key)  # a message may have arrived first
+        return None
+
+    def _read(self, key: str) -> Entry | None:
+        text = self.journal.load().get(key) or self.journal.read(key).get(key)
+        return None if text is None else parse_entry(text)
+
+    def take(self) -> Any:
+        """Return the message, or raise TimeoutError."""
+        assert self._message is not None
+        try:
+            return self._convert(self._message, "send a correct message and retry the task")
+        except InvalidArgument as error:
+            self.journal.rejections[self._name] = error
+            raise
+
+    def _convert(self, message: Entry, advice: str) -> Any:
+        if message.timed_out:
+            raise TimeoutError(f"message {self._name!r} did not arrive in time")
+        if self._type is None:
+            return values.decode(message.value, values.UNTYPED)
+        try:
+            return values.converter_for(self._type).decode(message.value)
+        except Exception as error:  # a class that validates itself may raise anything
+            text = f"message {self._name!r} does not match its type: {lower_first(error)}; {advice}"
+            raise permanent(InvalidArgument(text)) from error
+
+
+class TopicReceive(Receive):
+    """A wait for the next message of a topic. Its entry has the topic as its value, and the key of the message."""
+
+    def __init__(
+        self, journal: Journal, name: str, timeout: Duration | None, until: datetime | None, kind: Any, topic: str,
+        next_indexes: dict[str, int],
+    ) -> None:  # fmt: skip
+        super().__init__(journal, name, timeout, until, kind)
+        with permanent_errors():
+            self._topic = check_text("the topic", topic, MAX_NAME_BYTES)
+        self._next_indexes = next_indexes
+        """The index of each topic's next message, shared by the waits of the attempt."""
+        self._polled_index = self._index = 0
+
+    def _poll(self) -> Pending | None:
+        entry = self.journal.get(self.key)
+        if entry is not None and (entry.timed_out or entry.message is not None):
+            self._message = entry if entry.message is None else self._read(entry.message)
+            return None
+        remaining = self._remaining(self._topic)
+        self._polled_index = self._index = self._next_index()
+        while (message := self._read(topic_key(self._topic, self._index))) is not None and message.timed_out:
+            self._index += 1  # a retry from a checkpoint has dropped this message
+        if message is None and remaining:
+            return Pending((self.key, topic_key(self._topic, self._index)), remaining)
+        self._message = message or Entry(timed_out=True)
+        return None
+
+    def _next_index(self) -> int:
+        with self.journal.lock:
+            if self._topic not in self._next_indexes:
+                stem = topic_key(self._topic, 0).removesuffix("0")
+                keys = (entry.message or "" for entry in self.journal.entries(RECEIVE).values())
+                indexes = (int(key.removeprefix(stem)) for key in keys if key.startswith(stem))
+                self._next_indexes[self._topic] = max(indexes, default=-1) + 1
+            return self._next_indexes[self._topic]
+
+    def take(self) -> Any:
+        """Return the topic's next message, or raise TimeoutError."""
+        entry, message = self.journal.get(self.key), self._message
+        assert entry is not None
+        assert message is not None
+        with self.journal.lock:
+            if message.timed_out and not entry.timed_out:
+                self.journal.defer(self.key, replace(entry, timed_out=True))
+            elif entry.message is None and not entry.timed_out:
+                if self._next_index() != self._polled_index:
+                    return POLL_AGAIN
+                self.journal.defer(self.key, replace(entry, message=topic_key(self._topic, self._index)))
+                self._next_indexes[self._topic] = self._index + 1
+        return self._convert(message, f"to drop it, retry the task with from_checkpoint={self._name!r}")

@@ -1,0 +1,150 @@
+"""Topics, and the stream of events."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+
+import pytest
+
+from taskmq import App, InvalidArgument, MessageConflict, TaskFinished, TaskNotFound, TaskState, current
+from taskmq._handlers import streams
+from taskmq._utils.ids import new_id
+from taskmq.testing import Sandbox
+from tests.support.signals import TIMEOUT
+
+
+@pytest.fixture
+def app():
+    with App("memory://") as app:
+        yield app
+
+
+def test_topic_delivers_each_post_once_in_order_and_survives_a_timeout(app):
+    @app.task
+    def chat():
+        heard = []
+        for turn in range(4):
+            try:
+                heard.append(current().receive(f"turn-{turn}", topic="chat", timeout="1h"))
+            except TimeoutError:
+                heard.append("silence")
+        return heard
+
+    with Sandbox(app) as tasks:
+        handle = chat.enqueue()
+        for _ in range(2):
+            handle.post("chat", "hello", key=1)
+        with pytest.raises(MessageConflict, match="new key"):
+            handle.post("chat", "other", key=1)
+        tasks.run("90m")
+        assert handle.status().waiting_for == ["turn-2"]
+        for _ in range(2):
+            handle.post("chat", "again")
+        assert handle.result() == ["hello", "silence", "again", "again"]
+        handle.post("chat", "hello", key=1)
+        with pytest.raises(TaskFinished):
+            handle.post("chat", "late")
+
+
+def test_concurrent_receives_take_different_messages(app):
+    @app.task
+    async def handler():
+        return await asyncio.gather(*(current().areceive(name, topic="t") for name in "abc"))
+
+    with Sandbox(app) as tasks:
+        handle = handler.enqueue()
+        handle.post("t", 1)
+        handle.post("t", 2)
+        tasks.run()
+        handle.post("t", 3)
+        assert handle.result() == [1, 2, 3]
+
+
+@pytest.mark.parametrize("replay", [False, True])
+def test_resumed_run_does_not_repeat_events(app, replay):
+    @app.task
+    def handler():
+        task = current()
+        task.emit(f"start in epoch {task.epoch}")
+        task.checkpoint("a", task.emit, "inside")
+        task.emit("between")
+        task.sleep("first", "1h")
+        for row in range(task.cursor("rows", 0), 3):
+            task.emit("row")
+            task.advance("rows", row + 1)
+        task.emit("rows done")
+        task.sleep("second", "1h")
+        task.emit("end")
+
+    with Sandbox(app, replay=replay) as tasks:
+        handle = handler.enqueue()
+        tasks.run("2h")
+        expected = ["start in epoch 1", "inside", "between", "row", "row", "row", "rows done", "end"]
+        assert [(event.offset, event.value) for event in handle.events()] == list(enumerate(expected, 1))
+        assert [event.value for event in handle.events(after=6)] == expected[6:]
+
+
+def test_sandbox_yields_the_events_of_a_task_that_then_waits(app):
+    handler = app.task(name="handler")(lambda: [current().emit("asking"), current().receive("approval")])
+    with Sandbox(app):
+        events = handler.enqueue().events()
+        assert next(events).value == "asking"
+        with pytest.raises(TimeoutError, match="cannot finish yet"):
+            next(events)
+
+
+def test_events_of_an_unfinished_step_are_repeated_under_a_new_attempt(app):
+    def generate(turn):
+        current().emit(turn)
+        if current().epoch == turn:
+            raise OSError("cut off")
+
+    @app.task
+    def handler():
+        for turn in (1, 2):
+            current().checkpoint(f"turn-{turn}", generate, turn)
+
+    with Sandbox(app) as tasks:
+        handle = handler.enqueue()
+        tasks.run("1h", raise_errors=False)
+        assert [(event.attempt, event.value) for event in handle.events()] == [(1, 1), (2, 1), (2, 2), (3, 2)]
+
+
+def test_reader_gets_events_while_the_task_runs_and_writes_are_batched(app, monkeypatch):
+    seen, writes, save = threading.Event(), [], app.store.save_checkpoints
+    monkeypatch.setattr(app.store, "save_checkpoints", lambda *args: writes.append(1) or save(*args))
+
+    @app.task
+    async def handler():
+        current().emit("first")
+        await asyncio.to_thread(seen.wait, TIMEOUT)
+        for number in range(1000):
+            await current().aemit(number)
+
+    async def read():
+        values = []
+        async for event in handle.aevents():
+            values.append(event.value)
+            seen.set()
+        return values
+
+    handle = handler.enqueue()
+    with app.worker():
+        assert asyncio.run(read()) == ["first", *range(1000)]
+    assert len(writes) < 100
+
+
+@pytest.mark.parametrize(
+    ("value", "message"), [(1, "stream is full"), ("x" * 70_000, "65,536"), (object(), "cannot be stored")]
+)
+def test_bad_event_fails_the_task_once_and_keeps_the_stream(app, monkeypatch, value, message):
+    monkeypatch.setattr(streams, "MAX_EVENTS", 1)
+    handler = app.task(name="handler")(lambda: [current().emit(0), current().emit(value)])
+    with Sandbox(app) as tasks:
+        handle = handler.enqueue()
+        with pytest.raises(InvalidArgument, match=message):
+            tasks.run()
+        assert (handle.state(), [event.value for event in handle.events()]) == (TaskState.FAILED, [0])
+        with pytest.raises(TaskNotFound):
+            next(app.handle(new_id()).events())
