@@ -58,7 +58,12 @@ def smooth(average: float | None, mean: float, count: int) -> float:
 
 
 def max_in_flight(
-    concurrency: int, fixed: int | None, run_time: float | None, elapsed: float | None, recently_revoked: bool = False, store_time: float = 0.0
+    concurrency: int,
+    fixed: int | None,
+    run_time: float | None,
+    elapsed: float | None,
+    recently_revoked: bool = False,
+    store_time: float = 0.0,
 ) -> int:
     """Return the maximum number of jobs that a worker may hold, including running ones.
 
