@@ -23,6 +23,7 @@ from taskmq.client import Client
 from taskmq.transport.amqp.inspect import MIN_RECOMMENDED_VERSION
 from tests.support.guarded import GuardedProcess, freeze
 from tests.support.mariadb_server import MariadbServer, mariadb_server
+from tests.support.pgbouncer import Pgbouncer
 from tests.support.rabbitmq_server import Alarm, RabbitServer
 from tests.support.redis_cluster import Node, RedisCluster
 from tests.support.servers import RedisServer, free_port
@@ -109,6 +110,18 @@ def postgresql(folder: Path, faults: Sequence[str]) -> Iterator[Place]:
             stack.callback(server.stop)
             place.promote = stack.enter_context(followers.postgresql(server, proxy))
         yield place
+
+
+@contextmanager
+def behind_pgbouncer(folder: Path, faults: Sequence[str]) -> Iterator[Place]:
+    """Use a schema on a dedicated PostgreSQL server, through PgBouncer in transaction mode."""
+    with ExitStack() as stack:
+        server = PostgresServer()
+        stack.callback(server.stop)
+        schema = server.place(str(folder))
+        pooler = Pgbouncer(server)
+        stack.callback(pooler.stop)
+        yield Place(pooler.url(schema, prepared="off"), Restart(partial(server.halt, crash=True), server.start))
 
 
 @contextmanager
@@ -252,6 +265,7 @@ def _behind_proxy(faults: Sequence[str]) -> bool:
 PLACES: dict[str, Any] = {
     "sqlite": sqlite,
     "postgresql": postgresql,
+    "pgbouncer": behind_pgbouncer,
     "mariadb": mariadb,
     "redis": redis,
     "redis-nolua": partial(redis, lua="off"),
@@ -265,6 +279,7 @@ PLACES: dict[str, Any] = {
 
 IMPOSSIBLE: dict[str, tuple[str, ...]] = {
     "sqlite": ("restart", "failover", "answers", "clock"),
+    "pgbouncer": ("failover", "answers", "clock"),
     "server": ("failover",),
     "websocket": ("failover",),
     "rabbitmq": ("failover",),
