@@ -48,7 +48,7 @@ class Context(LongTaskMethods):
     """Information about the running task, and its checkpoints. Call ``current()`` inside a handler to get it."""
 
     # One is created for every task, so nothing is copied: the properties read the delivery and the envelope.
-    __slots__ = ("_cancel_seen", "_cancelled", "_log", "_opened")
+    __slots__ = ("_cancel_seen", "_cancelled", "_keeps_result", "_log", "_opened")
 
     _host: Host | None
 
@@ -67,14 +67,15 @@ class Context(LongTaskMethods):
         self._log: _Adapter | None = None
         self._report = report
         self._host = host
-        self._cancelled = self._cancel_seen = False
+        self._cancelled = self._cancel_seen = self._keeps_result = False
 
     @property
     def cancelled(self) -> bool:
         """Return whether the handler should stop: after a cancel, a timeout, or the grace period of a shutdown.
 
         A handler that reads True and then returns has not succeeded: the attempt counts as cancelled, timed out or
-        interrupted, and the return value is discarded. Check this in long loops: threads cannot be stopped.
+        interrupted, and the return value is discarded (see ``keep_result``).
+        Check this in long loops: threads cannot be stopped.
         The pool ``processes`` kills the handler 0.2 seconds after setting it.
         """
         if self._cancelled:
@@ -88,6 +89,10 @@ class Context(LongTaskMethods):
 
     def _must_stop(self) -> bool:
         return self.cancelled
+
+    def keep_result(self) -> None:
+        """Declare the work complete, so that a return counts as success even after a request to stop."""
+        self._keeps_result = True
 
     @property
     def _envelope(self) -> Envelope:

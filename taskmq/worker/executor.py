@@ -599,6 +599,8 @@ def _stopped_early(attempt: Execution, error: BaseException | None) -> bool:
     """Return whether the handler ended because of the request to stop. An outcome that it chose itself is kept."""
     if isinstance(error, control_flow.RetryLater | control_flow.Defer | control_flow.Dead):
         return False
+    if error is None and attempt.context._keeps_result:
+        return False
     return attempt.context._cancel_seen or isinstance(error, Interrupted)
 
 

@@ -563,6 +563,17 @@ def test_cancel_sets_the_flag_of_that_delivery_only(app: App, executor: Executor
     assert ended.error == "Interrupted: cancelled by the worker"
 
 
+def test_handler_that_finishes_despite_a_cancel_can_keep_its_result(app: App, executor: Executor) -> None:
+    @app.task
+    def handler() -> bool:
+        executor.cancel(delivery)
+        current().keep_result()
+        return current().cancelled
+
+    delivery = deliver(handler.message())
+    assert executor.run(delivery) == outcome.Ack(b"true")
+
+
 def test_handler_that_never_reads_cancelled_keeps_its_result(app: App, executor: Executor) -> None:
     @app.task
     def handler() -> int:
