@@ -21,7 +21,15 @@ from taskmq._utils.celery_terms import celery_attribute
 from taskmq._utils.durations import TEN_YEARS, Duration, seconds
 from taskmq._utils.validation import Key, check_id, check_int
 from taskmq._workflows.runtime import cancel_tasks, filled, steps_of
-from taskmq.errors import OutcomeUnknown, ResultTimeout, TaskFailed, TaskMQError, TaskNotFound, TransportUnavailable
+from taskmq.errors import (
+    ConfigError,
+    OutcomeUnknown,
+    ResultTimeout,
+    TaskFailed,
+    TaskMQError,
+    TaskNotFound,
+    TransportUnavailable,
+)
 from taskmq.state import Checkpoint, Event, LogLine, TaskInfo, TaskState, TaskStatus
 from taskmq.transport.base import AsyncWatch, Store
 from taskmq.transport.checkpoints import checkpoints_of
@@ -133,7 +141,8 @@ class Handle(StoreUser, Generic[R]):
         """
         if early_start.run_now(self._store, [self.id])[0]:
             return True
-        self.info()  # raises TaskNotFound
+        with suppress(ConfigError):  # a token may manage tasks without reading them
+            self.info()  # raises TaskNotFound
         return False
 
     def log(self) -> list[LogLine]:

@@ -16,6 +16,8 @@ def run_now(store: Store, task_ids: Sequence[str]) -> list[bool]:
 
     A task that is suspended in ``sleep`` or ``receive`` is left unchanged, because it would only continue to wait.
     """
+    if getattr(store, "skips_suspended_tasks", False):  # a server applies this rule, so its token need not read tasks
+        return end_delays(store, task_ids)
     tasks = store.get(task_ids) if can_end_delays(store) else []
     delayed = [task for task in tasks if task is not None and task.state in (TaskState.SCHEDULED, TaskState.RETRYING)]
     values = stored_values(store, [task.id for task in delayed])

@@ -119,3 +119,11 @@ def test_returned_steps_fail_once_on_a_server(own: Running) -> None:
         with app.worker(), pytest.raises(TaskFailed, match="does not support workflows"):
             handle.result(TIMEOUT)
         assert handle.info().epoch == 1
+
+
+def test_token_that_only_manages_tasks_can_run_a_delayed_task_now(own: Running) -> None:
+    task_id = own.submit("later", delay_ms=3_600_000)["task_id"]
+    manager = own.seen_by(*own.grant(Grant("tasks:manage"), environment=own_name(own)))
+    with manager.http, App(own.url, credentials=manager.credentials()) as app:
+        assert [app.handle(task_id).run_now() for _ in range(2)] == [True, False]
+    assert own.task(task_id)["state"] == "QUEUED"
