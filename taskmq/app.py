@@ -106,6 +106,7 @@ class App:
     """
 
     _default_priority_level = 0
+    _raised_priorities: Mapping[str, int] = {}
 
     def __init__(self, config: Config | str | None = None, /, **settings: Unpack[ConfigSettings]) -> None:
         self.config = _as_config(config, settings)
@@ -457,10 +458,10 @@ class App:
         with self._lock:
             for name in (old.name, *old.aliases):
                 del self._handlers[name]
-        if "name" not in options and not isinstance(aliases := options.get("aliases", ()), str):
-            # Earlier releases enqueued tasks of such a handler under this name.
-            earlier = {f"taskmq.task.{old.__name__}"} - self._handlers.keys()
-            options = {**options, "name": old.name, "aliases": [*aliases, *old.aliases, *earlier]}
+        if not isinstance(aliases := options.get("aliases", ()), str):
+            # Earlier releases enqueued tasks of such a handler under these names.
+            earlier = set() if "name" in options else {f"taskmq.task.{old.__name__}"} - self._handlers.keys()
+            options = {"name": old.name, **options, "aliases": [*aliases, old.name, *old.aliases, *earlier]}
         task = self._register(old.function if function is old else function, options)
         for name in [name for name, declaration in self._declared.items() if declaration.task is old]:
             self._add_declaration(dataclasses.replace(self._declared.pop(name), task=task))
@@ -578,6 +579,7 @@ class App:
         """
         queues = {task.queue for task in self.handlers.values()} or {DEFAULT_QUEUE}
         plan = Plan(value, also, DEFAULT_QUEUE if DEFAULT_QUEUE in queues else min(queues))
+        plan.raised_priorities = self._raised_priorities
         receipt, queue = plan.start(self._enqueue_store, options, self.hooks, self._carriers)
         decode = decoder(value)
         return Handle(

@@ -159,6 +159,7 @@ def test_task_decorator_works_above_and_below_cron(between: Callable[..., Any], 
     below.every("1h", name="other")(below.cron("@daily")(below.task(**options)(bill)))
     assert {key: one() for key, one in above.declared.items()} == {key: one() for key, one in below.declared.items()}
     assert set(above.handlers.values()) == {task}
+    assert App("memory://").task(bill).name in above.handlers
     assert ("taskmq.task.bill" in above.handlers) == (not name)
     with Sandbox(above):
         assert above.schedule("other").run().result() == 1

@@ -334,6 +334,9 @@ class Plan:
     an empty group, for a step that was started before, and for too many steps.
     """
 
+    raised_priorities: Mapping[str, int] = {}
+    """The default priority of each handler whose default was 0 in 0.1.0. Keys of that release still match."""
+
     def __init__(self, value: Any, also: Sequence[object] = (), queue: str = "default") -> None:
         self._queue = queue
         self._guarded = False
@@ -513,10 +516,17 @@ class Plan:
             steps = tasks_of(store, workflow_of(task.id), range(1, len(self.calls) + 1))
             whole = blake2b(digest_size=16)
             for message, one in zip(self._contents(root), itertools.chain([task], steps), strict=True):
-                whole.update(message.digest_with(idempotency.labels(one)).encode())
+                whole.update(self._with_old_priority(message, one).digest_with(idempotency.labels(one)).encode())
         except TaskNotFound:
             return None
         return msgspec.structs.replace(root, content=whole.hexdigest()).digest()
+
+    def _with_old_priority(self, message: Message, stored: TaskInfo) -> Message:
+        """Return the message with priority 0 if an earlier release stored its task with that default."""
+        defaults = self.raised_priorities
+        levels = defaults.values() if message.handler == ROOT else [defaults.get(message.handler)]
+        is_old_default = stored.priority == 0 and message.priority in levels
+        return msgspec.structs.replace(message, priority=0) if is_old_default else message
 
 
 def _send(workflows: Workflows, piece: Start, connection: Any, messages: Sequence[Message]) -> list[Receipt]:

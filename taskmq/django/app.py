@@ -81,7 +81,7 @@ class DjangoApp(App):
         self._tasks = tasks_for(alias)
         self._test_config = replace(self.config, url=test_url or IN_MEMORY)
         self._real_store: Store | None = None
-        self._default_priority: set[str] = set()
+        self._raised_priorities: dict[str, int] = {}
         self._default_zone: list[Cron] = []
         watch(self, self._tasks, alias, self._sqlite_connection)
 
@@ -108,7 +108,7 @@ class DjangoApp(App):
     def _register(self, function: Callable[..., Any], options: TaskOptions) -> Handler[..., Any]:
         handler = super()._register(function, {"priority": NORMAL, **options})
         if "priority" not in options:
-            self._default_priority.add(handler.name)
+            self._raised_priorities[handler.name] = NORMAL
         return handler
 
     def _as_task(self, value: Any) -> Any:
@@ -238,7 +238,7 @@ class DjangoApp(App):
         return list(handles)
 
     def _defer_workflow(self, plan: Plan, decode: Callable[[Any], Any], options: PublishOptions) -> Handle[Any]:
-        workflow = new_workflow()
+        workflow, plan.raised_priorities = new_workflow(), self._raised_priorities
 
         def start() -> list[Handle[Any]]:
             receipt, queue = plan.start(self._enqueue_store, options, self.hooks, self._carriers, workflow)
@@ -250,7 +250,7 @@ class DjangoApp(App):
     def _matching_old_keys(self, message: Message) -> Message:
         """Make the message's idempotency key match a task from a release whose default priority was 0."""
         keyed = isinstance(message, Message) and message.key is not None
-        if not keyed or message.priority != NORMAL or message.handler not in self._default_priority:
+        if not keyed or message.priority != NORMAL or message.handler not in self._raised_priorities:
             return message
         return msgspec.structs.replace(message, same=msgspec.structs.replace(message, priority=0).digests())
 

@@ -18,7 +18,7 @@ from urllib.parse import unquote_plus
 
 import pytest
 
-from taskmq import App, Debounce, QueueConfig, Retry, TaskMQError, TaskNotFound, TaskState, current
+from taskmq import App, Debounce, IdempotencyConflict, QueueConfig, Retry, TaskMQError, TaskNotFound, TaskState, current
 from taskmq.testing import Sandbox
 from tests.support.mariadb_server import mariadb_server
 from tests.support.mysqldb import need_mysqldb
@@ -674,6 +674,12 @@ def test_keys_from_before_the_default_priority_still_match(tasks: Any, backend: 
     with backend(url="memory://", namespace="keys") as app:
         keyed = app.task(name="keyed", key="k")(lambda: None)
         assert keyed.using(priority=0).enqueue().id == keyed.enqueue().id
+        step = app.task(name="step")(lambda value: None)
+        old_step = step.using(priority=0).step
+        workflow = app.start(old_step(old_step(1)), key="flow")
+        assert app.start(step.step(step.step(1)), key="flow").id == workflow.id
+        with pytest.raises(IdempotencyConflict):
+            app.start(step.using(priority=5).step(step.step(1)), key="flow")
 
 
 def test_worker_runs_tasks_that_were_declared_for_another_backend(tasks: Any) -> None:
