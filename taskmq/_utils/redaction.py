@@ -88,6 +88,11 @@ def redacted(
     return [redact(index, item) for index, item in enumerate(value)]
 
 
+def without_deep_levels(value: Any) -> Any:
+    """Return a value in which the parts below ``MAX_DEPTH`` are left out, and nothing is masked."""
+    return redacted(value, re.compile("(?!)"))
+
+
 def redacted_call(
     task: Any, handler: Any, hide: Pattern[str], mask: str | None = MASK
 ) -> tuple[list[Any], dict[str, Any]]:

@@ -12,6 +12,7 @@ import click
 import msgspec
 
 from taskmq._utils.escaping import sanitize
+from taskmq._utils.redaction import without_deep_levels
 from taskmq.cli.terminal import echo, echo_unmasked
 from taskmq.state import UNKNOWN
 
@@ -46,7 +47,11 @@ def json_option(command: _Command) -> _Command:
 
 def echo_json(value: Any) -> None:
     """Print one object on one line."""
-    echo_unmasked(msgspec.json.encode(value).decode())
+    try:
+        line = msgspec.json.encode(value)
+    except RecursionError:
+        line = msgspec.json.encode(without_deep_levels(value))
+    echo_unmasked(line.decode())
 
 
 def echo_fields(as_json: bool, **fields: str) -> None:

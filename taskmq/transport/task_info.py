@@ -40,3 +40,11 @@ def envelope_fields(body: bytes | str | None) -> dict[str, Any]:
         else:
             fields.update(damaged=True, places=[])
     return fields
+
+
+def decode_result(result: bytes | str | None) -> Any:
+    """Decode a stored result. Return None if it is unreadable, so that one bad record does not hide the others."""
+    try:
+        return None if result is None else codec.decode_value(result)
+    except ValueError:
+        return None

@@ -110,7 +110,7 @@ def nested(depth):
     return b"[" * depth + b"]" * depth
 
 
-@pytest.mark.parametrize("depth", [600])
+@pytest.mark.parametrize("depth", [600, 985, 100_000])
 def test_deeply_nested_values_break_no_page(app, depth):
     deep = Message(id=new_id(), queue="default", handler="h", body=encode(Envelope(args=msgspec.Raw(nested(depth)))))
     app.store.publish(Publish(messages=[deep]))

@@ -23,7 +23,6 @@ import msgspec
 from sqlalchemy import ColumnElement, Connection, and_, bindparam, delete, func, insert, or_, select, update
 from sqlalchemy.exc import IntegrityError, ProgrammingError
 
-from taskmq._utils import envelope
 from taskmq.errors import TransportError, TransportUnavailable
 from taskmq.message import Message
 from taskmq.state import Progress, TaskInfo, TaskState
@@ -33,6 +32,7 @@ from taskmq.transport.base import Find, Found
 from taskmq.transport.idempotency import refusal
 from taskmq.transport.registry import open_database
 from taskmq.transport.scheduling import DueSchedules, LookForDue, ScheduleRow, WriteSchedule
+from taskmq.transport.task_info import decode_result
 
 T = TypeVar("T")
 
@@ -310,7 +310,7 @@ class StateDatabase:
         return info(
             task,
             state,
-            result=None if row.result is None else envelope.decode_value(row.result),
+            result=decode_result(row.result),
             worker=row.worker if runs or state.terminal else None,
             started_at=row.started_at if runs or state.terminal else None,
             lease_until=row.seen_until if runs else None,

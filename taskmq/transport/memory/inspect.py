@@ -10,7 +10,6 @@ from heapq import nlargest
 from itertools import islice
 from typing import Any
 
-import msgspec
 from msgspec.structs import astuple
 
 from taskmq.policy.order import Key
@@ -45,7 +44,7 @@ from taskmq.transport.listing import (
 from taskmq.transport.memory.records import PartitionRecord, QueueRecord, TaskRecord
 from taskmq.transport.memory.workflows import MemoryWorkflows
 from taskmq.transport.queue_config import change
-from taskmq.transport.task_info import envelope_fields
+from taskmq.transport.task_info import decode_result, envelope_fields
 
 
 class MemoryInspect(MemoryWorkflows):
@@ -167,7 +166,7 @@ class MemoryInspect(MemoryWorkflows):
             limit=task.limit,
             parked=task.place == task.PARKED,
             tags=list(message.tags),
-            result=None if task.result is None else msgspec.json.decode(task.result),
+            result=decode_result(task.result),
             reason=task.reason,
             error=task.error or (task.attempt_log[-1].error if task.attempt_log else None),
             traceback=task.traceback or (task.attempt_log[-1].traceback if task.attempt_log else None),

@@ -22,7 +22,7 @@ from taskmq.transport.base import Settlement
 from taskmq.transport.limit_encoding import terms as terms_of
 from taskmq.transport.limit_encoding import with_terms
 from taskmq.transport.queue_config import StoredConfig
-from taskmq.transport.task_info import envelope_fields
+from taskmq.transport.task_info import decode_result, envelope_fields
 from taskmq.transport.transfer import key_fields, tags_of
 
 _COLD = re.compile(rb"([a-z])(\d+)")
@@ -365,7 +365,7 @@ class Record:
         running, ended = self.state == RUNNING, self.state in ENDED
         attempts = [] if not log else _log(b"[" + log.replace(b"\n", b",") + b"]")
         last = attempts[-1] if attempts else None
-        end: dict[str, Any] = msgspec.json.decode(b"{" + self.outcome + b"}")
+        end: dict[str, Any] = decode_result(b"{" + self.outcome + b"}") or {}
         retry_at = cold.get(b"r")
         available_at = self.available_at()
         return TaskInfo(
