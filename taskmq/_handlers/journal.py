@@ -42,8 +42,8 @@ FIRST_RETRY_DELAY, MAX_RETRY_DELAY = 0.05, 1.0
 
 enclosing_steps: ContextVar[tuple[object, ...]] = ContextVar("taskmq.steps", default=())
 """The steps whose functions are running in this context, outermost first."""
-_anchor: ContextVar[tuple[int, str]] = ContextVar("taskmq.anchor", default=(0, ""))
-"""The id of a journal, and the last of its calls that has ended in this context."""
+_anchor: ContextVar[tuple[int, str, msgspec.Raw | None]] = ContextVar("taskmq.anchor", default=(0, "", None))
+"""The id of a journal, the key of its last call that has ended in this context, and a cursor's position."""
 
 
 class Pending(NamedTuple):
@@ -130,7 +130,7 @@ class Journal:
 
     def stop_if_asked(self) -> None:
         """Raise Stopped after a cancellation or a timeout, unless that would roll back a finished step."""
-        if self.uncommitted_step() is None and self._must_stop():
+        if (not self._uncommitted or self.uncommitted_step() is None) and self._must_stop():
             raise Stopped
 
     def use(self, key: str, kind: str) -> None:
@@ -141,10 +141,11 @@ class Journal:
             self._is_uncommitted(key)
         with self.lock:
             if key in self._used:
-                raise InvalidArgument(
+                message = (
                     f"{kind} {name_of(key)!r} is used twice in one run: give each call its own name, "
                     'such as f"page-{n}" in a loop'
                 )
+                raise permanent(InvalidArgument(message))
             self._used.add(key)
             self.failures.confirm(except_key=key)
 
@@ -152,9 +153,9 @@ class Journal:
         """Allow a key to be used again, because its call has failed."""
         self._used.discard(key)
 
-    def passed(self, anchor: str) -> None:
+    def passed(self, key: str, position: msgspec.Raw | None = None) -> None:
         """Record that a call has ended in this context, which identifies the events that follow it."""
-        _anchor.set((id(self), anchor))
+        _anchor.set((id(self), key, position))
 
     # ── reading ──
 
@@ -195,7 +196,8 @@ class Journal:
     def checkpoints(self) -> Checkpoints:
         """Return the store, or raise a permanent ConfigError if it keeps no checkpoints."""
         try:
-            return checkpoints_of(self.open_store(), "a checkpoint, cursor, wait, child or event")
+            store = self.runtime.store() if self._count else self.open_store()
+            return checkpoints_of(store, "a checkpoint, cursor, wait, child or event")
         except ConfigError as error:
             raise permanent(error) from None
 
@@ -206,12 +208,12 @@ class Journal:
 
     def retrying(self, call: Callable[[], T]) -> T:
         """Repeat a store call while the store is unreachable or full, for as long as the lease can last."""
-        end, failures = time.monotonic() + min(self.delivery.lease / SECOND, MAX_OUTAGE), 0
+        began, failures = time.monotonic(), 0
         while True:
             try:
                 return call()
             except TransportError as error:
-                if not error.retryable or time.monotonic() >= end:
+                if not error.retryable or time.monotonic() >= began + min(self.delivery.lease / SECOND, MAX_OUTAGE):
                     raise
             failures += 1
             time.sleep(min(exponential(failures, FIRST_RETRY_DELAY), MAX_RETRY_DELAY))
@@ -220,7 +222,8 @@ class Journal:
 
     def check_room(self, key: str) -> None:
         """Raise unless the store keeps checkpoints and the task may have one more."""
-        self.checkpoints()
+        if not self._count:
+            self.checkpoints()
         if self._count >= MAX_CHECKPOINTS:
             message = (
                 f"{name_of(key)!r} cannot be stored, because the task has the maximum of "
@@ -244,7 +247,7 @@ class Journal:
             )
             raise permanent(InvalidArgument(message))
         self._count, self._bytes = self._count + (old_text is None), size
-        self._last_position = max(position, self._last_position)
+        self._last_position += old_text is None
         values[key] = text
         return text
 
@@ -266,7 +269,6 @@ class Journal:
 
     def put(self, key: str, entry: Entry, transaction: Transaction | None = None) -> None:
         """Store a finished step, together with the deferred values. In a transaction, it counts if that commits."""
-        self.load()
         with self.lock:
             self.failures.confirm()
             values = {key: self._set_in_memory(key, entry)}
@@ -319,8 +321,9 @@ class Journal:
         return bool(has_decisions or self.running or self._uncommitted) or self.has_unsaved
 
     def flush(self, transaction: Transaction | None = None) -> None:
-        """Store the deferred values, unless the transaction would block the write."""
-        if self._deferred and not self._locks_store(transaction):
+        """Store the deferred values, unless they are only cursors or the transaction would block the write."""
+        keys = self._deferred.copy()
+        if any(key != RENEWED and not key.startswith(CURSOR) for key in keys) and not self._locks_store(transaction):
             self.write({})
 
     def flush_in_background(self) -> None:
@@ -351,19 +354,21 @@ class Journal:
 
     def _write_alone(self, values: Mapping[str, str], *, retry: bool) -> None:
         with self._write_lock:
-            stored = self.load()
-            with self.lock:
-                if self.stream.has_unsaved:
+            if self.stream.has_unsaved:
+                stored = self.load()
+                with self.lock:
                     attempt = self._forgiven + self.delivery.attempt
                     self._deferred |= self.stream.take_chunks(stored, attempt, self.delivery.epoch)
-                deferred = dict(self._deferred)
+            deferred = self._deferred.copy()
             if not (values or deferred):
                 return
             save = partial(self.checkpoints().save_checkpoints, self.delivery, {**deferred, **values})
             if not (self.retrying(save) if retry else save()):
                 self._raise_lost()
-            with self.lock:
-                self._deferred = {key: text for key, text in self._deferred.items() if text is not deferred.get(key)}
+            for key, text in deferred.items():
+                with self.lock:
+                    if self._deferred.get(key) is text:
+                        del self._deferred[key]
 
     def _raise_lost(self) -> NoReturn:
         self.lost = True
@@ -424,7 +429,7 @@ class Journal:
         while advances and not advances[-1][1]():
             advances.pop()
         entry = Entry(advances[-1][0]) if advances else self.get(key)
-        self._pass_cursor(key, None if entry is None else entry.value)
+        self.passed(key, None if entry is None else entry.value)
         return None if entry is None else entry.value
 
     def advance(self, key: str, value: msgspec.Raw) -> None:
@@ -435,7 +440,7 @@ class Journal:
         else:
             is_open = transaction.follow(partial(self._move_cursor, key, value), bool)
             self._uncommitted_cursors.setdefault(key, []).append((value, is_open))
-        self._pass_cursor(key, value)
+        self.passed(key, value)
 
     def _move_cursor(self, key: str, value: msgspec.Raw) -> None:
         entry = self.get(key)
@@ -444,21 +449,18 @@ class Journal:
             self.failures.confirm()
             if entry is None or entry.value != value:
                 self.defer(key, Entry(value))
-                self.stream.discard_unsealed(self._cursor_marks)
-                self._cursor_marks.clear()
+                while self._cursor_marks:
+                    self.stream.discard_unsealed(self._cursor_marks.pop())
                 self._note_progress()
-
-    def _pass_cursor(self, key: str, value: msgspec.Raw | None) -> None:
-        self.passed(key if value is None else f"{key}={bytes(value).decode()}")
 
     def emit(self, value: msgspec.Raw) -> None:
         """Add an event to the stream, and have it stored soon."""
         mark = None
         if self.running.isdisjoint(enclosing_steps.get()):
-            journal_id, anchor = _anchor.get()
+            journal_id, anchor, position = _anchor.get()
             if journal_id == id(self) and anchor.startswith(CURSOR):
                 # A resumed run reaches this position from another place in the handler, so only equal events match.
-                mark = mark_of(f"{anchor} {bytes(value).decode()}")
+                mark = mark_of(f"{anchor} {bytes(position or b'')!r} {bytes(value)!r}")
                 self._cursor_marks.add(mark)
             else:
                 mark = mark_of(anchor if journal_id == id(self) else "")

@@ -91,7 +91,7 @@ class Failures:
 
     def confirm(self, *, except_key: str | None = None) -> None:
         """Have the new failures stored. Calling the same name again does not confirm its failure."""
-        for key in self._unconfirmed - {except_key}:
+        for key in self._unconfirmed - {except_key} if self._unconfirmed else ():
             self._unconfirmed.discard(key)
             self._write(failure_key(key), Entry(msgspec.Raw(msgspec.json.encode(self._history[key]))))
 

@@ -58,8 +58,7 @@ class Step:
     def reserve(self) -> None:
         """Reserve the step's name in this run."""
         self.journal.load()
-        with permanent_errors():
-            self.journal.use(self.key, "checkpoint")
+        self.journal.use(self.key, "checkpoint")
 
     def recall(self) -> Any:
         """Return the result or raise the failure that an earlier run has stored. Otherwise return NO_RESULT."""
@@ -91,8 +90,9 @@ class Step:
 
     def prepare(self, connection: Any) -> None:
         """Store the failures and decisions that have led to this step, because its function may act on them."""
-        with permanent_errors():
-            self.journal.flush(self.journal.transaction(connection))
+        if connection is not None or self.journal.has_unsaved:
+            with permanent_errors():
+                self.journal.flush(self.journal.transaction(connection))
 
     def store(self, result: Any, connection: Any) -> Any:
         """Store the function's result, and return it as later runs will get it."""

@@ -112,16 +112,16 @@ class StreamWriter:
 
     def seal(self) -> None:
         """Record with the next write that later runs must not repeat the events so far."""
-        with self._lock:
-            self._newly_sealed |= self._unsealed
-            self._unsealed = {}
+        if self._unsealed:
+            with self._lock:
+                self._newly_sealed |= self._unsealed
+                self._unsealed = {}
 
-    def discard_unsealed(self, marks: Collection[str]) -> None:
-        """Forget marks that no later run reaches, because a cursor has moved past them."""
+    def discard_unsealed(self, mark: str) -> None:
+        """Forget a mark that no later run reaches, because a cursor has moved past it."""
         with self._lock:
-            for mark in marks:
-                self._unsealed.pop(mark, None)
-                self._counts.pop(mark, None)
+            self._unsealed.pop(mark, None)
+            self._counts.pop(mark, None)
 
     def take_chunks(self, stored: Mapping[str, str], attempt: int, epoch: int) -> dict[str, str]:
         """Return the new chunks by key. ``stored`` has the values of earlier runs."""

@@ -43,8 +43,7 @@ class Wait(ABC):
 
     def begin(self) -> None:
         """Reserve the wait's name. Fail the task if a suspension would roll back a finished step."""
-        with permanent_errors():
-            self.journal.use(self.key, self.kind)
+        self.journal.use(self.key, self.kind)
         self.reject_uncommitted_step()
 
     def reject_uncommitted_step(self) -> None:
