@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from taskmq._utils.clock import monotonic
 from taskmq._utils.containers import kill_subprocesses
 from taskmq._utils.text import counted
-from taskmq.outcome import Dead
+from taskmq.outcome import Dead, Retry
 from taskmq.worker.attempt import Stop
 from taskmq.worker.jobs import NEVER, Job
 from taskmq.worker.local_queue import LocalQueue
@@ -121,7 +121,8 @@ class Shutdown:
             if count:
                 log.warning("killed %s of unfinished tasks", counted(count, "subprocess", "subprocesses"))
         for job in running:
-            job.outcome = shutdown_outcome(self._runtime, job.delivery)
+            if isinstance(job.outcome, Retry | Dead):  # a long task's stored values may excuse the attempt
+                job.outcome = shutdown_outcome(self._runtime, job.delivery)
             task = job.delivery.id, job.delivery.handler
             if isinstance(job.outcome, Dead):
                 log.error("task %s (%s) failed permanently (max_attempts): its last attempt is still running", *task)
