@@ -8,6 +8,7 @@ import uuid
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from pathlib import Path
 
 import psycopg
 import pytest
@@ -18,6 +19,8 @@ from taskmq.transport.base import Wait
 from taskmq.transport.registry import open_schema, open_store
 from taskmq.transport.sql.postgresql.errors import refused
 from tests.support.pgbouncer import POOL, Pgbouncer, pgbouncer
+from tests.support.sql_servers import PostgresServer
+from tests.support.waiting import until
 from tests.transport.sql.helpers import acknowledge, claim, publish, work_off, work_off_by_all
 from tests.transport.sql.server_faults import own
 
@@ -142,3 +145,20 @@ def test_migration_requires_direct_connection(pooler: Pgbouncer, place: str) -> 
     """It keeps a lock on its session, which a pooler would leave to others."""
     with pytest.raises(ConfigError, match="is a pooler"):
         open_schema(pooler.url(place, prepared="off")).up()
+
+
+def test_enqueue_waits_for_a_server_that_restarts_behind_the_pooler():
+    server = PostgresServer()
+    schema = server.place("restart")
+    pooler = Pgbouncer(server)
+    try:
+        with closing(open_store(pooler.url(schema, prepared="off"))) as store, ThreadPoolExecutor(1) as thread:
+            publish(store)
+            server.halt(crash=True)
+            enqueued = thread.submit(publish, store)
+            until(lambda: "connect failed" in Path(pooler.folder, "log").read_text(), "the pooler does not notice")
+            server.start()
+            assert store.get([enqueued.result()[0].id]) != [None]
+    finally:
+        pooler.stop()
+        server.stop()

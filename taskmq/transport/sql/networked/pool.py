@@ -47,6 +47,7 @@ class _Idle(deque[tuple[C, float]]):
         self.in_use: set[int] = set()
         """The ids of the connections that are lent."""
         self.returned = threading.Event()
+        self.awaited = False
         self.waits: deque[float] = deque([float("-inf")] * BRIEF_WAITS_PER_SECOND, BRIEF_WAITS_PER_SECOND)
         """When the last brief waits began."""
 
@@ -117,13 +118,15 @@ class Pool(Generic[C]):
         """Add a connection to the idle ones, and close those that have not been needed lately."""
         idle, now = self._idle, time.monotonic()
         idle.append((connection, now))
-        if not idle.returned.is_set():
+        if idle.awaited:
+            idle.awaited = False
             idle.returned.set()
         if self._closed:  # the pool was closed concurrently
             self.clear()
-        with suppress(Exception):  # another thread took the last one, or it is already closed
-            while idle[0][1] < now - SPARE_TIMEOUT:
-                idle.popleft()[0].close()
+        if len(idle) > 1:
+            with suppress(Exception):  # another thread took the last one, or it is already closed
+                while idle[0][1] < now - SPARE_TIMEOUT:
+                    idle.popleft()[0].close()
 
     def _wait_briefly(self) -> None:
         """Wait a moment for the only connection, unless callers have often had to. Opening one takes longer."""
@@ -133,6 +136,7 @@ class Pool(Generic[C]):
         idle.waits.append(now)
         while len(idle.in_use) == 1 and (remaining := now + BRIEF_WAIT - time.monotonic()) > 0:
             idle.returned.clear()
+            idle.awaited = True
             if idle:
                 return
             idle.returned.wait(remaining)
@@ -153,11 +157,11 @@ class Pool(Generic[C]):
         return None
 
     def _take_turn(self) -> None:
-        turn = threading.Lock()
         with self._mutex:
             if self._free:
                 self._free -= 1
                 return
+            turn = threading.Lock()
             turn.acquire()
             self._waiting.append(turn)
         if turn.acquire(timeout=self._timeout):
@@ -208,4 +212,5 @@ class Pool(Generic[C]):
         _inherited.extend(connection for connection, _ in self._idle)
         self._idle.clear()
         self._idle.in_use.clear()
+        self._idle.returned = threading.Event()  # a thread of the parent may have held its lock
         self._reset_state()

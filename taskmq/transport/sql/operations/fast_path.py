@@ -81,7 +81,7 @@ class FastPath:
         keys = [f"{kind} {name}" for name in {message.queue for message in messages}]
         plain, message = are_plain(messages), messages[0]
         may_lock = self._locks and len(messages) == 1 and _takes_turn(message)
-        if not (plain or may_lock) or any(map(self._is_skipped, keys)):
+        if not (plain or may_lock) or (self._skip_until and any(map(self._is_skipped, keys))):
             return False
         lock = may_lock and (not plain or self._partitioned.get(message.queue, 0) > 0)
         stored = self._store(write, messages, plain=plain, lock=lock)

@@ -32,6 +32,9 @@ taken a key.
 
 _GONE = frozenset({"57P01", "57P02", "57P03", "08000", "08003", "08006", "25P03", "57P05"})
 """The session was terminated by an administrator, a crash, a restart or an idle timeout."""
+_POOLER = "08P01"
+"""A protocol violation, which is also the SQLSTATE of all of PgBouncer's own errors."""
+_POOLER_OUTAGES = ("server login has been failing", "server conn crashed", "cannot connect", "server connection closed")
 _FULL = frozenset({"53100", "53400", "54000"})
 _CANNOT_GROW = "could not extend file"
 """The message for a file size limit or an operating system quota, which have no SQLSTATE of their own."""
@@ -48,10 +51,14 @@ def is_retryable(error: psycopg.Error) -> bool:
     return error.sqlstate in CONFLICTS or error.sqlstate == _LOCKED
 
 
+def _pooler_lost_server(error: psycopg.Error) -> bool:
+    return any(text in _server_message(error) for text in _POOLER_OUTAGES)
+
+
 def lost(error: psycopg.Error) -> bool:
     """Return whether the error means that the connection was lost."""
     if error.sqlstate is not None:
-        return error.sqlstate in _GONE
+        return error.sqlstate in _GONE or (error.sqlstate == _POOLER and _pooler_lost_server(error))
     return isinstance(error, (psycopg.OperationalError, psycopg.InterfaceError))
 
 

@@ -71,6 +71,8 @@ from taskmq.transport.sql.rows import (
 from taskmq.transport.sql.session import Expected
 from taskmq.transport.sql.statements.dialect import Dialect
 
+_NOTHING = Expected()
+
 
 def _json(rows: Sequence[msgspec.Struct | dict[str, Any]]) -> str:
     return msgspec.json.encode(rows).decode()
@@ -102,7 +104,7 @@ class PgSession(PlainStatements, PgCheckpoints):
         super().__init__(namespace, [Sent(statement, ()) for statement in begin], held)
         self._connection = connection
         self._ahead = ReadAhead()
-        self._expected = Expected()
+        self._expected = _NOTHING
         self._notice: Notice | None = None
         self.hints = hints or QueueHints()
         self._prefetch: Prefetch | None = None
@@ -182,7 +184,7 @@ class PgSession(PlainStatements, PgCheckpoints):
                 self._later(statements.NEW_QUEUES, parameters)
             locked, rows = self._lock(parameters, seqs)
         self._prefetch_limits(rows)
-        self._expected, self._locked_names = Expected(), wanted
+        self._expected, self._locked_names = _NOTHING, wanted
         return rows
 
     def _lock(self, parameters: dict[str, Any], seqs: Sequence[int]) -> tuple[int, list[QueueRow]]:
