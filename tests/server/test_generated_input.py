@@ -93,8 +93,10 @@ def test_random_requests_never_cause_server_error(server: Running, seed: int) ->
                     schema = body["content"]["application/json"]["schema"]
                     content = json.dumps(made(schema, components, rng)).encode("utf-8", "surrogatepass")
                 some = {name: query[name] for name in query if rng.random() < 0.4}
-                response = own.http.request(method.upper(), place, params=some, content=content, headers=headers)
-                assert response.status_code < 500, (method, place, some, content, response.text)
+                with own.http.stream(method.upper(), place, params=some, content=content, headers=headers) as response:
+                    is_endless = response.headers.get("content-type") == "text/event-stream"
+                    text = "" if is_endless else response.read().decode()
+                assert response.status_code < 500, (method, place, some, content, text)
                 documented = {*operation["responses"], "404"}
-                assert str(response.status_code) in documented, (method, place, some, content, response.text)
+                assert str(response.status_code) in documented, (method, place, some, content, text)
     own.http.close()

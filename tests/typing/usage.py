@@ -89,7 +89,7 @@ send.using(priorty=3)  # type: ignore[call-arg]
 app.task(priorty=3)  # type: ignore[call-overload]
 
 # Messages for a batch are checked as well.
-assert_type(send.message("a"), Message)
+assert_type(send.message("a"), Message[str])
 send.message(3)  # type: ignore[arg-type]
 app.enqueue_many([send.message("a"), send.using(priority=2).message("b")])
 
