@@ -11,6 +11,7 @@ import msgspec
 from taskmq._handlers.conversion import Converter, decode_any
 from taskmq._handlers.signature import encode_value, return_annotation
 from taskmq._utils.envelope import decode_value
+from taskmq._utils.nesting import retry_with_empty_stack
 from taskmq._utils.validation import check_text, short
 from taskmq.errors import InvalidArgument, PayloadTooLarge
 from taskmq.policy.checkpoints import (
@@ -63,7 +64,15 @@ class Entry(msgspec.Struct, frozen=True, omit_defaults=True):
         return msgspec.json.encode(self).decode()
 
 
-parse_entry = msgspec.json.Decoder(Entry).decode
+_decode_entry = msgspec.json.Decoder(Entry).decode
+
+
+def parse_entry(text: str | bytes) -> Entry:
+    """Decode a stored entry."""
+    try:
+        return _decode_entry(text)
+    except RecursionError:
+        return retry_with_empty_stack(_decode_entry, text)
 
 
 class Awaited(msgspec.Struct, frozen=True):

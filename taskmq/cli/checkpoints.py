@@ -13,7 +13,7 @@ from taskmq._handlers import stored_log
 from taskmq._handlers.checkpoint_listing import activities, list_checkpoints
 from taskmq._utils.validation import short
 from taskmq.cli.formatters import echo_task, task_json
-from taskmq.cli.output import echo_json, iso
+from taskmq.cli.output import echo_json, iso, to_json
 from taskmq.cli.terminal import echo
 from taskmq.errors import InvalidArgument
 from taskmq.state import Checkpoint, LogLine, TaskInfo
@@ -75,5 +75,5 @@ def _echo_checkpoints(checkpoints: Sequence[Checkpoint]) -> None:
 def _state(one: Checkpoint) -> str:
     if one.kind in ("sleep", "receive", "timeout", "backoff"):
         return ("waiting " if one.waiting else "") + ("" if one.until is None else f"until {iso(one.until)}")
-    text = msgspec.json.encode(one.value).decode()
+    text = to_json(one.value)
     return text if len(text) <= MAX_VALUE_WIDTH else f"{text[:MAX_VALUE_WIDTH]}…"

@@ -17,7 +17,7 @@ from taskmq._utils.redaction import call_of
 from taskmq._utils.urls import mask_secrets
 from taskmq._utils.validation import check_name
 from taskmq.cli.errors import FAILED, NOT_FOUND, OK
-from taskmq.cli.output import duration, echo_json, echo_table, iso, short_time
+from taskmq.cli.output import duration, echo_json, echo_table, iso, short_time, to_json
 from taskmq.cli.terminal import echo
 from taskmq.queue import Limit, Rate
 from taskmq.state import Attempt, Progress, TaskInfo, TaskState
@@ -44,7 +44,12 @@ def full_ids(store: Inspect, ids: Iterable[str]) -> list[str]:
 
 def task_json(task: TaskInfo) -> dict[str, Any]:
     """Return the JSON representation of a task."""
-    fields: dict[str, Any] = msgspec.to_builtins(msgspec.structs.replace(task, returned=None))
+    fields: dict[str, Any] = msgspec.to_builtins(
+        msgspec.structs.replace(task, returned=None, args=[], kwargs={}, result=None)
+    )
+    # These are JSON data already, and may be nested too deeply to copy. Places change them, so those are copied.
+    arguments = {"args": task.args, "kwargs": task.kwargs}
+    fields |= {**(msgspec.to_builtins(arguments) if task.places else arguments), "result": task.result}
     del fields["returned"], fields["places"]
     for place in task.places:
         at = fields["args"] if isinstance(place.path[0], int) else fields["kwargs"]
@@ -190,7 +195,7 @@ def echo_task(task: TaskInfo, activity: str | None = None) -> None:
     for name, value in fields.items():
         if value is None or value is False or value in ("", [], {}):
             continue
-        text = value if isinstance(value, str) else msgspec.json.encode(value).decode()
+        text = value if isinstance(value, str) else to_json(value)
         echo(f"{name:<{width}}  {text}")
     for number, attempt in enumerate(attempts):
         _echo_attempt(task.attempts[number], attempt["ended_at"])

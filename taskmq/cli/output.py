@@ -47,11 +47,15 @@ def json_option(command: _Command) -> _Command:
 
 def echo_json(value: Any) -> None:
     """Print one object on one line."""
+    echo_unmasked(to_json(value))
+
+
+def to_json(value: Any) -> str:
+    """Encode a value as JSON. If it is nested too deeply for that, leave out its deep levels."""
     try:
-        line = msgspec.json.encode(value)
+        return msgspec.json.encode(value).decode()
     except RecursionError:
-        line = msgspec.json.encode(without_deep_levels(value))
-    echo_unmasked(line.decode())
+        return msgspec.json.encode(without_deep_levels(value)).decode()
 
 
 def echo_fields(as_json: bool, **fields: str) -> None:
