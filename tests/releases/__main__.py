@@ -28,12 +28,14 @@ from tests.releases.upgrade import ROOT, STORES, check_upgrade
 RELEASES = ("6114b79", "a19ad39", "4f55eea9")
 """The commits of 0.1.0 (the first two) and 1.0.0."""
 PARTS = ("tests", "examples", "manual", "store", "upgrade")
+WITHOUT_STORE = "6114b79"
+"""The memory store of this release predates schedules and workflows, and uses helpers that the next one replaced."""
 NEEDS_SERVER = re.compile(
     "redis|valkey|postgres|pgbouncer|maria|mysql|amqp|rabbit|nginx|browser|strangers|server_probe|other_languages"
 )
 ABOUT_THE_CHECKOUT = re.compile(
     r"tests/(conformance|torture|packaging|platforms|sql|transport|support|typing|releases)/"
-    r"|test_(package|container|public_surface|benchmarks_page|bench|random_programs|partition_programs)\.py"
+    r"|test_(package|container|public_surface|benchmarks_page|bench|rolling|random_programs|partition_programs)\.py"
 )
 """Tests of stores, which the parts ``store`` and ``upgrade`` replace, and tests of the repository itself."""
 STORE_TEST = """
@@ -61,6 +63,8 @@ def main() -> int:
             folder = Path(name).resolve()
             _unpack(release, folder)
             for part in [name for name in PARTS if name in options.names] or PARTS:
+                if (release, part) == (WITHOUT_STORE, "store"):
+                    continue
                 print(f"\n── {release} {part} ──", flush=True)
                 start = time.monotonic()
                 passed = _upgrade(folder, options.k) if part == "upgrade" else _pytest(release, part, folder, options)

@@ -3,10 +3,16 @@
 from __future__ import annotations
 
 import os
+import signal
 from fnmatch import fnmatchcase
 from pathlib import Path
 
 import pytest
+
+
+def pytest_configure() -> None:
+    """Restore SIGINT, which a background job ignores. The workers that tests start would inherit that."""
+    signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 def expected_failures(release: str) -> dict[str, str]:

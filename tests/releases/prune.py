@@ -19,7 +19,7 @@ PUBLIC_NAMES = {*taskmq.__all__, "Envelope", "encode", "new_id", "Moment", "SECO
 """The names that are public in any module. Stores need the last five to build a message."""
 WORDING_PARAMETERS = ("said", "says", "words", "complaint", "message", "told", "sentence")
 """The names under which parametrized tests receive the expected wording."""
-_SENTENCE = re.compile(r"[A-Za-z]{2}[,:;]? [a-z]+[,:;]? \S|^[a-z]+ [a-z]+$| [a-z]+ $")
+_SENTENCE = re.compile(r"[A-Za-z]{2}[,:;]? [a-z0-9]+[,:;]? \S|^[a-z]+ [a-z]+$| [a-z]+ $")
 
 
 def is_public(module: str, name: str) -> bool:
@@ -128,5 +128,7 @@ class _WithoutWording(ast.NodeTransformer):
     def visit_Assert(self, node: ast.Assert) -> ast.AST:
         texts = [part.value for part in ast.walk(node.test) if isinstance(part, ast.Constant)]
         quotes = any(isinstance(text, str) and _SENTENCE.search(text) for text in texts)
-        quotes |= isinstance(node.test, ast.Compare) and _last_name(node.test.left) in WORDING_PARAMETERS
+        match node.test:
+            case ast.Compare(left=expected) | ast.Call(args=[expected, *_]):
+                quotes |= _last_name(expected) in WORDING_PARAMETERS
         return ast.Expr(node.test) if quotes else node  # the expression may have effects that later lines need
