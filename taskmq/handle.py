@@ -189,7 +189,9 @@ class Handle(StoreUser, Generic[R]):
         self._send(Outgoing.post(topic, value, key), connection)
 
     def _send(self, outgoing: Outgoing, connection: Any) -> None:
-        messages.send(self._store, self.id, outgoing, connection)
+        handlers = self._typed.handlers if isinstance(self._typed, _TypedBy) else {}
+        batch_handlers = [name for name, handler in list(handlers.items()) if handler.batch_size]
+        messages.send(self._store, self.id, outgoing, connection, batch_handlers)
 
     def events(self, after: int = 0) -> Iterator[Event]:
         """Yield the events that the task emits, in order, until it has finished.
@@ -442,7 +444,10 @@ class StreamFollower:
 
 
 class Decoding(Protocol):
-    """The part of a handler that a handle uses to decode results."""
+    """The part of a handler that a handle uses to decode results, and to reject messages."""
+
+    @property
+    def batch_size(self) -> int: ...
 
     def decode_result(self, value: Any) -> Any:
         """Convert a stored result to the type of the handler's return annotation."""
@@ -451,12 +456,16 @@ class Decoding(Protocol):
 
 def typed_by(handlers: Mapping[str, Decoding]) -> Callable[[TaskInfo], Any]:
     """Return a function that converts a task's result to its annotated type, if its handler is in ``handlers``."""
+    return _TypedBy(handlers)
 
-    def typed(info: TaskInfo) -> Any:
-        handler = handlers.get(info.handler)
+
+class _TypedBy:
+    def __init__(self, handlers: Mapping[str, Decoding]) -> None:
+        self.handlers = handlers
+
+    def __call__(self, info: TaskInfo) -> Any:
+        handler = self.handlers.get(info.handler)
         return info.result if handler is None else handler.decode_result(info.result)
-
-    return typed
 
 
 def _of_result(decode: Callable[[Any], Any]) -> Callable[[TaskInfo], Any]:

@@ -70,16 +70,22 @@ class Coordinator:
         self._parked: list[_Parked] = []
         self._supervisor: asyncio.Task[None] | None = None
         self._quiet_at = self._polled_at = 0.0
+        self._first_caller: asyncio.Task[Any] | None = None
+        self._has_branches = False
 
     @property
     def is_active(self) -> bool:
         """Whether a step is running, or a wait is parked."""
         return bool(self._journal.running) or not (self._supervisor is None or self._supervisor.done())
 
+    def note_caller(self) -> None:
+        """Record whether the handler makes its calls from several asyncio tasks."""
+        self._first_caller = self._first_caller or asyncio.current_task()
+        self._has_branches = self._has_branches or asyncio.current_task() is not self._first_caller
+
     def note_activity(self) -> None:
-        """Give the current task time for its next call, unless it is the handler's own task."""
-        if asyncio.current_task() is not self._handler_task():
-            self._quiet_at = monotonic() + QUIET_PERIOD
+        """Give the handler's branches time to reach their next call."""
+        self._quiet_at = monotonic() + QUIET_PERIOD
 
     async def call_store(self, call: Callable[[], T]) -> T:
         """Run a blocking call of the journal in a thread."""
@@ -151,7 +157,8 @@ class Coordinator:
             self._parked = [parked for parked in self._parked if not parked.future.done()]
             if not self._parked:
                 return
-            is_quiet = monotonic() >= self._quiet_at
+            is_alone = not self._has_branches and self._first_caller is self._handler_task()
+            is_quiet = is_alone or monotonic() >= self._quiet_at
             ready = [parked for parked in self._parked if parked.pending is None]
             ready = list(filter(self._is_awaited, ready)) or (ready if is_quiet else [])
             if self._store_calls:

@@ -104,6 +104,7 @@ class LongTaskMethods:
         journal = self._open_journal()
         if self._coordinator is None or self._coordinator.loop is not asyncio.get_running_loop():
             self._coordinator = Coordinator(journal, lambda: self._handler_task)
+        self._coordinator.note_caller()
         return self._coordinator
 
     # ── checkpoints ──

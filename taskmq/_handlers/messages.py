@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Container
 from typing import Any, NamedTuple
 
 import msgspec
 
 from taskmq._handlers import checkpoint_values as values
-from taskmq._handlers.checkpoint_values import Entry, parse_entry
+from taskmq._handlers.checkpoint_values import RECEIVE, Entry, parse_entry
 from taskmq._utils.ids import new_id
 from taskmq._utils.validation import Key, as_text, check_key, short
 from taskmq.errors import InvalidArgument, MessageConflict, TaskFinished, TaskNotFound
@@ -50,14 +51,24 @@ class Outgoing(NamedTuple):
         return cls(f"{stem}{SEPARATOR}{digest}", values.encode(label, value), label, "use a new key for a new post")
 
 
-def check_recipient(store: object, task: TaskInfo, key: str) -> None:
-    """Raise InvalidArgument if a new message could never be read, because the task only waits for its steps."""
-    can_take = not task.state.terminal or task.state is TaskState.FAILED
-    if task.returned is not None and can_take and not stored_values(store, [task.id], key)[0]:
+def check_recipient(store: object, task: TaskInfo, key: str, batch_handlers: Container[str] = ()) -> None:
+    """Raise InvalidArgument if the task could never read a new message with this key."""
+    if task.state.terminal and task.state is not TaskState.FAILED:
+        return
+    if task.handler in batch_handlers:
+        raise InvalidArgument(f"task {task.id} cannot receive messages, because {task.handler} is a batch handler")
+    if task.returned is not None and not stored_values(store, [task.id], key)[0]:
         raise InvalidArgument(
             f"task {task.id} waits for the steps of a workflow and reads no messages: send the message to the step "
             f"that receives it. handle.steps() and taskmq workflow show {task.id} list the steps"
         )
+    name = values.name_of(key)
+    receives = stored_values(store, [task.id], RECEIVE + name)[0] if task.epoch and key.startswith(MESSAGE) else {}
+    for text in receives.values():
+        if (topic := values.decode(parse_entry(text).value, values.UNTYPED)) is not None:
+            raise InvalidArgument(
+                f"receive {name!r} of task {task.id} reads topic {topic!r}: post to that topic instead"
+            )
 
 
 def check_sendable(store: object, task: TaskInfo, outgoing: Outgoing) -> None:
@@ -74,11 +85,13 @@ def check_sendable(store: object, task: TaskInfo, outgoing: Outgoing) -> None:
         _raise_for(Sent("finished"), task.id, outgoing)
 
 
-def send(store: Inspect, task_id: str, outgoing: Outgoing, connection: Any = None) -> bool:
+def send(
+    store: Inspect, task_id: str, outgoing: Outgoing, connection: Any = None, batch_handlers: Container[str] = ()
+) -> bool:
     """Deliver a message or a post. Return False if the task already had it."""
     checkpoints, key, data = checkpoints_of(store, "sending a message"), outgoing.key, outgoing.data
     if not is_remote(store) and (task := store.get([task_id])[0]) is not None:
-        check_recipient(store, task, key)
+        check_recipient(store, task, key, batch_handlers)
     if connection is None or (getattr(store, "assumes_commit", False) and getattr(store, "stands_for_sql", True)):
         sent = checkpoints.send_message(task_id, key, Entry(data).text())
     else:

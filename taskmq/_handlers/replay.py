@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, cast
 
 from taskmq._handlers.checkpoint_values import OWN_PREFIXES, RECEIVE, Entry, name_of, parse_entry
 from taskmq._handlers.streams import unseal
 from taskmq._utils.validation import check_text
 from taskmq._workflows.runtime import steps_of
-from taskmq.errors import InvalidArgument
+from taskmq.errors import InvalidArgument, TaskNotFound
 from taskmq.policy.checkpoints import MAX_NAME_BYTES, MESSAGE, REJECTED
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Store, Workflows
@@ -66,7 +67,8 @@ def _failed_ids(store: Store, task: TaskInfo) -> Iterator[str]:
         task = tasks.pop()
         if task.state is TaskState.FAILED:
             yield task.id
-            tasks += steps_of(store, task) if isinstance(store, Workflows) else ()
+            with suppress(TaskNotFound):  # the retry reports a missing step
+                tasks += steps_of(store, task) if isinstance(store, Workflows) else ()
 
 
 def _before(values: Mapping[str, str], name: str) -> dict[str, str] | None:

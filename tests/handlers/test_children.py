@@ -201,7 +201,7 @@ def test_bad_child_fails_the_parent_once(app, quote, call, message, monkeypatch)
 
 
 def test_oversized_result_of_a_child_is_a_permanent_error():
-    app = App("memory://", max_result=10**6)
+    app = App("memory://", max_result=400_000)
     child = app.task(name="child")(lambda: "x" * 300_000)
     parent = app.task(name="parent")(lambda: current().result(current().spawn("child", child.message())))
     with Sandbox(app) as tasks:

@@ -293,6 +293,24 @@ def test_race_of_waits_has_the_same_winner_in_every_run(app, winner, cancels_los
         assert (handle.state(), set(winners)) == (TaskState.SUCCEEDED, {winner})
 
 
+def test_wait_in_a_task_group_lets_the_body_finish_its_steps(app):
+    calls = []
+
+    @app.task
+    async def handler():
+        async with asyncio.TaskGroup() as group:
+            answer = group.create_task(current().areceive("answer"))
+            for name in ("prepare", "ask"):
+                await current().acheckpoint(name, asyncio.sleep, 0.08)
+                calls.append(name)
+        return answer.result()
+
+    with Sandbox(app) as tasks:
+        handle = handler.enqueue()
+        tasks.run()
+        assert (calls, handle.status().waiting_for) == (["prepare", "ask"], ["answer"])
+
+
 def test_gather_does_not_return_a_suspension_as_a_value(app):
     seen = []
 

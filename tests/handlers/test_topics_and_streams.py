@@ -47,6 +47,18 @@ def test_topic_delivers_each_post_once_in_order_and_survives_a_timeout(app):
             handle.post("chat", "late")
 
 
+def test_message_that_cannot_be_read_is_rejected(app):
+    chat = app.task(name="chat")(lambda: current().receive("turn", topic="chat"))
+    index = app.batch(name="index", size=2)(lambda items: None)
+    with Sandbox(app) as tasks:
+        handle = chat.enqueue()
+        tasks.run()
+        with pytest.raises(InvalidArgument, match="post to that topic"):
+            handle.send("turn", 1)
+        with pytest.raises(InvalidArgument, match="is a batch handler"):
+            index.enqueue(1).send("approval")
+
+
 def test_concurrent_receives_take_different_messages(app):
     @app.task
     async def handler():

@@ -424,9 +424,9 @@ def test_a_scope_opens_exactly_its_routes(server: Running, scope: str) -> None:
             if route.public:
                 continue
             path = route.path.replace("{task_id}", made["task_id"]).replace("{queue_id}", made["queue_id"])
-            response = http.request(route.method, path, content=b"{", headers=JSON)
             allowed = MATRIX[route.name].get(scope, "&") != "&"
-            assert (response.status_code != 403) is allowed, f"{route.name}: {response.text}"
+            with http.stream(route.method, path, content=b"{", headers=JSON) as response:  # a stream has no end
+                assert (response.status_code != 403) is allowed, f"{route.name}: {response.read()!r}"
 
 
 def directory_name(own: Running) -> str:

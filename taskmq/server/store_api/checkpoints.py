@@ -63,8 +63,7 @@ async def send_message(call: Call) -> Reply:
     (info,) = await call.on_thread(call.access.get, SEND, [body.task_id])
     if info is None:
         return answer(Sent("missing"))
-    if info.returned is not None:
-        await call.on_thread(check_recipient, call.node.store_of(call.identity), info, body.key)
+    await call.on_thread(check_recipient, call.node.store_of(call.identity), info, body.key)
     sent = await call.on_thread(_on_store, call, lambda store: store.send_message(info.id, body.key, body.data))
     call.node.claims.wake(call.identity.environment_id, info.queue)
     if sent.existing is not None and not call.access.allows(READ, info.queue):
