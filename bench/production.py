@@ -40,7 +40,9 @@ def _running(target: Callable[[str, Barrier, Event], None], url: str, round_trip
     """Run ``target`` in several processes that reach the store through a proxy. Enter when all are ready."""
     ready, stop = _processes.Barrier(PROCESSES + 1), _processes.Event()
     with closing(CountingProxy(url, round_trip, exact=False)) as proxy:
-        children = [_processes.Process(target=target, args=(proxy.url, ready, stop)) for _ in range(PROCESSES)]
+        children = [
+            _processes.Process(target=target, args=(proxy.url, ready, stop), daemon=True) for _ in range(PROCESSES)
+        ]
         for child in children:
             child.start()
         try:

@@ -8,6 +8,7 @@ from xml.etree import ElementTree
 import pytest
 
 from bench.page import Cell, chart_text, run, section_text, summary
+from bench.realistic import VARIANTS
 from bench.sections import OTHER_BENCHMARKS, SECTIONS, Section
 from bench.stores import NAMES
 
@@ -24,7 +25,7 @@ COMPARISON = [
 def test_command_names_existing_script_and_stores(command: str) -> None:
     script, *stores, size = command.split()
     assert find_spec(f"bench.{script}")
-    assert set(stores) <= set(NAMES)
+    assert set(stores) <= {*NAMES, *VARIANTS}
     assert int(size)
 
 
