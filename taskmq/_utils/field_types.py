@@ -48,6 +48,16 @@ def part_of(annotations: tuple[Any, ...], key: int | str) -> Part:
     return Part(tuple(names), tuple(annotation for annotation in inner if annotation not in _WITHOUT_FIELDS))
 
 
+def has_positions(annotations: tuple[Any, ...]) -> bool:
+    """Return whether the elements of a list with one of these annotations can differ in name or annotation."""
+    for annotation in _alternatives(annotations):
+        origin = typing.get_origin(annotation) or annotation
+        is_record = isinstance(origin, type) and issubclass(origin, tuple | msgspec.Struct)
+        if is_record and ... not in typing.get_args(annotation):
+            return True
+    return False
+
+
 _WITHOUT_FIELDS = (Any, ..., object, str, int, float, bool, bytes, type(None))
 
 

@@ -13,10 +13,11 @@ from typing import Any, NamedTuple
 import msgspec
 
 from taskmq._utils.annotations import resolved_annotations, signature_of
-from taskmq._utils.field_types import part_of
+from taskmq._utils.field_types import has_positions, part_of
 
 HIDE = re.compile(r"passw|secret|token|api[-_]?key|authorization|credential|private[-_]?key", re.IGNORECASE)
 MASK = "•••"
+_CONTAINERS = frozenset((dict, list))
 MAX_DEPTH, OMITTED = 50, "…"
 """The number of levels of a nested value that are shown and searched, and the text that replaces deeper ones."""
 
@@ -83,9 +84,12 @@ def redacted(
 
     if isinstance(value, dict):
         return {key: redact(str(key), item) for key, item in value.items()}
-    if not annotations:
-        return [redacted(item, hide, (), mask, depth + 1) for item in value]
-    return [redact(index, item) for index, item in enumerate(value)]
+    if annotations and has_positions(annotations):
+        return [redact(index, item) for index, item in enumerate(value)]
+    if _CONTAINERS.isdisjoint(map(type, value)):
+        return value
+    item_annotations = part_of(annotations, 0).annotations
+    return [redacted(item, hide, item_annotations, mask, depth + 1) for item in value]
 
 
 def without_deep_levels(value: Any) -> Any:

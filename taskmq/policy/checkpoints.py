@@ -132,3 +132,17 @@ def accept_message(key: str, data: str, values: Mapping[str, str]) -> dict[str, 
 def wakes(writes: Mapping[str, str], values: Mapping[str, str], epoch: int) -> bool:
     """Return whether these new values include a message on which an unclaimed task of this epoch is suspended."""
     return any(key in writes for key in suspended_on(values, epoch))
+
+
+# Functions of 1.0.0, which third-party stores import.
+
+
+def awaited_key(values: Mapping[str, str], epoch: int) -> str | None:
+    """Return the first of ``awaited_keys``, or None if the task is not suspended."""
+    return next(iter(awaited_keys(values, epoch)), None)
+
+
+def count_message(sent: str | None, data: str) -> str | None:
+    """Return the value of ``sent`` after one more message, or None if the message would exceed a limit."""
+    writes = accept_message(MESSAGE, data, {} if sent is None else {SENT: sent})
+    return None if writes is None else writes[SENT]
