@@ -148,7 +148,8 @@ def crashing_task(deployment: Deployment) -> Verdict:
         if not deployment.workers or deployment.workers[-1].poll() is not None:
             deployment.start_worker("--concurrency", "4")
         time.sleep(0.1)
-        return all(handle.state().terminal for handle in (*healthy, broken))
+        tasks = app.store.get([handle.id for handle in (*healthy, broken)])  # RabbitMQ finds only finished tasks
+        return all(task is not None and task.state.terminal for task in tasks)
 
     wait_for(have_finished, "the tasks never finished", timeout=240)
     if broken.state() is not TaskState.FAILED:
@@ -163,7 +164,7 @@ def rejected_outcome(deployment: Deployment) -> Verdict:
     rejected = None
     handles = app.enqueue_many(app.ref("repeat_all").message(300_000) for _ in range(100))
     if url.startswith(("postgresql", "mariadb")):
-        execute(url, "ALTER TABLE taskmq_history ADD CONSTRAINT no_secrets CHECK (result NOT LIKE '\"secret%')")
+        execute(url, "ALTER TABLE taskmq_history ADD CONSTRAINT no_secrets CHECK (LEFT(result, 7) <> '\"secret')")
         rejected = app.ref("repeat").enqueue("secret", 1)
     else:
         with closing(Server(Settings(url))) as server:

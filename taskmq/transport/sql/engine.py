@@ -19,6 +19,7 @@ from taskmq.transport.base import (
     QueueStats,
     Reserve,
     Reserved,
+    Wait,
 )
 from taskmq.transport.queue_config import StoredConfig
 from taskmq.transport.scheduling import DueSchedules, ScheduleRow
@@ -253,8 +254,8 @@ class Engine(Protocol):
         """
         ...
 
-    def wait(self, queues: Sequence[str], timeout: float, now: Callable[[], int], without: Sequence[int]) -> bool:
-        """Block until these queues have a claimable task whose handler id is not in ``without``."""
+    def wait(self, params: Wait, now: Callable[[], int], without: Sequence[int]) -> bool:
+        """Block until the queues have a claimable task whose handler id is not in ``without``."""
         ...
 
     def watch(self, task_id: str, timeout: float) -> bool:

@@ -10,7 +10,7 @@ from typing import Any, Protocol, TypeVar
 import msgspec
 
 from taskmq._utils.ids import is_step
-from taskmq.errors import ConfigError, IdempotencyConflict, TaskMQError
+from taskmq.errors import ConfigError, IdempotencyConflict, RequestRejected, TaskMQError
 from taskmq.message import Message
 from taskmq.outcome import Await, Defer, Retry
 from taskmq.policy.queue_ranking import QueueRank
@@ -103,7 +103,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
             receipts = iter(self._publish([message for call in calls for message in call.request]))
             for call in calls:
                 call.answer([next(receipts) for _ in call.request])
-        except REJECTIONS:
+        except (*REJECTIONS, RequestRejected):
             for call in calls:
                 try:
                     call.answer(self._publish(call.request))
@@ -384,9 +384,9 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
         rated = [name for name in params.queues if name in self._rated] if self._rated else []
         token = self._engine.read(lambda queries: queries.next_token(rated)) if rated else None
         if token is None:
-            return self._engine.wait(params.queues, params.timeout, self._clock.now, left)
+            return self._engine.wait(params, self._clock.now, left)
         timeout = min(params.timeout, max(0.0, (token - self._clock.now()) / 1e6))
-        return (timeout > 0 and self._engine.wait(params.queues, timeout, self._clock.now, left)) or (
+        return (timeout > 0 and self._engine.wait(replace(params, timeout=timeout), self._clock.now, left)) or (
             token <= self._clock.now()
         )
 
@@ -396,7 +396,8 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
     # ── named leases, workers, settings ──
 
     def lock(self, name: str, owner: str, ttl: int) -> bool:
-        return self._engine.write(lambda session: session.take_lock(name, owner, session.now(), ttl), renewal=True)
+        # Not on the connection for renewals: a frozen worker can hold the row, and renewals must never wait for it.
+        return self._engine.write(lambda session: session.take_lock(name, owner, session.now(), ttl))
 
     def unlock(self, name: str, owner: str) -> None:
         self._engine.write(lambda session: session.drop_lock(name, owner))

@@ -455,6 +455,8 @@ class RedisClusterTransport(ClusterWorkflows):
 
     def write_schedules(self, writes: Sequence[WriteSchedule]) -> list[bool]:
         """Apply the writes whose revision still matches, and enqueue their messages."""
+        # The cluster may have lost its data, and a new schedule is found only if its queue is in the index.
+        self._indexed -= {write.row.queue for write in writes if write.seen is None and write.row is not None}
         moves = [
             write.seen is not None and write.row is not None and write.row.queue != write.queue for write in writes
         ]

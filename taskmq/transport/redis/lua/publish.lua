@@ -152,6 +152,7 @@ local function store_special(kind, id, text, as_new, ARGV, at, call)
   end
   count(q, 'h' .. kind.spec, 1)
   if available_at(t) > now then
+    if not q.due or available_at(t) < q.due then wake(q.name, 1) end -- a waiting worker must learn the new due time
     wait_until(q, t, 'D', available_at(t))
   else
     enter(q, t)

@@ -23,7 +23,7 @@ from typing import Any, ClassVar, Generic, Protocol, Self, TypeVar
 from taskmq._utils.backoff import exponential
 from taskmq._utils.clock import Clock
 from taskmq.errors import OutcomeUnknown, TaskMQError, TransportError
-from taskmq.transport.base import Capabilities, Finding, Reserve, Reserved
+from taskmq.transport.base import Capabilities, Finding, Reserve, Reserved, Wait
 from taskmq.transport.reconnect import RESTART_TIMEOUT, RecoverableConfigError, retry_while_unreachable
 from taskmq.transport.sql.constants import SHARED_BATCH
 from taskmq.transport.sql.fast_session import Notice
@@ -363,8 +363,8 @@ class ServerEngine(ABC, Generic[C]):
         """Return whether notifications from other processes are arriving."""
         return False
 
-    def wait(self, queues: Sequence[str], timeout: float, now: Callable[[], int], without: Sequence[int]) -> bool:
-        names = list(queues)
+    def wait(self, params: Wait, now: Callable[[], int], without: Sequence[int]) -> bool:
+        names = list(params.queues)
         statement = self._poll_statement(without=True) if without else self._poll
 
         def read(connection: C) -> int:
@@ -376,7 +376,10 @@ class ServerEngine(ABC, Generic[C]):
             return int(self._rows(connection, statement, {**parameters, **left})[0][0])
 
         poll = partial(self._on_reader, read)
-        return self._waiters.wait(poll, names, timeout, now, self._pause, trusting=not without and self._is_notified())
+        is_trusted = not without and self._is_notified()
+        return self._waiters.wait(
+            poll, names, params.timeout, now, lambda: params.poll_interval or self._pause(), trusting=is_trusted
+        )
 
     def watch(self, task_id: str, timeout: float) -> bool:
         parameters = {"id": task_id, "namespace": self.namespace}

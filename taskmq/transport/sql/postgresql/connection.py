@@ -14,7 +14,7 @@ from psycopg.types.numeric import Int8Dumper
 
 from taskmq._utils.clock import Clock
 from taskmq.errors import TaskMQError
-from taskmq.transport.base import Finding
+from taskmq.transport.base import Finding, Wait
 from taskmq.transport.reconnect import DEAD_HOST_TIMEOUT
 from taskmq.transport.server_probe import is_silent
 from taskmq.transport.sql.fast_session import Notice
@@ -223,11 +223,12 @@ class PgEngine(ServerEngine[PipelineConnection]):
         if self._notifier is not None and not notified:
             self._notifier.notify(names)
 
-    def wait(self, queues: Sequence[str], timeout: float, now: Callable[[], int], without: Sequence[int]) -> bool:
+    def wait(self, params: Wait, now: Callable[[], int], without: Sequence[int]) -> bool:
         self._check()
         if self._listener is not None:
+            self._listener.ping_interval = params.poll_interval
             self._listener.listen(self._channel, self._waiters)
-        return super().wait(queues, timeout, now, without)
+        return super().wait(params, now, without)
 
     # ── the rest ──
 

@@ -47,6 +47,8 @@ class Listener:
 
     def __init__(self, connect: Callable[[], PipelineConnection]) -> None:
         self.token = uuid.uuid4().hex[:12]
+        self.ping_interval: float | None = None
+        """Seconds between checks of the idle connection. None means the connection's read timeout."""
         self._connect = connect
         self._waiters: dict[str, Waiters] = {}
         """The waiters for each channel."""
@@ -104,7 +106,7 @@ class Listener:
         poller = system.poller(pgconn.socket)
         poller.register(self._waker.read_fd, system.READ)
         while not self._closed:
-            events = poller.poll(connection.exchanger.limit * 1000)
+            events = poller.poll((self.ping_interval or connection.exchanger.limit) * 1000)
             if not events:
                 connection.exchanger.run([Sent("SELECT 1", ())])  # check that the idle connection is alive
             elif any(fd == self._waker.read_fd for fd, _ in events):

@@ -20,7 +20,7 @@ from taskmq._utils.clock import Clock, SystemClock
 from taskmq._utils.fork_safety import renew_in_forks
 from taskmq._utils.urls import without_secrets
 from taskmq.errors import ConfigError, InvalidArgument, TransportError
-from taskmq.transport.base import Capabilities, Finding, Reserve, Reserved
+from taskmq.transport.base import Capabilities, Finding, Reserve, Reserved, Wait
 from taskmq.transport.sql.constants import ADDED_INDEXES, ADDED_TABLES, ADDED_TO_FILES, BATCH, SCHEMA_VERSION
 from taskmq.transport.sql.fast_session import Notice
 from taskmq.transport.sql.networked.user_connection import Awaited, connection_lock, driver_connection, no_transaction
@@ -238,9 +238,11 @@ class SqliteEngine:
         with self.reader() as connection, self._gate:
             return self._ranker.rank(query_runner(connection), queues, maximum, sure=sure)
 
-    def wait(self, queues: Sequence[str], timeout: float, now: Callable[[], int], without: Sequence[int]) -> bool:
+    def wait(self, params: Wait, now: Callable[[], int], without: Sequence[int]) -> bool:
         self._check()
-        return self._wakeup.wait(self.reader, self._gate, self.namespace, self._ranker, queues, timeout, now, without)
+        return self._wakeup.wait(
+            self.reader, self._gate, self.namespace, self._ranker, params.queues, params.timeout, now, without
+        )
 
     def watch(self, task_id: str, timeout: float) -> bool:
         self._check()

@@ -1,0 +1,57 @@
+"""A worker with ``idle_poll`` stops calling its store, and still starts tasks."""
+
+import time
+from contextlib import closing
+
+import pytest
+
+from taskmq import App
+from taskmq.transport.redis.client.connection import Server
+from taskmq.transport.redis.client.settings import Settings
+from tests.support.mariadb_server import mariadb_server
+from tests.support.servers import redis_server
+from tests.support.sql_servers import postgres_server
+from tests.support.waiting import until
+
+QUIET_PERIOD = 2.5
+"""Longer than any interval of a worker without the option."""
+
+
+def latest_postgresql_statement():
+    return postgres_server().execute(
+        "SELECT max(query_start) FROM pg_stat_activity WHERE datname IS NOT NULL AND pid <> pg_backend_pid()"
+    )
+
+
+def mariadb_commits_and_selects():
+    return mariadb_server().execute("SHOW GLOBAL STATUS WHERE Variable_name IN ('Com_commit', 'Com_select')")
+
+
+def redis_script_calls():
+    with closing(Server(Settings(redis_server().url()))) as server:
+        lines = server.command("INFO", "commandstats").splitlines()
+    return [line for line in lines if b"fcall" in line or b"evalsha" in line]
+
+
+STORES = {
+    "postgresql": (lambda place: postgres_server().url(postgres_server().place(place)), latest_postgresql_statement),
+    "mariadb": (lambda place: mariadb_server().url(mariadb_server().place(place)), mariadb_commits_and_selects),
+    "redis": (lambda place: redis_server().url(f"{place}:"), redis_script_calls),
+}
+
+
+def is_quiet(read_activity):
+    activity = read_activity()
+    time.sleep(QUIET_PERIOD)
+    return read_activity() == activity
+
+
+@pytest.mark.parametrize("store", STORES)
+def test_idle_worker_makes_no_calls_and_starts_the_next_task(store, tmp_path):
+    build_url, read_activity = STORES[store]
+    url = build_url(tmp_path.name)
+    with App(url) as app, App(url) as producer:
+        app.task(name="echo")(lambda text: text)
+        with app.worker(idle_poll="8s" if store == "mariadb" else "10m"):
+            until(lambda: is_quiet(read_activity), timeout=60)
+            assert producer.ref("echo", delay=0.5).enqueue("delayed").result(timeout=30) == "delayed"
