@@ -20,6 +20,7 @@ from taskmq._config.app_config import Config, ConfigSettings
 from taskmq._config.sources import DEFAULT_URL, named
 from taskmq._diagnostics.explain import why
 from taskmq._handlers import task_log
+from taskmq._handlers.extension import Extension
 from taskmq._handlers.hooks import Event, Hook, Hooks
 from taskmq._handlers.propagation import Carrier, carried, with_headers
 from taskmq._handlers.redefinition import is_redefinition, qualified_name
@@ -64,23 +65,6 @@ class TaskDecorator(Protocol):
     def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> AsyncTask[P, R]: ...
     @overload
     def __call__(self, function: Callable[P, R], /) -> Task[P, R]: ...
-
-
-class Extension(Protocol):
-    """Code that adds another framework's tasks to an app, as ``taskmq.celery`` does."""
-
-    @property
-    def uses_store(self) -> bool:
-        """Whether the framework is configured to use the app's store."""
-        ...
-
-    def findings(self) -> list[Finding]:
-        """Return findings for ``doctor``."""
-        ...
-
-    def worker_defaults(self) -> dict[str, Any]:
-        """Return defaults for the options of a worker. Raise ConfigError if no worker can run."""
-        ...
 
 
 class App:
@@ -771,6 +755,9 @@ class App:
         from taskmq.worker.eager import apply  # imported lazily to keep startup fast
 
         return apply(self, message, caller)
+
+    def _close_connections_before_fork(self) -> None:
+        """Close the connections that forked children must not share. A store opens new ones in a fork by itself."""
 
     def _open_store(self) -> Store:
         return self.store

@@ -194,6 +194,9 @@ VERSIONS = (
     Version("python-3.14", "python=3.14", _PYTHON, install=_python),
     Version("oldest", _TOOLS, _LIBRARIES, install=_oldest),
     Version("celery-5.3", "celery==5.3.6", ("tests/celery",), install=_celery),
+    Version("celery-5.4", "celery==5.4.*", ("tests/celery",), install=_celery),
+    Version("celery-5.5", "celery==5.5.*", ("tests/celery",), install=_celery),
+    Version("celery-5.6", "celery==5.6.*", ("tests/celery",), install=_celery),
     Version("celery-5.7", "celery==5.7.*", ("tests/celery",), install=_celery),
     Version("go", "go-nocgo", ("tests/examples/test_workers_in_other_languages.py",), "[go]", _go),
 )

@@ -53,6 +53,7 @@ class Feature:
 HEALTH_PROBES = Feature(LINUX, "taskmq health can find workers on Linux only: use taskmq status to list the workers")
 UNIX_SOCKETS = Feature(not WINDOWS, "Unix sockets are not available on Windows: give a host and a port in the URL")
 TIMER_SIGNALS = Feature(not WINDOWS, "Windows cannot interrupt a function: use timeout, or make it an async def")
+PRELOAD = Feature(LINUX, "preload can fork child processes on Linux only: leave it out, and each child imports the app")
 FORK = Feature(not WINDOWS, "fork() is not available on Windows: use Linux, macOS or WSL")
 
 # ── time ──
@@ -494,6 +495,19 @@ class PoolChild:
         if sys.platform == "win32":
             return socket.fromshare(sys.stdin.buffer.read()), msvcrt.open_osfhandle(file, os.O_RDWR)
         return socket.socket(fileno=connection), file
+
+    @property
+    def pid(self) -> int:
+        """The process id."""
+        return self.popen.pid
+
+    def wait(self, timeout: float | None) -> int | None:
+        """Return the exit code, or None if the process is still running after ``timeout`` seconds."""
+        import subprocess
+
+        with suppress(subprocess.TimeoutExpired):
+            return self.popen.wait(timeout)
+        return None
 
     def open_exit_fd(self) -> int | None:
         """Return a descriptor that becomes readable when the process exits, or None if the platform has none."""

@@ -7,14 +7,16 @@ worker at a time runs its scheduler instead.
 from __future__ import annotations
 
 import logging
+import sys
 import threading
 from collections.abc import Collection, Mapping
 from contextlib import suppress
-from datetime import timedelta
+from copy import deepcopy
+from datetime import UTC, timedelta
 from typing import Any
 
 import celery
-from celery import beat, schedules
+from celery import beat, schedules, signals
 from kombu import serialization
 from kombu.utils.imports import symbol_by_name
 
@@ -77,7 +79,8 @@ class Declarations:
     """The declared schedules for an app's ``beat_schedule``.
 
     A tick normally enqueues the entry's task itself. If Celery has to send it, because the task overrides
-    ``apply_async`` or the entry computes something at each tick, the tick enqueues a task that does so.
+    ``apply_async``, the entry computes something at each tick, or other code observes what beat sends, the tick
+    enqueues a task that does so.
     """
 
     def __init__(self, celery_app: Any, app: App) -> None:
@@ -105,9 +108,11 @@ class Declarations:
         when = entry["schedule"]
         if tick is not None and _filters_weekdays(when) and tick.isoweekday() % _WEEKDAYS not in when.day_of_week:
             return
-        args = [_evaluated(value) for value in entry.get("args") or ()]
-        kwargs = {key: _evaluated(value) for key, value in (entry.get("kwargs") or {}).items()}
-        self._celery.signature(entry["task"]).apply_async(args, kwargs, **entry.get("options") or {})
+        scheduler = _TickScheduler(self._celery, lazy=True)
+        fields = {**entry, "options": deepcopy(dict(entry.get("options") or {}))}  # Sentry adds headers to them
+        scheduler.apply_entry(scheduler.Entry(**fields, name=name, app=self._celery))
+        if scheduler.error is not None:
+            raise scheduler.error
 
     def _trigger(self, when: Any) -> dict[str, Any]:
         if type(when) is schedules.schedule:
@@ -122,7 +127,7 @@ class Declarations:
         )
         return {
             "cron": " ".join(_cron_field(values, size) for values, size in fields),
-            "tz": str(self._celery.timezone),
+            "tz": _zone_of(self._celery, when),
         }
 
     def _options(self, entry: Mapping[str, Any]) -> dict[str, Any]:
@@ -136,7 +141,8 @@ class Declarations:
         task = self._celery.tasks.get(entry["task"])
         values = [*(entry.get("args") or ()), *(entry.get("kwargs") or {}).values()]
         return (
-            (task is not None and type(task).apply_async is not celery.Task.apply_async)
+            _is_observed()
+            or (task is not None and type(task).apply_async is not celery.Task.apply_async)
             or any(isinstance(value, beat.BeatLazyFunc) for value in values)
             or not _NEEDS_CELERY.isdisjoint(route)
             or not isinstance(route.get("expires", 0), int | float | timedelta)
@@ -169,8 +175,35 @@ def _cron_field(values: Collection[int], size: int) -> str:
     return ",".join(str(start) if start == end else f"{start}-{end}" for start, end in zip(starts, ends, strict=True))
 
 
-def _evaluated(value: Any) -> Any:
-    return value() if isinstance(value, beat.BeatLazyFunc) else value
+def _zone_of(celery_app: Any, crontab: Any) -> str:
+    """Return the name of a crontab's time zone. Before Celery 5.7, that is the zone of its ``nowfun``."""
+    if crontab.nowfun is None or celery.VERSION[:2] >= (5, 7):
+        return str(celery_app.timezone)
+    zone = crontab.nowfun().tzinfo or celery_app.timezone
+    name = "UTC" if zone is UTC else getattr(zone, "key", None) or getattr(zone, "zone", None)
+    if name is None:
+        raise InvalidArgument(f"its nowfun returns times in {zone!r}, which has no name: use a ZoneInfo")
+    return str(name)
+
+
+def _is_observed() -> bool:
+    """Return whether other code must see each task that beat sends, as Sentry Crons and tracing do."""
+    return "sentry_sdk" in sys.modules or bool(
+        signals.before_task_publish.receivers or signals.after_task_publish.receivers
+    )
+
+
+class _TickScheduler(beat.Scheduler):  # type: ignore[misc]  # Celery has no types
+    """A scheduler that sends one entry. ``error`` is the exception that ``apply_entry`` would only log."""
+
+    error: Exception | None = None
+
+    def apply_async(self, *args: Any, **kwargs: Any) -> Any:
+        try:
+            return super().apply_async(*args, **kwargs)
+        except Exception as error:
+            self.error = error
+            raise
 
 
 class DatabaseBeat:

@@ -15,10 +15,12 @@ from kombu.exceptions import OperationalError
 from kombu.transport import virtual
 from kombu.transport.virtual.exchange import TopicExchange
 from kombu.utils import json as kombu_json
+from msgspec.structs import replace
 
 from taskmq._utils.envelope import decode
 from taskmq._utils.ids import new_id
 from taskmq.app import App
+from taskmq.celery import transactions
 from taskmq.celery.apps import app_for, uses_taskmq
 from taskmq.celery.messages import CeleryMessage, TaskBuilder
 from taskmq.errors import ConfigError, IdempotencyConflict, InvalidArgument, TransportError
@@ -101,7 +103,10 @@ def enqueue(app: App, task: Message) -> TaskInfo | None:
             # Django's app would wait for the commit, which Celery's callers do not expect.
             App.enqueue_many(app, [task])
         else:
-            app.enqueue_many([task])
+            (handle,) = app.enqueue_many([task])
+            if (connection := transactions.open_transaction(app)) is not None and not handle.duplicate:
+                sent_id = celery_id(handle.id, decode(task.body).external_id)
+                connection.on_commit(transactions.SentTask(replace(task, id=handle.id), sent_id), robust=True)
     except IdempotencyConflict as conflict:  # no two Celery messages are equal, because their ids differ
         holder = app.get(conflict.task_id)
         if {"handler", "arguments"}.intersection(conflict.differs) or not _same_opaque_body(task, holder):
@@ -192,6 +197,8 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # kombu has no types
         body, headers, encoding = message["body"], message["headers"], message["content-encoding"]
         # The delivery tag distinguishes two calls with the same id and arguments from one call that was sent twice.
         delivery = {"delivery_info": {"exchange": exchange, "routing_key": routing_key}, "delivery_tag": new_id()}
+        if transactions.open_transaction(builder.app) is not None:
+            delivery[transactions.PROPERTY] = "1"
         data = body.encode(encoding or "utf-8") if isinstance(body, str) else bytes(body)
         sent = CeleryMessage(data, message["content-type"], encoding, headers, message["properties"] | delivery)
         task = builder.build(queue_for(call.celery_app, exchange, routing_key), sent)
@@ -200,6 +207,11 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # kombu has no types
             running.sent.append((sent, task))
         elif (original := enqueue(builder.app, task)) is not None:
             call.original_id = celery_id(original.id, original.external_id)
+
+    def _purge(self, queue: str) -> int:
+        """Cancel the waiting tasks of a queue for ``celery purge``, and return their number."""
+        app = app_for(celery.current_app)
+        return app.queue(queue).purge() if app.store.stats([queue]) else 0
 
     def queue_declare(self, queue: str, passive: bool = False, **_: Any) -> Any:
         """Return the queue's name, and for a passive declaration the number of its ready tasks."""

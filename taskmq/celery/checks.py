@@ -11,14 +11,18 @@ from typing import Any
 
 import celery
 from celery import signals
+from celery.app.defaults import DEFAULTS
 from kombu import serialization
 
+from taskmq._utils import system
 from taskmq._utils.validation import check_name
 from taskmq.app import App
 from taskmq.celery import beat
 from taskmq.celery.apps import BROKER_URL, reports_aborted, runs_schedules, uses_taskmq
 from taskmq.celery.broker import RPC_ADVICE
+from taskmq.celery.coverage import REPORTED_SETTINGS, UNSENT_SIGNALS, treatment_of_setting
 from taskmq.celery.handlers import default_queue
+from taskmq.celery.lifecycle import unsupported_steps
 from taskmq.celery.messages import PRIORITY_ADVICE, PRIORITY_ORDERS, accepted_types, may_repeat, rate_limit
 from taskmq.errors import InvalidArgument
 from taskmq.transport.base import Finding
@@ -28,10 +32,11 @@ OLDEST, NEWEST = (5, 3), (5, 7)
 KEEP_BEAT = "set taskmq_beat = False and keep running celery beat, which sends its tasks through taskmq"
 
 _MAX_NAMES = 5
-_UNSENT_SIGNALS = (
-    *("heartbeat_sent", "task_unknown", "task_rejected", "beat_init", "beat_embedded_init"),
-    "worker_before_create_process",
-)
+_BROKER_FALLBACKS = {
+    "celery_singleton": ("celery-singleton", "singleton_backend_url"),
+    "redbeat": ("celery-redbeat", "redbeat_redis_url"),
+}
+"""Libraries that keep their data in the broker's Redis unless a setting names another, by their module."""
 
 
 def error(check: str, text: str, fix: str) -> Finding:
@@ -61,7 +66,7 @@ def _has_receivers(name: str) -> bool:
 
 def findings(celery_app: Any, app: App) -> Iterator[Finding]:
     """Yield the findings for a Celery app whose tasks have been imported."""
-    for check in (_setup, _worker, _routing, _priorities, _schedules, _behaviour):
+    for check in (_setup, _settings, _libraries, _worker, _routing, _priorities, _schedules, _behaviour):
         yield from check(celery_app)
     if not reports_aborted(app):
         text = "this store does not report cancelled tasks or lost workers, so their chords and error links never fire"
@@ -85,8 +90,33 @@ def _setup(celery_app: Any) -> Iterator[Finding]:
     if names := _tasks(celery_app, lambda task: types.get(task.serializer) not in accepted):
         fix = "add the serializer to accept_content if you trust every sender, or use JSON"
         yield _warning("accept_content", f"accept_content rejects the serializer of {names}", fix)
-    if conf.worker_send_task_events or conf.task_send_sent_event or "flower" in sys.modules:
+
+
+def _settings(celery_app: Any) -> Iterator[Finding]:
+    """Report the settings that the project has changed and that have no effect."""
+    for name, default in DEFAULTS.items():
+        treatment = treatment_of_setting(name)
+        if treatment not in ("reported", None) or celery_app.conf.get(name) in (default, None):
+            continue
+        if name == "broker_read_url" and celery_app.conf.broker_read_url == celery_app.conf.broker_write_url:
+            continue
+        effect, fix = REPORTED_SETTINGS.get(name, ("taskmq does not know it", "check whether the project needs it"))
+        yield _warning("events" if "event" in name else "settings", f"{name} has no effect: {effect}", fix)
+
+
+def _libraries(celery_app: Any) -> Iterator[Finding]:
+    """Report the imported libraries that need a change."""
+    conf = celery_app.conf
+    for module, (library, setting) in _BROKER_FALLBACKS.items():
+        uses_results = module == "celery_singleton" and str(conf.result_backend).startswith(("redis:", "rediss:"))
+        is_used = module in sys.modules or str(conf.beat_scheduler).startswith(module)
+        if is_used and not conf.get(setting) and not uses_results:
+            text = f"{library} keeps its data in the broker, which is no longer Redis"
+            yield _warning("libraries", text, f"set {setting} to the URL of a Redis server")
+    if "flower" in sys.modules:
         yield _warning("events", "there are no Celery events, so Flower shows nothing", "use `taskmq web`")
+    if any(celery_app.user_options.values()):
+        yield _warning("options", "`taskmq worker` does not take the app's user_options", "use environment variables")
 
 
 def _worker(celery_app: Any) -> Iterator[Finding]:
@@ -94,18 +124,18 @@ def _worker(celery_app: Any) -> Iterator[Finding]:
     if any(name in str(conf.worker_pool) for name in ("gevent", "eventlet")):
         fix = "remove the setting and any monkey patching, and use --pool threads with a high --concurrency"
         yield error("pool", f"worker_pool is {conf.worker_pool}", fix)
-    if steps := _names(getattr(step, "__name__", str(step)) for group in celery_app.steps.values() for step in group):
-        fix = "move their code to the signals worker_ready and worker_shutdown; for probes, use `taskmq health`"
-        yield error("bootsteps", f"bootsteps do not run: {steps}", fix)
+    if steps := _names(getattr(step, "__name__", str(step)) for step in unsupported_steps(celery_app)):
+        fix = "move their code to the signal worker_init, or to a worker step that requires at most the timer"
+        yield error("bootsteps", f"bootsteps that need Celery's consumer or pool do not run: {steps}", fix)
     for attribute in ("Request", "Strategy"):
         default = getattr(celery.Task, attribute)
         if names := _tasks(celery_app, lambda task: getattr(task, attribute) != default):  # noqa: B023  # called now
             fix = "move its code to on_failure, or to the signals task_failure and task_revoked"
             yield error("request", f"a custom {attribute} is not used: {names}", fix)
-    if names := _names(name for name in _UNSENT_SIGNALS if _has_receivers(name)):
-        yield _warning("signals", f"these signals are not sent: {names}", "use worker_ready, or `taskmq health`")
-    if names := _names(name for name in ("celeryd_init", "worker_init") if _has_receivers(name)):
-        text = f"child processes are not forked, so each also sends {names}"
+    for name in filter(_has_receivers, UNSENT_SIGNALS):
+        yield _warning("signals", f"the signal {name} is not sent", UNSENT_SIGNALS[name])
+    if not system.PRELOAD.available and (names := _names(filter(_has_receivers, ("celeryd_init", "worker_init")))):
+        text = f"child processes are not forked on this platform, so each also sends {names}"
         yield _warning("signals", text, "move work that must happen once to worker_ready")
     if conf.worker_direct:
         yield error("routing", "worker_direct is set", "remove it, and give each worker its own queue with --queues")
@@ -156,7 +186,8 @@ def _behaviour(celery_app: Any) -> Iterator[Finding]:
     if names := _tasks(celery_app, lambda task: task.rate_limit):
         text = f"the rate_limit of {names} holds for all workers together, not for each"
         yield _warning("rate_limit", text, "multiply it by the number of workers")
-    if names := _tasks(celery_app, lambda task: task.soft_time_limit or task.time_limit):
+    default_limit = celery_app.conf.task_soft_time_limit or celery_app.conf.task_time_limit
+    if names := _tasks(celery_app, lambda task: task.soft_time_limit or task.time_limit or default_limit):
         yield _warning("time limits", f"the time limits of {names} need the pool processes", "keep the default pool")
     if names := _tasks(celery_app, lambda task: not may_repeat(celery_app, task)):
         text = f"a stopping worker waits only for its grace period, and then fails the tasks without acks_late: {names}"

@@ -17,13 +17,16 @@ from typing import Any
 from celery import states
 from celery.backends.base import DisabledBackend
 from kombu.utils.functional import maybe_list
+from msgspec.structs import replace
 
 from taskmq._utils.validation import covers, short
 from taskmq.app import App
+from taskmq.celery import transactions
 from taskmq.celery.apps import app_for, uses_taskmq
 from taskmq.celery.broker import celery_id
 from taskmq.celery.messages import accepted_types, decode_body, from_task
 from taskmq.errors import ConfigError
+from taskmq.message import Message
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport import external_ids
 from taskmq.transport.base import Publish, WorkerInfo
@@ -31,6 +34,8 @@ from taskmq.transport.base import Publish, WorkerInfo
 MARKER = "celery.revoked"
 MARKER_LIFETIME = "3h"
 """How long a revoked id stays revoked. Celery's workers forget it after the same time."""
+HEARTBEAT_MARGIN = 3.0
+"""Seconds by which a heartbeat may be late before its worker no longer replies."""
 MAX_LISTED = 10_000
 """The maximum number of tasks in the reply to one inspect command."""
 
@@ -58,7 +63,7 @@ def broadcast(
     celery_app, arguments = control.app, {**options, **(arguments or {})}
     app = app_for(celery_app)
     if command == "revoke":
-        revoke(celery_app, maybe_list(arguments["task_id"]), arguments.get("terminate"), arguments.get("signal"))
+        revoke(celery_app, maybe_list(arguments["task_id"]) or (), arguments.get("terminate"), arguments.get("signal"))
         if not options.get("reply"):
             return None
     destinations = maybe_list(options.get("destination") or next(iter(rest), None))
@@ -90,7 +95,13 @@ def revoke(celery_app: Any, ids: Iterable[str], terminate: bool | None, signal: 
     store = app._open_store()
     if not store.capabilities.waiting:
         raise ConfigError(f"revoke cannot find waiting tasks in {store.name}: use Redis or a database as the store")
-    for task_id in ids:
+    sent_tasks = transactions.sent_tasks(app) if store.name != "sqlite" else []  # SQLite can cancel in a transaction
+    for task_id in [str(task_id) for task_id in ids if task_id]:
+        uncommitted = [task for task in sent_tasks if task.celery_id == task_id]
+        for task in uncommitted:
+            _revoke_uncommitted(celery_app, task, terminate)
+        if uncommitted:
+            continue
         tasks = app.by_external_id(task_id)
         unfinished = [task for task in tasks if not task.state.terminal]
         is_running = any(task.state is TaskState.RUNNING for task in unfinished)
@@ -101,9 +112,30 @@ def revoke(celery_app: Any, ids: Iterable[str], terminate: bool | None, signal: 
             celery_app.backend.mark_as_revoked(task_id, "revoked")  # a worker sends the signal and updates chords
 
 
-def _store_marker(app: App, queue: str, task_id: str) -> None:
+def _revoke_uncommitted(celery_app: Any, task: transactions.SentTask, terminate: bool | None) -> None:
+    """Revoke a task that the open transaction has sent. Its marker keeps it from starting just after the commit."""
+    app, twin_id = app_for(celery_app), transactions.twin_id(task.message.id)
+    if task.has_twin:  # a copy that runs outside the transaction, or an earlier marker
+        (twin,) = app.store.get([twin_id])
+        if twin is not None and (terminate or twin.state is not TaskState.RUNNING):
+            app.store.cancel([twin_id])
+        return
+
+    def cancel_both() -> None:
+        app.store.cancel([twin_id])
+        revoke(celery_app, [task.celery_id], terminate=False, signal=None)
+
+    app.enqueue_many([replace(_marker(app, task.message.queue), id=twin_id)])
+    task.has_twin, task.on_commit = True, cancel_both
+
+
+def _marker(app: App, queue: str, task_id: str | None = None) -> Message:
     times: dict[str, Any] = dict.fromkeys(("delay", "expires", "retention"), MARKER_LIFETIME)
-    marker, store = app.ref(MARKER, queue=queue, external_id=task_id, **times).message(), app._open_store()
+    return app.ref(MARKER, queue=queue, external_id=task_id, **times).message()
+
+
+def _store_marker(app: App, queue: str, task_id: str) -> None:
+    marker, store = _marker(app, queue, task_id), app._open_store()
 
     def publish(messages: Any) -> Any:
         return store.publish(Publish(messages=messages))
@@ -125,8 +157,16 @@ def result_state(owner: Any, task_id: str) -> str | None:
 
 
 def _addressed_workers(app: App, destinations: list[str] | None, pattern: str | None) -> dict[str, WorkerInfo]:
-    """Return the workers that a command is for, by node name. ``NAME@HOST`` addresses a worker by its id or host."""
-    workers = app.workers()
+    """Return the workers that a command is for, by node name, except those that have missed a heartbeat.
+
+    ``NAME@HOST`` addresses a worker by its id or host.
+    """
+    now, heartbeat_interval = app.store.now(), app.config.lease_s / 3
+    workers = [
+        worker
+        for worker in app.workers()
+        if (now - worker.seen_at) / 1e6 <= heartbeat_interval + worker.idle_poll + HEARTBEAT_MARGIN
+    ]
     if not destinations:
         named = {f"celery@{worker.id}": worker for worker in workers}
         return {name: worker for name, worker in named.items() if fnmatchcase(name, pattern or "*")}
@@ -194,8 +234,14 @@ def _describe(celery_app: Any, task: TaskInfo, worker: WorkerInfo, *, safe: bool
         "time_start": task.started_at / 1e6 if task.started_at and task.state is TaskState.RUNNING else None,
         "acknowledged": task.state is TaskState.RUNNING,
         "delivery_info": {"exchange": "", "routing_key": task.queue, "priority": priority, "redelivered": False},
-        "worker_pid": worker.pid if task.state is TaskState.RUNNING else None,
+        "worker_pid": _process_id(task, worker),
     }
+
+
+def _process_id(task: TaskInfo, worker: WorkerInfo) -> int | None:
+    if task.state is not TaskState.RUNNING:
+        return None
+    return worker.process_ids.get(task.id) if worker.pool == "processes" else worker.pid
 
 
 def _listing(command: str, entries: list[tuple[TaskInfo, dict[str, Any]]]) -> Any:

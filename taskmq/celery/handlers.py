@@ -6,6 +6,7 @@ the result backend. The hooks here report the outcomes that bypass the tracer, a
 
 from __future__ import annotations
 
+import logging
 import socket
 from collections.abc import Callable, Mapping, Sequence
 from contextvars import ContextVar
@@ -23,7 +24,7 @@ from taskmq._handlers.context import Context, current
 from taskmq._handlers.control_flow import Dead, Defer, RetryLater
 from taskmq._utils import envelope as codec
 from taskmq.app import App
-from taskmq.celery import broker, control
+from taskmq.celery import broker, control, transactions
 from taskmq.celery.apps import reports_aborted
 from taskmq.celery.messages import (
     CeleryMessage,
@@ -46,6 +47,7 @@ from taskmq.transport.external_ids import slot_id
 from taskmq.worker.failure import Interrupted
 from taskmq.worker.pools.processes.child_state import ProcessDied
 
+_received_log = logging.getLogger("celery.worker.strategy")
 _reported: ContextVar[bool] = ContextVar("taskmq.celery.reported", default=False)
 """Whether the attempt's failure has already been reported to Celery."""
 _error: ContextVar[BaseException | None] = ContextVar("taskmq.celery.error", default=None)
@@ -73,21 +75,33 @@ class Handlers:
         self._celery = celery_app
         self._app = app
         self._accept = accepted_types(celery_app)
-        self._tasks: dict[str, Any] = {}
+        self.tasks: dict[str, Any] = {}
+        """Celery's tasks, by the names of their handlers."""
+        self._registered_options: dict[str, TaskOptions] = {}
         self._tracers: dict[str, Callable[..., Any]] = {}
         app.hooks.add("failed", lambda _, error: _error.set(error))
         app.hooks.add("dead", self._on_dead)
         if reports_aborted(app):
             app.hooks.add("aborted", self._on_aborted)
 
-    def register(self) -> None:
-        """Add a handler for each Celery task that has none yet."""
-        for name, task in list(self._celery.tasks.items()):
-            if valid_name(name) not in self._tasks:
-                self._app.task(**self._options(task))(self._handler(task)).names_from = task.run
-                self._tasks[valid_name(name)] = task
+    def register(self, *, default_limits: bool = True, soft_limits: bool = True) -> None:
+        """Add a handler for each Celery task that has none yet, and replace those whose options have changed.
 
-    def _options(self, task: Any) -> TaskOptions:
+        ``default_limits`` applies the app's time limits to tasks without their own. Before version 5.7, only Celery's
+        worker knew them. Without ``soft_limits``, no task has a soft time limit.
+        """
+        conf = self._celery.conf
+        hard, soft = (conf.task_time_limit, conf.task_soft_time_limit) if default_limits else (None, None)
+        for task in list(self._celery.tasks.values()):
+            options = self._options(task, task.time_limit or hard, soft_limits and (task.soft_time_limit or soft))
+            name = valid_name(task.name)
+            if options != self._registered_options.get(name):
+                if name in self.tasks:
+                    self._app._unregister(self._app.handlers[name])
+                self._app.task(**options)(self._handler(task)).names_from = task.run
+                self.tasks[name], self._registered_options[name] = task, options
+
+    def _options(self, task: Any, time_limit: Any, soft_time_limit: Any) -> TaskOptions:
         repeat_after: list[type[BaseException]] = []
         if (task.acks_late and task.reject_on_worker_lost) or getattr(task, "retry_on_worker_lost", False):
             repeat_after.append(ProcessDied)
@@ -100,10 +114,10 @@ class Handlers:
             "retry": Retry(max_attempts=attempts, backoff="fixed", base=0, on=tuple(repeat_after)),
             "soft_timeout_error": exceptions.SoftTimeLimitExceeded,
         }
-        if task.time_limit:
-            options["timeout"] = task.time_limit
-        if task.soft_time_limit:
-            options["soft_timeout"] = task.soft_time_limit
+        if time_limit:
+            options["timeout"] = time_limit
+        if soft_time_limit:
+            options["soft_timeout"] = soft_time_limit
         return options
 
     def _handler(self, task: Any) -> Callable[..., None]:
@@ -128,6 +142,7 @@ class Handlers:
         request.update(embed)
         if self._discard(task, request, context):
             return
+        _received_log.info("Task %s[%s] received", request.get("shadow") or task.name, request["id"])
         if signals.task_received.receivers:
             aliases = {"name": task.name, "task_name": task.name, "task_id": request["id"], "request_dict": request}
             signals.task_received.send(sender=self, request=Request(request, **aliases))
@@ -175,12 +190,20 @@ class Handlers:
         return bool(expires and as_datetime(self._celery, expires) <= datetime.now(UTC))
 
     def _discard(self, task: Any, request: dict[str, Any], context: Context) -> bool:
-        """Revoke a task that has expired, or whose id was revoked before this task or this retry was stored."""
+        """Revoke a task that has expired, or whose id was revoked before this task or this retry was stored.
+
+        Also skip a task of which a copy was sent before its transaction committed.
+        """
+        twin = None
+        if request["properties"].get(transactions.PROPERTY):
+            (twin,) = self._app.store.get([transactions.twin_id(context.task_id)])
+        if twin is not None and twin.handler != control.MARKER:
+            return True
         expired = self._has_passed(request.get("expires"))
         may_be_revoked = request.get("retries") or (
             context.task_id != request["id"].replace("-", "") and context.task_id != slot_id(request["id"])
         )
-        if not expired and not (may_be_revoked and control.is_revoked(self._app, request["id"])):
+        if twin is None and not expired and not (may_be_revoked and control.is_revoked(self._app, request["id"])):
             return False
         if reports_aborted(self._app):
             self._app.store.cancel([context.task_id])
@@ -224,21 +247,22 @@ class Handlers:
 
     def _on_dead(self, context: Context, outcome: DeadOutcome) -> None:
         """Report a task whose process was killed or has died, or that could not be started."""
-        task, error = self._tasks.get(context.handler), _error.get()
+        task, error = self.tasks.get(context.handler), _error.get()
         if task is None or _reported.get():
             return
         envelope = context._envelope
         args, kwargs = codec.decode_value(envelope.args), codec.decode_value(envelope.kwargs)
         request = self._request_with_body(from_task(args, kwargs, envelope.attachment), context)
         if isinstance(error, TimeoutError):
-            error = exceptions.TimeLimitExceeded((request.get("timelimit") or [None])[0] or task.time_limit)
+            time_limit = (request.get("timelimit") or [None])[0] or task.time_limit or self._celery.conf.task_time_limit
+            error = exceptions.TimeLimitExceeded(time_limit)
         elif not isinstance(error, Exception) or isinstance(error, ProcessDied | Interrupted):
             error = exceptions.WorkerLostError(outcome.error)
         self._announce_failure(task, request, error)
 
     def _on_aborted(self, info: TaskInfo) -> None:
         """Report a task that was cancelled, has expired, or was lost with its worker."""
-        task = self._tasks.get(info.handler)
+        task = self.tasks.get(info.handler)
         if task is None:
             return
         request = self._request_with_body(from_task(info.args, info.kwargs, info.attachment), info)
@@ -278,6 +302,7 @@ class Handlers:
             task.backend.mark_as_failure(request.id, error, info.traceback, request=request, store_result=store_result)
         if isinstance(error, exceptions.TimeLimitExceeded):
             task.on_failure(error, request.id, request.args, request.kwargs, info)
+            task.after_return(states.FAILURE, error, request.id, request.args, request.kwargs, None)
         call = {"args": request.args, "kwargs": request.kwargs}
         signals.task_failure.send(task, task_id=request.id, exception=error, traceback=info.tb, einfo=info, **call)
 

@@ -15,10 +15,12 @@ import kombu.transport
 import msgspec
 from celery import signals
 from celery.app.control import Control
+from celery.result import AsyncResult, ResultSet
 from kombu.utils.json import register_type
 
-from taskmq.celery import broker, control
+from taskmq.celery import broker, control, transactions
 from taskmq.celery.apps import runs_schedules, uses_taskmq
+from taskmq.errors import TaskMQError
 from taskmq.queue import Limit, Partition
 
 
@@ -28,6 +30,9 @@ def install() -> None:
     celery.Celery.send_task = _with_original(celery.Celery.send_task, broker.send_task)
     Control.broadcast = _with_original(Control.broadcast, control.broadcast)
     Control.purge = Control.discard_all = _with_original(Control.purge, control.purge)
+    AsyncResult.get = AsyncResult.wait = _with_original(AsyncResult.get, transactions.wait_for_result)
+    ResultSet.join = _with_original(ResultSet.join, transactions.wait_for_result)
+    ResultSet.join_native = _with_original(ResultSet.join_native, transactions.wait_for_result)
     celery.app.base.uuid = celery.canvas.uuid = _time_ordered_uuid
     for kind in (Limit, Partition):  # a chain carries the options of its later tasks as JSON
         register_type(kind, f"taskmq.{kind.__name__}", msgspec.to_builtins, partial(msgspec.convert, type=kind))
@@ -56,8 +61,16 @@ def _time_ordered_uuid() -> str:
 def _reject_celery_worker(sender: Any, **_: Any) -> None:
     from celery.worker import WorkController
 
-    if isinstance(sender, WorkController) and uses_taskmq(sender.app):
+    if not (isinstance(sender, WorkController) and uses_taskmq(sender.app)):
+        return
+    if not hasattr(sender, "ensure_started"):
         raise SystemExit("celery worker cannot use the broker taskmq://: run `taskmq worker MODULE:app` instead")
+    from taskmq.celery.test_worker import replace_consumer
+
+    try:
+        replace_consumer(sender)
+    except TaskMQError as error:
+        raise SystemExit(f"Celery's test worker cannot run on taskmq: {error}") from error
 
 
 def _reject_celery_beat(sender: Any, **_: Any) -> None:

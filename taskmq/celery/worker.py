@@ -1,25 +1,25 @@
-"""Prepare the taskmq app of a Celery app for workers and commands, and send Celery's worker signals."""
+"""Prepare the taskmq app of a Celery app for workers and commands."""
 
 from __future__ import annotations
 
 import logging
 import math
 import os
-from dataclasses import dataclass
+from collections.abc import Sequence
 from typing import Any
 
-from celery import signals
-from celery._state import _set_task_join_will_block
-from celery.app import trace
-from celery.utils.log import task_logger
-
+from taskmq._utils import system
+from taskmq._utils.validation import covers
 from taskmq.app import App
 from taskmq.celery import beat, checks
 from taskmq.celery.apps import BROKER_URL, app_for, runs_schedules, uses_taskmq
 from taskmq.celery.handlers import Handlers
+from taskmq.celery.lifecycle import Lifecycle, WorkerSender
 from taskmq.errors import ConfigError, TaskMQError
 from taskmq.transport.base import Finding
 from taskmq.worker.pools.processes.child_main import ChildWorker
+
+log = logging.getLogger("taskmq.worker")
 
 
 def load(celery_app: Any) -> App:
@@ -33,21 +33,6 @@ def load(celery_app: Any) -> App:
     return app_for(celery_app)
 
 
-@dataclass(eq=False)
-class WorkerSender:
-    """The sender of Celery's worker signals, with the attributes that receivers commonly read."""
-
-    app: Any
-    hostname: str
-    pool_cls: str
-    concurrency: int
-
-    @property
-    def controller(self) -> WorkerSender:
-        """The worker. In Celery, the sender of ``worker_ready`` is its consumer."""
-        return self
-
-
 class CeleryExtension:
     """The handlers, schedules, checks and worker defaults that a Celery app adds to a taskmq app."""
 
@@ -57,6 +42,10 @@ class CeleryExtension:
         self._handlers = Handlers(celery_app, app)
         self._problems: list[Finding] = []
         self._beat: beat.DatabaseBeat | None = None
+        self._lifecycle: Lifecycle | None = None
+        self._name = ""
+        self.is_test_worker = False
+        """Whether Celery's test worker runs this app. It sends the worker's signals itself."""
         try:
             self._handlers.register()
         except TaskMQError as problem:
@@ -66,6 +55,10 @@ class CeleryExtension:
         app.hooks.add("worker_start", self._on_start)
         app.hooks.add("worker_stop", self._on_stop)
         app._extensions.append(self)
+
+    def register_new_tasks(self) -> None:
+        """Add handlers for the tasks that a test has defined while its worker runs."""
+        self._handlers.register(default_limits=False, soft_limits=False)
 
     def _declare_schedules(self) -> None:
         declarations = beat.Declarations(self._celery, self._app)
@@ -95,55 +88,84 @@ class CeleryExtension:
         if errors := [f"{one.text}: {one.fix}" for one in self.findings() if one.level == "error"]:
             raise ConfigError(f"the Celery app cannot run on taskmq. {'. Also, '.join(errors)}")
         conf = self._celery.conf
-        queues = {*self._celery.amqp.queues, *(handler.queue for handler in self._app.handlers.values())}
         pool = conf.worker_pool if conf.worker_pool in ("threads", "solo") else "processes"
-        defaults: dict[str, Any] = {"queues": sorted(queues), "pool": pool}
+        defaults: dict[str, Any] = {"queues": self._default_queues(), "pool": pool}
         if pool != "solo":
-            defaults["concurrency"] = conf.worker_concurrency or None
+            defaults["concurrency"] = (
+                None if conf.worker_concurrency == "auto" else int(conf.worker_concurrency or 0) or None
+            )
         if pool == "processes":
+            defaults["preload"] = system.PRELOAD.available and conf.get("worker_pool_start_method") != "spawn"
             defaults["max_tasks_per_child"] = conf.worker_max_tasks_per_child or None
             defaults["max_memory_per_child"] = math.ceil((conf.worker_max_memory_per_child or 0) / 1024) or None
         return defaults
 
-    # ── signals ──
+    def _default_queues(self) -> list[str]:
+        """Return the queues that Celery's worker takes without ``-Q``, and those of the native handlers."""
+        configured = self._celery.amqp.Queues(self._celery.conf.task_queues)
+        native = (
+            handler.queue
+            for name, handler in self._app.handlers.items()
+            if name not in self._handlers.tasks and name != beat.TICK_HANDLER
+        )
+        return sorted({*configured, *native})
+
+    # ── the worker's life ──
+
+    def prepare_process(
+        self, name: str, pool: str, concurrency: int, queues: Sequence[str], *, owns_process: bool
+    ) -> Sequence[str]:
+        """Send the signals that set up a worker's process, and return the queues to serve."""
+        hostname = self._handlers.hostname = f"celery@{name}"
+        self._name = name
+        self._lifecycle = None
+        if not self.is_test_worker:
+            self._lifecycle = Lifecycle(
+                WorkerSender(self._celery, hostname, pool.replace("processes", "prefork"), concurrency)
+            )
+            queues = self._lifecycle.initialize(queues, owns_process=owns_process)
+        # Celery's other pools ignore time limits. A limit of the task itself is reported, but not one for all tasks.
+        self._handlers.register(default_limits=pool == "processes", soft_limits=not self.is_test_worker)
+        return queues
+
+    def before_fork(self) -> None:
+        """Send the signal that precedes the creation of a child."""
+        if self._lifecycle is not None:
+            self._lifecycle.before_fork()
 
     def _on_start(self, worker: Any) -> None:
-        """Send the signals of a starting worker. A child is not forked, so it repeats those that set up a process."""
-        celery_app, is_child = self._celery, isinstance(worker, ChildWorker)
-        pool = "processes" if is_child else worker.options.pool
-        hostname = self._handlers.hostname = f"celery@{worker.name}"
-        concurrency = 1 if is_child else worker.options.concurrency
-        self._sender = sender = WorkerSender(celery_app, hostname, pool.replace("processes", "prefork"), concurrency)
-        trace.setup_worker_optimizations(celery_app, hostname)
-        signals.celeryd_init.send(hostname, instance=sender, conf=celery_app.conf, options={})
-        signals.worker_init.send(sender)
-        _set_up_logging(celery_app)
-        if is_child or pool == "solo":
-            _set_task_join_will_block(is_child)
-            celery_app.loader.init_worker_process()
-            signals.worker_process_init.send(None)
-        if not is_child:
-            signals.celeryd_after_setup.send(hostname, instance=sender, conf=celery_app.conf)
-            signals.worker_ready.send(sender)
-            if runs_schedules(celery_app) and beat.scheduler_kind(celery_app) == "database":
-                self._beat = beat.DatabaseBeat(celery_app, self._app, worker.name)
-                self._beat.start()
+        if isinstance(worker, ChildWorker):
+            if self._lifecycle is not None:
+                self._lifecycle.start_process(worker.index)
+            return
+        routed = {self._app.handlers[name].queue for name in self._handlers.tasks}
+        if unserved := sorted(queue for queue in routed if not covers(worker.options.queues, queue)):
+            log.info(
+                "tasks are routed to queues that this worker does not serve: %s; see --queues", ", ".join(unserved)
+            )
+        if worker.options.pool == "solo" and self._lifecycle is not None:
+            self._lifecycle.start_process(None)
+
+    def on_ready(self) -> None:
+        """Send ``worker_ready``, and start django-celery-beat's scheduler if the app uses it."""
+        if self._lifecycle is None:
+            return
+        self._lifecycle.ready()
+        if runs_schedules(self._celery) and beat.scheduler_kind(self._celery) == "database":
+            self._beat = beat.DatabaseBeat(self._celery, self._app, f"{self._name}-{os.getpid()}")
+            self._beat.start()
+
+    def on_shutdown_request(self, signal_name: str) -> None:
+        """Send ``worker_shutting_down``."""
+        if self._lifecycle is not None:
+            self._lifecycle.begin_shutdown(signal_name)
 
     def _on_stop(self, worker: Any) -> None:
+        if self._lifecycle is None:
+            return
         if isinstance(worker, ChildWorker):
-            signals.worker_process_shutdown.send(None, pid=os.getpid(), exitcode=0)
+            self._lifecycle.stop_process()
             return
         if self._beat is not None:
             self._beat.stop()
-        signals.worker_shutting_down.send(self._sender.hostname, sig="SIGTERM", how="Warm", exitcode=0)
-        signals.worker_shutdown.send(self._sender)
-        self._celery.loader.on_worker_shutdown()
-
-
-def _set_up_logging(celery_app: Any) -> None:
-    """Send the signals through which a project configures logging. Without receivers, taskmq's setup stays."""
-    root = logging.getLogger()
-    details = {"loglevel": root.level, "logfile": None, "format": celery_app.conf.worker_log_format, "colorize": False}
-    if not signals.setup_logging.send(None, **details):
-        signals.after_setup_logger.send(None, logger=root, **details)
-        signals.after_setup_task_logger.send(None, logger=task_logger, **details)
+        self._lifecycle.stop()

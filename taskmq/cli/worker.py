@@ -48,6 +48,11 @@ def _prefetch(ctx: click.Context, param: click.Parameter, text: str | None) -> i
     "--max-memory-per-child", metavar="MIB", type=int, help="Replace a child process that uses this much memory."
 )
 @click.option(
+    "--preload/--no-preload",
+    default=None,
+    help="Fork child processes from one that has imported the app. [default: only for Celery apps on Linux]",
+)
+@click.option(
     "--prefetch", metavar="N", callback=_prefetch, help="Number of tasks to claim ahead of free slots. [default: auto]"
 )
 @click.option(
@@ -105,6 +110,7 @@ def command(
         raise CliError(f"the app {module_app or app or ''} has no handlers: import the modules that define them", USAGE)
     with loaded:
         worker = loaded.worker(**options, import_as=spec)
+        worker._prepare(owns_process=True)  # it may fork, so it comes before the thread that serves metrics
         if address := metrics or named("metrics"):
             _serve_metrics(worker, address)
         code = worker.run()

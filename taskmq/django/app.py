@@ -282,6 +282,16 @@ class DjangoApp(App):
         is_substitute = runtime.assumes_commit
         runtime.assumes_commit = lambda: is_substitute() or self.config is self._test_config
 
+    def _joined_connection(self) -> Any:
+        """Return Django's connection if an enqueue would now join its transaction, and otherwise None."""
+        return None if self._driver_connection() is None else connections[self._database]
+
+    def _close_connections_before_fork(self) -> None:
+        for connection in connections.all(initialized_only=True):
+            connection.close()
+            if connection.alias in getattr(connection, "_connection_pools", ()):  # its threads would be missing
+                connection.close_pool()
+
     def _sqlite_connection(self) -> Any:
         """Return Django's connection if the store is in its SQLite file."""
         connection = connections[self._database]

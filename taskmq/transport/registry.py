@@ -59,6 +59,13 @@ def open_store(url: str, *, namespace: str = "default", clock: Clock | None = No
     return cast(Store, _import_factory(scheme, factory)(with_own_scheme(url), namespace=namespace, clock=clock, **more))
 
 
+def import_driver(url: str) -> None:
+    """Import the modules of a built-in store without opening it, so that forked processes share them."""
+    scheme = scheme_of(url)
+    if scheme in _STORES:
+        _import_factory(scheme, _STORES[scheme])
+
+
 def open_schema(url: str, *plan: Callable[..., Any]) -> Schema:
     """Return the schema of the database at ``url``, for migration. ``plan`` selects tables other than the store's.
 

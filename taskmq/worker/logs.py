@@ -13,6 +13,7 @@ from taskmq.logs import LOGGERS, JsonFormatter, TextFormatter
 log = logging.getLogger("taskmq.worker")
 
 _format: str | None = None
+_handler: logging.Handler | None = None
 
 
 def log_to_stderr(level: int | str | None, form: str | None) -> None:
@@ -21,7 +22,7 @@ def log_to_stderr(level: int | str | None, form: str | None) -> None:
     ``level`` defaults to INFO. If the program has configured logging, a given level applies only to taskmq's loggers.
     ``form`` is ``"text"`` or ``"json"``.
     """
-    global _format
+    global _format, _handler
     ours = logging.getLogger("taskmq")
     loggers = [one for one in logging.root.manager.loggerDict.values() if isinstance(one, logging.Logger)]
     keep_loggers_enabled()
@@ -33,7 +34,7 @@ def log_to_stderr(level: int | str | None, form: str | None) -> None:
                 "the app configures logging itself, so its format is used; taskmq.logs.JsonFormatter writes JSON"
             )
         return
-    handler = logging.StreamHandler()
+    handler = _handler = logging.StreamHandler()
     handler.setFormatter(JsonFormatter() if form == "json" else _text())
     # If other loggers have their own handlers, a handler on the root would duplicate their output.
     others = any(not isinstance(one, logging.NullHandler) for logger in loggers for one in logger.handlers)
@@ -62,6 +63,13 @@ def keep_loggers_enabled() -> None:
 class _AlwaysEnabled(logging.Logger):
     def __setattr__(self, name: str, value: object) -> None:
         super().__setattr__(name, False if name == "disabled" else value)
+
+
+def remove_default_handler() -> None:
+    """Undo ``log_to_stderr``, so that a framework can configure logging in its own way."""
+    if _handler is not None:
+        for logger in (logging.root, logging.getLogger("taskmq")):
+            logger.removeHandler(_handler)
 
 
 def format_in_use() -> str | None:

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from taskmq._utils import system
 from taskmq._utils.containers import usable_cpu_count
 from taskmq._utils.durations import Duration, seconds
 from taskmq._utils.validation import check_int, check_name, check_queues, covers
@@ -42,6 +43,7 @@ class Options:
     * ``is_named``: Whether the name was given and not generated, so that another worker may have it too.
     * ``burst``: Whether the worker stops as soon as no task can start.
     * ``idle_poll``: Seconds between an idle worker's calls to the store, or None for the normal intervals.
+    * ``preload``: Whether child processes are forked from a process that has imported the app.
     """
 
     name: str
@@ -57,6 +59,7 @@ class Options:
     is_named: bool = False
     burst: bool = False
     idle_poll: float | None = None
+    preload: bool = False
 
     def weight(self, queue: str) -> int | None:
         """Return the weight given for a queue's name, or else for the first pattern that matches it."""
@@ -78,14 +81,20 @@ def check_options(
     max_memory_per_child: int | None = None,
     burst: bool = False,
     idle_poll: Duration | None = None,
+    preload: bool = False,
 ) -> Options:
     """Validate the user's options. Raise InvalidArgument, naming the option, for an invalid value."""
     if pool not in POOLS:
         raise InvalidArgument(f"pool {pool!r} is not one of {', '.join(POOLS)}")
     if pool != "processes" and not (max_tasks_per_child is None and max_memory_per_child is None):
         raise InvalidArgument(f"max_tasks_per_child and max_memory_per_child require pool processes, not {pool}")
-    if not isinstance(burst, bool):
-        raise InvalidArgument(f"burst must be True or False, not {burst!r}")
+    for flag, value in (("burst", burst), ("preload", preload)):
+        if not isinstance(value, bool):
+            raise InvalidArgument(f"{flag} must be True or False, not {value!r}")
+    if preload:
+        if pool != "processes":
+            raise InvalidArgument(f"preload requires pool processes, not {pool}")
+        system.PRELOAD.require()
     names, weights = _queues(queues, default_queues)
     return Options(
         name=_default_name() if name is None else check_name("worker name", name),
@@ -100,6 +109,7 @@ def check_options(
         max_memory=_at_most("max_memory_per_child", max_memory_per_child, MAX_MEMORY, unit=MIB),
         is_named=name is not None,
         burst=burst,
+        preload=preload,
         idle_poll=None if idle_poll is None else seconds("idle_poll", idle_poll, 1.0, MAX_IDLE_POLL),
     )
 

@@ -116,6 +116,8 @@ class SignalWaiter:
         self._first = first
         self._again = again
         self._seen = 0
+        self.signal_name = "SIGTERM"
+        """The name of the last signal."""
         self._lock = threading.Lock()
         self._waker: system.Waker | None = None
         self._taken = False
@@ -153,6 +155,7 @@ class SignalWaiter:
 
     def _handle(self, number: int, frame: FrameType | None) -> None:
         self._seen += 1
+        self.signal_name = signal.Signals(number).name
         (self._first if self._seen == 1 else self._again)()
         if self._waker is not None:  # on Windows, an event loop made in this thread takes over the wake-up socket
             self._waker.set()

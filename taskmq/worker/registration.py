@@ -5,7 +5,7 @@ This has its own thread, because it may wait for a connection or a lock, and tha
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from threading import Event, Lock
 
@@ -20,6 +20,7 @@ from taskmq.worker.outage_grace import OutageGrace
 
 BEATS_PER_LEASE = 3
 """The number of heartbeats per lease."""
+POLL_INTERVAL = 1.0
 RETRY_DELAY = 1.0
 """Seconds between retries while the store fails."""
 START_GRACE = 3.0
@@ -43,6 +44,7 @@ class Registration:
         self.identity = WorkerIdentity(options.name, is_generated=not options.is_named)
         self.grace = OutageGrace(options.lease / SECOND, self._interval)
         self._due_at = 0.0
+        self._process_ids: Mapping[str, int] = {}
         self._stopped = Event()
 
     def begin(self, *, after_outage: bool) -> None:
@@ -53,14 +55,17 @@ class Registration:
         """Return the latest expiry time of the leases that this worker may reap, or None if there is no limit."""
         return self.grace.reap_until() if self._store.capabilities.shared else None
 
-    def run(self, shared_failures: SharedFailures, idle: IdleTimer) -> None:
-        """Renew the record until stopped."""
+    def run(
+        self, shared_failures: SharedFailures, idle: IdleTimer, process_ids: Callable[[], Mapping[str, int]]
+    ) -> None:
+        """Renew the record until stopped, and sooner if a task has come to be among its ``process_ids``."""
         outage = Outage("the worker's record: the store", RETRY_DELAY, RETRY_DELAY, shared_failures)
         pause = self._due_at - monotonic()
-        while not idle.wait(self._stopped, max(0.0, pause)):
+        while not idle.wait(self._stopped, min(max(0.0, pause), POLL_INTERVAL)):
             try:
-                self.renew()
-                outage.over()
+                if monotonic() >= self._due_at or not process_ids().items() <= self._process_ids.items():
+                    self.renew()
+                    outage.over()
                 pause = self._due_at - monotonic()
             except FAILURES as error:
                 pause = outage.failed(error, at_most=self._interval / 2)
@@ -81,7 +86,7 @@ class Registration:
                 misfits = {handler: ascii(reason) for handler, reason in record.misfits.items()}
                 self._store.heartbeat(replace(record, misfits=misfits), self._ttl)
             self.grace.record_contact(self._store.now())
-            self._due_at = sent_at + self._interval
+            self._due_at, self._process_ids = sent_at + self._interval, record.process_ids
 
     def end(self) -> None:
         """Delete the worker's record, if the store is reachable."""

@@ -13,12 +13,9 @@ from concurrent.futures import Future
 from threading import Event, Thread
 from typing import TypeVar
 
-from taskmq._utils.containers import fork_init, is_process_one
 from taskmq.errors import TransportError
 from taskmq.transport.reconnect import RecoverableConfigError
 from taskmq.worker.backoff import SharedFailures, pause
-from taskmq.worker.interpreter import print_by_line
-from taskmq.worker.logs import keep_loggers_enabled
 from taskmq.worker.os_signals import SignalWaiter
 
 T = TypeVar("T")
@@ -27,15 +24,6 @@ log = logging.getLogger("taskmq.worker")
 
 MIN_RETRY_DELAY, MAX_RETRY_DELAY = 0.05, 2.0
 """The minimum and maximum seconds between retries, the same as for a running worker."""
-
-
-def prepare_process() -> None:
-    """Prepare a process that is only a worker."""
-    fork_init()
-    if is_process_one():
-        log.warning("the worker is process 1 and cannot reap orphans, as it already has threads: use docker run --init")
-    print_by_line()
-    keep_loggers_enabled()
 
 
 def wait_for(ask: Callable[[], T], signals: SignalWaiter, stopping: Callable[[], bool]) -> T | None:

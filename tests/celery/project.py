@@ -30,11 +30,17 @@ class Project:
         for name, code in modules.items():
             (folder / f"{name}.py").write_text(textwrap.dedent(code))
 
-    def run(self, *arguments: str) -> subprocess.CompletedProcess[str]:
+    def run(self, *arguments: str, timeout: float = 120) -> subprocess.CompletedProcess[str]:
         """Run Python with these arguments."""
         command = [sys.executable, *arguments]
         return subprocess.run(
-            command, cwd=self.folder, env=self._environment, capture_output=True, text=True, timeout=120, check=False
+            command,
+            cwd=self.folder,
+            env=self._environment,
+            capture_output=True,
+            text=True,
+            timeout=timeout,
+            check=False,
         )
 
     def script(self, code: str) -> str:
@@ -44,9 +50,10 @@ class Project:
         return done.stdout.strip()
 
     @contextmanager
-    def process(self, *arguments: str) -> Iterator[subprocess.Popen[bytes]]:
+    def process(self, *arguments: str, output: Any = None) -> Iterator[subprocess.Popen[bytes]]:
         """Run Python in the background, and stop it when the block ends."""
-        with subprocess.Popen([sys.executable, *arguments], cwd=self.folder, env=self._environment) as process:
+        command = [sys.executable, *arguments]
+        with subprocess.Popen(command, cwd=self.folder, env=self._environment, stdout=output, stderr=output) as process:
             try:
                 yield process
             finally:

@@ -41,7 +41,7 @@ REJECTED = {
     "rpc:// sends results through the broker: use": lambda app: (
         setattr(app, "backend_cls", None) or app.conf.update(result_backend="rpc://")
     ),
-    "bootsteps do not run: Probe": lambda app: app.steps["worker"].add(Probe),
+    "consumer or pool do not run: Probe": lambda app: app.steps["consumer"].add(Probe),
     "custom Request is not used: job": task(Request="proj:Request"),
     "custom Strategy is not used: job": task(Strategy="proj:strategy"),
     "priorities of job mean: set taskmq_priorities": lambda app: (
@@ -73,7 +73,7 @@ def test_worker_takes_its_defaults_from_celerys_settings(app: Any, pool: str, ex
     task()(app)
     options = load(app).worker().options
     assert (options.pool, options.concurrency, options.max_tasks) == expected
-    assert options.queues == ("celery", "routed")
+    assert options.queues == ("celery",)
 
 
 def test_soft_time_limit_is_rejected_in_a_thread_pool(app: Any) -> None:

@@ -166,3 +166,18 @@ def test_django_transactions_and_database_schedules(tmp_path: Path) -> None:
         """)
         until(lambda: project.lines().count("tick") >= 3 and "clocked" in project.lines(), timeout=60)
     assert [line for line in project.lines() if line != "tick"] == ["committed", "clocked"]
+
+
+def test_task_that_outlasts_the_grace_period_fails_in_the_result_backend(tmp_path):
+    project = plain(tmp_path)
+    task_id = project.script("from proj import *; print(sleep.apply_async(['long'], link_error=on_error.s()).id)")
+    with project.process(*WORKER, "--concurrency", "1", "--grace", "0.2"):
+        until(lambda: "long" in project.lines(), timeout=60)
+    assert project.script(f"from proj import *; print(outcome(app.AsyncResult({task_id!r})))") == "WorkerLostError"
+    assert "long: WorkerLostError" in project.lines()
+
+
+def test_celery_purge_cancels_the_waiting_tasks(tmp_path):
+    project = plain(tmp_path)
+    project.script("from proj import *; sleep.delay('first'); sleep.delay('second')")
+    assert "Purged 2 messages" in project.run("-m", "celery", "-A", "proj", "purge", "--force").stdout

@@ -324,3 +324,15 @@ def test_app_with_another_broker_is_unaffected(app: Any, add: Any) -> None:
     add.apply_async((1,), ordered_by="x", limit=Limit("api", 1))
     assert app.control.purge() == 1
     assert list(app_for(app).tasks()) == []
+
+
+def test_debounce_is_rejected_with_the_alternative(add):
+    with pytest.raises(InvalidArgument, match=r"cannot be debounced.*key_until"):
+        add.apply_async((1,), debounce="5s")
+
+
+def test_celerys_test_worker_runs_tasks(app, add):
+    from celery.contrib.testing.worker import start_worker
+
+    with start_worker(app, perform_ping_check=False):
+        assert get(add.delay(1, 2)) == 3

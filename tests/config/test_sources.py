@@ -33,6 +33,7 @@ VALUES: dict[str, tuple[str, str, Any]] = {
     "max_tasks_per_child": ("9", "9", 9),
     "max_memory_per_child": ("1", "1", 1 << 20),
     "import_as": ("shop:app", '"shop:app"', "shop:app"),
+    "preload": ("true", "true", True),
     "burst": ("true", "true", True),
     "idle_poll": ("10m", "600", 600.0),
     "app": ("shop:app", '"shop:app"', "shop:app"),

@@ -14,7 +14,7 @@ from taskmq.worker.problems import Problem
 
 if TYPE_CHECKING:
     from taskmq._handlers.hooks import Rest
-    from taskmq.worker.executor import Executor
+    from taskmq.worker.executor import Executor, RunnableApp
     from taskmq.worker.threads import ThreadSupervisor
 
 
@@ -40,6 +40,9 @@ class Pool:
         self._queue = queue
         self._executor = executor
 
+    def preload(self, app: RunnableApp, before_fork: Callable[[], None]) -> None:
+        """Prepare to fork child processes that already have the app, if the pool has child processes."""
+
     def start(self, services: ThreadSupervisor, fetch: FetchLoop, ended: Callable[[], None]) -> None:
         """Start the pool's threads, if any, under the worker's supervision.
 
@@ -62,6 +65,10 @@ class Pool:
     def overdue(self, now: float) -> None:
         """Notify threaded handlers whose timeout has passed at ``now``. Called on the heartbeat thread."""
         self._executor.overdue(now)
+
+    def process_ids(self) -> dict[str, int]:
+        """Return the ids of the processes that run tasks, by task id, unless that is the worker's own process."""
+        return {}
 
     def problem(self) -> Problem | None:
         """Return the reason why the pool cannot start any task, if there is one. Safe from any thread."""

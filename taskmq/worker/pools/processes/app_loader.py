@@ -107,10 +107,14 @@ def _script() -> tuple[str, str]:
 # ── in the child process ──
 
 
-def import_app(home: AppLocation) -> Any:
-    """Import all modules and return the object that should be the app. Import errors propagate."""
+def mark_as_child() -> None:
+    """Record that this process is a child, in which no worker may start."""
     global _inside
     _inside = True
+
+
+def import_app(home: AppLocation) -> Any:
+    """Import all modules and return the object that should be the app. Import errors propagate."""
     if home.script is not None:
         name, path = home.script
         _import_script(name, path) if path else importlib.import_module(name)

@@ -39,7 +39,7 @@ from taskmq.worker.logs import log_to_stderr
 from taskmq.worker.loop import LoopThread
 from taskmq.worker.os_signals import ignore_signals
 from taskmq.worker.pools.processes import protocol
-from taskmq.worker.pools.processes.app_loader import import_app
+from taskmq.worker.pools.processes.app_loader import import_app, mark_as_child
 from taskmq.worker.pools.processes.shared_status import SharedStatus
 from taskmq.worker.prefetch import BATCH_WINDOW
 
@@ -58,18 +58,20 @@ _YIELD = Yield()
 class ChildWorker:
     """The argument of the ``worker_start`` and ``worker_stop`` hooks in a child process.
 
-    ``name`` is the worker's name, and ``pid`` is the child's process id.
+    ``name`` is the worker's name, and ``pid`` is the child's process id. ``index`` is the number of its worker slot,
+    from 0 to the concurrency minus one. A replacement gets the index of its predecessor.
     """
 
     app: App
     name: str
     pid: int
+    index: int = 0
 
 
-def main(socket_fd: int, memory_fd: int) -> int:
-    """Serve the worker at the other end of this socket, and return the exit code."""
+def main(socket_fd: int, memory_fd: int, loaded_app: Any = None) -> int:
+    """Serve the worker at the other end of this socket, and return the exit code. A forked child has its app."""
     ignore_signals()
-    faulthandler.enable()
+    faulthandler.enable(2)  # the app may have replaced sys.stderr
     system.use_utf8_output()
     print_by_line()
     sys.setswitchinterval(SWITCH_INTERVAL)
@@ -78,7 +80,20 @@ def main(socket_fd: int, memory_fd: int) -> int:
     line.set_inheritable(False)
     box = SharedStatus(memory_fd)
     os.close(memory_fd)
-    return ChildMain(line, box).serve()
+    return ChildMain(line, box).serve(loaded_app)
+
+
+def _import(hello: protocol.Hello) -> App:
+    """Import the app in a new interpreter, and set the process up as the worker's was."""
+    sys.path[:] = hello.path
+    sys.argv[:] = hello.argv  # as in multiprocessing: the program may read them on import
+    app = import_app(hello.home)
+    if not isinstance(app, App):
+        raise ConfigError(f"{':'.join(hello.home.app)} is {app!r} in a child process, and not an App")
+    log_to_stderr(hello.log_level, hello.log_format)
+    for extension in app._extensions:
+        extension.prepare_process(hello.worker, "processes", 1, hello.queues, owns_process=True)
+    return app
 
 
 class ChildMain:
@@ -103,26 +118,22 @@ class ChildMain:
         self._over_memory = False
         self._loop = LoopThread()
 
-    def serve(self) -> int:
-        """Import the app, run tasks until the worker asks this process to exit, and return the exit code."""
+    def serve(self, loaded_app: App | None = None) -> int:
+        """Import the app if necessary, run tasks until the worker ends this process, and return the exit code."""
         messages = self._messages()
         hello = next(messages)
         assert isinstance(hello, protocol.Hello)
         self._max_memory = hello.max_memory
+        mark_as_child()
         try:
-            sys.path[:] = hello.path
-            sys.argv[:] = hello.argv  # as in multiprocessing: the program may read them on import
-            app = import_app(hello.home)
-            if not isinstance(app, App):
-                raise ConfigError(f"{':'.join(hello.home.app)} is {app!r} in a child process, and not an App")
+            app = loaded_app or _import(hello)
         except BaseException as error:
             self._send(protocol.frame(protocol.Failed(describe(error), trace(error))))
             return 1
-        log_to_stderr(hello.log_level, hello.log_format)
         mark_records()
         waits = BlockingGuard(hello.worker, hello.queues, self._loop)
         self._executor = Executor(app, self._loop, report=self._report, host=waits, pool="processes")
-        me = ChildWorker(app, hello.worker, os.getpid())
+        me = ChildWorker(app, hello.worker, os.getpid(), hello.index)
         app.hooks.fire("worker_start", me, run=self._loop.run)
         # Imported before the app, so this starts a native thread even after gevent's monkey patching.
         start_new_thread(self._read, (messages,))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import socket
-import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,6 +12,7 @@ from typing import Any
 from taskmq._utils import system
 from taskmq._utils.clock import monotonic
 from taskmq.worker.pools.processes import protocol
+from taskmq.worker.pools.processes.fork_server import ForkServer
 from taskmq.worker.pools.processes.shared_status import SIZE, SharedStatus
 
 RECV_SIZE = 1 << 18
@@ -34,13 +34,14 @@ class Process:
     ``box`` remains readable after the process has exited, and is released with the last reference to this object.
     """
 
-    def __init__(self, hello: bytes) -> None:
+    def __init__(self, hello: bytes, fork_server: ForkServer | None = None) -> None:
         ours, theirs = socket.socketpair()
         memory = system.anonymous_file(SIZE)
         try:
             self.box = SharedStatus(memory)
-            # Start a new interpreter instead of forking: this process has threads, whose locks a fork would copy.
-            self._child = system.PoolChild([*_flags(), "-c", _START, _ROOT], theirs, memory)
+            forked_child = None if fork_server is None else fork_server.fork(theirs, memory)
+            # This process has threads, whose locks a fork would copy, so it can only start a new interpreter.
+            self._child = forked_child or system.PoolChild([*_flags(), "-c", _START, _ROOT], theirs, memory)
         except BaseException:
             ours.close()
             raise
@@ -49,7 +50,7 @@ class Process:
             os.close(memory)
         ours.setblocking(False)
         self.line = ours
-        self.pid = self._child.popen.pid
+        self.pid = self._child.pid
         self.started_at = monotonic()
         self.death: int | None = self._child.open_exit_fd()
         """A descriptor that becomes readable when the child exits, even if one of its forks keeps the socket open."""
@@ -113,20 +114,17 @@ class Process:
 
     def has_exited(self) -> bool:
         """Return whether the process has exited."""
-        return self._child.popen.poll() is not None
+        return self._child.wait(0) is not None
 
     @property
     def was_killed(self) -> bool:
         """Whether the process ended in the way that ``kill`` ends it. Valid after ``reap``."""
-        return self._child.popen.returncode == system.KILLED
+        return self._child.wait(0) == system.KILLED
 
     def reap(self) -> str:
         """Wait for the process to exit, killing it if necessary, and describe how it ended. ``box`` stays readable."""
-        try:
-            code = self._child.popen.wait(EXIT_TIMEOUT)
-        except subprocess.TimeoutExpired:
+        while (code := self._child.wait(EXIT_TIMEOUT)) is None:
             self.kill()
-            code = self._child.popen.wait()
         self.line.close()
         if self.death is not None:
             os.close(self.death)

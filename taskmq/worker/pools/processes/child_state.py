@@ -69,5 +69,7 @@ class Slot:
         self.place = place
         self.child: ChildState | None = None
         self.next: ChildState | None = None
+        self.previous: ChildState | None = None
+        """The child that was replaced last, which may still be exiting."""
         self.failures = 0
         self.not_before = 0.0

@@ -41,6 +41,9 @@ further task and is replaced. With ``max_tasks`` the successor starts when half 
 gap. With ``max_memory`` the worker slot is empty until the successor has imported the app. A replaced child that does
 not exit, usually because a library has started a thread, is killed.
 
+Preloading. A child is a new interpreter, unless it is forked from a process that has imported the app
+(``fork_server.py``).
+
 Credentials. The worker sends no URL or store state. A child imports the app and so gets the URL in the same way as the
 worker did, usually from the inherited environment. It connects to the store only if a handler uses it.
 
@@ -55,6 +58,7 @@ import logging
 import selectors
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from taskmq._utils import system
@@ -69,6 +73,7 @@ from taskmq.worker.pools.base import FetchLoop, Pool
 from taskmq.worker.pools.processes import protocol
 from taskmq.worker.pools.processes.child_state import ChildState, Slot
 from taskmq.worker.pools.processes.dispatch import Dispatch
+from taskmq.worker.pools.processes.fork_server import ForkServer
 from taskmq.worker.pools.processes.shared_status import ProgressReport
 from taskmq.worker.pools.processes.supervisor import EXIT_TIMEOUT, Supervisor
 from taskmq.worker.pools.processes.termination import Enforcement
@@ -79,7 +84,7 @@ if TYPE_CHECKING:
     from threading import Thread
 
     from taskmq._handlers.hooks import Rest
-    from taskmq.worker.executor import Executor
+    from taskmq.worker.executor import Executor, RunnableApp
     from taskmq.worker.progress import ProgressBuffer
     from taskmq.worker.threads import ThreadSupervisor
 
@@ -89,6 +94,8 @@ POLL_INTERVAL = 0.003
 """Seconds between polls of children that have jobs waiting."""
 EXIT_POLL_INTERVAL = 0.5
 """Seconds between checks of whether a child has exited, on platforms that do not report the exit."""
+LISTED_AFTER = 0.5
+"""Seconds after which the process of a running task is listed in the worker's record."""
 WITHDRAW_TIMEOUT = 0.05
 """Seconds to wait at shutdown for all children to return their unstarted jobs, before handing back the rest."""
 
@@ -123,6 +130,21 @@ class ProcessesPool(Pool):
         self._over = False
         self._thread: Thread | None = None
         self._end_at = 0.0
+
+    def preload(self, app: RunnableApp, before_fork: Callable[[], None]) -> None:
+        """Fork the process from which the children are forked. Call this before any thread is started."""
+        from taskmq.worker.pools.processes.child_main import main
+
+        self._supervisor.fork_server = ForkServer(partial(main, loaded_app=app), before_fork)
+
+    def process_ids(self) -> dict[str, int]:
+        """Return the ids of the children by the ids of the tasks that they have been running for a while."""
+        children, started_before = [slot.child for slot in self._supervisor.slots], monotonic() - LISTED_AFTER
+        return {
+            job.delivery.id: child.process.pid
+            for child, job in zip(children, list(self._queue.running), strict=True)
+            if child is not None and job is not None and job.started < started_before
+        }
 
     def start(self, services: ThreadSupervisor, fetch: FetchLoop, ended: Callable[[], None]) -> None:
         """Start the children thread, which starts the children."""
@@ -191,6 +213,8 @@ class ProcessesPool(Pool):
             self._thread.join(EXIT_TIMEOUT + 1.0)
         if self._waker is not None:
             self._waker.close()
+        if self._supervisor.fork_server is not None:
+            self._supervisor.fork_server.close()
 
     # ── the children thread ──
 
@@ -242,7 +266,7 @@ class ProcessesPool(Pool):
         for slot in self._supervisor.slots:
             child = slot.child
             if child is None:
-                if slot.next is None:
+                if self._supervisor.needs_child(slot):
                     times.append(slot.not_before)
                 continue
             if child.process.death is None:
@@ -400,7 +424,8 @@ class ProcessesPool(Pool):
         how = child.process.reap()
         self._handle_messages(slot, child, child.process.unsent())
         number, at = child.process.box.started()
-        if self._supervisor.lost(slot, child, how) and not child.leaving:
+        # A child that was killed at the end of the grace period may exit only after it was asked to leave.
+        if self._supervisor.lost(slot, child, how) and (child.in_flight or not child.leaving):
             self._settle_dead_child(slot, child, number, at, how)
 
     def _settle_dead_child(self, slot: Slot, child: ChildState, number: int, at: float, how: str) -> None:

@@ -26,7 +26,8 @@ LENGTH = Layout("<I")
 class Hello(msgspec.Struct, array_like=True, tag=0):
     """The first message: what to import and how to log. ``path`` and ``argv`` are copied from ``sys``.
 
-    ``worker`` is the worker's name, and ``queues`` are the queues that it serves.
+    ``worker`` is the worker's name, and ``queues`` are its queues. ``index`` is the number of the child's
+    worker slot.
     """
 
     path: list[str]
@@ -37,6 +38,7 @@ class Hello(msgspec.Struct, array_like=True, tag=0):
     queues: tuple[str, ...] = ()
     log_format: str | None = None
     max_memory: int | None = None
+    index: int = 0
 
 
 class Work(msgspec.Struct, array_like=True, gc=False):

@@ -1,6 +1,7 @@
 """Start, replace and restart the children of the process pool.
 
-Each worker slot has at most one active child. Its successor is started in advance and waits on standby. A retiring
+Each worker slot has at most one active child. Unless children are forked, its successor is started in advance and waits
+on standby. A retiring
 child finishes its jobs and then exits, and the successor takes over the slot at the same moment.
 """
 
@@ -12,6 +13,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from taskmq._utils.clock import monotonic
 from taskmq.errors import ConfigError
 from taskmq.worker.backoff import pause
@@ -19,6 +22,7 @@ from taskmq.worker.local_queue import LocalQueue
 from taskmq.worker.pools.processes import protocol
 from taskmq.worker.pools.processes.child_process import Process
 from taskmq.worker.pools.processes.child_state import ChildState, Slot
+from taskmq.worker.pools.processes.fork_server import ForkServer
 from taskmq.worker.problems import Problem
 
 if TYPE_CHECKING:
@@ -65,7 +69,8 @@ class Supervisor:
         self._queue = queue
         self._executor = executor
         self._make_hello = hello
-        self._hello = b""
+        self._hellos: list[bytes] = []
+        self.fork_server: ForkServer | None = None
         self._selector = selector
         self._max_tasks = max_tasks
         self._max_memory = max_memory
@@ -76,8 +81,9 @@ class Supervisor:
         self._any_started = False
 
     def open(self) -> None:
-        """Encode the first message, which is the same for every child."""
-        self._hello = protocol.frame(self._make_hello())
+        """Encode the first message for the children of each slot."""
+        hello = self._make_hello()
+        self._hellos = [protocol.frame(replace(hello, index=slot.place)) for slot in self.slots]
 
     def all(self) -> list[tuple[Slot, ChildState]]:
         """Return every child that has not exited."""
@@ -99,7 +105,7 @@ class Supervisor:
 
     def _spawn(self, slot: Slot) -> None:
         try:
-            child = ChildState(Process(self._hello))
+            child = ChildState(Process(self._hellos[slot.place], self.fork_server))
         except OSError as error:  # out of processes or file descriptors
             self._start_failed(slot, f"cannot be started ({error})")
             return
@@ -124,7 +130,7 @@ class Supervisor:
         it.
         """
         child = slot.child
-        if slot.next is None and now >= slot.not_before and (child is None or self._needs_successor(child)):
+        if self.needs_child(slot) and now >= slot.not_before:
             self._spawn(slot)
         if child is None:
             self._promote(slot)
@@ -134,6 +140,18 @@ class Supervisor:
             child.retiring = True
         if child.retiring and child.idle:
             self._retire(slot, child)
+
+    def needs_child(self, slot: Slot) -> bool:
+        """Return whether to start a child for this slot.
+
+        A forked child starts so quickly that it can wait until its predecessor has exited, and has released any port
+        or device that belongs to the slot's index.
+        """
+        if slot.next is not None:
+            return False
+        if self.fork_server is not None and self.fork_server.is_alive:
+            return slot.child is None and slot.previous not in self.exiting
+        return slot.child is None or self._needs_successor(slot.child)
 
     def _needs_successor(self, child: ChildState) -> bool:
         half = None if self._max_tasks is None else self._max_tasks - max(1, self._max_tasks // 2)
@@ -153,7 +171,7 @@ class Supervisor:
         child.leaving = True
         child.process.send(protocol.frame(protocol.Leave()))
         self.exiting[child] = monotonic() + EXIT_TIMEOUT
-        slot.child = None
+        slot.child, slot.previous = None, child
         self._change_slots(-1)
         self._promote(slot)
 

@@ -1,0 +1,65 @@
+"""No setting, task option or signal of the installed Celery is ignored silently."""
+
+import inspect
+import sys
+import types
+
+import pytest
+from celery import Task, signals
+from celery.app.defaults import DEFAULTS
+from celery.utils.dispatch import Signal
+
+from taskmq.celery import coverage
+from taskmq.celery.worker import load
+
+
+def reported_texts(app):
+    return " ".join(f"{finding.text}: {finding.fix}" for finding in load(app).doctor())
+
+
+def test_every_setting_has_a_treatment():
+    assert [name for name in DEFAULTS if coverage.treatment_of_setting(name) is None] == []
+
+
+def test_every_task_option_has_a_treatment():
+    attributes = {name: value for name, value in vars(Task).items() if not name.startswith("_")}
+    options = {
+        name
+        for name, value in attributes.items()
+        if not (inspect.isroutine(value) or inspect.isclass(value) or isinstance(value, property))
+    }
+    assert (options | {name for name, _ in Task.from_config}) - coverage.TASK_OPTIONS.keys() == set()
+
+
+def test_every_signal_is_sent_or_reported():
+    names = {name for name, value in vars(signals).items() if isinstance(value, Signal)}
+    assert names - coverage.SENT_SIGNALS - coverage.UNSENT_SIGNALS.keys() == set()
+
+
+@pytest.mark.parametrize("name", sorted(coverage.REPORTED_SETTINGS.keys() & DEFAULTS.keys()))
+def test_doctor_reports_a_setting_without_effect(app, name):
+    app.conf[name] = "redis://old-broker" if name == "broker_read_url" else 7
+    app.conf.broker_write_url = "taskmq://"
+    assert f"{name} has no effect" in " ".join(finding.text for finding in load(app)._extensions[0].findings())
+
+
+@pytest.mark.parametrize("name", sorted(coverage.UNSENT_SIGNALS))
+def test_doctor_reports_a_receiver_of_an_unsent_signal(app, name):
+    def receiver(**_):
+        pass
+
+    getattr(signals, name).connect(receiver)
+    try:
+        assert f"the signal {name} is not sent" in reported_texts(app)
+    finally:
+        getattr(signals, name).disconnect(receiver)
+
+
+@pytest.mark.parametrize(
+    ("module", "setting"), [("celery_singleton", "singleton_backend_url"), ("redbeat", "redbeat_redis_url")]
+)
+def test_doctor_reports_a_library_that_falls_back_to_the_broker(app, monkeypatch, module, setting):
+    monkeypatch.setitem(sys.modules, module, types.ModuleType(module))
+    assert f"set {setting}" in reported_texts(app)
+    app.conf[setting] = "redis://locks"
+    assert setting not in reported_texts(app)

@@ -1,0 +1,104 @@
+"""``taskmq worker --preload`` forks its children from a process that has imported the app."""
+
+import os
+import signal
+import subprocess
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from taskmq import App, TaskFailed
+from tests.support.waiting import until
+
+PROJECT = """
+import os, random, threading, time
+from taskmq import App, Retry
+
+app = App()
+with open("imports", "a") as imports:
+    print(os.getpid(), file=imports)
+index = None
+
+@app.on("worker_start")
+def remember_index(worker):
+    global index
+    index = getattr(worker, "index", None)
+
+@app.task(name="describe")
+def describe():
+    return {"pid": os.getpid(), "parent": os.getppid(), "index": index, "random": random.random()}
+
+@app.task(name="hang", timeout=0.5, retry=Retry(max_attempts=1))
+def hang():
+    time.sleep(100)
+
+@app.task(name="crash", retry=Retry(max_attempts=1))
+def crash():
+    os._exit(7)
+
+@app.task(name="spawn")
+def spawn():
+    return describe.enqueue().id
+"""
+
+
+@pytest.fixture
+def app(tmp_path):
+    (tmp_path / "project.py").write_text(PROJECT)
+    with App(f"sqlite:///{tmp_path}/tasks.db") as client:
+        yield client
+
+
+@contextmanager
+def run_worker(folder, *options):
+    command = [sys.executable, "-m", "taskmq", "worker", "project:app", "--pool", "processes", "--preload", *options]
+    environment = {**os.environ, "TASKMQ_URL": f"sqlite:///{folder}/tasks.db"}
+    with subprocess.Popen(command, cwd=folder, env=environment) as process:
+        try:
+            yield process
+        finally:
+            process.terminate()
+
+
+def call(app, name):
+    return app.ref(name).enqueue().result(timeout=60)
+
+
+def is_running(pid):
+    path = Path(f"/proc/{pid}/stat")
+    return path.exists() and ") Z" not in path.read_text()
+
+
+def test_replaced_children_keep_their_indexes_and_do_not_import_the_app(app, tmp_path):
+    with run_worker(tmp_path, "--concurrency", "2", "--max-tasks-per-child", "1") as worker:
+        handles = [app.ref("describe").enqueue() for _ in range(12)]
+        children = [handle.result(timeout=60) for handle in handles]
+        assert app.handle(call(app, "spawn")).result(timeout=60)["index"] in (0, 1)
+    assert worker.returncode == 0
+    assert {child["index"] for child in children} == {0, 1}
+    assert len({child["pid"] for child in children}) == len({child["random"] for child in children}) == 12
+    assert (tmp_path / "imports").read_text().split() == [str(worker.pid)]
+
+
+def test_timeouts_and_exit_codes_are_reported(app, tmp_path):
+    with run_worker(tmp_path, "--concurrency", "1"):
+        with pytest.raises(TaskFailed, match="timeout"):
+            call(app, "hang")
+        with pytest.raises(TaskFailed, match="code 7"):
+            call(app, "crash")
+        assert call(app, "describe")["index"] == 0
+
+
+def test_children_import_the_app_after_the_fork_server_has_died(app, tmp_path):
+    with run_worker(tmp_path, "--concurrency", "1", "--max-tasks-per-child", "1") as worker:
+        os.kill(call(app, "describe")["parent"], signal.SIGKILL)
+        until(lambda: call(app, "describe")["parent"] == worker.pid, timeout=60)
+
+
+def test_no_process_outlives_a_killed_worker(app, tmp_path):
+    with run_worker(tmp_path, "--concurrency", "1") as worker:
+        child = call(app, "describe")
+        worker.kill()
+    until(lambda: not is_running(child["pid"]) and not is_running(child["parent"]), timeout=30)
