@@ -45,6 +45,9 @@ from taskmq.transport.reconnect import RESTART_TIMEOUT, retry_while_unreachable
 from taskmq.transport.registry import open_store
 
 if TYPE_CHECKING:
+    from contextlib import ExitStack
+
+    from taskmq._enqueue_groups import EnqueueGroups
     from taskmq.policy.schedule import Cron, Definition, Interval
     from taskmq.schedules import Declaration, DeclareOptions, Schedule, ScheduleOptions
     from taskmq.worker.worker import Worker
@@ -108,6 +111,7 @@ class App:
         """Handlers that ``cron`` or ``every`` registered with default options; ``task`` may still replace them."""
         self._store: Store | None = None
         self._closed = False
+        self._enqueue_groups: EnqueueGroups | None = None
         renew_in_forks(self, App._make_lock)
 
     def _make_lock(self) -> None:
@@ -141,6 +145,8 @@ class App:
         with self._lock:
             self._closed = True
             store, self._store = self._store, None
+        if self._enqueue_groups is not None:
+            self._enqueue_groups.close()
         if store is not None:
             store.close()
 
@@ -482,6 +488,14 @@ class App:
             TransportError: The store failed.
 
         """
+        batch = self._prepare(messages, connection)
+        if not self._carriers:
+            return self._publish_in_chunks(batch, connection)
+        with carried(self._carriers, batch) as headers:
+            return self._publish_in_chunks([with_headers(message, headers) for message in batch], connection)
+
+    def _prepare(self, messages: Iterable[Message], connection: Any) -> list[Message]:
+        """Check the messages, convert them for the store, and call the hooks."""
         batch = list(messages)
         until_started = False
         for message in batch:
@@ -497,10 +511,23 @@ class App:
         if self.hooks.before_enqueue:
             for message in batch:
                 self.hooks.fire("before_enqueue", message)
-        if not self._carriers:
-            return self._publish_in_chunks(batch, connection)
-        with carried(self._carriers, batch) as headers:
-            return self._publish_in_chunks([with_headers(message, headers) for message in batch], connection)
+        return batch
+
+    async def _aenqueue(self, build: Callable[[], Message] | None, enqueue: Callable[[], Handle[Any]]) -> Handle[Any]:
+        """Enqueue one task, together with those of concurrent calls (_enqueue_groups.py)."""
+        if self._enqueue_groups is None:
+            from taskmq._enqueue_groups import EnqueueGroups  # imported lazily, because it imports asyncio
+
+            self._enqueue_groups = EnqueueGroups()
+        is_overridden = getattr(self.enqueue_many, "__module__", None) not in (__name__, "taskmq.django.app")
+        return await self._enqueue_groups.enqueue(self, None if is_overridden else build, enqueue)
+
+    def _prepare_for_group(self, message: Message, carriers: ExitStack) -> Message:
+        batch = self._prepare([message], None)
+        return with_headers(batch[0], carriers.enter_context(carried(self._carriers, batch)))
+
+    def _publish_group(self, messages: Sequence[Message]) -> list[Handle[Any]]:
+        return self._publish(messages, None)
 
     def _publish_in_chunks(self, batch: list[Message], connection: Any) -> list[Handle[Any]]:
         if len(batch) == 1:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, Unpack, cast
@@ -172,6 +172,12 @@ class DjangoApp(App):
             return [next(deferred if message.id in ids else joined) for message in batch]
         handles = enqueue(connection=self._driver_connection() if connection is None else connection)
         return self._following_transactions(handles)
+
+    def _prepare_for_group(self, message: Message, carriers: ExitStack) -> Message:
+        return super()._prepare_for_group(self._matching_old_keys(message), carriers)
+
+    def _publish_group(self, messages: Sequence[Message]) -> list[Handle[Any]]:
+        return self._following_transactions(super()._publish_group(messages))
 
     def start(self, value: R, /, *also: object, **options: Unpack[PublishOptions]) -> Handle[R]:
         """Start a workflow as ``App.start`` does. Inside ``atomic()``, it exists only if the block commits."""

@@ -4,8 +4,10 @@ A store takes one more round trip for the first task of a handler, and when a qu
 Each test therefore repeats its operation before it counts.
 """
 
+import asyncio
 import time
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from urllib.parse import urlsplit
 
@@ -197,3 +199,17 @@ def test_an_idle_worker_has_three_connections_and_a_busy_one_two_more_than_its_p
                 time.sleep(0.05)
             assert proxy.connections <= 3
     assert proxy.most_connections <= 4
+
+
+@pytest.mark.parametrize("proxy", STORES, indirect=True)
+def test_concurrent_aenqueue_calls_share_round_trips_without_the_default_executor(proxy):
+    async def enqueue_all(task):
+        with ThreadPoolExecutor(1) as unusable:
+            asyncio.get_running_loop().set_default_executor(unusable)
+        handles = await asyncio.gather(*map(task.aenqueue, range(100)))
+        assert len({handle.id for handle in handles}) == 100
+
+    with App(proxy.url) as app, asyncio.Runner() as runner:
+        task = app.ref("h")
+        task.enqueue(0)
+        assert proxy.count(lambda: runner.run(enqueue_all(task))) <= 5

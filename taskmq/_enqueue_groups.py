@@ -1,0 +1,165 @@
+"""Store the tasks of concurrent ``aenqueue`` calls together.
+
+The calls of one iteration of an event loop are handed to a thread, which also takes any calls that are still waiting.
+It builds each message and calls the hooks in that caller's context, and stores the messages with one store call. If the
+store rejects them, it splits them until each error has reached only the caller that caused it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack, suppress
+from contextvars import copy_context
+from typing import Any, Protocol
+
+from taskmq._utils.fork_safety import renew_in_forks
+from taskmq.errors import OutcomeUnknown, TransportUnavailable
+from taskmq.handle import Handle
+from taskmq.message import Message
+from taskmq.transport import batching
+from taskmq.transport.base import PUBLISH_BATCH, Store, Transactional
+
+THREADS = 8
+"""The maximum number of an app's threads for ``aenqueue``."""
+
+
+class GroupPublisher(Protocol):
+    """The steps of ``App.enqueue_many``."""
+
+    @property
+    def _enqueue_store(self) -> Store: ...
+
+    def _prepare_for_group(self, message: Message, carriers: ExitStack) -> Message: ...
+
+    def _publish_group(self, messages: Sequence[Message]) -> list[Handle[Any]]: ...
+
+
+class _Call:
+    """One ``aenqueue`` call. ``build`` returns its message, and ``enqueue`` makes the whole call without a group."""
+
+    def __init__(self, app: GroupPublisher, build: Callable[[], Message] | None, enqueue: Callable[[], Any]) -> None:
+        self.app = app
+        self.build = build
+        self.enqueue = enqueue
+        self.context = copy_context()
+        self.future: Future[Handle[Any]] = Future()
+        self.carriers = ExitStack()
+        self.message: Message
+
+    def run_alone(self) -> None:
+        try:
+            self.future.set_result(self.context.run(self.enqueue))
+        except BaseException as error:
+            self.future.set_exception(error)
+
+    def prepare(self) -> bool:
+        """Build the message and call the hooks. Return False if that has failed the call."""
+        assert self.build is not None
+        try:
+            self.message = self.context.run(self.app._prepare_for_group, self.context.run(self.build), self.carriers)
+        except BaseException as error:
+            self.finish(error)
+        return not self.future.done()
+
+    def finish(self, result: Handle[Any] | BaseException) -> None:
+        """Exit the carriers, and pass the result to the caller."""
+        try:
+            if isinstance(result, BaseException):
+                self.context.run(self.carriers.__exit__, type(result), result, result.__traceback__)
+            else:
+                self.context.run(self.carriers.close)
+        except BaseException as carrier_error:
+            result = carrier_error
+        if isinstance(result, BaseException):
+            self.future.set_exception(result)
+        else:
+            self.future.set_result(result)
+
+
+class EnqueueGroups:
+    """The waiting ``aenqueue`` calls of one app, and the threads that serve them."""
+
+    def __init__(self) -> None:
+        renew_in_forks(self, EnqueueGroups._reset)
+
+    def _reset(self) -> None:
+        self._executor = ThreadPoolExecutor(THREADS, "taskmq-enqueue")
+        self._gathering: dict[asyncio.AbstractEventLoop, list[_Call]] = {}
+        self._waiting: deque[_Call] = deque()
+
+    def close(self) -> None:
+        """Let the threads end. A later call starts another one, which reports that the app is closed."""
+        executor, self._executor = self._executor, ThreadPoolExecutor(THREADS, "taskmq-enqueue")
+        executor.shutdown(wait=False)
+
+    async def enqueue(
+        self, app: GroupPublisher, build: Callable[[], Message] | None, enqueue: Callable[[], Handle[Any]]
+    ) -> Handle[Any]:
+        """Enqueue the message that ``build`` returns. Without ``build``, or without other calls, call ``enqueue``."""
+        loop, call = asyncio.get_running_loop(), _Call(app, build, enqueue)
+        if loop not in self._gathering:
+            self._gathering[loop] = []
+            loop.call_soon(self._hand_over, loop)
+        self._gathering[loop].append(call)
+        return await asyncio.wrap_future(call.future)
+
+    def _hand_over(self, loop: asyncio.AbstractEventLoop) -> None:
+        calls = self._gathering.pop(loop)
+        self._waiting.extend(calls)
+        for _ in range(0, len(calls), PUBLISH_BATCH):
+            self._submit(self._serve)
+
+    def _submit(self, work: Callable[[], None]) -> None:
+        try:
+            self._executor.submit(work)
+        except RuntimeError:  # the interpreter is exiting, or no thread can be started
+            work()
+
+    def _serve(self) -> None:
+        """Take the waiting calls that have not been cancelled, and answer each of them."""
+        calls: list[_Call] = []
+        with suppress(IndexError):
+            for _ in range(PUBLISH_BATCH):
+                call = self._waiting.popleft()
+                if call.future.set_running_or_notify_cancel():
+                    calls.append(call)
+        if len(calls) == 1:
+            calls[0].run_alone()
+        elif calls:
+            try:
+                store = calls[0].context.run(lambda: calls[0].app._enqueue_store)
+            except BaseException as error:
+                for call in calls:
+                    call.finish(error)
+            else:
+                self._serve_together(calls, store)
+
+    def _serve_together(self, calls: Sequence[_Call], store: Store) -> None:
+        groups: dict[str, list[_Call]] = {}
+        for call in calls:
+            if call.build is None or not store.capabilities.waiting:  # such a store cannot recognize a resent task
+                self._submit(call.run_alone)
+            elif call.prepare():  # other stores may be atomic only within a queue
+                groups.setdefault("" if isinstance(store, Transactional) else call.message.queue, []).append(call)
+        for group in groups.values():
+            remaining = iter(group)
+            for messages in batching.batches(store, [call.message for call in group]):
+                _publish([next(remaining) for _ in messages])
+
+
+def _publish(calls: Sequence[_Call]) -> None:
+    """Store the calls' messages in order, and answer each call."""
+    results: Sequence[Handle[Any] | BaseException]
+    try:
+        results = calls[0].context.run(calls[0].app._publish_group, [call.message for call in calls])
+    except BaseException as error:
+        concerns_all = len(calls) == 1 or isinstance(error, (TransportUnavailable, OutcomeUnknown))
+        results = [error] * len(calls) if concerns_all else []
+    if not results:
+        _publish(calls[: len(calls) // 2])
+        _publish(calls[len(calls) // 2 :])
+    for call, result in zip(calls, results, strict=False):
+        call.finish(result)

@@ -1,0 +1,110 @@
+"""Concurrent ``aenqueue`` calls share store calls, but not their errors, contexts or cancellations."""
+
+import asyncio
+import threading
+from contextlib import contextmanager
+from contextvars import ContextVar
+
+import pytest
+
+from taskmq import App, Handle, IdempotencyConflict, InvalidArgument, QueueFull, TransportError, TransportUnavailable
+
+request = ContextVar("request")
+
+
+@pytest.fixture(params=["memory", "sqlite"])
+def app(request, tmp_path):
+    with App("memory://" if request.param == "memory" else f"sqlite:///{tmp_path}/q.db") as app:
+
+        @app.task(name="send")
+        def send(n: int) -> None: ...
+
+        yield app
+
+
+def gather(*calls):
+    async def main():
+        return await asyncio.gather(*calls, return_exceptions=True)
+
+    return asyncio.run(main())
+
+
+def test_invalid_and_rejected_calls_fail_alone(app):
+    send = app.handlers["send"]
+    app.queue("small").configure(max_queued=1)
+    small, keyed = send.using(queue="small"), send.using(key="k")
+    results = gather(
+        *(send.aenqueue(0), send.aenqueue(), keyed.aenqueue(1), keyed.aenqueue(2), keyed.aenqueue(1)),
+        *(small.aenqueue(3), small.aenqueue(4), send.aenqueue(5)),
+    )
+    kinds = [Handle, InvalidArgument, Handle, IdempotencyConflict, Handle, Handle, QueueFull, Handle]
+    assert [type(result) for result in results] == kinds
+    assert [result.duplicate for result in results if isinstance(result, Handle)] == [False, False, True, False, False]
+    assert sorted(task.args[0] for task in app.tasks()) == [0, 1, 3, 5]
+
+
+def test_hooks_and_carriers_run_in_their_callers_context(app):
+    seen, exited = [], []
+    app.on("before_enqueue")(lambda message: seen.append(request.get()))
+
+    @contextmanager
+    def carrier(messages):
+        yield {"request": str(request.get())}
+        exited.append(request.get())
+
+    app._carriers = [carrier]
+
+    async def handle_request(n):
+        request.set(n)
+        return await app.handlers["send"].aenqueue(n)
+
+    handles = gather(*map(handle_request, range(5)))
+    assert seen == exited == list(range(5))
+    assert [handle.info().headers["request"] for handle in handles] == list("01234")
+
+
+def test_cancelling_one_caller_does_not_affect_the_others(app):
+    entered, proceed = threading.Event(), threading.Event()
+    app.on("before_enqueue")(lambda message: (entered.set(), proceed.wait(30)))
+
+    async def main():
+        calls = [asyncio.create_task(app.handlers["send"].aenqueue(n)) for n in range(4)]
+        await asyncio.to_thread(entered.wait, 30)
+        calls[0].cancel()
+        await asyncio.wait(calls[:1])
+        proceed.set()
+        return await asyncio.gather(*calls[1:])
+
+    assert [handle.info().args for handle in asyncio.run(main())] == [[1], [2], [3]]
+
+
+def test_an_outage_fails_the_group_with_one_store_call(app, monkeypatch):
+    calls = []
+
+    def publish(store, params):
+        calls.append(params)
+        raise TransportUnavailable("down")
+
+    monkeypatch.setattr(type(app.store), "publish", publish)
+    results = gather(*map(app.handlers["send"].aenqueue, range(8)))
+    assert [type(result) for result in results] == [TransportUnavailable] * 8
+    assert len(calls) == 1
+
+
+def test_calls_on_a_closed_app_fail(app):
+    send = app.handlers["send"]
+    gather(send.aenqueue(0))
+    app.close()
+    assert [type(result) for result in gather(send.aenqueue(1), send.aenqueue(2))] == [TransportError] * 2
+
+
+def test_an_overridden_enqueue_many_sees_every_call():
+    class Audited(App):
+        def enqueue_many(self, messages, *, connection=None):
+            audited.extend(messages)
+            return super().enqueue_many(messages, connection=connection)
+
+    audited = []
+    with Audited("memory://") as app:
+        gather(*map(app.ref("send").aenqueue, range(3)))
+    assert len(audited) == 3
