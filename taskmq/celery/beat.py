@@ -68,11 +68,11 @@ def _scheduler_class(celery_app: Any) -> Any:
 
 def entries(celery_app: Any) -> dict[str, Mapping[str, Any]]:
     """Return the entries of ``beat_schedule``, and the one that beat adds to delete old results."""
-    found = dict(celery_app.conf.beat_schedule)
+    entries_by_name = dict(celery_app.conf.beat_schedule)
     if celery_app.conf.result_backend and celery_app.conf.result_expires and not celery_app.backend.supports_autoexpire:
         cleanup = {"task": "celery.backend_cleanup", "schedule": schedules.crontab("0", "4")}
-        found.setdefault("celery.backend_cleanup", cleanup | {"options": {"expires": 12 * 3600}})
-    return found
+        entries_by_name.setdefault("celery.backend_cleanup", cleanup | {"options": {"expires": 12 * 3600}})
+    return entries_by_name
 
 
 class Declarations:

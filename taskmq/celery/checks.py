@@ -49,8 +49,10 @@ def _warning(check: str, text: str, fix: str) -> Finding:
 
 
 def _names(names: Iterable[str]) -> str:
-    found = sorted(set(names))
-    return ", ".join(found[:_MAX_NAMES]) + (f" and {len(found) - _MAX_NAMES} more" if len(found) > _MAX_NAMES else "")
+    sorted_names = sorted(set(names))
+    return ", ".join(sorted_names[:_MAX_NAMES]) + (
+        f" and {len(sorted_names) - _MAX_NAMES} more" if len(sorted_names) > _MAX_NAMES else ""
+    )
 
 
 def _tasks(celery_app: Any, test: Callable[[Any], object]) -> str:
@@ -61,7 +63,7 @@ def _tasks(celery_app: Any, test: Callable[[Any], object]) -> str:
 def _has_receivers(name: str) -> bool:
     """Return whether code outside Celery and taskmq is connected to a signal."""
     receivers = getattr(signals, name)._live_receivers(None) if hasattr(signals, name) else ()
-    return any(not getattr(one, "__module__", "").startswith(("celery.", "taskmq.")) for one in receivers)
+    return any(not getattr(receiver, "__module__", "").startswith(("celery.", "taskmq.")) for receiver in receivers)
 
 
 def findings(celery_app: Any, app: App) -> Iterator[Finding]:

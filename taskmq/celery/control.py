@@ -55,18 +55,18 @@ _ALTERNATIVES = {
 
 
 def broadcast(
-    original: Callable[..., Any], control: Any, command: str, arguments: Any = None, *rest: Any, **options: Any
+    original: Callable[..., Any], control: Any, command: str, arguments: Any = None, *args: Any, **options: Any
 ) -> Any:
     """Run a remote control command. Raise ConfigError if taskmq has no equivalent."""
     if not uses_taskmq(control.app):
-        return original(control, command, arguments, *rest, **options)
+        return original(control, command, arguments, *args, **options)
     celery_app, arguments = control.app, {**options, **(arguments or {})}
     app = app_for(celery_app)
     if command == "revoke":
         revoke(celery_app, maybe_list(arguments["task_id"]) or (), arguments.get("terminate"), arguments.get("signal"))
         if not options.get("reply"):
             return None
-    destinations = maybe_list(options.get("destination") or next(iter(rest), None))
+    destinations = maybe_list(options.get("destination") or next(iter(args), None))
     workers = _addressed_workers(app, destinations, options.get("pattern"))
     reply_of = _reply_builder(celery_app, app, command, arguments, workers)
     replies = [{name: reply_of(worker)} for name, worker in workers.items()][: options.get("limit")]
@@ -168,9 +168,14 @@ def _addressed_workers(app: App, destinations: list[str] | None, pattern: str | 
         if (now - worker.seen_at) / 1e6 <= heartbeat_interval + worker.idle_poll + HEARTBEAT_MARGIN
     ]
     if not destinations:
-        named = {f"celery@{worker.id}": worker for worker in workers}
-        return {name: worker for name, worker in named.items() if fnmatchcase(name, pattern or "*")}
-    return {name: one for name in destinations for one in workers if name.rpartition("@")[2] in (one.id, one.host)}
+        workers_by_name = {f"celery@{worker.id}": worker for worker in workers}
+        return {name: worker for name, worker in workers_by_name.items() if fnmatchcase(name, pattern or "*")}
+    return {
+        name: worker
+        for name in destinations
+        for worker in workers
+        if name.rpartition("@")[2] in (worker.id, worker.host)
+    }
 
 
 def _reply_builder(
@@ -179,23 +184,23 @@ def _reply_builder(
     """Return a function that gives each worker's reply to a command."""
     if command in _LISTINGS or command == "query_task":
         if command == "query_task":
-            found: Iterable[TaskInfo] = [task for one in arguments["ids"] for task in app.by_external_id(one)]
+            tasks: Iterable[TaskInfo] = [task for task_id in arguments["ids"] for task in app.by_external_id(task_id)]
         else:
-            found = islice(app.tasks(state=_LISTINGS[command]), MAX_LISTED) if workers else ()
+            tasks = islice(app.tasks(state=_LISTINGS[command]), MAX_LISTED) if workers else ()
         entries = defaultdict(list)
-        for worker, task in _by_worker(found, list(workers.values())):
+        for worker, task in _by_worker(tasks, list(workers.values())):
             entries[worker.id].append((task, _describe(celery_app, task, worker, safe=bool(arguments.get("safe")))))
         return lambda worker: _listing(command, entries[worker.id])
     builders: dict[str, Callable[[WorkerInfo], Any]] = {
         "ping": lambda _: {"ok": "pong"},
         "revoke": lambda _: {"ok": "tasks flagged as revoked"},
-        "registered": lambda one: [name for name in one.handlers if not name.startswith(("celery.", "taskmq."))],
-        "active_queues": lambda one: [{"name": name, "routing_key": name} for name in one.queues],
-        "stats": lambda one: {
-            "pid": one.pid,
-            "uptime": (one.clock - one.started_at) // 1_000_000,
-            "pool": {"implementation": one.pool, "max-concurrency": one.concurrency},
-            "total": {queue: t.succeeded + t.failed + t.dead for queue, t in one.totals.items()},
+        "registered": lambda worker: [name for name in worker.handlers if not name.startswith(("celery.", "taskmq."))],
+        "active_queues": lambda worker: [{"name": name, "routing_key": name} for name in worker.queues],
+        "stats": lambda worker: {
+            "pid": worker.pid,
+            "uptime": (worker.clock - worker.started_at) // 1_000_000,
+            "pool": {"implementation": worker.pool, "max-concurrency": worker.concurrency},
+            "total": {queue: t.succeeded + t.failed + t.dead for queue, t in worker.totals.items()},
         },
     }
     if command not in builders:
@@ -208,9 +213,9 @@ def _by_worker(tasks: Iterable[TaskInfo], workers: list[WorkerInfo]) -> Iterator
     """Pair each unfinished task with the worker that runs it, or else with the first worker of its queue."""
     for task in tasks:
         if task.state is TaskState.RUNNING:
-            worker = next((one for one in workers if one.id == task.worker), None)
+            worker = next((candidate for candidate in workers if candidate.id == task.worker), None)
         else:
-            worker = next((one for one in workers if covers(one.queues, task.queue)), None)
+            worker = next((candidate for candidate in workers if covers(candidate.queues, task.queue)), None)
         if worker is not None and not task.state.terminal:
             yield worker, task
 

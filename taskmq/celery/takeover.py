@@ -109,7 +109,7 @@ class Takeover:
             name = f"task {short(headers['id'])}" if "id" in headers else name
             identity = (headers.get("id"), headers.get("task"), headers.get("retries"), old.get("delivery_tag"))
             key = hashlib.blake2b(repr(identity).encode() + message.body, digest_size=16).hexdigest()
-            message.properties = {one: old[one] for one in _PROPERTIES if one in old} | {"delivery_tag": key}
+            message.properties = {name: old[name] for name in _PROPERTIES if name in old} | {"delivery_tag": key}
             options: dict[str, Any] = {"key": f"celery:{key}", "key_ttl": KEY_TTL}
             if self._builder.priority_order is None:
                 options["priority"] = priority_of(name, old.get("priority"), self._order)
@@ -141,7 +141,9 @@ class Takeover:
                 return
             if consumers and not self._dry_run:
                 raise ConfigError(f"queue {queue} still has consumers: stop Celery's workers, then repeat this")
-            while batch := [one for one in (channel.basic_get(queue) for _ in range(BATCH_SIZE)) if one is not None]:
+            while batch := [
+                message for message in (channel.basic_get(queue) for _ in range(BATCH_SIZE)) if message is not None
+            ]:
                 pairs = [(raw, task) for raw in batch if (task := self._convert(queue, lambda: _amqp_message(raw)))]  # noqa: B023  # called now
                 self._store([task for _, task in pairs])
                 for raw, _ in () if self._dry_run else pairs:
@@ -154,19 +156,19 @@ class Takeover:
         import redis
 
         client, prefix = redis.Redis(connection_pool=channel.pool), channel.global_keyprefix or ""
-        held, index = prefix + channel.unacked_key, prefix + channel.unacked_index_key
-        for tag, text in client.hscan_iter(held) if unacknowledged else ():
+        unacked_key, index = prefix + channel.unacked_key, prefix + channel.unacked_index_key
+        for tag, text in client.hscan_iter(unacked_key) if unacknowledged else ():
             payload, exchange, routing_key = kombu_json.loads(text)
             queue = next(iter(channel._lookup(exchange, routing_key)), routing_key)
             if (not queues or queue in queues) and (task := self._convert(queue, lambda: _redis_message(payload))):  # noqa: B023  # called now
                 self._store([task])
                 if not self._dry_run:
                     client.zrem(index, tag)
-                    client.hdel(held, tag)
+                    client.hdel(unacked_key, tag)
         for queue in queues or sorted(set(_redis_queues(client, prefix, channel.sep))):
             for step in channel.priority_steps:
                 self._from_list(client, prefix + channel._q_for_pri(queue, step), queue)
-        self.report.unacknowledged = client.hlen(held)
+        self.report.unacknowledged = client.hlen(unacked_key)
 
     def _from_list(self, client: Any, key: str, queue: str) -> None:
         skipped = 0  # the oldest messages are at the end, and so are the unreadable ones that stay

@@ -85,7 +85,7 @@ class CeleryExtension:
                 f'the Celery app has another broker: set broker_url = "{BROKER_URL}" '
                 "(CELERY_BROKER_URL in Django's settings)"
             )
-        if errors := [f"{one.text}: {one.fix}" for one in self.findings() if one.level == "error"]:
+        if errors := [f"{finding.text}: {finding.fix}" for finding in self.findings() if finding.level == "error"]:
             raise ConfigError(f"the Celery app cannot run on taskmq. {'. Also, '.join(errors)}")
         conf = self._celery.conf
         pool = conf.worker_pool if conf.worker_pool in ("threads", "solo") else "processes"

@@ -102,7 +102,9 @@ class DjangoApp(App):
     def worker(self, **options: Any) -> Worker:
         """Return a worker in this process, for all queues unless others are named."""
         if not self._extensions and options.get("queues") is None and named("queues") is None:
-            options["queues"] = sorted({*(self._queues or ["default"]), *(one.queue for one in self.handlers.values())})
+            options["queues"] = sorted(
+                {*(self._queues or ["default"]), *(handler.queue for handler in self.handlers.values())}
+            )
         return super().worker(**options)
 
     def _register(self, function: Callable[..., Any], options: TaskOptions) -> Handler[..., Any]:
@@ -140,7 +142,7 @@ class DjangoApp(App):
 
     def _define(self, name: str, define: Callable[[], Definition]) -> Definition:
         definition = define()
-        trigger = next((one for one in self._default_zone if one is definition.trigger), None)
+        trigger = next((candidate for candidate in self._default_zone if candidate is definition.trigger), None)
         if trigger is None:
             return definition
         zone = zone_for(self._open_store(), name, trigger.expression)
@@ -158,17 +160,21 @@ class DjangoApp(App):
     def enqueue_many(self, messages: Iterable[Message], *, connection: Any = None) -> list[Handle[Any]]:
         """Enqueue as ``App.enqueue_many`` does. Inside ``atomic()``, the tasks exist only if the block commits."""
         batch = [self._matching_old_keys(message) for message in messages]
-        late = [message for message in batch if isinstance(message, Message) and held_until_started(message)]
-        for message in late:
+        deferrable_messages = [
+            message for message in batch if isinstance(message, Message) and held_until_started(message)
+        ]
+        for message in deferrable_messages:
             for_store(message)  # reject conflicting options now, and not after the commit
         enqueue = partial(super().enqueue_many, batch)
         if connection is None and self.defers() and all(isinstance(message, Message) for message in batch):
             return self._defer(enqueue, batch, self._typed)
-        if late and connection is None and must_defer(connections[self._database]):
+        if deferrable_messages and connection is None and must_defer(connections[self._database]):
             # A waiting task could start before the commit and miss its changes, so these cannot join the transaction.
-            ids = {message.id for message in late}
-            joined = iter(self.enqueue_many([one for one in batch if getattr(one, "id", None) not in ids]))
-            deferred = iter(self._defer(partial(super().enqueue_many, late), late, self._typed))
+            ids = {message.id for message in deferrable_messages}
+            joined = iter(self.enqueue_many([message for message in batch if getattr(message, "id", None) not in ids]))
+            deferred = iter(
+                self._defer(partial(super().enqueue_many, deferrable_messages), deferrable_messages, self._typed)
+            )
             return [next(deferred if message.id in ids else joined) for message in batch]
         handles = enqueue(connection=self._driver_connection() if connection is None else connection)
         return self._following_transactions(handles)
@@ -231,7 +237,7 @@ class DjangoApp(App):
         steps: Iterable[Message] = (),
     ) -> list[Handle[Any]]:
         handles: list[DeferredHandle[Any]] = [
-            DeferredHandle(self._open_store, one.id, one.queue, False, typed) for one in messages
+            DeferredHandle(self._open_store, message.id, message.queue, False, typed) for message in messages
         ]
 
         def commit() -> None:

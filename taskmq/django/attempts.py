@@ -67,7 +67,7 @@ class _Attempts:
 
     def before_run(self, context: Context) -> Awaitable[None] | None:
         if self._is_async(context):
-            return self._begin_async(context, [one for one in _connections() if in_test_case(one)])
+            return self._begin_async(context, [connection for connection in _connections() if in_test_case(connection)])
         self._begin(context)
         return None
 

@@ -172,8 +172,8 @@ class TaskmqBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no typ
             )
         try:
             info, tasks = self.app.get(result_id), tasks_for(self.alias)
-            if info.handler not in tasks and isinstance(found := import_string(info.handler), Task):
-                register(found, found.backend)
+            if info.handler not in tasks and isinstance(imported_task := import_string(info.handler), Task):
+                register(imported_task, imported_task.backend)
             return to_result(info, tasks[info.handler], self.alias)
         except (TaskNotFound, InvalidArgument, ImportError, KeyError) as error:
             raise TaskResultDoesNotExist(result_id) from error

@@ -68,39 +68,40 @@ def _libpq(alias: str, connection: Any) -> dict[str, Any]:
     except ModuleNotFoundError as error:  # Django also supports psycopg2
         raise _unusable(alias, f"that needs psycopg 3, {how_to_install('postgres')}") from error
 
-    known = {option.keyword.decode() for option in Conninfo.get_defaults()}
-    found = {name: value for name, value in connection.get_connection_params().items() if name in known}
-    if found.pop("password", None):
-        found |= _login_callback(alias)
+    libpq_keywords = {option.keyword.decode() for option in Conninfo.get_defaults()}
+    parameters = {name: value for name, value in connection.get_connection_params().items() if name in libpq_keywords}
+    if parameters.pop("password", None):
+        parameters |= _login_callback(alias)
     if connection.settings_dict.get("DISABLE_SERVER_SIDE_CURSORS"):  # implies a pooler in transaction mode
-        found["prepared"] = "off"
+        parameters["prepared"] = "off"
     if role := connection.settings_dict["OPTIONS"].get("assume_role"):
         escaped = re.sub(r"([\s\\])", r"\\\1", role)
-        found["options"] = f"{found.get('options', '')} -c role={escaped}".strip()
-    return found
+        parameters["options"] = f"{parameters.get('options', '')} -c role={escaped}".strip()
+    return parameters
 
 
-def _mysql(alias: str, given: dict[str, Any]) -> str:
-    if "read_default_file" in given:
+def _mysql(alias: str, parameters: dict[str, Any]) -> str:
+    if "read_default_file" in parameters:
         raise _unusable(alias, "its address is in a MySQL option file (read_default_file)")
-    if unknown := sorted(given.keys() - _MYSQL_HANDLED - _MYSQL_IRRELEVANT):
+    if unknown := sorted(parameters.keys() - _MYSQL_HANDLED - _MYSQL_IRRELEVANT):
         raise _unusable(alias, f"the store cannot apply the option {unknown[0]!r}")
-    if re.search(r"\bSET\s+ROLE\b", given.get("init_command") or "", re.IGNORECASE):
+    if re.search(r"\bSET\s+ROLE\b", parameters.get("init_command") or "", re.IGNORECASE):
         raise _unusable(alias, "the store cannot apply the SET ROLE in init_command")
-    options = _mysql_tls(alias, given) | {name: given[name] for name in _MYSQL_PASSED if given.get(name)}
-    if _password(given):
+    options = _mysql_tls(alias, parameters) | {name: parameters[name] for name in _MYSQL_PASSED if parameters.get(name)}
+    if _password(parameters):
         options |= _login_callback(alias)
     user, database = (
-        quote(str(name), safe="") for name in (given.get("user", ""), given.get("database") or given.get("db", ""))
+        quote(str(name), safe="")
+        for name in (parameters.get("user", ""), parameters.get("database") or parameters.get("db", ""))
     )
-    host = given.get("host", "localhost")
-    address = f"{f'[{host}]' if ':' in host else host}:{given.get('port', 3306)}"
+    host = parameters.get("host", "localhost")
+    address = f"{f'[{host}]' if ':' in host else host}:{parameters.get('port', 3306)}"
     return f"mysql+mysqldb://{user}:@{address}/{database}?{urlencode(options)}"
 
 
-def _mysql_tls(alias: str, given: dict[str, Any]) -> dict[str, Any]:
+def _mysql_tls(alias: str, parameters: dict[str, Any]) -> dict[str, Any]:
     """Translate ``ssl`` and ``ssl_mode`` into URL options that are at least as strict."""
-    ssl, mode = given.get("ssl") or {}, str(given.get("ssl_mode") or "").upper()
+    ssl, mode = parameters.get("ssl") or {}, str(parameters.get("ssl_mode") or "").upper()
     if not isinstance(ssl, dict):
         ssl, mode = {}, mode or "REQUIRED"
     if unknown := sorted(ssl.keys() - {"ca", "cert", "key"}):

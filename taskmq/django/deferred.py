@@ -127,11 +127,13 @@ def after_commit(connection: Any, action: Callable[[], object], messages: Sequen
 
 def find_deferred(connection: Any, task_id: str) -> Deferred | None:
     """Return the callback that will enqueue this task when the connection's transaction commits."""
-    return next((one for one in _waiting(connection) if task_id in one.messages), None)
+    return next((deferred for deferred in _waiting(connection) if task_id in deferred.messages), None)
 
 
 def _waiting(connection: Any) -> Iterator[Deferred]:
-    return (one for _, one, *_ in connection.run_on_commit if isinstance(one, Deferred) and not one.done)
+    return (
+        callback for _, callback, *_ in connection.run_on_commit if isinstance(callback, Deferred) and not callback.done
+    )
 
 
 def _run_after_release(execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: Any) -> Any:

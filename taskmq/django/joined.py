@@ -40,17 +40,17 @@ class _ServerView(SqlTransport):
         if not missing:
             return committed
         rows = self._engine.within(self._connection, (), lambda session: session.tasks_by_id(missing))
-        own = {row["id"]: task_info(row, self.now()) for row in rows}
-        return [info or own.get(task_id) for task_id, info in zip(task_ids, committed, strict=True)]
+        uncommitted_tasks = {row["id"]: task_info(row, self.now()) for row in rows}
+        return [info or uncommitted_tasks.get(task_id) for task_id, info in zip(task_ids, committed, strict=True)]
 
     def stages(self, workflow: str) -> list[Stage]:
         def read_uncommitted(session: Session) -> list[Stage]:
-            found: list[Stage] = []
+            stages: list[Stage] = []
             number = 0
             while (stage := session.stage_of(workflow, number)) is not None and stage.first == number:
-                found.append(stage)
+                stages.append(stage)
                 number = max(stage.last, number) + 1
-            return found
+            return stages
 
         return super().stages(workflow) or self._engine.within(self._connection, (), read_uncommitted)
 

@@ -81,7 +81,9 @@ def to_result(info: TaskInfo, task: Task, backend: str) -> TaskResult:
         changes["run_after"] = info.when(info.available_at)
     if any(getattr(task, name) != value for name, value in changes.items()):
         task = _changed(task, changes)
-    starts = [start for start in (*(one.started_at for one in info.attempts), info.started_at) if start is not None]
+    starts = [
+        start for start in (*(attempt.started_at for attempt in info.attempts), info.started_at) if start is not None
+    ]
     result = TaskResult(
         task=task,
         id=info.id,
@@ -110,9 +112,9 @@ def _status(state: TaskState) -> TaskResultStatus:
 
 def _workers(info: TaskInfo) -> list[str]:
     """Return one worker id for each attempt, since Django counts attempts that way. Unknown ones are empty."""
-    known = [attempt.worker or "" for attempt in info.attempts]
-    unknown = info.attempt - len(known)
-    return known if unknown <= 0 else [*known, *[""] * (unknown - 1), info.worker or ""]
+    worker_ids = [attempt.worker or "" for attempt in info.attempts]
+    unknown = info.attempt - len(worker_ids)
+    return worker_ids if unknown <= 0 else [*worker_ids, *[""] * (unknown - 1), info.worker or ""]
 
 
 def _errors(info: TaskInfo) -> Iterator[TaskError]:

@@ -27,5 +27,5 @@ def __getattr__(alias: str) -> App:
     alias = "default" if alias == "app" else alias
     if alias not in settings.TASKS:
         raise AttributeError(f"TASKS has no {alias!r}")
-    found: App = task_backends[alias].app
-    return found
+    app: App = task_backends[alias].app
+    return app

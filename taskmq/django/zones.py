@@ -21,7 +21,7 @@ def project_zone() -> str:
 def zone_for(store: Store, name: str, expression: str) -> str:
     """Return ``TIME_ZONE``, or UTC if this schedule already runs in UTC, which earlier releases used by default."""
     zone = project_zone()
-    stored = [one.schedule.versions[-1].definition.trigger for one in read_all(store, [name])]
+    stored = [stored_schedule.schedule.versions[-1].definition.trigger for stored_schedule in read_all(store, [name])]
     if zone == "UTC" or stored != [Cron(expression, "UTC")]:
         return zone
     log.warning(

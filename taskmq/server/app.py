@@ -47,7 +47,7 @@ class Application:
         for route in ROUTES:
             paths.setdefault(route.path, []).append(route)
         routes: list[BaseRoute] = [
-            Route(path, endpoint=Endpoint(self.node, self.hub, found)) for path, found in paths.items()
+            Route(path, endpoint=Endpoint(self.node, self.hub, routes)) for path, routes in paths.items()
         ]
         routes.append(WebSocketRoute(CONNECT, endpoint=WorkerSocket(self.hub)))
         self.ui = Ui(self.node, self)
@@ -76,8 +76,8 @@ class Application:
             return
         self.node.closing = True
         self.node.changes.notify_all()
-        left = self.node.settings.grace if grace is None else grace
-        await asyncio.gather(self.hub.shutdown(left), self.pushes.stop(left))
+        grace_seconds = self.node.settings.grace if grace is None else grace
+        await asyncio.gather(self.hub.shutdown(grace_seconds), self.pushes.stop(grace_seconds))
 
 
 async def _default(scope: Scope, receive: Receive, send: Send) -> None:

@@ -82,16 +82,16 @@ class Tokens:
     async def identify(self, token: str) -> Identity:
         """Return the identity of a token or session, or raise UNAUTHENTICATED."""
         token_id, secret = self._read(token)
-        known = self._known.get(token)
-        if known is None or time.monotonic() - known.looked_up > CACHE_SECONDS:
+        cache_entry = self._known.get(token)
+        if cache_entry is None or time.monotonic() - cache_entry.looked_up > CACHE_SECONDS:
             if token not in self._reading:  # concurrent requests with one token share a query
                 self._reading[token] = asyncio.ensure_future(self._refresh(token, token_id, secret))
-            known = await asyncio.shield(self._reading[token])
-            if known is None:
+            cache_entry = await asyncio.shield(self._reading[token])
+            if cache_entry is None:
                 raise unauthenticated()
-        if known.identity.expires_at is not None and known.identity.expires_at <= SystemClock().now():
+        if cache_entry.identity.expires_at is not None and cache_entry.identity.expires_at <= SystemClock().now():
             raise unauthenticated()
-        return known.identity
+        return cache_entry.identity
 
     async def _refresh(self, token: str, token_id: str, secret: str | None) -> _Known | None:
         """Read a token's identity into the cache, or remove an invalid token from the cache and return None."""
@@ -103,17 +103,17 @@ class Tokens:
         if identity is None:
             return None
         bucket = before.bucket if before is not None else Bucket(self._rate, self._burst)
-        known = self._known[token] = _Known(identity, time.monotonic(), bucket)
+        cache_entry = self._known[token] = _Known(identity, time.monotonic(), bucket)
         if len(self._known) > MAX_CACHED:
             self._known.popitem(last=False)
-        return known
+        return cache_entry
 
     def _read(self, token: str) -> tuple[str, str | None]:
         """Return a token's id and secret, or a session's token id and None. Raise UNAUTHENTICATED if invalid."""
         if (match := TOKEN.match(token)) is not None:
             return match[1], match[2]
-        token_id, _, rest = token.partition(".")
-        until = rest.partition(".")[0]
+        token_id, _, signed_part = token.partition(".")
+        until = signed_part.partition(".")[0]
         if not self.session_key or not hmac.compare_digest(self._signed(token_id, until).encode(), token.encode()):
             raise unauthenticated()
         if int(until) < time.time():
@@ -130,8 +130,8 @@ class Tokens:
 
     def spend(self, token: str) -> None:
         """Count a request against the token's rate, or raise RATE_LIMITED."""
-        known = self._known.get(token)
-        wait = 0.0 if known is None else known.bucket.take(time.monotonic())
+        cache_entry = self._known.get(token)
+        wait = 0.0 if cache_entry is None else cache_entry.bucket.take(time.monotonic())
         if wait:
             details = {"limit": "token.request_rate", "max": int(self._rate)}
             raise ApiError("RATE_LIMITED", "too many requests with this token", details=details, retry_after=wait)

@@ -69,10 +69,10 @@ class Authorizer:
         """Return the ids of the queues that these scopes cover, or None for all queues."""
         return self._identity.visible_queues(scopes)
 
-    def check_queue(self, scopes: Scopes, queue_id: str, what: str = "this queue") -> None:
-        """Require one of these scopes for a queue. ``what`` must not reveal more than the request has named."""
+    def check_queue(self, scopes: Scopes, queue_id: str, subject: str = "this queue") -> None:
+        """Require one of these scopes for a queue. ``subject`` must not reveal more than the request has named."""
         if not self.allows(scopes, queue_id):
-            raise _denied(scopes, what)
+            raise _denied(scopes, subject)
 
     # ── tasks ──
 
@@ -165,14 +165,14 @@ class Authorizer:
 
     def _steps(self, workflow: str) -> Iterator[TaskInfo]:
         """Read the steps of a workflow, including the steps that those have returned."""
-        left = [workflow]
-        while left:
-            view = WorkflowView(self._store, left.pop())
+        unvisited_workflows = [workflow]
+        while unvisited_workflows:
+            view = WorkflowView(self._store, unvisited_workflows.pop())
             for _, step in view.read(range(1, view.step_count + 1)):
                 if step is not None:
                     yield step
                     if step.returned is not None:
-                        left.append(step.returned.workflow)
+                        unvisited_workflows.append(step.returned.workflow)
 
     # ── workers ──
 
@@ -195,12 +195,12 @@ class Authorizer:
         queues = info.get("consumes", [])  # missing in the records of earlier versions
         if queues is None:
             return False
-        held = [task.queue for task in self._store.held(session_id)]
-        return all(self.allows(CONSUME, queue_id) for queue_id in (*queues, *held))
+        claimed_queues = [task.queue for task in self._store.held(session_id)]
+        return all(self.allows(CONSUME, queue_id) for queue_id in (*queues, *claimed_queues))
 
 
-def _denied(scopes: Scopes, what: str) -> ApiError:
-    return denied(f"the token's scope does not cover {what}: it needs {' or '.join(scopes)} there")
+def _denied(scopes: Scopes, subject: str) -> ApiError:
+    return denied(f"the token's scope does not cover {subject}: it needs {' or '.join(scopes)} there")
 
 
 def _without_errors(task: TaskInfo) -> TaskInfo:

@@ -110,10 +110,10 @@ class BulkThrottle:
             return
         call.go.set()
         self._under_way += 1
-        rest = self._lines.pop(line)
-        rest.remove(call)
-        if rest:
-            self._lines[line] = rest
+        waiting_calls = self._lines.pop(line)
+        waiting_calls.remove(call)
+        if waiting_calls:
+            self._lines[line] = waiting_calls
 
     def _end(self) -> None:
         self._under_way -= 1

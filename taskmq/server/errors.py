@@ -76,9 +76,9 @@ def invalid(message: str, field: str | None = None) -> ApiError:
     return ApiError("INVALID_ARGUMENT", message, field=field)
 
 
-def not_found(what: str = "there is no such resource") -> ApiError:
+def not_found(message: str = "there is no such resource") -> ApiError:
     """Return a 404 error."""
-    return ApiError("NOT_FOUND", what)
+    return ApiError("NOT_FOUND", message)
 
 
 def denied(message: str) -> ApiError:
@@ -86,10 +86,13 @@ def denied(message: str) -> ApiError:
     return ApiError("PERMISSION_DENIED", message)
 
 
-def too_large(what: str, most: int, field: str | None = None) -> ApiError:
+def too_large(subject: str, maximum: int, field: str | None = None) -> ApiError:
     """Return a 413 error."""
     return ApiError(
-        "PAYLOAD_TOO_LARGE", f"{what} is larger than {most}", field=field, details={"limit": what, "max": most}
+        "PAYLOAD_TOO_LARGE",
+        f"{subject} is larger than {maximum}",
+        field=field,
+        details={"limit": subject, "max": maximum},
     )
 
 

@@ -103,10 +103,12 @@ class Node(Resources):
         return await self.on("http", self._identify, token_id, secret)
 
     def _identify(self, token_id: str, secret: str | None) -> Identity | None:
-        found = tenants.identify(self.database, token_id, secret)
-        if found is not None:
-            self.stores.of(found.environment_id)  # open it on this thread, so that the event loop does not block on it
-        return found
+        identity = tenants.identify(self.database, token_id, secret)
+        if identity is not None:
+            self.stores.of(
+                identity.environment_id
+            )  # open it on this thread, so that the event loop does not block on it
+        return identity
 
     def _finish_changes(self) -> None:
         """Load the quotas, and complete queue changes of a server that stopped between their two transactions."""
@@ -120,17 +122,17 @@ class Node(Resources):
 
     async def _sweep(self) -> None:
         """Periodically handle expired leases, due tasks and old records in every environment, including idle ones."""
-        known: list[str] = []
+        environment_ids: list[str] = []
         deleted: set[str] = set()
         looked = forgot = float("-inf")
         while True:
             try:
                 if time.monotonic() - looked > ENVIRONMENT_CACHE_SECONDS:
                     before = self.stores.opened()
-                    known, looked = await self.on("sweep", self._environments), time.monotonic()
-                    deleted = set(before).difference(known)
+                    environment_ids, looked = await self.on("sweep", self._environments), time.monotonic()
+                    deleted = set(before).difference(environment_ids)
                 # includes environments created since the list was read
-                opened = {*known, *self.stores.opened()} - deleted
+                opened = {*environment_ids, *self.stores.opened()} - deleted
                 for environment_id in await self._in_turn(opened):
                     if environment_id not in self._tidying:
                         self._tidying[environment_id] = asyncio.create_task(self._tidy(environment_id))
@@ -154,10 +156,10 @@ class Node(Resources):
         try:
             behind = await self._maintain(environment_id)
             self.changes.notify(await self.on_behalf(environment_id, "sweep", self.workflows.tidy, environment_id))
-            more = True
-            while more:
+            has_more = True
+            while has_more:
                 ticks = await self.on_behalf(environment_id, "sweep", self.schedules.poll, environment_id)
-                more = ticks.more
+                has_more = ticks.more
                 if ticks.fired:
                     self.claims.wake_all(environment_id)
             while behind and time.monotonic() < end and not self.closing:
@@ -215,8 +217,11 @@ class Node(Resources):
         """Delete one batch each of expired sessions and audit entries. Return whether there may be more."""
         now = time.time_ns() // 1000
         with self.database.write() as connection:
-            more = session_rows.forget_old(connection, now - SESSIONS_KEPT * DAY, FORGET_BATCH)
-            return tenants.forget_notes(connection, now - self.settings.audit_days * DAY, FORGET_BATCH) or more
+            has_more_sessions = session_rows.forget_old(connection, now - SESSIONS_KEPT * DAY, FORGET_BATCH)
+            return (
+                tenants.forget_notes(connection, now - self.settings.audit_days * DAY, FORGET_BATCH)
+                or has_more_sessions
+            )
 
     # ── health ──
 

@@ -159,20 +159,20 @@ class Grant(msgspec.Struct, frozen=True):
 
 def _queues_by_scope(grants: Iterable[Grant]) -> dict[str, set[str] | None]:
     """Return the ids of the queues that each granted scope covers; None stands for all queues."""
-    found: dict[str, set[str] | None] = {}
+    queues_by_scope: dict[str, set[str] | None] = {}
     for grant in grants:
-        queues = found.setdefault(grant.scope, set())
+        queues = queues_by_scope.setdefault(grant.scope, set())
         if grant.queues == "*":
-            found[grant.scope] = None
+            queues_by_scope[grant.scope] = None
         elif queues is not None:
             queues.update(grant.queues)
-    return found
+    return queues_by_scope
 
 
-def beyond(wanted: Iterable[Grant], held: Collection[Grant]) -> str | None:
+def beyond(requested_grants: Iterable[Grant], existing_grants: Collection[Grant]) -> str | None:
     """Return the first wanted scope that is not held for all of its queues, or None if all are held."""
-    by_scope = _queues_by_scope(held)
-    for grant in wanted:
+    by_scope = _queues_by_scope(existing_grants)
+    for grant in requested_grants:
         queues = by_scope.get(grant.scope, set())
         if queues is not None and (grant.queues == "*" or not queues.issuperset(grant.queues)):
             return grant.scope

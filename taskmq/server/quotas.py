@@ -45,16 +45,18 @@ class KnownQuotas:
 
     def bound(self, environment_id: str) -> Collection[str]:
         """Return the names of the quotas of an environment's application."""
-        found = self._known.get(environment_id)
-        return () if found is None else found.names
+        in_force = self._known.get(environment_id)
+        return () if in_force is None else in_force.names
 
     def bounds(self, application_id: str, name: str) -> bool:
         """Return whether an application has this quota."""
-        return any(one.application_id == application_id and name in one.names for one in self._known.values())
+        return any(
+            in_force.application_id == application_id and name in in_force.names for in_force in self._known.values()
+        )
 
     def sharing(self, environment_id: str) -> list[str]:
         """Return the environments in which a task may start when a task of this environment finishes."""
-        own = self._known.get(environment_id)
-        if own is None or "max_running" not in own.names:
+        in_force = self._known.get(environment_id)
+        if in_force is None or "max_running" not in in_force.names:
             return []
-        return [name for name, one in self._known.items() if one.application_id == own.application_id]
+        return [name for name, other in self._known.items() if other.application_id == in_force.application_id]

@@ -103,15 +103,15 @@ class Resources:
 
     async def queue(self, environment_id: str, *, queue_id: str | None = None, name: str | None = None) -> QueueRecord:
         """Return a queue by id or name. Raise NOT_FOUND if it does not exist or is deleted."""
-        known = self._queues.get((environment_id, queue_id or f"={name}"))
-        if known is not None and time.monotonic() - known[0] < QUEUE_CACHE_SECONDS:
-            return known[1]
-        asked = (environment_id, queue_id, name)
-        reading = self._reading.get(asked)
+        cache_entry = self._queues.get((environment_id, queue_id or f"={name}"))
+        if cache_entry is not None and time.monotonic() - cache_entry[0] < QUEUE_CACHE_SECONDS:
+            return cache_entry[1]
+        lookup_key = (environment_id, queue_id, name)
+        reading = self._reading.get(lookup_key)
         if reading is None:  # share one read among workers that claim at the same time
-            reading = asyncio.ensure_future(self.on_behalf(environment_id, "http", self.read_queue, *asked))
-            self._reading[asked] = reading
-            reading.add_done_callback(lambda _: self._reading.pop(asked))
+            reading = asyncio.ensure_future(self.on_behalf(environment_id, "http", self.read_queue, *lookup_key))
+            self._reading[lookup_key] = reading
+            reading.add_done_callback(lambda _: self._reading.pop(lookup_key))
         record = await asyncio.shield(reading)
         if record is None or record.deleted_at is not None:
             raise not_found("there is no such queue")
@@ -120,11 +120,11 @@ class Resources:
 
     async def queues(self, environment_id: str) -> list[QueueRecord]:
         """Return an environment's queues, except deleted ones."""
-        known = self._lists.get(environment_id)
-        if known is None or time.monotonic() - known[0] >= QUEUE_CACHE_SECONDS:
+        cache_entry = self._lists.get(environment_id)
+        if cache_entry is None or time.monotonic() - cache_entry[0] >= QUEUE_CACHE_SECONDS:
             records = await self.on_behalf(environment_id, "http", self.read_queues, environment_id)
-            known = self._lists[environment_id] = time.monotonic(), records
-        return known[1]
+            cache_entry = self._lists[environment_id] = time.monotonic(), records
+        return cache_entry[1]
 
     def read_queues(self, environment_id: str) -> list[QueueRecord]:
         """Read an environment's queues from the database. Blocking."""
@@ -140,8 +140,8 @@ class Resources:
 
     def remember(self, record: QueueRecord) -> None:
         """Cache a queue, unless a newer revision is already cached."""
-        known = self.remembered(record.environment_id, record.queue_id)
-        if known is not None and known.revision > record.revision:
+        cached_record = self.remembered(record.environment_id, record.queue_id)
+        if cached_record is not None and cached_record.revision > record.revision:
             return
         now = time.monotonic()
         self._queues[record.environment_id, record.queue_id] = (now, record)
@@ -149,8 +149,8 @@ class Resources:
 
     def remembered(self, environment_id: str, queue_id: str) -> QueueRecord | None:
         """Return a cached queue, regardless of its age."""
-        known = self._queues.get((environment_id, queue_id))
-        return None if known is None else known[1]
+        cache_entry = self._queues.get((environment_id, queue_id))
+        return None if cache_entry is None else cache_entry[1]
 
     def forget(self, record: QueueRecord) -> None:
         """Remove a deleted queue from the cache."""
@@ -167,31 +167,31 @@ class Resources:
     def lookup(self, environment_id: str, infos: list[TaskInfo]) -> Lookup:
         """Return the queue names, worker names and cancellation requests of these tasks. Blocking."""
         now = time.monotonic()
-        found: dict[str, QueueRecord] = {}
+        records: dict[str, QueueRecord] = {}
         missing = set()
         for queue_id in {info.queue for info in infos}:
-            known = self._queues.get((environment_id, queue_id))
-            if known is not None and now - known[0] < QUEUE_CACHE_SECONDS:
-                found[queue_id] = known[1]
+            cache_entry = self._queues.get((environment_id, queue_id))
+            if cache_entry is not None and now - cache_entry[0] < QUEUE_CACHE_SECONDS:
+                records[queue_id] = cache_entry[1]
             else:
                 missing.add(queue_id)
         sessions = {info.worker for info in infos if info.worker} | {
             attempt.worker for info in infos for attempt in info.attempts if attempt.worker
         }
         unknown = self._unknown(sessions)
-        asked = [info.id for info in infos if info.cancel_requested or info.state is TaskState.CANCELLED]
+        cancelled_ids = [info.id for info in infos if info.cancel_requested or info.state is TaskState.CANCELLED]
         cancels: dict[str, tuple[int, str | None]] = {}
-        if missing or unknown or asked:
+        if missing or unknown or cancelled_ids:
             with self.database.read() as connection:
                 for queue_id in missing:
                     record = queue_rows.by_id(connection, environment_id, queue_id)
                     if record is not None:
-                        found[queue_id] = record
+                        records[queue_id] = record
                         if record.deleted_at is None:
                             self.remember(record)
                 self.know_workers(session_rows.find(connection, unknown) if unknown else [])
-                cancels = session_rows.cancel_requests(connection, asked) if asked else {}
-        return Lookup(found, self._names_of(sessions), cancels, environment_id)
+                cancels = session_rows.cancel_requests(connection, cancelled_ids) if cancelled_ids else {}
+        return Lookup(records, self._names_of(sessions), cancels, environment_id)
 
     def worker_names(self, sessions: list[str]) -> dict[str, str]:
         """Return the worker name of each session. Blocking."""
@@ -205,8 +205,8 @@ class Resources:
         return [session for session in sessions if SEPARATOR not in session and session not in self._workers]
 
     def _names_of(self, sessions: Iterable[str]) -> dict[str, str]:
-        own = {session: session.partition(SEPARATOR)[2] for session in sessions if SEPARATOR in session}
-        return own | {session: self._workers[session] for session in sessions if session in self._workers}
+        embedded_names = {session: session.partition(SEPARATOR)[2] for session in sessions if SEPARATOR in session}
+        return embedded_names | {session: self._workers[session] for session in sessions if session in self._workers}
 
     def know_workers(self, records: list[session_rows.SessionRecord]) -> None:
         """Cache the worker names of these sessions."""

@@ -31,30 +31,30 @@ class Schedules:
         self._places: dict[str, _EnvironmentScheduler] = {}
         self._names: dict[str, dict[str, str]] = {}
 
-    def name(self, environment_id: str, wanted: str) -> str | None:
+    def name(self, environment_id: str, requested_id: str) -> str | None:
         """Return the name of the schedule with this id, or None."""
-        known = self._names.get(environment_id, {})
-        if wanted not in known:
-            ids = {name: one for one, name in known.items()}
+        names_by_id = self._names.get(environment_id, {})
+        if requested_id not in names_by_id:
+            ids = {name: cached_id for cached_id, name in names_by_id.items()}
             names = scheduling(self._stores.of(environment_id)).schedule_names()
-            known = {ids.get(name) or schedule_id(environment_id, name): name for name in names}
-            self._names[environment_id] = known
-        return known.get(wanted)
+            names_by_id = {ids.get(name) or schedule_id(environment_id, name): name for name in names}
+            self._names[environment_id] = names_by_id
+        return names_by_id.get(requested_id)
 
     def poll(self, environment_id: str) -> PollResult:
         """Process one batch of due ticks, if it is time for this node to poll."""
-        place = self._places.get(environment_id)
-        if place is None:
-            place = self._places[environment_id] = _EnvironmentScheduler(
+        scheduler = self._places.get(environment_id)
+        if scheduler is None:
+            scheduler = self._places[environment_id] = _EnvironmentScheduler(
                 self._stores.of(environment_id), f"server {self._node}"
             )
-        return place.poll()
+        return scheduler.poll()
 
     def close(self) -> None:
         """Release the scheduler leases, so that other nodes can take over immediately."""
-        for place in self._places.values():
-            if place.right.mine:
-                place.right.give_up()
+        for scheduler in self._places.values():
+            if scheduler.right.mine:
+                scheduler.right.give_up()
 
 
 class _EnvironmentScheduler:

@@ -76,19 +76,19 @@ class InProcessTransport(httpx2.BaseTransport):
             "server": ("localhost", 80),
         }
         sent = [{"type": "http.request", "body": body, "more_body": False}]
-        answer: dict[str, Any] = {"content": b""}
+        response_fields: dict[str, Any] = {"content": b""}
 
         async def receive() -> dict[str, Any]:
             return sent.pop() if sent else await asyncio.Future()
 
         async def send(message: Any) -> None:
             if message["type"] == "http.response.start":
-                answer.update(status_code=message["status"], headers=message["headers"])
+                response_fields.update(status_code=message["status"], headers=message["headers"])
             else:
-                answer["content"] += message.get("body", b"")
+                response_fields["content"] += message.get("body", b"")
 
         await self._application(scope, receive, send)
-        return httpx2.Response(**answer, request=request)
+        return httpx2.Response(**response_fields, request=request)
 
 
 class Ui:
@@ -149,11 +149,11 @@ class Ui:
     def _dashboard(self, session: str, identity: Identity) -> Dashboard:
         key = (session, strict_json.pack(identity.grants))  # a narrowed token must not see what was cached before
         with self._lock:
-            found = self._dashboards.pop(key, None) or self._open(session, identity)
-            self._dashboards[key] = found
+            cache_entry = self._dashboards.pop(key, None) or self._open(session, identity)
+            self._dashboards[key] = cache_entry
             old = [self._dashboards.popitem(last=False)[1] for _ in range(len(self._dashboards) - MAX_DASHBOARDS)]
         _close(old)
-        return found[1]
+        return cache_entry[1]
 
     def _open(self, session: str, identity: Identity) -> tuple[App, Dashboard]:
         inside = InProcessTransport(self._application, self._loop, session)

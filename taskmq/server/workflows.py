@@ -44,11 +44,11 @@ def completed(store: ServingStore, deliveries: Sequence[Delivery]) -> list[Deliv
     ready, ended = [], []
     for delivery in deliveries:
         if is_step(delivery.id) or _RETURNED in delivery.body:
-            found = _resolve(store, delivery)
-            if isinstance(found, Delivery):
-                ready.append(found)
+            resolution = _resolve(store, delivery)
+            if isinstance(resolution, Delivery):
+                ready.append(resolution)
             else:
-                ended.append(Settlement(delivery, found))
+                ended.append(Settlement(delivery, resolution))
         else:
             ready.append(delivery)
     if ended:
@@ -61,19 +61,21 @@ def _resolve(store: ServingStore, delivery: Delivery) -> Delivery | Outcome:
         envelope = codec.decode(delivery.body)
         if not envelope.needs_store:
             return delivery
-        found = resolve_step(store, delivery, envelope)
-        if not isinstance(found, Arguments):
-            return found
-        if len(found.args) > MAX_ARGUMENT_BYTES:
+        resolution = resolve_step(store, delivery, envelope)
+        if not isinstance(resolution, Arguments):
+            return resolution
+        if len(resolution.args) > MAX_ARGUMENT_BYTES:
             raise InvalidArgument(
-                f"the results that it takes are {len(found.args):,} bytes; {MAX_ARGUMENT_BYTES:,} are allowed"
+                f"the results that it takes are {len(resolution.args):,} bytes; {MAX_ARGUMENT_BYTES:,} are allowed"
             )
     except InvalidArgument as error:
         return Dead("arguments", describe(error))
     except TransportError as error:
         log.warning("task %s is deferred by 1 s: cannot read the results of its steps: %s", delivery.id, error)
         return Defer(SECOND)
-    body = codec.encode(msgspec.structs.replace(envelope, args=found.args, kwargs=found.kwargs, places=[], optional=()))
+    body = codec.encode(
+        msgspec.structs.replace(envelope, args=resolution.args, kwargs=resolution.kwargs, places=[], optional=())
+    )
     return msgspec.structs.replace(delivery, body=body)
 
 
@@ -101,10 +103,10 @@ class Workflows:
                 handlers=((ROOT, ""),),
                 reap_until=self._stores.reap_until(environment_id),
             )
-            found = store.reserve(claim)
-            completed(store, found.deliveries)
-            ended += [delivery.id for delivery in found.deliveries]
-            if not found.deliveries and not found.more:
+            reserved = store.reserve(claim)
+            completed(store, reserved.deliveries)
+            ended += [delivery.id for delivery in reserved.deliveries]
+            if not reserved.deliveries and not reserved.more:
                 break
         return ended
 

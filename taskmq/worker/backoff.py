@@ -96,10 +96,12 @@ class Outage:
     reasons.
     """
 
-    def __init__(self, what: str, first: float, longest: float, shared_failures: SharedFailures | None = None) -> None:
+    def __init__(
+        self, operation: str, first: float, longest: float, shared_failures: SharedFailures | None = None
+    ) -> None:
         self.failures = 0
         self._shared_failures = shared_failures or SharedFailures()
-        self._what = what
+        self._what = operation
         self._first = first
         self._longest = longest
         self._last_error: tuple[BaseException, float] | None = None

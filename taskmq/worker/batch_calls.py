@@ -121,8 +121,8 @@ class BatchClassifier:
             except InvalidBatchResult as invalid:
                 entries = [invalid] * count
             self._classify(entries)
-        shown = next((ended for ended in self._outcomes if type(ended) is not Ack), SUCCEEDED)
-        return self._after_hooks(Ack(msgspec.msgpack.encode(self._outcomes)), shown)
+        reported_outcome = next((ended for ended in self._outcomes if type(ended) is not Ack), SUCCEEDED)
+        return self._after_hooks(Ack(msgspec.msgpack.encode(self._outcomes)), reported_outcome)
 
     def _classify(self, entries: Sequence[Any]) -> None:
         for delivery, entry in zip(self._items, entries, strict=False):
@@ -154,6 +154,6 @@ class BatchClassifier:
         ended = Retry(0, text)
         return self._after_hooks(ended, ended)
 
-    def _after_hooks(self, ended: Outcome, shown: Outcome) -> Outcome | Pause:
-        calls = (*self._hooks, ("after_run", self._attempt.context, shown))
+    def _after_hooks(self, ended: Outcome, reported_outcome: Outcome) -> Outcome | Pause:
+        calls = (*self._hooks, ("after_run", self._attempt.context, reported_outcome))
         return cast("Outcome | Pause", self._executor._after_hooks(ended, *calls))

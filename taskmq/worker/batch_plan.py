@@ -81,13 +81,13 @@ class BatchPlan:
             return []
         if self.ordered:
             self.calls[0] = jobs[first:]
-            kept, dropped = jobs[:first], self.release()
+            startable_jobs, dropped = jobs[:first], self.release()
         else:
             self.calls.popleft()
-            kept = [job for job in jobs if job.startable(now)]
-            dropped = handed_back(list(set(jobs).difference(kept)))
-        if kept:
-            self.calls.appendleft(kept)
+            startable_jobs = [job for job in jobs if job.startable(now)]
+            dropped = handed_back(list(set(jobs).difference(startable_jobs)))
+        if startable_jobs:
+            self.calls.appendleft(startable_jobs)
         return dropped
 
     def release(self) -> list[Job]:

@@ -89,23 +89,23 @@ class Batcher:
 
     # ── gathering ──
 
-    def gather(self, heads: list[Job], followers: list[Job], *, more: bool) -> tuple[list[Job], list[Job]]:
+    def gather(self, heads: list[Job], followers: list[Job], *, has_more_tasks: bool) -> tuple[list[Job], list[Job]]:
         """Take the jobs of batch handlers from a claim's heads and its followers (last first), and return the rest.
 
-        ``more`` says that the store may have more tasks.
+        ``has_more_tasks`` says that the store may have more tasks.
         """
         sizes = dict(self._sizes)
-        others: list[Job] = []
+        unbatched_jobs: list[Job] = []
         runs: dict[tuple[str, str | None], list[Job]] = {}
         followed = {(job.delivery.queue, job.delivery.partition) for job in followers}
         for job in heads:
             partition = job.delivery.queue, job.delivery.partition
             if job.delivery.handler not in sizes:
-                others.append(job)
+                unbatched_jobs.append(job)
             elif job.delivery.ordered and (partition in followed or not job.delivery.has_own_partition):
                 runs[partition] = [job]
             else:
-                self._add(job, more)
+                self._add(job, has_more_tasks)
         plans, other_followers = list(runs.values()), []
         for job in reversed(followers):
             delivery = job.delivery
@@ -121,12 +121,14 @@ class Batcher:
             self._ready[BatchPlan(run)] = True
         largest = max((sizes[run[0].delivery.handler] for run in plans), default=None)
         self.max_heads = None if largest is None else MAX_BATCH_FOLLOWERS // largest
-        growth = (min(len(one.jobs), one.size - len(one.jobs)) for one in self._gatherings.values())
-        self.growth = 0 if others or plans else max(growth, default=0)
-        self.held += len(heads) + len(followers) - len(others) - len(other_followers)
-        return others, other_followers[::-1]
+        growth = (
+            min(len(gathering.jobs), gathering.size - len(gathering.jobs)) for gathering in self._gatherings.values()
+        )
+        self.growth = 0 if unbatched_jobs or plans else max(growth, default=0)
+        self.held += len(heads) + len(followers) - len(unbatched_jobs) - len(other_followers)
+        return unbatched_jobs, other_followers[::-1]
 
-    def _add(self, job: Job, more: bool) -> None:
+    def _add(self, job: Job, has_more_tasks: bool) -> None:
         delivery = job.delivery
         kind = delivery.queue, delivery.handler, delivery.version
         gathering = self._gatherings.get(kind)
@@ -139,7 +141,7 @@ class Batcher:
             gathering.due = min(gathering.due, job.start_by - EXPIRY_MARGIN - EXPIRY_ROUND_TRIPS * round_trip)
         if len(gathering.jobs) >= gathering.size:
             self._close(kind)
-        elif more:
+        elif has_more_tasks:
             self._fillable.add(kind)
 
     def next_to_fill(self) -> tuple[Kind, int] | None:

@@ -41,12 +41,14 @@ class BlockedQueueLog:
         """Log new blockers. A missing worker or handler must be seen twice, because a deployment may be under way."""
         from taskmq._diagnostics.doctor import find_blocked_queues  # imported here to keep a worker's start fast
 
-        now, known, self._next_log = monotonic(), self._next_log, {}
+        now, previous_log_times, self._next_log = monotonic(), self._next_log, {}
         for finding in find_blocked_queues(store):
             if self._only_partitions and finding.check != "partitions":
                 continue
             key = (finding.check, finding.fix)  # the text has counts that change
-            due = known.get(key, now) if key in known or finding.check == "partitions" else None
+            due = (
+                previous_log_times.get(key, now) if key in previous_log_times or finding.check == "partitions" else None
+            )
             if due is not None and due <= now:
                 log.warning("%s; %s", finding.text, finding.fix)
                 due = now + REPEAT_INTERVAL

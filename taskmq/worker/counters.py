@@ -64,8 +64,8 @@ class Meter:
         self.handlers: dict[tuple[str, str], Counts] = {}
         self.waits: dict[tuple[str, int], WaitHistogram] = {}
 
-    def ended(self, jobs: Iterable[Job], how: int) -> None:
-        """Count settled attempts with the outcome ``how``. Consecutive jobs reuse lookups where they can."""
+    def ended(self, jobs: Iterable[Job], outcome_index: int) -> None:
+        """Count settled attempts with the outcome ``outcome_index``. Consecutive jobs reuse lookups where they can."""
         queue = handler = priority = None
         shortest, above, up_to = _DURATION_SECONDS[0], 0.0, 0.0  # above and up_to bound the last wait's bucket
         for job in jobs:
@@ -73,13 +73,13 @@ class Meter:
             if delivery.handler != handler or delivery.queue != queue:
                 pair = queue, handler = delivery.queue, delivery.handler
                 counts, priority = self.handlers.get(pair) or self._begin(pair), None
-            counts.ends[how] += 1
+            counts.ends[outcome_index] += 1
             if not started:
                 continue
             ran = job.ended - started
             counts.durations[0 if ran <= shortest else bisect_left(_DURATION_SECONDS, ran)] += 1
             counts.seconds += ran
-            if delivery.attempt == 1 and how <= DEAD:
+            if delivery.attempt == 1 and outcome_index <= DEAD:
                 if delivery.priority != priority:
                     priority = delivery.priority
                     key = delivery.queue if pair in self.handlers else OTHERS, priority
@@ -96,14 +96,14 @@ class Meter:
 
     def attempts(self) -> dict[str, Attempts]:
         """Return the attempts of each handler that has succeeded or failed."""
-        found: dict[str, Attempts] = {}
+        by_handler: dict[str, Attempts] = {}
         for (_, handler), counts in self.handlers.copy().items():
             bounds = (*DURATIONS, 10 * DURATIONS[-1])
             durations = {bound: count for bound, count in zip(bounds, counts.durations, strict=True) if count}
             attempts = Attempts(counts.ends[SUCCEEDED], counts.ends[FAILED] + counts.ends[DEAD], durations)
             if attempts.total:
-                found[handler] = found.get(handler, Attempts()) + attempts
-        return found
+                by_handler[handler] = by_handler.get(handler, Attempts()) + attempts
+        return by_handler
 
     def totals(self) -> dict[str, Totals]:
         """Return the current totals for each queue."""

@@ -124,7 +124,9 @@ class EagerStore(MemoryTransport):
                     f"task {message.handler} cannot run without a worker, because this app has no such handler: "
                     "import the module that defines it"
                 )
-        return [one if one.handler == ROOT else replace(one, run_after=None, limit=None) for one in messages]
+        return [
+            message if message.handler == ROOT else replace(message, run_after=None, limit=None) for message in messages
+        ]
 
     def _run_after(self, change: Callable[[], T], *, is_awaited: bool = False) -> T:
         """Make a change, then run the tasks that it has made ready, and those that follow from them."""

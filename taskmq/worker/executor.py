@@ -204,8 +204,8 @@ class Executor:
 
     def _first_report(self, delivery: Delivery) -> bool:
         """Return True once per delivery: during a shutdown, the handler's thread and the worker may both report."""
-        mine = object()
-        return self._shutdown_deaths.setdefault((delivery.id, delivery.epoch), mine) is mine
+        marker = object()
+        return self._shutdown_deaths.setdefault((delivery.id, delivery.epoch), marker) is marker
 
     def _wait(self, context: contextvars.Context, pause: Pause) -> Outcome:
         """Resume a suspended attempt on the worker's loop until it has an outcome."""
@@ -282,14 +282,14 @@ class Executor:
             checks.append(partial(long_tasks.continued_wait, self.runtime, delivery))
         return partial(next, filter(None, (check() for check in checks)), None) if checks else None
 
-    def _after_read(self, attempt: Execution, found: Any, error: BaseException | None) -> Outcome | Pause:
+    def _after_read(self, attempt: Execution, read_result: Any, error: BaseException | None) -> Outcome | Pause:
         """Continue after reading other steps, which yielded either the arguments or an outcome without a run."""
         delivery = attempt.delivery
         try:
             if error is not None:
                 raise error
-            if type(found) is not workflows.Arguments:
-                return self._dead_unstarted(delivery, found) if type(found) is outcome.Dead else found
+            if type(read_result) is not workflows.Arguments:
+                return self._dead_unstarted(delivery, read_result) if type(read_result) is outcome.Dead else read_result
         except InvalidArgument as fault:
             return self._unusable(delivery, fault)
         except TransportError as failure:
@@ -298,7 +298,7 @@ class Executor:
             )
             return outcome.Defer(SECOND)
         try:
-            attempt.args, attempt.kwargs = attempt.task.decode_call(found.args, found.kwargs)
+            attempt.args, attempt.kwargs = attempt.task.decode_call(read_result.args, read_result.kwargs)
         except InvalidArgument as misfit:
             return self._misfit(attempt.task, delivery, attempt.envelope, misfit)
         return self._enter(attempt)

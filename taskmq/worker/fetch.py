@@ -335,9 +335,9 @@ class Fetch:
 
     def _claim(self, room: int) -> Reserve:
         """Build a claim for ``room`` tasks that excludes the handlers that this worker has found it cannot run."""
-        options, left = self._options, self._outcome_buffer.left
-        if left.pairs:
-            left.review(self._store.get if self._store.capabilities.records else _no_records)
+        options, unhandled = self._options, self._outcome_buffer.left
+        if unhandled.pairs:
+            unhandled.review(self._store.get if self._store.capabilities.records else _no_records)
         self._subscription.refresh(immediately=bool(self._drained))
         return Reserve(
             queues=self._subscription.queues,
@@ -345,7 +345,7 @@ class Fetch:
             worker=self._registration.identity.listed,
             lease=options.lease,
             runs=False,
-            without=left.pairs,
+            without=unhandled.pairs,
             batches=self._batcher.sizes if self._claims_batches else (),
             reap_until=self._registration.reap_until(),
         )
@@ -408,7 +408,7 @@ class Fetch:
     def _offer(self, heads: list[Job], early: list[Job], now: float) -> None:
         """Pass jobs to their batches or to the pool. ``early`` has the followers in ordered partitions, last first."""
         if self._batcher.sizes:
-            heads, early = self._batcher.gather(heads, early, more=self._should_claim)
+            heads, early = self._batcher.gather(heads, early, has_more_tasks=self._should_claim)
         self._outcome_buffer.give_back(early)
         try:
             if self._batcher.held:  # first, because these jobs could take the slots that the batches need
@@ -423,15 +423,17 @@ class Fetch:
         batcher, buffer = self._batcher, self._outcome_buffer
         if self._shutdown.asked:
             return
-        while self._claims_batches and (wanted := batcher.next_to_fill()) is not None:
-            (queue, handler, version), missing = wanted
+        while self._claims_batches and (incomplete_batch := batcher.next_to_fill()) is not None:
+            (queue, handler, version), missing = incomplete_batch
             sent = monotonic()
-            found = self._store.reserve(replace(self._claim(missing), queues=[queue], handlers=[(handler, version)]))
-            jobs = jobs_of(found.deliveries, sent, monotonic())
+            reserved = self._store.reserve(replace(self._claim(missing), queues=[queue], handlers=[(handler, version)]))
+            jobs = jobs_of(reserved.deliveries, sent, monotonic())
             buffer.ledger.update(jobs)
             heads, early = _heads(jobs)
-            others, early = batcher.gather(self._isolation.take(heads, sent), early, more=found.more)
-            buffer.give_back(early + others)
+            unbatched_jobs, early = batcher.gather(
+                self._isolation.take(heads, sent), early, has_more_tasks=reserved.more
+            )
+            buffer.give_back(early + unbatched_jobs)
         is_drained = bool(self._drained) and not self._should_claim
         batcher.close_gatherings(monotonic(), 0 if is_drained else self._queue.slots - buffer.in_flight)
         calls, dropped = batcher.begin_calls(self._store.extend)
@@ -459,8 +461,8 @@ class Fetch:
         self._should_claim = self._has_failed = True
         self._idle.set_idle(False)
         self._fatal_store_error = not error.retryable
-        kept = len(self._outcome_buffer.pending)
-        self._resume_at = monotonic() + self._outage.failed(error, f"{kept} outcomes kept")
+        pending_count = len(self._outcome_buffer.pending)
+        self._resume_at = monotonic() + self._outage.failed(error, f"{pending_count} outcomes kept")
 
     # ── sleep ──
 
@@ -491,10 +493,10 @@ class Fetch:
                 return
         self._queue.sleep(1, None if timer is None else timer - monotonic())
 
-    def _until(self, now: float, moment: float) -> float:
+    def _until(self, now: float, wake_at: float) -> float:
         if self._shutdown.asked:
-            moment = min(moment, self._shutdown.next_time(now))
-        return moment - now
+            wake_at = min(wake_at, self._shutdown.next_time(now))
+        return wake_at - now
 
     def _timer(self) -> float | None:
         """Return the next time at which the loop must wake without being notified, or None."""

@@ -38,8 +38,10 @@ class HandlerStatsReporter:
             return False
         now = self._store.now()
         for period, reported in self._reported.items():
-            new = {name: one - reported.get(name, Attempts()) for name, one in current.items()}
-            handler_stats.add(self._store, period, {name: one for name, one in new.items() if one.total}, now)
+            new = {name: attempts - reported.get(name, Attempts()) for name, attempts in current.items()}
+            handler_stats.add(
+                self._store, period, {name: attempts for name, attempts in new.items() if attempts.total}, now
+            )
             self._reported[period] = current
         self._store.unlock(LOCK, self._owner)
         return True

@@ -74,8 +74,8 @@ class Health:
     def _leave(self) -> None:
         if self._socket is not None:
             self._socket.close()
-        for one in self._label_sockets:
-            one.close()
+        for label_socket in self._label_sockets:
+            label_socket.close()
 
     def _serve(self, listening: socket.socket) -> None:
         while True:
@@ -126,13 +126,13 @@ def find_workers(label: str | None = None) -> list[int]:
     return sorted(int(name.removeprefix(start)) for name in names if name.startswith(start))
 
 
-def ask(pid: int, question: str) -> str:
+def ask(pid: int, probe: str) -> str:
     """Send a probe to a worker and return its response, or an empty string if there is none."""
     with system.unix_socket() as connection:
         connection.settimeout(PROBE_TIMEOUT)
         try:
             connection.connect(f"{_names()}{pid}")
-            connection.sendall(question.encode())
+            connection.sendall(probe.encode())
             return connection.recv(4096).decode(errors="replace")
         except OSError:
             return ""

@@ -157,8 +157,10 @@ class Heartbeat:
             return
         job.lost = True
         job.usable_until = NEVER
-        what = "while it ran; requesting that it stop" if job.started else "before it was started"
+        circumstances = "while it ran; requesting that it stop" if job.started else "before it was started"
         delivery = job.delivery
-        log.warning("task %s (%s, epoch %d): LeaseLost %s", delivery.id, delivery.handler, delivery.epoch, what)
+        log.warning(
+            "task %s (%s, epoch %d): LeaseLost %s", delivery.id, delivery.handler, delivery.epoch, circumstances
+        )
         if job.started:
             self._pool.cancel(job.call or job)

@@ -34,7 +34,7 @@ class Isolation:
 
     def take(self, jobs: list[Job], now: float) -> list[Job]:
         """Keep the jobs that must run alone, and return the others."""
-        others = []
+        ordinary_jobs = []
         for job in jobs:
             task = job.delivery
             if must_run_alone(crashes=task.crashes, attempt=task.attempt, max_attempts=task.max_attempts):
@@ -43,8 +43,8 @@ class Isolation:
                     self.is_active, self._quiet_until = True, now + QUIET_PERIOD
                 self.waiting.append(job)
             else:
-                others.append(job)
-        return others
+                ordinary_jobs.append(job)
+        return ordinary_jobs
 
     def blocks_claims(self, now: float) -> bool:
         """Return whether the worker must not claim tasks now."""

@@ -90,26 +90,26 @@ class LocalQueue:
 
     # ── handler threads take and return ──
 
-    def take(self, own: Lock) -> Job | None:
+    def take(self, thread_lock: Lock) -> Job | None:
         """Block until a job is available and return it. Return None once the queue is closed.
 
-        ``own`` is the calling thread's lock, which it holds on entry and on exit.
+        ``thread_lock`` is the calling thread's lock, which it holds on entry and on exit.
         """
         while not self.closed:
             job = self.take_nowait()
             if job is not None:
                 return job
-            self._parked.append(own)
+            self._parked.append(thread_lock)
             job = self.take_nowait()
             if job is None and not self.closed:
                 if self._eager and self.outcomes:
                     self.wake()
-                own.acquire()
+                thread_lock.acquire()
                 continue
             try:
-                self._parked.remove(own)
+                self._parked.remove(thread_lock)
             except ValueError:
-                own.acquire()  # already removed by a waker, so consume its release
+                thread_lock.acquire()  # already removed by a waker, so consume its release
             if job is not None:
                 return job
         return None
@@ -187,14 +187,14 @@ class LocalQueue:
                     if _partition_key(job) in self.stopped:
                         job.refuse()
 
-    def request_mark(self, job: Job, own: Lock) -> None:
+    def request_mark(self, job: Job, thread_lock: Lock) -> None:
         """Wait until the store has marked a last attempt as started. The job is then cleared or no longer startable.
 
         The thread must not run another job in the meantime: a job that is marked but not running would lose its last
         attempt to a crash that it did not cause.
         """
-        self.send_mark(job, own)
-        own.acquire()
+        self.send_mark(job, thread_lock)
+        thread_lock.acquire()
 
     def send_mark(self, job: Job, sleeper: Wakeable) -> None:
         """Request the mark without blocking. ``sleeper`` is released when the store has responded."""

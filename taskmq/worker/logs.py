@@ -24,7 +24,7 @@ def log_to_stderr(level: int | str | None, form: str | None) -> None:
     """
     global _format, _handler
     ours = logging.getLogger("taskmq")
-    loggers = [one for one in logging.root.manager.loggerDict.values() if isinstance(one, logging.Logger)]
+    loggers = [logger for logger in logging.root.manager.loggerDict.values() if isinstance(logger, logging.Logger)]
     keep_loggers_enabled()
     if ours.hasHandlers():
         if level is not None:
@@ -37,12 +37,20 @@ def log_to_stderr(level: int | str | None, form: str | None) -> None:
     handler = _handler = logging.StreamHandler()
     handler.setFormatter(JsonFormatter() if form == "json" else _text())
     # If other loggers have their own handlers, a handler on the root would duplicate their output.
-    others = any(not isinstance(one, logging.NullHandler) for logger in loggers for one in logger.handlers)
-    place = ours if others else logging.root
-    place.addHandler(handler)
-    place.setLevel("INFO" if level is None else level)
+    has_other_handlers = any(
+        not isinstance(existing_handler, logging.NullHandler)
+        for logger in loggers
+        for existing_handler in logger.handlers
+    )
+    target_logger = ours if has_other_handlers else logging.root
+    target_logger.addHandler(handler)
+    target_logger.setLevel("INFO" if level is None else level)
     requests = logging.getLogger("httpx2")  # logs every request, several a second if the store is a server
-    if place is logging.root and requests.level == logging.NOTSET and not place.isEnabledFor(logging.DEBUG):
+    if (
+        target_logger is logging.root
+        and requests.level == logging.NOTSET
+        and not target_logger.isEnabledFor(logging.DEBUG)
+    ):
         requests.setLevel(logging.WARNING)
     _format = form
 

@@ -129,12 +129,12 @@ async def _clean_up(loop: AbstractEventLoop, max_wait: float) -> None:
     """Clean up as ``asyncio.run`` does, but with a time limit."""
     import asyncio
 
-    rest = asyncio.all_tasks() - {asyncio.current_task()}
-    for task in rest:
+    remaining_tasks = asyncio.all_tasks() - {asyncio.current_task()}
+    for task in remaining_tasks:
         task.cancel()
     try:
-        if rest:
-            await asyncio.wait(rest, timeout=max_wait)
+        if remaining_tasks:
+            await asyncio.wait(remaining_tasks, timeout=max_wait)
         await loop.shutdown_asyncgens()
     finally:
         loop.stop()

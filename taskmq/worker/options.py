@@ -63,7 +63,9 @@ class Options:
 
     def weight(self, queue: str) -> int | None:
         """Return the weight given for a queue's name, or else for the first pattern that matches it."""
-        matching = sorted((one for one in self.queues if covers([one], queue)), key=lambda one: "*" in one)
+        matching = sorted(
+            (pattern for pattern in self.queues if covers([pattern], queue)), key=lambda pattern: "*" in pattern
+        )
         return self.weights.get(matching[0]) if matching else None
 
 
@@ -114,14 +116,14 @@ def check_options(
     )
 
 
-def _queues(given: str | Iterable[str] | None, default: Iterable[str]) -> tuple[tuple[str, ...], dict[str, int]]:
+def _queues(value: str | Iterable[str] | None, default: Iterable[str]) -> tuple[tuple[str, ...], dict[str, int]]:
     """Return the queue names and patterns, and the weights of those written as ``name=weight``."""
-    if given is None:
+    if value is None:
         names = sorted(set(default))
         if not names:
             raise InvalidArgument("the worker has no queues: no handler is registered, and no queues were named")
         return tuple(names), {}
-    parts = [part.strip() for part in given.split(",")] if isinstance(given, str) else list(given)
+    parts = [part.strip() for part in value.split(",")] if isinstance(value, str) else list(value)
     weights: dict[str, int | None] = {}
     for part in parts:
         name, equals, weight = part.partition("=") if isinstance(part, str) else (part, "", "")
@@ -148,27 +150,27 @@ def unenforced_timeouts(handlers: Iterable[tuple[str, bool, bool]], pool: str) -
     return sorted(name for name, has_timeout, is_coroutine in handlers if has_timeout and not is_coroutine)
 
 
-def _concurrency(given: int | None, pool: str) -> int:
+def _concurrency(value: int | None, pool: str) -> int:
     if pool == "solo":
-        if given not in (None, 1):
-            raise InvalidArgument(f"pool solo runs one task at a time: concurrency cannot be {given!r}")
+        if value not in (None, 1):
+            raise InvalidArgument(f"pool solo runs one task at a time: concurrency cannot be {value!r}")
         return 1
-    if given is None:
+    if value is None:
         cpus = usable_cpu_count()
         return {"asyncio": ASYNCIO_CONCURRENCY, "processes": cpus}.get(pool, min(32, cpus + 4))
-    return check_int("concurrency", given, 1, MAX_CONCURRENCY)
+    return check_int("concurrency", value, 1, MAX_CONCURRENCY)
 
 
-def _at_most(name: str, given: int | None, maximum: int, unit: int = 1) -> int | None:
-    return None if given is None else unit * check_int(name, given, 1, maximum)
+def _at_most(name: str, value: int | None, maximum: int, unit: int = 1) -> int | None:
+    return None if value is None else unit * check_int(name, value, 1, maximum)
 
 
-def _prefetch(given: Any) -> int | None:
-    if given == "auto" and isinstance(given, str):
+def _prefetch(value: Any) -> int | None:
+    if value == "auto" and isinstance(value, str):
         return None
-    if type(given) is not int or not 0 <= given <= MAX_PREFETCH:
-        raise InvalidArgument(f'prefetch {given!r} is neither "auto" nor an integer from 0 to {MAX_PREFETCH:,}')
-    return given
+    if type(value) is not int or not 0 <= value <= MAX_PREFETCH:
+        raise InvalidArgument(f'prefetch {value!r} is neither "auto" nor an integer from 0 to {MAX_PREFETCH:,}')
+    return value
 
 
 def _default_name() -> str:

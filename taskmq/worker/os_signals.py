@@ -56,10 +56,10 @@ def signals_of_this_process(*signals: signal.Signals) -> Iterator[list[signal.Si
 
     Handlers installed for them inside the block are not inherited by forks, and are restored when the block ends.
     """
-    taken = shutdown_signals(signals)
-    _before.update({number: signal.getsignal(number) for number in taken})
+    handled_signals = shutdown_signals(signals)
+    _before.update({number: signal.getsignal(number) for number in handled_signals})
     try:
-        yield taken
+        yield handled_signals
     finally:
         _restore_all()
 
@@ -112,9 +112,9 @@ class SignalWaiter:
     installed, because Python does not allow it.
     """
 
-    def __init__(self, first: Callable[[], None], again: Callable[[], None]) -> None:
+    def __init__(self, first: Callable[[], None], on_repeated_signal: Callable[[], None]) -> None:
         self._first = first
-        self._again = again
+        self._again = on_repeated_signal
         self._seen = 0
         self.signal_name = "SIGTERM"
         """The name of the last signal."""

@@ -42,10 +42,10 @@ class OutcomeBuffer:
     * ``meter``: The outcome counters.
     """
 
-    def __init__(self, queue: LocalQueue, stats: Stats, left: UnhandledTasks, batcher: Batcher) -> None:
+    def __init__(self, queue: LocalQueue, stats: Stats, unhandled: UnhandledTasks, batcher: Batcher) -> None:
         self.batcher = batcher
         self.isolation = Isolation()
-        self.left = left
+        self.left = unhandled
         self.meter = Meter()
         self.ledger: set[Job] = set()
         self.pending: list[Job] = []

@@ -37,21 +37,21 @@ def configure_queues(
     except TransportError as error:
         log.warning("cannot compare the queues' settings with the app's, because the store fails (%s)", error)
         return queues
-    for queue, setting, stored, wanted, held in differences:
-        if held and setting in ORDER_SETTINGS:
-            log.warning("queue %s: %s stays %r, the app has %r: %s", queue, setting, stored, wanted, ORDER_KEPT)
-        elif held:
+    for queue, setting, stored, declared, is_unchanged in differences:
+        if is_unchanged and setting in ORDER_SETTINGS:
+            log.warning("queue %s: %s stays %r, the app has %r: %s", queue, setting, stored, declared, ORDER_KEPT)
+        elif is_unchanged:
             text = "queue %s: %s is %r in the store, set by an operator, and %r in the app; --apply-config sets it"
-            log.warning(text, queue, setting, stored, wanted)
+            log.warning(text, queue, setting, stored, declared)
         else:
-            log.info("queue %s: %s was %r and is %r now, as in the app", queue, setting, stored, wanted)
+            log.info("queue %s: %s was %r and is %r now, as in the app", queue, setting, stored, declared)
     return queues
 
 
 def _config_in(store: Store, queue: str) -> QueueConfig:
     """Return the queue's stored settings, so that setting a weight leaves the others unchanged."""
-    found = store.stats([queue])
-    return found[0].config if found else QueueConfig()
+    stats = store.stats([queue])
+    return stats[0].config if stats else QueueConfig()
 
 
 def reject_soft_timeouts(registered: Iterable[Task[..., Any]], options: Options) -> None:

@@ -37,18 +37,18 @@ class SchedulePoller:
     ``some`` says whether the last poll found that there will be more ticks.
     """
 
-    def __init__(self, store: Store, mine: Callable[[], bool]) -> None:
+    def __init__(self, store: Store, is_leader: Callable[[], bool]) -> None:
         self._store = store
-        self._mine = mine
+        self._mine = is_leader
         self.some = False
         self._last_poll = float("-inf")
 
     def poll(self) -> PollResult:
         """Process a batch of due ticks, if it is time to poll."""
-        mine = self._mine()
-        if not mine and monotonic() - self._last_poll < STANDBY_POLL_INTERVAL:
+        is_leader = self._mine()
+        if not is_leader and monotonic() - self._last_poll < STANDBY_POLL_INTERVAL:
             return PollResult(more=False, fired=0, pause=None)
-        result = decide_due(self._store, 0 if mine else TAKEOVER_DELAY)
+        result = decide_due(self._store, 0 if is_leader else TAKEOVER_DELAY)
         if not result.more:
             self._last_poll = monotonic()
         self.some = result.more or result.pause is not None
@@ -63,7 +63,7 @@ class SchedulerThread:
         store: Store,
         declarations: Declarations,
         registration: Registration,
-        mine: Callable[[], bool],
+        is_leader: Callable[[], bool],
         shared_failures: SharedFailures,
         idle: IdleTimer,
     ) -> None:
@@ -74,7 +74,7 @@ class SchedulerThread:
         self._registration = registration
         self._idle = idle
         # An idle worker lets the maintenance lease expire, so no other worker can be relied on for its ticks.
-        self._poller = SchedulePoller(store, lambda: mine() or idle.interval is not None)
+        self._poller = SchedulePoller(store, lambda: is_leader() or idle.interval is not None)
         self._stopped = Event()
         self._outage = Outage("schedules: the store", POLL_INTERVAL, STANDBY_POLL_INTERVAL, shared_failures)
         self._missing = Outage("the table of schedules", STANDBY_POLL_INTERVAL, STANDBY_POLL_INTERVAL)

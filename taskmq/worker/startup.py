@@ -33,30 +33,30 @@ def wait_for(ask: Callable[[], T], signals: SignalWaiter, stopping: Callable[[],
     """
     future: Future[T] = Future()
     future.add_done_callback(lambda _: signals.signal())
-    over = Event()
-    Thread(target=_ask, args=(ask, future, over), name="taskmq-open", daemon=True).start()
+    finished = Event()
+    Thread(target=_ask, args=(ask, future, finished), name="taskmq-open", daemon=True).start()
     while not (future.done() or stopping()):
         signals.wait()
-    over.set()
+    finished.set()
     return future.result() if future.done() else None
 
 
-def _ask(ask: Callable[[], T], future: Future[T], over: Event) -> None:
-    """Retry ``ask`` until it succeeds, fails permanently, or ``over`` is set."""
+def _ask(ask: Callable[[], T], future: Future[T], finished: Event) -> None:
+    """Retry ``ask`` until it succeeds, fails permanently, or ``finished`` is set."""
     failures, shared_failures = 0, SharedFailures()
-    while not over.is_set():
+    while not finished.is_set():
         try:
-            found = ask()
+            result = ask()
         except (TransportError, RecoverableConfigError) as error:
             failures += 1
             if shared_failures.begins("start", error):
                 log.warning("the store is not ready; waiting for it before starting: %s", error)
-            over.wait(pause(failures, MIN_RETRY_DELAY, MAX_RETRY_DELAY))
+            finished.wait(pause(failures, MIN_RETRY_DELAY, MAX_RETRY_DELAY))
         except BaseException as error:
             future.set_exception(error)
             return
         else:
             if failures:
                 log.info("the store is available after %d attempts", failures + 1)
-            future.set_result(found)
+            future.set_result(result)
             return

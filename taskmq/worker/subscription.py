@@ -31,11 +31,11 @@ class Subscription:
     ``found`` is called with the names of newly discovered queues before any task is claimed from them.
     """
 
-    def __init__(self, store: Store, asked: Sequence[str], found: Callable[[Sequence[str]], None]) -> None:
+    def __init__(self, store: Store, queues: Sequence[str], on_new_queues: Callable[[Sequence[str]], None]) -> None:
         self._store = store
-        self._found = found
-        self._patterns = [one for one in asked if "*" in one]
-        self._named = tuple(one for one in asked if "*" not in one)
+        self._found = on_new_queues
+        self._patterns = [queue for queue in queues if "*" in queue]
+        self._named = tuple(queue for queue in queues if "*" not in queue)
         self._known: list[str] = []
         self._next_poll = 0.0 if self._patterns else inf
         self.queues: Sequence[str] = self._named
@@ -49,8 +49,8 @@ class Subscription:
         if names != self._known:
             covered = [name for name in names if name not in self._named and covers(self._patterns, name)]
             if new := sorted({*covered}.difference(self.queues)):
-                more = f" and {len(new) - MAX_NAMES:,} more" if len(new) > MAX_NAMES else ""
-                log.info("queues found for %s: %s%s", ", ".join(self._patterns), ", ".join(new[:MAX_NAMES]), more)
+                suffix = f" and {len(new) - MAX_NAMES:,} more" if len(new) > MAX_NAMES else ""
+                log.info("queues found for %s: %s%s", ", ".join(self._patterns), ", ".join(new[:MAX_NAMES]), suffix)
                 self._found(new)
             self._known, self.queues = names, (*self._named, *covered)
             if new:

@@ -72,8 +72,10 @@ class UnhandledTasks:
             job.outcome = Yield()
         else:
             until = job.claimed + (misfit.until - job.at) / 1e6
-        given = self._exclusions.get((delivery.handler, delivery.version))
-        if given is not None and job.claimed > given.since:  # claimed despite the exclusion, as with a damaged record
+        exclusion = self._exclusions.get((delivery.handler, delivery.version))
+        if (
+            exclusion is not None and job.claimed > exclusion.since
+        ):  # claimed despite the exclusion, as with a damaged record
             job.outcome = Defer(round(REVIEW_INTERVAL * SECOND))
         before = self._exclusions.get(pair)
         if before is None:
@@ -86,10 +88,10 @@ class UnhandledTasks:
         """Log the first task of a pair. There may be thousands more."""
         delivery = job.delivery
         if misfit is None:
-            known = ", ".join(sorted(self._handlers)) or "none"
+            handler_names = ", ".join(sorted(self._handlers)) or "none"
             log.warning(
                 "worker %s does not know the handler %s of task %s and leaves such tasks to others; it knows %s",
-                *(self._worker, delivery.handler, delivery.id, known),
+                *(self._worker, delivery.handler, delivery.id, handler_names),
             )
         else:
             log.warning(
@@ -105,12 +107,12 @@ class UnhandledTasks:
         self.misfits = {pair[0]: met.misfit.error for pair, met in self._exclusions.items() if met.misfit is not None}
         self._review_at = min([monotonic() + REVIEW_INTERVAL, *(met.until for met in self._exclusions.values())])
 
-    def review(self, look: Callable[[Sequence[str]], list[TaskInfo | None]]) -> None:
+    def review(self, get_tasks: Callable[[Sequence[str]], list[TaskInfo | None]]) -> None:
         """Drop the exclusions whose tasks are no longer waiting or whose wait has expired."""
         now = monotonic()
         if now < self._review_at:
             return
-        tasks = look([met.task_id for met in self._exclusions.values()])
+        tasks = get_tasks([met.task_id for met in self._exclusions.values()])
         for (pair, met), task in zip(list(self._exclusions.items()), tasks, strict=True):
             waits = task is not None and not task.state.terminal and task.state is not TaskState.RUNNING
             learned = not met.known and pair[0] in self._handlers

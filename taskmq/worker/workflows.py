@@ -105,13 +105,15 @@ def arguments(store: Store, delivery: Delivery, envelope: Envelope) -> Arguments
     """Return a step's arguments with other steps' results filled in. Raise InvalidArgument if that is impossible."""
     if not envelope.places:
         return Arguments(envelope.args, envelope.kwargs)
-    places, workflow, optional = envelope.places, workflow_of(delivery.id), set(envelope.optional)
+    placeholders, workflow, optional = envelope.places, workflow_of(delivery.id), set(envelope.optional)
     wire = []
     for kind, values in ((int, envelope.args), (str, envelope.kwargs)):
-        own = [at for at, place in enumerate(places) if isinstance(place.path[0], kind)]
-        own_optional = [position for position, at in enumerate(own) if at in optional]
+        positions = [at for at, placeholder in enumerate(placeholders) if isinstance(placeholder.path[0], kind)]
+        own_optional = [position for position, at in enumerate(positions) if at in optional]
         try:
-            value = fill(msgspec.json.decode(values), [places[at] for at in own], store, workflow, own_optional)
+            value = fill(
+                msgspec.json.decode(values), [placeholders[at] for at in positions], store, workflow, own_optional
+            )
             wire.append(msgspec.Raw(msgspec.json.encode(value)))
         except TaskNotFound as error:
             raise InvalidArgument(str(error)) from error
@@ -133,10 +135,10 @@ async def keep_publishing(app: HasStore, delivery: Delivery, envelope: Envelope,
         try:
             return await in_thread(publish, app, delivery, envelope, value, workflow)
         except TransportError as error:
-            left = until - monotonic()
-            if left <= 0 or not error.retryable:
+            remaining_seconds = until - monotonic()
+            if remaining_seconds <= 0 or not error.retryable:
                 raise
-            await asyncio.sleep(outage.failed(error, at_most=left))
+            await asyncio.sleep(outage.failed(error, at_most=remaining_seconds))
 
 
 def publish(store: Store, delivery: Delivery, envelope: Envelope, value: Any, workflow: str) -> Await:

@@ -112,7 +112,7 @@ def test_empty_claims_are_limited_to_four_per_second() -> None:
     n = quiet()
     n.at(0.0, lambda: n.claim(Conn("c", "A")))
     for i in range(1, 9):
-        n.at(i / 10, lambda: n.pool.wake(n.now, "ns", "q", sure=False))
+        n.at(i / 10, lambda: n.pool.wake(n.now, "ns", "q", is_certain=False))
         n.at(i / 10, n.poll)
     n.at(0.85, lambda: n.pool.wake(n.now, "ns", "q"))
     n.at(0.85, n.poll)

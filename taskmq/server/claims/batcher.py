@@ -130,7 +130,7 @@ class Exchange:
         work = (store, calls, claims)
         try:
             async with self._resources.precedence.turn(self._application, "steps", tasks, urgent=urgent):
-                done, found = await self._resources.on_behalf(self._environment, "steps", _exchange, *work)
+                done, claim_results = await self._resources.on_behalf(self._environment, "steps", _exchange, *work)
         except (TransportError, TimeoutError, RuntimeError) as error:
             for request in requests:
                 request.given_up = True
@@ -143,17 +143,19 @@ class Exchange:
                 await self._together([request])
         else:
             if claims:
-                self._last_claim_size = sum(len(got.deliveries) for answers in found for got, _ in answers)
+                self._last_claim_size = sum(
+                    len(reserved.deliveries) for answers in claim_results for reserved, _ in answers
+                )
             if any(isinstance(step, End) and is_step(step.task_id) for _, steps in calls for step in steps):
                 self._steps_ended(self._environment)
-            answers = iter(done), iter(found)
+            answers = iter(done), iter(claim_results)
             for request in requests:
                 _deliver(request, next(answers[request.claims is not None]))
 
 
-def _deliver(request: _BatchRequest, answer: object) -> None:
+def _deliver(request: _BatchRequest, result: object) -> None:
     try:
-        request.done(answer)
+        request.done(result)
     except Exception:
         log.exception("a callback for a store result failed")
 
@@ -166,25 +168,29 @@ def _exchange(
     calls: Sequence[tuple[str, Sequence[Step]]],
     claims: Sequence[tuple[_BatchRequest, Sequence[Reserve]]],
 ) -> tuple[list[list[Result]], list[list[Found]]]:
-    results, reserved = store.exchange(calls, [claim for _, wanted in claims for claim in wanted])
+    results, reserved = store.exchange(calls, [claim for _, claim_group in claims for claim in claim_group])
     pairs = [list(zip(steps, answers, strict=True)) for (_, steps), answers in zip(calls, results, strict=True)]
-    late = [step.task_id for answers in pairs for step, result in answers if isinstance(step, End) and result == LOST]
-    infos = dict(zip(late, store.get(late), strict=True)) if late else {}
+    lost_task_ids = [
+        step.task_id for answers in pairs for step, result in answers if isinstance(step, End) and result == LOST
+    ]
+    infos = dict(zip(lost_task_ids, store.get(lost_task_ids), strict=True)) if lost_task_ids else {}
     done = [[(result, infos.get(step.task_id)) for step, result in answers] for answers in pairs]
-    got = iter(reserved)
-    return done, [[_found(store, request, claim, next(got)) for claim in wanted] for request, wanted in claims]
+    reservations = iter(reserved)
+    return done, [
+        [_found(store, request, claim, next(reservations)) for claim in claim_group] for request, claim_group in claims
+    ]
 
 
-def _found(store: ServingStore, request: _BatchRequest, claim: Reserve, got: Reserved) -> Found:
+def _found(store: ServingStore, request: _BatchRequest, claim: Reserve, reserved: Reserved) -> Found:
     """Prepare a claim's deliveries for the worker, or hand them back if the request was abandoned."""
-    deliveries = got.deliveries
-    emptied = len(deliveries) < claim.limit and not got.more
+    deliveries = reserved.deliveries
+    emptied = len(deliveries) < claim.limit and not reserved.more
     if request.given_up:
         hand_back(store, claim.worker, deliveries)
-        return got, emptied
+        return reserved, emptied
     ready = completed(store, deliveries)
-    more = got.more or (bool(deliveries) and not ready)  # all claimed tasks finished on the server
-    return msgspec.structs.replace(got, deliveries=ready, more=more), emptied
+    may_have_more = reserved.more or (bool(deliveries) and not ready)  # all claimed tasks finished on the server
+    return msgspec.structs.replace(reserved, deliveries=ready, more=may_have_more), emptied
 
 
 def hand_back(store: ServingStore, session_id: str, deliveries: Sequence[Delivery]) -> None:

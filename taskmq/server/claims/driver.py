@@ -137,11 +137,11 @@ class Claims:
 
     def exchange(self, application: str, environment: str) -> Exchange:
         """Return the batcher for an environment's store, creating it on first use."""
-        found = self._exchanges.get(environment)
-        if found is None:
-            found = Exchange(self._resources, application, environment, self._steps_ended)
-            self._exchanges[environment] = found
-        return found
+        exchange = self._exchanges.get(environment)
+        if exchange is None:
+            exchange = Exchange(self._resources, application, environment, self._steps_ended)
+            self._exchanges[environment] = exchange
+        return exchange
 
     async def claim(self, claim: Claim) -> list[Delivery]:
         """Return the claimed tasks, or an empty list after about one cycle.
@@ -165,17 +165,17 @@ class Claims:
         self._poll()
         return await claim.future
 
-    def wake(self, environment: str, *queues: str, sure: bool = True) -> None:
+    def wake(self, environment: str, *queues: str, is_certain: bool = True) -> None:
         """Report that tasks may be claimable in these queues. ``sure=False`` marks the report as speculative."""
         for queue in queues:
-            self.pool.wake(time.monotonic(), environment, queue, sure=sure)
-        if sure:
+            self.pool.wake(time.monotonic(), environment, queue, is_certain=is_certain)
+        if is_certain:
             self._notify_waiters(environment, queues)
         self._poll()
 
     def _notify_waiters(self, environment: str, queues: Collection[str]) -> None:
-        for (own, watched), events in self._waiters.items():
-            if own == environment and not set(watched).isdisjoint(queues):
+        for (waiter_environment, watched), events in self._waiters.items():
+            if waiter_environment == environment and not set(watched).isdisjoint(queues):
                 for event in events:
                     event.set()
 
@@ -203,19 +203,19 @@ class Claims:
         self._notify_waiters(environment, (queue,))
         self._poll()
 
-    def wake_all(self, environment: str, *, sure: bool = True) -> None:
+    def wake_all(self, environment: str, *, is_certain: bool = True) -> None:
         """Report that tasks may be claimable in any queue of the environment."""
-        self.wake(environment, *self.pool.queues(environment), sure=sure)
+        self.wake(environment, *self.pool.queues(environment), is_certain=is_certain)
 
     def freed(self, environment: str, queues: Collection[str] | None) -> None:
         """Report that tasks have finished in these queues (None: unknown), which may unblock others."""
         shared = self._resources.quotas.sharing(environment)
         # Wake only once, because a second wake would make a running claim query again.
         if queues is None or (queues and shared):
-            for one in shared or (environment,):
-                self.wake_all(one, sure=False)
+            for environment_id in shared or (environment,):
+                self.wake_all(environment_id, is_certain=False)
         elif queues:
-            self.wake(environment, *queues, sure=False)
+            self.wake(environment, *queues, is_certain=False)
 
     def gone(self, session: str) -> None:
         """Cancel the claims of a session whose connection has closed."""
@@ -285,24 +285,24 @@ class Claims:
 
         def requests() -> list[Reserve]:
             together.extend(self.pool.attach_matching(request))
-            return [self._reserve_params(self._claims[each]) for each in together]
+            return [self._reserve_params(self._claims[request_id]) for request_id in together]
 
         first = self._claims[request]
         exchange = self.exchange(first.application, first.environment)
-        exchange.claim(requests, lambda answer: self._ended(together, started, answer))
+        exchange.claim(requests, lambda results: self._ended(together, started, results))
 
-    def _ended(self, together: list[int], started: float, answer: list[Found] | Exception) -> None:
+    def _ended(self, together: list[int], started: float, results: list[Found] | Exception) -> None:
         """Pass a finished query's result for each of its claims to the pool."""
         now = time.monotonic()
         lane = self._claims[together[0]].environment, self._claims[together[0]].queues
-        if isinstance(answer, Exception):
+        if isinstance(results, Exception):
             for request in together:
-                self._failed(now, request, answer)
+                self._failed(now, request, results)
         else:
             self._resources.metrics.statements.observe(now - started)
-            for request, (found, emptied) in zip(together, answer, strict=True):
-                self._answered(now, request, found, emptied)
-            self._expect(lane, answer[-1][0])
+            for request, (reserved, emptied) in zip(together, results, strict=True):
+                self._answered(now, request, reserved, emptied)
+            self._expect(lane, results[-1][0])
         if len(self._last_query_at) > MAX_QUEUE_SETS:
             self._last_query_at.clear()
         self._last_query_at[lane] = now
@@ -315,11 +315,11 @@ class Claims:
         self._act(self.pool.fail(now, request, error))
         self._claims.pop(request, None)
 
-    def _answered(self, now: float, request: int, found: Reserved, emptied: bool) -> None:
+    def _answered(self, now: float, request: int, reserved: Reserved, emptied: bool) -> None:
         claim = self._claims[request]
-        claim.found = found
-        self._act(self.pool.complete(now, request, len(found.deliveries), emptied))
-        if not found.deliveries and found.more:
+        claim.found = reserved
+        self._act(self.pool.complete(now, request, len(reserved.deliveries), emptied))
+        if not reserved.deliveries and reserved.more:
             self.pool.wake(now, claim.environment, claim.queues[0])
         if not self.pool.knows(request):
             self._claims.pop(request, None)
@@ -340,14 +340,14 @@ class Claims:
             reap_until=self._resources.stores.reap_until(claim.environment),
         )
 
-    def _expect(self, lane: QueueSet, found: Reserved) -> None:
+    def _expect(self, lane: QueueSet, reserved: Reserved) -> None:
         """Schedule a wake-up for the next due time that the store reported."""
-        if found.next_due is None:
+        if reserved.next_due is None:
             return
-        known = self._due.pop(lane, None)
-        if known is not None:
-            known.cancel()
-        delay = max(0.0, found.next_due / 1e6 - time.time())
+        previous_timer = self._due.pop(lane, None)
+        if previous_timer is not None:
+            previous_timer.cancel()
+        delay = max(0.0, reserved.next_due / 1e6 - time.time())
         if delay < 3600:
             wake = asyncio.get_running_loop().call_later(delay + 0.001, self._fell_due, lane)
             self._due[lane] = wake
@@ -382,16 +382,16 @@ class Claims:
 
     def _listen(self) -> None:
         """Make the listener threads watch exactly the queues that have parked claims or waiters."""
-        wanted: dict[str, set[str]] = {}
+        queues_by_environment: dict[str, set[str]] = {}
         for environment, queues in {*self.pool.hopeful(), *self._waiters}:
-            wanted.setdefault(environment, set()).update(queues)
+            queues_by_environment.setdefault(environment, set()).update(queues)
         if len(self._listeners) > MAX_LISTENERS:
-            for environment in self._listeners.keys() - wanted.keys():
+            for environment in self._listeners.keys() - queues_by_environment.keys():
                 self._listeners.pop(environment).stop()
-        for environment in wanted.keys() - self._listeners.keys():
+        for environment in queues_by_environment.keys() - self._listeners.keys():
             self._start_listener(environment)
         for environment, listener in self._listeners.items():
-            listener.listen(wanted.get(environment, ()))
+            listener.listen(queues_by_environment.get(environment, ()))
 
     def _start_listener(self, environment: str) -> None:
         assert self._loop is not None

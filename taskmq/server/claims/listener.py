@@ -64,13 +64,13 @@ class Listener:
                 pause = MIN_BACKOFF
                 continue
             try:
-                found = self._store().wait(Wait(queues=queues, timeout=WAIT_TIMEOUT))
+                has_work = self._store().wait(Wait(queues=queues, timeout=WAIT_TIMEOUT))
             except (TaskMQError, RuntimeError) as error:  # the store is unreachable, or closed during shutdown
                 log.debug("listening: %s", error)
                 pause = MAX_BACKOFF
                 continue
             now = time.monotonic()
-            if found:
+            if has_work:
                 self._on_notify(now)
                 pause = min(MAX_BACKOFF, max(MIN_BACKOFF, pause * 2)) if now - began < IMMEDIATE_RETURN else MIN_BACKOFF
             else:

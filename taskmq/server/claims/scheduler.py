@@ -192,17 +192,17 @@ class ClaimPool:
         """Attach waiting requests with the same key to a query that is about to run, and return their ids."""
         first = self._requests[id]
         room = self.turn - first.n
-        found: list[int] = []
+        request_ids: list[int] = []
         if self.every or self._others_wait():
-            return found
+            return request_ids
         for request in list(self._line.get(first.app, {}).get(first.lane, ())):
             if request.key == first.key and request.n <= room:
                 room -= request.n
                 self._leave(request)
                 request.state, request.stale = IN_FLIGHT, first.stale
                 self._company[request.id] = request
-                found.append(request.id)
-        return found
+                request_ids.append(request.id)
+        return request_ids
 
     def complete(self, now: float, id: int, count: int, emptied: bool = False) -> list[Action]:  # noqa: A002 - its name
         """Record that a request's query claimed ``count`` tasks. ``emptied`` means that no more were available."""
@@ -233,13 +233,15 @@ class ClaimPool:
         self._drop(request)
         return [] if request.orphan else [Error(id, "UNAVAILABLE")]
 
-    def wake(self, now: float, ns: str, queue: str, caps: Collection[Hashable] = (), *, sure: bool = True) -> None:
+    def wake(
+        self, now: float, ns: str, queue: str, caps: Collection[Hashable] = (), *, is_certain: bool = True
+    ) -> None:
         """Report that a queue may have claimable tasks, because a task arrived, a limit freed up or a pause ended.
 
         ``caps`` are the capabilities that the tasks need; empty means unknown. With ``sure=False`` the report is
         speculative and grants no query to connections that have spent their budget.
         """
-        if sure:
+        if is_certain:
             self._roll(now)
             self._last_notification += 1
             self._notified[ns, queue] = self._last_notification
@@ -302,7 +304,7 @@ class ClaimPool:
     def queues(self, ns: str) -> set[str]:
         """Return the queues of a namespace that have a request or a cached empty result."""
         lanes = {request.lane for request in self._requests.values()} | {key[0] for key in self._empties}
-        return {queue for own, queues in lanes if own == ns for queue in queues}
+        return {queue for namespace, queues in lanes if namespace == ns for queue in queues}
 
     def hopeful(self) -> set[QueueSet]:
         """Return the queue sets that have parked requests and no running query."""
@@ -448,8 +450,8 @@ _id_of = operator.attrgetter("id")
 
 def _concerns(key: Key, ns: str, queue: str, caps: Collection[Hashable]) -> bool:
     """Return whether claims with this key could take a task in ``queue`` that needs one of ``caps``."""
-    (own, queues), have, _ = key
-    return own == ns and queue in queues and (not caps or not have or not have.isdisjoint(caps))
+    (key_namespace, queues), have, _ = key
+    return key_namespace == ns and queue in queues and (not caps or not have or not have.isdisjoint(caps))
 
 
 def _by_arrival(requests: dict[int, _Request]) -> list[_Request]:

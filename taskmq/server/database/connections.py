@@ -29,11 +29,11 @@ class Full(NamedTuple):
 def take(connection: Connection, application_id: str, connection_id: str, now: int) -> Full | None:
     """Register a connection and return None, or return the counts if the quota is reached."""
     quota = select(quotas.c.most).where(quotas.c.application_id == application_id, quotas.c.name == "connections")
-    most = connection.execute(quota.with_for_update()).scalar()
-    if most is not None:
+    limit = connection.execute(quota.with_for_update()).scalar()
+    if limit is not None:
         current = count(connection, application_id, now)
-        if current >= most:
-            return Full(most, current)
+        if current >= limit:
+            return Full(limit, current)
     old = (connections.c.application_id == application_id, connections.c.seen_at < now - ROW_RETENTION)
     connection.execute(delete(connections).where(*old))
     row = {"connection_id": connection_id, "application_id": application_id, "seen_at": now}
@@ -53,5 +53,5 @@ def seen(connection: Connection, connection_ids: Collection[str], now: int) -> N
 
 def count(connection: Connection, application_id: str, now: int) -> int:
     """Return the number of an application's open connections."""
-    where = (connections.c.application_id == application_id, connections.c.seen_at > now - STALE_AFTER)
-    return int(connection.execute(select(func.count()).select_from(connections).where(*where)).scalar_one())
+    conditions = (connections.c.application_id == application_id, connections.c.seen_at > now - STALE_AFTER)
+    return int(connection.execute(select(func.count()).select_from(connections).where(*conditions)).scalar_one())

@@ -38,11 +38,11 @@ ADDED = ("taskmq_push_targets", "taskmq_quotas", "taskmq_connections")
 def _plan(to: int | None, engine: str, collation: str = "") -> Plan:
     """Return the migration plan up to step ``to``."""
     steps = STEPS[:to]
-    made = read_script(Path(__file__).parent, engine, collation)
+    table_statements = read_script(Path(__file__).parent, engine, collation)
     return Plan(
         book="taskmq_migrations",
         version=steps[-1].version,
-        tables={name: made[name] for name in (*(table for step in steps for table in step.tables), *ADDED)},
+        tables={name: table_statements[name] for name in (*(table for step in steps for table in step.tables), *ADDED)},
         begun=tuple(_done(step) for step in steps),
         done=_done,
         undone=lambda step: f"DELETE FROM taskmq_migrations WHERE version={step.version}",  # noqa: S608 - a number of ours
@@ -89,15 +89,15 @@ def _steps(url: str, to: int | None = None) -> Schema:
 
 def status(url: str) -> Status:
     """Return the database's migration status. Raises NewerDatabase."""
-    found = Status(open_schema(url).status(), _steps(url).status())
-    if found.current > LATEST:
+    migration_status = Status(open_schema(url).status(), _steps(url).status())
+    if migration_status.current > LATEST:
         raise NewerDatabase(
-            f"the database is at version {found.current:06d}, this taskmq supports {LATEST:06d}: upgrade taskmq"
+            f"the database is at version {migration_status.current:06d}, this taskmq supports {LATEST:06d}: upgrade taskmq"
         )
-    if (found.store.found or 0) > found.store.needed:
-        has, needed = found.store.found, found.store.needed
+    if (migration_status.store.found or 0) > migration_status.store.needed:
+        has, needed = migration_status.store.found, migration_status.store.needed
         raise NewerDatabase(f"the store's tables have schema {has}, this taskmq supports {needed}: upgrade taskmq")
-    return found
+    return migration_status
 
 
 def up(url: str, to: int | None = None) -> int:

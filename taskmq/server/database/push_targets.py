@@ -55,7 +55,7 @@ class Target(msgspec.Struct, frozen=True):
 
     def signing(self, now: int) -> list[str]:
         """Return the secrets that are valid now, newest first."""
-        return [one.secret for one in self.secrets if one.until is None or one.until > now]
+        return [entry.secret for entry in self.secrets if entry.until is None or entry.until > now]
 
 
 _settings = msgspec.json.Decoder(PushSettings).decode
@@ -107,8 +107,8 @@ def everywhere(connection: Connection) -> list[Owned]:
 def put(connection: Connection, queue: QueueRecord, settings: PushSettings) -> str | None:
     """Set a queue's target, and return its secret if it is new. Raises Conflict if it is created concurrently."""
     if find(connection, queue.queue_id) is not None:
-        where = push_targets.c.queue_id == queue.queue_id
-        connection.execute(update(push_targets).where(where).values(settings=_text(settings), trouble=None))
+        condition = push_targets.c.queue_id == queue.queue_id
+        connection.execute(update(push_targets).where(condition).values(settings=_text(settings), trouble=None))
         return None
     secret = new_secret()
     connection.execute(
@@ -127,8 +127,8 @@ def rotate(connection: Connection, target: Target, overlap: int) -> str:
     """Return a new secret. The previous one stays valid for ``overlap`` microseconds; older ones are dropped."""
     secret, until = new_secret(), SystemClock().now() + overlap
     secrets = [Secret(secret), *([Secret(target.secrets[0].secret, until)] if overlap else ())]
-    where = push_targets.c.queue_id == target.queue_id
-    connection.execute(update(push_targets).where(where).values(secrets=_text(secrets)))
+    condition = push_targets.c.queue_id == target.queue_id
+    connection.execute(update(push_targets).where(condition).values(secrets=_text(secrets)))
     return secret
 
 

@@ -29,8 +29,8 @@ _decode = msgspec.json.Decoder(QueueSettings).decode
 
 def _text(settings: QueueSettings) -> str:
     """Encode settings for storage, omitting unset ones, which an older server may not know."""
-    known = msgspec.to_builtins(settings)
-    return msgspec.json.encode({name: value for name, value in known.items() if value is not None}).decode()
+    values = msgspec.to_builtins(settings)
+    return msgspec.json.encode({name: value for name, value in values.items() if value is not None}).decode()
 
 
 def _record(row: Row[tuple[object, ...]]) -> QueueRecord:
@@ -96,16 +96,16 @@ def create(connection: Connection, environment_id: str, name: str, settings: Que
 def change(connection: Connection, record: QueueRecord, settings: QueueSettings) -> QueueRecord:
     """Store new settings as the next revision. ``record`` must have been read with ``lock``."""
     changed = msgspec.structs.replace(record, settings=settings.normal(), revision=record.revision + 1)
-    where = queues.c.queue_id == record.queue_id
+    condition = queues.c.queue_id == record.queue_id
     values = {"settings": _text(changed.settings), "revision": changed.revision}
-    connection.execute(update(queues).where(where).values(**values))
+    connection.execute(update(queues).where(condition).values(**values))
     return changed
 
 
 def mark_applied(connection: Connection, record: QueueRecord) -> None:
     """Record that this revision has reached the store."""
-    where = (queues.c.queue_id == record.queue_id, queues.c.applied < record.revision)
-    connection.execute(update(queues).where(*where).values(applied=record.revision))
+    conditions = (queues.c.queue_id == record.queue_id, queues.c.applied < record.revision)
+    connection.execute(update(queues).where(*conditions).values(applied=record.revision))
 
 
 def unapplied(connection: Connection) -> list[QueueRecord]:

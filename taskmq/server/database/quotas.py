@@ -64,8 +64,8 @@ def usage(database: Database, store: ServingStore, application_id: str) -> Usage
 
 def has_tables(connection: Connection) -> bool:
     """Return whether the database has the quota tables."""
-    found = inspect(connection)
-    return found.has_table(quotas.name) and found.has_table(connections.name)
+    inspector = inspect(connection)
+    return inspector.has_table(quotas.name) and inspector.has_table(connections.name)
 
 
 def read(connection: Connection, application_id: str, *, lock: bool = False) -> tuple[Quotas, int]:
@@ -77,18 +77,18 @@ def read(connection: Connection, application_id: str, *, lock: bool = False) -> 
         raise ConfigError("the database has no tables for quotas yet: run taskmq migrate up")
     query = select(quotas).where(quotas.c.application_id == application_id).order_by(quotas.c.name)
     rows = connection.execute(query.with_for_update() if lock else query).all()
-    found: dict[str, Any] = {row.name: _shown(row) for row in rows if row.most is not None}
-    return Quotas(**found), max((row.revision for row in rows), default=0)
+    values: dict[str, Any] = {row.name: _shown(row) for row in rows if row.most is not None}
+    return Quotas(**values), max((row.revision for row in rows), default=0)
 
 
 def _shown(row: Any) -> int | StartRate:
     return row.most if row.per_us is None else StartRate(row.most, row.per_us // 1000, row.burst)
 
 
-def write(connection: Connection, application_id: str, wanted: Quotas, revision: int) -> None:
+def write(connection: Connection, application_id: str, new_quotas: Quotas, revision: int) -> None:
     """Store the next revision of quotas that were read with ``lock``. Rate tokens already taken stay taken."""
-    for name in sorted(wanted.__struct_fields__):
-        value = getattr(wanted, name)
+    for name in sorted(new_quotas.__struct_fields__):
+        value = getattr(new_quotas, name)
         columns = {"most": value, "per_us": None, "burst": None}
         if isinstance(value, StartRate):
             columns = {"most": value.count, "per_us": value.period_ms * 1000, "burst": value.burst or value.count}
@@ -96,8 +96,8 @@ def write(connection: Connection, application_id: str, wanted: Quotas, revision:
             row = (quotas.c.application_id == application_id, quotas.c.name == name)
             connection.execute(update(quotas).where(*row).values(**columns, revision=revision + 1))
         else:
-            where = {"application_id": application_id, "name": name}
-            connection.execute(insert(quotas).values(**where, **columns, booked=0, revision=1))
+            primary_key = {"application_id": application_id, "name": name}
+            connection.execute(insert(quotas).values(**primary_key, **columns, booked=0, revision=1))
 
 
 class InForce(msgspec.Struct, frozen=True):
@@ -120,7 +120,7 @@ def in_force(connection: Connection, environment_id: str | None = None) -> dict[
     )
     if environment_id is not None:
         query = query.where(environments.c.environment_id == environment_id)
-    found: dict[str, tuple[str, set[str]]] = {}
+    bounds_by_environment: dict[str, tuple[str, set[str]]] = {}
     for row in connection.execute(query):
-        found.setdefault(row.environment_id, (row.application_id, set()))[1].add(row.name)
-    return {environment: InForce(*bounds) for environment, bounds in found.items()}
+        bounds_by_environment.setdefault(row.environment_id, (row.application_id, set()))[1].add(row.name)
+    return {environment: InForce(*bounds) for environment, bounds in bounds_by_environment.items()}

@@ -53,14 +53,18 @@ def end(connection: Connection, session_id: str, now: int) -> None:
     connection.execute(update(sessions).where(sessions.c.session_id == session_id).values(ended_at=now))
 
 
-def forget_old(connection: Connection, before: int, most: int) -> bool:
+def forget_old(connection: Connection, before: int, limit: int) -> bool:
     """Delete sessions and cancellation requests older than ``before``. Return whether more may remain."""
     full = False
-    for table, moment in ((sessions, sessions.c.last_seen_at), (cancels, cancels.c.requested_at)):
+    for table, time_column in ((sessions, sessions.c.last_seen_at), (cancels, cancels.c.requested_at)):
         (key,) = table.primary_key.columns
-        old = connection.execute(select(key).where(moment < before).order_by(moment).limit(most)).scalars().all()
-        connection.execute(delete(table).where(key.in_(old), moment < before))
-        full |= len(old) == most
+        old = (
+            connection.execute(select(key).where(time_column < before).order_by(time_column).limit(limit))
+            .scalars()
+            .all()
+        )
+        connection.execute(delete(table).where(key.in_(old), time_column < before))
+        full |= len(old) == limit
     return full
 
 
@@ -83,6 +87,6 @@ def cancel_requests(connection: Connection, task_ids: Sequence[str]) -> dict[str
 
 def active(connection: Connection, environment_id: str, since: int) -> list[SessionRecord]:
     """Return an environment's sessions that have not ended and were seen at or after ``since``."""
-    where = (sessions.c.environment_id == environment_id, sessions.c.last_seen_at >= since)
-    rows = connection.execute(select(sessions).where(*where, sessions.c.ended_at.is_(None))).mappings()
+    conditions = (sessions.c.environment_id == environment_id, sessions.c.last_seen_at >= since)
+    rows = connection.execute(select(sessions).where(*conditions, sessions.c.ended_at.is_(None))).mappings()
     return [SessionRecord(**{**row, "info": msgspec.json.decode(row["info"])}) for row in rows]

@@ -117,15 +117,15 @@ def make_scope(connection: Connection, application: str, namespace: str, environ
         connection, applications, name=application
     )
     query = select(namespaces).where(namespaces.c.name == namespace).with_for_update()
-    found = connection.execute(query).one_or_none()
-    if found is not None and found.application_id != application_id:
+    namespace_row = connection.execute(query).one_or_none()
+    if namespace_row is not None and namespace_row.application_id != application_id:
         raise Taken(
             f"the namespace {namespace} belongs to another application, and namespace names are unique: "
             f"choose another, e.g. --namespace {application}"
         )
     namespace_id = (
-        found.namespace_id
-        if found is not None
+        namespace_row.namespace_id
+        if namespace_row is not None
         else _make(connection, namespaces, name=namespace, application_id=application_id)
     )
     of = {"name": environment, "namespace_id": namespace_id}
@@ -292,19 +292,19 @@ def replace_token(connection: Connection, old: Token, expires_at: int | None, ov
     """Create a token with the same permissions, and expire the old one within ``overlap``. Raises Ended."""
     now = SystemClock().now()
     old.check_lives(now)
-    made = make_token(connection, old.environment_id, old.name, old.grants, expires_at)
+    new_token = make_token(connection, old.environment_id, old.name, old.grants, expires_at)
     at = now + overlap
     sooner = or_(tokens.c.expires_at.is_(None), tokens.c.expires_at > at)
     connection.execute(update(tokens).where(tokens.c.token_id == old.token_id, sooner).values(expires_at=at))
-    return made
+    return new_token
 
 
 def narrow_token(connection: Connection, token: Token, grants: Sequence[Grant]) -> None:
     """Reduce a token's permissions to ``grants``. Raises Ended or Wider."""
     token.check_lives(SystemClock().now())
-    more = beyond(grants, token.grants)
-    if more is not None:
-        raise Wider(f"the token {token.token_id} can only be narrowed, and this would widen its scope {more}")
+    extra_scope = beyond(grants, token.grants)
+    if extra_scope is not None:
+        raise Wider(f"the token {token.token_id} can only be narrowed, and this would widen its scope {extra_scope}")
     scopes = msgspec.json.encode(list(grants)).decode()
     connection.execute(update(tokens).where(tokens.c.token_id == token.token_id).values(scopes=scopes))
 
@@ -382,41 +382,43 @@ def list_notes(
     return rows
 
 
-def forget_notes(connection: Connection, before: int, most: int) -> bool:
-    """Delete up to ``most`` audit log entries older than ``before``. Return whether more may remain."""
-    first = connection.execute(select(audit.c.audit_id, audit.c.at).order_by(audit.c.audit_id).limit(most)).all()
+def forget_notes(connection: Connection, before: int, limit: int) -> bool:
+    """Delete up to ``limit`` audit log entries older than ``before``. Return whether more may remain."""
+    first = connection.execute(select(audit.c.audit_id, audit.c.at).order_by(audit.c.audit_id).limit(limit)).all()
     old = [row.audit_id for row in first if row.at < before]
     if old:
         connection.execute(delete(audit).where(audit.c.audit_id.in_(old)))
-    return len(old) == most
+    return len(old) == limit
 
 
 def _key(table: Table) -> str:
     return next(iter(table.primary_key.columns)).name
 
 
-def _find(connection: Connection, table: Table, **where: str) -> str | None:
+def _find(connection: Connection, table: Table, **filters: str) -> str | None:
     """Return the primary key of the matching row. In a write transaction, the row stays locked."""
-    query = select(table.c[_key(table)]).where(*(table.c[name] == value for name, value in where.items()))
+    query = select(table.c[_key(table)]).where(*(table.c[name] == value for name, value in filters.items()))
     query = query.with_for_update()
-    found: str | None = connection.execute(query).scalar_one_or_none()
-    return found
+    primary_key: str | None = connection.execute(query).scalar_one_or_none()
+    return primary_key
 
 
 def _make(connection: Connection, table: Table, **values: str) -> str:
-    made = new_id()
-    row = {_key(table): made, "created_at": SystemClock().now(), **values}
+    row_id = new_id()
+    row = {_key(table): row_id, "created_at": SystemClock().now(), **values}
     connection.execute(insert(table).values(row))
-    return made
+    return row_id
 
 
 def shared_secret(database: Database, name: str) -> bytes:
     """Return a secret that all servers on this database share, creating it on first use."""
     for _ in range(2):
         with database.read() as connection:
-            found = connection.execute(select(secrets_table.c.value).where(secrets_table.c.name == name)).scalar()
-        if found is not None:
-            return bytes.fromhex(found)
+            stored_secret = connection.execute(
+                select(secrets_table.c.value).where(secrets_table.c.name == name)
+            ).scalar()
+        if stored_secret is not None:
+            return bytes.fromhex(stored_secret)
         with contextlib.suppress(Conflict), database.write() as connection:
             connection.execute(insert(secrets_table).values(name=name, value=secrets.token_hex(32)))
     raise TransportError("the servers' shared secret can neither be read nor written")

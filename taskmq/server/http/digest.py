@@ -28,7 +28,7 @@ def _encode(value: Any) -> bytes:
 
 def canonical(fields: Mapping[str, Any]) -> bytes:
     """Return the canonical JSON of a decoded submission. Equal content gives equal bytes."""
-    kept = {}
+    significant_fields = {}
     for name, value in fields.items():
         if name in NOT_CONTENT:
             continue
@@ -40,8 +40,8 @@ def canonical(fields: Mapping[str, Any]) -> bytes:
             continue
         elif name in _TIMES:
             value = format_time(parse_time(value))
-        kept[name] = value
-    return _encode(kept)
+        significant_fields[name] = value
+    return _encode(significant_fields)
 
 
 def digest(fields: Mapping[str, Any]) -> str:
@@ -51,16 +51,16 @@ def digest(fields: Mapping[str, Any]) -> str:
 
 def digest_for(fields: Mapping[str, Any], timeout: int | None) -> str:
     """Return the digest that a submission would have with this timeout in milliseconds, which keys ignore."""
-    others = {name: value for name, value in fields.items() if name != "timeout_ms"}
-    return digest(others if timeout is None else {**others, "timeout_ms": timeout})
+    other_fields = {name: value for name, value in fields.items() if name != "timeout_ms"}
+    return digest(other_fields if timeout is None else {**other_fields, "timeout_ms": timeout})
 
 
 def settle_digest(outcome: str, fields: Mapping[str, Any]) -> str:
     """Return the digest that identifies a repeated finish with the same outcome."""
-    kept = {
+    significant_fields = {
         name: value for name, value in fields.items() if value is not None and (value is not False or name == "result")
     }
-    return hashlib.blake2b(_encode([outcome, kept]), digest_size=16).hexdigest()
+    return hashlib.blake2b(_encode([outcome, significant_fields]), digest_size=16).hexdigest()
 
 
 def _same(value: Any, default: Any) -> bool:

@@ -129,8 +129,8 @@ class Call:
         environment_id: str | None = None,
     ) -> None:
         """Write an audit entry in this transaction, in ``environment_id`` or else the caller's environment."""
-        where = environment_id or self.identity.environment_id
-        tenants.note(connection, where, self.identity.token_id, action, subject, detail)
+        audited_environment = environment_id or self.identity.environment_id
+        tenants.note(connection, audited_environment, self.identity.token_id, action, subject, detail)
 
     async def note_done(self, action: str, subject: str, detail: Mapping[str, Any]) -> None:
         """Write an audit entry for a completed store operation. A failure is logged and does not undo the operation."""
@@ -158,11 +158,11 @@ class Call:
 
     def page(self, items: list[dict[str, Any]], last: str | None, filters: Mapping[str, Any]) -> Reply:
         """Return a page of a list. ``last`` is the position of its last item if more items follow."""
-        shown: dict[str, Any] = {"items": items}
+        body: dict[str, Any] = {"items": items}
         if last is not None:
             cursors = Cursors(self.node.cursor_key)
-            shown["next_cursor"] = cursors.make(last, self.identity.environment_id, filters, time.time())
-        return Reply(shown).encoded()
+            body["next_cursor"] = cursors.make(last, self.identity.environment_id, filters, time.time())
+        return Reply(body).encoded()
 
 
 @dataclass(slots=True)
@@ -252,8 +252,8 @@ class Endpoint:
             reply = await self._answer(route, scope, headers, request_id, receive)
         except Exception as error:  # every error becomes an error response
             reply = error_reply(error, request_id)
-        rest = receive if reply.status == 413 else None
-        await respond(send, reply, request_id, head=scope["method"] == "HEAD", rest=rest)
+        unread_body = receive if reply.status == 413 else None
+        await respond(send, reply, request_id, head=scope["method"] == "HEAD", unread_body=unread_body)
         path = route.path if route is not None else "other"
         self._node.metrics.request(scope["method"], path, reply.status, time.perf_counter() - started)
         if reply.stream is not None:
@@ -301,19 +301,19 @@ class Endpoint:
         if route.body is None:
             return None
         settings = self._node.settings
-        most = settings.max_batch_body if route.batch else settings.max_body
+        max_size = settings.max_batch_body if route.batch else settings.max_body
         length = headers.get(b"content-length")
         empty = length in (None, b"0") and b"transfer-encoding" not in headers
         if empty and route.body_optional:
             return None
         _check_content(headers)
-        if length is not None and (not length.isdigit() or int(length) > most):
-            raise too_large("body", most)
+        if length is not None and (not length.isdigit() or int(length) > max_size):
+            raise too_large("body", max_size)
         chunks, size, began = [], 0, time.monotonic()
         while True:
-            left = began + settings.body_idle + size / MIN_BODY_RATE - time.monotonic()
+            remaining_seconds = began + settings.body_idle + size / MIN_BODY_RATE - time.monotonic()
             try:
-                async with asyncio.timeout(min(settings.body_idle, max(0.01, left))):
+                async with asyncio.timeout(min(settings.body_idle, max(0.01, remaining_seconds))):
                     message = await receive()
             except TimeoutError:
                 close = {"Connection": "close"}
@@ -324,8 +324,8 @@ class Endpoint:
                 raise invalid("the body was cut off")
             chunk = message.get("body", b"")
             size += len(chunk)
-            if size > most:
-                raise too_large("body", most)
+            if size > max_size:
+                raise too_large("body", max_size)
             chunks.append(chunk)
             if not message.get("more_body"):
                 return b"".join(chunks)
@@ -380,24 +380,24 @@ def _check_once(scope: Scope) -> None:
 
 def request_id_of(headers: Mapping[bytes, bytes]) -> str:
     """Return the caller's request id if it is valid, otherwise a new one."""
-    given = headers.get(b"request-id")
-    return given.decode() if given is not None and _REQUEST_ID.match(given) else secrets.token_hex(16)
+    header = headers.get(b"request-id")
+    return header.decode() if header is not None and _REQUEST_ID.match(header) else secrets.token_hex(16)
 
 
 def error_reply(error: BaseException, request_id: str) -> Reply:
     """Return the response for an error. An internal error is logged with a traceback that the client does not see."""
-    known = as_api_error(error)
-    if known.code == "INTERNAL":
+    api_error = as_api_error(error)
+    if api_error.code == "INTERNAL":
         log.error("request %s failed", request_id, exc_info=error)
-    return Reply(None, known.status, known.headers, strict_json.pack({"error": known.body(request_id)}))
+    return Reply(None, api_error.status, api_error.headers, strict_json.pack({"error": api_error.body(request_id)}))
 
 
 async def respond(
-    send: Send, reply: Reply, request_id: str, *, head: bool = False, rest: Receive | None = None
+    send: Send, reply: Reply, request_id: str, *, head: bool = False, unread_body: Receive | None = None
 ) -> None:
     """Send a reply with the standard headers.
 
-    ``rest`` is the source of an unread body. Closing the connection while the client is still sending makes its
+    ``unread_body`` is the source of an unread body. Closing the connection while the client is still sending makes its
     operating system discard the response, so the rest of the body is read and discarded for a while.
     """
     body = reply.raw if reply.raw is not None else strict_json.pack({"data": reply.data or {}})
@@ -410,7 +410,7 @@ async def respond(
         "taskmq-version": __version__,
         **{name.lower(): value for name, value in reply.headers.items()},
     }
-    if rest is not None:
+    if unread_body is not None:
         headers["connection"] = "close"
     if reply.stream is not None:
         del headers["content-length"]
@@ -424,10 +424,10 @@ async def respond(
             await send({"type": "http.response.body", "body": pending, "more_body": True})
             await asyncio.sleep(0)
         pending = chunk
-    await send({"type": "http.response.body", "body": pending, "more_body": rest is not None})
-    if rest is not None:
+    await send({"type": "http.response.body", "body": pending, "more_body": unread_body is not None})
+    if unread_body is not None:
         with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(_drop(rest), DISCARD_SECONDS)
+            await asyncio.wait_for(_drop(unread_body), DISCARD_SECONDS)
         await send({"type": "http.response.body", "body": b""})
 
 
@@ -468,9 +468,9 @@ def _chunks(parts: list[bytes]) -> Iterator[bytes]:
 
 
 async def _drop(receive: Receive) -> None:
-    left = MAX_DISCARDED_BYTES
-    while left > 0 and (message := await receive()).get("more_body"):
-        left -= len(message.get("body", b""))
+    remaining_bytes = MAX_DISCARDED_BYTES
+    while remaining_bytes > 0 and (message := await receive()).get("more_body"):
+        remaining_bytes -= len(message.get("body", b""))
 
 
 async def no_such_path(scope: Scope, receive: Receive, send: Send) -> None:

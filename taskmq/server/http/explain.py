@@ -57,28 +57,28 @@ def holds(resources: Resources, identity: Identity, info: TaskInfo) -> Holds:
     if info.state is TaskState.WAITING:
         readable = Authorizer(identity, store).may_read_workflow(info)
         return [_hold("steps", waits_for(store, info) if readable else "it waits for other steps of its workflow")]
-    found = {reason.rule: reason for reason in reasons(store, info)}
+    reasons_by_rule = {reason.rule: reason for reason in reasons(store, info)}
     blocking = [
-        _hold(name, text.format(counted(found[rule].running, "task")), found[rule].until)
+        _hold(name, text.format(counted(reasons_by_rule[rule].running, "task")), reasons_by_rule[rule].until)
         for rule, (name, text) in RULES.items()
-        if rule in found
+        if rule in reasons_by_rule
     ]
     return blocking + _of_workers(resources, store, identity, info)
 
 
 def _of_workers(resources: Resources, store: ServingStore, identity: Identity, info: TaskInfo) -> Holds:
     """Return a rule if no live worker has the handler. Protocol workers, library workers and push targets count."""
-    others = [
+    library_workers = [
         worker
         for worker in store.workers()
         if covers(worker.queues, info.queue) and (worker.pool != "server" or not worker.handlers)
     ]
-    if any(not worker.handlers or info.handler in worker.handlers for worker in others):
+    if any(not worker.handlers or info.handler in worker.handlers for worker in library_workers):
         return []
     with resources.database.read() as connection:
         since = time.time_ns() // 1000 - 60_000_000
         sessions = active(connection, identity.environment_id, since)
-    if not sessions and not others:
+    if not sessions and not library_workers:
         return [_hold("no_worker", "no worker is connected")]
     pair = [info.handler, info.version or "v1"]
     if not any(pair in session.info.get("capabilities", ()) for session in sessions):
@@ -87,5 +87,5 @@ def _of_workers(resources: Resources, store: ServingStore, identity: Identity, i
 
 
 def _hold(rule: str, text: str, until: int | None = None) -> dict[str, Any]:
-    shown = {"rule": rule, "text": text}
-    return shown if until is None else {**shown, "until": format_time(until)}
+    fields = {"rule": rule, "text": text}
+    return fields if until is None else {**fields, "until": format_time(until)}

@@ -149,10 +149,10 @@ def _headers(route: Route, status: int, kind: type[Any]) -> list[str]:
     """Return a response's headers, other than the standard ones."""
     revised = "revision" in kind.__struct_fields__ or (412 in route.errors and kind is VersionObject) or kind is Limits
     repeatable = status == 200 and (route.needs_key or route.body is Replay)
-    wanted = {"Location": status == 201, "ETag": revised, "Idempotency-Replayed": repeatable}
-    return [name for name, there in wanted.items() if there]
+    presence = {"Location": status == 201, "ETag": revised, "Idempotency-Replayed": repeatable}
+    return [name for name, is_present in presence.items() if is_present]
 
 
 def _response(description: str, schema: dict[str, Any], headers: list[str]) -> dict[str, Any]:
-    shown = {name: {"$ref": f"#/components/headers/{name}"} for name in (*headers, *_ALWAYS)}
-    return {"description": description, "headers": shown, "content": {"application/json": {"schema": schema}}}
+    header_refs = {name: {"$ref": f"#/components/headers/{name}"} for name in (*headers, *_ALWAYS)}
+    return {"description": description, "headers": header_refs, "content": {"application/json": {"schema": schema}}}

@@ -42,16 +42,16 @@ def read_query(raw: bytes, params: Mapping[str, Param]) -> dict[str, Any]:
         raise invalid("the query string cannot be read", "query") from None
     seen = set()
     for name, text in pairs:
-        shown = f"query.{name[:40]}"
+        field = f"query.{name[:40]}"
         if name not in params:
-            raise invalid("unknown query parameter", shown)
+            raise invalid("unknown query parameter", field)
         if name in seen:
-            raise invalid("the query parameter is given twice", shown)
+            raise invalid("the query parameter is given twice", field)
         seen.add(name)
         try:
             values[name] = params[name].read(text)
         except ValueError as error:
-            raise invalid(str(error), shown) from None
+            raise invalid(str(error), field) from None
     return values
 
 
@@ -71,26 +71,26 @@ def integer(name: str, low: int, high: int, default: int | None = None) -> Param
     return Param(name, read, {"type": "integer", "minimum": low, "maximum": high}, default)
 
 
-def matching(name: str, pattern: re.Pattern[str], what: str) -> Param:
+def matching(name: str, pattern: re.Pattern[str], description: str) -> Param:
     """Define a string parameter that must match a pattern."""
 
     def read(text: str) -> str:
         if not pattern.match(text):
-            raise ValueError(f"not {what}")
+            raise ValueError(f"not {description}")
         return text
 
     return Param(name, read, {"type": "string", "pattern": f"^{pattern.pattern.removesuffix(chr(92) + 'Z')}$"})
 
 
-def text(name: str, most: int) -> Param:
-    """Define a string parameter of at most ``most`` bytes. Control characters are invalid in keys and some stores."""
+def text(name: str, max_bytes: int) -> Param:
+    """Define a string parameter of at most ``max_bytes`` bytes. Control characters are invalid in keys and some stores."""
 
     def read(value: str) -> str:
-        if not 1 <= len(value.encode()) <= most or _CONTROL.search(value):
-            raise ValueError(f"not a string of 1 to {most} bytes without control characters")
+        if not 1 <= len(value.encode()) <= max_bytes or _CONTROL.search(value):
+            raise ValueError(f"not a string of 1 to {max_bytes} bytes without control characters")
         return value
 
-    return Param(name, read, {"type": "string", "minLength": 1, "maxLength": most})
+    return Param(name, read, {"type": "string", "minLength": 1, "maxLength": max_bytes})
 
 
 def time(name: str) -> Param:
@@ -98,27 +98,27 @@ def time(name: str) -> Param:
     return Param(name, parse_time, {"type": "string", "format": "date-time"})
 
 
-def choice(name: str, *known: str, default: str | None = None) -> Param:
+def choice(name: str, *allowed_values: str, default: str | None = None) -> Param:
     """Define a parameter with a fixed set of values."""
 
     def read(value: str) -> str:
-        if value not in known:
-            raise ValueError(f"not one of {', '.join(known)}")
+        if value not in allowed_values:
+            raise ValueError(f"not one of {', '.join(allowed_values)}")
         return value
 
-    return Param(name, read, {"type": "string", "enum": list(known)}, default)
+    return Param(name, read, {"type": "string", "enum": list(allowed_values)}, default)
 
 
-def choices(name: str, known: type[StrEnum]) -> Param:
+def choices(name: str, enumeration: type[StrEnum]) -> Param:
     """Define a parameter that is a comma-separated list of an enumeration's values."""
 
     def read(value: str) -> list[Any]:
         try:
-            return [known(part) for part in value.split(",")]
+            return [enumeration(part) for part in value.split(",")]
         except ValueError:
-            raise ValueError(f"not a comma-separated list of {', '.join(known)}") from None
+            raise ValueError(f"not a comma-separated list of {', '.join(enumeration)}") from None
 
-    word = "|".join(known)
+    word = "|".join(enumeration)
     return Param(name, read, {"type": "string", "pattern": f"^({word})(,({word}))*$"})
 
 

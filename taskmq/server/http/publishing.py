@@ -64,7 +64,7 @@ class Submission:
 
 def pending(submissions: Iterable[Submission]) -> list[Submission]:
     """Return the submissions that are neither stored nor rejected."""
-    return [one for one in submissions if one.error is None and not one.task_id]
+    return [submission for submission in submissions if submission.error is None and not submission.task_id]
 
 
 def publish(node: Node, environment_id: str, submissions: Sequence[Submission]) -> None:
@@ -74,23 +74,27 @@ def publish(node: Node, environment_id: str, submissions: Sequence[Submission]) 
     """
     store = node.stores.of(environment_id)
     now = store.now()
-    for one in pending(submissions):
+    for submission in pending(submissions):
         try:
-            one.prepared = prepare(one.body, one.fields, one.queue, one.key, now, node.settings.max_payload)
+            submission.prepared = prepare(
+                submission.body, submission.fields, submission.queue, submission.key, now, node.settings.max_payload
+            )
         except (ApiError, InvalidArgument) as error:
-            one.error = error
+            submission.error = error
     first, new = _store_once_per_key(store, pending(submissions))
     if new:
-        notify_claims(node, environment_id, [one.prepared.message for one in new])
+        notify_claims(node, environment_id, [submission.prepared.message for submission in new])
         created_at = _creation_time(store, new) or now
-        for one in new:
-            one.created_at = created_at
-    for one in pending(submissions):  # these repeat the keys of earlier submissions
-        message, earlier = one.prepared.message, first[one.queue_key]
+        for submission in new:
+            submission.created_at = created_at
+    for submission in pending(submissions):  # these repeat the keys of earlier submissions
+        message, earlier = submission.prepared.message, first[submission.queue_key]
         if set(earlier.prepared.message.digests()).isdisjoint(message.digests()):
-            one.error = _conflict(message, earlier.task_id, store.get([earlier.task_id])[0] or earlier.prepared.message)
+            submission.error = _conflict(
+                message, earlier.task_id, store.get([earlier.task_id])[0] or earlier.prepared.message
+            )
         else:
-            one.task_id = earlier.task_id
+            submission.task_id = earlier.task_id
 
 
 def notify_claims(node: Node, environment_id: str, messages: Sequence[Message]) -> None:
@@ -108,27 +112,27 @@ def _store_once_per_key(
 ) -> tuple[dict[QueueKey, Submission], list[Submission]]:
     """Send the first submission of each key to the store. Return these by key, and those that created a task."""
     # a repeat after the deadline still returns its task
-    look_up = any(one.prepared.too_late is not None for one in submissions)
+    look_up = any(submission.prepared.too_late is not None for submission in submissions)
     while True:
         first = _resolve_known(store, pending(submissions), _holders(store, pending(submissions)) if look_up else {})
         try:
-            receipts = store.publish(Publish(messages=[one.prepared.message for one in first.values()]))
+            receipts = store.publish(Publish(messages=[submission.prepared.message for submission in first.values()]))
         except IdempotencyConflict:
             look_up = True  # find the keys that are held with different content
             continue
         new = []
-        for one, receipt in zip(first.values(), receipts, strict=True):
-            one.task_id = receipt.id
+        for submission, receipt in zip(first.values(), receipts, strict=True):
+            submission.task_id = receipt.id
             if not receipt.duplicate:
-                new.append(one)
+                new.append(submission)
         return first, new
 
 
 def _holders(store: ServingStore, submissions: Iterable[Submission]) -> dict[QueueKey, Keyed]:
     """Return the tasks that hold the keys of these submissions."""
     keys: dict[str, list[str]] = {}
-    for one in submissions:
-        keys.setdefault(one.queue.queue_id, []).append(one.key)
+    for submission in submissions:
+        keys.setdefault(submission.queue.queue_id, []).append(submission.key)
     return {(queue, key): holder for queue in keys for key, holder in store.keyed(queue, keys[queue]).items()}
 
 
@@ -137,15 +141,15 @@ def _resolve_known(
 ) -> dict[QueueKey, Submission]:
     """Set the results of submissions that have a known key or are too late. Return the first other one of each key."""
     first: dict[QueueKey, Submission] = {}
-    for one in submissions:
-        key = one.queue_key
+    for submission in submissions:
+        key = submission.queue_key
         if key in holders:
-            one.error = _content_conflict(store, one.prepared, holders[key])
-            one.task_id = holders[key].task_id if one.error is None else ""
+            submission.error = _content_conflict(store, submission.prepared, holders[key])
+            submission.task_id = holders[key].task_id if submission.error is None else ""
         elif key not in first:
-            one.error = one.prepared.too_late
-            if one.error is None:
-                first[key] = one
+            submission.error = submission.prepared.too_late
+            if submission.error is None:
+                first[key] = submission
     return first
 
 
@@ -170,8 +174,8 @@ def _conflict(message: Message, holder: str, task: TaskInfo | Message | None) ->
 def _creation_time(store: ServingStore, new: Iterable[Submission]) -> int | None:
     """Return the timestamp of the tasks that one transaction has stored, or None if none of them can be read."""
     with suppress(TransportError):  # the tasks are committed, so their submits must not fail
-        for one in new:
-            (task,) = store.get([one.task_id])
+        for submission in new:
+            (task,) = store.get([submission.task_id])
             if task is not None:
                 return task.created_at
     return None

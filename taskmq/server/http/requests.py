@@ -290,7 +290,7 @@ class NewEnvironment(msgspec.Struct, forbid_unknown_fields=True):
 _AT = " - at `$"
 _UNKNOWN = re.compile(r"Object (?:contains unknown|missing required) field `(.*)`\Z", re.DOTALL)
 _FORM = re.compile(r"Expected `str` matching regex (.*)\Z", re.DOTALL)
-_WORDS = {repr(pattern): words for pattern, words in FORMS.items()}
+_WORDS = {repr(pattern): description for pattern, description in FORMS.items()}
 
 _SKIPPED = msgspec.Raw()
 _BoundedList = msgspec.defstruct(
@@ -349,10 +349,10 @@ def convert(value: Any, kind: type[Any]) -> Any:
 
 def _located(error: msgspec.ValidationError) -> ApiError:
     """Convert a validation error to a 400 that names the field."""
-    what, found, path = str(error).replace(" - at `key` in `$", _AT).rpartition(_AT)
-    what, path = (what, path[:-1].lstrip(".")[:200]) if found else (path, "")
-    named, form = _UNKNOWN.match(what), _FORM.match(what)
+    message, separator, path = str(error).replace(" - at `key` in `$", _AT).rpartition(_AT)
+    message, path = (message, path[:-1].lstrip(".")[:200]) if separator else (path, "")
+    unknown_field, form = _UNKNOWN.match(message), _FORM.match(message)
     if form:
-        what = f"not {_WORDS.get(form[1], form[1])}"
-    place = f"{path}.{named[1][:60]}".lstrip(".") if named else path
-    return invalid(what[:300], place or None)
+        message = f"not {_WORDS.get(form[1], form[1])}"
+    field = f"{path}.{unknown_field[1][:60]}".lstrip(".") if unknown_field else path
+    return invalid(message[:300], field or None)

@@ -70,10 +70,10 @@ def read_time(field: str, value: str | UnsetType, now: int) -> int | None:
 
 
 def _soon(now: int, text: str) -> int:
-    moment = parse_time(text)
-    if moment - now > TEN_YEARS_MS * 1000:
+    timestamp = parse_time(text)
+    if timestamp - now > TEN_YEARS_MS * 1000:
         raise ValueError("more than ten years from now")
-    return moment
+    return timestamp
 
 
 def _checked(field: str, read: Callable[[str], T], value: str) -> T:
@@ -92,7 +92,7 @@ def _later(duration: int | UnsetType) -> Moment | None:
 
 def schedule_object(info: ScheduleInfo, schedule_id: str, queues: Mapping[str, str]) -> dict[str, Any]:
     """Serialize a schedule. ``queues`` maps queue ids to names."""
-    shown: dict[str, Any] = {
+    fields: dict[str, Any] = {
         "schedule_id": schedule_id,
         "name": info.name,
         "paused": info.status == "paused",
@@ -103,7 +103,7 @@ def schedule_object(info: ScheduleInfo, schedule_id: str, queues: Mapping[str, s
         "version": info.version.number,
         "definition": definition_object(info.version.definition, queues),
     }
-    return shown if info.next_at is None else {**shown, "next_at": format_time(info.next_at)}
+    return fields if info.next_at is None else {**fields, "next_at": format_time(info.next_at)}
 
 
 def version_object(version: Version, schedule_id: str, queues: Mapping[str, str]) -> dict[str, Any]:
@@ -118,7 +118,7 @@ def version_object(version: Version, schedule_id: str, queues: Mapping[str, str]
 
 def firing_object(decision: Decision) -> dict[str, Any]:
     """Serialize the outcome of one tick, or of all ticks from ``nominal_at`` to ``last_nominal_at``."""
-    shown = {
+    fields = {
         "nominal_at": format_time(decision.tick),
         "fired_at": format_time(decision.decided_at),
         "version": decision.version,
@@ -126,19 +126,19 @@ def firing_object(decision: Decision) -> dict[str, Any]:
         "outcome": _OUTCOMES[decision.outcome],
     }
     if decision.last not in (None, decision.tick):
-        shown["last_nominal_at"] = format_time(decision.last)
-    return shown if decision.task is None else {**shown, "task_id": decision.task}
+        fields["last_nominal_at"] = format_time(decision.last)
+    return fields if decision.task is None else {**fields, "task_id": decision.task}
 
 
 def refusal_object(tick: int, refused_at: int, version: int) -> dict[str, Any]:
     """Serialize a tick whose task was rejected, and which has been retried every second since."""
-    shown = firing_object(Decision("fired", tick, refused_at, version))
-    return {**shown, "outcome": "refused", "error": "its queue is full, or deleted"}
+    fields = firing_object(Decision("fired", tick, refused_at, version))
+    return {**fields, "outcome": "refused", "error": "its queue is full, or deleted"}
 
 
 def definition_object(definition: Definition, queues: Mapping[str, str]) -> dict[str, Any]:
     """Serialize a definition in a form that can be sent back."""
-    shown: dict[str, Any] = {
+    fields: dict[str, Any] = {
         "task": _task_object(definition.task, queues),
         "trigger": trigger_object(definition.trigger),
         "misfire": {"policy": definition.misfire, "max": definition.most, "grace_ms": definition.grace // 1000},
@@ -146,7 +146,7 @@ def definition_object(definition: Definition, queues: Mapping[str, str]) -> dict
         "jitter_ms": definition.jitter // 1000,
     }
     bounds = {"start_at": definition.start_at, "end_at": definition.end_at}
-    return shown | {name: format_time(moment) for name, moment in bounds.items() if moment is not None}
+    return fields | {name: format_time(timestamp) for name, timestamp in bounds.items() if timestamp is not None}
 
 
 def trigger_object(trigger: Cron | Interval | Once) -> dict[str, Any]:
@@ -181,6 +181,8 @@ def _task_object(task: Message, queues: Mapping[str, str]) -> dict[str, Any]:
         **{name: extras.get(name) for name in SHOWN_FIELDS},
         **from_stored(envelope, ENVELOPE_FIELDS),
     }
-    known = {name: value for name, value in fields.items() if value is not None and value != DEFAULTS.get(name)}
-    where = {"queue": queues[task.queue]} if task.queue in queues else {"queue_id": task.queue}
-    return {**where, "handler": task.handler, **known}
+    changed_fields = {
+        name: value for name, value in fields.items() if value is not None and value != DEFAULTS.get(name)
+    }
+    queue_field = {"queue": queues[task.queue]} if task.queue in queues else {"queue_id": task.queue}
+    return {**queue_field, "handler": task.handler, **changed_fields}

@@ -71,17 +71,17 @@ def state_of(info: TaskInfo) -> str:
     return TaskState.SCHEDULED.value if deferred(info) else info.state.value
 
 
-def stored_states(wanted: Collection[TaskState]) -> list[TaskState]:
+def stored_states(api_states: Collection[TaskState]) -> list[TaskState]:
     """Return the stored states that can correspond to these API states. Filter the results with ``state_of``."""
-    more = {TaskState.QUEUED: TaskState.RUNNING, TaskState.SCHEDULED: TaskState.RETRYING}
-    return list(dict.fromkeys([*wanted, *(more[state] for state in wanted if state in more)]))
+    equivalents = {TaskState.QUEUED: TaskState.RUNNING, TaskState.SCHEDULED: TaskState.RETRYING}
+    return list(dict.fromkeys([*api_states, *(equivalents[state] for state in api_states if state in equivalents)]))
 
 
 def task_object(info: TaskInfo, lookup: Lookup, *, full: bool = True) -> dict[str, Any]:
     """Serialize a task. Unless ``full``, omit its payload, result, traceback and history."""
     extras = extras_of(info)
     queue = lookup.queues.get(info.queue)
-    shown: dict[str, Any] = {
+    fields: dict[str, Any] = {
         "task_id": info.id,
         "queue_id": info.queue,
         "queue": queue.name if queue is not None else info.queue,
@@ -95,50 +95,50 @@ def task_object(info: TaskInfo, lookup: Lookup, *, full: bool = True) -> dict[st
         "created_at": format_time(info.created_at),
     }
     if info.available_at < UNKNOWN:
-        shown["available_at"] = format_time(info.available_at)
+        fields["available_at"] = format_time(info.available_at)
     if info.priority:
-        shown["priority"] = info.priority
+        fields["priority"] = info.priority
     if queue is not None and queue.settings.order == "aging" and info.available_at < UNKNOWN:
-        shown["dispatch_at"] = format_time(info.dispatch_at)
+        fields["dispatch_at"] = format_time(info.dispatch_at)
     if full and info.args and info.args[0] is not None:
-        shown["payload"] = info.args[0]
+        fields["payload"] = info.args[0]
     if info.partition is not None:
-        shown["partition"] = info.partition
+        fields["partition"] = info.partition
     if info.limit is not None:
-        shown["resource_key"] = info.limit.key
-    shown |= {name: extras[name] for name in _SHOWN_EXTRAS if name in extras}
-    shown |= _progress_of(info, lookup)
+        fields["resource_key"] = info.limit.key
+    fields |= {name: extras[name] for name in _SHOWN_EXTRAS if name in extras}
+    fields |= _progress_of(info, lookup)
     if info.tick is not None:
-        shown |= tick_fields(info.tick, lookup.environment)
+        fields |= tick_fields(info.tick, lookup.environment)
     if full:
-        shown |= _history_of(info, lookup)
+        fields |= _history_of(info, lookup)
     elif _has_error(info):
-        shown["error"] = error_object(info.error or "", None)
-    return shown
+        fields["error"] = error_object(info.error or "", None)
+    return fields
 
 
 def _progress_of(info: TaskInfo, lookup: Lookup) -> dict[str, Any]:
     """Return the fields that describe a task's worker and outcome."""
-    shown: dict[str, Any] = {}
+    fields: dict[str, Any] = {}
     worker = None if info.worker is None else lookup.workers.get(info.worker, info.worker)
     if reserved(info):
         return {"reserved_by": worker}
     running = info.state is TaskState.RUNNING
     if running or info.state.terminal:
-        _times(shown, started_at=info.started_at, lease_until=info.lease_until)
+        _times(fields, started_at=info.started_at, lease_until=info.lease_until)
         if worker is not None and info.started_at is not None:
-            shown["worker_id"] = worker
+            fields["worker_id"] = worker
     asked_at, why = lookup.cancels.get(info.id, (info.started_at, None))
     if (running and info.cancel_requested) or (info.state is TaskState.CANCELLED and info.id in lookup.cancels):
-        _times(shown, cancel_requested_at=asked_at)
-    _times(shown, finished_at=info.finished_at)
+        _times(fields, cancel_requested_at=asked_at)
+    _times(fields, finished_at=info.finished_at)
     if info.state is TaskState.FAILED:
-        shown["reason"] = reason_of(info)
+        fields["reason"] = reason_of(info)
     elif why is not None and info.state is TaskState.CANCELLED:
-        shown["reason"] = why
+        fields["reason"] = why
     if info.replays:
-        shown["replay_count"] = info.replays
-    return shown
+        fields["replay_count"] = info.replays
+    return fields
 
 
 def tick_fields(tick: Tick, environment: str) -> dict[str, Any]:
@@ -151,14 +151,14 @@ def tick_fields(tick: Tick, environment: str) -> dict[str, Any]:
 
 
 def _history_of(info: TaskInfo, lookup: Lookup) -> dict[str, Any]:
-    shown: dict[str, Any] = {}
+    fields: dict[str, Any] = {}
     if info.state is TaskState.SUCCEEDED:
-        shown |= {} if info.result is None else {"result": info.result}
+        fields |= {} if info.result is None else {"result": info.result}
     elif _has_error(info):
-        shown["error"] = error_object(info.error or "", info.traceback)
+        fields["error"] = error_object(info.error or "", info.traceback)
     if info.attempts:
-        shown["attempts_history"] = [_attempt(attempt, lookup) for attempt in info.attempts[-MAX_ATTEMPTS:]]
-    return shown
+        fields["attempts_history"] = [_attempt(attempt, lookup) for attempt in info.attempts[-MAX_ATTEMPTS:]]
+    return fields
 
 
 def _has_error(info: TaskInfo) -> bool:
@@ -176,14 +176,14 @@ def reason_of(info: TaskInfo) -> str:
 
 
 def _attempt(attempt: Attempt, lookup: Lookup) -> dict[str, Any]:
-    shown: dict[str, Any] = {"epoch": attempt.epoch, "attempt": attempt.attempt}
+    fields: dict[str, Any] = {"epoch": attempt.epoch, "attempt": attempt.attempt}
     if attempt.worker is not None:
-        shown["worker_id"] = lookup.workers.get(attempt.worker, attempt.worker)
-    _times(shown, started_at=attempt.started_at, ended_at=attempt.ended_at)
-    shown["outcome"] = attempt.outcome.replace(" ", "_")
+        fields["worker_id"] = lookup.workers.get(attempt.worker, attempt.worker)
+    _times(fields, started_at=attempt.started_at, ended_at=attempt.ended_at)
+    fields["outcome"] = attempt.outcome.replace(" ", "_")
     if attempt.error is not None:
-        shown["error"] = error_object(attempt.error, attempt.traceback)
-    return shown
+        fields["error"] = error_object(attempt.error, attempt.traceback)
+    return fields
 
 
 KEPT_COLON = ":\u00a0"
@@ -194,50 +194,50 @@ def error_object(text: str, traceback: str | None) -> dict[str, Any]:
     """Convert a stored ``type: message`` error back to the object that was reported."""
     kind, colon, message = text.partition(": ")
     kind = kind.replace(KEPT_COLON, ": ")
-    shown: dict[str, Any] = {"type": kind, "message": message} if colon else {"type": "Error", "message": text}
+    fields: dict[str, Any] = {"type": kind, "message": message} if colon else {"type": "Error", "message": text}
     if traceback:
-        shown["traceback"] = traceback
-    if _is_cut(kind, MAX_TYPE) or _is_cut(shown["message"], MAX_MESSAGE) or (traceback or "").startswith(CUT):
-        shown["truncated"] = True
-    return shown
+        fields["traceback"] = traceback
+    if _is_cut(kind, MAX_TYPE) or _is_cut(fields["message"], MAX_MESSAGE) or (traceback or "").startswith(CUT):
+        fields["truncated"] = True
+    return fields
 
 
 CUT = "…"
 
 
-def cut(text: str, most: int) -> str:
-    """Truncate text to ``most`` bytes at a character boundary, and mark the cut."""
+def cut(text: str, max_bytes: int) -> str:
+    """Truncate text to ``max_bytes`` bytes at a character boundary, and mark the cut."""
     data = text.encode("utf-8", "replace")
-    return text if len(data) <= most else data[: most - len(CUT.encode())].decode("utf-8", "ignore") + CUT
+    return text if len(data) <= max_bytes else data[: max_bytes - len(CUT.encode())].decode("utf-8", "ignore") + CUT
 
 
-def _is_cut(text: str, most: int) -> bool:
+def _is_cut(text: str, max_bytes: int) -> bool:
     """Return whether ``cut`` truncated this text. It may have dropped a partial character of up to four bytes."""
-    return text.endswith(CUT) and len(text.encode()) > most - 4
+    return text.endswith(CUT) and len(text.encode()) > max_bytes - 4
 
 
-def cut_front(text: str, most: int) -> str:
+def cut_front(text: str, max_bytes: int) -> str:
     """Truncate text like ``cut`` but keep the end, which is the most useful part of a traceback."""
     data = text.encode("utf-8", "replace")
-    return text if len(data) <= most else CUT + data[-(most - len(CUT.encode())) :].decode("utf-8", "ignore")
+    return text if len(data) <= max_bytes else CUT + data[-(max_bytes - len(CUT.encode())) :].decode("utf-8", "ignore")
 
 
-def _times(shown: dict[str, Any], **times: int | None) -> None:
-    shown |= {name: format_time(moment) for name, moment in times.items() if moment is not None}
+def _times(fields: dict[str, Any], **times: int | None) -> None:
+    fields |= {name: format_time(timestamp) for name, timestamp in times.items() if timestamp is not None}
 
 
 def queue_object(record: QueueRecord, stats: QueueStats | None = None) -> dict[str, Any]:
     """Serialize a queue, with its counts if ``stats`` is given."""
     settings: dict[str, Any] = msgspec.to_builtins(record.settings)
-    shown = {"queue_id": record.queue_id, "name": record.name, **settings}
-    shown |= {"created_at": format_time(record.created_at), "revision": record.revision}
+    fields = {"queue_id": record.queue_id, "name": record.name, **settings}
+    fields |= {"created_at": format_time(record.created_at), "revision": record.revision}
     if stats is not None:
         counts = {"scheduled": stats.scheduled, "queued": stats.ready}
-        shown["counts"] = counts | {"running": stats.running, "retrying": stats.retrying}
-        shown["by_priority"] = {str(p): n for p, n in sorted(stats.by_priority.items(), reverse=True) if n}
+        fields["counts"] = counts | {"running": stats.running, "retrying": stats.retrying}
+        fields["by_priority"] = {str(p): n for p, n in sorted(stats.by_priority.items(), reverse=True) if n}
         age = stats.oldest_ready_age
-        shown["oldest_ready_ms"] = None if age is None else max(0, age) // 1000
-    return shown
+        fields["oldest_ready_ms"] = None if age is None else max(0, age) // 1000
+    return fields
 
 
 def partition_object(info: PartitionInfo, workers: Mapping[str, str]) -> dict[str, Any]:

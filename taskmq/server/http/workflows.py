@@ -40,11 +40,13 @@ def read_workflow(body: NewWorkflow, queues: Sequence[QueueRecord], max_payload:
     """Plan a workflow; raise ApiError. ``queues`` has the queue of each step. This is too slow for the event loop."""
     steps: Steps = {}
     _check_size(body, max_payload)
-    for index, (given, queue) in enumerate(zip(body.steps, queues, strict=True)):
+    for index, (definition, queue) in enumerate(zip(body.steps, queues, strict=True)):
         try:
-            if given.name in steps:
-                raise invalid(f"two steps are named {given.name!r}", "name")
-            steps[given.name] = _step(given.name, given.task, _after(given.after, steps), steps, queue, max_payload)
+            if definition.name in steps:
+                raise invalid(f"two steps are named {definition.name!r}", "name")
+            steps[definition.name] = _step(
+                definition.name, definition.task, _after(definition.after, steps), steps, queue, max_payload
+            )
         except ApiError as error:
             raise error.at(f"steps[{index}]") from None
     if body.value not in steps:
@@ -136,9 +138,9 @@ def _after(after: Any, steps: Steps) -> list[Any]:
     """Return the dependencies of a step that pass no result."""
     dependencies: list[Any] = []
     for kind, names in () if after is UNSET else msgspec.structs.asdict(after).items():
-        found = [_named(name, steps, ["after", kind, index]) for index, name in enumerate(names)]
+        named_steps = [_named(name, steps, ["after", kind, index]) for index, name in enumerate(names)]
         if kind == "succeeded":
-            dependencies += found
+            dependencies += named_steps
         else:
-            dependencies += [ended(step) if kind == "ended" else failed(step) for step in found]
+            dependencies += [ended(step) if kind == "ended" else failed(step) for step in named_steps]
     return dependencies

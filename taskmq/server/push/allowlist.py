@@ -126,36 +126,38 @@ class Allowlist:
         try:
             if not _URL.match(url):
                 raise ValueError
-            place = _place(urlsplit(url))
+            push_url = _place(urlsplit(url))
         except ValueError:
             hint = "https://hooks.example.com/path, in ASCII, without a user or a fragment"
             raise PushRejected(f"{short(origin_of(url))} is not a URL like {hint}") from None
-        if not self._listed(place):
-            raise PushRejected(f"{place} is not listed: ask the server's operator to add it to {SETTING}")
-        return place
+        if not self._listed(push_url):
+            raise PushRejected(f"{push_url} is not listed: ask the server's operator to add it to {SETTING}")
+        return push_url
 
-    def _listed(self, place: PushUrl) -> list[Host]:
-        same = [host for host in self._hosts if host.scheme == place.scheme and host.port in (None, place.port)]
-        return [host for host in same if covers([host.name], place.name)]
+    def _listed(self, push_url: PushUrl) -> list[Host]:
+        same = [host for host in self._hosts if host.scheme == push_url.scheme and host.port in (None, push_url.port)]
+        return [host for host in same if covers([host.name], push_url.name)]
 
-    def permits(self, place: PushUrl, address: Address) -> bool:
+    def permits(self, push_url: PushUrl, address: Address) -> bool:
         """Return whether a connection for this URL may use this address."""
         address = effective_address(address)
         return any(
-            is_public(address) if host.within is None else address in host.within for host in self._listed(place)
+            is_public(address) if host.within is None else address in host.within for host in self._listed(push_url)
         )
 
-    async def addresses(self, place: PushUrl) -> list[str]:
+    async def addresses(self, push_url: PushUrl) -> list[str]:
         """Resolve a URL's host and return the permitted addresses. Raises PushRejected if there are none."""
         try:
             async with asyncio.timeout(RESOLVE_TIMEOUT):
-                found = await asyncio.get_running_loop().getaddrinfo(place.name, place.port, type=socket.SOCK_STREAM)
+                address_infos = await asyncio.get_running_loop().getaddrinfo(
+                    push_url.name, push_url.port, type=socket.SOCK_STREAM
+                )
         except (OSError, UnicodeError, TimeoutError) as error:
             hint = getattr(error, "strerror", None) or type(error).__name__
-            raise PushRejected(f"cannot resolve {place.name}: {hint}") from None
-        texts = [str(address[0]) for *_, address in found]
-        permitted = [text for text in texts if self.permits(place, ip_address(text))]
+            raise PushRejected(f"cannot resolve {push_url.name}: {hint}") from None
+        resolved_addresses = [str(address[0]) for *_, address in address_infos]
+        permitted = [text for text in resolved_addresses if self.permits(push_url, ip_address(text))]
         if not permitted:
-            hint = f"list it as {place.scheme}://{place.host}={texts[0]} in {SETTING} to allow it"
-            raise PushRejected(f"{place.name} resolves to {texts[0]}, which is not public: {hint}")
+            hint = f"list it as {push_url.scheme}://{push_url.host}={resolved_addresses[0]} in {SETTING} to allow it"
+            raise PushRejected(f"{push_url.name} resolves to {resolved_addresses[0]}, which is not public: {hint}")
         return permitted

@@ -38,28 +38,32 @@ class NoAnswer(Exception):
 class TargetConnection:
     """One HTTP connection to a target."""
 
-    def __init__(self, place: PushUrl, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self.place = place
+    def __init__(self, push_url: PushUrl, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self.place = push_url
         self._reader = reader
         self._writer = writer
         self._http = h11.Connection(h11.CLIENT)
         self.used = False
         self.idle_since = 0.0
 
-    async def post(self, headers: dict[str, str], body: bytes, most: int) -> Answer:
-        """Send a request and return the response, reading at most ``most`` bytes of its body. Raises NoAnswer."""
-        own = {"host": self.place.host, "user-agent": f"taskmq/{__version__}", "content-length": str(len(body))}
-        request = h11.Request(method="POST", target=self.place.path, headers=list((own | headers).items()))
+    async def post(self, headers: dict[str, str], body: bytes, max_body: int) -> Answer:
+        """Send a request and return the response, reading at most ``max_body`` bytes of its body. Raises NoAnswer."""
+        standard_headers = {
+            "host": self.place.host,
+            "user-agent": f"taskmq/{__version__}",
+            "content-length": str(len(body)),
+        }
+        request = h11.Request(method="POST", target=self.place.path, headers=list((standard_headers | headers).items()))
         parts = (request, h11.Data(data=body), h11.EndOfMessage())
         self._writer.write(b"".join(self._http.send(part) or b"" for part in parts))
         with suppress(OSError):  # a target that rejects the body may respond before reading all of it
             await self._writer.drain()
         try:
-            return await self._read_response(most)
+            return await self._read_response(max_body)
         except (OSError, h11.RemoteProtocolError) as error:
             raise NoAnswer(f"the connection ended without an answer: {str(error) or type(error).__name__}") from None
 
-    async def _read_response(self, most: int) -> Answer:
+    async def _read_response(self, max_body: int) -> Answer:
         status, headers, body = 0, dict[str, str](), bytearray()
         while True:
             event = self._http.next_event()
@@ -70,7 +74,7 @@ class TargetConnection:
                 headers = {name.decode("latin-1"): value.decode("latin-1") for name, value in event.headers}
             elif isinstance(event, h11.Data):
                 body += event.data
-                if len(body) > most:
+                if len(body) > max_body:
                     return Answer(status, headers, None)
             elif isinstance(event, h11.EndOfMessage):
                 return Answer(status, headers, bytes(body))
@@ -110,23 +114,23 @@ class TargetPool:
 
     async def take(self, *, new: bool = False) -> TargetConnection:
         """Return an open connection. Raises PushRejected, OSError or TimeoutError."""
-        place = self._hosts.place(self.url)
+        push_url = self._hosts.place(self.url)
         while self._idle and not new:
             line = self._idle.pop()
-            if line.fresh() and line.place == place:  # the URL may have changed while it was in use
+            if line.fresh() and line.place == push_url:  # the URL may have changed while it was in use
                 return line
             line.close()
-        addresses = await self._hosts.addresses(place)
+        addresses = await self._hosts.addresses(push_url)
         async with asyncio.timeout(CONNECT_TIMEOUT):
-            return await self._connect(place, addresses)
+            return await self._connect(push_url, addresses)
 
-    async def _connect(self, place: PushUrl, addresses: list[str]) -> TargetConnection:
-        tls = {"ssl": trust(), "server_hostname": place.name} if place.scheme == "https" else {}
+    async def _connect(self, push_url: PushUrl, addresses: list[str]) -> TargetConnection:
+        tls = {"ssl": trust(), "server_hostname": push_url.name} if push_url.scheme == "https" else {}
         for address in addresses[:-1]:
             with suppress(OSError, TimeoutError):
                 async with asyncio.timeout(CONNECT_TIMEOUT / len(addresses)):
-                    return TargetConnection(place, *await asyncio.open_connection(address, place.port, **tls))  # type: ignore[arg-type]
-        return TargetConnection(place, *await asyncio.open_connection(addresses[-1], place.port, **tls))  # type: ignore[arg-type]
+                    return TargetConnection(push_url, *await asyncio.open_connection(address, push_url.port, **tls))  # type: ignore[arg-type]
+        return TargetConnection(push_url, *await asyncio.open_connection(addresses[-1], push_url.port, **tls))  # type: ignore[arg-type]
 
     def give_back(self, line: TargetConnection) -> None:
         """Return a connection to the pool after its response, or close it if it cannot be reused."""

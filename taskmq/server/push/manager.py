@@ -56,21 +56,21 @@ class Pushes:
         """Stop claiming, wait for running requests, and release the targets to other nodes."""
         if self._looking is not None:
             self._looking.cancel()
-            await asyncio.gather(self._looking, *(place.stop(grace) for place in self._places.values()),
+            await asyncio.gather(self._looking, *(environment.stop(grace) for environment in self._places.values()),
                                  return_exceptions=True)  # fmt: skip
 
     async def _poll(self) -> None:
         warned = False
         while True:
             try:
-                found: dict[str, Targets] = {}
+                targets_by_environment: dict[str, Targets] = {}
                 for target, application_id, _ in await self._node.on("http", self._read):
                     share = self._shares.setdefault(application_id, Share(application_id))
-                    found.setdefault(target.environment_id, {})[target.queue_id] = target, share
-                for environment_id in found.keys() - self._places.keys():
+                    targets_by_environment.setdefault(target.environment_id, {})[target.queue_id] = target, share
+                for environment_id in targets_by_environment.keys() - self._places.keys():
                     self._places[environment_id] = _EnvironmentTargets(self._hub, self._hosts, environment_id)
-                for environment_id, place in self._places.items():
-                    place.targets = found.get(environment_id, {})
+                for environment_id, environment in self._places.items():
+                    environment.targets = targets_by_environment.get(environment_id, {})
                 warned = False
             except (TaskMQError, TimeoutError) as error:
                 if self._node.settings.push_hosts and not warned:
@@ -80,12 +80,12 @@ class Pushes:
 
     def _read(self) -> list[Owned]:
         with self._node.database.read() as connection:
-            found = push_targets.everywhere(connection)
-        for target, _, deleted_at in found:
+            owned_targets = push_targets.everywhere(connection)
+        for target, _, deleted_at in owned_targets:
             if deleted_at is not None and deleted_at < time.time_ns() // 1000 - DELETION_DELAY:
                 with self._node.database.write() as connection:
                     push_targets.remove(connection, target.queue_id)
-        return [owned for owned in found if owned.deleted_at is None]
+        return [owned for owned in owned_targets if owned.deleted_at is None]
 
 
 class _EnvironmentTargets:
@@ -143,20 +143,20 @@ class _EnvironmentTargets:
 
     def _reconcile(self) -> None:
         """Run one pusher for each target that is not paused, and stop all others."""
-        wanted = {
+        active_targets = {
             queue_id: entry for queue_id, entry in self.targets.items() if self._holds_lease and not entry[0].paused
         }
-        for queue_id in self._pushers.keys() - wanted.keys():
+        for queue_id in self._pushers.keys() - active_targets.keys():
             stopping = asyncio.create_task(self._pushers.pop(queue_id).stop(self._node.settings.grace))
             self._stopping.add(stopping)
             stopping.add_done_callback(self._stopping.discard)
-        for queue_id, (target, share) in wanted.items():
-            known = self._pushers.get(queue_id)
-            if known is None:
+        for queue_id, (target, share) in active_targets.items():
+            running_pusher = self._pushers.get(queue_id)
+            if running_pusher is None:
                 lines = TargetPool(self._hosts, target.settings.url)
                 self._pushers[queue_id] = Pusher(self._hub, lines, target, share, self._listen)
-            elif (known.target.settings, known.target.secrets) != (target.settings, target.secrets):
-                known.change(target)
+            elif (running_pusher.target.settings, running_pusher.target.secrets) != (target.settings, target.secrets):
+                running_pusher.change(target)
 
     # ── notifications ──
 

@@ -68,11 +68,11 @@ def message(delivery: Delivery, queue: QueueRecord) -> tuple[dict[str, str], byt
     task = _read(dispatched(delivery, queue, 0, None))
     accepted = format_time(int(delivery.id[:12], 16) * 1000)  # a task id begins with its creation time
     event = {"type": task["handler"], "timestamp": accepted, "data": task["payload"]}
-    rest = {name: value for name, value in task.items() if name not in _OMITTED_FIELDS}
+    dispatch_fields = {name: value for name, value in task.items() if name not in _OMITTED_FIELDS}
     headers = {"content-type": "application/json", "accept": "application/json"}
     if "traceparent" in task:
         headers["traceparent"] = msgspec.json.decode(task["traceparent"])
-    return headers, strict_json.pack(event | {"task": rest})
+    return headers, strict_json.pack(event | {"task": dispatch_fields})
 
 
 class Share:
@@ -142,8 +142,8 @@ class Pusher:
     async def _work(self) -> None:
         await self._retry(self._hub.employ, self._session)
         while True:
-            while left := self._breaker.left():
-                await wait_for(self.notified, left)
+            while pause_seconds := self._breaker.left():
+                await wait_for(self.notified, pause_seconds)
             while self._free_slots() <= 0:
                 await wait_for(self._session.freed, RETRY_INTERVAL)
             if not await self._retry(self._claim) and not self._breaker.left():
@@ -183,8 +183,8 @@ class Pusher:
         async with self._share.turn:
             deliveries = await self._node.claims.claim(claim)
         for delivery in deliveries:
-            held = session.take(delivery, queue.settings.lease_ms * 1000, self._node.settings.reserve_ms * 1000)
-            request = asyncio.create_task(self._deliver(delivery, queue, held))
+            claimed_task = session.take(delivery, queue.settings.lease_ms * 1000, self._node.settings.reserve_ms * 1000)
+            request = asyncio.create_task(self._deliver(delivery, queue, claimed_task))
             self._requests.add(request)
             self._share.requests += 1
             request.add_done_callback(self._ended)
@@ -203,7 +203,7 @@ class Pusher:
             self._lines.tidy()
             session.seen = time.monotonic()
             items = [messages.Item(*token) for token in session.held]
-            shortest = min((held.lease / 1e6 for held in session.held.values()), default=0.0)
+            shortest = min((claimed_task.lease / 1e6 for claimed_task in session.held.values()), default=0.0)
             if (
                 items
                 and session.seen - renewed > min(self._node.settings.heartbeat_ms / 1000, shortest / 3) - RETRY_INTERVAL
@@ -216,7 +216,7 @@ class Pusher:
 
     # ── delivering ──
 
-    async def _deliver(self, delivery: Delivery, queue: QueueRecord, held: HeldTask) -> None:
+    async def _deliver(self, delivery: Delivery, queue: QueueRecord, claimed_task: HeldTask) -> None:
         item = {"task_id": delivery.id, "epoch": delivery.epoch}
         url = self.target.settings.url
         try:
@@ -230,7 +230,7 @@ class Pusher:
                 line.close()
                 raise
             try:
-                verdict = await self._send(line, delivery, queue, held)
+                verdict = await self._send(line, delivery, queue, claimed_task)
             except asyncio.CancelledError:
                 await self._finish(item, no_answer(NoAnswer("the server stopped before there was an answer")).finish)
                 raise
@@ -251,33 +251,37 @@ class Pusher:
                 await self._record_status(str(error) or "no connection in time")
             return None
 
-    async def _send(self, line: TargetConnection, delivery: Delivery, queue: QueueRecord, held: HeldTask) -> Verdict:
+    async def _send(
+        self, line: TargetConnection, delivery: Delivery, queue: QueueRecord, claimed_task: HeldTask
+    ) -> Verdict:
         """Send a started task, and wait for the response until the attempt or the target's timeout expires."""
         headers, body = message(delivery, queue)
         now = time.time_ns() // 1000
         headers |= signed(delivery.id, now // SECOND, body, self.target.signing(now))
         try:
-            async with asyncio.timeout(min(self.target.settings.timeout_ms / 1000, held.over_at - time.monotonic())):
+            async with asyncio.timeout(
+                min(self.target.settings.timeout_ms / 1000, claimed_task.over_at - time.monotonic())
+            ):
                 return judge(await self._post(line, headers, body))
         except (NoAnswer, PushRejected, OSError, TimeoutError) as error:
             return no_answer(error)
 
     async def _post(self, line: TargetConnection, headers: dict[str, str], body: bytes) -> Answer:
-        most = self._node.settings.max_payload
+        max_body = self._node.settings.max_payload
         try:
             try:
-                answer = await line.post(headers, body, most)
+                response = await line.post(headers, body, max_body)
             except NoAnswer:
                 if not line.used:
                     raise
                 line.close()  # the target closed it while it was idle
                 line = await self._lines.take(new=True)
-                answer = await line.post(headers, body, most)
+                response = await line.post(headers, body, max_body)
         except BaseException:
             line.close()
             raise
         self._lines.give_back(line)
-        return answer
+        return response
 
     async def _apply_verdict(self, verdict: Verdict, task_id: str) -> None:
         """Pause, slow down or resume requests to the target, as its response asks."""
@@ -316,20 +320,20 @@ class Pusher:
 
     async def _say(self, kind: str, **fields: Any) -> None:
         """Send a worker protocol message. Raises ApiError."""
-        question = RequestConnection(self._hub, "", self._share.application_id, self._session)
-        await question.ask(messages.read({"type": kind, "ref": 1, **fields}))
+        connection = RequestConnection(self._hub, "", self._share.application_id, self._session)
+        await connection.ask(messages.read({"type": kind, "ref": 1, **fields}))
 
     async def _record_status(self, error: str | None, *, paused: bool = False) -> None:
         """Log and store why nothing is sent. None means that requests have resumed."""
-        left, url = self._breaker.left(), self.target.settings.url
+        pause_seconds, url = self._breaker.left(), self.target.settings.url
         self._troubled = error is not None
         if error is None:
             log.info("push to %s has resumed", self._name)
         elif paused:
             log.warning("push to %s: %s", self._name, error)
         else:
-            log.warning("push to %s is delayed for %.0f s: %s", self._name, left, error)
-        trouble = None if error is None else Trouble(error, time.time_ns() // 1000 + round(left * 1e6), paused)
+            log.warning("push to %s is delayed for %.0f s: %s", self._name, pause_seconds, error)
+        trouble = None if error is None else Trouble(error, time.time_ns() // 1000 + round(pause_seconds * 1e6), paused)
 
         def work() -> None:
             with self._node.database.write() as connection:

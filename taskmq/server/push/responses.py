@@ -36,23 +36,23 @@ class Verdict(NamedTuple):
     gone: bool = False
 
 
-def judge(answer: Answer) -> Verdict:
+def judge(response: Answer) -> Verdict:
     """Return the verdict for a response."""
-    if 200 <= answer.status < 300:
-        return Verdict({"outcome": "success", "result": _result(answer)})
+    if 200 <= response.status < 300:
+        return Verdict({"outcome": "success", "result": _result(response)})
     error = {
-        "type": f"HTTP {answer.status}",
-        "message": (answer.body or b"").decode("utf-8", "replace")[:MAX_ERROR_BODY],
+        "type": f"HTTP {response.status}",
+        "message": (response.body or b"").decode("utf-8", "replace")[:MAX_ERROR_BODY],
     }
-    if answer.status == GONE:
+    if response.status == GONE:
         return Verdict({"outcome": "dead", "error": error, "reason": "gone"}, gone=True)
-    after = retry_after(answer.headers.get("retry-after"))
-    if after is not None and answer.status in DEFER_STATUSES:
+    after = retry_after(response.headers.get("retry-after"))
+    if after is not None and response.status in DEFER_STATUSES:
         return Verdict({"outcome": "defer", "delay_ms": round(after * 1000)}, rest=after)
-    if answer.status == TOO_MANY_REQUESTS:
+    if response.status == TOO_MANY_REQUESTS:
         return Verdict({"outcome": "defer", "delay_ms": 1000}, throttled=True)
-    later = {} if after is None else {"delay_ms": round(after * 1000)}
-    return Verdict({"outcome": "retry", "error": error, **later}, down=answer.status in PROXY_ERROR_STATUSES)
+    delay_field = {} if after is None else {"delay_ms": round(after * 1000)}
+    return Verdict({"outcome": "retry", "error": error, **delay_field}, down=response.status in PROXY_ERROR_STATUSES)
 
 
 def no_answer(error: BaseException) -> Verdict:
@@ -79,13 +79,13 @@ def retry_after(text: str | None) -> float | None:
     return min(MAX_RETRY_AFTER, max(1.0, seconds))
 
 
-def _result(answer: Answer) -> Any:
+def _result(response: Answer) -> Any:
     """Return the decoded body if it is JSON within the limits of a result, otherwise None."""
-    kind = answer.headers.get("content-type", "").partition(";")[0].strip().lower()
-    if not answer.body or not (kind == "application/json" or kind.endswith("+json")):
+    kind = response.headers.get("content-type", "").partition(";")[0].strip().lower()
+    if not response.body or not (kind == "application/json" or kind.endswith("+json")):
         return None
     try:
-        value = strict_json.loads(answer.body)
+        value = strict_json.loads(response.body)
         strict_json.check_depth(value, None)
     except strict_json.NotStrict:
         return None

@@ -143,18 +143,18 @@ def _reply(target: Target | None, secret: str | None = None) -> Reply:
     if target is None:
         raise _no_target()
     now = time.time_ns() // 1000
-    shown: dict[str, Any] = {"queue_id": target.queue_id, **msgspec.structs.asdict(target.settings)}
-    shown["created_at"] = format_time(target.created_at)
+    fields: dict[str, Any] = {"queue_id": target.queue_id, **msgspec.structs.asdict(target.settings)}
+    fields["created_at"] = format_time(target.created_at)
     old = target.secrets[-1].until
     if old is not None and old > now:
-        shown["old_secret_until"] = format_time(old)
+        fields["old_secret_until"] = format_time(old)
     if target.paused:
-        shown["paused"] = True
+        fields["paused"] = True
     elif target.trouble is not None:
-        shown["trouble"] = {"error": target.trouble.error, "until": format_time(target.trouble.until)}
+        fields["trouble"] = {"error": target.trouble.error, "until": format_time(target.trouble.until)}
     if secret is None:
-        return Reply(shown)
-    return Reply(shown | {"secret": secret}, 201, {"Location": f"/v1/queues/{target.queue_id}/push"})
+        return Reply(fields)
+    return Reply(fields | {"secret": secret}, 201, {"Location": f"/v1/queues/{target.queue_id}/push"})
 
 
 _STATE = ("FAILED_PRECONDITION",)

@@ -34,10 +34,10 @@ def _on_store(call: Call, operation: Callable[[Checkpoints], T]) -> T:
 async def save_checkpoints(call: Call) -> Reply:
     """Store values of a running task."""
     body: store_api.SaveCheckpoints = call.body
-    held = held_delivery(call, body.token)
-    if held is None:
+    signed_delivery = held_delivery(call, body.token)
+    if signed_delivery is None:
         return answer(False)
-    delivery, environment = held.delivery(), call.identity.environment_id
+    delivery, environment = signed_delivery.delivery(), call.identity.environment_id
     return answer(
         await call.node.on_behalf(
             environment, "steps", _on_store, call, lambda store: store.save_checkpoints(delivery, body.values)
@@ -51,8 +51,10 @@ async def load_checkpoints(call: Call) -> Reply:
 
     def work() -> Reply:
         (info,) = call.access.get(READ, [body.task_id])
-        found = [{}] if info is None else _on_store(call, lambda store: store.load_checkpoints([info.id], body.key))
-        return answer_with_items(strict_json.ITEMS, found[0].items())
+        loaded_values = (
+            [{}] if info is None else _on_store(call, lambda store: store.load_checkpoints([info.id], body.key))
+        )
+        return answer_with_items(strict_json.ITEMS, loaded_values[0].items())
 
     return await call.on_thread(work)
 

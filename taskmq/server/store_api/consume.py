@@ -60,16 +60,16 @@ async def exchange(call: Call) -> Reply:
             raise
         reserved = Reserved(deliveries=[], more=True)  # the worker must learn what was settled; it claims again
     if reserved is not None and sum(len(delivery.body) for delivery in reserved.deliveries) > ENCODE_ON_LOOP:
-        rest = store_api.Exchanged(settled, replace(reserved, deliveries=strict_json.ITEMS))
-        return await call.on_thread(answer_with_items, rest, reserved.deliveries)
+        response = store_api.Exchanged(settled, replace(reserved, deliveries=strict_json.ITEMS))
+        return await call.on_thread(answer_with_items, response, reserved.deliveries)
     return answer(store_api.Exchanged(settled, reserved))
 
 
 async def _settle(call: Call, ended: Sequence[store_api.Ended]) -> list[bool]:
-    held, items = await call.by_size(_settlements, call, ended)
-    for index, (one, told) in enumerate(zip(held, ended, strict=True)):
-        if one is not None and isinstance(told.outcome, Leave | Rerun):
-            await call.on_thread(_check_left, call, one, told.outcome, f"ended[{index}].outcome.body")
+    signed_deliveries, items = await call.by_size(_settlements, call, ended)
+    for index, (signed_delivery, report) in enumerate(zip(signed_deliveries, ended, strict=True)):
+        if signed_delivery is not None and isinstance(report.outcome, Leave | Rerun):
+            await call.on_thread(_check_left, call, signed_delivery, report.outcome, f"ended[{index}].outcome.body")
     node, environment = call.node, call.identity.environment_id
     store = node.store_of(call.identity)
     async with node.precedence.turn(call.identity.application_id, "steps", len(items)):
@@ -82,14 +82,21 @@ async def _settle(call: Call, ended: Sequence[store_api.Ended]) -> list[bool]:
         if accepted:
             node.metrics.finished.labels(OUTCOME_LABELS[type(item.outcome)]).inc()
     results = iter(done)
-    return [one is not None and next(results) for one in held]
+    return [signed_delivery is not None and next(results) for signed_delivery in signed_deliveries]
 
 
 def _settlements(call: Call, ended: Sequence[store_api.Ended]) -> tuple[list[SignedDelivery | None], list[Settlement]]:
     """Return the delivery of each token, and the settlements of those that the caller may settle."""
-    held = _all_held(call, [item.token for item in ended])
-    pairs = [(one, item) for one, item in zip(held, ended, strict=True) if one is not None]
-    return held, [Settlement(one.delivery(), _checked(call, told.outcome), told.started_ago) for one, told in pairs]
+    signed_deliveries = _all_held(call, [item.token for item in ended])
+    pairs = [
+        (signed_delivery, item)
+        for signed_delivery, item in zip(signed_deliveries, ended, strict=True)
+        if signed_delivery is not None
+    ]
+    return signed_deliveries, [
+        Settlement(signed_delivery.delivery(), _checked(call, item.outcome), item.started_ago)
+        for signed_delivery, item in pairs
+    ]
 
 
 def _all_held(call: Call, tokens: Sequence[str]) -> list[SignedDelivery | None]:
@@ -98,16 +105,20 @@ def _all_held(call: Call, tokens: Sequence[str]) -> list[SignedDelivery | None]:
 
 def held_delivery(call: Call, token: str) -> SignedDelivery | None:
     """Return a token's delivery, or None if it is not from this environment or the caller may not consume it."""
-    found = deliveries.read(call.node.cursor_key, call.identity.environment_id, token)
-    return found if found is not None and call.access.allows(CONSUME, found.queue_id) else None
+    signed_delivery = deliveries.read(call.node.cursor_key, call.identity.environment_id, token)
+    return (
+        signed_delivery
+        if signed_delivery is not None and call.access.allows(CONSUME, signed_delivery.queue_id)
+        else None
+    )
 
 
 def _checked(call: Call, outcome: Outcome) -> Outcome:
     """Turn a success whose result the server does not accept into a failure, and shorten long error texts."""
     if isinstance(outcome, Ack) and outcome.result is not None:
-        size, most = len(outcome.result), call.node.settings.max_payload
-        if size > most:
-            return Dead("result", f"PayloadTooLarge: the result is {size:,} bytes; the server's limit is {most:,}")
+        size, max_size = len(outcome.result), call.node.settings.max_payload
+        if size > max_size:
+            return Dead("result", f"PayloadTooLarge: the result is {size:,} bytes; the server's limit is {max_size:,}")
         try:
             strict_json.loads(outcome.result)
         except strict_json.NotStrict as error:
@@ -119,9 +130,9 @@ def _checked(call: Call, outcome: Outcome) -> Outcome:
     return replace(outcome, reason=cut(outcome.reason, MAX_REASON_BYTES)) if isinstance(outcome, Dead) else outcome
 
 
-def _check_left(call: Call, held: SignedDelivery, outcome: Leave | Rerun, field: str) -> None:
+def _check_left(call: Call, signed_delivery: SignedDelivery, outcome: Leave | Rerun, field: str) -> None:
     """Raise ApiError if the body in an outcome changes more of a task than the outcome allows. Blocking."""
-    (info,) = call.node.store_of(call.identity).get([held.task_id])
+    (info,) = call.node.store_of(call.identity).get([signed_delivery.task_id])
     if info is not None:
         check_left_body(outcome.body, info, field, new_arguments=isinstance(outcome, Rerun))
 
@@ -151,42 +162,46 @@ async def _claim(call: Call, request: Reserve) -> Reserved:
     began = time.monotonic()
     async with _lines.setdefault(worker, asyncio.Lock()):
         try:
-            found = await call.node.claims.claim(claim)
+            claimed_deliveries = await call.node.claims.claim(claim)
         except (Draining, ClaimRefused) as refusal:
             if isinstance(refusal, ClaimRefused) and str(refusal) != "SHUTTING_DOWN":
                 raise ApiError("RATE_LIMITED", f"the node has reached its claim limit ({refusal})") from None
             raise ApiError("UNAVAILABLE", "the server is shutting down", details={"outcome": "not_applied"}) from None
-    if found and time.monotonic() - began > SLOW_REQUEST:
+    if claimed_deliveries and time.monotonic() - began > SLOW_REQUEST:
         try:
             await call.reauthenticate()
-            for delivery in found:
+            for delivery in claimed_deliveries:
                 call.access.check_queue(CONSUME, delivery.queue)
         except ApiError:
-            call.node.claims.hand_back(claim, found)
+            call.node.claims.hand_back(claim, claimed_deliveries)
             raise
-    call.node.metrics.dispatched.inc(len(found))
+    call.node.metrics.dispatched.inc(len(claimed_deliveries))
     key, environment = call.node.cursor_key, call.identity.environment_id
-    named = [
+    named_deliveries = [
         replace(delivery, queue=queues[delivery.queue].name, token=deliveries.sign(key, environment, delivery))
-        for delivery in found
+        for delivery in claimed_deliveries
     ]
-    whole = claim.found or Reserved(deliveries=[])
-    return replace(whole, deliveries=named, more=whole.more or len(found) >= limit < request.limit)
+    reserved = claim.found or Reserved(deliveries=[])
+    return replace(
+        reserved, deliveries=named_deliveries, more=reserved.more or len(claimed_deliveries) >= limit < request.limit
+    )
 
 
 async def extend(call: Call) -> Reply:
     """Renew leases and mark tasks as started."""
     items: Sequence[store_api.Renewal] = call.body.items
-    held = await call.by_size(_all_held, call, [item.token for item in items])
+    signed_deliveries = await call.by_size(_all_held, call, [item.token for item in items])
     renewals = [
-        Renewal(one.delivery(), item.started, item.progress)
-        for one, item in zip(held, items, strict=True)
-        if one is not None
+        Renewal(signed_delivery.delivery(), item.started, item.progress)
+        for signed_delivery, item in zip(signed_deliveries, items, strict=True)
+        if signed_delivery is not None
     ]
     node, environment = call.node, call.identity.environment_id
     extending = Extend(items=renewals)
     renewed = iter(await node.on_behalf(environment, "vital", node.store_of(call.identity).extend, extending))
-    return answer([Renewed(None) if one is None else next(renewed) for one in held])
+    return answer(
+        [Renewed(None) if signed_delivery is None else next(renewed) for signed_delivery in signed_deliveries]
+    )
 
 
 # ── waiting and heartbeats ──
@@ -201,12 +216,12 @@ async def wait(call: Call) -> Reply:
         await call.reauthenticate()
         queues = list(await queues_of(call, body.queues, CONSUME))
         with call.node.claims.subscribed(call.identity.environment_id, queues) as notified:  # subscribe first
-            look = Wait(queues=queues, timeout=0.0, without=body.without)
-            found = bool(queues) and await call.on_thread(store.wait, look)
-            left = end - clock()
-            if found or left <= 0 or call.node.closing:
-                return answer(found)
-            await wait_for(notified, min(left, POLL_INTERVAL))
+            poll_request = Wait(queues=queues, timeout=0.0, without=body.without)
+            has_work = bool(queues) and await call.on_thread(store.wait, poll_request)
+            remaining_seconds = end - clock()
+            if has_work or remaining_seconds <= 0 or call.node.closing:
+                return answer(has_work)
+            await wait_for(notified, min(remaining_seconds, POLL_INTERVAL))
 
 
 async def heartbeat(call: Call) -> Reply:

@@ -38,8 +38,8 @@ class SignedDelivery(msgspec.Struct, array_like=True, frozen=True):
 def sign(key: bytes, environment_id: str, delivery: Delivery) -> str:
     """Return the signed token for a delivery from the store."""
     plain = delivery.partition is None and delivery.limit_key is None
-    held = SignedDelivery(delivery.id, delivery.epoch, delivery.token, delivery.queue, delivery.lease, plain)
-    content = msgspec.msgpack.encode(held)
+    signed_delivery = SignedDelivery(delivery.id, delivery.epoch, delivery.token, delivery.queue, delivery.lease, plain)
+    content = msgspec.msgpack.encode(signed_delivery)
     return base64.b64encode(_signature(key, environment_id, content) + content).decode()
 
 

@@ -33,14 +33,16 @@ def _named(call: Call, infos: Sequence[TaskInfo | None]) -> list[msgspec.Raw | N
     access = call.access
     lookup = call.node.lookup(call.identity.environment_id, [info for info in infos if info is not None])
 
-    def shown(info: TaskInfo) -> TaskInfo:
+    def with_names(info: TaskInfo) -> TaskInfo:
         queue = lookup.queues.get(info.queue)
-        attempts = [replace(one, worker=lookup.workers.get(one.worker or "")) for one in info.attempts]
+        attempts = [replace(attempt, worker=lookup.workers.get(attempt.worker or "")) for attempt in info.attempts]
         name, worker = info.queue if queue is None else queue.name, lookup.workers.get(info.worker or "")
         return replace(info, queue=name, worker=worker, attempts=attempts)
 
     # One at a time, because the encoder holds the GIL.
-    return [None if info is None else msgspec.Raw(strict_json.pack(shown(access.redacted(info)))) for info in infos]
+    return [
+        None if info is None else msgspec.Raw(strict_json.pack(with_names(access.redacted(info)))) for info in infos
+    ]
 
 
 async def get(call: Call) -> Reply:
@@ -50,8 +52,8 @@ async def get(call: Call) -> Reply:
 
 async def find(call: Call) -> Reply:
     """Return one page of matching tasks."""
-    wanted = call.body.find
-    names = [] if wanted.queue is None else [wanted.queue]
+    query = call.body.find
+    names = [] if query.queue is None else [query.queue]
     queues: list[str] | None = list(await queues_of(call, names, READ)) if names else None
     if queues is None:
         queues = call.access.queues(READ)
@@ -59,24 +61,24 @@ async def find(call: Call) -> Reply:
         return answer({"tasks": []})
     search = Search(
         queues=queues,
-        states=wanted.states,
-        handler=wanted.handler,
-        partition=wanted.partition,
-        tag=wanted.tag,
-        after=_position(call, wanted.after),
-        limit=wanted.limit,
-        look=wanted.look,
-        text=call.access.stored_text(wanted.text),
-        created_from=wanted.created_from,
-        created_to=wanted.created_to,
+        states=query.states,
+        handler=query.handler,
+        partition=query.partition,
+        tag=query.tag,
+        after=_position(call, query.after),
+        limit=query.limit,
+        look=query.look,
+        text=call.access.stored_text(query.text),
+        created_from=query.created_from,
+        created_to=query.created_to,
     )
 
     def work() -> Reply:
-        found = call.node.store_of(call.identity).search(search)
-        cursor = found.cursor
-        if cursor is not None and not (found.tasks and found.tasks[-1].id == cursor):  # it may be a foreign task's id
+        page = call.node.store_of(call.identity).search(search)
+        cursor = page.cursor
+        if cursor is not None and not (page.tasks and page.tasks[-1].id == cursor):  # it may be a foreign task's id
             cursor = Cursors(call.node.cursor_key).make(cursor, call.identity.environment_id, {}, time.time())
-        return answer_with_items({"tasks": ITEMS, "cursor": cursor}, _named(call, found.tasks))
+        return answer_with_items({"tasks": ITEMS, "cursor": cursor}, _named(call, page.tasks))
 
     return await call.on_thread(work)
 
@@ -93,16 +95,16 @@ def _position(call: Call, cursor: str | None) -> str | None:
 
 async def line(call: Call) -> Reply:
     """Return one page of a queue's tasks in one state."""
-    wanted: Line = call.body.line
-    queues = await queues_of(call, [wanted.queue], READ)
+    query: Line = call.body.line
+    queues = await queues_of(call, [query.queue], READ)
     if not queues:
         return answer({"tasks": []})
 
     def work() -> Reply:
         store = call.node.store_of(call.identity)
-        found = store.line(dataclasses.replace(wanted, queue=next(iter(queues))))
-        tasks = call.access.without_step_errors(found.tasks) if wanted.brief else found.tasks
-        return answer_with_items({"tasks": ITEMS, "cursor": found.cursor}, _named(call, tasks))
+        page = store.line(dataclasses.replace(query, queue=next(iter(queues))))
+        tasks = call.access.without_step_errors(page.tasks) if query.brief else page.tasks
+        return answer_with_items({"tasks": ITEMS, "cursor": page.cursor}, _named(call, tasks))
 
     return await call.on_thread(work)
 
@@ -138,7 +140,9 @@ async def replay(call: Call) -> Reply:
     _changed(call, infos)
     if queue is not None:
         call.node.claims.wake(call.identity.environment_id, queue)
-    replayed = Counter(info.queue for info, again in zip(infos, done, strict=True) if info is not None and again)
+    replayed = Counter(
+        info.queue for info, was_replayed in zip(infos, done, strict=True) if info is not None and was_replayed
+    )
     for queue_id, number in replayed.items():
         await call.note_done("queue.replay", queue_id, {"replayed": number})
     return answer(done)
@@ -146,10 +150,10 @@ async def replay(call: Call) -> Reply:
 
 def _changed(call: Call, infos: Sequence[TaskInfo | None]) -> None:
     """Notify the waiters of these tasks, and the claims on their queues."""
-    there = [info for info in infos if info is not None]
-    call.node.changes.notify(info.id for info in there)
-    call.node.claims.wake(call.identity.environment_id, *{info.queue for info in there})
-    if any(info.returned is not None or is_step(info.id) for info in there):
+    existing_tasks = [info for info in infos if info is not None]
+    call.node.changes.notify(info.id for info in existing_tasks)
+    call.node.claims.wake(call.identity.environment_id, *{info.queue for info in existing_tasks})
+    if any(info.returned is not None or is_step(info.id) for info in existing_tasks):
         call.node.conclude(call.identity.environment_id)
 
 
@@ -161,9 +165,11 @@ async def stats(call: Call) -> Reply:
     queues = await visible_queues(call, call.body.names, ANY)
 
     def work() -> Reply:
-        found = call.node.store_of(call.identity).stats(list(queues)) if queues else []
-        shown = [dataclasses.replace(one, name=queues[one.name].name) for one in found]
-        return answer(sorted(shown, key=lambda one: one.name.encode()))
+        stored_stats = call.node.store_of(call.identity).stats(list(queues)) if queues else []
+        named_stats = [
+            dataclasses.replace(queue_stats, name=queues[queue_stats.name].name) for queue_stats in stored_stats
+        ]
+        return answer(sorted(named_stats, key=lambda queue_stats: queue_stats.name.encode()))
 
     return await call.on_thread(work)
 
@@ -174,14 +180,17 @@ async def partitions(call: Call) -> Reply:
     queues = await queues_of(call, [body.queue], READ)
 
     def work() -> Reply:
-        found = []
+        partition_infos = []
         for queue_id in queues:
-            found += call.node.store_of(call.identity).partitions(
+            partition_infos += call.node.store_of(call.identity).partitions(
                 queue_id, body.codes, stopped=body.stopped, after=body.after, limit=body.limit, by=body.by
             )
-        workers = call.node.worker_names([info.worker for info in found if info.worker])
+        workers = call.node.worker_names([info.worker for info in partition_infos if info.worker])
         return answer(
-            [dataclasses.replace(one, queue=body.queue, worker=workers.get(one.worker or "")) for one in found]
+            [
+                dataclasses.replace(info, queue=body.queue, worker=workers.get(info.worker or ""))
+                for info in partition_infos
+            ]
         )
 
     return await call.on_thread(work)
@@ -201,20 +210,22 @@ async def workers(call: Call) -> Reply:
     access = call.access
     sees_all = access.allows_all(READ)
 
-    def shown(worker: WorkerInfo) -> WorkerInfo | None:
+    def visible_part(worker: WorkerInfo) -> WorkerInfo | None:
         queues = [queue for queue in worker.queues if access.allows(READ, queue)]
         if not queues and not sees_all:
             return None
-        own = call.node.worker_names([worker.id]).get(worker.id, worker.id)
+        worker_name = call.node.worker_names([worker.id]).get(worker.id, worker.id)
         seen = as_named(queues, names)
         totals = {queue: count for queue, count in worker.totals.items() if sees_all or queue in seen}
         if len(queues) < len(worker.queues):  # these errors can quote the arguments of tasks in its other queues
             worker = dataclasses.replace(worker, misfits={})
-        return dataclasses.replace(worker, id=own, queues=seen, totals=totals)
+        return dataclasses.replace(worker, id=worker_name, queues=seen, totals=totals)
 
     def work() -> Reply:
-        found = [shown(worker) for worker in call.node.store_of(call.identity).workers()]
-        return answer(sorted((one for one in found if one is not None), key=lambda one: one.id))
+        visible_workers = [visible_part(worker) for worker in call.node.store_of(call.identity).workers()]
+        return answer(
+            sorted((worker for worker in visible_workers if worker is not None), key=lambda worker: worker.id)
+        )
 
     return await call.on_thread(work)
 

@@ -28,7 +28,7 @@ async def queue_of(call: Call, name: str, scopes: Scopes) -> QueueRecord:
 
 async def queues_of(call: Call, names: Iterable[str], scopes: Scopes) -> dict[str, QueueRecord]:
     """Return the named queues that exist, by id. Raises PERMISSION_DENIED."""
-    found = {}
+    records_by_id = {}
     names = list(dict.fromkeys(names))
     if len(names) > MAX_SINGLE_LOOKUPS:
         existing = {record.name for record in await call.on_thread(call.node.read_queues, call.identity.environment_id)}
@@ -40,8 +40,8 @@ async def queues_of(call: Call, names: Iterable[str], scopes: Scopes) -> dict[st
             if error.code != "NOT_FOUND":
                 raise
         else:
-            found[record.queue_id] = record
-    return found
+            records_by_id[record.queue_id] = record
+    return records_by_id
 
 
 async def visible_queues(call: Call, names: Sequence[str], scopes: Scopes) -> dict[str, QueueRecord]:
@@ -62,13 +62,13 @@ def as_stored(queues: Sequence[str], records: Iterable[QueueRecord]) -> list[str
     """Convert a worker's queue names to ids, keeping patterns and unknown names and adding the patterns' matches."""
     ids = {record.name: record.queue_id for record in records}
     patterns = [name for name in queues if "*" in name]
-    named = set(queues)
-    covered = [queue_id for name, queue_id in ids.items() if name not in named and covers(patterns, name)]
+    listed_names = set(queues)
+    covered = [queue_id for name, queue_id in ids.items() if name not in listed_names and covers(patterns, name)]
     return [*(ids.get(name, name) for name in queues), *covered]
 
 
 def as_named(queues: Sequence[str], names: Mapping[str, str]) -> list[str]:
     """Convert a worker's stored queues back to the names and patterns that it sent."""
-    found = [names.get(queue, queue) for queue in queues]
-    patterns = [name for name in found if "*" in name]
-    return [name for name in found if name in patterns or not covers(patterns, name)]
+    queue_names = [names.get(queue, queue) for queue in queues]
+    patterns = [name for name in queue_names if "*" in name]
+    return [name for name in queue_names if name in patterns or not covers(patterns, name)]

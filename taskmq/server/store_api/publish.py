@@ -60,7 +60,9 @@ def _store(call: Call, store: ServingStore, messages: Sequence[Message]) -> list
 
     def send(batch: Sequence[Message]) -> list[Receipt]:
         external_ids.clear_slots(store, batch, None)
-        return idempotency.publish(store, batch, lambda some: store.publish(Publish(messages=some)))
+        return idempotency.publish(
+            store, batch, lambda attempt_messages: store.publish(Publish(messages=attempt_messages))
+        )
 
     receipts = send(messages)
     same_id = [at for at, receipt in enumerate(receipts) if receipt.duplicate and receipt.id == messages[at].id]
@@ -71,8 +73,8 @@ def _store(call: Call, store: ServingStore, messages: Sequence[Message]) -> list
         if task is None or not call.access.allows(SUBMIT, task.queue)
     ]
     if foreign:
-        again = send([replace(messages[at], id=_derived_id(call, messages[at])) for at in foreign])
-        for at, receipt in zip(foreign, again, strict=True):
+        derived_receipts = send([replace(messages[at], id=_derived_id(call, messages[at])) for at in foreign])
+        for at, receipt in zip(foreign, derived_receipts, strict=True):
             receipts[at] = receipt
     return receipts
 

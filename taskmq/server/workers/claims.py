@@ -85,7 +85,7 @@ async def claim_tasks(
             room=lambda: min(message.n, session.room()),
         )
         deliveries = await node.claims.claim(claim)
-        held, packed = await _prepare(connection, session, claim, deliveries, queues)
+        claimed_tasks, packed = await _prepare(connection, session, claim, deliveries, queues)
     except (Draining, asyncio.CancelledError) as stop:
         if isinstance(stop, asyncio.CancelledError) and not session.draining:
             raise
@@ -99,7 +99,7 @@ async def claim_tasks(
             node.claims.hand_back(claim, deliveries)
             connection.answer("empty", ref, {"reason": "draining", "retry_after_ms": 0})
         elif deliveries:
-            _send(connection, session, ref, held, packed)
+            _send(connection, session, ref, claimed_tasks, packed)
         else:
             await _answer_empty(connection, session, message)
 
@@ -118,16 +118,20 @@ async def _answer_empty(connection: Claimant, session: Session, message: message
 async def _queues(connection: Claimant, session: Session, names: list[str]) -> list[QueueRecord]:
     """Resolve queue ids, names and patterns. A pattern matches only queues that the session may consume."""
     patterns = [name for name in names if "*" in name]
-    found = [await _queue(connection, session, name) for name in names if name not in patterns]
+    queues = [await _queue(connection, session, name) for name in names if name not in patterns]
     if patterns:
         access, records = connection.node.access(session.identity), await connection.node.queues(session.environment_id)
 
         def matching() -> list[QueueRecord]:
-            return [one for one in records if covers(patterns, one.name) and access.allows(CONSUME, one.queue_id)]
+            return [
+                record
+                for record in records
+                if covers(patterns, record.name) and access.allows(CONSUME, record.queue_id)
+            ]
 
         cost = sum(map(len, patterns)) * (len(records) + PATTERN_COMPILE_COST)
-        found += await connection.node.by_size(session.environment_id, cost, matching)
-    return found
+        queues += await connection.node.by_size(session.environment_id, cost, matching)
+    return queues
 
 
 async def _queue(connection: Claimant, session: Session, name: str) -> QueueRecord:
@@ -148,9 +152,9 @@ async def _wait_for_capacity(session: Session) -> bool:
     end = asyncio.get_running_loop().time() + CAPACITY_WAIT
     while session.room() <= 0:
         session.freed.clear()
-        left = end - asyncio.get_running_loop().time()
+        remaining_seconds = end - asyncio.get_running_loop().time()
         try:
-            await asyncio.wait_for(session.freed.wait(), max(0.0, left))
+            await asyncio.wait_for(session.freed.wait(), max(0.0, remaining_seconds))
         except TimeoutError:
             return session.room() > 0
     return True
@@ -189,31 +193,33 @@ def _encode(
 ) -> tuple[dict[Token, HeldTask], list[list[bytes]]]:
     """Return the session's records of these deliveries, and the encoded tasks of each dispatch message."""
     by_id, runs = {queue.queue_id: queue for queue in queues}, _runs(deliveries)
-    held = {}
+    claimed_tasks = {}
     packed: list[list[bytes]] = [[]]
     size = 0
     for delivery in deliveries:
         queue = by_id[delivery.queue]
-        held[delivery.id, delivery.epoch] = held_for(delivery, queue.settings.lease_ms * 1000, reserve_ms * 1000)
+        claimed_tasks[delivery.id, delivery.epoch] = held_for(
+            delivery, queue.settings.lease_ms * 1000, reserve_ms * 1000
+        )
         data = dispatched(delivery, queue, reserve_ms, runs.get((delivery.id, delivery.epoch)))
         if packed[-1] and size + len(data) > MAX_MESSAGE - 1024:
             packed.append([])
             size = 0
         packed[-1].append(data)
         size += len(data) + 1
-    return held, packed
+    return claimed_tasks, packed
 
 
 def _send(
-    connection: Claimant, session: Session, ref: int, held: dict[Token, HeldTask], packed: list[list[bytes]]
+    connection: Claimant, session: Session, ref: int, claimed_tasks: dict[Token, HeldTask], packed: list[list[bytes]]
 ) -> None:
     """Dispatch tasks in as many messages as they need."""
-    session.held.update(held)
+    session.held.update(claimed_tasks)
     for tasks in packed[:-1]:
         connection.outbound.put(b'{"type":"dispatch","ref":%d,"more":true,"tasks":[%b]}' % (ref, b",".join(tasks)))
     connection.answered()
     connection.outbound.put(b'{"type":"dispatch","ref":%d,"tasks":[%b]}' % (ref, b",".join(packed[-1])))
-    connection.node.metrics.dispatched.inc(len(held))
+    connection.node.metrics.dispatched.inc(len(claimed_tasks))
 
 
 def _runs(deliveries: list[Delivery]) -> dict[tuple[str, int], dict[str, Any]]:

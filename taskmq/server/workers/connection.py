@@ -172,8 +172,8 @@ class Connection:
         self.answered()
         error = fields.get("error")
         if isinstance(error, ApiError):
-            named: Reply = {name: fields[name] for name in ("task_id", "epoch") if name in fields}
-            self.say({"type": "error", "ref": ref, **error.body(), **named})
+            task_fields: Reply = {name: fields[name] for name in ("task_id", "epoch") if name in fields}
+            self.say({"type": "error", "ref": ref, **error.body(), **task_fields})
         else:
             self.say({"type": kind, "ref": ref, **fields})
 
@@ -184,11 +184,13 @@ class Connection:
 
     def fail(self, ref: int, error: BaseException, message: messages.Message | None = None) -> None:
         """Send an error as the final reply, including the task id and epoch of ``message`` if it has them."""
-        known = as_api_error(error)
-        if known.code == "INTERNAL":
+        api_error = as_api_error(error)
+        if api_error.code == "INTERNAL":
             log.error("a worker's request failed", exc_info=error)
-        named = {name: getattr(message, name, UNSET) for name in ("task_id", "epoch")}
-        self.answer("error", ref, {"error": known, **{n: value for n, value in named.items() if value is not UNSET}})
+        task_fields = {name: getattr(message, name, UNSET) for name in ("task_id", "epoch")}
+        self.answer(
+            "error", ref, {"error": api_error, **{n: value for n, value in task_fields.items() if value is not UNSET}}
+        )
 
     # ── reading ──
 
@@ -273,9 +275,9 @@ class Connection:
         try:
             welcome = await self.hub.welcome(self, message)
         except (ApiError, TaskMQError, TimeoutError) as error:
-            known = as_api_error(error)
-            self.say({"type": "error", **known.body()})
-            close = next((close for close in CLOSES if close.reason == known.code), None)
+            api_error = as_api_error(error)
+            self.say({"type": "error", **api_error.body()})
+            close = next((close for close in CLOSES if close.reason == api_error.code), None)
             raise (Closed(1011, "INTERNAL") if close is None else Closed(close.code, close.reason)) from None
         self.say({"type": "welcome", **welcome})
 
@@ -311,10 +313,10 @@ class Connection:
             return set()
         denied, unknown = set(), set()
         for item in items:
-            held = session.held.get((item.task_id, item.epoch))
-            if held is None or not held.queue_id:
+            claimed_task = session.held.get((item.task_id, item.epoch))
+            if claimed_task is None or not claimed_task.queue_id:
                 unknown.add(item.task_id)
-            elif not access.allows(CONSUME, held.queue_id):
+            elif not access.allows(CONSUME, claimed_task.queue_id):
                 denied.add(item.task_id)
         if unknown:
             denied |= await self.node.on_behalf(session.environment_id, "vital", access.not_consumable, unknown)
@@ -352,40 +354,42 @@ class Connection:
 
     def _ask(self, session: Session, message: messages.Message, work: list[Work]) -> None:
         """Submit a message's steps to the next batch, and reply when they are done."""
-        wanted = [step for step in work if not isinstance(step, dict)]
-        if not wanted:
+        steps = [step for step in work if not isinstance(step, dict)]
+        if not steps:
             self._reply(message, [step for step in work if isinstance(step, dict)])
             return
-        session.leave(wanted)
-        done = partial(self._on_steps_done, session, message, work, wanted)
+        session.leave(steps)
+        done = partial(self._on_steps_done, session, message, work, steps)
         exchange = self.node.claims.exchange(session.identity.application_id, session.environment_id)
-        exchange.steps(session.session_id, wanted, done, urgent=lifecycle.are_urgent(session, wanted))
+        exchange.steps(session.session_id, steps, done, urgent=lifecycle.are_urgent(session, steps))
 
     def _on_steps_done(
         self,
         session: Session,
         message: messages.Message,
         work: list[Work],
-        wanted: list[Step],
+        steps: list[Step],
         results: list[Result] | Exception,
     ) -> None:
         if isinstance(results, Exception):
-            session.stay(wanted)
+            session.stay(steps)
             self.fail(message.ref, results, message)  # type: ignore[union-attr]
             return
         freed = [
             session.held.get((step.task_id, step.epoch))
-            for step, (result, _) in zip(wanted, results, strict=True)
+            for step, (result, _) in zip(steps, results, strict=True)
             if lifecycle.frees(self.node, session, step, result)
         ]
-        queues = {held.queue_id for held in freed if held is not None and not held.bound}
-        pairs = iter(zip(wanted, results, strict=True))
+        queues = {
+            claimed_task.queue_id for claimed_task in freed if claimed_task is not None and not claimed_task.bound
+        }
+        pairs = iter(zip(steps, results, strict=True))
         replies = [step if isinstance(step, dict) else self._answer(session, *next(pairs)) for step in work]
-        lifecycle.count(self.node.metrics, wanted, [result for result, _ in results])
-        session.stay(wanted)
+        lifecycle.count(self.node.metrics, steps, [result for result, _ in results])
+        session.stay(steps)
         self._reply(message, replies)
-        self.node.changes.notify(step.task_id for step in wanted)
-        everywhere = any(held is None or held.bound for held in freed)
+        self.node.changes.notify(step.task_id for step in steps)
+        everywhere = any(claimed_task is None or claimed_task.bound for claimed_task in freed)
         self.hub.freed(session, None if everywhere else queues)
 
     def _answer(self, session: Session, step: Step, result: Result) -> Reply:
@@ -395,8 +399,8 @@ class Connection:
         if isinstance(message, messages.Release):
             done = {"items": [], "unknown": []}  # type: ignore[var-annotated]
             for reply in replies:
-                named = {"task_id": reply["task_id"], "epoch": reply["epoch"]}
-                done["unknown" if "error" in reply else "items"].append(named)
+                task_fields = {"task_id": reply["task_id"], "epoch": reply["epoch"]}
+                done["unknown" if "error" in reply else "items"].append(task_fields)
             self.answer("released", message.ref, done)
             return
         assert isinstance(message, (messages.Start, messages.Finish))

@@ -27,9 +27,9 @@ SHARE_FACTOR = 7
 """An application gets another slot while it holds fewer than this multiple of the free slots."""
 
 
-def connection_limit_error(most: int, current: int) -> ApiError:
+def connection_limit_error(limit: int, current: int) -> ApiError:
     """Return the 429 error for an application that has reached its connection limit."""
-    details = {"limit": "application.connections", "max": most, "current": current}
+    details = {"limit": "application.connections", "max": limit, "current": current}
     return ApiError("QUOTA_EXCEEDED", "the application has reached its connection limit", details=details)
 
 
@@ -53,46 +53,46 @@ class ConnectionSlots:
 
     async def take(self, identity: Identity) -> str:
         """Acquire a slot and return its id. Raises QUOTA_EXCEEDED."""
-        place = new_id()
-        entry = asyncio.ensure_future(self._enter(identity, place))
+        slot_id = new_id()
+        entry = asyncio.ensure_future(self._enter(identity, slot_id))
         if self._node.quotas.bounds(identity.application_id, "connections"):
             full = await entry
             if full is not None:
                 raise connection_limit_error(*full)
-        self._taken[place] = identity.environment_id, entry
-        return place
+        self._taken[slot_id] = identity.environment_id, entry
+        return slot_id
 
-    async def _enter(self, identity: Identity, place: str) -> Full | None:
+    async def _enter(self, identity: Identity, slot_id: str) -> Full | None:
         def work() -> Full | None:
             now = self._node.store_of(identity).now()
             with self._node.database.write() as connection:
-                return connections.take(connection, identity.application_id, place, now)
+                return connections.take(connection, identity.application_id, slot_id, now)
 
         if not self._node.quotas.kept:
             return None
         return await self._node.on_behalf(identity.environment_id, "http", work)
 
-    async def leave(self, place: str) -> None:
+    async def leave(self, slot_id: str) -> None:
         """Release a slot. If the database write fails, the slot expires a little later."""
-        _, entry = self._taken.pop(place)
+        _, entry = self._taken.pop(slot_id)
         await asyncio.wait([entry])
         if entry.exception() is not None or not self._node.quotas.kept:
             return
 
         def work() -> None:
             with self._node.database.write() as connection:
-                connections.leave(connection, place)
+                connections.leave(connection, slot_id)
 
         await self._node.on("http", work)
 
     async def keep(self) -> None:
         """Renew this node's slots in the database."""
-        taken = {place: environment_id for place, (environment_id, _) in self._taken.items()}
+        environments_by_slot = {slot_id: environment_id for slot_id, (environment_id, _) in self._taken.items()}
 
         def work() -> None:
-            now = self._node.stores.of(next(iter(taken.values()))).now()
+            now = self._node.stores.of(next(iter(environments_by_slot.values()))).now()
             with self._node.database.write() as connection:
-                connections.seen(connection, taken, now)
+                connections.seen(connection, environments_by_slot, now)
 
-        if taken and self._node.quotas.kept:
+        if environments_by_slot and self._node.quotas.kept:
             await self._node.on("http", work)

@@ -82,19 +82,19 @@ class Hub:
     def check_room(self, peer: str, application_id: str | None) -> None:
         """Raise QUOTA_EXCEEDED if a connection limit is reached. ``application_id`` is None before hello."""
         settings = self.node.settings
-        taken = [(settings.max_connections, len(self.connections))]
+        usages = [(settings.max_connections, len(self.connections))]
         if application_id is None:
-            taken.append((settings.max_anonymous, self.anonymous[peer]))
-        for limit, current in taken:
+            usages.append((settings.max_anonymous, self.anonymous[peer]))
+        for limit, current in usages:
             if current >= limit:
                 details = {"limit": "node.connections", "max": limit, "current": current}
                 raise ApiError("QUOTA_EXCEEDED", "the node has reached its connection limit", details=details)
         if application_id is not None:
             self._check_share(application_id, len(self.connections))
 
-    def _check_share(self, application_id: str, others: int) -> None:
+    def _check_share(self, application_id: str, other_connections: int) -> None:
         """Raise QUOTA_EXCEEDED if an application has used up its share of the node's connections."""
-        limit = self.places.most(self.node.settings.max_connections - others)
+        limit = self.places.most(self.node.settings.max_connections - other_connections)
         current = sum(connection.application_id == application_id for connection in self.connections)
         if current >= limit and not self._expects_reconnect(application_id):
             raise connection_limit_error(limit, current)
@@ -114,12 +114,12 @@ class Hub:
 
     def left(self, connection: Connection) -> None:
         """Unregister a connection that is closed or closing. Safe to call more than once."""
-        here = connection in self.connections
+        is_registered = connection in self.connections
         self.connections.discard(connection)
         self._give_back(connection)
         session = connection.session
         if session is None:
-            if here and connection.token is None:
+            if is_registered and connection.token is None:
                 self.anonymous[connection.peer] -= 1
                 self.anonymous += Counter()
             return
@@ -128,9 +128,9 @@ class Hub:
             self.node.claims.gone(session.session_id)
 
     def _give_back(self, connection: Connection) -> None:
-        place, connection.place = connection.place, None
-        if place is not None:
-            self.spawn(self.places.leave(place))
+        slot_id, connection.place = connection.place, None
+        if slot_id is not None:
+            self.spawn(self.places.leave(slot_id))
 
     async def welcome(self, connection: Connection, hello: messages.Hello) -> dict[str, Any]:
         """Authenticate a hello, create or resume its session, and return the fields of ``welcome``."""
@@ -157,15 +157,15 @@ class Hub:
             capacity=hello.capacity,
             keys=hello.resource_keys,
         )
-        wanted = None if hello.resume is UNSET else hello.resume
-        known = await self._known(identity, hello, wanted.session_id) if wanted is not None else None
+        resume = None if hello.resume is UNSET else hello.resume
+        stored_session = await self._known(identity, hello, resume.session_id) if resume is not None else None
         resumed: list[dict[str, Any]] = []
-        lost = [] if wanted is None else [_named(item) for item in wanted.deliveries]
-        if wanted is not None and known is not None:
-            session.session_id = known.session_id
-            self._supersede(known.session_id)
-            resumed, lost = await self._resume(session, wanted)
-        await self.node.on_behalf(session.environment_id, "http", self._put, session, hello, known)
+        lost = [] if resume is None else [_named(item) for item in resume.deliveries]
+        if resume is not None and stored_session is not None:
+            session.session_id = stored_session.session_id
+            self._supersede(stored_session.session_id)
+            resumed, lost = await self._resume(session, resume)
+        await self.node.on_behalf(session.environment_id, "http", self._put, session, hello, stored_session)
         session.connection = connection
         self.sessions[session.session_id] = session
         connection.session = session
@@ -218,7 +218,7 @@ class Hub:
             connection.close(4001, "SUPERSEDED")
             self.left(connection)
 
-    def _put(self, session: Session, hello: messages.Hello, known: SessionRecord | None) -> None:
+    def _put(self, session: Session, hello: messages.Hello, stored_session: SessionRecord | None) -> None:
         now = time.time_ns() // 1000
         info = {
             "capabilities": [[c.handler, c.handler_version] for c in hello.capabilities],
@@ -233,72 +233,72 @@ class Hub:
             worker_id=session.worker_id,
             node=self.node.settings.node,
             info=info,
-            connected_at=now if known is None else known.connected_at,
+            connected_at=now if stored_session is None else stored_session.connected_at,
             last_seen_at=now,
         )
         with self.node.database.write() as connection:
-            session_rows.put(connection, record, new=known is None)
+            session_rows.put(connection, record, new=stored_session is None)
         self.node.know_workers([record])
 
     async def _resume(
-        self, session: Session, wanted: messages.Resume
+        self, session: Session, resume: messages.Resume
     ) -> tuple[list[dict[str, Any]], list[dict[str, Any]]]:
         """Renew the held deliveries that the worker lists, and release the others. Return (resumed, lost)."""
         store = self.node.stores.of(session.environment_id)
-        listed = dict.fromkeys((item.task_id, item.epoch) for item in wanted.deliveries)
+        listed = dict.fromkeys((item.task_id, item.epoch) for item in resume.deliveries)
 
         def work() -> tuple[list[HeldDelivery], dict[str, HeldTask]]:
             access = self.node.access(session.identity)
-            held = [h for h in store.held(session.session_id) if access.allows(CONSUME, h.queue)]
+            stored_deliveries = [h for h in store.held(session.session_id) if access.allows(CONSUME, h.queue)]
             given_up: list[Step] = [
                 (Forfeit if h.started else HandBack)(h.task_id, h.epoch)
-                for h in held
+                for h in stored_deliveries
                 if (h.task_id, h.epoch) not in listed
             ]
             store.steps(session.session_id, given_up)
-            by_token = {(h.task_id, h.epoch): h for h in held}
-            kept = [by_token[token] for token in listed if token in by_token]
-            return kept, {h.task_id: self.remembered(session, h) for h in kept}
+            by_token = {(h.task_id, h.epoch): h for h in stored_deliveries}
+            resumed_deliveries = [by_token[token] for token in listed if token in by_token]
+            return resumed_deliveries, {h.task_id: self.remembered(session, h) for h in resumed_deliveries}
 
         environment = session.environment_id
-        kept, remembered = await self.node.on_behalf(environment, "steps", work)
-        session.held.update({(h.task_id, h.epoch): remembered[h.task_id] for h in kept})
-        keeps = lifecycle.renewal_requests(session, [messages.Item(h.task_id, h.epoch) for h in kept], {})
+        resumed_deliveries, remembered = await self.node.on_behalf(environment, "steps", work)
+        session.held.update({(h.task_id, h.epoch): remembered[h.task_id] for h in resumed_deliveries})
+        keeps = lifecycle.renewal_requests(session, [messages.Item(h.task_id, h.epoch) for h in resumed_deliveries], {})
         keeping = (store, session.session_id, keeps, self.node.settings.reserve_ms * 1000)
         results, now = await self.node.on_behalf(environment, "vital", lifecycle.keep, *keeping)
         resumed = []
-        for h, result in zip(kept, results, strict=True):
-            held = session.held[h.task_id, h.epoch]
+        for h, result in zip(resumed_deliveries, results, strict=True):
+            claimed_task = session.held[h.task_id, h.epoch]
             if result.lease_until is None:
                 session.drop((h.task_id, h.epoch))
             elif result.over is not None:
-                held.over_at = 0.0  # the next periodic check ends it
+                claimed_task.over_at = 0.0  # the next periodic check ends it
             else:
-                left = max(0, result.lease_until - now)
-                held.until = until_of(left)
-                fields = {"attempt": h.attempt, "lease_ms": left // 1000}
+                remaining_lease = max(0, result.lease_until - now)
+                claimed_task.until = until_of(remaining_lease)
+                fields = {"attempt": h.attempt, "lease_ms": remaining_lease // 1000}
                 phase = "started" if result.started else "reserved"
                 resumed.append({"task_id": h.task_id, "epoch": h.epoch, "phase": phase, **fields})
         alive = {(r["task_id"], r["epoch"]) for r in resumed}
-        lost = [_named(item) for item in wanted.deliveries if (item.task_id, item.epoch) not in alive]
+        lost = [_named(item) for item in resume.deliveries if (item.task_id, item.epoch) not in alive]
         self.node.claims.wake_all(session.environment_id)
         return resumed, lost
 
-    def remembered(self, session: Session, held: HeldDelivery) -> HeldTask:
+    def remembered(self, session: Session, delivery: HeldDelivery) -> HeldTask:
         """Return this node's record of a task, rebuilding it if another node dispatched the task. Blocks."""
         old = self.sessions.get(session.session_id)
-        known = None if old is None else old.held.get((held.task_id, held.epoch))
-        if known is not None:
-            return known
-        record = self.node.read_queue(session.environment_id, held.queue, None)
+        existing_task = None if old is None else old.held.get((delivery.task_id, delivery.epoch))
+        if existing_task is not None:
+            return existing_task
+        record = self.node.read_queue(session.environment_id, delivery.queue, None)
         lease = lifecycle.DEFAULT_LEASE if record is None else record.settings.lease_ms * 1000
-        made = held_of(b"{}", held.queue, lease, lease)
+        claimed_task = held_of(b"{}", delivery.queue, lease, lease)
         store = self.node.stores.of(session.environment_id)
-        info = store.get([held.task_id])[0]
+        info = store.get([delivery.task_id])[0]
         if info is not None:
-            lifecycle.remember_options(made, info, store.now())
-        made.started, made.attempt = held.started, held.attempt
-        return made
+            lifecycle.remember_options(claimed_task, info, store.now())
+        claimed_task.started, claimed_task.attempt = delivery.started, delivery.attempt
+        return claimed_task
 
     # ── session events ──
 
@@ -355,14 +355,14 @@ class Hub:
     async def give_back_reservations(self, session: Session) -> None:
         """Hand back the session's unstarted tasks immediately."""
         store = self.node.stores.of(session.environment_id)
-        reserved = [token for token, held in session.held.items() if not held.started]
+        reserved = [token for token, claimed_task in session.held.items() if not claimed_task.started]
         if reserved:
             work = [HandBack(*token) for token in reserved]
             with contextlib.suppress(TaskMQError, TimeoutError, RuntimeError):
                 await self.node.on_behalf(session.environment_id, "steps", store.steps, session.session_id, work)
             for token in reserved:
-                held = session.held.get(token)
-                if held is not None and not held.started:
+                claimed_task = session.held.get(token)
+                if claimed_task is not None and not claimed_task.started:
                     session.drop(token)
         self.freed(session, None if reserved else ())
 
@@ -468,25 +468,25 @@ class Hub:
         working = [session for session in self._working() if session.environment_id == environment_id]
         # a session without capabilities accepts every handler
         for name, takes_all in ((node, False), (f"{node}/push", True)):
-            here = [session for session in working if takes_all is not bool(session.capabilities)]
-            if here:
-                shown = self._shown(name, here)
-                await self.node.on_behalf(environment_id, "http", store.heartbeat, shown, WORKER_LIST_TTL)
+            sessions = [session for session in working if takes_all is not bool(session.capabilities)]
+            if sessions:
+                worker_info = self._shown(name, sessions)
+                await self.node.on_behalf(environment_id, "http", store.heartbeat, worker_info, WORKER_LIST_TTL)
 
-    def _shown(self, name: str, here: list[Session]) -> WorkerInfo:
-        handlers = {handler for session in here for handler, _ in session.capabilities}
+    def _shown(self, name: str, sessions: list[Session]) -> WorkerInfo:
+        handlers = {handler for session in sessions for handler, _ in session.capabilities}
         return WorkerInfo(
             id=name,
             host=socket.gethostname(),
             pid=os.getpid(),
-            queues=sorted(set[str]().union(*(session.queues for session in here))),
+            queues=sorted(set[str]().union(*(session.queues for session in sessions))),
             pool="server",
-            concurrency=sum(session.capacity for session in here),
+            concurrency=sum(session.capacity for session in sessions),
             version=__version__,
             started_at=self._started_at,
             handlers=sorted(handlers | {ROOT}) if handlers else [],  # the server advances its workers' workflows
-            running=sum(held.started for session in here for held in session.held.values()),
-            held=sum(len(session.held) for session in here),
+            running=sum(claimed_task.started for session in sessions for claimed_task in session.held.values()),
+            held=sum(len(session.held) for session in sessions),
             clock=time.time_ns() // 1000,
         )
 

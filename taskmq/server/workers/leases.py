@@ -27,20 +27,20 @@ async def renew(
 ) -> dict[str, Any]:
     """Renew leases, end overdue attempts, and return the fields of ``renewed``."""
     environment, store = session.environment_id, node.stores.of(session.environment_id)
-    wanted = lifecycle.renewal_requests(session, items, progress)
+    renewals = lifecycle.renewal_requests(session, items, progress)
     reserve = node.settings.reserve_ms * 1000
-    keeping = (store, session.session_id, wanted, reserve)
-    kept, now = await node.on_behalf(environment, "vital", lifecycle.keep, *keeping)
-    fields, late = lifecycle.renewed(session, wanted, kept, now)
-    if late:
-        await node.on_behalf(environment, "steps", store.steps, session.session_id, late)
-        node.changes.notify(step.task_id for step in late)
+    keeping = (store, session.session_id, renewals, reserve)
+    results, now = await node.on_behalf(environment, "vital", lifecycle.keep, *keeping)
+    fields, overdue_steps = lifecycle.renewed(session, renewals, results, now)
+    if overdue_steps:
+        await node.on_behalf(environment, "steps", store.steps, session.session_id, overdue_steps)
+        node.changes.notify(step.task_id for step in overdue_steps)
     return fields
 
 
 def overdue(session: Session, now: float) -> list[Item]:
     """Return the deliveries that are overdue by this node's clock, and postpone their next check."""
-    items = [Item(*token) for token, held in session.held.items() if held.over_at <= now]
+    items = [Item(*token) for token, claimed_task in session.held.items() if claimed_task.over_at <= now]
     for item in items:
         session.held[item.task_id, item.epoch].over_at = now + RECHECK_INTERVAL
     return items

@@ -60,16 +60,19 @@ Reply = dict[str, Any]
 
 def begin(session: Session, item: Item) -> Begin:
     """Return the store step for a start."""
-    held = session.held.get((item.task_id, item.epoch))
+    claimed_task = session.held.get((item.task_id, item.epoch))
     return Begin(
-        item.task_id, item.epoch, held.lease if held else DEFAULT_LEASE, held.timeout if held is not None else None
+        item.task_id,
+        item.epoch,
+        claimed_task.lease if claimed_task else DEFAULT_LEASE,
+        claimed_task.timeout if claimed_task is not None else None,
     )
 
 
 def end(session: Session, item: FinishItem, max_result: int) -> End:
     """Return the store step for a finish. Raises ApiError if the result is too large or too deeply nested."""
-    held = session.held.get((item.task_id, item.epoch))
-    progress = held.last_progress if held is not None else None
+    claimed_task = session.held.get((item.task_id, item.epoch))
+    progress = claimed_task.last_progress if claimed_task is not None else None
     if item.outcome == "success" and item.result is None:
         return End(item.task_id, item.epoch, Ack(None), BARE_SUCCESS, progress)
     result = strict_json.pack(item.result)
@@ -87,10 +90,12 @@ def end(session: Session, item: FinishItem, max_result: int) -> End:
         "reason": None if item.reason is UNSET or item.outcome == "success" else item.reason,
         "block_partition": item.block_partition,
     }
-    return End(item.task_id, item.epoch, _outcome(item, held, result), settle_digest(item.outcome, fields), progress)
+    return End(
+        item.task_id, item.epoch, _outcome(item, claimed_task, result), settle_digest(item.outcome, fields), progress
+    )
 
 
-def _outcome(item: FinishItem, held: HeldTask | None, result: bytes) -> Ack | Retry | Defer | Dead:
+def _outcome(item: FinishItem, claimed_task: HeldTask | None, result: bytes) -> Ack | Retry | Defer | Dead:
     if item.outcome == "success":
         return Ack(result)
     error, traceback = _error(item)
@@ -99,13 +104,13 @@ def _outcome(item: FinishItem, held: HeldTask | None, result: bytes) -> Ack | Re
     delay = None if item.delay_ms is UNSET else item.delay_ms * 1000
     if item.outcome == "defer":
         return Defer(delay or 0, item.block_partition)
-    return Retry(_next_delay(held) if delay is None else delay, error, traceback, item.block_partition)
+    return Retry(_next_delay(claimed_task) if delay is None else delay, error, traceback, item.block_partition)
 
 
-def _next_delay(held: HeldTask | None) -> int:
+def _next_delay(claimed_task: HeldTask | None) -> int:
     """Return the microseconds until the next attempt, according to the task's retry policy."""
-    policy = policy_of(held.retry if held is not None else None)
-    return policy.delay(held.attempt if held is not None else 1, random.Random())
+    policy = policy_of(claimed_task.retry if claimed_task is not None else None)
+    return policy.delay(claimed_task.attempt if claimed_task is not None else 1, random.Random())
 
 
 def _error(item: FinishItem) -> tuple[str | None, str | None]:
@@ -116,10 +121,10 @@ def _error(item: FinishItem) -> tuple[str | None, str | None]:
     return text, cut_front(item.error.traceback, MAX_TRACEBACK) or None
 
 
-def retry_timeout(item: Keep, held: HeldTask | None) -> End:
+def retry_timeout(item: Keep, claimed_task: HeldTask | None) -> End:
     """Return the step that ends a timed-out attempt as a retry."""
     failure = {"type": "Timeout", "message": "the attempt took longer than its timeout"}
-    outcome = Retry(_next_delay(held), f"{failure['type']}: {failure['message']}")
+    outcome = Retry(_next_delay(claimed_task), f"{failure['type']}: {failure['message']}")
     return End(item.task_id, item.epoch, outcome, settle_digest("timeout", failure))
 
 
@@ -137,17 +142,17 @@ def frees(resources: Resources, session: Session, step: Step, result: StepResult
         return True
     if not isinstance(step, End) or not isinstance(step.outcome, (Ack, Dead)) or not isinstance(result, Ended):
         return True
-    held = session.held.get((step.task_id, step.epoch))
-    if held is None or held.bound or result.released:
+    claimed_task = session.held.get((step.task_id, step.epoch))
+    if claimed_task is None or claimed_task.bound or result.released:
         return True
-    queue = resources.remembered(session.environment_id, held.queue_id)
+    queue = resources.remembered(session.environment_id, claimed_task.queue_id)
     return queue is None or queue.settings.max_running is not None or result.state not in (SUCCEEDED, FAILED)
 
 
 def are_urgent(session: Session, steps: Sequence[Step]) -> bool:
     """Return whether any of the steps' tasks has a timeout or a deadline."""
     tasks = (session.held.get((step.task_id, step.epoch)) for step in steps)
-    return any(held is not None and (held.timeout or held.deadline) for held in tasks)
+    return any(claimed_task is not None and (claimed_task.timeout or claimed_task.deadline) for claimed_task in tasks)
 
 
 def count(metrics: Metrics, steps: Sequence[Step], results: Sequence[StepResult]) -> None:
@@ -181,16 +186,20 @@ def answer(metrics: Metrics, session: Session, step: Step, result: StepResult, i
 
 
 def _started(session: Session, token: tuple[str, int], begun: Begun) -> Reply:
-    left = max(0, begun.lease_until - begun.now)
-    held = session.held.get(token)
-    if held is None:
-        held = session.held[token] = HeldTask("", DEFAULT_LEASE, 0.0)
-    held.started, held.attempt, held.until = True, begun.attempt, until_of(left)
-    reply: Reply = {"attempt": begun.attempt, "lease_ms": left // 1000, "lease_until": format_time(begun.lease_until)}
+    remaining_lease = max(0, begun.lease_until - begun.now)
+    claimed_task = session.held.get(token)
+    if claimed_task is None:
+        claimed_task = session.held[token] = HeldTask("", DEFAULT_LEASE, 0.0)
+    claimed_task.started, claimed_task.attempt, claimed_task.until = True, begun.attempt, until_of(remaining_lease)
+    reply: Reply = {
+        "attempt": begun.attempt,
+        "lease_ms": remaining_lease // 1000,
+        "lease_until": format_time(begun.lease_until),
+    }
     if begun.repeated:
         reply["repeated"] = True
     else:
-        held.begun(0, begun.now)
+        claimed_task.begun(0, begun.now)
     return reply
 
 
@@ -250,70 +259,74 @@ def _state_then(info: TaskInfo, epoch: int, outcome: str) -> str:
 
 def renewal_requests(session: Session, items: Sequence[Item], progress: dict[tuple[str, int], Progress]) -> list[Keep]:
     """Return the store's renewal requests for these deliveries."""
-    wanted = []
+    renewals = []
     for item in items:
-        held = session.held.get((item.task_id, item.epoch))
-        lease = held.lease if held is not None else DEFAULT_LEASE
-        timeout = held.timeout if held is not None else None
-        wanted.append(Keep(item.task_id, item.epoch, lease, timeout, progress.get((item.task_id, item.epoch))))
-    return wanted
+        claimed_task = session.held.get((item.task_id, item.epoch))
+        lease = claimed_task.lease if claimed_task is not None else DEFAULT_LEASE
+        timeout = claimed_task.timeout if claimed_task is not None else None
+        renewals.append(Keep(item.task_id, item.epoch, lease, timeout, progress.get((item.task_id, item.epoch))))
+    return renewals
 
 
-def keep(store: ServingStore, session_id: str, wanted: Sequence[Keep], reserve: int) -> tuple[list[Kept], int]:
+def keep(store: ServingStore, session_id: str, renewals: Sequence[Keep], reserve: int) -> tuple[list[Kept], int]:
     """Renew leases, and return the results and the store's time. Blocks."""
     now = store.now()
-    return store.keep(session_id, wanted, reserve=reserve, longest=MAX_RESERVATION), now
+    return store.keep(session_id, renewals, reserve=reserve, longest=MAX_RESERVATION), now
 
 
-def renewed(session: Session, wanted: Sequence[Keep], kept: Sequence[Kept], now: int) -> tuple[Reply, list[Step]]:
+def renewed(session: Session, renewals: Sequence[Keep], results: Sequence[Kept], now: int) -> tuple[Reply, list[Step]]:
     """Return the fields of ``renewed``, and the steps that end attempts past their timeout or deadline."""
     lost: list[Reply] = []
     cancel: list[Reply] = []
     leases: list[int] = []
     ends: list[Step] = []
-    for request, result in zip(wanted, kept, strict=True):
+    for request, result in zip(renewals, results, strict=True):
         token = (request.task_id, request.epoch)
-        named: Reply = {"task_id": request.task_id, "epoch": request.epoch}
-        held = session.held.get(token)
+        task_fields: Reply = {"task_id": request.task_id, "epoch": request.epoch}
+        claimed_task = session.held.get(token)
         if result.lease_until is None or result.over is not None:
-            lost.append(named)
+            lost.append(task_fields)
             session.drop(token)
             if result.over is not None:
-                cancel.append(named | {"reason": result.over})
-                late = result.over == "deadline"
-                ends.append(Forfeit(request.task_id, request.epoch) if late else retry_timeout(request, held))
+                cancel.append(task_fields | {"reason": result.over})
+                is_past_deadline = result.over == "deadline"
+                ends.append(
+                    Forfeit(request.task_id, request.epoch)
+                    if is_past_deadline
+                    else retry_timeout(request, claimed_task)
+                )
             continue
-        if held is None:
-            held = session.held[token] = HeldTask("", request.lease, 0.0, started=result.started)
-        held.until = until_of(max(0, result.lease_until - now))
+        if claimed_task is None:
+            claimed_task = session.held[token] = HeldTask("", request.lease, 0.0, started=result.started)
+        claimed_task.until = until_of(max(0, result.lease_until - now))
         if result.cancel:
-            cancel.append(named | {"reason": "user"})
+            cancel.append(task_fields | {"reason": "user"})
         if result.started and result.lease_until - now >= request.lease:  # otherwise a timeout or deadline shortened it
             leases.append(request.lease)
     return {"lease_ms": min(leases, default=DEFAULT_LEASE) // 1000, "lost": lost, "cancel": cancel}, ends
 
 
-def merged_progress(held: HeldTask | None, done: float, total: Any, note: Any) -> Progress | None:
+def merged_progress(claimed_task: HeldTask | None, done: float, total: Any, note: Any) -> Progress | None:
     """Record progress, and return it if it should be written: at most once a second for each task."""
     now = time.monotonic()
     progress = Progress(done, None if total is UNSET else total, None if note is UNSET else note)
-    if held is not None:
-        held.last_progress = progress
-        if now - held.progressed < 1.0:
+    if claimed_task is not None:
+        claimed_task.last_progress = progress
+        if now - claimed_task.progressed < 1.0:
             return None
-        held.progressed = now
+        claimed_task.progressed = now
     return progress
 
 
-def remember_options(held: HeldTask, info: TaskInfo, now: int) -> None:
-    """Copy the options of a task that another node dispatched into ``held``. ``now`` is the store's time."""
+def remember_options(claimed_task: HeldTask, info: TaskInfo, now: int) -> None:
+    """Copy the options of a task that another node dispatched into ``claimed_task``. ``now`` is the store's time."""
     extras = extras_of(info)
     if isinstance(extras.get("deadline"), str):
-        held.deadline = parse_time(extras["deadline"])
+        claimed_task.deadline = parse_time(extras["deadline"])
     if isinstance(extras.get("timeout_ms"), int):
-        held.timeout = extras["timeout_ms"] * 1000
+        claimed_task.timeout = extras["timeout_ms"] * 1000
     retry = extras.get("retry")
     if isinstance(retry, dict):
-        held.retry = RetryPolicy(**{name: retry[name] for name in RETRY_DEFAULTS if name in retry}).wire()
+        claimed_task.retry = RetryPolicy(**{name: retry[name] for name in RETRY_DEFAULTS if name in retry}).wire()
     if info.started and info.started_at is not None:
-        held.begun(now - info.started_at, now)
+        claimed_task.begun(now - info.started_at, now)

@@ -36,9 +36,9 @@ class Outbound:
             self.room.clear()
         self._filled.set()
 
-    def stalled(self, now: float, most: float) -> bool:
-        """Return whether the current write has been blocked for more than ``most`` seconds."""
-        return self._sending and now - self._since > most
+    def stalled(self, now: float, timeout: float) -> bool:
+        """Return whether the current write has been blocked for more than ``timeout`` seconds."""
+        return self._sending and now - self._since > timeout
 
     async def run(self) -> None:
         """Write messages until cancelled. Socket errors propagate."""

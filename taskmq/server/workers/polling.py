@@ -44,14 +44,14 @@ _FRAME = ("type", "ref")
 
 
 def _fields(kind: type[Any], *, optional: bool = False) -> list[Any]:
-    found: list[Any] = []
+    definitions: list[Any] = []
     for field in msgspec.structs.fields(kind):
         if field.required and not optional:
-            found.append((field.name, field.type))
+            definitions.append((field.name, field.type))
         else:
             default = UNSET if field.required else field.default
-            found.append((field.name, Union[field.type, UnsetType], default))  # noqa: UP007 - a type at run time
-    return [field for field in found if field[0] not in _FRAME]
+            definitions.append((field.name, Union[field.type, UnsetType], default))  # noqa: UP007 - a type at run time
+    return [field for field in definitions if field[0] not in _FRAME]
 
 
 def _body(name: str, kind: type[Any]) -> type[Any]:
@@ -124,14 +124,14 @@ class RequestConnection(Connection):
         tasks: list[msgspec.Raw] = []
         while True:
             data = await self.outbound.messages.get()
-            answer = _read(data)
-            if "ref" not in answer:  # a cancel or drain, which the next renewal also reports
+            reply = _read(data)
+            if "ref" not in reply:  # a cancel or drain, which the next renewal also reports
                 continue
-            if bytes(answer["type"]) == b'"error"':
+            if bytes(reply["type"]) == b'"error"':
                 raise _error(strict_json.loads(data))
-            tasks += _read_tasks(answer.get("tasks", b"[]"))
-            if "more" not in answer:
-                fields: Answer = {name: value for name, value in answer.items() if name not in _FRAME}
+            tasks += _read_tasks(reply.get("tasks", b"[]"))
+            if "more" not in reply:
+                fields: Answer = {name: value for name, value in reply.items() if name not in _FRAME}
                 return fields | {"tasks": tasks} if tasks else fields
             await asyncio.sleep(0)  # a full dispatch has 25 messages of 1 MiB
 
@@ -139,13 +139,13 @@ class RequestConnection(Connection):
         """Repeat a claim until it finds tasks or ``seconds`` have passed, and return the last reply."""
         end = time.monotonic() + seconds
         while True:
-            answer = await self.ask(claim)
-            if "tasks" in answer or time.monotonic() >= end:
-                return answer
+            reply = await self.ask(claim)
+            if "tasks" in reply or time.monotonic() >= end:
+                return reply
             self.node.check_open()
             await self.node.tokens.identify(self.token or "")
-            left = min(strict_json.loads(bytes(answer["retry_after_ms"])) / 1000, end - time.monotonic())
-            await asyncio.sleep(max(0.0, left))
+            pause_seconds = min(strict_json.loads(bytes(reply["retry_after_ms"])) / 1000, end - time.monotonic())
+            await asyncio.sleep(max(0.0, pause_seconds))
 
     async def leave(self) -> None:
         """Unregister the connection and cancel its pending requests."""
@@ -172,8 +172,8 @@ def _question(call: Call, session: Session | None = None) -> RequestConnection:
 
 def _error(message: dict[str, Any]) -> ApiError:
     details = message.get("details", {})
-    again = details.get("retry_after_ms")
-    field, after = message.get("field"), None if again is None else again / 1000
+    retry_after_ms = details.get("retry_after_ms")
+    field, after = message.get("field"), None if retry_after_ms is None else retry_after_ms / 1000
     return ApiError(message["code"], message["message"], field=field, details=details, retry_after=after)
 
 
@@ -185,26 +185,28 @@ async def _wait_for_disconnect(receive: Receive) -> None:
 # ── sessions ──
 
 
-async def _open(call: Call, question: RequestConnection) -> Session:
-    """Find or create the session for this token and worker id, and attach ``question`` as its connection."""
-    body, hub = call.body, question.hub
-    wanted = (call.identity.token_id, body.worker_id)
-    session = next((s for s in hub.sessions.values() if s.polls and (s.identity.token_id, s.worker_id) == wanted), None)
+async def _open(call: Call, connection: RequestConnection) -> Session:
+    """Find or create the session for this token and worker id, and attach ``connection`` as its connection."""
+    body, hub = call.body, connection.hub
+    session_key = (call.identity.token_id, body.worker_id)
+    session = next(
+        (s for s in hub.sessions.values() if s.polls and (s.identity.token_id, s.worker_id) == session_key), None
+    )
     if session is None:
         await hub.welcome(
-            question,
+            connection,
             messages.Hello(
                 type="hello", protocol=1, worker_id=body.worker_id, capabilities=body.capabilities,
                 capacity=messages.MAX_CAPACITY, resource_keys=body.resource_keys,
             ),
         )  # fmt: skip
-        assert question.session is not None
-        question.session.polls = True
-        return question.session
+        assert connection.session is not None
+        connection.session.polls = True
+        return connection.session
     if session.connection is not None:
         details = {"state": "claim_pending"}
         raise ApiError("FAILED_PRECONDITION", "a claim of this worker is pending", details=details)
-    session.connection, question.session = question, session
+    session.connection, connection.session = connection, session
     session.identity, session.token, session.keys = call.identity, call.token, body.resource_keys
     session.capabilities = frozenset((c.handler, c.handler_version) for c in body.capabilities)
     return session
@@ -232,8 +234,8 @@ def _look_up(hub: Hub, identity: Identity, session_id: str) -> Session | None:
         session_id=session_id, identity=identity, token="", worker_id=record.worker_id, capabilities=capabilities,
         capacity=record.info["capacity"], keys=record.info["resource_keys"], polls=True,
     )  # fmt: skip
-    for held in hub.node.stores.of(record.environment_id).held(session_id):
-        session.held[held.task_id, held.epoch] = hub.remembered(session, held)
+    for delivery in hub.node.stores.of(record.environment_id).held(session_id):
+        session.held[delivery.task_id, delivery.epoch] = hub.remembered(session, delivery)
     return session
 
 
@@ -242,21 +244,21 @@ def _look_up(hub: Hub, identity: Identity, session_id: str) -> Session | None:
 
 async def claim(call: Call) -> Reply:
     """Claim tasks, waiting until some are available or ``wait_ms`` has passed."""
-    question = _question(call)
-    question.hub.check_room("", call.identity.application_id)
-    session = await _open(call, question)
-    question.hub.joined(question)
+    connection = _question(call)
+    connection.hub.check_room("", call.identity.application_id)
+    session = await _open(call, connection)
+    connection.hub.joined(connection)
     before = set(session.held)
-    wanted = messages.Claim(type="claim", ref=1, queues=call.body.queues, n=call.body.n)
-    waiting = asyncio.create_task(question.wait(wanted, call.body.wait_ms / 1000))
-    gone = asyncio.create_task(_wait_for_disconnect(call.receive))
+    claim_message = messages.Claim(type="claim", ref=1, queues=call.body.queues, n=call.body.n)
+    waiting = asyncio.create_task(connection.wait(claim_message, call.body.wait_ms / 1000))
+    disconnect = asyncio.create_task(_wait_for_disconnect(call.receive))
     try:
-        await asyncio.wait((waiting, gone), return_when=asyncio.FIRST_COMPLETED)
-        if gone.done():
+        await asyncio.wait((waiting, disconnect), return_when=asyncio.FIRST_COMPLETED)
+        if disconnect.done():
             waiting.cancel()
             items = [messages.Item(*token) for token in session.held.keys() - before]
             if items:
-                await question.ask(messages.Release(type="release", ref=2, items=items))
+                await connection.ask(messages.Release(type="release", ref=2, items=items))
             return Reply({})
         tasks = (await waiting).get("tasks", ())
         document = {"data": {"session_id": session.session_id, "tasks": strict_json.ITEMS}}
@@ -264,10 +266,10 @@ async def claim(call: Call) -> Reply:
         body = await call.node.by_size(session.environment_id, size, strict_json.pack_in_parts, document, tasks)
         return Reply(raw=body)
     finally:
-        for task in (waiting, gone):
+        for task in (waiting, disconnect):
             task.cancel()
         with contextlib.suppress(asyncio.CancelledError):
-            await question.leave()
+            await connection.leave()
 
 
 async def start(call: Call) -> Reply:
@@ -293,8 +295,8 @@ async def release(call: Call) -> Reply:
 async def _handle(call: Call, kind: str) -> Reply:
     fields = {name: value for name, value in call.fields.items() if name != "session_id"}
     message = await call.by_size(messages.read, {**fields, "type": kind, "ref": 1})
-    answer = await _question(call, await _find(call)).ask(message, call.size)
-    return Reply(raw=strict_json.pack({"data": answer}))
+    reply = await _question(call, await _find(call)).ask(message, call.size)
+    return Reply(raw=strict_json.pack({"data": reply}))
 
 
 _LOST = ("LEASE_LOST", "ALREADY_SETTLED", "FAILED_PRECONDITION")

@@ -56,10 +56,10 @@ class HeldTask:
 
     def begun(self, ago: int, now: int) -> None:
         """Set ``over_at`` for an attempt that started ``ago`` microseconds before the store's time ``now``."""
-        left = float("inf") if self.timeout is None else self.timeout - ago
-        if self.deadline is not None and self.deadline - now < left:
-            left, self.over = self.deadline - now, "deadline"
-        self.over_at = time.monotonic() + left / 1e6
+        remaining_time = float("inf") if self.timeout is None else self.timeout - ago
+        if self.deadline is not None and self.deadline - now < remaining_time:
+            remaining_time, self.over = self.deadline - now, "deadline"
+        self.over_at = time.monotonic() + remaining_time / 1e6
 
 
 class Socket(Protocol):
@@ -102,34 +102,34 @@ class Session:
     def room(self) -> int:
         """Drop expired deliveries, and return how many more tasks the worker can take."""
         now = time.monotonic()
-        for token in [token for token, held in self.held.items() if held.until < now]:
+        for token in [token for token, claimed_task in self.held.items() if claimed_task.until < now]:
             del self.held[token]
-        return self.capacity - sum(not held.leaving for held in self.held.values())
+        return self.capacity - sum(not claimed_task.leaving for claimed_task in self.held.values())
 
     def is_running(self) -> bool:
         """Return whether the session holds a started task."""
         now = time.monotonic()
-        return any(held.started and held.until >= now for held in self.held.values())
+        return any(claimed_task.started and claimed_task.until >= now for claimed_task in self.held.values())
 
     def leave(self, steps: Iterable[Step]) -> None:
         """Stop counting the tasks that these steps will finish against the capacity."""
         for step in steps:
-            held = self.held.get((step.task_id, step.epoch)) if isinstance(step, End) else None
-            if held is not None and held.started:
-                held.leaving = True
+            claimed_task = self.held.get((step.task_id, step.epoch)) if isinstance(step, End) else None
+            if claimed_task is not None and claimed_task.started:
+                claimed_task.leaving = True
                 self.freed.set()
 
     def stay(self, steps: Iterable[Step]) -> None:
         """Count these steps' tasks against the capacity again if they are still held."""
         for step in steps:
-            held = self.held.get((step.task_id, step.epoch))
-            if held is not None:
-                held.leaving = False
+            claimed_task = self.held.get((step.task_id, step.epoch))
+            if claimed_task is not None:
+                claimed_task.leaving = False
 
     def take(self, delivery: Delivery, queue_lease: int, reserve: int) -> HeldTask:
         """Record a delivery that is about to be sent."""
-        held = self.held[delivery.id, delivery.epoch] = held_for(delivery, queue_lease, reserve)
-        return held
+        claimed_task = self.held[delivery.id, delivery.epoch] = held_for(delivery, queue_lease, reserve)
+        return claimed_task
 
     def drop(self, token: Token) -> None:
         """Remove a delivery from the session."""
@@ -139,21 +139,21 @@ class Session:
 
 def held_for(delivery: Delivery, queue_lease: int, reserve: int) -> HeldTask:
     """Return the session's record for a delivery that is about to be sent."""
-    held = held_of(delivery.body, delivery.queue, queue_lease, reserve)
-    held.attempt, held.deadline = delivery.attempt, delivery.deadline_at
-    held.bound = delivery.partition is not None or delivery.limit_key is not None
-    return held
+    claimed_task = held_of(delivery.body, delivery.queue, queue_lease, reserve)
+    claimed_task.attempt, claimed_task.deadline = delivery.attempt, delivery.deadline_at
+    claimed_task.bound = delivery.partition is not None or delivery.limit_key is not None
+    return claimed_task
 
 
 def held_of(body: bytes, queue_id: str, lease: int, lasts: int) -> HeldTask:
     """Return the session's record for a task body. ``lease`` and ``lasts`` are in microseconds."""
-    held = HeldTask(queue_id, lease, until_of(lasts))
+    claimed_task = HeldTask(queue_id, lease, until_of(lasts))
     try:
         envelope = codec.decode(body)
     except InvalidArgument:
-        return held
-    held.timeout, held.retry = envelope.timeout, envelope.retry
-    return held
+        return claimed_task
+    claimed_task.timeout, claimed_task.retry = envelope.timeout, envelope.retry
+    return claimed_task
 
 
 def until_of(lasts: int) -> float:

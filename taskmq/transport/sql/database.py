@@ -30,8 +30,8 @@ def _open(url: str) -> Engine:
     url = with_own_scheme(url)
     parts = urlsplit(url)
     if parts.scheme not in ("sqlite", *_DIALECTS):
-        known = ", ".join(f"{scheme}://" for scheme in ("sqlite", *_DIALECTS) if "+" not in scheme)
-        raise ConfigError(f"{without_secrets(url)!r} is not a SQL database; use one of {known}")
+        schemes = ", ".join(f"{scheme}://" for scheme in ("sqlite", *_DIALECTS) if "+" not in scheme)
+        raise ConfigError(f"{without_secrets(url)!r} is not a SQL database; use one of {schemes}")
     try:
         if parts.scheme == "sqlite":
             return _open_sqlite(url)

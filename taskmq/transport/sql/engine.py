@@ -230,10 +230,10 @@ class Engine(Protocol):
         """Run ``work`` on committed data. ``long`` marks work that may be slow."""
         ...
 
-    def rank_queues(self, queues: Sequence[str], maximum: int, now: int, *, sure: bool) -> Found:
+    def rank_queues(self, queues: Sequence[str], maximum: int, now: int, *, accepts_all_tasks: bool) -> Found:
         """Rank a large set of queues and return the first ``maximum`` in serving order.
 
-        ``sure`` means that the claim accepts every task. If ``maximum`` queues have work, anything due after ``now``
+        ``accepts_all_tasks`` means that the claim accepts every task. If ``maximum`` queues have work, anything due after ``now``
         may be omitted.
         """
         ...

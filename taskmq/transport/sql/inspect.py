@@ -77,8 +77,8 @@ class SqlInspect(SqlCheckpoints):
         done = 0
         while seqs := self._engine.read(partial(_in_wait, queue, partition, until), long=True):
             for at in range(0, len(seqs), self._engine.batch):
-                some = seqs[at : at + self._engine.batch]
-                done += self._engine.write(partial(control.cancel_waiting, queue=queue, seqs=some))
+                chunk = seqs[at : at + self._engine.batch]
+                done += self._engine.write(partial(control.cancel_waiting, queue=queue, seqs=chunk))
                 self._engine.signal([queue])
         return done
 
@@ -153,22 +153,22 @@ class SqlInspect(SqlCheckpoints):
 
     def samples(self, slots: Sequence[int]) -> list[str | None]:
         check_samples(slots)
-        found = self._engine.read(lambda queries: queries.samples(slots))
-        return [found.get(slot) for slot in slots]
+        samples_by_slot = self._engine.read(lambda queries: queries.samples(slots))
+        return [samples_by_slot.get(slot) for slot in slots]
 
     def limits(self, keys: Sequence[str] = ()) -> list[LimitInfo]:
-        found = {info.key: info for info in self._engine.read(lambda queries: queries.limits(keys), long=True)}
+        infos_by_key = {info.key: info for info in self._engine.read(lambda queries: queries.limits(keys), long=True)}
         with suppress(ConfigError):  # an older database without the rates table
             now = self._clock.now()
             booked = self._engine.read(lambda queries: queries.booked(keys, now), long=True)
             for row in booked:
-                info = found.get(row.limit_key, LimitInfo(key=row.limit_key, running=0, parked=0))
+                info = infos_by_key.get(row.limit_key, LimitInfo(key=row.limit_key, running=0, parked=0))
                 if row.n > 1:
                     info = replace(info, windows=tuple(sorted([*info.windows, row.window()])))
                 elif row.booked > now:
                     info = replace(info, booked_until=row.booked)
-                found[row.limit_key] = info
-        return [found[key] for key in sorted(found)]
+                infos_by_key[row.limit_key] = info
+        return [infos_by_key[key] for key in sorted(infos_by_key)]
 
     def workers(self) -> list[WorkerInfo]:
         infos = self._engine.read(lambda queries: queries.workers(self._clock.now()))

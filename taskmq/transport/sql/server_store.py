@@ -82,11 +82,13 @@ class SqlServing(SqlInspect):
     """The application's quotas that are enforced."""
 
     def due_places(self) -> set[str]:
-        found: set[str] = set()
+        namespaces: set[str] = set()
         for kind in PLACES:
             with suppress(ConfigError):  # an older database without this table
-                found.update(self._engine.read(lambda queries, kind=kind: queries.due_places(kind, self._clock.now())))  # type: ignore[misc]
-        return found
+                namespaces.update(
+                    self._engine.read(lambda queries, kind=kind: queries.due_places(kind, self._clock.now()))
+                )  # type: ignore[misc]
+        return namespaces
 
     def enforce_quotas(self, quotas: Collection[str]) -> None:
         self._enforced = frozenset(quotas)
@@ -110,7 +112,7 @@ class SqlServing(SqlInspect):
             results, reserved = self._engine.write(lambda s: self._steps(s, queues).run(calls, claims))
         if any(not isinstance(step, Begin) for _, steps in calls for step in steps):
             self._engine.signal(queues)
-        return results, [answer() for answer in reserved]
+        return results, [promise() for promise in reserved]
 
     def _steps(self, session: Session, queues: set[str]) -> _Steps:
         return _Steps(session, queues, self._enforced, self._rated)
@@ -210,11 +212,11 @@ class _Steps:
         if claims or not only_starts or not rows_lock:
             return self.run(calls, claims)
         self._session.prefetch_time()
-        found = self._session.unfinished(sorted({step.task_id for _, steps in calls for step in steps}))
-        rows = self._session.tasks_by_seq(sorted(seq for seq, _ in found.values()), lock=True)
-        held = self._held(rows, {owner for owner, _ in calls})
+        locations = self._session.unfinished(sorted({step.task_id for _, steps in calls for step in steps}))
+        rows = self._session.tasks_by_seq(sorted(seq for seq, _ in locations.values()), lock=True)
+        leased_tasks = self._held(rows, {owner for owner, _ in calls})
         self._now = self._session.now()
-        if any(row.run_lane is not None or self._too_late(row) for row in held):
+        if any(row.run_lane is not None or self._too_late(row) for row in leased_tasks):
             raise _Conflict
         endings = Endings(self._session, self._now, ())
         results = [[self._step(endings, owner, step) for step in steps] for owner, steps in calls]
@@ -224,15 +226,17 @@ class _Steps:
     def run(self, calls: Sequence[NamespaceSteps], claims: Sequence[Reserve]) -> Answers:
         """Apply every session's steps and then the claims, and return the results."""
         ids = sorted({step.task_id for _, steps in calls for step in steps})
-        found = self._session.unfinished(ids) if ids else {}
-        self._queues.update(queue for _, queue in found.values())
+        locations = self._session.unfinished(ids) if ids else {}
+        self._queues.update(queue for _, queue in locations.values())
         names = self._queues.union(*(claim.queues for claim in claims))
         if not names:
             return [[LOST for _ in steps] for _, steps in calls], []
         quota = quotas.of_starts(self._session, self._enforced) if claims else None
-        look = sum(claim.limit for claim in claims)
-        seqs = [seq for seq, _ in found.values()]
-        with locked_queues(self._session, names, look=look, seqs=seqs, new=False, settled=self._queues) as queue_states:
+        read_ahead = sum(claim.limit for claim in claims)
+        seqs = [seq for seq, _ in locations.values()]
+        with locked_queues(
+            self._session, names, read_ahead=read_ahead, seqs=seqs, new=False, settled=self._queues
+        ) as queue_states:
             self._now = self._session.now()
             results = self._do(calls, seqs, queue_states)
             reserved = self._reserve(claims, queue_states, quota)
@@ -250,19 +254,19 @@ class _Steps:
         if len(claims) < 2 or not alike or any(queue_state.partitioned for queue_state in queue_states.values()):
             return [reserve(self._session, claim, queue_states, self._now, quota=quota) for claim in claims]
         shares = [(claim.worker, claim.limit) for claim in claims]
-        whole = replace(claims[0], limit=sum(limit for _, limit in shares))
-        return divided(reserve(self._session, whole, queue_states, self._now, shares, quota), shares)
+        combined = replace(claims[0], limit=sum(limit for _, limit in shares))
+        return divided(reserve(self._session, combined, queue_states, self._now, shares, quota), shares)
 
     def _do(
         self, calls: Sequence[NamespaceSteps], seqs: Sequence[int], queue_states: dict[str, QueueState]
     ) -> list[list[StepResult]]:
         if not seqs:
             return [[LOST for _ in steps] for _, steps in calls]
-        held = self._held(self._session.tasks_by_seq(seqs, lock=True), {owner for owner, _ in calls})
+        leased_tasks = self._held(self._session.tasks_by_seq(seqs, lock=True), {owner for owner, _ in calls})
         endings = Endings(self._session, self._now, queue_states.values())
-        endings.load(held)
+        endings.load(leased_tasks)
         if any(map(_may_log, (step for _, steps in calls for step in steps))):
-            endings.load_logs([row.seq for row in held])
+            endings.load_logs([row.seq for row in leased_tasks])
         results = [[self._step(endings, owner, step) for step in steps] for owner, steps in calls]
         self._session.renew(self._renewals, self._now)
         endings.flush()
@@ -275,14 +279,18 @@ class _Steps:
 
     def _held(self, rows: Sequence[TaskRow], owners: Collection[str]) -> list[TaskRow]:
         """Return the running tasks that these sessions hold, and index them by owner."""
-        held = [row for row in rows if row.state == RUNNING and row.worker in owners]
-        self._tasks = {(row.worker, row.id, row.epoch): row for row in held}
-        return held
+        leased_tasks = [row for row in rows if row.state == RUNNING and row.worker in owners]
+        self._tasks = {(row.worker, row.id, row.epoch): row for row in leased_tasks}
+        return leased_tasks
 
     def _too_late(self, task: TaskRow) -> bool:
         """Return whether the task has expired or been cancelled and must not start."""
-        late = task.expires_at is not None and task.expires_at <= self._now
-        return late or bool(task.cancel_requested) or (task.deadline_at is not None and task.deadline_at <= self._now)
+        has_expired = task.expires_at is not None and task.expires_at <= self._now
+        return (
+            has_expired
+            or bool(task.cancel_requested)
+            or (task.deadline_at is not None and task.deadline_at <= self._now)
+        )
 
     def _step(self, endings: Endings, owner: str, step: Step) -> StepResult:
         task = self._tasks.get((owner, step.task_id, step.epoch))
@@ -357,8 +365,8 @@ def _lease_end(task: TaskRow, now: int, lease: int, timeout: int | None) -> int:
 
 def _keep(session: Session, owner: str, items: Sequence[Keep], reserve: int, longest: int) -> list[Kept]:
     session.prefetch_time()
-    found = session.unfinished(sorted({item.task_id for item in items}))
-    rows = {row.id: row for row in session.tasks_by_seq(sorted(seq for seq, _ in found.values()), lock=True)}
+    locations = session.unfinished(sorted({item.task_id for item in items}))
+    rows = {row.id: row for row in session.tasks_by_seq(sorted(seq for seq, _ in locations.values()), lock=True)}
     now = session.now()
     renewals: dict[int, Renewal] = {}
     results: list[Kept] = []
@@ -369,15 +377,15 @@ def _keep(session: Session, owner: str, items: Sequence[Keep], reserve: int, lon
             continue
         until = _kept_until(task, now, item, reserve, longest)
         progress = None if item.progress is None else _text(item.progress)
-        over = _over(task, now, item.timeout)
-        if over is None:
+        exceeded_limit = _over(task, now, item.timeout)
+        if exceeded_limit is None:
             renewals[task.seq] = Renewal(task.seq, until, bool(task.started), progress)
-        results.append(Kept(until, bool(task.started), bool(task.cancel_requested), over))
+        results.append(Kept(until, bool(task.started), bool(task.cancel_requested), exceeded_limit))
     session.renew(list(renewals.values()), now)
     if session.shared and renewals:  # the queue is not locked, so check again now that the update holds the rows
-        kept = {row.seq: row for row in session.tasks_by_seq(sorted(renewals))}
+        renewed_rows = {row.seq: row for row in session.tasks_by_seq(sorted(renewals))}
         for task in (row for row in rows.values() if row.seq in renewals):
-            now_held = kept.get(task.seq)
+            now_held = renewed_rows.get(task.seq)
             if now_held is None or (now_held.state, now_held.epoch, now_held.worker) != (RUNNING, task.epoch, owner):
                 raise _Conflict
     return results
@@ -406,11 +414,11 @@ def _over(task: TaskRow, now: int, timeout: int | None) -> Literal["timeout", "d
 def _withdraw(session: Session, task_ids: Sequence[str]) -> dict[str, TaskState]:
     states = control.cancel(session, task_ids)
     running = [task_id for task_id, state in states.items() if state is TaskState.RUNNING]
-    found = session.unfinished(running)
-    if not found:
+    locations = session.unfinished(running)
+    if not locations:
         return states
-    with locked_queues(session, {queue for _, queue in found.values()}) as queue_states:
-        rows = session.tasks_by_seq([seq for seq, _ in found.values()], lock=True)
+    with locked_queues(session, {queue for _, queue in locations.values()}) as queue_states:
+        rows = session.tasks_by_seq([seq for seq, _ in locations.values()], lock=True)
         reserved = [row for row in rows if row.state == RUNNING and _reserved(row)]
         endings = Endings(session, session.now(), queue_states.values())
         endings.load(reserved)

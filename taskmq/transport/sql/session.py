@@ -105,7 +105,7 @@ class Session(CheckpointSession, Protocol):
         ...
 
     def lock_queues(
-        self, names: Sequence[str], look: int = 0, seqs: Sequence[int] = (), *, new: bool = True
+        self, names: Sequence[str], read_ahead: int = 0, seqs: Sequence[int] = (), *, new: bool = True
     ) -> list[QueueRow]:
         """Lock these queues in id order. Create missing queues if ``new`` is true, and omit them otherwise.
 
@@ -495,7 +495,7 @@ class Session(CheckpointSession, Protocol):
         """Lock and return a finished task's record."""
         ...
 
-    def revive(self, task_id: str, seq: int, queue: QueueRow, place: Position, available_at: int) -> None:
+    def revive(self, task_id: str, seq: int, queue: QueueRow, position: Position, available_at: int) -> None:
         """Move a task from the history back to a queue, with a new retry budget."""
         ...
 

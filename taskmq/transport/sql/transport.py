@@ -199,10 +199,10 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
                 self._settle_and_claim(items, None, write)[0],
                 (),
             )  # finished steps may release tasks in any queue
-        some = opening(self._engine, claim, _queues(items), self._clock.now(), self._spare.queues)
-        settled, reserved = self._settle_and_claim(items, some.claim, write, some.unopened)
-        self._spare.learn(some, reserved)
-        return results or settled, some.reserved(reserved)
+        selection = opening(self._engine, claim, _queues(items), self._clock.now(), self._spare.queues)
+        settled, reserved = self._settle_and_claim(items, selection.claim, write, selection.unopened)
+        self._spare.learn(selection, reserved)
+        return results or settled, selection.reserved(reserved)
 
     def _settle_and_claim(
         self, items: Sequence[Settlement], claim: Reserve | None, write: Writer, unopened: QueueRank | None = None
@@ -212,14 +212,14 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
             return self._settle_and_claim(items, None, write)[0] if items else [], Reserved(deliveries=[])
         if unopened is not None or not self._engine.fast or not self._fast_path.fits(items, claim):
             return self._general_path(items, claim, write, unopened)
-        done, got = write(lambda session: self._fast_path.go(session, items, claim))()
-        if got is not None and all(done):
-            return done, got
-        left = [item for item, ended in zip(items, done, strict=True) if not ended]
-        rest = claim if got is None else None
-        results, reserved = self._general_path(left, rest, write, unopened)
-        late = iter(results)
-        return [ended or next(late) for ended in done], got or reserved
+        done, fast_reserved = write(lambda session: self._fast_path.go(session, items, claim))()
+        if fast_reserved is not None and all(done):
+            return done, fast_reserved
+        remaining_items = [item for item, ended in zip(items, done, strict=True) if not ended]
+        remaining_claim = claim if fast_reserved is None else None
+        results, reserved = self._general_path(remaining_items, remaining_claim, write, unopened)
+        general_results = iter(results)
+        return [ended or next(general_results) for ended in done], fast_reserved or reserved
 
     def _general_path(
         self, items: Sequence[Settlement], claim: Reserve | None, write: Writer, unopened: QueueRank | None
@@ -233,11 +233,16 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
     ) -> tuple[list[bool], Promise[Reserved], Opened]:
         """Settle and then claim, loading and writing each queue's state once. Missing queues are not created."""
         names = [item.delivery.queue for item in items]
-        look = 0 if claim is None else claim.limit
-        wanted = [*names, *(claim.queues if claim else ())]
+        read_ahead = 0 if claim is None else claim.limit
+        locked_names = [*names, *(claim.queues if claim else ())]
         session.expect(Expected(settlements=items, runs=claim is not None and (claim.runs or bool(claim.batches))))
         with locked_queues(
-            session, wanted, look=look, seqs=[item.delivery.token or 0 for item in items], new=False, settled=names
+            session,
+            locked_names,
+            read_ahead=read_ahead,
+            seqs=[item.delivery.token or 0 for item in items],
+            new=False,
+            settled=names,
         ) as queue_states:
             now = session.now()
             served = {name: state.row.served for name, state in queue_states.items()}
@@ -348,24 +353,24 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
     def maintain(self, params: Maintain) -> Maintained:
         limit = params.limit or self._engine.batch
         promoted = reaped = 0
-        more = False
+        has_more = False
         due = self._engine.read(lambda queries: queries.due(self._clock.now(), self._maintenance_cursor))
         maintain_queue = partial(leases.maintain_queue, limit=limit, reap_until=params.reap_until)
         for queue in due.queues:
             done = self._engine.write(partial(maintain_queue, queue=queue))
-            promoted, reaped, more = promoted + done.promoted, reaped + done.reaped, more or done.more
-        if not more:
+            promoted, reaped, has_more = promoted + done.promoted, reaped + done.reaped, has_more or done.more
+        if not has_more:
             self._maintenance_cursor = due.last
         deleted = 0
         if due.records:
-            task_ids, left = self._engine.write(lambda session: delete_old(session, limit))
+            task_ids, has_old_tasks = self._engine.write(lambda session: delete_old(session, limit))
             self._delete_checkpoints(task_ids)
-            deleted, more = len(task_ids), more or left
-        more |= self._scan_checkpoints()
-        more |= self._forget_rates(limit)
+            deleted, has_more = len(task_ids), has_more or has_old_tasks
+        has_more |= self._scan_checkpoints()
+        has_more |= self._forget_rates(limit)
         if promoted or reaped:
             self._engine.signal()
-        return Maintained(promoted=promoted, reaped=reaped, deleted=deleted, more=more)
+        return Maintained(promoted=promoted, reaped=reaped, deleted=deleted, more=has_more)
 
     def _forget_rates(self, limit: int) -> bool:
         """Delete rate state whose tokens are all replenished. Return whether there may be more."""
@@ -378,15 +383,15 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
         return len(spent) >= limit
 
     def wait(self, params: Wait) -> bool:
-        left: Sequence[int] = ()
+        excluded_ids: Sequence[int] = ()
         if params.without:
-            left = self._engine.read(lambda queries: queries.handler_ids(params.queues, params.without))
+            excluded_ids = self._engine.read(lambda queries: queries.handler_ids(params.queues, params.without))
         rated = [name for name in params.queues if name in self._rated] if self._rated else []
         token = self._engine.read(lambda queries: queries.next_token(rated)) if rated else None
         if token is None:
-            return self._engine.wait(params, self._clock.now, left)
+            return self._engine.wait(params, self._clock.now, excluded_ids)
         timeout = min(params.timeout, max(0.0, (token - self._clock.now()) / 1e6))
-        return (timeout > 0 and self._engine.wait(replace(params, timeout=timeout), self._clock.now, left)) or (
+        return (timeout > 0 and self._engine.wait(replace(params, timeout=timeout), self._clock.now, excluded_ids)) or (
             token <= self._clock.now()
         )
 
@@ -417,14 +422,15 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
     def configure_queues(self, queues: Mapping[str, QueueConfig], overwrite: bool = False) -> dict[str, list[str]]:
         if not queues:
             return {}
-        known = self._engine.read(lambda queries: queries.queue_configs(list(queues)))
-        if overwrite or known.keys() != queues.keys():
+        stored_configs = self._engine.read(lambda queries: queries.queue_configs(list(queues)))
+        if overwrite or stored_configs.keys() != queues.keys():
             allowed = reordering.allowed_settings(self, queues, overwrite)
-            known = {name: StoredConfig(config) for name, config in allowed.items()}
-            known |= self._engine.write(lambda session: self._configure(session, allowed, overwrite))
+            stored_configs = {name: StoredConfig(config) for name, config in allowed.items()}
+            stored_configs |= self._engine.write(lambda session: self._configure(session, allowed, overwrite))
             self._engine.signal()
         drift = {
-            name: config_drift(queues[name], stored.config, stored.config.paused) for name, stored in known.items()
+            name: config_drift(queues[name], stored.config, stored.config.paused)
+            for name, stored in stored_configs.items()
         }
         return {name: differs for name, differs in drift.items() if differs}
 
@@ -433,11 +439,11 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
     ) -> dict[str, StoredConfig]:
         """Store the settings of unconfigured queues, or of all with ``overwrite``. Return those left unchanged."""
         rows = {row.name: row for row in session.lock_queues(list(queues))}
-        known = {} if overwrite else session.queue_configs(list(queues))
+        stored_configs = {} if overwrite else session.queue_configs(list(queues))
         for name, config in queues.items():
-            if name not in known:
+            if name not in stored_configs:
                 control.configure(session, rows[name], StoredConfig(config))
-        return known
+        return stored_configs
 
     def follow_apps(self, queues: Mapping[str, QueueConfig]) -> list[Difference]:
         if not queues:
@@ -450,12 +456,12 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
     def _follow(self, session: Session, queues: Mapping[str, QueueConfig], in_use: set[str]) -> list[Difference]:
         differences: list[Difference] = []
         rows = {row.name: row for row in session.lock_queues(list(queues))}
-        known = session.queue_configs(list(queues))
-        for name, wanted in queues.items():
-            stored, found = follow(name, wanted, known.get(name), name in in_use)
-            if stored != known.get(name):
+        stored_configs = session.queue_configs(list(queues))
+        for name, declared in queues.items():
+            stored, queue_differences = follow(name, declared, stored_configs.get(name), name in in_use)
+            if stored != stored_configs.get(name):
                 control.configure(session, rows[name], stored)
-            differences += found
+            differences += queue_differences
         return differences
 
     def close(self) -> None:

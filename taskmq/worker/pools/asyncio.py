@@ -101,8 +101,8 @@ class AsyncioPool(Pool):
             self._ensure_runner()
         if waiting is None:
             return
-        place, job, drive = waiting
-        self._end(place, job, await drive.rest())
+        slot_index, job, drive = waiting
+        self._end(slot_index, job, await drive.rest())
         self._ensure_runner()
 
     async def _run_short_ones(self) -> tuple[int, Job, Drive] | None:
@@ -110,11 +110,11 @@ class AsyncioPool(Pool):
         this = asyncio.current_task()
         assert this is not None
         until = monotonic() + TIME_SLICE
-        while (found := self._next()) is not None:
-            place, job = found
-            drive = self._begin(place, job)
+        while (next_job := self._next()) is not None:
+            slot_index, job = next_job
+            drive = self._begin(slot_index, job)
             if drive is not None:
-                return place, job, drive
+                return slot_index, job, drive
             if this.cancelling():  # the handler cancelled this task; do not reuse it for the next job
                 return None
             if job.ended > until:
@@ -126,10 +126,10 @@ class AsyncioPool(Pool):
         """Return the next slot and job, or None if there is no job or no free slot."""
         messages = self._mail.messages
         while messages:
-            place, job = messages.popleft()
+            slot_index, job = messages.popleft()
             if job is not None:
-                return place, job
-            self._free.append(place)
+                return slot_index, job
+            self._free.append(slot_index)
         while self._free and not self._queue.closed:
             job = self._queue.take_nowait()
             if job is not None:
@@ -138,43 +138,43 @@ class AsyncioPool(Pool):
                 return None
         return None
 
-    def _begin(self, place: int, job: Job) -> Drive | None:
+    def _begin(self, slot_index: int, job: Job) -> Drive | None:
         """Start a job, and return its Drive if it has to wait. Never raises."""
         now = monotonic()
         if not job.startable(now):  # includes jobs that the store refused to mark
-            self._end(place, job, YIELD)
+            self._end(slot_index, job, YIELD)
             return None
         if not job.cleared:
-            self._queue.send_mark(job, self._mail.gate((place, job)))
+            self._queue.send_mark(job, self._mail.gate((slot_index, job)))
             return None
         try:
             task = self._executor.handler(job.delivery)
             if task is not None and not task.is_coroutine:
-                self._functions.run(place, job)
+                self._functions.run(slot_index, job)
                 return None
             job.started = now
-            self._queue.running[place] = job
+            self._queue.running[slot_index] = job
             drive = Drive(self._executor, self._loop)
             ended = drive.begin(job.delivery)
         except BaseException as error:
             ended = self._executor.broken(job.delivery, error)
         if ended is None:
             return drive
-        self._end(place, job, ended)
+        self._end(slot_index, job, ended)
         return None
 
-    def _end(self, place: int, job: Job, outcome: Outcome) -> None:
+    def _end(self, slot_index: int, job: Job, outcome: Outcome) -> None:
         """Return a finished job to the queue and free its slot."""
         job.ended = monotonic()
-        self._queue.running[place] = None
+        self._queue.running[slot_index] = None
         self._queue.done(job, outcome)
-        self._free.append(place)
+        self._free.append(slot_index)
 
     # ── in the threads of synchronous handlers ──
 
-    def _run_function(self, place: int, job: Job) -> None:
-        run(job, self._queue, self._executor, place)
-        self._mail.put((place, None))
+    def _run_function(self, slot_index: int, job: Job) -> None:
+        run(job, self._queue, self._executor, slot_index)
+        self._mail.put((slot_index, None))
 
 
 class _SyncThreads:
@@ -187,12 +187,12 @@ class _SyncThreads:
         self._idle = Semaphore(0)
         self._count = 0
 
-    def run(self, place: int, job: Job) -> None:
+    def run(self, slot_index: int, job: Job) -> None:
         """Run a job in an idle thread or a new one. Raise RuntimeError if no thread can be started."""
         if not self._idle.acquire(blocking=False):
             self._services.start(f"handler-{self._count}", self._serve)
             self._count += 1
-        self._jobs.put((place, job))
+        self._jobs.put((slot_index, job))
 
     def stop(self) -> None:
         """Stop all threads."""
@@ -200,6 +200,6 @@ class _SyncThreads:
             self._jobs.put(None)
 
     def _serve(self) -> None:
-        while (found := self._jobs.get()) is not None:
-            self._target(*found)
+        while (assignment := self._jobs.get()) is not None:
+            self._target(*assignment)
             self._idle.release()

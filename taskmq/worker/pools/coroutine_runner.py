@@ -166,21 +166,21 @@ class _Rest:
     def __await__(self) -> Generator[Any, Any, Any]:
         run, send, throw, future = self._context.run, self._coroutine.send, self._coroutine.throw, self._future
         while True:
-            step, what = send, None
+            step, argument = send, None
             try:
-                what = yield future
+                argument = yield future
             except GeneratorExit:  # the task itself is being destroyed
                 run(self._coroutine.close)
                 raise
             except BaseException as error:
-                step, what = throw, error.with_traceback(None)  # hide this module's frames from the handler
+                step, argument = throw, error.with_traceback(None)  # hide this module's frames from the handler
             try:
-                future = run(step, what)
+                future = run(step, argument)
             except StopIteration as stop:
                 return stop.value, None
             except BaseException as error:  # return it: a SystemExit that escapes a task would stop the loop
                 return None, error
 
 
-async def _awaited(what: Awaitable[Any]) -> Any:
-    return await what
+async def _awaited(awaitable: Awaitable[Any]) -> Any:
+    return await awaitable

@@ -23,29 +23,29 @@ class ThreadsPool(Pool):
 
     def start(self, services: ThreadSupervisor, fetch: FetchLoop, ended: Callable[[], None]) -> None:
         """Start the handler threads."""
-        for place in range(len(self._queue.running)):
-            services.start(f"handler-{place}", partial(self._handle, place))
+        for slot_index in range(len(self._queue.running)):
+            services.start(f"handler-{slot_index}", partial(self._handle, slot_index))
 
-    def _handle(self, place: int) -> None:
+    def _handle(self, slot_index: int) -> None:
         """Take and run jobs until the queue is closed."""
-        own = Lock()
-        own.acquire()
+        thread_lock = Lock()
+        thread_lock.acquire()
         queue, executor = self._queue, self._executor
-        while (job := queue.take(own)) is not None:
+        while (job := queue.take(thread_lock)) is not None:
             if not job.cleared:
-                queue.request_mark(job, own)
-            run(job, queue, executor, place)
+                queue.request_mark(job, thread_lock)
+            run(job, queue, executor, slot_index)
 
 
-def run(job: Job, queue: LocalQueue, executor: Executor, place: int) -> None:
+def run(job: Job, queue: LocalQueue, executor: Executor, slot_index: int) -> None:
     """Run one job, or hand it back if it may no longer start."""
     now = monotonic()
     if not job.startable(now):
         queue.done(job, YIELD)
         return
     job.started = now
-    queue.running[place] = job
+    queue.running[slot_index] = job
     outcome = executor.run(job.delivery)
     job.ended = monotonic()
-    queue.running[place] = None
+    queue.running[slot_index] = None
     queue.done(job, outcome)

@@ -149,7 +149,7 @@ def test_scan_of_many_queues_returns_top_ranked(name: str, tmp_path: Path) -> No
             asked.append(len(rows))
             return rows
 
-        found = engine._ranker.rank(ask, queues, 5, sure=True)
+        found = engine._ranker.rank(ask, queues, 5, accepts_all_tasks=True)
     assert [line.name for line in found.first] == sorted(queues)[:5]
     assert found.others == []
     assert asked[-1] < 20

@@ -23,7 +23,7 @@ class Command(BaseCommand):  # type: ignore[misc]  # Django has no types
         """Pass all arguments through to taskmq."""
         parser.add_argument("words", nargs=argparse.REMAINDER, metavar="COMMAND …")
 
-    def handle(self, *, words: list[str], **_: Any) -> None:
+    def handle(self, *, arguments: list[str], **_: Any) -> None:
         """Run the command, which exits the process with its exit code."""
         os.environ["TASKMQ_APP"] = "taskmq.django.worker"
-        cli(words, prog_name="manage.py taskmq", obj=OWN_PROCESS)
+        cli(arguments, prog_name="manage.py taskmq", obj=OWN_PROCESS)

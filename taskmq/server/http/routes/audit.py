@@ -28,5 +28,5 @@ async def list_notes(call: Call) -> Reply:
 
 
 def _shown(row: dict[str, Any]) -> dict[str, Any]:
-    shown = {name: row[name] for name in ("audit_id", "actor", "action", "subject", "detail") if row[name] is not None}
-    return shown | {"at": format_time(row["at"])}
+    fields = {name: row[name] for name in ("audit_id", "actor", "action", "subject", "detail") if row[name] is not None}
+    return fields | {"at": format_time(row["at"])}

@@ -60,12 +60,17 @@ async def list_checkpoints(call: Call) -> Reply:
     info = await find(call, READ)
 
     def work() -> Reply:
-        found = checkpoint_listing.list_checkpoints(call.node.store_of(call.identity), info)
-        return Reply({"items": [_shown(one) for one in found]}).encoded()
+        checkpoints = checkpoint_listing.list_checkpoints(call.node.store_of(call.identity), info)
+        return Reply({"items": [_shown(checkpoint) for checkpoint in checkpoints]}).encoded()
 
     return await call.on_thread(work)
 
 
-def _shown(one: Checkpoint) -> dict[str, Any]:
-    shown = {"name": one.name, "kind": one.kind, "value": one.value, "waiting": one.waiting}
-    return shown if one.until is None else {**shown, "until": format_time(one.until)}
+def _shown(checkpoint: Checkpoint) -> dict[str, Any]:
+    fields = {
+        "name": checkpoint.name,
+        "kind": checkpoint.kind,
+        "value": checkpoint.value,
+        "waiting": checkpoint.waiting,
+    }
+    return fields if checkpoint.until is None else {**fields, "until": format_time(checkpoint.until)}

@@ -60,16 +60,16 @@ async def create(call: Call) -> Reply:
 
     def work() -> tuple[dict[str, Any], bool]:
         with call.node.database.write() as connection:
-            known = tenants.find_scope(connection, *names)
+            existing_scope = tenants.find_scope(connection, *names)
             try:
-                place = tenants.make_scope(connection, *names)
+                scope = tenants.make_scope(connection, *names)
             except Taken:
                 raise _taken() from None
-            if place != known:
+            if scope != existing_scope:
                 detail = {"namespace": body.namespace, "environment": body.environment}
-                call.note(connection, "environment.create", place.environment_id, detail, place.environment_id)
-            (row,) = tenants.list_environments(connection, place.application_id, place.environment_id)
-        return row, place != known
+                call.note(connection, "environment.create", scope.environment_id, detail, scope.environment_id)
+            (row,) = tenants.list_environments(connection, scope.application_id, scope.environment_id)
+        return row, scope != existing_scope
 
     return _made(*await call.make(work), "environment")
 
@@ -97,13 +97,13 @@ async def get(call: Call) -> Reply:
 
 
 async def _find(call: Call) -> dict[str, Any]:
-    wanted = call.path["environment_id"]
-    if not ID.match(wanted):
+    environment_id = call.path["environment_id"]
+    if not ID.match(environment_id):
         raise gone()
 
     def work() -> list[dict[str, Any]]:
         with call.node.database.read() as connection:
-            return tenants.list_environments(connection, call.identity.application_id, wanted)
+            return tenants.list_environments(connection, call.identity.application_id, environment_id)
 
     rows = await call.on_thread(work)
     if not rows:
@@ -144,14 +144,14 @@ async def create_namespace(call: Call) -> Reply:
 
     def work() -> tuple[dict[str, Any], bool]:
         with call.node.database.write() as connection:
-            known = tenants.find_namespace(connection, body.namespace)
-            made = known or tenants.make_namespace(connection, body.namespace, application_id)
-            rows = tenants.list_namespaces(connection, application_id, made)
+            existing_id = tenants.find_namespace(connection, body.namespace)
+            namespace_id = existing_id or tenants.make_namespace(connection, body.namespace, application_id)
+            rows = tenants.list_namespaces(connection, application_id, namespace_id)
             if not rows:
                 raise _taken()
-            if known is None:
-                call.note(connection, "namespace.create", made, {"name": body.namespace})
-        return rows[0], known is None
+            if existing_id is None:
+                call.note(connection, "namespace.create", namespace_id, {"name": body.namespace})
+        return rows[0], existing_id is None
 
     return _made(*await call.make(work), "namespace")
 
@@ -179,11 +179,15 @@ async def get_namespace(call: Call) -> Reply:
 
 
 def _namespace(connection: Connection, call: Call) -> dict[str, Any]:
-    wanted = call.path["namespace_id"]
-    found = tenants.list_namespaces(connection, call.identity.application_id, wanted) if ID.match(wanted) else []
-    if not found:
+    namespace_id = call.path["namespace_id"]
+    rows = (
+        tenants.list_namespaces(connection, call.identity.application_id, namespace_id)
+        if ID.match(namespace_id)
+        else []
+    )
+    if not rows:
         raise not_found("there is no such namespace")
-    return found[0]
+    return rows[0]
 
 
 async def delete_namespace(call: Call) -> Reply:

@@ -30,22 +30,22 @@ def _reply(call: Call) -> Reply:
     with call.node.database.read() as connection:
         quotas, revision = quota_rows.read(connection, call.identity.application_id)
     used = quota_rows.usage(call.node.database, call.node.store_of(call.identity), call.identity.application_id)
-    shown = {**msgspec.to_builtins(quotas), "revision": revision}
-    return Reply({"application": shown, "usage": msgspec.to_builtins(used)}, headers={"ETag": f'"{revision}"'})
+    fields = {**msgspec.to_builtins(quotas), "revision": revision}
+    return Reply({"application": fields, "usage": msgspec.to_builtins(used)}, headers={"ETag": f'"{revision}"'})
 
 
 async def change(call: Call) -> Reply:
     """Replace all quotas. Omitted quotas are removed."""
-    wanted: Quotas = call.body.normal()
+    new_quotas: Quotas = call.body.normal()
     application_id = call.identity.application_id
 
     def work() -> None:
         with call.node.database.write() as connection:
-            known, revision = quota_rows.read(connection, application_id, lock=True)
+            stored_quotas, revision = quota_rows.read(connection, application_id, lock=True)
             check_revision(call, revision)
-            if wanted != known:
-                quota_rows.write(connection, application_id, wanted, revision)
-                detail: dict[str, Any] = msgspec.to_builtins(wanted)
+            if new_quotas != stored_quotas:
+                quota_rows.write(connection, application_id, new_quotas, revision)
+                detail: dict[str, Any] = msgspec.to_builtins(new_quotas)
                 call.note(connection, "limits.change", application_id, detail)
         with call.node.database.read() as connection:
             call.node.quotas.refresh(connection)

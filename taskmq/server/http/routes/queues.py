@@ -54,10 +54,10 @@ async def find(call: Call, scopes: Scopes) -> QueueRecord:
 
 def check_revision(call: Call, revision: int) -> None:
     """Raise PRECONDITION_FAILED if the If-Match header names another revision."""
-    given = call.header(b"if-match")
-    if given is None or given.strip() == "*":
+    if_match = call.header(b"if-match")
+    if if_match is None or if_match.strip() == "*":
         return
-    match = _ETAG.match(given.strip())
+    match = _ETAG.match(if_match.strip())
     if match is None:
         raise invalid('not a revision like "3"', "header.If-Match")
     if int(match[1]) != revision:
@@ -69,21 +69,21 @@ def check_revision(call: Call, revision: int) -> None:
 async def create(call: Call) -> Reply:
     """Create a queue, or return an existing one with the same name and settings."""
     body: NewQueue = call.body
-    wanted = QueueSettings(**{name: getattr(body, name) for name in QueueSettings.__struct_fields__}).normal()
+    settings = QueueSettings(**{name: getattr(body, name) for name in QueueSettings.__struct_fields__}).normal()
 
     def work() -> tuple[QueueRecord, bool]:
         environment = call.identity.environment_id
         with call.node.database.write() as connection:
             if not tenants.hold_environment(connection, environment):
                 raise unauthenticated()  # the environment was just deleted, together with the token
-            known = queue_rows.by_name(connection, environment, body.name)
-            record = known or queue_rows.create(connection, environment, body.name, wanted)
-            if known is None:
+            existing_record = queue_rows.by_name(connection, environment, body.name)
+            record = existing_record or queue_rows.create(connection, environment, body.name, settings)
+            if existing_record is None:
                 call.note(connection, "queue.create", record.queue_id, {"name": body.name})
-        return call.node.apply(record), known is None
+        return call.node.apply(record), existing_record is None
 
     record, new = await call.make(work)
-    if not new and record.settings != wanted:
+    if not new and record.settings != settings:
         details = {"queue_id": record.queue_id}
         raise ApiError("ALREADY_EXISTS", "a queue of this name has other settings", details=details)
     call.node.remember(record)
@@ -247,13 +247,13 @@ async def purge(call: Call) -> Reply:
     def work() -> int:
         cancelled, after = 0, None
         while True:
-            wanted = Search(queues=[record.queue_id], states=stored_states(states), after=after, limit=_PAGE)
-            found = store.search(wanted)
-            selected = [info.id for info in found.tasks if state_of(info) in states]
+            search = Search(queues=[record.queue_id], states=stored_states(states), after=after, limit=_PAGE)
+            page = store.search(search)
+            selected = [info.id for info in page.tasks if state_of(info) in states]
             cancelled += store.withdraw(selected).count(TaskState.CANCELLED)
-            if found.cursor is None:
+            if page.cursor is None:
                 return cancelled
-            after = found.cursor
+            after = page.cursor
 
     def selects(info: TaskInfo) -> bool:
         return info.queue == record.queue_id and state_of(info) in states
@@ -284,24 +284,26 @@ async def partitions(call: Call) -> Reply:
 
     def work() -> tuple[list[dict[str, Any]], str | None]:
         if codes:
-            found = [info for info in store.partitions(record.queue_id, codes) if after is None or info.code > after]
+            partitions = [
+                info for info in store.partitions(record.queue_id, codes) if after is None or info.code > after
+            ]
         else:
-            found = list(islice(_from(store, record.queue_id, after), query["limit"] + 1))
-        page = found[: query["limit"]]
+            partitions = list(islice(_from(store, record.queue_id, after), query["limit"] + 1))
+        page = partitions[: query["limit"]]
         workers = node.worker_names([info.worker for info in page if info.worker])
-        shown = [partition_object(info, workers) for info in page]
-        return shown, page[-1].code if len(found) > len(page) else None
+        items = [partition_object(info, workers) for info in page]
+        return items, page[-1].code if len(partitions) > len(page) else None
 
     return call.page(*await call.on_thread(work), filters)
 
 
 def _from(store: ServingStore, queue: str, after: str | None) -> Iterator[PartitionInfo]:
     """Lazily yield the partitions whose code sorts after ``after``, each with an exact count of waiting tasks."""
-    while found := store.partitions(queue, after=after, limit=MAX_PAGE_SIZE):
-        long = [info.code for info in found if info.waiting >= MAX_COUNTED]
+    while page := store.partitions(queue, after=after, limit=MAX_PAGE_SIZE):
+        long = [info.code for info in page if info.waiting >= MAX_COUNTED]
         counted = {info.code: info for info in store.partitions(queue, long)} if long else {}
-        yield from (counted.get(info.code, info) for info in found)
-        after = found[-1].code
+        yield from (counted.get(info.code, info) for info in page)
+        after = page[-1].code
 
 
 def _purge_partition(call: Call, queue: str, code: str) -> int:
@@ -314,8 +316,8 @@ def _purge_partition(call: Call, queue: str, code: str) -> int:
 
     def cancel_selected() -> int:
         cancelled = 0
-        while found := store.search(Search(queues=[queue], states=waiting, partition=code, limit=_PAGE)).tasks:
-            cancelled += len(store.withdraw([info.id for info in found]))
+        while tasks := store.search(Search(queues=[queue], states=waiting, partition=code, limit=_PAGE)).tasks:
+            cancelled += len(store.withdraw([info.id for info in tasks]))
         return cancelled
 
     return _purge(call, selects, cancel_selected)
@@ -340,8 +342,8 @@ async def partition_action(call: Call) -> Reply:
         else:
             act = store.release_partition if body.action == "release" else store.skip_head
             if not act(queue, body.partition):
-                what = "not held" if body.action == "release" else "without a head that could be skipped"
-                raise ApiError("FAILED_PRECONDITION", f"the partition is {what}", details={"state": what})
+                state = "not held" if body.action == "release" else "without a head that could be skipped"
+                raise ApiError("FAILED_PRECONDITION", f"the partition is {state}", details={"state": state})
         return done
 
     data = await call.on_thread(work)

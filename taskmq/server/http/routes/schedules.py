@@ -44,18 +44,18 @@ MAX_PAGE_BYTES = 1_048_576
 
 async def find(call: Call, *scopes: str) -> Stored:
     """Return the schedule in the path and require each of the scopes. Raise NOT_FOUND or PERMISSION_DENIED."""
-    environment, wanted = call.identity.environment_id, call.path["schedule_id"]
+    environment, requested_id = call.identity.environment_id, call.path["schedule_id"]
     store = call.node.store_of(call.identity)
 
-    def look() -> list[Stored]:
-        name = call.node.schedules.name(environment, wanted) if ID.match(wanted) else None
+    def read_schedule() -> list[Stored]:
+        name = call.node.schedules.name(environment, requested_id) if ID.match(requested_id) else None
         return [] if name is None else _scheduler.read_all(store, [name])
 
-    found = await call.on_thread(look)
-    if not found:
+    matches = await call.on_thread(read_schedule)
+    if not matches:
         raise gone()
-    _check_scopes(call, scopes, found[0].schedule.queue)
-    return found[0]
+    _check_scopes(call, scopes, matches[0].schedule.queue)
+    return matches[0]
 
 
 def gone() -> ApiError:
@@ -92,22 +92,24 @@ async def _definition(call: Call) -> Definition:
 # ── reading ──
 
 
-def _shown(call: Call, found: Sequence[Stored], *, sent: bool = False) -> list[dict[str, Any]]:
+def _shown(call: Call, stored_schedules: Sequence[Stored], *, sent: bool = False) -> list[dict[str, Any]]:
     """Serialize schedules with the data that the caller may read or has just ``sent``. Blocking."""
     store, environment = call.node.store_of(call.identity), call.identity.environment_id
-    infos, queues = schedules.infos_of(store, found), _queue_names(call, found)
-    shown = [schedule_object(info, schedule_id(environment, info.name), queues) for info in infos]
-    for info, data in zip(infos, shown, strict=True):
+    infos, queues = schedules.infos_of(store, stored_schedules), _queue_names(call, stored_schedules)
+    items = [schedule_object(info, schedule_id(environment, info.name), queues) for info in infos]
+    for info, data in zip(infos, items, strict=True):
         if not sent and not _may_read(call, info.version):
             for name in TASK_DATA:
                 data["definition"]["task"].pop(name, None)
-    return shown
+    return items
 
 
-def _queue_names(call: Call, found: Sequence[Stored]) -> dict[str, str]:
+def _queue_names(call: Call, stored_schedules: Sequence[Stored]) -> dict[str, str]:
     node, environment = call.node, call.identity.environment_id
-    ids = {version.definition.task.queue for stored in found for version in stored.schedule.versions}
-    records = [node.remembered(environment, one) or node.read_queue(environment, one, None) for one in ids]
+    ids = {version.definition.task.queue for stored in stored_schedules for version in stored.schedule.versions}
+    records = [
+        node.remembered(environment, queue_id) or node.read_queue(environment, queue_id, None) for queue_id in ids
+    ]
     return {record.queue_id: record.name for record in records if record is not None}
 
 
@@ -115,17 +117,17 @@ async def _reply(call: Call, name: str, status: int = 200, *, sent: bool = False
     """Return the response with a schedule's current state."""
     store = call.node.store_of(call.identity)
 
-    def look() -> dict[str, Any]:
-        found = _scheduler.read_all(store, [name])
-        if not found:
+    def serialize() -> dict[str, Any]:
+        matches = _scheduler.read_all(store, [name])
+        if not matches:
             raise gone()
-        return _shown(call, found, sent=sent)[0]
+        return _shown(call, matches, sent=sent)[0]
 
-    shown = await call.on_thread(look)
-    headers = {"ETag": f'"{shown["revision"]}"'}
+    fields = await call.on_thread(serialize)
+    headers = {"ETag": f'"{fields["revision"]}"'}
     if status == 201:
-        headers["Location"] = f"/v1/schedules/{shown['schedule_id']}"
-    return Reply(shown, status, headers)
+        headers["Location"] = f"/v1/schedules/{fields['schedule_id']}"
+    return Reply(fields, status, headers)
 
 
 async def get(call: Call) -> Reply:
@@ -135,26 +137,26 @@ async def get(call: Call) -> Reply:
 
 async def list_schedules(call: Call) -> Reply:
     """Return a page of schedules in name order."""
-    wanted, limit = call.query["name"], call.query["limit"]
-    filters = {"list": "schedules", "name": wanted}
+    name_filter, limit = call.query["name"], call.query["limit"]
+    filters = {"list": "schedules", "name": name_filter}
     after = call.after(filters) or ""
     store, access = call.node.store_of(call.identity), call.access
 
     def readable() -> Iterator[Stored]:
-        names = scheduling(store).schedule_names() if wanted is None else [wanted]
+        names = scheduling(store).schedule_names() if name_filter is None else [name_filter]
         names = [name for name in names if name > after]
         for start in range(0, len(names), READ_BATCH):
             rows = _scheduler.read_all(store, names[start : start + READ_BATCH])
-            yield from (one for one in rows if access.allows(READ, one.schedule.queue))
+            yield from (stored for stored in rows if access.allows(READ, stored.schedule.queue))
 
     def work() -> Reply:
         page: list[Stored] = []
         size = 0
-        for one in readable():
+        for stored in readable():
             if len(page) == limit or size > MAX_PAGE_BYTES:
                 return call.page(_shown(call, page), page[-1].schedule.name, filters)
-            page.append(one)
-            size += len(one.schedule.versions[-1].definition.task.body)
+            page.append(stored)
+            size += len(stored.schedule.versions[-1].definition.task.body)
         return call.page(_shown(call, page), None, filters)
 
     return await call.on_thread(work)
@@ -162,40 +164,42 @@ async def list_schedules(call: Call) -> Reply:
 
 async def versions(call: Call) -> Reply:
     """Return the retained versions, newest first."""
-    found = await find(call, *READ)
-    queues = await call.on_thread(_queue_names, call, [found])
-    readable = [one for one in reversed(found.schedule.versions) if _may_read(call, one)]
+    stored = await find(call, *READ)
+    queues = await call.on_thread(_queue_names, call, [stored])
+    readable = [candidate for candidate in reversed(stored.schedule.versions) if _may_read(call, candidate)]
     return await call.on_thread(
-        lambda: Reply({"items": [_version(call, found, one, queues) for one in readable]}).encoded()
+        lambda: Reply(
+            {"items": [_version(call, stored, readable_version, queues) for readable_version in readable]}
+        ).encoded()
     )
 
 
 async def version(call: Call) -> Reply:
     """Return one version."""
-    found = await find(call, *READ)
-    queues = await call.on_thread(_queue_names, call, [found])
-    for one in found.schedule.versions:
-        if str(one.number) == call.path["version"]:
-            call.access.check_queue(READ, one.definition.task.queue, "the queue of this version")
-            return Reply(await call.on_thread(_version, call, found, one, queues))
+    stored = await find(call, *READ)
+    queues = await call.on_thread(_queue_names, call, [stored])
+    for candidate in stored.schedule.versions:
+        if str(candidate.number) == call.path["version"]:
+            call.access.check_queue(READ, candidate.definition.task.queue, "the queue of this version")
+            return Reply(await call.on_thread(_version, call, stored, candidate, queues))
     raise not_found("there is no such version, or it is no longer retained")
 
 
-def _version(call: Call, found: Stored, one: Version, queues: Mapping[str, str]) -> dict[str, Any]:
-    return version_object(one, schedule_id(call.identity.environment_id, found.schedule.name), queues)
+def _version(call: Call, stored: Stored, schedule_version: Version, queues: Mapping[str, str]) -> dict[str, Any]:
+    return version_object(schedule_version, schedule_id(call.identity.environment_id, stored.schedule.name), queues)
 
 
 async def next_times(call: Call) -> Reply:
     """Return the start times of the schedule's next tasks."""
-    found = await find(call, *READ)
+    stored = await find(call, *READ)
     store = call.node.store_of(call.identity)
 
     def work() -> list[int]:
-        in_force = schedules.version_in_force(store, found.schedule)
-        return policy.next_starts(found.schedule, in_force, store.now(), call.query["count"])
+        in_force = schedules.version_in_force(store, stored.schedule)
+        return policy.next_starts(stored.schedule, in_force, store.now(), call.query["count"])
 
     times = await call.on_thread(work)
-    return Reply({"times": [format_time(one) for one in times], "paused": found.schedule.state.paused})
+    return Reply({"times": [format_time(start) for start in times], "paused": stored.schedule.state.paused})
 
 
 async def preview(call: Call) -> Reply:
@@ -203,19 +207,21 @@ async def preview(call: Call) -> Reply:
     body, now = call.body, call.node.store_of(call.identity).now()
     trigger = read_trigger(body.trigger, now)
     after = read_time("after", body.after, now)
-    found = islice(policy.fires(trigger, now if after is None else after), body.count)
-    return Reply({"times": [format_time(one) for one in await call.on_thread(list, found)]})
+    ticks = islice(policy.fires(trigger, now if after is None else after), body.count)
+    return Reply({"times": [format_time(tick) for tick in await call.on_thread(list, ticks)]})
 
 
 async def firings(call: Call) -> Reply:
     """Return the outcomes of the schedule's recent ticks, newest first."""
-    found = await find(call, *READ)
-    state = found.schedule.state
-    readable = {one.number for one in found.schedule.versions if _may_read(call, one)}
-    decisions = [one for one in state.decisions if one.version in readable or call.access.allows_all(READ)]
-    items = [firing_object(one) for one in reversed(decisions)]
+    stored = await find(call, *READ)
+    state = stored.schedule.state
+    readable = {candidate.number for candidate in stored.schedule.versions if _may_read(call, candidate)}
+    decisions = [
+        decision for decision in state.decisions if decision.version in readable or call.access.allows_all(READ)
+    ]
+    items = [firing_object(decision) for decision in reversed(decisions)]
     if state.refused_at is not None:
-        in_force = next(one for one in found.schedule.versions if one.number == state.version)
+        in_force = next(candidate for candidate in stored.schedule.versions if candidate.number == state.version)
         waits = next(policy.ticks(in_force.definition, state.at))
         items.insert(0, refusal_object(waits, state.refused_at, state.version))
     return Reply({"items": items})
@@ -238,18 +244,18 @@ async def create(call: Call) -> Reply:
     store = call.node.store_of(call.identity)
     is_new = False
 
-    def wanted(found: Schedule | None, now: int) -> Schedule | None:
+    def create_if_missing(existing: Schedule | None, now: int) -> Schedule | None:
         nonlocal is_new
-        is_new = found is None
-        if found is None:
+        is_new = existing is None
+        if existing is None:
             new = _defined(None, name, definition, now)
             return new and (policy.pause(new, now, True) if call.body.paused else new)
-        if found.state.declared or found.versions[-1].digest != definition.digest():
+        if existing.state.declared or existing.versions[-1].digest != definition.digest():
             details = {"schedule_id": schedule_id(call.identity.environment_id, name)}
             raise ApiError("ALREADY_EXISTS", "a schedule of this name has another definition", details=details)
         return None
 
-    await call.on_thread(_scheduler.change, store, name, wanted)
+    await call.on_thread(_scheduler.change, store, name, create_if_missing)
     if is_new:
         await _note(call, "schedule.create", name)
     return await _reply(call, name, 201 if is_new else 200, sent=True)
@@ -257,20 +263,20 @@ async def create(call: Call) -> Reply:
 
 async def add_version(call: Call) -> Reply:
     """Replace a schedule's definition. An unchanged definition creates no new version."""
-    found = await find(call, *MANAGE_SCHEDULE, *SUBMIT)
-    name, definition = found.schedule.name, await _definition(call)
+    stored = await find(call, *MANAGE_SCHEDULE, *SUBMIT)
+    name, definition = stored.schedule.name, await _definition(call)
     is_new = False
 
-    def wanted(found: Schedule, now: int) -> Schedule | None:
+    def redefine(schedule: Schedule, now: int) -> Schedule | None:
         nonlocal is_new
-        if found.state.declared:
+        if schedule.state.declared:
             details = {"state": "declared"}
             raise ApiError("FAILED_PRECONDITION", "the schedule is declared in a worker's code", details=details)
-        changed = _defined(found, name, definition, now)
+        changed = _defined(schedule, name, definition, now)
         is_new = changed is not None
         return changed
 
-    changed = await _change(call, name, wanted, "schedule.change")
+    changed = await _change(call, name, redefine, "schedule.change")
     queues = await call.on_thread(_queue_names, call, [changed])
     newest = await call.on_thread(_version, call, changed, changed.schedule.versions[-1], queues)
     headers = {"ETag": f'"{changed.schedule.state.revision}"'}
@@ -288,18 +294,18 @@ async def _change(call: Call, name: str, change: Callable[[Schedule, int], Sched
     store = call.node.store_of(call.identity)
     differs = False
 
-    def wanted(found: Schedule | None, now: int) -> Schedule | None:
+    def checked_change(schedule: Schedule | None, now: int) -> Schedule | None:
         nonlocal differs
-        if found is None:
+        if schedule is None:
             raise gone()
-        _check_scopes(call, MANAGE_SCHEDULE, found.queue)  # a new version may have moved it since ``find``
-        check_revision(call, found.state.revision)
-        new = change(found, now)
+        _check_scopes(call, MANAGE_SCHEDULE, schedule.queue)  # a new version may have moved it since ``find``
+        check_revision(call, schedule.state.revision)
+        new = change(schedule, now)
         differs = new is not None
         return new
 
     def work() -> list[Stored]:
-        _scheduler.change(store, name, wanted)
+        _scheduler.change(store, name, checked_change)
         return _scheduler.read_all(store, [name])
 
     changed = await call.on_thread(work)
@@ -323,7 +329,7 @@ async def resume(call: Call) -> Reply:
 async def _pause(call: Call, paused: bool) -> Reply:
     name = (await find(call, *MANAGE_SCHEDULE)).schedule.name
     action = "schedule.pause" if paused else "schedule.resume"
-    await _change(call, name, lambda found, now: policy.pause(found, now, paused), action)
+    await _change(call, name, lambda schedule, now: policy.pause(schedule, now, paused), action)
     return await _reply(call, name)
 
 
@@ -346,20 +352,20 @@ async def delete(call: Call) -> Reply:
 async def run(call: Call) -> Reply:
     """Enqueue a schedule's task now, regardless of pause and overlap, or the single task of a past tick."""
     key = check_header_key(call.header(b"idempotency-key"))
-    found = await find(call, *MANAGE_SCHEDULE, *SUBMIT)
+    stored = await find(call, *MANAGE_SCHEDULE, *SUBMIT)
     store = call.node.store_of(call.identity)
     at = None if call.body is None else read_time("at", call.body.at, store.now())
 
     def work() -> Reply:
-        name = found.schedule.name
+        name = stored.schedule.name
         try:
-            message = _scheduler.made_by_hand(name, schedules.version_in_force(store, found.schedule), store.now(), at)
+            message = _scheduler.made_by_hand(name, schedules.version_in_force(store, stored.schedule), store.now(), at)
         except InvalidArgument as error:
             raise invalid(str(error), "at") from None
         _check_scopes(call, (*MANAGE_SCHEDULE, *SUBMIT), message.queue)
-        made = None if at is None else _scheduler.task_of(found.schedule, at)
-        if made is not None:
-            return accepted(call, message.queue, made, duplicate=True, sent=False)
+        existing_task_id = None if at is None else _scheduler.task_of(stored.schedule, at)
+        if existing_task_id is not None:
+            return accepted(call, message.queue, existing_task_id, duplicate=True, sent=False)
         if at is None:
             message = replace(message, key=key, content=f"schedule:{name}")
         (receipt,) = store.publish(Publish(messages=[message]))

@@ -68,11 +68,11 @@ def _store_group(node: Node, environment_id: str, group: Sequence[Submission]) -
 def _split(group: Sequence[Submission], error: Exception) -> list[list[Submission]]:
     """Return each submission that may have caused the error as a separate group, and the others as one group."""
     full = error.queue if isinstance(error, QueueFull) else None
-    suspects = [[one] for one in group if one.queue.queue_id == full]
+    suspects = [[submission] for submission in group if submission.queue.queue_id == full]
     if not suspects:
-        return [[one] for one in group]
-    others = [one for one in group if one.queue.queue_id != full]
-    return [others, *suspects] if others else suspects
+        return [[submission] for submission in group]
+    unaffected = [submission for submission in group if submission.queue.queue_id != full]
+    return [unaffected, *suspects] if unaffected else suspects
 
 
 def accepted(call: Call, queue_id: str, task_id: str, duplicate: bool, *, sent: bool = True) -> Reply:

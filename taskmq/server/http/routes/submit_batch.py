@@ -25,21 +25,21 @@ async def submit_batch(call: Call) -> Reply:
     if len(call.body.items) > MAX_BATCH:
         raise too_large("batch items", MAX_BATCH, "items")
     answers: Answers = [None] * len(call.body.items)
-    wanted: dict[int, Submission] = {}
+    submissions: dict[int, Submission] = {}
     queues: dict[tuple[Any, Any], QueueRecord] = {}
     for index, body in (await call.by_size(_validate, call.body.items, answers)).items():
         try:
-            named = (body.queue_id, body.queue)
-            if named not in queues:
-                queues[named] = await queue_of(call, body, SUBMIT)
-            wanted[index] = Submission(body, call.body.items[index], queues[named], body.idempotency_key)
+            queue_key = (body.queue_id, body.queue)
+            if queue_key not in queues:
+                queues[queue_key] = await queue_of(call, body, SUBMIT)
+            submissions[index] = Submission(body, call.body.items[index], queues[queue_key], body.idempotency_key)
         except ApiError as error:
             answers[index] = _error_item(error.at(f"items[{index}]"))
-    if wanted:
-        await call.submit(len(wanted), _submit, call, wanted, answers)
-    for answer in answers:
-        if answer is not None and "error" in answer:
-            answer["error"]["request_id"] = call.request_id
+    if submissions:
+        await call.submit(len(submissions), _submit, call, submissions, answers)
+    for item_result in answers:
+        if item_result is not None and "error" in item_result:
+            item_result["error"]["request_id"] = call.request_id
     return await call.by_size(Reply({"items": answers}).encoded)
 
 
@@ -57,20 +57,24 @@ def _validate(items: list[Any], answers: Answers) -> dict[int, BatchItem]:
     return valid
 
 
-def _submit(call: Call, wanted: Mapping[int, Submission], answers: Answers) -> None:
+def _submit(call: Call, submissions: Mapping[int, Submission], answers: Answers) -> None:
     """Store the items, and put their results into ``answers``. Blocking."""
-    _store(call, list(wanted.values()))
-    ids = {one.task_id for one in wanted.values() if one.task_id and one.created_at is None}
+    _store(call, list(submissions.values()))
+    ids = {
+        submission.task_id
+        for submission in submissions.values()
+        if submission.task_id and submission.created_at is None
+    }
     infos = [info for info in call.node.store_of(call.identity).get(sorted(ids)) if info is not None] if ids else []
     existing = {data["task_id"]: data for data in call.task_objects(infos, full=False, sent=True)}
-    for index, one in wanted.items():
-        if one.error is not None:
-            call.node.forget(one.queue)  # the cached queue may have been deleted
-            answers[index] = _error_item(as_api_error(one.error).at(f"items[{index}]"))
-        elif one.created_at is None:
-            answers[index] = {"status": 200, "data": existing.get(one.task_id, {"task_id": one.task_id})}
+    for index, submission in submissions.items():
+        if submission.error is not None:
+            call.node.forget(submission.queue)  # the cached queue may have been deleted
+            answers[index] = _error_item(as_api_error(submission.error).at(f"items[{index}]"))
+        elif submission.created_at is None:
+            answers[index] = {"status": 200, "data": existing.get(submission.task_id, {"task_id": submission.task_id})}
         else:
-            answers[index] = {"status": 201, "data": one.new_task(full=False)}
+            answers[index] = {"status": 201, "data": submission.new_task(full=False)}
 
 
 def _store(call: Call, submissions: Sequence[Submission]) -> None:
@@ -82,9 +86,9 @@ def _store(call: Call, submissions: Sequence[Submission]) -> None:
             # fail the whole batch, so that the client resends it
             if as_api_error(error).status >= 500 or isinstance(error, QuotaReached):
                 raise
-            for one in pending(submissions):
-                if not isinstance(error, QueueFull) or error.queue == one.queue.queue_id:
-                    one.error = error
+            for submission in pending(submissions):
+                if not isinstance(error, QueueFull) or error.queue == submission.queue.queue_id:
+                    submission.error = error
 
 
 def _error_item(error: ApiError) -> dict[str, Any]:

@@ -41,12 +41,12 @@ def _itself(store: ServingStore, task_id: str) -> TaskInfo | None:
     return store.get([task_id])[0]
 
 
-async def find(call: Call, scopes: Scopes, look: Look = _itself) -> TaskInfo:
-    """Return the task of the path, or the one that ``look`` derives from it; raise NOT_FOUND or PERMISSION_DENIED."""
+async def find(call: Call, scopes: Scopes, read_task: Look = _itself) -> TaskInfo:
+    """Return the task of the path, or the one that ``read_task`` derives from it; raise NOT_FOUND or PERMISSION_DENIED."""
     task_id = call.path["task_id"]
 
     def work() -> TaskInfo | None:
-        info = look(call.node.store_of(call.identity), task_id)
+        info = read_task(call.node.store_of(call.identity), task_id)
         if info is not None:
             call.access.check_task(scopes, info)
         return info
@@ -78,15 +78,15 @@ async def _ended(call: Call, info: TaskInfo, seconds: float) -> TaskInfo:
     pause = MIN_POLL_INTERVAL
     try:
         while not node.closing:
-            found = (await call.on_thread(store.get, [info.id]))[0]
+            current_info = (await call.on_thread(store.get, [info.id]))[0]
             await call.reauthenticate()
-            call.access.check_task(READ, found or info)
-            if found is None:
+            call.access.check_task(READ, current_info or info)
+            if current_info is None:
                 return info
-            info, left = found, until - time.monotonic()
-            if info.state.terminal or left <= 0:
+            info, remaining_seconds = current_info, until - time.monotonic()
+            if info.state.terminal or remaining_seconds <= 0:
                 return info
-            if not await wait_for(event, min(pause, left)):
+            if not await wait_for(event, min(pause, remaining_seconds)):
                 pause = min(MAX_POLL_INTERVAL, pause * 1.5)
         return info
     finally:
@@ -128,12 +128,12 @@ async def list_tasks(call: Call) -> Reply:
     )
 
     def work() -> Reply:
-        found: Found | Scan
+        page: Found | Scan
         if matcher is None:
-            found = _page(store, search)
+            page = _page(store, search)
         else:
-            found = search_page(store.search, search, lambda task: matcher(call.access.redacted(task)), SEARCH_SIZE)
-        return call.page(call.task_objects(_of_states(found.tasks, query), full=False), found.cursor, filters)
+            page = search_page(store.search, search, lambda task: matcher(call.access.redacted(task)), SEARCH_SIZE)
+        return call.page(call.task_objects(_of_states(page.tasks, query), full=False), page.cursor, filters)
 
     return await call.on_thread(work)
 
@@ -142,15 +142,15 @@ def _page(store: ServingStore, search: Search) -> Found:
     """Return a page, which may be short. It is empty only at the end, or if nothing was found before the timeout."""
     until = time.monotonic() + SCAN_TIMEOUT
     while True:
-        found = store.search(search)
-        if found.tasks or found.cursor is None or time.monotonic() > until:
-            return found
-        search = replace(search, after=found.cursor)
+        page = store.search(search)
+        if page.tasks or page.cursor is None or time.monotonic() > until:
+            return page
+        search = replace(search, after=page.cursor)
 
 
 def _of_states(tasks: list[TaskInfo], query: Mapping[str, Any]) -> list[TaskInfo]:
-    wanted = query["state"]
-    return tasks if wanted is None else [info for info in tasks if state_of(info) in wanted]
+    states = query["state"]
+    return tasks if states is None else [info for info in tasks if state_of(info) in states]
 
 
 async def _queues(call: Call) -> list[str] | None:
@@ -160,22 +160,22 @@ async def _queues(call: Call) -> list[str] | None:
         raise invalid("give one of queue_id and queue", "query.queue")
     visible = call.access.queues(READ)
     if query["queue_id"] is not None:
-        named = [query["queue_id"]]
+        queue_ids = [query["queue_id"]]
     elif query["queue"] is not None:
         try:
-            named = [(await call.node.queue(identity.environment_id, name=query["queue"])).queue_id]
+            queue_ids = [(await call.node.queue(identity.environment_id, name=query["queue"])).queue_id]
         except ApiError:
             return []
     else:
         return visible
-    return named if visible is None else [queue for queue in named if queue in visible]
+    return queue_ids if visible is None else [queue for queue in queue_ids if queue in visible]
 
 
 async def why(call: Call) -> Reply:
     """Return the reasons why a task cannot start."""
     info = await find(call, READ)
-    found = [] if info.state.terminal else await call.on_thread(holds, call.node, call.identity, info)
-    return Reply({"state": state_of(info), "holds": found})
+    rules = [] if info.state.terminal else await call.on_thread(holds, call.node, call.identity, info)
+    return Reply({"state": state_of(info), "holds": rules})
 
 
 async def cancel(call: Call) -> Reply:
@@ -233,8 +233,8 @@ async def replay(call: Call) -> Reply:
     try:
         await call.node.queue(call.identity.environment_id, queue_id=info.queue)
     except ApiError:
-        gone = {"state": "queue_deleted"}
-        raise ApiError("FAILED_PRECONDITION", "the task's queue is deleted", details=gone) from None
+        state_details = {"state": "queue_deleted"}
+        raise ApiError("FAILED_PRECONDITION", "the task's queue is deleted", details=state_details) from None
     revival = Revival(task_id=info.id, available_at=available_at, expected=info.replays)
     revived = await call.on_thread(store.revive, revival)
     if revived is None:
@@ -263,20 +263,20 @@ async def replay_many(call: Call) -> Reply:
     queue = await queue_of(call, call.body, REPLAY)
     store = call.node.store_of(call.identity)
 
-    def permitted(wanted: Search) -> Iterator[TaskInfo]:
+    def permitted(search: Search) -> Iterator[TaskInfo]:
         """Read the failed tasks, except workflows with steps in queues that the token does not cover."""
         while True:
-            found = store.search(wanted)
-            yield from (info for info in found.tasks if call.access.allows_steps(REPLAY, info))
-            if found.cursor is None:
+            page = store.search(search)
+            yield from (info for info in page.tasks if call.access.allows_steps(REPLAY, info))
+            if page.cursor is None:
                 return
-            wanted = replace(wanted, after=found.cursor)
+            search = replace(search, after=page.cursor)
 
     def work() -> dict[str, Any]:
-        wanted = Search(queues=[queue.queue_id], states=[TaskState.FAILED], oldest_first=True, limit=call.body.limit)
+        search = Search(queues=[queue.queue_id], states=[TaskState.FAILED], oldest_first=True, limit=call.body.limit)
         replayed = sum(
             store.revive(Revival(task_id=info.id, expected=info.replays)) is not None
-            for info in islice(permitted(wanted), call.body.limit)
+            for info in islice(permitted(search), call.body.limit)
         )
         stats = store.stats([queue.queue_id])
         return {"replayed": replayed, "remaining": stats[0].dead if stats else 0}

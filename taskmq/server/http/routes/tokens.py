@@ -39,7 +39,7 @@ MAX_ADMIN_OVERLAP_MS = DAY_MS
 async def whoami(call: Call) -> Reply:
     """Return the caller's identity and scopes."""
     identity = call.identity
-    shown = {
+    fields = {
         "token_id": identity.token_id,
         "application": identity.application,
         "namespace": identity.namespace,
@@ -47,7 +47,7 @@ async def whoami(call: Call) -> Reply:
         "environment_id": identity.environment_id,
         "scopes": msgspec.to_builtins(list(identity.grants)),
     }
-    return Reply(shown | _times({"expires_at": identity.expires_at}))
+    return Reply(fields | _times({"expires_at": identity.expires_at}))
 
 
 async def list_tokens(call: Call) -> Reply:
@@ -86,12 +86,12 @@ async def get(call: Call) -> Reply:
 
 
 def _shown(row: dict[str, Any]) -> dict[str, Any]:
-    shown = {name: row[name] for name in ("token_id", "environment_id", "name", "scopes")}
-    return shown | _times({name: row[name] for name in ("created_at", "expires_at", "revoked_at")})
+    fields = {name: row[name] for name in ("token_id", "environment_id", "name", "scopes")}
+    return fields | _times({name: row[name] for name in ("created_at", "expires_at", "revoked_at")})
 
 
 def _times(times: dict[str, int | None]) -> dict[str, str]:
-    return {name: format_time(moment) for name, moment in times.items() if moment is not None}
+    return {name: format_time(timestamp) for name, timestamp in times.items() if timestamp is not None}
 
 
 # ── changing ──
@@ -114,10 +114,10 @@ async def create(call: Call) -> Reply:
                     raise denied(f"only taskmq admin grants {grant.scope}")
             _check_held(grants, caller)
             ends = _end(expires_at, caller)
-            made = tenants.make_token(connection, environment, body.name, grants, ends)
+            new_token = tenants.make_token(connection, environment, body.name, grants, ends)
             detail = {"name": body.name, "scopes": grants}
-            call.note(connection, "token.create", made.token_id, detail, environment)
-            return _made(connection, made)
+            call.note(connection, "token.create", new_token.token_id, detail, environment)
+            return _made(connection, new_token)
 
     return await call.on_thread(work)
 
@@ -138,10 +138,10 @@ async def rotate(call: Call) -> Reply:
                     f"give at most {MAX_ADMIN_OVERLAP_MS}",
                     "overlap_ms",
                 )
-            made = tenants.replace_token(connection, old, _end(expires_at, caller, old), body.overlap_ms * 1000)
-            subject = f"{token_id} {made.token_id}"
+            new_token = tenants.replace_token(connection, old, _end(expires_at, caller, old), body.overlap_ms * 1000)
+            subject = f"{token_id} {new_token.token_id}"
             call.note(connection, "token.rotate", subject, {"name": old.name}, old.environment_id)
-            return _made(connection, made)
+            return _made(connection, new_token)
 
     return await _unless_ended(call, work)
 
@@ -201,9 +201,9 @@ def _locked(connection: Connection, call: Call, token_id: str) -> tuple[Token, T
     The caller's token is read again because it may have been revoked or narrowed since the request was authenticated,
     and a token that it creates would outlive that change.
     """
-    own = call.identity.token_id
-    found = {one: tenants.find_token(connection, one) for one in sorted({own, token_id})}
-    caller, token = found[own], found[token_id]
+    caller_id = call.identity.token_id
+    tokens = {locked_id: tenants.find_token(connection, locked_id) for locked_id in sorted({caller_id, token_id})}
+    caller, token = tokens[caller_id], tokens[token_id]
     if caller is None or caller.ended(SystemClock().now()):
         raise unauthenticated()
     _check_held(MANAGE, caller)
@@ -213,23 +213,23 @@ def _locked(connection: Connection, call: Call, token_id: str) -> tuple[Token, T
 
 
 def _grants(scopes: Iterable[requests.TokenScope]) -> list[Grant]:
-    return [Grant(one.scope, one.queues) for one in scopes]
+    return [Grant(entry.scope, entry.queues) for entry in scopes]
 
 
 def _check_queues(connection: Connection, environment_id: str, grants: Sequence[Grant]) -> None:
     """Raise NOT_FOUND for a queue that the environment does not have."""
     if all(grant.queues == "*" for grant in grants):
         return
-    there = {record.queue_id for record in queue_rows.of_environment(connection, environment_id)}
+    queue_ids = {record.queue_id for record in queue_rows.of_environment(connection, environment_id)}
     for number, grant in enumerate(grants):
-        if grant.queues != "*" and not there.issuperset(grant.queues):
+        if grant.queues != "*" and not queue_ids.issuperset(grant.queues):
             raise ApiError("NOT_FOUND", "there is no such queue", field=f"scopes[{number}].queues")
 
 
 def _check_held(grants: Iterable[Grant], caller: Token) -> None:
-    more = beyond(grants, caller.grants)
-    if more is not None:
-        raise denied(f"the caller's token does not have {more} for all of these queues")
+    missing_scope = beyond(grants, caller.grants)
+    if missing_scope is not None:
+        raise denied(f"the caller's token does not have {missing_scope} for all of these queues")
 
 
 def _read_end(text: str | msgspec.UnsetType) -> int | None:
@@ -240,21 +240,21 @@ def _read_end(text: str | msgspec.UnsetType) -> int | None:
     return expires_at
 
 
-def _end(wanted: int | None, *bounds: Token) -> int | None:
+def _end(requested_end: int | None, *bounds: Token) -> int | None:
     """Return when a new token expires: as wanted, but no later than any of these tokens; raise PERMISSION_DENIED."""
     latest = min((token.expires_at for token in bounds if token.expires_at is not None), default=None)
-    if wanted is not None and latest is not None and wanted > latest:
+    if requested_end is not None and latest is not None and requested_end > latest:
         raise denied(
             f"expires_at is after {format_time(latest)}: a new token expires no later than the token that creates it "
             "or that it replaces"
         )
-    return wanted or latest
+    return requested_end or latest
 
 
-def _made(connection: Connection, made: NewToken) -> Reply:
+def _made(connection: Connection, new_token: NewToken) -> Reply:
     """Return the response for a new token, the only one that contains its secret."""
-    (row,) = tenants.list_tokens(connection, token_id=made.token_id)
-    return Reply({**_shown(row), "token": made.token}, 201, {"Location": f"/v1/tokens/{made.token_id}"})
+    (row,) = tenants.list_tokens(connection, token_id=new_token.token_id)
+    return Reply({**_shown(row), "token": new_token.token}, 201, {"Location": f"/v1/tokens/{new_token.token_id}"})
 
 
 async def _unless_ended(call: Call, work: Callable[[], Reply]) -> Reply:

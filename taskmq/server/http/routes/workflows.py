@@ -73,7 +73,7 @@ async def steps(call: Call) -> Reply:
         page = range(first, min(first + limit, last + 1))
         infos = [info for info in store.get([step_id(workflow, number) for number in page]) if info is not None]
         readable = call.task_objects([info for info in infos if access.allows(READ, info.queue)], full=False)
-        shown = [{"number": number_of(data["task_id"]), **data} for data in readable]
-        return call.page(shown, str(page[-1]) if page and page[-1] < last else None, filters)
+        items = [{"number": number_of(data["task_id"]), **data} for data in readable]
+        return call.page(items, str(page[-1]) if page and page[-1] < last else None, filters)
 
     return await call.on_thread(work)

@@ -148,7 +148,7 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
         self._check()
         driver = self.driver
         user = driver_connection(
-            connection, lambda found: isinstance(found, driver.connection), driver.named, driver.async_drivers
+            connection, lambda candidate: isinstance(candidate, driver.connection), driver.named, driver.async_drivers
         )
         if user.get_autocommit() and not driver.in_transaction(user):
             raise no_transaction("begin() a transaction, or turn it off")
@@ -170,13 +170,13 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
             return checkup(lambda statement: self._rows(connection, statement, {}), self.namespace)
 
 
-def connect(settings: Settings, answer: float | None = None) -> MysqlConnection:
-    """Open a connection with the session settings that the statements need. ``answer`` is the read timeout."""
+def connect(settings: Settings, read_timeout: float | None = None) -> MysqlConnection:
+    """Open a connection with the session settings that the statements need. ``read_timeout`` is the read timeout."""
     driver = settings.driver
 
     def enter() -> MysqlConnection:
         try:
-            return driver.connect(settings.parameters | settings.password(), settings.tls, answer)
+            return driver.connect(settings.parameters | settings.password(), settings.tls, read_timeout)
         except driver.error as error:
             settings.probe.known |= from_server(error)
             raise refused(error, settings.where) from error

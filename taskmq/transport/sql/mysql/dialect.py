@@ -43,8 +43,8 @@ def records(names: Sequence[str], rows: Sequence[Sequence[Any]]) -> tuple[str, l
     MariaDB has neither arrays nor column names for VALUES, and the two servers treat nulls in JSON_TABLE differently.
     """
     first = ", ".join(f"%s AS {name}" for name in names)
-    more = f"SELECT {', '.join(['%s'] * len(names))}"
-    text = " UNION ALL ".join([f"SELECT {first}", *[more] * (len(rows) - 1)])
+    next_row = f"SELECT {', '.join(['%s'] * len(names))}"
+    text = " UNION ALL ".join([f"SELECT {first}", *[next_row] * (len(rows) - 1)])
     return f"({text}) r", [value for row in rows for value in row]
 
 

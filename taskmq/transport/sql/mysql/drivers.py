@@ -104,11 +104,11 @@ class Driver(Protocol):
     async_drivers: tuple[str, ...]
     """The packages of async drivers that raise the same errors."""
 
-    def connect(self, parameters: Mapping[str, Any], tls: Tls, answer: float | None) -> MysqlConnection:
-        """Open an autocommit connection with multi-statement support. ``answer`` is the read timeout in seconds."""
+    def connect(self, parameters: Mapping[str, Any], tls: Tls, read_timeout: float | None) -> MysqlConnection:
+        """Open an autocommit connection with multi-statement support. ``read_timeout`` is the read timeout in seconds."""
         ...
 
-    def allow(self, connection: Any, answer: float) -> None:
+    def allow(self, connection: Any, read_timeout: float) -> None:
         """Change the read timeout, if the driver allows it."""
         ...
 
@@ -211,7 +211,7 @@ class PyMysql:
         self._flag = CLIENT.MULTI_STATEMENTS
         self._open = SERVER_STATUS.SERVER_STATUS_IN_TRANS
 
-    def connect(self, parameters: Mapping[str, Any], tls: Tls, answer: float | None) -> MysqlConnection:
+    def connect(self, parameters: Mapping[str, Any], tls: Tls, read_timeout: float | None) -> MysqlConnection:
         """Open a connection."""
         arguments = {
             **parameters,
@@ -232,7 +232,7 @@ class PyMysql:
                 autocommit=True,
                 client_flag=self._flag,
                 read_timeout=wait,
-                write_timeout=answer,
+                write_timeout=read_timeout,
             )
         except RuntimeError as error:
             if "cryptography" not in str(error):
@@ -241,15 +241,15 @@ class PyMysql:
                 "without TLS, this MySQL server requires an encrypted password, which needs 'cryptography': "
                 + how_to_install("mysql")
             ) from error
-        created._read_timeout = answer
+        created._read_timeout = read_timeout
         return created  # type: ignore[no-any-return]
 
-    def allow(self, connection: Any, answer: float) -> None:
+    def allow(self, connection: Any, read_timeout: float) -> None:
         """Change the read timeout, which the driver applies before each read."""
         reader = getattr(connection._rfile, "raw", None)
         if isinstance(reader, _ProbingReader):
-            reader.limit, answer = answer, min(answer, PROBE_INTERVAL)
-        connection._read_timeout = answer
+            reader.limit, read_timeout = read_timeout, min(read_timeout, PROBE_INTERVAL)
+        connection._read_timeout = read_timeout
 
     def watch(self, connection: Any, detector: FailoverDetector) -> None:
         """Install the probing reader, for TCP only. A Unix socket is closed when its server exits."""
@@ -304,18 +304,20 @@ class MysqlClient:
         """Whether the driver supports ``ssl_mode``. Older versions need an option file."""
         self._options: Any = None
 
-    def connect(self, parameters: Mapping[str, Any], tls: Tls, answer: float | None) -> MysqlConnection:
-        given = {name: value for name, value in parameters.items() if value is not None}
+    def connect(self, parameters: Mapping[str, Any], tls: Tls, read_timeout: float | None) -> MysqlConnection:
+        arguments = {name: value for name, value in parameters.items() if value is not None}
         ssl = {name: path for name, path in (("ca", tls.ca), ("cert", tls.cert), ("key", tls.key)) if path is not None}
         if ssl:
-            given["ssl"] = ssl
+            arguments["ssl"] = ssl
         if tls.ca is not None:
-            given |= self._verifying(tls.identity)
+            arguments |= self._verifying(tls.identity)
         elif tls.required:
-            given |= {"ssl_mode": "REQUIRED"} if self._modern else {"ssl": ssl or {"cipher": "DEFAULT"}}
-        if answer is not None:
-            given |= dict.fromkeys(("read_timeout", "write_timeout"), math.ceil(answer))
-        created: MysqlConnection = self.connection(**given, charset="utf8mb4", autocommit=True, client_flag=self._flag)
+            arguments |= {"ssl_mode": "REQUIRED"} if self._modern else {"ssl": ssl or {"cipher": "DEFAULT"}}
+        if read_timeout is not None:
+            arguments |= dict.fromkeys(("read_timeout", "write_timeout"), math.ceil(read_timeout))
+        created: MysqlConnection = self.connection(
+            **arguments, charset="utf8mb4", autocommit=True, client_flag=self._flag
+        )
         if tls.required:  # MariaDB's client library continues without TLS if the server has none
             with self.cursor(created) as cursor:
                 cursor.execute("SHOW SESSION STATUS LIKE 'Ssl_cipher'")
@@ -341,7 +343,7 @@ class MysqlClient:
         created: MysqlCursor = connection.cursor(self._cursor)
         return created
 
-    def allow(self, connection: Any, answer: float) -> None:
+    def allow(self, connection: Any, read_timeout: float) -> None:
         """Do nothing, because the timeout is fixed when the connection is opened."""
 
     def watch(self, connection: Any, detector: FailoverDetector) -> None:

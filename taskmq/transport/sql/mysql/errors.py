@@ -100,21 +100,23 @@ def translate(error: Exception) -> TaskMQError:
     return TransportError(f"MySQL: {detail}")
 
 
-def refused(error: Exception, where: str) -> TaskMQError:
-    """Return the taskmq error for a failed connection attempt. ``where`` describes the server without secrets."""
+def refused(error: Exception, server_name: str) -> TaskMQError:
+    """Return the taskmq error for a failed connection attempt. ``server_name`` describes the server without secrets."""
     code, detail = number(error), _server_message(error)
     if code in (1045, 1698):
-        return RecoverableConfigError(f"{where}: the server refuses this user: {detail}; check user, password and host")
+        return RecoverableConfigError(
+            f"{server_name}: the server refuses this user: {detail}; check user, password and host"
+        )
     if code == 1044:
-        return RecoverableConfigError(f"{where}: {detail}; grant the user its rights on the database")
+        return RecoverableConfigError(f"{server_name}: {detail}; grant the user its rights on the database")
     if code == 1049:
-        return RecoverableConfigError(f"{where}: {detail}; create it: CREATE DATABASE, then taskmq migrate up")
+        return RecoverableConfigError(f"{server_name}: {detail}; create it: CREATE DATABASE, then taskmq migrate up")
     if code == 2026 or "CERTIFICATE_VERIFY_FAILED" in detail:
         return RecoverableConfigError(
-            f"{where}: no connection with TLS: {detail}; ssl_ca=FILE names the CA of the server's certificate, and "
+            f"{server_name}: no connection with TLS: {detail}; ssl_ca=FILE names the CA of the server's certificate, and "
             "ssl_verify_identity=off accepts a certificate for another host"
         )
-    return ServerUnreachable(f"{where}: no connection: {detail}")
+    return ServerUnreachable(f"{server_name}: no connection: {detail}")
 
 
 def _server_message(error: BaseException) -> str:

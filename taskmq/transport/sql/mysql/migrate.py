@@ -43,14 +43,18 @@ class MysqlBackend:
         self.query(f"SELECT GET_LOCK('{lock_name(self.query('SELECT DATABASE()'))}', 3600)")
         self._cursor.execute(f"SET SESSION lock_wait_timeout={LOCK:.0f}, innodb_lock_wait_timeout={LOCK:.0f}")
 
-    def query(self, question: str) -> Any:
-        self._cursor.execute(question)
+    def query(self, statement: str) -> Any:
+        self._cursor.execute(statement)
         row = self._cursor.fetchone()
         return row[0] if row else None
 
     def lacks(self, names: Iterable[str]) -> list[str]:
-        there = "SELECT 1 FROM information_schema.statistics WHERE table_schema=DATABASE() AND"  # each table has a key
-        return [name for name in names if self.query(f"{there} '{name}' IN (table_name, index_name) LIMIT 1") is None]
+        index_query = (
+            "SELECT 1 FROM information_schema.statistics WHERE table_schema=DATABASE() AND"  # each table has a key
+        )
+        return [
+            name for name in names if self.query(f"{index_query} '{name}' IN (table_name, index_name) LIMIT 1") is None
+        ]
 
     def together(self, statements: Sequence[str]) -> None:
         """Run statements one by one, retrying each that cannot get its locks quickly."""

@@ -74,8 +74,10 @@ class MysqlSession(MysqlCheckpoints):
     next_due_text: ClassVar[str] = NEXT_DUE
     statements: ClassVar[Statements] = statements
 
-    def __init__(self, cursor: MysqlCursor, namespace: str, begin: Sequence[str], held: int | None = None) -> None:
-        super().__init__(namespace, [Sent(statement) for statement in begin], held)
+    def __init__(
+        self, cursor: MysqlCursor, namespace: str, begin: Sequence[str], fixed_time: int | None = None
+    ) -> None:
+        super().__init__(namespace, [Sent(statement) for statement in begin], fixed_time)
         self._cursor = cursor
         self.unlocked: Unlocked | None = self
         self.plain: PlainPublish | None = self
@@ -121,18 +123,18 @@ class MysqlSession(MysqlCheckpoints):
     # ── queues ──
 
     def lock_queues(
-        self, names: Sequence[str], look: int = 0, seqs: Sequence[int] = (), *, new: bool = True
+        self, names: Sequence[str], read_ahead: int = 0, seqs: Sequence[int] = (), *, new: bool = True
     ) -> list[QueueRow]:
-        wanted = sorted(set(names))
-        if not wanted:
+        sorted_names = sorted(set(names))
+        if not sorted_names:
             return []
-        parameters = {"namespace": self.namespace, "names": wanted}
+        parameters = {"namespace": self.namespace, "names": sorted_names}
         rows = self._read_queues(parameters, seqs)
-        if new and len(rows) < len(wanted):
-            known = {row.name for row in rows}
-            self.add_guards([NEW_QUEUES_GUARD, *(name for name in wanted if name not in known)])
-            for name in wanted:
-                if name not in known:
+        if new and len(rows) < len(sorted_names):
+            existing_names = {row.name for row in rows}
+            self.add_guards([NEW_QUEUES_GUARD, *(name for name in sorted_names if name not in existing_names)])
+            for name in sorted_names:
+                if name not in existing_names:
                     self._later(statements.NEW_QUEUE, (self.namespace, name))
             rows = self._read_queues(parameters, seqs)
         return rows
@@ -167,10 +169,10 @@ class MysqlSession(MysqlCheckpoints):
     def read_queues_unlocked(self, names: Sequence[str], ids: Sequence[str]) -> tuple[list[QueueRow], set[str]]:
         parameters = {"namespace": self.namespace, "names": sorted(set(names)), "ids": tuple(ids) or (None,)}
         queues, handlers = self._later(statements.LOOK, parameters), self._later(statements.HANDLERS, parameters)
-        known = self._rows(statements.KNOWN_IDS, parameters)
+        id_rows = self._rows(statements.KNOWN_IDS, parameters)
         rows = _queue_rows(queues.rows, handlers.rows)
         self._read_clock(rows)
-        return rows, {row[0] for row in known}
+        return rows, {row[0] for row in id_rows}
 
     def publish_plain(self, messages: Sequence[Message]) -> Promise[bool]:
         stored = publish_plain(self, messages)
@@ -221,7 +223,7 @@ class MysqlSession(MysqlCheckpoints):
         return self._partitions(statements.PARTITIONS_IN_TURN, (queue_id, limit, offset))
 
     def write_partitions(self, queue_id: int, aging: bool, partitions: Sequence[PartitionRow]) -> None:
-        gone = [partition.flow_id for partition in partitions if partition.gone and not partition.new]
+        deleted_ids = [partition.flow_id for partition in partitions if partition.gone and not partition.new]
         old = [
             astuple(partition_values(partition, queue_id, aging))
             for partition in partitions
@@ -232,8 +234,8 @@ class MysqlSession(MysqlCheckpoints):
             for partition in partitions
             if partition.new and not partition.gone
         ]
-        if gone:  # delete first, because a partition may have been recreated with the same code
-            self._later(statements.DELETE_PARTITIONS.format(listed(gone)))
+        if deleted_ids:  # delete first, because a partition may have been recreated with the same code
+            self._later(statements.DELETE_PARTITIONS.format(listed(deleted_ids)))
         if old:
             self._join(statements.UPDATE_PARTITIONS, statements.PARTITION_NAMES, old)
         if new:
@@ -246,11 +248,11 @@ class MysqlSession(MysqlCheckpoints):
 
     def _insert(self, statement: str, rows: Sequence[Sequence[Any]]) -> Sent:
         """Defer an INSERT of the rows. Values other than strings are inlined, because the driver escapes slowly."""
-        places, texts = [], []
+        placeholders, string_values = [], []
         for row in rows:
-            texts += [value for value in row if isinstance(value, str)]
-            places.append(", ".join([_place(value) for value in row]))
-        return self._later(statement.format(f"({'), ('.join(places)})"), texts)
+            string_values += [value for value in row if isinstance(value, str)]
+            placeholders.append(", ".join([_place(value) for value in row]))
+        return self._later(statement.format(f"({'), ('.join(placeholders)})"), string_values)
 
     # ── ready lists ──
 
@@ -285,12 +287,14 @@ class MysqlSession(MysqlCheckpoints):
 
     def insert_tasks(self, rows: Sequence[NewTask]) -> None:
         if rows:
-            whole = [astuple(row) for row in rows]
-            usual = [row[:RARELY_SET] for row in whole if row[RARELY_SET:] == statements.DEFAULTS]
+            full_rows = [astuple(row) for row in rows]
+            usual = [row[:RARELY_SET] for row in full_rows if row[RARELY_SET:] == statements.DEFAULTS]
             if usual:
                 self._insert(statements.INSERT_USUAL, usual)
-            if len(usual) < len(whole):
-                self._insert(statements.INSERT_TASKS, [row for row in whole if row[RARELY_SET:] != statements.DEFAULTS])
+            if len(usual) < len(full_rows):
+                self._insert(
+                    statements.INSERT_TASKS, [row for row in full_rows if row[RARELY_SET:] != statements.DEFAULTS]
+                )
 
     def make_ready(self, rows: Sequence[Entry]) -> None:
         if rows:
@@ -299,8 +303,8 @@ class MysqlSession(MysqlCheckpoints):
     def claim(
         self, picks: Sequence[tuple[int, int | None]], worker: str, until: int, batch: int
     ) -> Promise[list[ClaimedTask]]:
-        places = [(seq, place, int(run is not None)) for place, (seq, run) in enumerate(picks)]
-        table, values = records(("seq", "position", "run"), places)
+        positions = [(seq, position, int(run is not None)) for position, (seq, run) in enumerate(picks)]
+        table, values = records(("seq", "position", "run"), positions)
         self._later(statements.CLAIM.format(table), [*values, until, worker, batch])
         claimed = self._later(statements.CLAIMED.format(numbers(seq for seq, _ in picks)))
         return lambda: [ClaimedTask(*row) for row in claimed.rows]
@@ -383,10 +387,10 @@ class MysqlSession(MysqlCheckpoints):
     def find_keys(self, pairs: Sequence[tuple[int, str]]) -> list[KeyRow]:
         if not pairs:
             return []
-        wanted = " OR ".join(["(queue_id=%s AND idem_key=%s)"] * len(pairs))
+        condition = " OR ".join(["(queue_id=%s AND idem_key=%s)"] * len(pairs))
         return [
             KeyRow(*row)
-            for row in self._rows(statements.FIND_KEYS + wanted, [value for pair in pairs for value in pair])
+            for row in self._rows(statements.FIND_KEYS + condition, [value for pair in pairs for value in pair])
         ]
 
     def write_keys(self, rows: Sequence[KeyRow]) -> None:

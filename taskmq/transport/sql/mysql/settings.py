@@ -38,25 +38,25 @@ class Settings:
     """
 
     def __init__(self, url: str) -> None:
-        shown = without_secrets(url)
+        redacted_url = without_secrets(url)
         try:
             parts = urlsplit(url)
             port = parts.port
         except ValueError as error:
-            raise ConfigError(f"{shown!r}: {error}") from error
+            raise ConfigError(f"{redacted_url!r}: {error}") from error
         self.driver = driver_of(parts.scheme)
         query = parse_qsl(parts.query, keep_blank_values=True)
         options = dict(tls.translate_option(name, value) for name, value in query if name not in _IGNORED)
         unknown = sorted(options.keys() - set(_KNOWN))
         if unknown:
-            raise ConfigError(f"{shown!r}: unknown option {unknown[0]!r}; known: {', '.join(_KNOWN)}")
-        check_files(repr(shown), options, tls.FILES)
-        self.password = password_source(repr(shown), options, bool(parts.password))
+            raise ConfigError(f"{redacted_url!r}: unknown option {unknown[0]!r}; known: {', '.join(_KNOWN)}")
+        check_files(repr(redacted_url), options, tls.FILES)
+        self.password = password_source(repr(redacted_url), options, bool(parts.password))
         if options.get("unix_socket"):
             system.UNIX_SOCKETS.require()
         self.database = unquote(parts.path.strip("/"))
         if not self.database:
-            raise ConfigError(f"{shown!r} names no database: write mysql://user:password@host/database")
+            raise ConfigError(f"{redacted_url!r} names no database: write mysql://user:password@host/database")
         try:
             self.pool = int(options.pop("pool", POOL))
             self.pool_timeout = float(options.pop("timeout", POOL_TIMEOUT))
@@ -66,8 +66,8 @@ class Settings:
             self.pool = wait = 0
             self.pool_timeout = self.answer = 0.0
         if not 1 <= self.pool <= 1000 or not 0 < self.pool_timeout < 1e6 or not 0 < self.answer < 1e6 or wait < 1:
-            raise ConfigError(f"{shown!r}: {OPTIONS}")
-        self.tls = tls.parse_tls(repr(shown), options)
+            raise ConfigError(f"{redacted_url!r}: {OPTIONS}")
+        self.tls = tls.parse_tls(repr(redacted_url), options)
         self.parameters: dict[str, Any] = {
             "host": parts.hostname or "localhost",
             "port": port or 3306,

@@ -12,9 +12,9 @@ from taskmq.transport.sql.statements.queue_ranking import SURE, Query, Subscript
 from taskmq.transport.sql.statements.shortlist import BETWEEN, IN_BAND, NOT_SUBSCRIBED, QUEUE, Statements
 
 
-def _having(given: str, table: str, condition: str) -> str:
+def _having(parameter: str, table: str, condition: str) -> str:
     """Use a join with DISTINCT, which stops at a ready list's first task and is faster than a subquery."""
-    return f"SELECT DISTINCT n FROM {DIALECT.given(given)} STRAIGHT_JOIN {table} WHERE {condition}"
+    return f"SELECT DISTINCT n FROM {DIALECT.given(parameter)} STRAIGHT_JOIN {table} WHERE {condition}"
 
 
 _ANY_TASK = f"s2 IN {tuple(range(MAX_PRIORITY + 1))}"
@@ -44,6 +44,6 @@ class MysqlRanker(ShortlistRanker):
     def __init__(self, namespace: str) -> None:
         super().__init__(DIALECT, namespace, STATEMENTS)
 
-    def _front(self, query: Query, known: SubscriptionIds, guess: Guess, maximum: int) -> list[Rank]:
-        rows = self._query(query, FRONT, **known.bounds, marks=guess.band.marks, top=guess.top, most=maximum)
+    def _front(self, query: Query, subscription: SubscriptionIds, guess: Guess, maximum: int) -> list[Rank]:
+        rows = self._query(query, FRONT, **subscription.bounds, marks=guess.band.marks, top=guess.top, most=maximum)
         return [*map(Rank._make, rows)]

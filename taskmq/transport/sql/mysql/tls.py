@@ -42,27 +42,31 @@ def translate_option(name: str, value: str) -> tuple[str, str]:
     return _OTHER_NAMES.get(name, name), value
 
 
-def parse_tls(shown: str, options: Mapping[str, str]) -> Tls:
-    """Return the settings for these options. ``shown`` is the URL without secrets."""
+def parse_tls(redacted_url: str, options: Mapping[str, str]) -> Tls:
+    """Return the settings for these options. ``redacted_url`` is the URL without secrets."""
     spelling = options.get("ssl_mode", "preferred").lower().replace("-", "_")
     mode = _OTHER_MODES.get(spelling, spelling)
     if mode not in _MODES:
-        raise ConfigError(f"{shown}: ssl_mode={options['ssl_mode']} must be one of {', '.join(_MODES)}")
-    checks_name, checks_chain = (_switch(shown, options, name) for name in ("ssl_verify_identity", "ssl_verify_cert"))
+        raise ConfigError(f"{redacted_url}: ssl_mode={options['ssl_mode']} must be one of {', '.join(_MODES)}")
+    checks_name, checks_chain = (
+        _switch(redacted_url, options, name) for name in ("ssl_verify_identity", "ssl_verify_cert")
+    )
     ca = options.get("ssl_ca") or None
     if ca is None and (mode.startswith("verify") or checks_chain or checks_name):
         ca = ssl.get_default_verify_paths().cafile
         if ca is None:
-            raise ConfigError(f"{shown}: this system has no file of trusted certificates: name one with ssl_ca=FILE")
+            raise ConfigError(
+                f"{redacted_url}: this system has no file of trusted certificates: name one with ssl_ca=FILE"
+            )
     if checks_name is None:
         checks_name = mode not in ("required", "verify_ca")
     identity = (checks_name or mode == "verify_identity") and "unix_socket" not in options
     return Tls(ca, options.get("ssl_cert"), options.get("ssl_key"), identity, mode == "required" or ca is not None)
 
 
-def _switch(shown: str, options: Mapping[str, str], name: str) -> bool | None:
+def _switch(redacted_url: str, options: Mapping[str, str], name: str) -> bool | None:
     if name not in options:
         return None
     if options[name].lower() not in _SWITCHES:
-        raise ConfigError(f"{shown}: {name} is on or off")
+        raise ConfigError(f"{redacted_url}: {name} is on or off")
     return _SWITCHES[options[name].lower()]

@@ -60,9 +60,9 @@ def within(cursor: MysqlCursor, settings: Settings) -> Iterator[None]:
 class CallerSession(MysqlSession):
     """A session that enqueues in the caller's transaction."""
 
-    def __init__(self, cursor: MysqlCursor, namespace: str, own: OwnTransactions) -> None:
+    def __init__(self, cursor: MysqlCursor, namespace: str, own_transactions: OwnTransactions) -> None:
         super().__init__(cursor, namespace, (), None)
-        self.own = own
+        self.own = own_transactions
         self.caller = self
         self.add_at_once: AddAtOnce | None = None
 
@@ -72,11 +72,11 @@ class CallerSession(MysqlSession):
 
     def keep_queues(self, names: Sequence[str]) -> None:
         """Take shared locks on these queues' guards, using the common guard for queues newer than the snapshot."""
-        wanted = {*names, NEW_QUEUES_GUARD}
-        missing = wanted - self.own.read_committed(lambda session: _ours(session).guards(wanted))
+        guard_names = {*names, NEW_QUEUES_GUARD}
+        missing = guard_names - self.own.read_committed(lambda session: _ours(session).guards(guard_names))
         if missing:
             self.own.write(lambda session: _ours(session).add_guards(missing))
-        seen = {row[0] for row in self._one_by_one(statements.GUARD_SEEN, wanted)}
+        seen = {row[0] for row in self._one_by_one(statements.GUARD_SEEN, guard_names)}
         self._one_by_one(statements.GUARD_KEPT, {name if name in seen else NEW_QUEUES_GUARD for name in names})
 
     def _one_by_one(self, statement: str, names: Collection[str]) -> list[tuple[Any, ...]]:

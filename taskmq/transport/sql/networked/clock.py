@@ -71,8 +71,8 @@ class ServerTime:
         """Send the deferred statements."""
         raise NotImplementedError
 
-    def _hold(self, held: int | None) -> None:
-        self.held = self._reported = held
+    def _hold(self, fixed_time: int | None) -> None:
+        self.held = self._reported = fixed_time
 
     def _read_clock(self, rows: Sequence[QueueRow]) -> None:
         """Take the time from the queue rows."""

@@ -82,15 +82,15 @@ class ServerEngine(ABC, Generic[C]):
     """The base class of the driver's errors."""
 
     def __init__(
-        self, where: str, namespace: str, size: int, pool_timeout: float, answer: float, clock: Clock | None
+        self, server_name: str, namespace: str, size: int, pool_timeout: float, read_timeout: float, clock: Clock | None
     ) -> None:
         self.namespace = namespace
         self._test_clock = clock
         self.clock: Clock = clock or ServerClock(self._read_server_clock)
-        self._where = where
+        self._where = server_name
         self._size = max(2, size)
         self._pool_timeout = pool_timeout
-        self._answer = answer
+        self._answer = read_timeout
         self.restart = min(pool_timeout, RESTART_TIMEOUT)
         self._closed = False
         self._reading = threading.local()
@@ -101,8 +101,10 @@ class ServerEngine(ABC, Generic[C]):
         self._open_pools()
         try:
             version = self._schema_version()
-            if is_older(where, version):
-                raise RecoverableConfigError(f"{where} has schema {version}, which is older: run taskmq migrate up")
+            if is_older(server_name, version):
+                raise RecoverableConfigError(
+                    f"{server_name} has schema {version}, which is older: run taskmq migrate up"
+                )
         except BaseException:
             self.close()
             raise
@@ -254,9 +256,9 @@ class ServerEngine(ABC, Generic[C]):
         for attempt in range(MAX_ATTEMPTS):
             try:
                 return self._attempt(pool, work, long)
-            except _RetryableError as again:
+            except _RetryableError as retryable:
                 if attempt == MAX_ATTEMPTS - 1 or time.monotonic() > end:
-                    raise self._translate(again.error) from again.error
+                    raise self._translate(retryable.error) from retryable.error
             time.sleep(exponential(attempt + 1, RETRY_DELAY) * random.uniform(0.5, 1.5))
         raise AssertionError("unreachable")
 
@@ -268,9 +270,9 @@ class ServerEngine(ABC, Generic[C]):
                 result = work(session)
                 session.commit()
             except self.error as error:
-                gone = self._lost(error)
+                is_lost = self._lost(error)
                 self._undo(connection)
-                if gone:
+                if is_lost:
                     with suppress(Exception):  # it may be closed already
                         connection.close()
                     self._discard()
@@ -314,9 +316,9 @@ class ServerEngine(ABC, Generic[C]):
                     self._reading.connection = connection
                     return query(connection)
                 except self.error as error:
-                    gone = self._lost(error)
+                    is_lost = self._lost(error)
                     self._undo(connection)
-                    if last or not gone:
+                    if last or not is_lost:
                         raise self._translate(error) from error
                 finally:
                     self._reading.connection = None
@@ -344,13 +346,13 @@ class ServerEngine(ABC, Generic[C]):
         """Wake this process's waiters."""
         self._waiters.signal(queues)
 
-    def rank_queues(self, queues: Sequence[str], maximum: int, now: int, *, sure: bool) -> Found:
+    def rank_queues(self, queues: Sequence[str], maximum: int, now: int, *, accepts_all_tasks: bool) -> Found:
 
         def read(connection: C) -> Found:
             query = partial(self._rows, connection)
-            if sure:
+            if accepts_all_tasks:
                 return self._ranker.first(query, queues, maximum, now)
-            return self._ranker.rank(query, queues, maximum, sure=False)
+            return self._ranker.rank(query, queues, maximum, accepts_all_tasks=False)
 
         return self._on_reader(read)
 
@@ -368,12 +370,12 @@ class ServerEngine(ABC, Generic[C]):
         statement = self._poll_statement(without=True) if without else self._poll
 
         def read(connection: C) -> int:
-            some = self._ranker.names(partial(self._rows, connection), names, sure=not without)
-            if not some:
+            relevant_names = self._ranker.names(partial(self._rows, connection), names, accepts_all_tasks=not without)
+            if not relevant_names:
                 return NEVER
-            parameters = {"namespace": self.namespace, "names": self.dialect.pack(some), "now": now()}
-            left = {"without": self.dialect.pack(without)} if without else {}
-            return int(self._rows(connection, statement, {**parameters, **left})[0][0])
+            parameters = {"namespace": self.namespace, "names": self.dialect.pack(relevant_names), "now": now()}
+            exclusions = {"without": self.dialect.pack(without)} if without else {}
+            return int(self._rows(connection, statement, {**parameters, **exclusions})[0][0])
 
         poll = partial(self._on_reader, read)
         is_trusted = not without and self._is_notified()

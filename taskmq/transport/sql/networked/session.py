@@ -42,9 +42,9 @@ class NetworkedSession(ServerTime, SharedStatements):
     batch = SHARED_BATCH
     shared = True
 
-    def __init__(self, namespace: str, begin: list[Any], held: int | None) -> None:
+    def __init__(self, namespace: str, begin: list[Any], fixed_time: int | None) -> None:
         self.namespace = namespace
-        self._hold(held)
+        self._hold(fixed_time)
         self.committing = False
         """Whether COMMIT may have reached the server."""
         self.caller: CallerTransaction | None = None
@@ -111,8 +111,8 @@ class NetworkedSession(ServerTime, SharedStatements):
         due = self._later(self.next_due_text, {"namespace": self.namespace, "names": list(names), "now": now})
 
         def result() -> int | None:
-            moment = int(due.rows[0][0])
-            return None if moment == NEVER else moment
+            due_at = int(due.rows[0][0])
+            return None if due_at == NEVER else due_at
 
         return result
 

@@ -102,7 +102,7 @@ class ShortlistRanker(QueueRanker, ABC):
         """The number of rankings to run without a shortlist after one failed on first use."""
 
     @abstractmethod
-    def _front(self, query: Query, known: SubscriptionIds, guess: Guess, maximum: int) -> list[Rank]:
+    def _front(self, query: Query, subscription: SubscriptionIds, guess: Guess, maximum: int) -> list[Rank]:
         """Return the first ``maximum`` queue rows in shortlist order.
 
         Queues with limits come first. They are followed by the level's unpaused queues: those above the guessed top by
@@ -111,123 +111,133 @@ class ShortlistRanker(QueueRanker, ABC):
 
     def first(self, query: Query, names: Sequence[str], maximum: int, now: int) -> Found:
         """Like ``rank``, but if ``maximum`` queues have work, timers that are not due at ``now`` may be omitted."""
-        known = self._numbers(query, names)
-        guess = self._guesses.get(known)
-        if guess is not None and (some := self._shortlist(query, known, guess, maximum, now)) is not None:
-            return some
+        subscription = self._numbers(query, names)
+        guess = self._guesses.get(subscription)
+        if guess is not None and (ranking := self._shortlist(query, subscription, guess, maximum, now)) is not None:
+            return ranking
         if guess is not None and not guess.has_held:
-            self._rests[known] = RANKINGS_WITHOUT_SCAN
-        self._guesses.pop(known, None)
-        some = self.rank(query, names, maximum, sure=True)
-        known = self._numbers(query, names)
-        if rest := self._rests.get(known):
-            self._rests[known] = rest - 1
-        elif len(some.first) == maximum and known.examined_many:
-            if guess := self._first_guess(query, known, some.first[-1]):
-                self._guesses[known] = guess
+            self._rests[subscription] = RANKINGS_WITHOUT_SCAN
+        self._guesses.pop(subscription, None)
+        ranking = self.rank(query, names, maximum, accepts_all_tasks=True)
+        subscription = self._numbers(query, names)
+        if skipped_scans := self._rests.get(subscription):
+            self._rests[subscription] = skipped_scans - 1
+        elif len(ranking.first) == maximum and subscription.examined_many:
+            if guess := self._first_guess(query, subscription, ranking.first[-1]):
+                self._guesses[subscription] = guess
             else:
-                self._rests[known] = RANKINGS_WITHOUT_SCAN
-        return some
+                self._rests[subscription] = RANKINGS_WITHOUT_SCAN
+        return ranking
 
-    def _first_guess(self, query: Query, known: SubscriptionIds, last: QueueRank) -> Guess | None:
+    def _first_guess(self, query: Query, subscription: SubscriptionIds, last: QueueRank) -> Guess | None:
         """Return a guess for the level of ``last``, or None if a shortlist is impossible or not worthwhile."""
-        if len(known.queues) < MIN_QUEUES or _span(known) > MAX_ID_SPREAD * len(known.queues):
+        if len(subscription.queues) < MIN_QUEUES or _span(subscription) > MAX_ID_SPREAD * len(subscription.queues):
             return None
         ((indexes,),) = self._query(query, self._statements.indexed)
-        ((unsure,),) = self._query(query, self._unsure, queues=known.given["queues"])
-        if indexes < len(SHORTLIST_INDEXES) or unsure > known.few:
+        ((unsure,),) = self._query(query, self._unsure, queues=subscription.given["queues"])
+        if indexes < len(SHORTLIST_INDEXES) or unsure > subscription.few:
             return None
-        empty = _Band(last.band, frozenset(), NOT_SUBSCRIBED * _span(known), {})
-        return Guess(self._regroup(known, empty, frozenset(known.queues)), last.top, spare=unsure + EXTRA_ROWS)
+        empty = _Band(last.band, frozenset(), NOT_SUBSCRIBED * _span(subscription), {})
+        return Guess(
+            self._regroup(subscription, empty, frozenset(subscription.queues)), last.top, spare=unsure + EXTRA_ROWS
+        )
 
-    def _shortlist(self, query: Query, known: SubscriptionIds, guess: Guess, maximum: int, now: int) -> Found | None:
+    def _shortlist(
+        self, query: Query, subscription: SubscriptionIds, guess: Guess, maximum: int, now: int
+    ) -> Found | None:
         """Return the ranking of the relevant queues, or None if all queues must be examined."""
         above = range(MAX_PRIORITY - guess.band.priority)
-        changes = self._query(query, self._statements.changes, **known.bounds, now=now, heads=above)
+        changes = self._query(query, self._statements.changes, **subscription.bounds, now=now, heads=above)
         due = {queue: count for kind, queue, count, _ in changes if kind == "due"}
-        if self._caught_up(query, known, newest_of(changes)) is not known or sum(due.values()) >= MAX_DUE:
+        if self._caught_up(query, subscription, newest_of(changes)) is not subscription or sum(due.values()) >= MAX_DUE:
             return None
-        urgent = self._urgent(query, known, above, maximum) if any(row[0] == "urgent" for row in changes) else set()
+        urgent = (
+            self._urgent(query, subscription, above, maximum) if any(row[0] == "urgent" for row in changes) else set()
+        )
         if urgent is None:
             return None
-        guess = replace(guess, band=self._with_arrivals(query, known, guess.band))
+        guess = replace(guess, band=self._with_arrivals(query, subscription, guess.band))
         for _ in range(TRIES):
-            some, guess = self._try(query, known, guess, urgent, known.queues.keys() & due, maximum)
-            if some is not None:
-                self._guesses[known] = replace(guess, has_held=True)
-                return some if len(some.first) == maximum else None
+            ranking, guess = self._try(query, subscription, guess, urgent, subscription.queues.keys() & due, maximum)
+            if ranking is not None:
+                self._guesses[subscription] = replace(guess, has_held=True)
+                return ranking if len(ranking.first) == maximum else None
         return None
 
-    def _urgent(self, query: Query, known: SubscriptionIds, above: range, maximum: int) -> set[int] | None:
+    def _urgent(self, query: Query, subscription: SubscriptionIds, above: range, maximum: int) -> set[int] | None:
         """Return the queues with tasks whose sort keys begin with a value in ``above``, or None if too many."""
         seen: set[int] = set()
-        pages = [(above, known.bounds)]
-        for _ in range(PAGES + len(known.queues) // (2 * PAGE)):
+        pages = [(above, subscription.bounds)]
+        for _ in range(PAGES + len(subscription.queues) // (2 * PAGE)):
             heads, bounds = pages.pop()
             rows = sorted(map(tuple, self._query(query, self._statements.urgent, **bounds, heads=heads)))
-            seen |= known.queues.keys() & {queue for _, queue, _ in rows}
+            seen |= subscription.queues.keys() & {queue for _, queue, _ in rows}
             if len(seen) > maximum + PAGE:
                 break
             if sum(count for _, _, count in rows) == PAGE:
                 head, queue, _ = rows[-1]
                 if head + 1 in heads:
-                    pages.append((range(head + 1, heads.stop), known.bounds))
+                    pages.append((range(head + 1, heads.stop), subscription.bounds))
                 pages.append((range(head, head + 1), bounds | {"queue_id_above": queue}))
             if not pages:
                 return seen
         return None
 
-    def _with_arrivals(self, query: Query, known: SubscriptionIds, band: _Band) -> _Band:
+    def _with_arrivals(self, query: Query, subscription: SubscriptionIds, band: _Band) -> _Band:
         """Return the level, updated for queues that were assumed empty and now have tasks in it."""
         if not band.assumed_empty:
             return band
         statement = self._statements.arrivals if band.priority else self._statements.any_arrivals
-        rows = self._query(query, statement, **known.bounds, **band.given, head=MAX_PRIORITY - band.priority)
-        return self._regroup(known, band, band.assumed_empty - {known.handlers[-n] if n < 0 else n for (n,) in rows})
+        rows = self._query(query, statement, **subscription.bounds, **band.given, head=MAX_PRIORITY - band.priority)
+        return self._regroup(
+            subscription, band, band.assumed_empty - {subscription.handlers[-n] if n < 0 else n for (n,) in rows}
+        )
 
-    def _regroup(self, known: SubscriptionIds, band: _Band, assumed_empty: frozenset[int]) -> _Band:
+    def _regroup(self, subscription: SubscriptionIds, band: _Band, assumed_empty: frozenset[int]) -> _Band:
         if assumed_empty == band.assumed_empty:
             return band
-        marks, first = bytearray(band.marks, "ascii"), known.bounds["queue_id_above"] + 1
+        marks, first = bytearray(band.marks, "ascii"), subscription.bounds["queue_id_above"] + 1
         for queue in assumed_empty ^ band.assumed_empty:
             marks[queue - first] = ord(NOT_IN_BAND if queue in assumed_empty else IN_BAND)
-        lanes = [-handler for queue in assumed_empty for handler in known.queues[queue]]
-        given = {"queues": self._dialect.pack_given(assumed_empty), "lanes": self._dialect.pack_given(lanes)}
-        return _Band(band.priority, assumed_empty, marks.decode(), given)
+        lanes = [-handler for queue in assumed_empty for handler in subscription.queues[queue]]
+        parameters = {"queues": self._dialect.pack_given(assumed_empty), "lanes": self._dialect.pack_given(lanes)}
+        return _Band(band.priority, assumed_empty, marks.decode(), parameters)
 
     def _try(
-        self, query: Query, known: SubscriptionIds, guess: Guess, urgent: set[int], due: set[int], maximum: int
+        self, query: Query, subscription: SubscriptionIds, guess: Guess, urgent: set[int], due: set[int], maximum: int
     ) -> tuple[Found | None, Guess]:
         """Return the ranking at and above the level, or None if the guess was too far off, and a better guess."""
-        band, wanted = guess.band, maximum + guess.spare
-        read = self._front(query, known, guess, wanted)
+        band, row_limit = guess.band, maximum + guess.spare
+        read = self._front(query, subscription, guess, row_limit)
         front = {queue.name: queue for queue in read}
         listed = urgent.union(due, guess.leader, (queue.number for queue in front.values()))
-        given = self._pack(known.handlers, {"queues": listed, "lines": known.lines_of(listed)})
+        parameters = self._pack(subscription.handlers, {"queues": listed, "lines": subscription.lines_of(listed)})
         statement = self._listed if due or not all(queue.sure for queue in read) else self._heads
-        rows = [*map(Row._make, self._query(query, statement, **given, sure=1))]
+        rows = [*map(Row._make, self._query(query, statement, **parameters, sure=1))]
         ranks = in_turn(  # use the service counts that selected the rows, even if others have claimed since
             (row.band, front.get(row.name, row).service, row.name)
             for row in rows
             if row.is_line and row.band >= band.priority
         )
-        some = found(ranks, [row for row in rows if not row.is_line], maximum)
-        better = self._corrected(known, guess, read, ranks)
-        if len(read) < wanted or (len(some.first) == maximum and _is_conclusive(some.first[-1], read[-1], guess)):
-            return some, better
+        ranking = found(ranks, [row for row in rows if not row.is_line], maximum)
+        better = self._corrected(subscription, guess, read, ranks)
+        if len(read) < row_limit or (
+            len(ranking.first) == maximum and _is_conclusive(ranking.first[-1], read[-1], guess)
+        ):
+            return ranking, better
         return None, replace(better, spare=GROWTH * better.spare)
 
     def _corrected(
-        self, known: SubscriptionIds, guess: Guess, read: Sequence[Rank], ranks: Sequence[QueueRank]
+        self, subscription: SubscriptionIds, guess: Guess, read: Sequence[Rank], ranks: Sequence[QueueRank]
     ) -> Guess:
         """Return an updated guess, given the rows read and the ready lists found."""
         band, busy = guess.band, {rank.name for rank in ranks}
-        if gone := {queue.number for queue in read if queue.sure and queue.name not in busy}:
-            band = self._regroup(known, band, band.assumed_empty | gone)
-        spare = len(gone) + sum(not queue.sure for queue in read) + EXTRA_ROWS
+        if emptied_queues := {queue.number for queue in read if queue.sure and queue.name not in busy}:
+            band = self._regroup(subscription, band, band.assumed_empty | emptied_queues)
+        spare = len(emptied_queues) + sum(not queue.sure for queue in read) + EXTRA_ROWS
         for rank in reversed(ranks):
             if rank.band == band.priority and rank.service == rank.top:
-                return Guess(band, rank.top, frozenset([known.id_of[rank.name]]), spare)
+                return Guess(band, rank.top, frozenset([subscription.id_of[rank.name]]), spare)
         return Guess(band, guess.top, spare=spare)
 
 
@@ -244,5 +254,5 @@ def _is_conclusive(rank: QueueRank, last: Rank, guess: Guess) -> bool:
     return has_leader and same_order and is_ahead
 
 
-def _span(known: SubscriptionIds) -> int:
-    return known.bounds["queue_id_last"] - known.bounds["queue_id_above"]
+def _span(subscription: SubscriptionIds) -> int:
+    return subscription.bounds["queue_id_last"] - subscription.bounds["queue_id_above"]

@@ -29,17 +29,17 @@ IDLE_BEFORE_PING, PING_TIMEOUT = 10.0, 3.0
 """Seconds of idleness after which a connection is pinged before use, and the ping's timeout."""
 
 
-def idle_transaction_timeout(answer: float) -> int:
+def idle_transaction_timeout(read_timeout: float) -> int:
     """Return the seconds after which the server ends a session that is idle in a transaction.
 
     Such a session's process was stopped or its host is down, and other sessions may be waiting for its locks.
     """
-    return max(1, round(answer / 3))
+    return max(1, round(read_timeout / 3))
 
 
-def lock_timeout_seconds(answer: float) -> int:
+def lock_timeout_seconds(read_timeout: float) -> int:
     """Return the lock timeout in seconds."""
-    return max(1, round(answer * 2 / 3))
+    return max(1, round(read_timeout * 2 / 3))
 
 
 class FailoverDetector:

@@ -55,28 +55,32 @@ class _ConnectionLocks:
 connection_lock = _ConnectionLocks().lock
 
 
-def driver_connection(given: Any, accepts: Callable[[Any], bool], what: str, async_drivers: Collection[str]) -> Any:
+def driver_connection(
+    user_connection: Any, accepts: Callable[[Any], bool], expected_type: str, async_drivers: Collection[str]
+) -> Any:
     """Return the driver's connection, given that or a wrapper from SQLAlchemy or Django.
 
-    Raises InvalidArgument unless ``accepts`` is true for it, or it belongs to one of ``async_drivers``. ``what``
+    Raises InvalidArgument unless ``accepts`` is true for it, or it belongs to one of ``async_drivers``. ``expected_type``
     describes the expected connection in the message.
     """
-    if is_async(given):
-        raise InvalidArgument(f"a connection that is an {_name(given)} {_ADVICE}")
-    if isinstance(given, Bridge):
-        found, run = given.connection, given.run
-        if hasattr(found, "run_sync"):
-            found, _ = run(lambda wrapper: wrapper.run_sync(_unwrapped))
-        if _driver_of(found) not in _INTERRUPTIBLE:
-            given.shield()
-        return _awaited(Awaited, found, run, async_drivers)
+    if is_async(user_connection):
+        raise InvalidArgument(f"a connection that is an {_name(user_connection)} {_ADVICE}")
+    if isinstance(user_connection, Bridge):
+        connection, run = user_connection.connection, user_connection.run
+        if hasattr(connection, "run_sync"):
+            connection, _ = run(lambda wrapper: wrapper.run_sync(_unwrapped))
+        if _driver_of(connection) not in _INTERRUPTIBLE:
+            user_connection.shield()
+        return _awaited(Awaited, connection, run, async_drivers)
     with _outside_of_greenlet_rejected():
-        found, adapted = _unwrapped(given)
+        connection, adapted = _unwrapped(user_connection)
     if adapted is not None:
-        return _awaited(_Greenlet, found, adapted.run_async, async_drivers)
-    if not accepts(found):
-        raise InvalidArgument(f"connection is a {_name(found)}: this store takes {what}, directly or from SQLAlchemy")
-    return found
+        return _awaited(_Greenlet, connection, adapted.run_async, async_drivers)
+    if not accepts(connection):
+        raise InvalidArgument(
+            f"connection is a {_name(connection)}: this store takes {expected_type}, directly or from SQLAlchemy"
+        )
+    return connection
 
 
 def driver_of(connection: object) -> str:
@@ -97,21 +101,21 @@ def _name(value: object) -> str:
 
 def _unwrapped(connection: Any) -> tuple[Any, Any]:
     """Return the driver's connection and, for an async driver, SQLAlchemy's adapter around it."""
-    found, adapted = connection, None
-    if hasattr(found, "ensure_connection"):  # Django's
-        found.ensure_connection()
-        return found.connection, None
-    if hasattr(found, "get_bind") and callable(getattr(found, "connection", None)):  # a Session
-        found = _session_connection(found)
-    if hasattr(found, "in_transaction") and hasattr(getattr(found, "connection", None), "driver_connection"):
-        if not found.in_transaction():
-            found.begin()  # otherwise its commit() would do nothing
-        wrapper, found = found, found.connection.driver_connection
+    inner, adapted = connection, None
+    if hasattr(inner, "ensure_connection"):  # Django's
+        inner.ensure_connection()
+        return inner.connection, None
+    if hasattr(inner, "get_bind") and callable(getattr(inner, "connection", None)):  # a Session
+        inner = _session_connection(inner)
+    if hasattr(inner, "in_transaction") and hasattr(getattr(inner, "connection", None), "driver_connection"):
+        if not inner.in_transaction():
+            inner.begin()  # otherwise its commit() would do nothing
+        wrapper, inner = inner, inner.connection.driver_connection
         if hasattr(wrapper.connection.dbapi_connection, "run_async"):
             adapted = wrapper.connection.dbapi_connection
-        if _driver_of(found) == "asyncpg" and not found.is_in_transaction():
+        if _driver_of(inner) == "asyncpg" and not inner.is_in_transaction():
             wrapper.exec_driver_sql("SELECT 1")  # SQLAlchemy sends BEGIN to asyncpg only with the first statement
-    return found, adapted
+    return inner, adapted
 
 
 def _session_connection(session: Any) -> Any:
@@ -147,16 +151,16 @@ async def _wait(result: Awaitable[Any], _: object) -> Any:
 class Awaited:
     """A synchronous proxy for an async connection or cursor, which awaits each call through ``run``."""
 
-    def __init__(self, own: Any, run: Run) -> None:
-        self.__dict__.update(_own=own, _run=run)
+    def __init__(self, target: Any, run: Run) -> None:
+        self.__dict__.update(_own=target, _run=run)
 
     def __getattr__(self, name: str) -> Any:
-        found = getattr(self._own, name)
-        if not callable(found):
-            return found
+        attribute = getattr(self._own, name)
+        if not callable(attribute):
+            return attribute
 
         def call(*args: Any, **kwargs: Any) -> Any:
-            result = found(*args, **kwargs)
+            result = attribute(*args, **kwargs)
             if isawaitable(result):
                 try:
                     with _outside_of_greenlet_rejected():
@@ -193,8 +197,8 @@ class _Greenlet(Awaited):
 class ThreadedTransactions:
     """Runs the store's own transactions in threads, so that they do not block the caller's event loop."""
 
-    def __init__(self, own: OwnTransactions, run: Run) -> None:
-        self._own = own
+    def __init__(self, own_transactions: OwnTransactions, run: Run) -> None:
+        self._own = own_transactions
         self._run = run
 
     def read_committed(self, work: Callable[[Session], T]) -> T:
@@ -212,11 +216,17 @@ class ThreadedTransactions:
             return cast(T, self._run(lambda _: asyncio.to_thread(operation, work)))
 
 
-def separate_transactions(connection: object, own: OwnTransactions) -> OwnTransactions:
+def separate_transactions(connection: object, own_transactions: OwnTransactions) -> OwnTransactions:
     """Return the runner of the store's own transactions that suits the caller's connection."""
-    return ThreadedTransactions(own, connection._run) if isinstance(connection, _Greenlet) else own
+    return (
+        ThreadedTransactions(own_transactions, connection._run)
+        if isinstance(connection, _Greenlet)
+        else own_transactions
+    )
 
 
-def no_transaction(what: str) -> InvalidArgument:
+def no_transaction(advice: str) -> InvalidArgument:
     """Return the error for a connection in autocommit mode."""
-    return InvalidArgument(f"the connection is in autocommit: {what} first, so that the task commits with your changes")
+    return InvalidArgument(
+        f"the connection is in autocommit: {advice} first, so that the task commits with your changes"
+    )

@@ -70,12 +70,12 @@ class Waiters:
 
     def signal(self, queues: Iterable[str] | None = None) -> None:
         """Wake the waiters for these queues and those that watch a task. With None, wake all waiters."""
-        wanted = None if queues is None else set(queues)
-        for name in (None,) if wanted is None else wanted:
+        queue_names = None if queues is None else set(queues)
+        for name in (None,) if queue_names is None else queue_names:
             if name in self._signals:
                 self._signals[name] += 1
         for sleeper in tuple(self._sleepers):
-            if wanted is None or sleeper.queues is None or not wanted.isdisjoint(sleeper.queues):
+            if queue_names is None or sleeper.queues is None or not queue_names.isdisjoint(sleeper.queues):
                 sleeper.signal()
 
     def wake(self) -> None:
@@ -145,9 +145,9 @@ class Waiters:
                 due = poll()
                 if due == FOUND:
                     return True
-                left = end - time.monotonic()
-                if self._wakes != wakes or left <= 0:
+                remaining_seconds = end - time.monotonic()
+                if self._wakes != wakes or remaining_seconds <= 0:
                     return False
-                sleeper.sleep(min(left, seconds(due)))
+                sleeper.sleep(min(remaining_seconds, seconds(due)))
         finally:
             self._sleepers.discard(sleeper)

@@ -85,10 +85,10 @@ class SqlCheckpoints:
 
     def load_checkpoints(self, task_ids: Sequence[str], key: str | None = None) -> list[dict[str, str]]:
         """Return the values of each task."""
-        found: dict[str, dict[str, str]] = {task_id: {} for task_id in task_ids}
+        values_by_task: dict[str, dict[str, str]] = {task_id: {} for task_id in task_ids}
         for task_id, name, data in self._engine.read(lambda queries: queries.checkpoints(task_ids, key)):
-            found[task_id][name] = data
-        return [found[task_id] for task_id in task_ids]
+            values_by_task[task_id][name] = data
+        return [values_by_task[task_id] for task_id in task_ids]
 
     def send_message(self, task_id: str, key: str, data: str) -> Sent:
         """Store a message, and make its task due if it waits for the message."""
@@ -184,7 +184,9 @@ def _add_for_caller(session: Session, delivery: Delivery, values: Mapping[str, s
     if session.caller is None:
         is_saved = _save(session, delivery, values)()
     else:
-        is_held = session.caller.own.read_committed(lambda own: held_tasks(own, [delivery])[0] is not None)
+        is_held = session.caller.own.read_committed(
+            lambda own_session: held_tasks(own_session, [delivery])[0] is not None
+        )
         is_saved = is_held and all(session.add_value(delivery.id, key, data) for key, data in values.items())
     if not is_saved:
         raise LeaseLost(delivery.id)
@@ -272,10 +274,10 @@ def _deliver(session: Session, name: str, row: str) -> str | None:
 
 def _end_delay_of(session: Session, task_id: str) -> str | None:
     """Make a task due now. Return its queue, or None if it was not delayed."""
-    found = session.unfinished([task_id]).get(task_id)
-    if found is None:
+    location = session.unfinished([task_id]).get(task_id)
+    if location is None:
         return None
-    seq, queue = found
+    seq, queue = location
     with locked_queues(session, [queue], seqs=[seq], new=False) as queue_states:
         tasks = session.tasks_by_seq([seq], lock=True)  # it may have finished in the meantime
         return queue if any(_end_delay(session, queue_states[queue], task) for task in tasks) else None
@@ -303,8 +305,8 @@ def _end_delay(session: Session, queue_state: QueueState, task: TaskRow) -> bool
 
 def _replace(session: Session, values: Mapping[str, Mapping[str, str]]) -> None:
     task_ids = sorted(values)
-    failed, known = session.lock_failed(task_ids), session.known_ids(task_ids)
-    chosen = [task_id for task_id in task_ids if task_id in failed or task_id not in known]
+    failed, existing_ids = session.lock_failed(task_ids), session.known_ids(task_ids)
+    chosen = [task_id for task_id in task_ids if task_id in failed or task_id not in existing_ids]
     session.clear_values(chosen)
     for task_id in chosen:
-        session.write_values(task_id, values[task_id], None if task_id in known else session.now() + MOVE_GRACE)
+        session.write_values(task_id, values[task_id], None if task_id in existing_ids else session.now() + MOVE_GRACE)

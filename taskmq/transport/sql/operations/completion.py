@@ -36,18 +36,20 @@ def complete(session: Session, delivery: Delivery, result: str) -> None:
     """Add a completion in the caller's transaction. Raise LeaseLost, so that it is undone, if it must not count."""
     added = session.add_completion(delivery.id, result)
 
-    def mark(own: Session) -> bool:
-        own.prefetch_time()
-        tasks = own.tasks_by_seq([delivery.token or 0], lock=True)
+    def mark(own_session: Session) -> bool:
+        own_session.prefetch_time()
+        tasks = own_session.tasks_by_seq([delivery.token or 0], lock=True)
         if [(task.state, task.epoch, task.id) for task in tasks] != [(RUNNING, delivery.epoch, delivery.id)]:
             return False
-        if own.shared and not own.is_completing(delivery.id):  # another database can have taskmq's tables too
+        if own_session.shared and not own_session.is_completing(
+            delivery.id
+        ):  # another database can have taskmq's tables too
             raise InvalidArgument(OTHER_DATABASE)
-        own.mark_completing(tasks[0].seq, own.now())
+        own_session.mark_completing(tasks[0].seq, own_session.now())
         return True
 
-    held = mark(session) if session.caller is None else session.caller.own.write(mark)
-    if not (held and added):
+    holds_lease = mark(session) if session.caller is None else session.caller.own.write(mark)
+    if not (holds_lease and added):
         raise LeaseLost(delivery.id)
 
 

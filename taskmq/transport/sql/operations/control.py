@@ -48,9 +48,9 @@ def cancel_waiting(session: Session, queue: str, seqs: Sequence[int]) -> int:
 
 def let_go(session: Session, task_ids: Sequence[str]) -> int:
     """Mark those of these tasks that are waiting as moved to another store, and return the count."""
-    found = session.unfinished(task_ids)
-    with locked_queues(session, {queue for _, queue in found.values()}, new=False) as queue_states:
-        tasks = session.tasks_by_seq([seq for seq, _ in found.values()])
+    locations = session.unfinished(task_ids)
+    with locked_queues(session, {queue for _, queue in locations.values()}, new=False) as queue_states:
+        tasks = session.tasks_by_seq([seq for seq, _ in locations.values()])
         return len(_drop_waiting(session, queue_states, tasks, reason=MOVED, error=MOVED_ERROR))
 
 
@@ -60,18 +60,18 @@ def _drop_waiting(
     """Cancel and return those of these tasks that are waiting."""
     done: list[TaskRow] = []
     for queue_state in queue_states.values():
-        own = [task for task in tasks if task.queue_id == queue_state.row.queue_id and task.state != RUNNING]
-        if own:
-            drop(session, queue_state, own, CANCELLED, session.now(), **why)
-        done += own
+        waiting_tasks = [task for task in tasks if task.queue_id == queue_state.row.queue_id and task.state != RUNNING]
+        if waiting_tasks:
+            drop(session, queue_state, waiting_tasks, CANCELLED, session.now(), **why)
+        done += waiting_tasks
     return done
 
 
 def replay(session: Session, task_ids: Sequence[str], queue: str | None) -> list[bool]:
     """Requeue dead letters in ``queue`` or their original queue. Return False for each task that is not dead."""
-    own = session.dead_queues(task_ids)
+    original_queues = session.dead_queues(task_ids)
     # create the target only if there is a task to replay
-    _lock(session, own if queue is None or not own else {*own, queue})
+    _lock(session, original_queues if queue is None or not original_queues else {*original_queues, queue})
     return [_replay(session, task_id, queue) for task_id in task_ids]
 
 
@@ -125,9 +125,9 @@ def take_key(session: Session, queue_state: QueueState, task_id: str, dead: Dead
     if dead.idem_key is None or dead.key_mode == KEY_WITH_TTL:
         return
     at = (queue_state.row.queue_id, dead.idem_key)
-    found = session.find_keys([at])
-    if not holders_of(found, now):
-        session.free_keys(expired_keys(found, now))
+    key_rows = session.find_keys([at])
+    if not holders_of(key_rows, now):
+        session.free_keys(expired_keys(key_rows, now))
         session.write_keys([KeyRow(*at, task_id, dead.digest or "", None)])
 
 
@@ -142,8 +142,8 @@ def lift_hold(queue_state: QueueState, code: str | None, task_id: str) -> None:
 def change_queue(session: Session, queue: str, changes: Mapping[str, Any]) -> QueueConfig:
     """Change only the given settings of a queue."""
     (row,) = session.lock_queues([queue])
-    known = session.queue_configs([queue]).get(queue) or StoredConfig(QueueConfig(paused=bool(row.paused)))
-    stored = change(known, changes)
+    previous_config = session.queue_configs([queue]).get(queue) or StoredConfig(QueueConfig(paused=bool(row.paused)))
+    stored = change(previous_config, changes)
     configure(session, row, stored)
     return stored.config
 
@@ -160,10 +160,10 @@ def configure(session: Session, row: QueueRow, stored: StoredConfig) -> None:
 
 def purge(session: Session, task_ids: Sequence[str]) -> int:
     """Delete the records of finished tasks, and release any partitions that they hold."""
-    held = session.held_queues(task_ids)
-    if held:
-        with locked_queues(session, {queue for queue, _ in held.values()}) as queue_states:
-            for task_id, (queue, code) in held.items():
+    held_partitions = session.held_queues(task_ids)
+    if held_partitions:
+        with locked_queues(session, {queue for queue, _ in held_partitions.values()}) as queue_states:
+            for task_id, (queue, code) in held_partitions.items():
                 lift_hold(queue_states[queue], code, task_id)
     records = session.take_records(task_ids)
     forget(session, records)

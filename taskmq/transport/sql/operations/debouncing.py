@@ -24,8 +24,8 @@ class KeyHolders:
         self._queues = queues
         started = {self._at(message) for message in messages if message.key_until == "started"}
         rows = [row for row in keys if row.expires_at == UNTIL_STARTED or (row.queue_id, row.idem_key) in started]
-        found = session.unfinished([row.task_id for row in rows]) if rows else {}
-        tasks = session.tasks_by_seq([seq for seq, _ in found.values()]) if found else ()
+        locations = session.unfinished([row.task_id for row in rows]) if rows else {}
+        tasks = session.tasks_by_seq([seq for seq, _ in locations.values()]) if locations else ()
         self._tasks: dict[str, TaskRow] = {task.id: task for task in tasks if task.key_mode == KEY_UNTIL_END}
         self._keys = {(row.queue_id, row.idem_key): row for row in rows if row.task_id in self._tasks}
 
@@ -36,7 +36,7 @@ class KeyHolders:
         """Return the expiry time of each key whose holder has been claimed."""
         return {at: row.expires_at for at, row in self._keys.items() if self._tasks[row.task_id].epoch}
 
-    def collapse(self, messages: Sequence[Message], known: Collection[str], now: int) -> Collapsed:
+    def collapse(self, messages: Sequence[Message], existing_ids: Collection[str], now: int) -> Collapsed:
         """Match the debounced messages with the holders of their keys."""
         unclaimed = [task.id for task in self._tasks.values() if not task.epoch]
         created = {row["id"]: row["created_at"] for row in self._session.tasks_by_id(unclaimed)} if unclaimed else {}
@@ -47,7 +47,7 @@ class KeyHolders:
             task = self._tasks[row.task_id]
             return Holder(task.id, task.epoch > 0, task.priority, created.get(task.id, now), task.available_at)
 
-        return Collapsed(messages, known, holder_of, now)
+        return Collapsed(messages, existing_ids, holder_of, now)
 
     def replace(self, collapsed: Collapsed, now: int) -> None:
         """Store the new bodies, and delete the tasks that are about to be stored again."""
@@ -55,6 +55,6 @@ class KeyHolders:
             self._session.write_body(self._tasks[task_id].seq, body.decode())
         replaced = [self._tasks[message.id] for message in collapsed.messages if message.id in collapsed.replaced]
         for queue_state in self._queues.values():
-            if own := [task for task in replaced if task.queue_id == queue_state.row.queue_id]:
-                with removing(queue_state, own):  # an ending without a deletion time leaves no record
-                    self._session.finish([Ending(task.seq, CANCELLED, 0, *(None,) * 6) for task in own], now)
+            if queue_tasks := [task for task in replaced if task.queue_id == queue_state.row.queue_id]:
+                with removing(queue_state, queue_tasks):  # an ending without a deletion time leaves no record
+                    self._session.finish([Ending(task.seq, CANCELLED, 0, *(None,) * 6) for task in queue_tasks], now)

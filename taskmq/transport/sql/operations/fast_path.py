@@ -149,21 +149,21 @@ class FastPath:
             ended = _ended(items, acked())
             if claim is None or claimed is None:
                 return ended, Reserved(deliveries=[])
-            got = self._reserved(claim, claimed())
-            if steps and not all(ended) and got is not None and not got.deliveries:
+            reserved = self._reserved(claim, claimed())
+            if steps and not all(ended) and reserved is not None and not reserved.deliveries:
                 return ended, None  # settling the remaining steps may make their dependents claimable
-            return ended, got
+            return ended, reserved
 
         return done
 
-    def _is_skipped(self, what: str) -> bool:
-        return bool(self._skip_until) and self._skip_until.get(what, 0.0) > time.monotonic()
+    def _is_skipped(self, key: str) -> bool:
+        return bool(self._skip_until) and self._skip_until.get(key, 0.0) > time.monotonic()
 
-    def _record_fallback(self, what: Sequence[str]) -> None:
+    def _record_fallback(self, keys: Sequence[str]) -> None:
         """Record a fallback. A single one is ignored, as it may be due to a queue's first task or a due timer."""
         now = time.monotonic()
         noted = {key: end for key, end in self._skip_until.items() if end > now - FALLBACK_PERIOD}
-        for key in what:
+        for key in keys:
             noted[key] = now + FALLBACK_PERIOD if key in noted else now
         self._skip_until = noted
 
@@ -193,9 +193,9 @@ def _is_plain(item: Settlement) -> bool:
     )
 
 
-def _ended(items: Sequence[Settlement], gone: set[int]) -> list[bool]:
+def _ended(items: Sequence[Settlement], deleted_seqs: set[int]) -> list[bool]:
     """Return which items were applied. Of several deliveries of one task, only the latest counts, and only once."""
-    if len(gone) == len(items):
+    if len(deleted_seqs) == len(items):
         return [True] * len(items)
     latest: dict[int, int] = {}
     for item in items:
@@ -203,9 +203,9 @@ def _ended(items: Sequence[Settlement], gone: set[int]) -> list[bool]:
     ended = []
     for item in items:
         token = item.delivery.token
-        ended.append(token in gone and item.delivery.epoch == latest[token])
+        ended.append(token in deleted_seqs and item.delivery.epoch == latest[token])
         if ended[-1]:
-            gone.discard(token)
+            deleted_seqs.discard(token)
     return ended
 
 

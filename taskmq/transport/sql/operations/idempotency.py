@@ -52,20 +52,20 @@ def _is_expired(row: KeyRow, now: int) -> bool:
 def check_batch(
     messages: Sequence[Message],
     queue_ids: Mapping[str, int],
-    known: Collection[str],
+    existing_ids: Collection[str],
     holders: Holders,
     now: int,
     claimed: Mapping[At, int | None] = {},
 ) -> CheckedBatch:
     """Separate new messages from duplicates. Raise IdempotencyConflict if a key is taken by different content.
 
-    ``known`` has the task ids that already exist, because a batch may be resent. ``claimed`` has the expiry times of
+    ``existing_ids`` has the task ids that already exist, because a batch may be resent. ``claimed`` has the expiry times of
     the keys that a claim may have released. Debounced messages must have been collapsed, and are all accepted.
     """
-    known, holders, claimed = set(known), dict(holders), dict(claimed)
-    batch, taken = CheckedBatch([], [], []), []
+    existing_ids, holders, claimed = set(existing_ids), dict(holders), dict(claimed)
+    batch, conflicts = CheckedBatch([], [], []), []
     for message in messages:
-        if message.id in known and message.debounce is None:
+        if message.id in existing_ids and message.debounce is None:
             batch.receipts.append(Receipt(message.id, duplicate=True))
             continue
         at = (queue_ids[message.queue], message.key or "")
@@ -76,15 +76,15 @@ def check_batch(
         digests = message.digests() if message.key is not None else ()
         if holder is not None:
             if not set(digests).intersection(holder[1]):
-                taken.append((message, holder[0]))
+                conflicts.append((message, holder[0]))
             batch.receipts.append(Receipt(holder[0], duplicate=True))
             continue
-        known.add(message.id)
+        existing_ids.add(message.id)
         batch.accepted.append(message)
         batch.receipts.append(Receipt(message.id, duplicate=False))
         if message.key is not None:
             holders[at] = (message.id, digests)
             batch.keys.append(KeyRow(*at, message.id, digests[0], key_expiry(message, now)))
-    if taken:
-        raise refusal(taken)
+    if conflicts:
+        raise refusal(conflicts)
     return batch

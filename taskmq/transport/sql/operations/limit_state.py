@@ -35,12 +35,14 @@ class LimitState:
 
     def load(self, limits: Iterable[Limit | None]) -> None:
         """Load the keys of these limits, unless they are already loaded."""
-        known = [limit for limit in limits if limit is not None]
-        self._load({limit.key for limit in known}, {limit.key for limit in known if limit.rate is not None})
+        present_limits = [limit for limit in limits if limit is not None]
+        self._load(
+            {limit.key for limit in present_limits}, {limit.key for limit in present_limits if limit.rate is not None}
+        )
 
-    def _load(self, wanted: set[str], rated: set[str]) -> None:
-        """Load the ``wanted`` keys. ``rated`` are those known to have a rate."""
-        keys = sorted(wanted - self._keys.keys())
+    def _load(self, limit_keys: set[str], rated: set[str]) -> None:
+        """Load the ``limit_keys`` keys. ``rated`` are those known to have a rate."""
+        keys = sorted(limit_keys - self._keys.keys())
         running, parked_lists = self._session.load_limits(keys) if keys else ({}, [])
         for key in keys:
             self._keys[key] = LimitedKey(running.get(key, 0), now=self._session.now())
@@ -152,16 +154,16 @@ class LimitState:
         running = {key: self._keys[key].running for key in sorted(self._dirty)}
         parked_lists, rates = [], []
         for key in running:
-            known = self._keys[key]
+            key_state = self._keys[key]
             numbers = self._number(key)
-            self._opens_at[key] = {at: known.opens_at(*at) for at in numbers}
+            self._opens_at[key] = {at: key_state.opens_at(*at) for at in numbers}
             if numbers or (
-                key in self._rated and known.kept_until > known.now
+                key in self._rated and key_state.kept_until > key_state.now
             ):  # parked lists need these rows to count their tokens
-                booked = known.booked if known.windows else None
-                rates.append(RateRow(key, 1 if numbers else 0, known.kept_until, opens_at=booked))
-                rates += [RateRow.of_window(key, index, window) for index, window in enumerate(known.windows)]
-            for (handler_id, limit), parked_list in known.parked_lists.items():
+                booked = key_state.booked if key_state.windows else None
+                rates.append(RateRow(key, 1 if numbers else 0, key_state.kept_until, opens_at=booked))
+                rates += [RateRow.of_window(key, index, window) for index, window in enumerate(key_state.windows)]
+            for (handler_id, limit), parked_list in key_state.parked_lists.items():
                 n = limit.n or 0
                 if limit.rate is not None:
                     n = numbers[handler_id, limit]

@@ -28,14 +28,14 @@ class QueueSelection(NamedTuple):
     unopened: QueueRank | None
     next_due: int | None
 
-    def reserved(self, got: Reserved) -> Reserved:
+    def reserved(self, reserved: Reserved) -> Reserved:
         """Convert the result from the opened queues to a result for all queues."""
-        if len(got.deliveries) == self.claim.limit:
-            return got
-        due_times = [at for at in (got.next_due, self.next_due) if at is not None]
+        if len(reserved.deliveries) == self.claim.limit:
+            return reserved
+        due_times = [at for at in (reserved.next_due, self.next_due) if at is not None]
         return Reserved(
-            deliveries=got.deliveries,
-            more=got.more or self.unopened is not None,
+            deliveries=reserved.deliveries,
+            more=reserved.more or self.unopened is not None,
             next_due=min(due_times, default=None),
         )
 
@@ -51,23 +51,23 @@ class ExtraQueues:
         """The number of extra queues for the next claim."""
         return EXTRA_QUEUES if self._claims_left else 0
 
-    def learn(self, opened: QueueSelection, got: Reserved) -> None:
+    def learn(self, opened: QueueSelection, reserved: Reserved) -> None:
         """Record whether a claim stopped short because an unopened queue had the next turn."""
-        short = opened.unopened is not None and len(got.deliveries) < opened.claim.limit
+        short = opened.unopened is not None and len(reserved.deliveries) < opened.claim.limit
         self._claims_left = CLAIMS_WITH_EXTRA_QUEUES if short else max(0, self._claims_left - 1)
 
 
 def opening(engine: Engine, claim: Reserve, settled: Collection[str], now: int, spare: int) -> QueueSelection:
     """Choose the queues to open. ``settled`` are the queues with tasks being settled in the same transaction."""
     maximum = claim.limit + spare
-    found = engine.rank_queues(claim.queues, maximum + 1, now, sure=claim.takes_all)
-    late = any(expiry <= now for _, _, expiry in found.others)
-    if any(rank.is_uncertain(found.leaders.get(rank.band, 0.0), late) for rank in found.first):
-        found = engine.rank_queues(claim.queues, 0, now, sure=False)
-    names = {name for name, moment, expiry in found.others if min(moment, expiry) <= now}
+    ranking = engine.rank_queues(claim.queues, maximum + 1, now, accepts_all_tasks=claim.takes_all)
+    has_expired_tasks = any(expiry <= now for _, _, expiry in ranking.others)
+    if any(rank.is_uncertain(ranking.leaders.get(rank.band, 0.0), has_expired_tasks) for rank in ranking.first):
+        ranking = engine.rank_queues(claim.queues, 0, now, accepts_all_tasks=False)
+    names = {name for name, due_at, expiry in ranking.others if min(due_at, expiry) <= now}
     if settled:
         names.update(set(settled).intersection(claim.queues))
-    names.update(rank.name for rank in found.first[:maximum])
-    unopened = found.first[maximum] if len(found.first) > maximum else None
-    later = [moment for name, moment, _ in found.others if moment < NEVER and name not in names]
-    return QueueSelection(msgspec.structs.replace(claim, queues=sorted(names)), unopened, min(later, default=None))
+    names.update(rank.name for rank in ranking.first[:maximum])
+    unopened = ranking.first[maximum] if len(ranking.first) > maximum else None
+    due_times = [due_at for name, due_at, _ in ranking.others if due_at < NEVER and name not in names]
+    return QueueSelection(msgspec.structs.replace(claim, queues=sorted(names)), unopened, min(due_times, default=None))

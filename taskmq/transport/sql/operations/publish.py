@@ -80,8 +80,8 @@ def _publish_alone(session: Session, message: Message) -> bool:
     now = session.now()
     available_at = begins_at(message, now)
     ready = available_at <= now
-    place = Position(-row.handler_id, READY, row.handler_id) if ready else Position(None, DUE, row.handler_id)
-    session.insert_tasks([new_task(row, message, None, place, available_at, now)])
+    position = Position(-row.handler_id, READY, row.handler_id) if ready else Position(None, DUE, row.handler_id)
+    session.insert_tasks([new_task(row, message, None, position, available_at, now)])
     if message.key is not None:
         session.write_keys([key_row(row.queue_id, message, now)])
     session.add_counts([CountRow(row.handler_id, COUNT_READY if ready else COUNT_SCHEDULED, message.priority, 1)])
@@ -126,9 +126,9 @@ def publish_plain(session: Unlocked, messages: Sequence[Message]) -> bool:
     ids = [message.id for message in messages]
     names = {message.queue for message in messages}
     session.keep_queues(sorted(names))
-    rows, known = session.read_queues_unlocked(sorted(names), ids)
+    rows, existing_ids = session.read_queues_unlocked(sorted(names), ids)
     now = session.now()
-    if known or len(rows) < len(names) or not all(_is_plain(row, now) for row in rows):
+    if existing_ids or len(rows) < len(names) or not all(_is_plain(row, now) for row in rows):
         return False
     queues = {row.name: row for row in rows}
     for message in messages:
@@ -137,7 +137,9 @@ def publish_plain(session: Unlocked, messages: Sequence[Message]) -> bool:
             return False
         if handler_of(message) not in known_handlers(queues[message.queue].handlers):
             return False
-    keys = sorted(key_row(queues[one.queue].queue_id, one, now) for one in messages if one.key is not None)
+    keys = sorted(
+        key_row(queues[message.queue].queue_id, message, now) for message in messages if message.key is not None
+    )
     if session.find_keys([(key.queue_id, key.idem_key) for key in keys]):
         return False
     session.write_keys(keys)
@@ -174,19 +176,19 @@ def unlocked_rows(
         available_at = begins_at(message, now)
         alone = message.partition is None and message.limit is None
         ready = available_at <= now and alone and plain[message.queue]
-        place = Position(-handler_id, READY, handler_id) if ready else Position(None, DUE, handler_id)
-        tasks.append(new_task(row, message, 0, place, available_at, now))
+        position = Position(-handler_id, READY, handler_id) if ready else Position(None, DUE, handler_id)
+        tasks.append(new_task(row, message, 0, position, available_at, now))
         counts = unlocked if row.max_queued is None else locked
         counts[handler_id, COUNT_READY if ready else COUNT_SCHEDULED, message.priority] += 1
-    deltas = [CountRow(*at, more) for at, more in sorted(unlocked.items())]
-    return tasks, deltas, [CountRow(*at, more) for at, more in sorted(locked.items())]
+    deltas = [CountRow(*at, delta) for at, delta in sorted(unlocked.items())]
+    return tasks, deltas, [CountRow(*at, delta) for at, delta in sorted(locked.items())]
 
 
 def _check_room(queues: dict[str, QueueState], messages: Sequence[Message], quota: Quota | None, now: int) -> None:
     """Raise QueueFull if these new tasks would exceed a queue's ``max_queued`` or the quota, and charge the quota."""
     if any(queue_state.row.max_queued is not None for queue_state in queues.values()):
-        for name, more in Counter(message.queue for message in messages).items():
-            check_room(name, queues[name].row.max_queued, queues[name].row.queued, more)
+        for name, added_count in Counter(message.queue for message in messages).items():
+            check_room(name, queues[name].row.max_queued, queues[name].row.queued, added_count)
     if quota is not None:
         quota.submit(len(messages), now)
 
@@ -196,8 +198,8 @@ def _load_partitions(queues: dict[str, QueueState], messages: Sequence[Message])
     for message in messages:
         if message.partition is not None:
             codes.setdefault(message.queue, set()).add(message.partition.code)
-    for name, wanted in codes.items():
-        queues[name].load_codes(sorted(wanted))
+    for name, partition_codes in codes.items():
+        queues[name].load_codes(sorted(partition_codes))
     limits = [message.limit for message in messages if message.limit is not None]
     for queue_state in queues.values() if limits else ():
         queue_state.limits.load(limits)
@@ -231,7 +233,7 @@ def _accept(queue_state: QueueState, message: Message, seq: int, now: int) -> Ne
 
 
 def new_task(
-    row: QueueRow | InsertTarget, message: Message, seq: int | None, place: Position, available_at: int, now: int
+    row: QueueRow | InsertTarget, message: Message, seq: int | None, position: Position, available_at: int, now: int
 ) -> NewTask:
     """Build a task's row. A task that may start now but has no ready list yet is promoted at the next chance."""
     partition = message.partition
@@ -243,15 +245,15 @@ def new_task(
         seq,
         message.id,
         row.queue_id,
-        place.state,
-        place.lane,
+        position.state,
+        position.lane,
         message.priority,
         row.aging_us,
         available_at,
         message.max_attempts,
         origin.created_at or now,
         message.handler,
-        place.handler_id,
+        position.handler_id,
         message.body.decode(),
         partition.code if partition else None,
         partition.weight if partition else None,
@@ -259,7 +261,7 @@ def new_task(
         message.version or None,
         limit_key,
         limit_n,
-        None if place.lane is not None else available_at if available_at > now else IMMEDIATELY,
+        None if position.lane is not None else available_at if available_at > now else IMMEDIATELY,
         _earlier(expires, deadline),
         deadline,
         message.retention,
@@ -272,8 +274,8 @@ def new_task(
     )
 
 
-def _earlier(one: int | None, other: int | None) -> int | None:
-    return other if one is None else one if other is None else min(one, other)
+def _earlier(first: int | None, other: int | None) -> int | None:
+    return other if first is None else first if other is None else min(first, other)
 
 
 def key_mode(message: Message) -> int:
@@ -288,19 +290,19 @@ def _admit(
 ) -> tuple[list[Message], list[Receipt]]:
     """Return the messages to insert and a receipt for every message. Check for room, and take the keys."""
     ids = [message.id for message in messages]
-    known = session.known_ids(ids)
+    existing_ids = session.known_ids(ids)
     queue_ids = {name: queue_state.row.queue_id for name, queue_state in queues.items()}
-    wanted = wanted_keys(messages, queue_ids)
-    if not wanted and not known and len(set(ids)) == len(ids):
+    requested_keys = wanted_keys(messages, queue_ids)
+    if not requested_keys and not existing_ids and len(set(ids)) == len(ids):
         _check_room(queues, messages, quota, now)
         return list(messages), [Receipt(message.id, duplicate=False) for message in messages]
-    found = session.find_keys(wanted)
-    holders = KeyHolders(session, queues, messages, found)
-    collapsed = holders.collapse(messages, known, now)
-    batch = check_batch(collapsed.messages, queue_ids, known, holders_of(found, now), now, holders.claimed())
+    key_rows = session.find_keys(requested_keys)
+    holders = KeyHolders(session, queues, messages, key_rows)
+    collapsed = holders.collapse(messages, existing_ids, now)
+    batch = check_batch(collapsed.messages, queue_ids, existing_ids, holders_of(key_rows, now), now, holders.claimed())
     _check_room(queues, [message for message in batch.accepted if message.id not in collapsed.replaced], quota, now)
     holders.replace(collapsed, now)
-    taken = {(row.queue_id, row.idem_key) for row in batch.keys}
-    session.free_keys([(*at, row.task_id) for row in found if (at := (row.queue_id, row.idem_key)) in taken])
+    new_keys = {(row.queue_id, row.idem_key) for row in batch.keys}
+    session.free_keys([(*at, row.task_id) for row in key_rows if (at := (row.queue_id, row.idem_key)) in new_keys])
     session.write_keys(batch.keys)
     return batch.accepted, collapsed.receipts(batch.receipts)

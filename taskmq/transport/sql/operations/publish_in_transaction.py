@@ -58,29 +58,29 @@ def publish_in_caller_transaction(
         if not tasks or caller.add_at_once(batch.keys, tasks, deltas):
             return batch.receipts
         seen = _registered_state(caller, messages)
-    taken: dict[At, str] = {}
+    acquired_keys: dict[At, str] = {}
     try:
-        return _publish_stepwise(caller, messages, seen, taken)
+        return _publish_stepwise(caller, messages, seen, acquired_keys)
     except REJECTIONS:
-        stored_earlier = caller.known_ids(list(taken.values())) if taken else ()
-        caller.free_keys([(*at, task_id) for at, task_id in taken.items() if task_id not in stored_earlier])
+        stored_earlier = caller.known_ids(list(acquired_keys.values())) if acquired_keys else ()
+        caller.free_keys([(*at, task_id) for at, task_id in acquired_keys.items() if task_id not in stored_earlier])
         raise
 
 
 def _publish_stepwise(
-    caller: CallerTransaction, messages: Sequence[Message], seen: CommittedState, taken: dict[At, str]
+    caller: CallerTransaction, messages: Sequence[Message], seen: CommittedState, acquired_keys: dict[At, str]
 ) -> list[Receipt]:
-    """Store the messages with as many round trips as they need. ``taken`` receives their keys and task ids."""
+    """Store the messages with as many round trips as they need. ``acquired_keys`` receives their keys and task ids."""
     bounded = {name: row for name, row in seen.queues.items() if row.max_queued is not None}
     if bounded:
         if any(row.queued for row in bounded.values()):
             _reject_if_full(caller, messages, seen)
         caller.lock_later(sorted(bounded))
-    batch = _take_keys(caller, messages, seen, taken)
-    more = Counter(message.queue for message in batch.accepted)
+    batch = _take_keys(caller, messages, seen, acquired_keys)
+    added_counts = Counter(message.queue for message in batch.accepted)
     for name, row in bounded.items():
         waiting = caller.count_waiting(sorted(known_handlers(row.handlers).values()))
-        check_room(name, row.max_queued, waiting, more[name])
+        check_room(name, row.max_queued, waiting, added_counts[name])
     if batch.accepted:
         add_unlocked(caller, batch.accepted, seen.queues, seen.now)
     return batch.receipts
@@ -108,12 +108,14 @@ def _read_committed(session: Session, messages: Sequence[Message]) -> CommittedS
     assert session.unlocked is not None
     names = {message.queue for message in messages}
     session.expect(Expected(messages=messages))
-    rows, known = session.unlocked.read_queues_unlocked(sorted(names), [message.id for message in messages])
+    rows, existing_ids = session.unlocked.read_queues_unlocked(sorted(names), [message.id for message in messages])
     queues = {row.name: row for row in rows}
     if any(message.limit is not None and message.limit.rate is not None for message in messages):
         session.load_rates([])  # raises before anything is stored if the rates table is missing
-    there = [message for message in messages if message.queue in queues]
-    return CommittedState(queues, known, session.find_keys(wanted_keys(there, _ids(queues))), session.now())
+    in_existing_queues = [message for message in messages if message.queue in queues]
+    return CommittedState(
+        queues, existing_ids, session.find_keys(wanted_keys(in_existing_queues, _ids(queues))), session.now()
+    )
 
 
 def _ids(queues: dict[str, QueueRow]) -> dict[str, int]:
@@ -136,29 +138,31 @@ def _register(session: Session, messages: Sequence[Message]) -> None:
     rows, _ = session.unlocked.read_queues_unlocked(sorted(names), ())
     rows += session.lock_queues(sorted(names - {row.name for row in rows}))
     for row in rows:
-        wanted = {handler_of(message) for message in messages if message.queue == row.name}
-        for handler in sorted(wanted - known_handlers(row.handlers).keys()):
+        handlers = {handler_of(message) for message in messages if message.queue == row.name}
+        for handler in sorted(handlers - known_handlers(row.handlers).keys()):
             session.add_handler(row.queue_id, *handler)
 
 
 def _take_keys(
-    caller: CallerTransaction, messages: Sequence[Message], seen: CommittedState, taken: dict[At, str]
+    caller: CallerTransaction, messages: Sequence[Message], seen: CommittedState, acquired_keys: dict[At, str]
 ) -> CheckedBatch:
     """Separate new messages from duplicates, and take their keys in the caller's transaction."""
     queue_ids, now = _ids(seen.queues), seen.now
-    wanted, own_ids = wanted_keys(messages, queue_ids), {message.id for message in messages}
+    requested_keys, own_ids = wanted_keys(messages, queue_ids), {message.id for message in messages}
     holders = holders_of(seen.keys, now)
-    if over := expired_keys(seen.keys, now):
-        caller.own.write(lambda session: session.free_keys(over))
+    if stale_keys := expired_keys(seen.keys, now):
+        caller.own.write(lambda session: session.free_keys(stale_keys))
     while True:
         batch = check_batch(messages, queue_ids, seen.known, holders, now)
-        free = [row for row in batch.keys if (row.queue_id, row.idem_key) not in taken]
+        free = [row for row in batch.keys if (row.queue_id, row.idem_key) not in acquired_keys]
         if not free or caller.add_keys(free) == len(free):
-            taken.update({(row.queue_id, row.idem_key): row.task_id for row in free})
+            acquired_keys.update({(row.queue_id, row.idem_key): row.task_id for row in free})
             return batch
         # Another transaction has taken a key since the read, or this one did in an earlier call.
-        rows = caller.find_keys(wanted) + caller.own.read_committed(lambda session: session.find_keys(wanted))
+        rows = caller.find_keys(requested_keys) + caller.own.read_committed(
+            lambda session: session.find_keys(requested_keys)
+        )
         caller.free_keys(expired_keys(rows, now))
-        found = holders_of(rows, now)
-        taken.update({at: task_id for at, (task_id, _) in found.items() if task_id in own_ids})
-        holders |= {at: holder for at, holder in found.items() if at not in taken}
+        current_holders = holders_of(rows, now)
+        acquired_keys.update({at: task_id for at, (task_id, _) in current_holders.items() if task_id in own_ids})
+        holders |= {at: holder for at, holder in current_holders.items() if at not in acquired_keys}

@@ -49,7 +49,7 @@ def locked_queues(
     session: Session,
     names: Iterable[str],
     limit: int | None = None,
-    look: int = 0,
+    read_ahead: int = 0,
     seqs: Sequence[int] = (),
     *,
     new: bool = True,
@@ -61,7 +61,7 @@ def locked_queues(
     queues, because the claim that follows promotes the others one by one.
     """
     limits = LimitState(session)
-    rows = session.lock_queues(sorted(set(names)), look, seqs, new=new)
+    rows = session.lock_queues(sorted(set(names)), read_ahead, seqs, new=new)
     queue_states = {row.name: QueueState(session, row, limits) for row in rows}
     for name, queue_state in queue_states.items():
         if settled is None or name in settled:
@@ -143,8 +143,8 @@ class QueueState:
     @property
     def handlers(self) -> Handlers:
         """All handlers registered for this queue."""
-        known = known_handlers(self.row.handlers)
-        return {**known, **self._new_handlers} if self._new_handlers else known
+        stored_handlers = known_handlers(self.row.handlers)
+        return {**stored_handlers, **self._new_handlers} if self._new_handlers else stored_handlers
 
     def handler(self, name: str, version: str | None, keyed: bool) -> int:
         """Return a handler's id in this queue, registering the handler if it is new."""
@@ -299,9 +299,9 @@ class QueueState:
 
     def reread_heads(self, partitions: Sequence[PartitionRow]) -> None:
         """Reload the heads of partitions whose first task was removed without being claimed."""
-        named = [partition for partition in partitions if partition is not self.plain]
-        heads = self.session.heads([partition.flow_id for partition in named], 0, 1)
-        for partition in named:
+        named_partitions = [partition for partition in partitions if partition is not self.plain]
+        heads = self.session.heads([partition.flow_id for partition in named_partitions], 0, 1)
+        for partition in named_partitions:
             keys = heads.get(partition.flow_id)
             partition.head, partition.dirty = keys[0] if keys else None, True
             self.update_eligibility(partition)
@@ -349,7 +349,7 @@ class QueueState:
         self.release_missed_slots()
         self.flush_partitions()
         if self._counts:
-            self.session.add_counts([CountRow(*at, more) for at, more in sorted(self._counts.items()) if more])
+            self.session.add_counts([CountRow(*at, delta) for at, delta in sorted(self._counts.items()) if delta])
             self._counts = {}
         if self.plain.dirty:
             self.row.utag, self.row.ulive, self.row.dirty = self.plain.tag, self.plain.live, True
@@ -368,8 +368,8 @@ class QueueState:
         self.row.aging_us = aging_us
         self.plain.tag, self.plain.dirty = 0, True
         for start in range(0, len(flow_ids), session.batch):
-            some = flow_ids[start : start + session.batch]
-            partitions, heads = session.partitions_by_id(some), session.heads(some, 0, 1)
+            chunk = flow_ids[start : start + session.batch]
+            partitions, heads = session.partitions_by_id(chunk), session.heads(chunk, 0, 1)
             for partition in partitions:
                 self._reorder_partition(partition, next(iter(heads.get(partition.flow_id, ())), None))
             session.write_partitions(self.row.queue_id, bool(aging_us), partitions)
@@ -415,12 +415,12 @@ class QueueState:
         events += [(partition.blocked_until or 0, partition.blocked_seq or 0, partition) for partition in partitions]
         events.sort(key=lambda event: event[:2])
         ready: list[Entry] = []
-        for _, seq, what in events[:limit]:
-            if isinstance(what, PartitionRow):
-                what.blocked_until, what.blocked_seq, what.dirty = None, None, True
-                self.update_eligibility(what)
+        for _, seq, due_item in events[:limit]:
+            if isinstance(due_item, PartitionRow):
+                due_item.blocked_until, due_item.blocked_seq, due_item.dirty = None, None, True
+                self.update_eligibility(due_item)
             else:
-                ready.append(self._due_task(what, limits.get(seq)))
+                ready.append(self._due_task(due_item, limits.get(seq)))
         session.make_ready(ready)
         row.due_at = row.unblock_at = None
         return min(len(events), limit)

@@ -72,8 +72,8 @@ def of_starts(session: Session, enforced: Collection[str]) -> Quota | None:
 
 
 def _locked(session: Session, enforced: Collection[str], names: Sequence[str], kinds: Sequence[int]) -> Quota | None:
-    wanted = [name for name in names if name in enforced]
-    rows = session.lock_quotas(wanted) if wanted else ()
+    enforced_names = [name for name in names if name in enforced]
+    rows = session.lock_quotas(enforced_names) if enforced_names else ()
     return Quota(session, rows, kinds) if rows else None
 
 

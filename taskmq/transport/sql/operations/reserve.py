@@ -56,18 +56,18 @@ def reserve(
     if not queue_states:
         return lambda: Reserved(deliveries=[])
     batch = session.batch
-    more = False
+    has_more = False
     for queue_state in queue_states:
         queue_state.promoted = queue_state.promoted or queue_state.promote(now, batch)
-        more |= queue_state.promoted >= batch
-        more |= leases.reap(session, queue_state, now, batch, params.reap_until) >= batch
-        late = queue_state.row.expire_at is not None and queue_state.row.expire_at <= now
-        if late and leases.expire(session, queue_state, now, batch) >= batch:
+        has_more |= queue_state.promoted >= batch
+        has_more |= leases.reap(session, queue_state, now, batch, params.reap_until) >= batch
+        has_expired_tasks = queue_state.row.expire_at is not None and queue_state.row.expire_at <= now
+        if has_expired_tasks and leases.expire(session, queue_state, now, batch) >= batch:
             return lambda: Reserved(deliveries=[], more=True)
     for queue_state in queue_states:
         queue_state.release_missed_slots()
     for queue_state in queue_states:
-        more |= return_parked(session, queue_state, MAX_PARKED) >= MAX_PARKED
+        has_more |= return_parked(session, queue_state, MAX_PARKED) >= MAX_PARKED
     parking = Parking()
     allowed = params.limit + claim.MAX_BATCH_FOLLOWERS if quota is None else _free(quota, queue_states, now)
     limit = min(params.limit, allowed)
@@ -85,11 +85,11 @@ def reserve(
         _park(session, candidate)
         _write_back(session, candidate, now)
         candidate.ref.release_missed_slots()
-    more |= parking.over
+    has_more |= parking.over
     if quota is not None and picks:
         quota.take(len(picks), now)
     if len(picks) >= params.limit:
-        return lambda: Reserved(deliveries=deliveries(), more=more)
+        return lambda: Reserved(deliveries=deliveries(), more=has_more)
     for queue_state in queue_states:
         queue_state.flush()  # so that unblocked partitions no longer count as due
     rated = [queue_state.row.name for queue_state in queue_states if queue_state.row.limited == RATED]
@@ -101,7 +101,7 @@ def reserve(
 
     def reserved() -> Reserved:
         times = [at for at in (next_due(), next_token(), opens_at) if at is not None]
-        return Reserved(deliveries=deliveries(), more=more, next_due=min(times, default=None))
+        return Reserved(deliveries=deliveries(), more=has_more, next_due=min(times, default=None))
 
     return reserved
 
@@ -113,15 +113,15 @@ def _free(quota: Quota, queue_states: Sequence[QueueState], now: int) -> int:
     return quota.free(now)
 
 
-def divided(whole: Promise[Reserved], shares: Shares) -> list[Promise[Reserved]]:
+def divided(combined: Promise[Reserved], shares: Shares) -> list[Promise[Reserved]]:
     """Split the result of a combined claim among the workers."""
     ends = list(accumulate(limit for _, limit in shares))
 
     def part(start: int, end: int) -> Reserved:
-        got = once()
-        return replace(got, deliveries=got.deliveries[start:end])
+        reserved = once()
+        return replace(reserved, deliveries=reserved.deliveries[start:end])
 
-    once = lru_cache(1)(whole)
+    once = lru_cache(1)(combined)
     return [partial(part, end - limit, end) for end, (_, limit) in zip(ends, shares, strict=True)]
 
 
@@ -226,9 +226,9 @@ def _partition_view(gate: SqlGate, row: PartitionRow) -> claim.Flow:
     parked = row.parked
 
     def read(k: int) -> list[Key]:
-        more = gate.ready_lists.read(row, len(keys), k)
+        next_keys = gate.ready_lists.read(row, len(keys), k)
         # No task behind a parked task of an ordered partition may start.
-        return more if parked is None else [key for key in more if key < parked]
+        return next_keys if parked is None else [key for key in next_keys if key < parked]
 
     return claim.Flow(
         row.code,
@@ -311,12 +311,12 @@ def _mark(
     ]
 
     def deliveries() -> list[Delivery]:
-        made: dict[int, Delivery] = {}
+        deliveries_by_seq: dict[int, Delivery] = {}
         for tasks, lease in answers:
             for task in tasks():
                 row = queues[task.queue_id]
-                made[task.seq] = delivery(task, row.name, bool(row.aging_us), now + lease, lease)
-        return [made[key[2]] for _, _, key in picks]
+                deliveries_by_seq[task.seq] = delivery(task, row.name, bool(row.aging_us), now + lease, lease)
+        return [deliveries_by_seq[key[2]] for _, _, key in picks]
 
     return deliveries
 

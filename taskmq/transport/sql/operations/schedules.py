@@ -68,7 +68,7 @@ class SqlSchedules:
     def due_schedules(self, params: LookForDue) -> DueSchedules:
         now = self._engine.clock.now()
 
-        def look(queries: Queries) -> DueSchedules:
+        def read_due(queries: Queries) -> DueSchedules:
             return queries.due_schedules(now, now - params.late, now + params.horizon, params.limit)
 
-        return self._engine.read(look)
+        return self._engine.read(read_due)

@@ -54,11 +54,11 @@ def settle(
     Workflow steps that become due are recorded in ``opened``.
     """
     tasks = held_tasks(session, [item.delivery for item in items], lock=True)
-    held = [task for task in tasks if task is not None]
-    if not held:
+    leased_tasks = [task for task in tasks if task is not None]
+    if not leased_tasks:
         return [False] * len(items)
     endings = Endings(session, now, queue_states.values(), opened)
-    endings.load(held)
+    endings.load(leased_tasks)
     endings.load_logs([t.seq for t, i in zip(tasks, items, strict=True) if t and isinstance(i.outcome, (Retry, Dead))])
     results = [
         task is not None and task.state == RUNNING and endings.settle(task, item.outcome, item.started_ago)
@@ -121,13 +121,13 @@ class Endings:
             heads = self.session.heads([partition.flow_id for partition in ordered], 0, 1)
             for partition in ordered:
                 partition.head = next(iter(heads.get(partition.flow_id, [])), None)
-        known = {task.seq: task for task in tasks}
-        limits = [task.limit for task in known.values() if task.limit_key is not None]
+        tasks_by_seq = {task.seq: task for task in tasks}
+        limits = [task.limit for task in tasks_by_seq.values() if task.limit_key is not None]
         for queue_state in self.queue_states.values() if limits else ():
             queue_state.limits.load(limits)
-        lanes_in_runs = sorted({task.run_lane for task in known.values() if task.run_lane is not None})
+        lanes_in_runs = sorted({task.run_lane for task in tasks_by_seq.values() if task.run_lane is not None})
         for member in self.session.running_in_runs(lanes_in_runs):
-            self._mates.setdefault(member.lane, deque()).append(known.get(member.seq, member))
+            self._mates.setdefault(member.lane, deque()).append(tasks_by_seq.get(member.seq, member))
 
     def load_logs(self, seqs: Sequence[int]) -> None:
         """Load the histories of tasks that will get one more failed attempt."""

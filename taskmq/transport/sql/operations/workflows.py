@@ -62,8 +62,10 @@ def start(session: Session, params: Start, quota: Quota | None = None) -> list[R
         if receipts[0].duplicate and messages[0].key is not None:
             return receipts
     firsts = [stage.first for stage in params.stages]
-    known = {stage.first for stage in session.lock_stages(params.workflow, firsts)} if firsts and caller is None else ()
-    new = [stage for stage in params.stages if stage.first not in known]
+    existing_firsts = (
+        {stage.first for stage in session.lock_stages(params.workflow, firsts)} if firsts and caller is None else ()
+    )
+    new = [stage for stage in params.stages if stage.first not in existing_firsts]
     session.add_stages(params.workflow, new, next_review(params.workflow, session.now()))
     return receipts
 
@@ -133,7 +135,9 @@ def _ledger(session: Session, workflow: str, numbers: Sequence[int]) -> Ledger |
 
 
 def _write(session: Session, workflow: str, ledger: Ledger, before: Mapping[int, tuple[int, int]]) -> None:
-    session.write_stages(workflow, [one for one in ledger.stages if before[one.first] != (one.size, one.waits)])
+    session.write_stages(
+        workflow, [stage for stage in ledger.stages if before[stage.first] != (stage.size, stage.waits)]
+    )
 
 
 def counts_of(task_ids: Sequence[str]) -> list[StageCount] | None:
@@ -152,7 +156,9 @@ def counts_of(task_ids: Sequence[str]) -> list[StageCount] | None:
         if not all(fulfils(when, True) for when, _ in stage.opens):  # a skipped stage may need a review
             return None
         followers = Counter(first for _, first in stage.opens)
-        counts += [StageCount(workflow, first, each, ended) for first, each in ((0, 1), *sorted(followers.items()))]
+        counts += [
+            StageCount(workflow, first, multiplier, ended) for first, multiplier in ((0, 1), *sorted(followers.items()))
+        ]
     return counts
 
 
@@ -181,14 +187,14 @@ def open_left(session: Session, workflow: str, now: int, opened: Opened, *, wake
     root = session.stage_of(workflow, 0)
     waiting = None if root is None or root.root is None else session.waiting_root(root.root)
     names = [waiting.queue] if waiting is not None and waiting.in_line else []
-    with locked_queues(session, names) as found:
+    with locked_queues(session, names) as locked_states:
         stages = session.lock_stages(workflow, [0])
-        left = session.left_to_open(workflow)
-        if left is not None:
-            session.take_to_open(workflow, left[0])
-            _open_steps(session, workflow, *left, now, opened)
+        pending_steps = session.left_to_open(workflow)
+        if pending_steps is not None:
+            session.take_to_open(workflow, pending_steps[0])
+            _open_steps(session, workflow, *pending_steps, now, opened)
         if stages and (wake_root or not stages[0].waits):
-            queue_states = {queue_state.row.queue_id: queue_state for queue_state in found.values()}
+            queue_states = {queue_state.row.queue_id: queue_state for queue_state in locked_states.values()}
             _open_root(session, queue_states, workflow, stages[0].root or "", now, opened)
 
 

@@ -123,10 +123,10 @@ class PgEngine(ServerEngine[PipelineConnection]):
 
     def _gone(self, host: tuple[str, int], address: tuple[str, int]) -> bool:
         """Return whether a host is unresponsive. If so, new connections try the other hosts first."""
-        gone = is_silent(address, PROBE_TIMEOUT)
-        if gone:
+        is_unresponsive = is_silent(address, PROBE_TIMEOUT)
+        if is_unresponsive:
             self.settings.leave(*host)
-        return gone
+        return is_unresponsive
 
     def _transaction(self, connection: PipelineConnection) -> PgSession:
         return PgSession(connection, self.namespace, self._begin, self._held(), self._hints)
@@ -235,8 +235,8 @@ class PgEngine(ServerEngine[PipelineConnection]):
     def within(self, connection: object, queues: Sequence[str], work: Callable[[Session], T]) -> T:
         self._check()
         with map_errors(translate_for_caller), caller_connection(connection) as caller:
-            own = separate_transactions(caller.connection, self)
-            session = CallerSession(caller, self.namespace, own, self._schema, queues, self.settings.where)
+            own_transactions = separate_transactions(caller.connection, self)
+            session = CallerSession(caller, self.namespace, own_transactions, self._schema, queues, self.settings.where)
             try:
                 result = work(session)
                 transaction_id = session.release()
@@ -260,8 +260,10 @@ def plain_connection(settings: Settings, kind: type[K], options: Mapping[str, st
     parameters: dict[str, Any] = {"application_name": "taskmq", **ALIVE, **silence, **settings.parameters}
     parameters["client_encoding"] = "UTF8"
     if options:
-        more = " ".join(f"-c {name}={value}" for name, value in options.items())
-        parameters["options"] = f"{more} {parameters.get('options', '')}".strip()  # the user's come last and win
+        session_options = " ".join(f"-c {name}={value}" for name, value in options.items())
+        parameters["options"] = (
+            f"{session_options} {parameters.get('options', '')}".strip()
+        )  # the user's come last and win
 
     def connect() -> K:
         try:

@@ -131,32 +131,32 @@ def translate(error: psycopg.Error) -> TaskMQError:
     return TransportError(f"PostgreSQL: {detail}")
 
 
-def refused(error: psycopg.Error, where: str) -> TaskMQError:
-    """Return the taskmq error for a failed connection attempt. ``where`` describes the server without secrets."""
+def refused(error: psycopg.Error, server_name: str) -> TaskMQError:
+    """Return the taskmq error for a failed connection attempt. ``server_name`` describes the server without secrets."""
     detail = _server_message(error)
     low = detail.lower()
     if "password authentication failed" in low or "no password supplied" in low or "pg_hba.conf" in low:
         return RecoverableConfigError(
-            f"{where}: the server refuses this user: {detail}; check user, password and pg_hba.conf"
+            f"{server_name}: the server refuses this user: {detail}; check user, password and pg_hba.conf"
         )
     if "certificate" in low:
         hint = "sslmode=verify-ca skips the host name check" if "host name" in low else "sslrootcert=FILE names its CA"
-        return RecoverableConfigError(f"{where}: no connection with TLS: {detail}; {hint}")
+        return RecoverableConfigError(f"{server_name}: no connection with TLS: {detail}; {hint}")
     if "does not support ssl" in low:
         return RecoverableConfigError(
-            f"{where}: no connection with TLS: {detail}; set ssl=on at the server, or change sslmode"
+            f"{server_name}: no connection with TLS: {detail}; set ssl=on at the server, or change sslmode"
         )
     if "role" in low and "does not exist" in low:
-        return RecoverableConfigError(f"{where}: {detail}; create it, or name another user in the URL")
+        return RecoverableConfigError(f"{server_name}: {detail}; create it, or name another user in the URL")
     if "database" in low and "does not exist" in low:
-        return RecoverableConfigError(f"{where}: {detail}; create it: createdb, then taskmq migrate up")
+        return RecoverableConfigError(f"{server_name}: {detail}; create it: createdb, then taskmq migrate up")
     if "permission denied for database" in low:
-        return RecoverableConfigError(f"{where}: {detail}; grant CONNECT to the user")
+        return RecoverableConfigError(f"{server_name}: {detail}; grant CONNECT to the user")
     if "unsupported startup parameter" in low or "command-line options" in low:  # pgbouncer, Amazon's RDS Proxy
-        return ConfigError(f"{where}: {detail}; a pooler is in between: add ?prepared=off to the URL")
+        return ConfigError(f"{server_name}: {detail}; a pooler is in between: add ?prepared=off to the URL")
     if "invalid connection option" in low or "bad value" in low or ("invalid" in low and "value" in low):
-        return ConfigError(f"{where}: {detail}")
-    return ServerUnreachable(f"{where}: no connection: {detail}")
+        return ConfigError(f"{server_name}: {detail}")
+    return ServerUnreachable(f"{server_name}: no connection: {detail}")
 
 
 def _server_message(error: psycopg.Error) -> str:

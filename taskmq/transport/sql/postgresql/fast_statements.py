@@ -48,8 +48,8 @@ _MINE = (
 )
 
 
-def _succeed(condition: str = "", more: str = "") -> str:
-    """Return the statement that records successes. ``more`` adds CTEs that use the deleted tasks in ``gone``."""
+def _succeed(condition: str = "", extra_ctes: str = "") -> str:
+    """Return the statement that records successes. ``extra_ctes`` adds CTEs that use the deleted tasks in ``gone``."""
     return f"""
 {given_tasks(records(PlainSuccess, "%(rows)s"), _MINE + condition)},
   gone AS (DELETE FROM taskmq_tasks t USING r WHERE t.ctid=r.place AND t.epoch=r.epoch AND t.{_RUNS}
@@ -62,7 +62,7 @@ def _succeed(condition: str = "", more: str = "") -> str:
     SELECT {columns(*KEPT)}, now, coalesce(now-started_ago, started_at), {SUCCEEDED}, attempts+1, attempt_log,
       now+coalesce(retention, %(keep)s), r_result
     FROM gone, (SELECT {FAST_PATH_NOW} AS now) c WHERE coalesce(retention, 1)>0)
-  {more}
+  {extra_ctes}
 SELECT seq FROM gone
 """
 
@@ -189,8 +189,8 @@ class PlainStatements:
         if counts:
             parameters["counts"] = msgspec.json.encode(counts).decode()
             self._later(LOCK_STAGES, {"namespace": self.namespace, "counts": parameters["counts"]})
-        gone = self._later(SUCCEED_STEPS if counts else SUCCEED_PLAIN, parameters)
-        return lambda: {row[0] for row in gone.rows}
+        deleted = self._later(SUCCEED_STEPS if counts else SUCCEED_PLAIN, parameters)
+        return lambda: {row[0] for row in deleted.rows}
 
     def claim_plain(self, claim: Reserve, batch: int) -> Promise[PlainClaim | None]:
         parameters = {
@@ -204,7 +204,7 @@ class PlainStatements:
         }
         sent = self._later(CLAIM_PLAIN, parameters)
 
-        def answer() -> PlainClaim | None:
+        def read_result() -> PlainClaim | None:
             rows = sent.rows
             if not rows:
                 return None
@@ -212,4 +212,4 @@ class PlainStatements:
             tasks = [ClaimedTask(*row[6:]) for row in rows if row[5] is not None]
             return PlainClaim(tasks, *rows[0][:5])
 
-        return answer
+        return read_result

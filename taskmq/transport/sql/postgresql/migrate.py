@@ -25,9 +25,9 @@ _ONE_AT_A_TIME = "SELECT pg_try_advisory_lock(hashtextextended('taskmq migrate',
 class PgBackend:
     """Runs migrations on one autocommit connection."""
 
-    def __init__(self, connection: psycopg.Connection[tuple[Any, ...]], where: str) -> None:
+    def __init__(self, connection: psycopg.Connection[tuple[Any, ...]], server_name: str) -> None:
         self._connection = connection
-        self._where = where
+        self._where = server_name
 
     def lock(self) -> None:
         """Poll for the migration lock. CREATE INDEX CONCURRENTLY would wait for a statement that blocked on it."""
@@ -39,14 +39,14 @@ class PgBackend:
         while not self.query(_ONE_AT_A_TIME):
             time.sleep(PAUSE)
 
-    def query(self, question: str) -> Any:
-        row = self._connection.execute(question, prepare=False).fetchone()
+    def query(self, statement: str) -> Any:
+        row = self._connection.execute(statement, prepare=False).fetchone()
         return row[0] if row else None
 
     def lacks(self, names: Iterable[str]) -> list[str]:
         broken = "SELECT 1 FROM pg_index WHERE NOT indisvalid AND indexrelid"  # left by an interrupted CREATE INDEX
-        there = "SELECT to_regclass('{0}') WHERE NOT EXISTS ({1}=to_regclass('{0}'))"
-        return [name for name in names if self.query(there.format(name, broken)) is None]
+        existence_query = "SELECT to_regclass('{0}') WHERE NOT EXISTS ({1}=to_regclass('{0}'))"
+        return [name for name in names if self.query(existence_query.format(name, broken)) is None]
 
     def together(self, statements: Sequence[str]) -> None:
         """Run statements in one transaction, which rolls back and retries if it cannot get its locks quickly."""

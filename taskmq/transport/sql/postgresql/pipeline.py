@@ -162,7 +162,7 @@ class Exchanger:
             text, order = _compiled(sent.statement)
             parameters = sent.parameters
             values = [parameters[name] for name in order] if isinstance(parameters, dict) else parameters
-            types, texts = zip(*map(_bound, values), strict=True) if values else ((), ())
+            types, encoded_values = zip(*map(_bound, values), strict=True) if values else ((), ())
             key = (text, types)
             name = names.get(key) or fresh.get(key)
             if name is None and self._prepared and self._made < MAX_PREPARED:
@@ -171,9 +171,9 @@ class Exchanger:
                 pgconn.send_prepare(name, text, types)
                 expected.append((sent, key))
             if name is None:
-                pgconn.send_query_params(text, list(texts), types)  # psycopg 3.2.1 accepts only a list
+                pgconn.send_query_params(text, list(encoded_values), types)  # psycopg 3.2.1 accepts only a list
             else:
-                pgconn.send_query_prepared(name, list(texts))
+                pgconn.send_query_prepared(name, list(encoded_values))
             expected.append((sent, None))
         pgconn.pipeline_sync()
         self._fresh = fresh

@@ -51,7 +51,10 @@ def plain_enqueue(messages: Sequence[Message], *, locked: bool = False) -> tuple
     optional = any(row[len(_REQUIRED) :] != _NO_OPTIONS for row in options)
     turn = "" if not locked else UNPARTITIONED_TURN if messages[0].partition is None else PARTITION_TURN
     statement, names, arrays = _statement(len(messages) > 1, mixed, keyed, optional, turn)
-    columns: list[Sequence[Any]] = [[one.id for one in messages], [one.body.decode() for one in messages]]
+    columns: list[Sequence[Any]] = [
+        [message.id for message in messages],
+        [message.body.decode() for message in messages],
+    ]
     if keyed:
         columns += zip(*map(_key_values, messages), strict=True)
     columns += islice(zip(*options, strict=True), len(_REQUIRED))
@@ -82,9 +85,9 @@ def _optional_values(message: Message) -> tuple[str | int | None, ...]:
     )
 
 
-def _time(moment: Moment | None) -> int | None:
+def _time(time_option: Moment | None) -> int | None:
     """Encode an absolute time as a positive number, and a relative one as its negated offset."""
-    return None if moment is None else -moment.us if moment.relative else max(1, moment.us)
+    return None if time_option is None else -time_option.us if time_option.relative else max(1, time_option.us)
 
 
 @cache
@@ -96,9 +99,9 @@ def _statement(
     ``target`` has the ids of the queue and the handler if the tasks can be stored. It has one row for each task if the
     tasks have ``mixed`` options, and otherwise one row for all. ``turn`` has the CTEs of a ``locked`` statement.
     """
-    own = _TASK + _KEY * keyed
-    names = own + _REQUIRED + _OPTIONAL * optional
-    arrays = names if mixed else own if several else ()
+    task_columns = _TASK + _KEY * keyed
+    names = task_columns + _REQUIRED + _OPTIONAL * optional
+    arrays = names if mixed else task_columns if several else ()
     value = {name: f"%({name})s::{kind}" if name in names else f"NULL::{kind}" for name, kind in _TYPES.items()}
     value |= {name: f"task_{name}" for name in arrays}
     unnested = ", ".join(f"unnest(%({name})s::{_TYPES[name]}[]) AS task_{name}" for name in arrays)

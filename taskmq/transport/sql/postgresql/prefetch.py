@@ -65,9 +65,9 @@ class Prefetch:
     """The reads of one ``lock_queues`` call. ``later`` defers a statement, and ``common`` has its parameters."""
 
     def __init__(
-        self, later: Callable[[str, Parameters], Sent], common: Mapping[str, Any], expected: Expected, hints: QueueHints
+        self, defer: Callable[[str, Parameters], Sent], common: Mapping[str, Any], expected: Expected, hints: QueueHints
     ) -> None:
-        self._later, self._expected, self._hints = later, expected, hints
+        self._later, self._expected, self._hints = defer, expected, hints
         self._sent: dict[str, Sent] = {}
         names, self._look = common["names"], common["look"]
         self._limited = max((hints.limited.get(name, 1) for name in names), default=0)

@@ -98,10 +98,10 @@ class PgSession(PlainStatements, PgCheckpoints):
         connection: psycopg.Connection[tuple[Any, ...]],
         namespace: str,
         begin: Sequence[str],
-        held: int | None = None,
+        fixed_time: int | None = None,
         hints: QueueHints | None = None,
     ) -> None:
-        super().__init__(namespace, [Sent(statement, ()) for statement in begin], held)
+        super().__init__(namespace, [Sent(statement, ()) for statement in begin], fixed_time)
         self._connection = connection
         self._ahead = ReadAhead()
         self._expected = _NOTHING
@@ -172,19 +172,19 @@ class PgSession(PlainStatements, PgCheckpoints):
         self._expected = expected
 
     def lock_queues(
-        self, names: Sequence[str], look: int = 0, seqs: Sequence[int] = (), *, new: bool = True
+        self, names: Sequence[str], read_ahead: int = 0, seqs: Sequence[int] = (), *, new: bool = True
     ) -> list[QueueRow]:
-        wanted = sorted(set(names))
-        if not wanted:
+        sorted_names = sorted(set(names))
+        if not sorted_names:
             return []
-        parameters = {"namespace": self.namespace, "names": wanted, "look": look, "now": self.held}
+        parameters = {"namespace": self.namespace, "names": sorted_names, "look": read_ahead, "now": self.held}
         locked, rows = self._lock(parameters, seqs)
-        if locked < (len(wanted) if new else len(rows)):
+        if locked < (len(sorted_names) if new else len(rows)):
             if new:
                 self._later(statements.NEW_QUEUES, parameters)
             locked, rows = self._lock(parameters, seqs)
         self._prefetch_limits(rows)
-        self._expected, self._locked_names = _NOTHING, wanted
+        self._expected, self._locked_names = _NOTHING, sorted_names
         return rows
 
     def _lock(self, parameters: dict[str, Any], seqs: Sequence[int]) -> tuple[int, list[QueueRow]]:
@@ -216,14 +216,17 @@ class PgSession(PlainStatements, PgCheckpoints):
 
     def read_queues_unlocked(self, names: Sequence[str], ids: Sequence[str]) -> tuple[list[QueueRow], set[str]]:
         parameters = {"namespace": self.namespace, "names": sorted(set(names))}
-        found, known = self._later(statements.QUEUES, parameters), self._later(statements.KNOWN_IDS, {"ids": list(ids)})
+        queue_result, id_result = (
+            self._later(statements.QUEUES, parameters),
+            self._later(statements.KNOWN_IDS, {"ids": list(ids)}),
+        )
         prefetch = Prefetch(self._later, parameters | {"look": 0}, self._expected, self.hints)
         prefetch.ask_for_keys()
         self.send()
         self._enqueue_rows = {prefetch_statements.KEYS: prefetch.rows(prefetch_statements.KEYS)}
-        rows = [QueueRow(*row) for row in found.rows]
+        rows = [QueueRow(*row) for row in queue_result.rows]
         self._read_clock(rows)
-        return rows, {row[0] for row in known.rows}
+        return rows, {row[0] for row in id_result.rows}
 
     def append_tasks(self, rows: Sequence[NewTask]) -> None:
         if rows:
@@ -269,8 +272,12 @@ class PgSession(PlainStatements, PgCheckpoints):
     ) -> list[PartitionRow]:
         if handler is not None:
             return self._partitions(statements.PARTITIONS_OF_HANDLER, (handler, limit, offset))
-        known = self._ahead.partitions_in_turn(queue_id, offset, limit)
-        return self._partitions(statements.PARTITIONS_IN_TURN, (queue_id, limit, offset)) if known is None else known
+        prefetched = self._ahead.partitions_in_turn(queue_id, offset, limit)
+        return (
+            self._partitions(statements.PARTITIONS_IN_TURN, (queue_id, limit, offset))
+            if prefetched is None
+            else prefetched
+        )
 
     def write_partitions(self, queue_id: int, aging: bool, partitions: Sequence[PartitionRow]) -> None:
         if not partitions:
@@ -278,7 +285,7 @@ class PgSession(PlainStatements, PgCheckpoints):
         self._ahead.forget_partitions()
         if any(partition.blocked_until is not None for partition in partitions):
             self.hints.expect_timers(self._locked_names)
-        gone = [partition.flow_id for partition in partitions if partition.gone and not partition.new]
+        deleted_ids = [partition.flow_id for partition in partitions if partition.gone and not partition.new]
         old = [
             partition_values(partition, queue_id, aging)
             for partition in partitions
@@ -289,8 +296,8 @@ class PgSession(PlainStatements, PgCheckpoints):
             for partition in partitions
             if partition.new and not partition.gone
         ]
-        if gone:  # delete first, because a partition may have been recreated with the same code
-            self._later(statements.DELETE_PARTITIONS, (integers(gone),))
+        if deleted_ids:  # delete first, because a partition may have been recreated with the same code
+            self._later(statements.DELETE_PARTITIONS, (integers(deleted_ids),))
         if old:
             self._later(statements.UPDATE_PARTITIONS, (_json(old),))
         if new:
@@ -299,20 +306,20 @@ class PgSession(PlainStatements, PgCheckpoints):
     # ── ready lists ──
 
     def line(self, lane: int, offset: int, limit: int) -> list[Key]:
-        known = self._ahead.line(lane, offset, limit)
-        if known is None:
-            known = [(row[0], row[1], row[2], row[3]) for row in self._rows(statements.LINE, (lane, limit, offset))]
-        return known
+        keys = self._ahead.line(lane, offset, limit)
+        if keys is None:
+            keys = [(row[0], row[1], row[2], row[3]) for row in self._rows(statements.LINE, (lane, limit, offset))]
+        return keys
 
     def heads(self, lanes: Sequence[int], offset: int, limit: int) -> dict[int, list[Key]]:
         heads: dict[int, list[Key]] = {}
         unknown = []
         for lane in lanes:
-            known = self._ahead.line(lane, offset, limit)
-            if known is None:
+            prefetched = self._ahead.line(lane, offset, limit)
+            if prefetched is None:
                 unknown.append(lane)
             else:
-                heads[lane] = known
+                heads[lane] = prefetched
         rows: dict[int, list[Row]] = {lane: [] for lane in unknown}
         for row in self._rows(statements.HEADS, (integers(unknown), offset + limit, 0)) if unknown else ():
             rows[row[0]].append(row[1:])
@@ -459,8 +466,10 @@ class PgSession(PlainStatements, PgCheckpoints):
         for statement in (statements.DELETE_LIMITS, statements.DELETE_PARKED):
             self._later(statement, (list(running), self.namespace))
         waiting = {row.limit_key for row in rows}
-        if kept := {key: count for key, count in running.items() if count or key in waiting}:
-            self._later(statements.INSERT_LIMITS, (self.namespace, list(kept), integers(kept.values())))
+        if active_counts := {key: count for key, count in running.items() if count or key in waiting}:
+            self._later(
+                statements.INSERT_LIMITS, (self.namespace, list(active_counts), integers(active_counts.values()))
+            )
         if rows:
             self._later(statements.INSERT_PARKED, (self.namespace, _json([row._asdict() for row in rows])))
 

@@ -67,33 +67,35 @@ class Settings:
     """
 
     def __init__(self, url: str) -> None:
-        shown = without_secrets(url)
+        redacted_url = without_secrets(url)
         parts = urlsplit(url)
         options = parse_qsl(parts.query.replace("+", "%2B"), keep_blank_values=True)  # for libpq, + is not a space
         options = [_translated(name, value) for name, value in options if not _is_ignored(name, value)]
         options = _with_host_lists(options)
-        own = {name: value for name, value in options if name in _OWN_OPTIONS}
+        taskmq_options = {name: value for name, value in options if name in _OWN_OPTIONS}
         # libpq splits at the first @ and quotes what it cannot decode, so the credentials bypass its URL parser.
         userinfo = {"user": parts.username, "password": parts.password}
         credentials = {name: unquote(value) for name, value in userinfo.items() if value}
         credentials |= {name: value for name, value in options if name in _CREDENTIALS}
         if any("\0" in value for value in credentials.values()):
-            raise ConfigError(f"{shown!r}: the user or password contains %00; write a literal % as %25")
-        self.password = password_source(repr(shown), own, "password" in credentials)
-        rest = [(name, value) for name, value in options if name not in (*_OWN_OPTIONS, *_CREDENTIALS)]
+            raise ConfigError(f"{redacted_url!r}: the user or password contains %00; write a literal % as %25")
+        self.password = password_source(repr(redacted_url), taskmq_options, "password" in credentials)
+        libpq_options = [(name, value) for name, value in options if name not in (*_OWN_OPTIONS, *_CREDENTIALS)]
         hosts = parts.netloc.rpartition("@")[2]
-        conninfo = f"postgresql://{hosts}{parts.path}?{urlencode(rest, quote_via=quote)}"
-        self.prepared = _switch(shown, "prepared", own.get("prepared", "on"))
-        self.listen = _switch(shown, "listen", own.get("listen", "on")) and self.prepared
-        self.several = "," in hosts or "," in dict(rest).get("host", "")
+        conninfo = f"postgresql://{hosts}{parts.path}?{urlencode(libpq_options, quote_via=quote)}"
+        self.prepared = _switch(redacted_url, "prepared", taskmq_options.get("prepared", "on"))
+        self.listen = _switch(redacted_url, "listen", taskmq_options.get("listen", "on")) and self.prepared
+        self.several = "," in hosts or "," in dict(libpq_options).get("host", "")
         try:
-            self.pool = int(own.get("pool", POOL))
-            self.pool_timeout = float(own.get("timeout", POOL_TIMEOUT))
-            self.answer = float(own.get("read_timeout", FAILOVER_READ_TIMEOUT if self.several else READ_TIMEOUT))
+            self.pool = int(taskmq_options.get("pool", POOL))
+            self.pool_timeout = float(taskmq_options.get("timeout", POOL_TIMEOUT))
+            self.answer = float(
+                taskmq_options.get("read_timeout", FAILOVER_READ_TIMEOUT if self.several else READ_TIMEOUT)
+            )
         except ValueError:
             self.pool, self.pool_timeout, self.answer = 0, 0.0, 0.0
         if not 1 <= self.pool <= 1000 or not 0 < self.pool_timeout < 1e6 or not 0 < self.answer < 1e6:
-            raise ConfigError(f"{shown!r}: {OPTIONS}")
+            raise ConfigError(f"{redacted_url!r}: {OPTIONS}")
         try:
             self.parameters = {
                 **(FAILOVER_PARAMETERS if self.several else {}),
@@ -102,10 +104,10 @@ class Settings:
             }
         except ProgrammingError as error:
             detail = " ".join(str(error).split())
-            raise ConfigError(f"{shown!r}: {detail}; taskmq's options are {', '.join(_OWN_OPTIONS)}") from error
+            raise ConfigError(f"{redacted_url!r}: {detail}; taskmq's options are {', '.join(_OWN_OPTIONS)}") from error
         host, port = str(self.parameters.get("host") or ""), str(self.parameters.get("port") or "")
         if not all(port.isdigit() and 0 < int(port) < 65536 for port in filter(None, port.split(","))):
-            raise ConfigError(f"{shown!r}: port {port} is not a number from 1 to 65535")
+            raise ConfigError(f"{redacted_url!r}: port {port} is not a number from 1 to 65535")
         self.where = " ".join(
             f"PostgreSQL {self.parameters.get('dbname') or ''} on {host or 'the default host'}".split()
         )
@@ -113,21 +115,21 @@ class Settings:
             self.where += f":{port}"
         self._places = _places(host.split(","), port.split(","))
         self.probe = ServerProbe(
-            self.where, POSTGRESQL, [place for place in self._places if not place[0].startswith(("/", "@"))]
+            self.where, POSTGRESQL, [address for address in self._places if not address[0].startswith(("/", "@"))]
         )
 
     def prefer(self, host: str, port: int) -> None:
         """Try this host first from now on, because the others may be unresponsive."""
-        self._probe([(host, port), *(place for place in self._places if place != (host, port))])
+        self._probe([(host, port), *(address for address in self._places if address != (host, port))])
 
     def leave(self, host: str, port: int) -> None:
         """Try this host last from now on."""
-        self._probe([*(place for place in self._places if place != (host, port)), (host, port)])
+        self._probe([*(address for address in self._places if address != (host, port)), (host, port)])
 
-    def _probe(self, places: list[tuple[str, int]]) -> None:
-        if len(places) == len(self._places) > 1 and "hostaddr" not in self.parameters:
-            self._places = places
-            hosts, ports = zip(*places, strict=True)
+    def _probe(self, addresses: list[tuple[str, int]]) -> None:
+        if len(addresses) == len(self._places) > 1 and "hostaddr" not in self.parameters:
+            self._places = addresses
+            hosts, ports = zip(*addresses, strict=True)
             self.parameters = {**self.parameters, "host": ",".join(hosts), "port": ",".join(map(str, ports))}
 
     def limits(self) -> dict[str, str]:
@@ -175,7 +177,7 @@ def _translated(name: str, value: str) -> tuple[str, str]:
     return name, value
 
 
-def _switch(shown: str, name: str, value: str) -> bool:
+def _switch(redacted_url: str, name: str, value: str) -> bool:
     if value not in ("on", "off"):
-        raise ConfigError(f"{shown!r}: {name} is on or off")
+        raise ConfigError(f"{redacted_url!r}: {name} is on or off")
     return value == "on"

@@ -23,8 +23,8 @@ from taskmq.transport.sql.statements.queue_ranking import Query, SubscriptionIds
 from taskmq.transport.sql.statements.shortlist import BETWEEN, NOT_SUBSCRIBED, QUEUE, Statements
 
 
-def _having(given: str, table: str, condition: str) -> str:
-    return f"SELECT n FROM {DIALECT.given(given)} WHERE {exists(f'{table} WHERE {condition}')}"
+def _having(parameter: str, table: str, condition: str) -> str:
+    return f"SELECT n FROM {DIALECT.given(parameter)} WHERE {exists(f'{table} WHERE {condition}')}"
 
 
 STATEMENTS = Statements(
@@ -97,23 +97,23 @@ class PgRanker(ShortlistRanker):
         super().__init__(DIALECT, namespace, STATEMENTS)
         self._mirrors: WeakKeyDictionary[SubscriptionIds, list[_Mirror]] = WeakKeyDictionary()
 
-    def _front(self, query: Query, known: SubscriptionIds, guess: Guess, maximum: int) -> list[Rank]:
-        free, mirror = self._mirrors.setdefault(known, []), None
+    def _front(self, query: Query, subscription: SubscriptionIds, guess: Guess, maximum: int) -> list[Rank]:
+        free, mirror = self._mirrors.setdefault(subscription, []), None
         with suppress(IndexError):
             mirror = free.pop()
-        mirror = self._refreshed(query, known, guess.band.marks, mirror)
+        mirror = self._refreshed(query, subscription, guess.band.marks, mirror)
         front = mirror.front(guess, maximum)
         free.append(mirror)
         return front
 
-    def _refreshed(self, query: Query, known: SubscriptionIds, marks: str, mirror: _Mirror | None) -> _Mirror:
+    def _refreshed(self, query: Query, subscription: SubscriptionIds, marks: str, mirror: _Mirror | None) -> _Mirror:
         if mirror is None:
-            rows = self._query(query, ALL_ROWS, **known.bounds, marks=marks)
+            rows = self._query(query, ALL_ROWS, **subscription.bounds, marks=marks)
         else:
-            rows = self._query(query, CHANGED_ROWS, **known.bounds, marks=marks, horizon=mirror.horizon)
+            rows = self._query(query, CHANGED_ROWS, **subscription.bounds, marks=marks, horizon=mirror.horizon)
         server, horizon = next(row[1:3] for row in rows if row[4] is None)
         if mirror is not None and mirror.server != server:  # after a failover, the latest transactions may be missing
-            return self._refreshed(query, known, marks, None)
+            return self._refreshed(query, subscription, marks, None)
         changed = ((Rank(*row[:4]), row[4]) for row in rows if row[4] is not None)
         mirror = mirror or _Mirror(server)
         mirror.update(horizon, changed)

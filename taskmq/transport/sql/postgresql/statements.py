@@ -71,8 +71,8 @@ def _given(rows: str, table: str, key: str, condition: str = "") -> str:
 
     ``key`` is a unique column of both. ``condition`` further restricts the table's row ``g``.
     """
-    place = f"SELECT g.ctid FROM {table} g WHERE g.{key}=r.{key}{condition}"
-    return f"WITH r AS MATERIALIZED (SELECT r.*, ({place}) AS place FROM {rows})"
+    ctid_query = f"SELECT g.ctid FROM {table} g WHERE g.{key}=r.{key}{condition}"
+    return f"WITH r AS MATERIALIZED (SELECT r.*, ({ctid_query}) AS place FROM {rows})"
 
 
 def given_tasks(rows: str, condition: str = "") -> str:
@@ -253,16 +253,16 @@ KEPT = (
 GONE = (*KEPT, "started_at", "attempts", "attempt_log")
 
 
-def _into_history(struct: type[msgspec.Struct], values: str, kept: str) -> str:
+def _into_history(struct: type[msgspec.Struct], values: str, retention_condition: str) -> str:
     """Return a statement that moves tasks to the history."""
     updated = struct.__struct_fields__[1:]
-    gone = f"{columns(*GONE, prefix='t.')}, {', '.join(f'r.{name} AS r_{name}' for name in updated)}"
+    returned_columns = f"{columns(*GONE, prefix='t.')}, {', '.join(f'r.{name} AS r_{name}' for name in updated)}"
     return f"""
 {given_tasks(records(struct))},
-  d AS (DELETE FROM taskmq_tasks t USING r WHERE t.ctid=r.place RETURNING {gone})
+  d AS (DELETE FROM taskmq_tasks t USING r WHERE t.ctid=r.place RETURNING {returned_columns})
 INSERT INTO taskmq_history({columns(*KEPT)}, finished_at, started_at, state, attempts, attempt_log, delete_at,
   reason, error, traceback, result)
-SELECT {columns(*KEPT)}, %s, coalesce(r_started_at, started_at), {values} FROM d WHERE {kept}
+SELECT {columns(*KEPT)}, %s, coalesce(r_started_at, started_at), {values} FROM d WHERE {retention_condition}
 """
 
 

@@ -79,13 +79,13 @@ class CallerSession(PgSession):
         self,
         caller: CallerConnection,
         namespace: str,
-        own: OwnTransactions,
+        own_transactions: OwnTransactions,
         schema: str,
         queues: Sequence[str],
-        where: str,
+        server_name: str,
     ) -> None:
         super().__init__(caller.connection, namespace, (), None)
-        self.own = own
+        self.own = own_transactions
         self.caller = self
         self.slots = LONG_SLOTS
         self.add_at_once: AddAtOnce | None = self._add_at_once
@@ -93,7 +93,7 @@ class CallerSession(PgSession):
         self._schema = schema
         self._quoted_schema = '"' + schema.replace('"', '""') + '"'
         self._guards = [f"{namespace}:{name}" for name in sorted(queues)]
-        self._where = where
+        self._where = server_name
         self._in_savepoint = False
         self._caller_path: str | None = None
         """The search path to restore, if it was changed."""
@@ -184,11 +184,11 @@ class CallerSession(PgSession):
         Above READ COMMITTED, the server refuses to lock a count row that changed after the snapshot, but does not
         notice a new row. That case shows as a count lower than the committed one.
         """
-        wanted = (integers(handler_ids), integers(COUNT_QUEUED))
+        parameters = (integers(handler_ids), integers(COUNT_QUEUED))
 
         def count(session: PgSession, lock: str = "") -> int:
             queries = [statements.WAITING.format(table) + lock for table in COUNTS]
-            return sum(row[0] for query in queries for row in session._rows(query, wanted))
+            return sum(row[0] for query in queries for row in session._rows(query, parameters))
 
         waiting = count(self, " FOR SHARE")
         if waiting < self.own.read_committed(lambda session: count(cast(PgSession, session))):

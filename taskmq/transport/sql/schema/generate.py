@@ -31,8 +31,8 @@ def files(module: ModuleType) -> dict[Path, str]:
 def _script(engine: str, module: ModuleType) -> str:
     paragraphs = [HEAD]
     if engine == "postgresql":
-        made = (CreateSequence(sequence, if_not_exists=True) for sequence in getattr(module, "SEQUENCES", ()))
-        paragraphs += [f"{element.compile(dialect=POSTGRESQL)};" for element in made]
+        sequences = (CreateSequence(sequence, if_not_exists=True) for sequence in getattr(module, "SEQUENCES", ()))
+        paragraphs += [f"{element.compile(dialect=POSTGRESQL)};" for element in sequences]
     for table in module.metadata.tables.values():
         if engine in table.info.get("engines", ENGINES):
             paragraphs.append(";\n".join(_STATEMENTS[engine](table)) + ";")
@@ -40,13 +40,13 @@ def _script(engine: str, module: ModuleType) -> str:
 
 
 def _table(table: Table, dialect: Dialect) -> str:
-    made = str(CreateTable(table, if_not_exists=True).compile(dialect=dialect)).strip()
-    return made.replace(", \n", ",\n").replace("\t", "    ").replace("\n)\n ", "\n) ").replace(",\n STRICT", ", STRICT")
+    ddl = str(CreateTable(table, if_not_exists=True).compile(dialect=dialect)).strip()
+    return ddl.replace(", \n", ",\n").replace("\t", "    ").replace("\n)\n ", "\n) ").replace(",\n STRICT", ", STRICT")
 
 
 def _indexes(table: Table, engine: str) -> list[Index]:
-    found = [index for index in table.indexes if engine in index.info.get("engines", ENGINES)]
-    return sorted(found, key=lambda index: str(index.name))
+    indexes = [index for index in table.indexes if engine in index.info.get("engines", ENGINES)]
+    return sorted(indexes, key=lambda index: str(index.name))
 
 
 # ── SQLite ──
@@ -76,8 +76,8 @@ SQLITE.type_compiler_instance = _StrictTypes(SQLITE)
 def _sqlite(table: Table) -> Iterator[str]:
     """Yield a table's DDL with SQL comments, which SQLite stores and ``.schema`` shows."""
     first, *lines = _table(table, SQLITE).split("\n")
-    for place, column in enumerate(table.columns):
-        lines[place] += f"  -- {column.comment}" if column.comment else ""
+    for position, column in enumerate(table.columns):
+        lines[position] += f"  -- {column.comment}" if column.comment else ""
     yield "\n".join([f"-- {table.comment}", first, *lines])
     for index in _indexes(table, "sqlite"):
         yield str(CreateIndex(index, if_not_exists=True).compile(dialect=SQLITE))
@@ -104,10 +104,10 @@ STORAGE = {
 
 def _postgresql(table: Table) -> Iterator[str]:
     yield _table(table, POSTGRESQL)
-    more: list[ExecutableDDLElement] = [SetTableComment(table)]
-    more += [SetColumnComment(column) for column in table.columns if column.comment]
-    more += [CreateIndex(index, if_not_exists=True) for index in _indexes(table, "postgresql")]
-    for element in more:
+    elements: list[ExecutableDDLElement] = [SetTableComment(table)]
+    elements += [SetColumnComment(column) for column in table.columns if column.comment]
+    elements += [CreateIndex(index, if_not_exists=True) for index in _indexes(table, "postgresql")]
+    for element in elements:
         yield str(element.compile(dialect=POSTGRESQL))
     if table.name in STORAGE:
         yield f"ALTER TABLE {table.name} SET ({STORAGE[table.name]})"
@@ -155,8 +155,8 @@ def _mysql(table: Table) -> Iterator[str]:
     if table.name == "taskmq_tasks":  # seq values come from taskmq_seqs
         text = text.replace(" AUTO_INCREMENT", "")
     columns, close, comment = text.rpartition("\n)")
-    others = [f"INDEX {index.name} ({', '.join(index.columns.keys())})" for index in _indexes(table, "mysql")]
-    indexes = "".join(f",\n    {index}" for index in INDEXES.get(table.name, others))
+    default_indexes = [f"INDEX {index.name} ({', '.join(index.columns.keys())})" for index in _indexes(table, "mysql")]
+    indexes = "".join(f",\n    {index}" for index in INDEXES.get(table.name, default_indexes))
     end = "ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation}"
     yield f"{columns}{indexes}{close} {comment} {end}"
 

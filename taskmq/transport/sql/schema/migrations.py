@@ -137,7 +137,7 @@ class MigrationBackend(Protocol):
         """Block other migrations until the connection closes."""
         ...
 
-    def query(self, question: str) -> Any:
+    def query(self, statement: str) -> Any:
         """Return the first value of a query's result, or None if there are no rows."""
         ...
 
@@ -187,16 +187,16 @@ class Migrator:
 
     def _inspect(self, backend: MigrationBackend) -> SchemaStatus:
         plan = self._plan
-        found = None if backend.lacks([plan.book]) else backend.query(f"SELECT max(version) FROM {plan.book}")
-        if found is None:
+        stored_version = None if backend.lacks([plan.book]) else backend.query(f"SELECT max(version) FROM {plan.book}")
+        if stored_version is None:
             steps = [f"create schema {plan.version}"]
-        elif found > plan.version:
+        elif stored_version > plan.version:
             steps = []
         else:
-            steps = [f"{step.version}: {step.title}" for step in plan.above(found)]
+            steps = [f"{step.version}: {step.title}" for step in plan.above(stored_version)]
             steps += [f"add table {name}" for name in backend.lacks(plan.added)]
             steps += [f"add index {name}" for name in backend.lacks(plan.indexes)]
-        return SchemaStatus(found=found, needed=plan.version, steps=steps)
+        return SchemaStatus(found=stored_version, needed=plan.version, steps=steps)
 
     def up(self) -> list[str]:
         """Apply the steps that ``status`` lists, if any, and return them."""
@@ -235,9 +235,9 @@ class Migrator:
             if to == 0:
                 backend.together(drops(plan.make(plan.tables)))
                 return
-            found = self._inspect(backend).found or 0
+            stored_version = self._inspect(backend).found or 0
             for step in reversed(plan.steps):
-                if to < step.version <= found:
+                if to < step.version <= stored_version:
                     backend.together([*step.back, *drops(plan.make(step.tables)), plan.undone(step)])
 
     def sql(self, found: int | None = None) -> list[str]:

@@ -32,7 +32,9 @@ def store_plan(engine: str, collation: str = "") -> Plan:
         undone=lambda step: f"UPDATE taskmq_schema SET version={step.version - 1}",
         steps=STEPS,
         added=ADDED_TABLES + (ADDED_TO_FILES if engine == "sqlite" else ()),
-        indexes={name: made for name in ADDED_INDEXES + SHORTLIST_INDEXES if (made := _index(engine, tables, name))},
+        indexes={
+            name: statement for name in ADDED_INDEXES + SHORTLIST_INDEXES if (statement := _index(engine, tables, name))
+        },
     )
 
 

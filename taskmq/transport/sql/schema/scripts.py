@@ -13,8 +13,8 @@ def read_script(folder: Path, engine: str, collation: str) -> dict[str, tuple[st
     """Return the statements in an engine's file, keyed by the table or sequence that they create."""
     text = (folder / f"{engine}.sql").read_text(encoding="utf-8").replace("{collation}", collation)
     _, *paragraphs = text.rstrip().split("\n\n")
-    made = (tuple(paragraph.removesuffix(";").split(";\n")) for paragraph in paragraphs)
-    return {_MADE.findall(statements[0])[0][1]: statements for statements in made}
+    statement_groups = (tuple(paragraph.removesuffix(";").split(";\n")) for paragraph in paragraphs)
+    return {_MADE.findall(statements[0])[0][1]: statements for statements in statement_groups}
 
 
 def drops(statements: Iterable[str]) -> list[str]:

@@ -82,12 +82,12 @@ def _bytes(length: int) -> TypeEngine[str]:
 def _index(
     name: str,
     *columns: ColumnElement[Any] | Column[Any],
-    where: str | None = None,
+    condition: str | None = None,
     unique: bool = False,
     engines: Container[str] = ENGINES,
 ) -> None:
-    """Define an index, which is partial on engines that support ``where``."""
-    only = None if where is None else text(where)
+    """Define an index, which is partial on engines that support ``condition``."""
+    only = None if condition is None else text(condition)
     Index(name, *columns, unique=unique, sqlite_where=only, postgresql_where=only, info={"engines": engines})
 
 
@@ -218,7 +218,7 @@ parked = Table(
     sqlite_strict=True,
     sqlite_with_rowid=False,
 )
-_index("ix_taskmq_parked_owed", parked.c.handler_id, where="owed>0")
+_index("ix_taskmq_parked_owed", parked.c.handler_id, condition="owed>0")
 
 flows = Table(
     "taskmq_flows",
@@ -258,7 +258,7 @@ _index(
     flows.c.k2,
     flows.c.k3,
     flows.c.code,
-    where="elig=1",
+    condition="elig=1",
 )
 _index(
     "ix_taskmq_flows_handler",
@@ -268,7 +268,7 @@ _index(
     flows.c.k2,
     flows.c.k3,
     flows.c.code,
-    where="elig=1",
+    condition="elig=1",
     engines=("sqlite",),
 )
 # A handler belongs to one queue. If the index began with queue_id, a planner might choose the index of all partitions
@@ -280,7 +280,7 @@ _index(
     flows.c.k2,
     flows.c.k3,
     flows.c.code,
-    where="elig=1",
+    condition="elig=1",
     engines=SERVERS,
 )
 _index(
@@ -288,14 +288,14 @@ _index(
     flows.c.queue_id,
     flows.c.code,
     flows.c.flow_id,
-    where=STOPPED,
+    condition=STOPPED,
     engines=("sqlite", "postgresql"),
 )
 _index(
     "ix_taskmq_flows_moment",
     literal_column(BLOCK_END),
     flows.c.queue_id,
-    where=f"{BLOCK_END} IS NOT NULL",
+    condition=f"{BLOCK_END} IS NOT NULL",
     engines=("postgresql",),
 )
 _index(
@@ -303,7 +303,7 @@ _index(
     flows.c.queue_id,
     flows.c.blocked_until,
     flows.c.blocked_seq,
-    where="blocked_until IS NOT NULL",
+    condition="blocked_until IS NOT NULL",
 )
 
 tasks = Table(
@@ -386,40 +386,40 @@ _index(
     tasks.c.s2,
     tasks.c.seq,
     tasks.c.handler_id,
-    where="state=1",
+    condition="state=1",
 )
 # Parked tasks: the order of a parked list, a partition's first task in it, and that partition's largest tag.
 _PARKED_LINE = (tasks.c.handler_id, tasks.c.limit_key, tasks.c.limit_n)
 _KEY = (tasks.c.s1, tasks.c.s2)
 _IS_PARKED = "state=3"
-_index("ix_taskmq_tasks_parked", *_PARKED_LINE, *_KEY, tasks.c.rtag, tasks.c.seq, where=_IS_PARKED)
-_index("ix_taskmq_tasks_parked_first", tasks.c.lane, *_PARKED_LINE, *_KEY, tasks.c.seq, where=_IS_PARKED)
-_index("ix_taskmq_tasks_parked_last", tasks.c.lane, *_PARKED_LINE, tasks.c.rtag, where=_IS_PARKED)
-_index("ix_taskmq_tasks_retry", tasks.c.queue_id, tasks.c.retry_at, where="retry_at IS NOT NULL AND state=1")
+_index("ix_taskmq_tasks_parked", *_PARKED_LINE, *_KEY, tasks.c.rtag, tasks.c.seq, condition=_IS_PARKED)
+_index("ix_taskmq_tasks_parked_first", tasks.c.lane, *_PARKED_LINE, *_KEY, tasks.c.seq, condition=_IS_PARKED)
+_index("ix_taskmq_tasks_parked_last", tasks.c.lane, *_PARKED_LINE, tasks.c.rtag, condition=_IS_PARKED)
+_index("ix_taskmq_tasks_retry", tasks.c.queue_id, tasks.c.retry_at, condition="retry_at IS NOT NULL AND state=1")
 _index(
     "ix_taskmq_tasks_again",
     tasks.c.queue_id,
     tasks.c.retry_at,
     tasks.c.seq,
-    where="retry_at IS NOT NULL AND state=0",
+    condition="retry_at IS NOT NULL AND state=0",
     engines=("sqlite", "postgresql"),
 )
-_index("ix_taskmq_tasks_due", tasks.c.queue_id, tasks.c.due_at, tasks.c.seq, where="state=0")
-_index("ix_taskmq_tasks_lease", tasks.c.queue_id, tasks.c.due_at, where="state=2")
-_index("ix_taskmq_tasks_urgent", tasks.c.s1, tasks.c.queue_id, where=URGENT, engines=("postgresql",))
+_index("ix_taskmq_tasks_due", tasks.c.queue_id, tasks.c.due_at, tasks.c.seq, condition="state=0")
+_index("ix_taskmq_tasks_lease", tasks.c.queue_id, tasks.c.due_at, condition="state=2")
+_index("ix_taskmq_tasks_urgent", tasks.c.s1, tasks.c.queue_id, condition=URGENT, engines=("postgresql",))
 _index(
     "ix_taskmq_tasks_moment",
     literal_column(MOMENT),
     tasks.c.queue_id,
-    where=f"state<>2 AND {MOMENT} IS NOT NULL",
+    condition=f"state<>2 AND {MOMENT} IS NOT NULL",
     engines=("postgresql",),
 )
-_index("ix_taskmq_tasks_run", tasks.c.run_lane, where="run_lane IS NOT NULL")
+_index("ix_taskmq_tasks_run", tasks.c.run_lane, condition="run_lane IS NOT NULL")
 _index(
     "ix_taskmq_tasks_expiry",
     tasks.c.queue_id,
     tasks.c.expires_at,
-    where="expires_at IS NOT NULL AND state<>2",
+    condition="expires_at IS NOT NULL AND state<>2",
 )
 
 history = Table(
@@ -466,11 +466,11 @@ history = Table(
     sqlite_with_rowid=False,
 )
 _index("ix_taskmq_history_delete", history.c.delete_at)
-_index("ix_taskmq_history_dead", history.c.queue_id, history.c.id, where="state=5")
-_index("ix_taskmq_history_died", history.c.queue_id, history.c.finished_at, history.c.id, where="state=5")
-_index("ix_taskmq_history_tagged", history.c.id, history.c.tags, where="tags IS NOT NULL", engines=("sqlite",))
+_index("ix_taskmq_history_dead", history.c.queue_id, history.c.id, condition="state=5")
+_index("ix_taskmq_history_died", history.c.queue_id, history.c.finished_at, history.c.id, condition="state=5")
+_index("ix_taskmq_history_tagged", history.c.id, history.c.tags, condition="tags IS NOT NULL", engines=("sqlite",))
 # A task's tags may exceed the size limit of PostgreSQL's index entries.
-_index("ix_taskmq_history_tagged", history.c.id, where="tags IS NOT NULL", engines=("postgresql",))
+_index("ix_taskmq_history_tagged", history.c.id, condition="tags IS NOT NULL", engines=("postgresql",))
 
 keys = Table(
     "taskmq_keys",
@@ -484,7 +484,7 @@ keys = Table(
     sqlite_strict=True,
     sqlite_with_rowid=False,
 )
-_index("ix_taskmq_keys_expiry", keys.c.expires_at, where="expires_at IS NOT NULL")
+_index("ix_taskmq_keys_expiry", keys.c.expires_at, condition="expires_at IS NOT NULL")
 
 locks = Table(
     "taskmq_locks",
@@ -521,7 +521,7 @@ schedules = Table(
     sqlite_strict=True,
     sqlite_with_rowid=False,
 )
-_index("ix_taskmq_schedules_due", schedules.c.namespace, schedules.c.due_at, where="due_at IS NOT NULL")
+_index("ix_taskmq_schedules_due", schedules.c.namespace, schedules.c.due_at, condition="due_at IS NOT NULL")
 
 stages = Table(
     "taskmq_stages",
@@ -539,7 +539,7 @@ stages = Table(
     sqlite_strict=True,
     sqlite_with_rowid=False,
 )
-_index("ix_taskmq_stages_look", stages.c.namespace, stages.c.look_at, where="look_at IS NOT NULL")
+_index("ix_taskmq_stages_look", stages.c.namespace, stages.c.look_at, condition="look_at IS NOT NULL")
 
 rates = Table(
     "taskmq_rates",
@@ -561,8 +561,8 @@ rates = Table(
     sqlite_strict=True,
     sqlite_with_rowid=False,
 )
-_index("ix_taskmq_rates_opens", rates.c.handler_id, rates.c.opens_at, where="opens_at IS NOT NULL")
-_index("ix_taskmq_rates_spent", rates.c.namespace, rates.c.moment, where="n=0")
+_index("ix_taskmq_rates_opens", rates.c.handler_id, rates.c.opens_at, condition="opens_at IS NOT NULL")
+_index("ix_taskmq_rates_spent", rates.c.namespace, rates.c.moment, condition="n=0")
 
 samples = Table(
     "taskmq_samples",

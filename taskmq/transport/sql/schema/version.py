@@ -6,10 +6,10 @@ from taskmq.errors import ConfigError
 from taskmq.transport.sql.constants import SCHEMA_VERSION
 
 
-def is_older(place: str, found: int) -> bool:
+def is_older(database_name: str, stored_version: int) -> bool:
     """Return whether the schema is older than this taskmq needs. Raise ConfigError if it is newer."""
-    if found > SCHEMA_VERSION:
+    if stored_version > SCHEMA_VERSION:
         raise ConfigError(
-            f"{place} has schema {found}, made by a newer taskmq; this one supports {SCHEMA_VERSION}: upgrade taskmq"
+            f"{database_name} has schema {stored_version}, made by a newer taskmq; this one supports {SCHEMA_VERSION}: upgrade taskmq"
         )
-    return found < SCHEMA_VERSION
+    return stored_version < SCHEMA_VERSION

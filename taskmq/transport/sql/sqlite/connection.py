@@ -153,7 +153,10 @@ class SqliteEngine:
         self._check()
         self._files.check()
         user = driver_connection(
-            connection, lambda found: isinstance(found, sqlite3.Connection), "a sqlite3.Connection", ["aiosqlite"]
+            connection,
+            lambda candidate: isinstance(candidate, sqlite3.Connection),
+            "a sqlite3.Connection",
+            ["aiosqlite"],
         )
         if isinstance(user, Awaited):
             return user.call_in_driver_thread(lambda inner: self._within(inner, work))
@@ -232,11 +235,11 @@ class SqliteEngine:
     def wake(self) -> None:
         self._wakeup.wake()
 
-    def rank_queues(self, queues: Sequence[str], maximum: int, now: int, *, sure: bool) -> Found:
-        if sure:
+    def rank_queues(self, queues: Sequence[str], maximum: int, now: int, *, accepts_all_tasks: bool) -> Found:
+        if accepts_all_tasks:
             self._ranker.watch(queues, lambda work: self.write(lambda _: work(self._connection)))
         with self.reader() as connection, self._gate:
-            return self._ranker.rank(query_runner(connection), queues, maximum, sure=sure)
+            return self._ranker.rank(query_runner(connection), queues, maximum, accepts_all_tasks=accepts_all_tasks)
 
     def wait(self, params: Wait, now: Callable[[], int], without: Sequence[int]) -> bool:
         self._check()
@@ -280,8 +283,8 @@ def explained(path: str) -> Iterator[None]:
     try:
         yield
     except sqlite3.Error as error:
-        known = translate(error)
-        raise type(known)(f"{path}: {known}") from error
+        translated = translate(error)
+        raise type(translated)(f"{path}: {translated}") from error
 
 
 def make_private(path: str) -> None:
@@ -355,10 +358,10 @@ def prepare_schema(connection: sqlite3.Connection, turnstile: Turnstile, path: s
 def _has_schema(connection: sqlite3.Connection, path: str) -> bool:
     if not _has_tables(connection, ("taskmq_schema",)):
         return False
-    found = connection.execute("SELECT max(version) FROM taskmq_schema").fetchone()[0] or 0
-    if is_older(path, found):
+    stored_version = connection.execute("SELECT max(version) FROM taskmq_schema").fetchone()[0] or 0
+    if is_older(path, stored_version):
         raise ConfigError(
-            f"{path} has schema {found}, which predates taskmq's first release; it cannot be migrated to "
+            f"{path} has schema {stored_version}, which predates taskmq's first release; it cannot be migrated to "
             f"{SCHEMA_VERSION}: start with a new file"
         )
     return True

@@ -102,12 +102,12 @@ def journal(connection: sqlite3.Connection) -> Iterator[Finding]:
 
 def writable(path: str) -> Iterator[Finding]:
     """Report a file or directory that this user cannot write."""
-    for what in (path, os.path.dirname(path)):
-        if not os.access(what, os.W_OK):
+    for location in (path, os.path.dirname(path)):
+        if not os.access(location, os.W_OK):
             yield Finding(
                 check="permissions",
                 level="error",
-                text=f"{what} cannot be written by this user",
+                text=f"{location} cannot be written by this user",
                 fix="make it writable for the workers' user, including the directory for the log and lock file",
             )
 
@@ -116,17 +116,17 @@ def filesystem(path: str) -> Iterator[Finding]:
     """Warn about a file system that may not support SQLite's locks and shared memory."""
     kind = file_system(path) or ""
     if kind in NETWORK:
-        place = "a network file system"
+        description = "a network file system"
     elif kind in VM_SHARES:
-        place = "a folder shared with a virtual machine"
+        description = "a folder shared with a virtual machine"
     elif kind.partition(".")[0] == "fuse" and kind not in LOCAL_FUSE:
-        place = "a FUSE file system"
+        description = "a FUSE file system"
     else:
         return
     yield Finding(
         check="filesystem",
         level="warning",
-        text=f"{path} is on {place} ({kind}), where SQLite's locks and write-ahead log are not safe",
+        text=f"{path} is on {description} ({kind}), where SQLite's locks and write-ahead log are not safe",
         fix="put it on a local disk, or use a store with a server",
     )
 
@@ -140,12 +140,12 @@ def file_system(path: str) -> str | None:
         return None  # another operating system
     best, kind = "", None
     for line in lines:
-        _, _, rest = line.partition(" ")
-        point, _, rest = rest.partition(" ")
+        _, _, remainder = line.partition(" ")
+        point, _, remainder = remainder.partition(" ")
         point = _OCTAL.sub(lambda match: chr(int(match[1], 8)), point)
         inside = real == point or real.startswith(point.rstrip("/") + "/")
         if inside and len(point) >= len(best):
-            best, kind = point, rest.partition(" ")[0]
+            best, kind = point, remainder.partition(" ")[0]
     return kind
 
 
@@ -180,14 +180,14 @@ def integrity(path: str, connection: sqlite3.Connection) -> Iterator[Finding]:
     """Report corrupt pages, if the check finishes within a few seconds."""
     try:
         row = _in_time(connection, "PRAGMA quick_check(1)")
-        answer = "ok" if row is None else str(row[0])
+        report = "ok" if row is None else str(row[0])
     except sqlite3.DatabaseError as error:
-        answer = str(error)
-    if answer != "ok":
+        report = str(error)
+    if report != "ok":
         yield Finding(
             check="integrity",
             level="error",
-            text=f"{path} is damaged: {' '.join(answer.split())}",
+            text=f"{path} is damaged: {' '.join(report.split())}",
             fix="stop the workers; restore a backup, or rescue what is left: sqlite3 old.db .recover | sqlite3 new.db",
         )
 

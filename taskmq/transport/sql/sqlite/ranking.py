@@ -119,8 +119,8 @@ class WatchingRanker(QueueRanker):
 
     def _ranking(self, names: Sequence[str]) -> _Ranking | None:
         """Find a subscription's ranking by comparison, which is several times faster than hashing its names."""
-        given = names if isinstance(names, list) else list(names)
-        return next((ranking for ranking in reversed(self._rankings) if ranking.subscribed == given), None)
+        name_list = names if isinstance(names, list) else list(names)
+        return next((ranking for ranking in reversed(self._rankings) if ranking.subscribed == name_list), None)
 
     def watch(self, names: Sequence[str], write: Callable[[Callable[[sqlite3.Connection], int]], int]) -> None:
         """Start tracking changes to these queues if necessary. ``write`` runs its argument in a transaction."""
@@ -140,11 +140,11 @@ class WatchingRanker(QueueRanker):
                 if self._ranking(names) is None:
                     self._rankings = [*self._rankings[1 - MAX_SUBSCRIPTIONS :], _Ranking(names, schema)]
 
-    def rank(self, query: Query, names: Sequence[str], maximum: int, *, sure: bool) -> Found:
+    def rank(self, query: Query, names: Sequence[str], maximum: int, *, accepts_all_tasks: bool) -> Found:
         with self._mutex:
-            if sure and (ranking := self._ranking(names)):
+            if accepts_all_tasks and (ranking := self._ranking(names)):
                 if ranking.schema == query(SCHEMA, {})[0][0]:
                     ranking.refresh(query, self._namespace)
                     return ranking.found(maximum)
                 self._rankings.remove(ranking)
-        return super().rank(query, names, maximum, sure=sure)
+        return super().rank(query, names, maximum, accepts_all_tasks=accepts_all_tasks)

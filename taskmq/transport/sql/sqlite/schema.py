@@ -25,13 +25,13 @@ class SqliteBackend:
         if columns and "lane" not in columns:
             raise others_tasks(["taskmq_tasks"])
 
-    def query(self, question: str) -> Any:
-        row = self._connection.execute(question).fetchone()
+    def query(self, statement: str) -> Any:
+        row = self._connection.execute(statement).fetchone()
         return row[0] if row else None
 
     def lacks(self, names: Iterable[str]) -> list[str]:
-        there = {name for (name,) in self._connection.execute("SELECT name FROM sqlite_master")}
-        return [name for name in names if name not in there]
+        existing_names = {name for (name,) in self._connection.execute("SELECT name FROM sqlite_master")}
+        return [name for name in names if name not in existing_names]
 
     def together(self, statements: Sequence[str]) -> None:
         for statement in statements:

@@ -116,13 +116,13 @@ class SqliteSession(SharedStatements):
     # ── queues ──
 
     def lock_queues(
-        self, names: Sequence[str], look: int = 0, seqs: Sequence[int] = (), *, new: bool = True
+        self, names: Sequence[str], read_ahead: int = 0, seqs: Sequence[int] = (), *, new: bool = True
     ) -> list[QueueRow]:
-        wanted = dict.fromkeys(names)
-        parameters = {"namespace": self.namespace, "names": as_json_list(wanted)}
+        unique_names = dict.fromkeys(names)
+        parameters = {"namespace": self.namespace, "names": as_json_list(unique_names)}
         rows = self._run(statements.LOCK_QUEUES, parameters).fetchall()
-        if new and len(rows) < len(wanted):
-            for name in wanted:
+        if new and len(rows) < len(unique_names):
+            for name in unique_names:
                 self._run(statements.NEW_QUEUE, (self.namespace, name))
             rows = self._run(statements.LOCK_QUEUES, parameters).fetchall()
         return [QueueRow(*row) for row in sorted(rows)]
@@ -137,8 +137,8 @@ class SqliteSession(SharedStatements):
             "key": message.key or "",
             "now": self._now,
         }
-        found = self._run(statements.ENTRANCE, parameters).fetchone()
-        return None if found is None else InsertTarget(*found)
+        row = self._run(statements.ENTRANCE, parameters).fetchone()
+        return None if row is None else InsertTarget(*row)
 
     def lock_later(self, names: Sequence[str]) -> None:
         """Do nothing, because the transaction is the lock."""
@@ -189,9 +189,9 @@ class SqliteSession(SharedStatements):
             for partition in partitions
             if not partition.new and not partition.gone
         ]
-        gone = [partition.flow_id for partition in partitions if partition.gone and not partition.new]
-        if gone:  # delete first, because a partition may have been recreated with the same code
-            self._run(statements.DELETE_PARTITIONS, (as_json_list(gone),))
+        deleted_ids = [partition.flow_id for partition in partitions if partition.gone and not partition.new]
+        if deleted_ids:  # delete first, because a partition may have been recreated with the same code
+            self._run(statements.DELETE_PARTITIONS, (as_json_list(deleted_ids),))
         if old:
             self._run(statements.UPDATE_PARTITIONS, (as_json_list(old),))
         if new:
@@ -226,12 +226,12 @@ class SqliteSession(SharedStatements):
                     groups.setdefault(width, []).append(row[:width])
                     break
         for width, group in groups.items():
-            many, one = statements.INSERT_TASKS[width]
-            whole = len(group) - len(group) % statements.ROWS
-            for start in range(0, whole, statements.ROWS):
+            many, single = statements.INSERT_TASKS[width]
+            bulk_count = len(group) - len(group) % statements.ROWS
+            for start in range(0, bulk_count, statements.ROWS):
                 self._run(many, [*chain.from_iterable(group[start : start + statements.ROWS])])
-            if whole < len(group):
-                self._run_many(one, group[whole:])
+            if bulk_count < len(group):
+                self._run_many(single, group[bulk_count:])
 
     def known_ids(self, ids: Sequence[str]) -> set[str]:
         return {row[0] for row in self._run(statements.KNOWN_IDS, (as_json_list(ids),))}

@@ -116,21 +116,21 @@ class BusyFile:
         self._ignore_for = 0.0
         self._until = 0.0
 
-    def written(self, moment: float) -> None:
+    def written(self, now: float) -> None:
         """Record a write."""
-        self._pause, self._until = FIRST_POLL, moment + QUIET
+        self._pause, self._until = FIRST_POLL, now + QUIET
 
-    def is_busy(self, moment: float) -> bool:
+    def is_busy(self, now: float) -> bool:
         """Return whether the last write is so recent that its commit may not be visible yet."""
-        return moment < self._until
+        return now < self._until
 
-    def sleep(self, sleeper: Sleeper, moment: float, end: float) -> bool:
+    def sleep(self, sleeper: Sleeper, now: float, end: float) -> bool:
         """Sleep until the next poll, and return whether ``signal`` was called."""
-        woken, written = sleeper.sleep(min(self._ignore_for, end - moment), ignore_writes=True)
+        woken, written = sleeper.sleep(min(self._ignore_for, end - now), ignore_writes=True)
         if not (woken or written):
-            woken, written = sleeper.sleep(min(self._pause, end - moment))
+            woken, written = sleeper.sleep(min(self._pause, end - now))
         if written:
-            self.written(moment)
+            self.written(now)
             self._ignore_for = min(POLL, 2 * self._ignore_for or FIRST_POLL)
         else:
             self._pause = min(POLL, 2 * self._pause)
@@ -173,16 +173,16 @@ class Wakeup:
         without: Sequence[int],
     ) -> bool:
         """Return True as soon as something can be claimed, or False on timeout or after ``wake``."""
-        statement, left = CLAIMABLE, {}
+        statement, exclusions = CLAIMABLE, {}
         if without:
-            statement, left = CLAIMABLE_WITHOUT, {"without": DIALECT.pack(without)}
+            statement, exclusions = CLAIMABLE_WITHOUT, {"without": DIALECT.pack(without)}
 
         def poll(connection: sqlite3.Connection) -> float:
-            names = ranker.names(query_runner(connection), queues, sure=not without)
+            names = ranker.names(query_runner(connection), queues, accepts_all_tasks=not without)
             if not names:
                 return NEVER
             parameters = {"namespace": namespace, "names": DIALECT.pack(names)}
-            if connection.execute(statement, {**parameters, **left, "now": now()}).fetchone():
+            if connection.execute(statement, {**parameters, **exclusions, "now": now()}).fetchone():
                 return FOUND
             due: int = connection.execute(NEXT_DUE, {**parameters, "now": now()}).fetchone()[0]
             return due

@@ -102,14 +102,14 @@ class _Wait:
             self._give_up(holder(self._database))
         if now > self._next_holder_check:
             self._next_holder_check = now + HOLDER_CHECK_INTERVAL
-            found = holder(self._database)
-            self._stopped = self._stopped + 1 if found is not None and found.stopped else 0
+            lock_holder = holder(self._database)
+            self._stopped = self._stopped + 1 if lock_holder is not None and lock_holder.stopped else 0
             if self._stopped > 1:
-                self._give_up(found)
+                self._give_up(lock_holder)
         time.sleep(random.uniform(*RETRY_DELAY_RANGE))
 
-    def _give_up(self, found: Holder | None) -> None:
-        detail = found or f"another program has had it for {self._timeout:g} s. Is one stopped or hanging?"
+    def _give_up(self, lock_holder: Holder | None) -> None:
+        detail = lock_holder or f"another program has had it for {self._timeout:g} s. Is one stopped or hanging?"
         raise TransportUnavailable(f"{self._database} is locked: {detail} Nothing was stored, try again")
 
 

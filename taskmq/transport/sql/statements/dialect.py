@@ -65,13 +65,13 @@ class Dialect:
 
     def text(self, statement: str) -> str:
         """Return the statement in the engine's syntax."""
-        known = self._known.get(statement)
-        if known is None:
+        translated = self._known.get(statement)
+        if translated is None:
             along = _INDEX.sub(lambda match: self.along(match[1]), _LOOKUP.sub(self.lookup, statement))
             numbers = _NUMBERS.sub(lambda match: (self.numbers or self.among)(match[1]), along)
             lists = _LIST.sub(lambda match: self.among(match[1]), numbers)
-            known = self._known[statement] = _VALUE.sub(lambda match: self.value(match[1]), lists)
-        return known
+            translated = self._known[statement] = _VALUE.sub(lambda match: self.value(match[1]), lists)
+        return translated
 
     def behind(self, columns: Sequence[str], names: Sequence[str], backwards: bool) -> str:
         """Return the condition that ``columns`` sort after the named parameters, or before them if ``backwards``."""

@@ -68,10 +68,10 @@ def any_due(*kinds: Kind) -> str:
 
 def counted(*kinds: int, tables: tuple[str, ...] = ("taskmq_counts",)) -> str:
     """Return an expression for the queue's number of tasks of these kinds. ``tables`` are the count tables."""
-    wanted = ", ".join(map(str, kinds))
+    kind_list = ", ".join(map(str, kinds))
     sums = [
         f"""(SELECT coalesce(sum(n), 0) FROM taskmq_handlers h JOIN {table} c USING (handler_id)
-    WHERE h.queue_id=q.queue_id AND kind IN ({wanted}))"""
+    WHERE h.queue_id=q.queue_id AND kind IN ({kind_list}))"""
         for table in tables
     ]
     return sums[0] if len(sums) == 1 else f"({'+'.join(sums)})"

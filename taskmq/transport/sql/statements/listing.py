@@ -97,11 +97,11 @@ class Listings:
         names = [f"after{i}" for i in range(len(order))]
         ordered = ", ".join(f"{column} DESC" if backwards else column for column in order)
         while True:
-            where, after = "", {}
+            condition, after = "", {}
             if start is not None:
-                where = f" AND {self._dialect.behind(order, names, backwards)}"
+                condition = f" AND {self._dialect.behind(order, names, backwards)}"
                 after = dict(zip(names, start, strict=True))
-            text = f"{statement}{where} ORDER BY {ordered} LIMIT :piece"
+            text = f"{statement}{condition} ORDER BY {ordered} LIMIT :piece"
             rows = self._query(text, queue_id=self._queue_id, piece=chunk, **parameters, **after)
             yield from rows
             if len(rows) < chunk:
@@ -128,8 +128,8 @@ class Listings:
                 and (params.state is not TaskState.RETRYING or entry.retry_at is not None)
             )
 
-        found, after = page(entries, fits, params)
-        return [entry.ref for entry in found], after
+        page_entries, after = page(entries, fits, params)
+        return [entry.ref for entry in page_entries], after
 
     def _claimable(self, params: Line, now: int) -> Iterator[tuple[Place, Entry]]:
         """Yield ready tasks in claim order, followed by due tasks that have not been promoted yet."""
@@ -166,16 +166,20 @@ class Listings:
         def heads() -> Iterator[claim.Flow]:
             turns = self._walk(_TURNS, ("h1", "k2", "k3", "code"), behind) if self._partitions else iter(())
             chunk = FIRST_CHUNK
-            while some := list(islice(turns, chunk)):
-                entries.update((row[0], Entry(*row)) for row in self._query(_OF_SEQS, seqs=[row[5] for row in some]))
-                for h1, k2, k3, code, h2, seq in some:
+            while turn_rows := list(islice(turns, chunk)):
+                entries.update(
+                    (row[0], Entry(*row)) for row in self._query(_OF_SEQS, seqs=[row[5] for row in turn_rows])
+                )
+                for h1, k2, k3, code, h2, seq in turn_rows:
                     if seq in entries:  # otherwise the task has finished in the meantime
                         yield head_of(Turn(h1, k2, k3, code), (h1, h2, seq), aging)
                 chunk = min(2 * chunk, MAX_CHUNK)
 
         partitioned = self._partitions > 0
-        for place, key in in_turn(start, heads(), line, v=self._v, tag=self._tag, aging=aging, partitioned=partitioned):
-            yield place, entries[key[2]]
+        for position, key in in_turn(
+            start, heads(), line, v=self._v, tag=self._tag, aging=aging, partitioned=partitioned
+        ):
+            yield position, entries[key[2]]
 
     def _by_time(self, params: Line, now: int) -> Iterator[tuple[Moment, Entry]]:
         """Yield the tasks in one state, ordered by the timestamp that applies to that state."""
@@ -232,20 +236,20 @@ class Listings:
             rows = self._walk(_PARTITIONS, ("code",), None if after is None else (after,))
         if limit is not None:
             rows = islice(rows, limit)
-        while some := list(islice(rows, MAX_CHUNK)):
-            yield from self._infos(some, 1 << 62 if limit is None else MAX_COUNTED, by)
+        while chunk := list(islice(rows, MAX_CHUNK)):
+            yield from self._infos(chunk, 1 << 62 if limit is None else MAX_COUNTED, by)
 
     def _infos(self, rows: Sequence[Sequence[Any]], maximum: int, by: Order) -> Iterator[PartitionInfo]:
         lanes = [row[1] for row in rows]
         waiting: dict[int, int] = {}
         for at in range(0, len(lanes), COUNTS):
-            some = lanes[at : at + COUNTS]
-            some += [0] * (COUNTS - len(some))  # pad with an unused id so that the statement text is constant
-            named = {f"lane{i}": lane for i, lane in enumerate(some)}
-            waiting.update((int(lane), n) for lane, n in self._query(_COUNT, most=maximum, **named))
+            chunk = lanes[at : at + COUNTS]
+            chunk += [0] * (COUNTS - len(chunk))  # pad with an unused id so that the statement text is constant
+            lane_parameters = {f"lane{i}": lane for i, lane in enumerate(chunk)}
+            waiting.update((int(lane), n) for lane, n in self._query(_COUNT, most=maximum, **lane_parameters))
         busy = [row[1] for row in rows if row[0].startswith("!") and row[3]]
-        found = self._query(_HOLDERS, queue_id=self._queue_id, lanes=busy) if busy else ()
-        holders = {lane: (worker, task_id, since) for lane, _, worker, task_id, since in found}
+        holder_rows = self._query(_HOLDERS, queue_id=self._queue_id, lanes=busy) if busy else ()
+        holders = {lane: (worker, task_id, since) for lane, _, worker, task_id, since in holder_rows}
         heads = [seq for row in rows if (seq := _first(row)) is not None]
         tasks = {seq: (task_id, since) for seq, task_id, since in (self._query(_HEADS, seqs=heads) if heads else ())}
         dead = [row[7] for row in rows if row[7] is not None]

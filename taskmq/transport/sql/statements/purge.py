@@ -36,17 +36,17 @@ Query = Callable[..., Sequence[Sequence[Any]]]
 
 def waiting(query: Query, queue: str, code: str | None, until: int) -> list[int]:
     """Return some seqs, up to ``until``, of a queue's or partition's waiting tasks. Empty means none are left."""
-    found: list[int] = []
+    seqs: list[int] = []
     for lanes in _lanes(query, queue, code):
         for statement in _IN_LINE:
-            found += [row[0] for row in query(statement, lanes=lanes, until=until, most=MAX_TASKS)]
-        if len(found) >= MAX_TASKS:
-            return found
+            seqs += [row[0] for row in query(statement, lanes=lanes, until=until, most=MAX_TASKS)]
+        if len(seqs) >= MAX_TASKS:
+            return seqs
     values = {} if code is None else {"code": code}
-    later = query(
+    delayed_rows = query(
         _LATER.format("" if code is None else "code=:code AND "), queue=queue, until=until, most=MAX_TASKS, **values
     )
-    return found + [row[0] for row in later]
+    return seqs + [row[0] for row in delayed_rows]
 
 
 def _lanes(query: Query, queue: str, code: str | None) -> Iterator[list[int]]:

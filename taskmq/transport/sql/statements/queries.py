@@ -43,16 +43,16 @@ _LISTED = {
 """The query for a listing's tasks, keyed by (brief, finished)."""
 
 
-def _counts(table: str, wanted: str) -> str:
+def _counts(table: str, queue_filter: str) -> str:
     return f"""SELECT h.queue_id, kind, priority, sum(n) FROM taskmq_queues q {JOIN_HANDLERS}
   JOIN {table} c LOOKUP c.handler_id=h.handler_id
-  WHERE q.namespace=:namespace{wanted} GROUP BY 1, 2, 3"""
+  WHERE q.namespace=:namespace{queue_filter} GROUP BY 1, 2, 3"""
 
 
-def _by_handler(table: str, wanted: str) -> str:
+def _by_handler(table: str, queue_filter: str) -> str:
     return f"""SELECT h.queue_id, h.name, sum(n) FROM taskmq_queues q {JOIN_HANDLERS}
   JOIN {table} c LOOKUP c.handler_id=h.handler_id
-  WHERE q.namespace=:namespace{wanted} AND kind<{COUNT_DEAD} GROUP BY 1, 2"""
+  WHERE q.namespace=:namespace{queue_filter} AND kind<{COUNT_DEAD} GROUP BY 1, 2"""
 
 
 # The stored counts follow the stored state. Two kinds of task are therefore counted separately, each from a dedicated
@@ -62,23 +62,23 @@ _IN_LINE_TO_RETRY = f"""taskmq_tasks t ALONG ix_taskmq_tasks_retry
 WHERE t.retry_at IS NOT NULL AND t.state={READY} AND t.retry_at>:now"""
 
 
-def _misplaced(wanted: str) -> str:
+def _misplaced(queue_filter: str) -> str:
     """Return a query for the queues that have such tasks."""
     has = exists("{} AND t.queue_id=q.queue_id")
-    where = f"({has.format(_OVERDUE)} OR {has.format(_IN_LINE_TO_RETRY)})"
-    return f"SELECT q.queue_id FROM taskmq_queues q WHERE q.namespace=:namespace{wanted} AND {where}"
+    condition = f"({has.format(_OVERDUE)} OR {has.format(_IN_LINE_TO_RETRY)})"
+    return f"SELECT q.queue_id FROM taskmq_queues q WHERE q.namespace=:namespace{queue_filter} AND {condition}"
 
 
-def _counted(kind: str, which: str, place: int) -> str:
-    some = f"SELECT queue_id, lane, priority FROM {which} AND t.queue_id=:queue{place} LIMIT :most"
-    return f"SELECT queue_id, {kind} AS kind, priority, count(*) AS n FROM ({some}) s GROUP BY 1, 2, 3"
+def _counted(kind: str, which: str, index: int) -> str:
+    sample = f"SELECT queue_id, lane, priority FROM {which} AND t.queue_id=:queue{index} LIMIT :most"
+    return f"SELECT queue_id, {kind} AS kind, priority, count(*) AS n FROM ({sample}) s GROUP BY 1, 2, 3"
 
 
 QUEUES_PER_COUNT = 10
 """Number of queues whose misplaced tasks one statement counts."""
 COUNT_MISPLACED = " UNION ALL ".join(
-    _counted(kind, which, place)
-    for place in range(QUEUES_PER_COUNT)
+    _counted(kind, which, index)
+    for index in range(QUEUES_PER_COUNT)
     for kind, which in (
         (f"CASE WHEN lane IS NULL THEN {OVERDUE} ELSE {RETRY_OVERDUE} END", _OVERDUE),
         (f"{RETRY_IN_LINE}", _IN_LINE_TO_RETRY),
@@ -88,10 +88,10 @@ COUNT_MISPLACED = " UNION ALL ".join(
 
 # Select the first task of each priority in each ready list and serving order. An aging queue has only one of each. The
 # task rows are not joined, because PostgreSQL would scan all tasks if its statistics showed an empty table.
-def _next_in_turn(wanted: str) -> str:
+def _next_in_turn(queue_filter: str) -> str:
     return f"""
 WITH RECURSIVE
-wanted AS (SELECT q.queue_id, q.aging_us FROM taskmq_queues q WHERE q.namespace=:namespace{wanted}),
+wanted AS (SELECT q.queue_id, q.aging_us FROM taskmq_queues q WHERE q.namespace=:namespace{queue_filter}),
 levels(s1) AS (SELECT 0 UNION ALL SELECT s1+1 FROM levels WHERE s1<9),
 heads(queue_id, seq) AS (
   SELECT w.queue_id, (SELECT t.seq FROM taskmq_tasks t WHERE t.lane=-h.handler_id AND t.state={READY}
@@ -113,7 +113,7 @@ FROM heads WHERE seq IS NOT NULL
 """
 
 
-def _overdue_since(wanted: str) -> str:
+def _overdue_since(queue_filter: str) -> str:
     """Select queue, priority and due time of tasks that the next claim would make ready (memory/records.py)."""
     task = f"FROM {_OVERDUE} AND t.queue_id=q.queue_id ORDER BY t.due_at, t.seq LIMIT 1"
     block = """FROM taskmq_flows f WHERE f.queue_id=q.queue_id AND f.blocked_until IS NOT NULL AND f.blocked_until<=:now
@@ -121,7 +121,7 @@ def _overdue_since(wanted: str) -> str:
     head = (
         f"SELECT t.priority FROM taskmq_tasks t WHERE t.lane=f.flow_id AND t.state={READY} ORDER BY t.s1, t.s2, t.seq"
     )
-    queues = f"q.namespace=:namespace{wanted}"
+    queues = f"q.namespace=:namespace{queue_filter}"
     return f"""
 SELECT q.queue_id, (SELECT t.priority {task}), (SELECT t.due_at {task}) FROM taskmq_queues q WHERE {queues}
 UNION ALL
@@ -134,10 +134,10 @@ WHERE {queues} GROUP BY 1, 2
 """
 
 
-def _queues(wanted: str) -> str:
+def _queues(queue_filter: str) -> str:
     return f"""
 SELECT q.queue_id, name, config, paused, served, flows, CASE WHEN open_at>:now THEN open_at END
-FROM taskmq_queues q WHERE q.namespace=:namespace{wanted} ORDER BY name
+FROM taskmq_queues q WHERE q.namespace=:namespace{queue_filter} ORDER BY name
 """
 
 
@@ -239,31 +239,38 @@ class Queries:
         return [row[0] for row in self._query(QUEUE_NAMES)]
 
     def stats(self, queues: Sequence[str], now: int) -> list[QueueStats]:
-        wanted = " AND q.name IN @names" if queues else ""
+        queue_filter = " AND q.name IN @names" if queues else ""
         names: dict[str, Any] = {"names": queues} if queues else {}
         counts: dict[int, Counts] = {}
         handlers: dict[int, dict[str, int]] = {}
         for table in self._dialect.counts:
-            for queue_id, kind, priority, count in self._query(_counts(table, wanted), **names):
+            for queue_id, kind, priority, count in self._query(_counts(table, queue_filter), **names):
                 _add(counts.setdefault(queue_id, {}), (kind, priority), count)
-            for queue_id, name, count in self._query(_by_handler(table, wanted), **names):
+            for queue_id, name, count in self._query(_by_handler(table, queue_filter), **names):
                 _add(handlers.setdefault(queue_id, {}), name, count)
-        misplaced = [row[0] for row in self._query(_misplaced(wanted), now=now, **names)]
+        misplaced = [row[0] for row in self._query(_misplaced(queue_filter), now=now, **names)]
         for at in range(0, len(misplaced), QUEUES_PER_COUNT):
-            some = misplaced[at : at + QUEUES_PER_COUNT]
-            some += [0] * (QUEUES_PER_COUNT - len(some))  # pad with an unused id so that the statement text is constant
-            asked = {f"queue{place}": queue_id for place, queue_id in enumerate(some)}
-            for queue_id, kind, priority, count in self._query(COUNT_MISPLACED, now=now, most=MAX_COUNTED, **asked):
+            chunk = misplaced[at : at + QUEUES_PER_COUNT]
+            chunk += [0] * (
+                QUEUES_PER_COUNT - len(chunk)
+            )  # pad with an unused id so that the statement text is constant
+            queue_parameters = {f"queue{index}": queue_id for index, queue_id in enumerate(chunk)}
+            for queue_id, kind, priority, count in self._query(
+                COUNT_MISPLACED, now=now, most=MAX_COUNTED, **queue_parameters
+            ):
                 _add(counts.setdefault(queue_id, {}), (kind, priority), count)
         oldest: dict[int, dict[int, int]] = {}
-        waiting = [*self._query(_next_in_turn(wanted), **names), *self._query(_overdue_since(wanted), now=now, **names)]
+        waiting = [
+            *self._query(_next_in_turn(queue_filter), **names),
+            *self._query(_overdue_since(queue_filter), now=now, **names),
+        ]
         for queue_id, priority, since in waiting:
             if priority is not None and since is not None:
                 ages = oldest.setdefault(queue_id, {})
                 ages[priority] = max(now - since, ages.get(priority, 0))
         return [
             queue_stats(row, counts.get(row[0], {}), handlers.get(row[0], {}), oldest.get(row[0], {}))
-            for row in self._query(_queues(wanted), now=now, **names)
+            for row in self._query(_queues(queue_filter), now=now, **names)
         ]
 
     def line(self, params: Line, now: int) -> tuple[list[Row], str | None]:
@@ -272,8 +279,8 @@ class Queries:
             return [], after
         ended = params.state is TaskState.FAILED
         text = _LISTED[params.brief, ended]
-        found = {row["id" if ended else "seq"]: row for row in self._dicts(text, refs=refs)}
-        return [found[ref] for ref in refs if ref in found], after
+        rows_by_ref = {row["id" if ended else "seq"]: row for row in self._dicts(text, refs=refs)}
+        return [rows_by_ref[ref] for ref in refs if ref in rows_by_ref], after
 
     def partitions(
         self,
@@ -305,17 +312,17 @@ class Queries:
         return {row[0]: bool(row[1]) for row in self._query(checkpoints.OWNERS_AFTER, after=after, limit=limit)}
 
     def limits(self, keys: Sequence[str]) -> list[LimitInfo]:
-        wanted, some = (" AND limit_key IN @keys", {"keys": keys}) if keys else ("", {})
-        rows = self._query(LIMITS.format(wanted=wanted), **some)
+        key_filter, parameters = (" AND limit_key IN @keys", {"keys": keys}) if keys else ("", {})
+        rows = self._query(LIMITS.format(wanted=key_filter), **parameters)
         return [LimitInfo(key=key, running=running, parked=int(parked)) for key, running, parked in rows]
 
     def booked(self, keys: Sequence[str], now: int) -> list[RateRow]:
-        wanted, some = (" AND limit_key IN @keys", {"keys": keys}) if keys else ("", {})
-        return [RateRow(*row) for row in self._query(BOOKED.format(wanted=wanted), now=now, **some)]
+        key_filter, parameters = (" AND limit_key IN @keys", {"keys": keys}) if keys else ("", {})
+        return [RateRow(*row) for row in self._query(BOOKED.format(wanted=key_filter), now=now, **parameters)]
 
     def next_token(self, queues: Sequence[str]) -> int | None:
-        moment: int | None = self._query(OPENS_AT, names=queues)[0][0]
-        return moment
+        opens_at: int | None = self._query(OPENS_AT, names=queues)[0][0]
+        return opens_at
 
     def spent(self, now: int, limit: int) -> list[str]:
         return [row[0] for row in self._query(SPENT, now=now, limit=limit)]
@@ -342,7 +349,7 @@ class Queries:
 
     def stages_between(self, workflow: str, first: int, last: int) -> list[Stage]:
         rows = self._query(STAGES_BETWEEN, workflow=workflow, first=first, last=last)
-        return sorted(map(stage, rows), key=lambda found: found.first)
+        return sorted(map(stage, rows), key=lambda stored_stage: stored_stage.first)
 
     def stale_workflows(self, now: int, limit: int) -> list[str]:
         return [row[0] for row in self._query(STALE, now=now, limit=limit)]
@@ -351,10 +358,10 @@ class Queries:
         return [row[0] for row in self._query(due.BY_STEPS.get(kind, kind) if self._steps else kind, now=now)]
 
     def allowances(self) -> tuple[Allowance, Allowance]:
-        found = self._query(APPLICATION)
-        if not found:
+        application_rows = self._query(APPLICATION)
+        if not application_rows:
             return Allowance(), Allowance()
-        application = found[0][0]
+        application = application_rows[0][0]
         submits, starts = (
             allowance_of([QuotaRow(*row) for row in self._query(QUOTAS, names=names)]) for names in (SUBMITS, STARTS)
         )

@@ -188,25 +188,27 @@ def only_heads(dialect: Dialect, lines: str) -> str:
 
 def standing(dialect: Dialect, lines: str, *, first_only: bool) -> str:
     """Return a query for the ``Row`` values of ``lines`` (handlers ``n``, queues ``x``) and of ``:queues``."""
-    moment = f"{dialect.least}({', '.join(f'coalesce({first(kind)}, {NEVER})' for kind in (TASK, LEASE, BLOCK))})"
+    earliest_timer = (
+        f"{dialect.least}({', '.join(f'coalesce({first(kind)}, {NEVER})' for kind in (TASK, LEASE, BLOCK))})"
+    )
     return f"""{_with_heads(dialect, lines)}
-SELECT * FROM (SELECT name, CASE WHEN {_PARKED} THEN 0 ELSE {moment} END AS moment,
+SELECT * FROM (SELECT name, CASE WHEN {_PARKED} THEN 0 ELSE {earliest_timer} END AS moment,
     coalesce({first_expiry(partial=dialect.steps)}, {NEVER}) AS expiry, -1 AS band, 0.0 AS service, 0.0 AS top
   FROM rare {_ITS_QUEUE} {_ONCE}) r WHERE moment<{NEVER} OR expiry<{NEVER}
 UNION ALL {_FIRST if first_only else _ALL}
 """
 
 
-def found(first: Iterable[QueueRank], others: Sequence[Row], maximum: int) -> Found:
+def found(first: Iterable[QueueRank], timer_rows: Sequence[Row], maximum: int) -> Found:
     """Combine ready lists in serving order with the other rows."""
     lines: dict[str, QueueRank] = {}
     for line in first:
         lines.setdefault(line.name, line)  # a queue competes with the first of its lists
     leaders: dict[int, float] = {}
-    for row in others:
+    for row in timer_rows:
         if row.moment == 0:
             leaders[row.band] = max(row.service, leaders.get(row.band, 0.0))
-    return Found([*lines.values()][:maximum], leaders, [row[:3] for row in others])
+    return Found([*lines.values()][:maximum], leaders, [row[:3] for row in timer_rows])
 
 
 def newest_of(rows: Sequence[Sequence[Any]]) -> _Newest:
@@ -231,30 +233,38 @@ class QueueRanker:
         self._known: dict[tuple[str, ...], SubscriptionIds] = {}
         self._standing = standing(dialect, given_lines(dialect), first_only=dialect.steps)
 
-    def names(self, query: Query, names: Sequence[str], *, sure: bool) -> Sequence[str]:
+    def names(self, query: Query, names: Sequence[str], *, accepts_all_tasks: bool) -> Sequence[str]:
         """Return the queues that determine whether and when there is work, or all of them if there are few."""
         if len(names) < self.many:
             return names
-        some = self.rank(query, names, 1, sure=sure)
-        return [*{line.name for line in some.first}.union(name for name, _, _ in some.others)]
+        ranking = self.rank(query, names, 1, accepts_all_tasks=accepts_all_tasks)
+        return [*{line.name for line in ranking.first}.union(name for name, _, _ in ranking.others)]
 
-    def rank(self, query: Query, names: Sequence[str], maximum: int, *, sure: bool) -> Found:
-        """Rank these queues and return the first ``maximum``. ``sure`` means that the claim accepts every task."""
-        known = self._numbers(query, names)
+    def rank(self, query: Query, names: Sequence[str], maximum: int, *, accepts_all_tasks: bool) -> Found:
+        """Rank these queues and return the first ``maximum``. ``accepts_all_tasks`` means that the claim accepts every task."""
+        subscription = self._numbers(query, names)
         while True:
-            newest, some = self._step(query, known) if self._dialect.steps else self._leaf(query, known)
-            if (newer := self._caught_up(query, known, newest)) is known:
+            newest, candidates = (
+                self._step(query, subscription) if self._dialect.steps else self._leaf(query, subscription)
+            )
+            if (newer := self._caught_up(query, subscription, newest)) is subscription:
                 break
-            known = newer
-        to_examine = max(len(some.get(what, known.queues)) for what in ("queues", "lines"))
-        known.examined_many = known.rest > 0 or to_examine >= known.few
-        if some == {"queues": set(), "lines": set()}:
+            subscription = newer
+        to_examine = max(len(candidates.get(kind, subscription.queues)) for kind in ("queues", "lines"))
+        subscription.examined_many = subscription.rest > 0 or to_examine >= subscription.few
+        if candidates == {"queues": set(), "lines": set()}:
             return Found([], {}, [])
-        given = known.given | self._pack(known.handlers, some)
+        parameters = subscription.given | self._pack(subscription.handlers, candidates)
         rows = [
             *map(
                 Row._make,
-                self._query(query, self._standing, **given, most=sure * maximum * known.lines, sure=int(sure)),
+                self._query(
+                    query,
+                    self._standing,
+                    **parameters,
+                    most=accepts_all_tasks * maximum * subscription.lines,
+                    sure=int(accepts_all_tasks),
+                ),
             )
         ]
         first = [QueueRank(row.band, row.service, row.name, row.top) for row in rows if row.is_line]
@@ -264,77 +274,83 @@ class QueueRanker:
 
     def _numbers(self, query: Query, names: Sequence[str]) -> SubscriptionIds:
         key = tuple(names)
-        known = self._known.get(key)
-        return self._learn(query, key) if known is None or known.end < monotonic() else known
+        subscription = self._known.get(key)
+        return self._learn(query, key) if subscription is None or subscription.end < monotonic() else subscription
 
-    def _caught_up(self, query: Query, known: SubscriptionIds, newest: _Newest) -> SubscriptionIds:
+    def _caught_up(self, query: Query, subscription: SubscriptionIds, newest: _Newest) -> SubscriptionIds:
         """Return the ids, updated for this newest handler. The same object is returned if it is still valid."""
-        if newest == known.newest:
-            return known
-        return self._learn(query, known.subscribed, known if newest.handler > known.newest.handler else None)
+        if newest == subscription.newest:
+            return subscription
+        return self._learn(
+            query, subscription.subscribed, subscription if newest.handler > subscription.newest.handler else None
+        )
 
-    def _step(self, query: Query, known: SubscriptionIds) -> tuple[_Newest, dict[str, set[int]]]:
+    def _step(self, query: Query, subscription: SubscriptionIds) -> tuple[_Newest, dict[str, set[int]]]:
         """Skip-scan for ``lines`` with tasks and ``queues`` with rare state. Omit either if there are too many."""
-        maximum = known.few
-        resting = {"lane_above": known.bounds["lane_last"]} if known.rest else {}
-        rows = self._query(query, _STEPS, **known.bounds | resting, steps=maximum)
+        maximum = subscription.few
+        resting = {"lane_above": subscription.bounds["lane_last"]} if subscription.rest else {}
+        rows = self._query(query, _STEPS, **subscription.bounds | resting, steps=maximum)
         seen = [row[:3] for row in rows if row[0] != "newest"]
         truncated = {kind for kind, _, step in seen if step >= maximum}
-        some = {}
+        candidates = {}
         if truncated <= {"lined"}:
-            rare = {known.handlers.get(x, 0) if kind == "parked" else x for kind, x, _ in seen if kind != "lined"}
-            some["queues"] = known.queues.keys() & rare
+            rare = {
+                subscription.handlers.get(x, 0) if kind == "parked" else x for kind, x, _ in seen if kind != "lined"
+            }
+            candidates["queues"] = subscription.queues.keys() & rare
         if not resting and "lined" not in truncated:
-            some["lines"] = known.handlers.keys() & {-x for kind, x, _ in seen if kind == "lined"}
-        known.rest = RANKINGS_WITHOUT_SCAN if "lined" in truncated else max(0, known.rest - 1)
-        return newest_of(rows), some
+            candidates["lines"] = subscription.handlers.keys() & {-x for kind, x, _ in seen if kind == "lined"}
+        subscription.rest = RANKINGS_WITHOUT_SCAN if "lined" in truncated else max(0, subscription.rest - 1)
+        return newest_of(rows), candidates
 
-    def _leaf(self, query: Query, known: SubscriptionIds) -> tuple[_Newest, dict[str, set[int]]]:
+    def _leaf(self, query: Query, subscription: SubscriptionIds) -> tuple[_Newest, dict[str, set[int]]]:
         """Like ``_step``, by pages, which show only that a queue has tasks. With too many pages, check each queue."""
-        bounds, seen = dict(known.bounds), set[int]()
-        for _ in range(1 if known.rest else 1 + len(known.queues) // (2 * PAGE)):
+        bounds, seen = dict(subscription.bounds), set[int]()
+        for _ in range(1 if subscription.rest else 1 + len(subscription.queues) // (2 * PAGE)):
             rows = self._query(query, f"{_PAGE} UNION ALL {NEWEST}", **bounds)
             page = {row[1]: row[2] for row in rows if row[0] != "newest"}
-            seen |= known.queues.keys() & page
+            seen |= subscription.queues.keys() & page
             if sum(page.values()) < PAGE:
                 rare = seen
                 break
             bounds["queue_id_above"] = max(page)
         else:
-            known.rest = max(0, known.rest - 1) if known.rest else RANKINGS_WITHOUT_SCAN
-            occupied = self._query(query, _occupied(self._dialect), queues=known.given["queues"])
+            subscription.rest = max(0, subscription.rest - 1) if subscription.rest else RANKINGS_WITHOUT_SCAN
+            occupied = self._query(query, _occupied(self._dialect), queues=subscription.given["queues"])
             seen, rare = {row[0] for row in occupied}, {row[0] for row in occupied if row[1]}
-        return newest_of(rows), {"queues": rare, "lines": known.lines_of(seen)}
+        return newest_of(rows), {"queues": rare, "lines": subscription.lines_of(seen)}
 
-    def _pack(self, handlers: dict[int, int], some: dict[str, set[int]]) -> dict[str, str]:
+    def _pack(self, handlers: dict[int, int], candidates: dict[str, set[int]]) -> dict[str, str]:
         """Pack the ids of ``queues`` and ``lines`` as parameters."""
         return {
-            what: self._dialect.pack_given(
-                (handlers[n] << _BITS) + n if what == "lines" else n for n in sorted(numbers)
+            kind: self._dialect.pack_given(
+                (handlers[n] << _BITS) + n if kind == "lines" else n for n in sorted(numbers)
             )
-            for what, numbers in some.items()
+            for kind, numbers in candidates.items()
         }
 
-    def _learn(self, query: Query, key: tuple[str, ...], known: SubscriptionIds | None = None) -> SubscriptionIds:
-        """Read the ids of these queues, or only the newer ids if some are ``known``."""
+    def _learn(
+        self, query: Query, key: tuple[str, ...], subscription: SubscriptionIds | None = None
+    ) -> SubscriptionIds:
+        """Read the ids of these queues, or only the newer ids if some are ``subscription``."""
         newest = newest_of(self._query(query, NEWEST))
-        if known is None:
+        if subscription is None:
             names, handlers, end = frozenset(key), dict[int, int](), monotonic() + REFRESH_INTERVAL
             rows = self._query(query, OF_NAMES, names=key)
         else:
-            names, handlers, end = known.names, known.handlers, known.end
-            rows = [row for row in self._query(query, NEWER, newest=known.newest.handler) if row[0] in names]
+            names, handlers, end = subscription.names, subscription.handlers, subscription.end
+            rows = [row for row in self._query(query, NEWER, newest=subscription.newest.handler) if row[0] in names]
             if not rows:
-                known.newest = newest
-                return known
+                subscription.newest = newest
+                return subscription
         handlers = {**handlers, **{handler: queue for _, queue, handler in rows}}
         queues: dict[int, list[int]] = {}
         for handler, queue in handlers.items():
             queues.setdefault(queue, []).append(handler)
-        known = SubscriptionIds(
+        subscription = SubscriptionIds(
             key,
             names,
-            (known.id_of if known else {}) | {name: queue for name, queue, _ in rows},
+            (subscription.id_of if subscription else {}) | {name: queue for name, queue, _ in rows},
             handlers,
             queues,
             lines=1 + max(map(len, queues.values()), default=0),  # plus one for the queue's partitions
@@ -343,9 +359,9 @@ class QueueRanker:
             bounds=between(queue_id=queues, handler_id=handlers, lane=[-handler for handler in handlers]),
             end=end,
         )
-        others = [(other, numbers) for other, numbers in self._known.items() if other != key]
-        self._known = dict([*others[1 - MAX_SUBSCRIPTIONS :], (key, known)])
-        return known
+        other_subscriptions = [(other, numbers) for other, numbers in self._known.items() if other != key]
+        self._known = dict([*other_subscriptions[1 - MAX_SUBSCRIPTIONS :], (key, subscription)])
+        return subscription
 
     def _query(self, query: Query, statement: str, /, **parameters: Any) -> Sequence[Sequence[Any]]:
         values = self._dialect.values({"namespace": self._namespace, **parameters})

@@ -43,13 +43,13 @@ def count_tasks(
 
 def allowance_of(rows: Sequence[QuotaRow]) -> Allowance:
     """Combine the limit and the rate in these rows into an ``Allowance``, without counting tasks."""
-    made = Allowance()
+    allowance = Allowance()
     for row in rows:
         if row.per_us is None:
-            made.most = row.most
+            allowance.most = row.most
         else:
-            made.rate, made.booked = Rate(count=row.most, per=row.per_us / 1e6, burst=row.burst), row.booked
-    return made
+            allowance.rate, allowance.booked = Rate(count=row.most, per=row.per_us / 1e6, burst=row.burst), row.booked
+    return allowance
 
 
 class QuotaStatements:

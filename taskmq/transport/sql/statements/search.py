@@ -32,10 +32,10 @@ _OF_HISTORY = ("finished_at", "delete_at", "reason", "error", "traceback", "resu
 _COLUMNS = ("queue", *_SHARED, *_OF_TASK, *_OF_HISTORY)
 
 
-def _select(table: str, own: Sequence[str]) -> str:
+def _select(table: str, table_columns: Sequence[str]) -> str:
     """Return a SELECT that has the same columns in the same order for unfinished and finished tasks."""
     columns = [f"t.{name}" for name in _SHARED]
-    columns += [f"t.{name}" if name in own else f"NULL AS {name}" for name in (*_OF_TASK, *_OF_HISTORY)]
+    columns += [f"t.{name}" if name in table_columns else f"NULL AS {name}" for name in (*_OF_TASK, *_OF_HISTORY)]
     return f"SELECT q.name AS queue, {', '.join(columns)} FROM {table} t JOIN taskmq_queues q USING (queue_id)"
 
 
@@ -85,7 +85,7 @@ _QUEUE = "(SELECT queue_id FROM taskmq_queues WHERE namespace=:namespace AND nam
 def find(query: Query, dialect: Dialect, params: Find, now: int) -> tuple[list[Row], str | None]:
     """Return one page of tasks and the cursor of the next page."""
     backwards = not (isinstance(params, Search) and params.oldest_first)
-    where, values = _conditions(params, dialect.has_tag)
+    filters, values = _conditions(params, dialect.has_tag)
     values |= {"now": now, "limit": params.limit + 1, "look": params.look, "text": params.text}
     id_range = []
     if params.after is not None:
@@ -105,9 +105,9 @@ def find(query: Query, dialect: Dialect, params: Find, now: int) -> tuple[list[R
             values["last"] = last
     rows: list[Row] = []
     for part in parts:
-        texts = () if params.text is None else part.texts
-        has_text = f"({' OR '.join(map(dialect.has_text.format, texts))})" if texts else ""
-        conditions = " AND ".join(filter(None, [*where, part.states, has_text, *([] if params.look else id_range)]))
+        text_columns = () if params.text is None else part.texts
+        has_text = f"({' OR '.join(map(dialect.has_text.format, text_columns))})" if text_columns else ""
+        conditions = " AND ".join(filter(None, [*filters, part.states, has_text, *([] if params.look else id_range)]))
         if params.look is None:
             rows += as_rows(query(f"{part.select} WHERE {conditions} {order} :limit", **values))
             continue
@@ -115,12 +115,12 @@ def find(query: Query, dialect: Dialect, params: Find, now: int) -> tuple[list[R
         # A subquery that only tests the tag lets SQLite read nothing but the index.
         tagged = f"t.id IN ({_ids(part, [*id_range, dialect.has_tag])})"
         scanned = _ids(part, id_range if params.tag is None else [tagged])
-        scanned = scanned.replace("t.id", ", ".join(dict.fromkeys([*part.asked, *texts])), 1)
+        scanned = scanned.replace("t.id", ", ".join(dict.fromkeys([*part.asked, *text_columns])), 1)
         for column, same in _WITHOUT_JOIN:
             conditions = conditions.replace(column, same)
-        found = query(f"SELECT t.id FROM ({scanned} {order} :look) t WHERE {conditions} {order} :limit", **values)
-        if found:
-            rows += as_rows(query(part.select + BY_ID, ids=[row[0] for row in found]))
+        id_rows = query(f"SELECT t.id FROM ({scanned} {order} :look) t WHERE {conditions} {order} :limit", **values)
+        if id_rows:
+            rows += as_rows(query(part.select + BY_ID, ids=[row[0] for row in id_rows]))
     rows.sort(key=itemgetter("id"), reverse=backwards)
     return rows[: params.limit], rows[params.limit - 1]["id"] if len(rows) > params.limit else last
 

@@ -176,9 +176,9 @@ class SharedStatements(StageStatements, ScheduleStatements, QuotaStatements, Che
     def seqs_of(self, queue_id: int, lanes: Sequence[int]) -> list[int]:
         seqs = [row[0] for state in (DUE, RUNNING) for row in self._query(SEQS_OF_QUEUE.format(state), queue=queue_id)]
         for start in range(0, len(lanes), _CHUNK_SIZE):
-            some = lanes[start : start + _CHUNK_SIZE]
+            chunk = lanes[start : start + _CHUNK_SIZE]
             seqs += [
-                row[0] for state in (READY, PARKED) for row in self._query(SEQS_OF_LANES.format(state), lanes=some)
+                row[0] for state in (READY, PARKED) for row in self._query(SEQS_OF_LANES.format(state), lanes=chunk)
             ]
         return sorted(seqs)
 
@@ -260,10 +260,15 @@ class SharedStatements(StageStatements, ScheduleStatements, QuotaStatements, Che
         rows = self._query(DEAD_LETTER + self.dialect.lock, id=task_id, namespace=self.namespace)
         return DeadLetter(*rows[0]) if rows else None
 
-    def revive(self, task_id: str, seq: int, queue: QueueRow, place: Position, available_at: int) -> None:
+    def revive(self, task_id: str, seq: int, queue: QueueRow, position: Position, available_at: int) -> None:
         values = {"id": task_id, "seq": seq, "queue": queue.queue_id, "aging": queue.aging_us}
-        where = {"lane": place.lane, "state": place.state, "handler": place.handler_id, "available_at": available_at}
-        self._execute(REVIVE, **values, **where)
+        position_values = {
+            "lane": position.lane,
+            "state": position.state,
+            "handler": position.handler_id,
+            "available_at": available_at,
+        }
+        self._execute(REVIVE, **values, **position_values)
         self._execute(DELETE_RECORDS, ids=[task_id])
 
     def held_queues(self, task_ids: Sequence[str]) -> dict[str, tuple[str, str]]:

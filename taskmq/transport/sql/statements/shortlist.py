@@ -38,11 +38,11 @@ class Statements:
     """
 
     def __init__(self, *, indexed: str, due: Sequence[str], in_line: str, order: str, having: Having) -> None:
-        each = " UNION ALL ".join(f"(SELECT queue_id FROM {rows} LIMIT {MAX_DUE})" for rows in due)
+        due_queries = " UNION ALL ".join(f"(SELECT queue_id FROM {rows} LIMIT {MAX_DUE})" for rows in due)
         urgent = f"""FROM taskmq_tasks ALONG ix_taskmq_tasks_urgent
   WHERE {in_line} AND s1 IN #heads AND {BETWEEN} ORDER BY {order}"""
         self.indexed = indexed
-        self.changes = f"""SELECT 'due', queue_id, count(*), NULL FROM ({each}) d GROUP BY queue_id
+        self.changes = f"""SELECT 'due', queue_id, count(*), NULL FROM ({due_queries}) d GROUP BY queue_id
 UNION ALL (SELECT 'urgent', queue_id, 1, NULL {urgent} LIMIT 1) UNION ALL {NEWEST}"""
         self.urgent = f"SELECT s1, queue_id, count(*) FROM (SELECT s1, queue_id {urgent} LIMIT {PAGE}) t GROUP BY 1, 2"
         self.arrivals = _arrivals(having, " AND s1=:head", " AND h1=:head")

@@ -27,7 +27,7 @@ def queue_stats(row: Sequence[Any], counts: Counts, handlers: dict[str, int], ol
     _, name, config, paused, served, partitions, next_start_at = row
 
     def total(kind: int) -> int:
-        return sum(count for (known, _), count in counts.items() if known == kind)
+        return sum(count for (counted_kind, _), count in counts.items() if counted_kind == kind)
 
     by_priority = {}
     for priority in range(MAX_PRIORITY, -1, -1):

@@ -81,8 +81,8 @@ class StageStatements(ParkedStatements):
 
     def lock_stages(self, workflow: str, firsts: Iterable[int]) -> list[Stage]:
         """Lock, in order, and return the stages that begin with these steps."""
-        wanted = {"namespace": self.namespace, "workflow": workflow, "firsts": sorted(set(firsts))}
-        return [stage(row) for row in self._query(STAGES_AT + self.dialect.lock, **wanted)]
+        parameters = {"namespace": self.namespace, "workflow": workflow, "firsts": sorted(set(firsts))}
+        return [stage(row) for row in self._query(STAGES_AT + self.dialect.lock, **parameters)]
 
     def add_stages(self, workflow: str, stages: Iterable[Stage], look_at: int) -> None:
         """Insert stages."""
@@ -101,8 +101,8 @@ class StageStatements(ParkedStatements):
 
     def write_stages(self, workflow: str, stages: Iterable[Stage]) -> None:
         """Update the mutable fields of stages."""
-        for one in stages:
-            values = {"first": one.first, "size": one.size, "waits": one.waits}
+        for changed_stage in stages:
+            values = {"first": changed_stage.first, "size": changed_stage.size, "waits": changed_stage.waits}
             self._execute(WRITE, namespace=self.namespace, workflow=workflow, **values)
 
     def schedule_review(self, workflow: str, when: int) -> None:

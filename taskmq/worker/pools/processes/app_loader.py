@@ -47,23 +47,23 @@ class AppLocation(msgspec.Struct, array_like=True):
 # ── in the worker's process ──
 
 
-def locate_app(app: RunnableApp, place: str | None) -> AppLocation:
-    """Determine how children import this app. ``place`` is its ``module:attribute``, if known.
+def locate_app(app: RunnableApp, import_path: str | None) -> AppLocation:
+    """Determine how children import this app. ``import_path`` is its ``module:attribute``, if known.
 
     Raise ConfigError if no module has the app.
     """
     modules = list(dict.fromkeys(task.function.__module__ for task in app.handlers.values()))
-    where = _split(place) if place is not None else _search(app, modules)
-    if where is None:
+    module_and_attribute = _split(import_path) if import_path is not None else _search(app, modules)
+    if module_and_attribute is None:
         raise ConfigError(
             "pool processes: its child processes import the app, and no module has this one. Assign it at the top "
             "level of a module, as in app = App(…), or pass its location: import_as='shop.tasks:app'"
         )
-    names = [where[0], *modules]
+    names = [module_and_attribute[0], *modules]
     script = _script() if "__main__" in names else None
     real = dict.fromkeys(script[0] if script and name == "__main__" else name for name in names)
-    module, *others = real
-    return AppLocation((module, where[1]), others, script)
+    module, *other_modules = real
+    return AppLocation((module, module_and_attribute[1]), other_modules, script)
 
 
 def reject_in_child() -> None:
@@ -75,8 +75,8 @@ def reject_in_child() -> None:
         )
 
 
-def _split(place: str) -> tuple[str, str]:
-    module, _, attribute = place.partition(":")
+def _split(import_path: str) -> tuple[str, str]:
+    module, _, attribute = import_path.partition(":")
     return module, attribute or "app"
 
 
@@ -113,19 +113,19 @@ def mark_as_child() -> None:
     _inside = True
 
 
-def import_app(home: AppLocation) -> Any:
+def import_app(location: AppLocation) -> Any:
     """Import all modules and return the object that should be the app. Import errors propagate."""
-    if home.script is not None:
-        name, path = home.script
+    if location.script is not None:
+        name, path = location.script
         _import_script(name, path) if path else importlib.import_module(name)
-    module, attribute = home.app
-    found: Any = importlib.import_module(module)
+    module, attribute = location.app
+    app: Any = importlib.import_module(module)
     for part in attribute.split("."):
-        found = getattr(found, part, None)
-    found = as_app(found)
-    for other in home.modules:
+        app = getattr(app, part, None)
+    app = as_app(app)
+    for other in location.modules:
         importlib.import_module(other)
-    return found
+    return app
 
 
 def _import_script(name: str, path: str) -> ModuleType:

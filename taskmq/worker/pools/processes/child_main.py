@@ -212,9 +212,9 @@ class ChildMain:
             self._send_kept()
 
     def _send_kept(self) -> None:
-        kept = self._box.kept()
-        if kept:
-            self._deliver(kept)
+        buffered_messages = self._box.kept()
+        if buffered_messages:
+            self._deliver(buffered_messages)
             self._box.sent()
             self._kept_since = None
 

@@ -65,8 +65,8 @@ class ChildState:
 class Slot:
     """A worker slot: its active child, and the replacement that is starting or on standby."""
 
-    def __init__(self, place: int) -> None:
-        self.place = place
+    def __init__(self, index: int) -> None:
+        self.place = index
         self.child: ChildState | None = None
         self.next: ChildState | None = None
         self.previous: ChildState | None = None

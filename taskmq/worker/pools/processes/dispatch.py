@@ -25,11 +25,11 @@ BATCH_BYTES = 1 << 18
 
 
 def room(
-    left: int, in_flight: int, run_time: float | None, elapsed: float | None, recently_revoked: bool = False
+    remaining_tasks: int, in_flight: int, run_time: float | None, elapsed: float | None, recently_revoked: bool = False
 ) -> int:
     """Return how many jobs may be sent to a child now.
 
-    * ``left``: How many more it may run before it is replaced, or at least a batch if there is no limit.
+    * ``remaining_tasks``: How many more it may run before it is replaced, or at least a batch if there is no limit.
     * ``in_flight``: How many it has in flight.
     * ``run_time``: The average duration of recent runs, or None before the first.
     * ``elapsed``: How long its current job has been running, or None if it has none.
@@ -39,8 +39,8 @@ def room(
     if run_time is not None and not recently_revoked:
         batch = min(BATCH, int(FILL / max(run_time, elapsed or 0.0, MIN_RUN_TIME)))
     if not batch:
-        return max(0, min(left, 1 - in_flight))
-    return max(0, min(left, batch)) if in_flight <= batch else 0
+        return max(0, min(remaining_tasks, 1 - in_flight))
+    return max(0, min(remaining_tasks, batch)) if in_flight <= batch else 0
 
 
 class Opening(NamedTuple):
@@ -82,21 +82,21 @@ class Dispatch:
                     return
 
     def _openings(self, now: float) -> list[Opening]:
-        found = []
+        openings = []
         for slot in self._supervisor.slots:
             if slot.child is not None:
                 maximum = self._room(slot.child, now)
                 if maximum > 0:
-                    found.append(Opening(slot, slot.child, maximum))
-        return sorted(found, key=lambda opening: len(opening.child.in_flight))
+                    openings.append(Opening(slot, slot.child, maximum))
+        return sorted(openings, key=lambda opening: len(opening.child.in_flight))
 
     def _room(self, child: ChildState, now: float) -> int:
         if child.retiring or child.revoking or child.marking is not None or child.process.stuck or child.leaving:
             return 0
-        left = BATCH if self._max_tasks is None else self._max_tasks - child.count
+        remaining_tasks = BATCH if self._max_tasks is None else self._max_tasks - child.count
         current = child.in_flight.get(child.running)
         elapsed = None if current is None else now - current.job.started
-        return room(left, len(child.in_flight), self._run_time, elapsed, child.recently_revoked)
+        return room(remaining_tasks, len(child.in_flight), self._run_time, elapsed, child.recently_revoked)
 
     def _fill(self, slot: Slot, child: ChildState, maximum: int, now: float) -> bool:
         """Send up to ``maximum`` jobs. Return False if none was sent because the next one needs an idle child."""

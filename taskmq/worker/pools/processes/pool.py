@@ -328,9 +328,9 @@ class ProcessesPool(Pool):
             child.process.push()
             self._supervisor.watch(slot, child)
         if events & selectors.EVENT_READ:
-            messages, more = child.process.receive()
+            messages, is_open = child.process.receive()
             self._handle_messages(slot, child, messages)
-            if not more:
+            if not is_open:
                 self._dead(slot, child)
 
     def _on_death(self, slot: Slot, child: ChildState, events: int) -> None:
@@ -421,34 +421,34 @@ class ProcessesPool(Pool):
         """Clean up after a child's socket has closed or its process has exited, and read its last outcomes."""
         child.dead = True
         self._supervisor.forget(child)
-        how = child.process.reap()
+        exit_description = child.process.reap()
         self._handle_messages(slot, child, child.process.unsent())
         number, at = child.process.box.started()
         # A child that was killed at the end of the grace period may exit only after it was asked to leave.
-        if self._supervisor.lost(slot, child, how) and (child.in_flight or not child.leaving):
-            self._settle_dead_child(slot, child, number, at, how)
+        if self._supervisor.lost(slot, child, exit_description) and (child.in_flight or not child.leaving):
+            self._settle_dead_child(slot, child, number, at, exit_description)
 
-    def _settle_dead_child(self, slot: Slot, child: ChildState, number: int, at: float, how: str) -> None:
+    def _settle_dead_child(self, slot: Slot, child: ChildState, number: int, at: float, exit_description: str) -> None:
         """Fail the job that a dead child was running, and return its other jobs without consuming an attempt."""
         crashed = child.in_flight.pop(number, None)
         self._queue.running[slot.place] = None
-        rest = {key: flight.job for key, flight in child.in_flight.items()}
+        remaining_jobs = {key: flight.job for key, flight in child.in_flight.items()}
         child.in_flight.clear()
         self._awaited.discard(child)
         if crashed is None:
-            log.warning("child %d %s between two tasks; starting a replacement", child.process.pid, how)
+            log.warning("child %d %s between two tasks; starting a replacement", child.process.pid, exit_description)
         else:
             child.process.kill()  # after a crash, the handler's subprocesses are still running
             job = crashed.job
             job.started, job.ended = at, monotonic()
             self._note(child, number, job, child.process.box.noted())
-            self._queue.done(job, self._enforcement.outcome(child, number, job, how))
+            self._queue.done(job, self._enforcement.outcome(child, number, job, exit_description))
         if self._withdrawing:
-            self._returned |= rest
+            self._returned |= remaining_jobs
             if not self._awaited:
                 self._give_back()
         else:
-            self._queue.put_back(list(rest.values()))
+            self._queue.put_back(list(remaining_jobs.values()))
 
     # ── shutdown ──
 
@@ -458,8 +458,8 @@ class ProcessesPool(Pool):
             child.leaving = True
             child.process.send(protocol.frame(protocol.Leave()))
         self._withdrawing = True
-        while (left := self._end_at - monotonic()) > 0 and self._supervisor.all():
-            self._select(left)
+        while (remaining_seconds := self._end_at - monotonic()) > 0 and self._supervisor.all():
+            self._select(remaining_seconds)
 
     def _kill_children(self) -> None:
         """Kill the remaining children and return their jobs as far as possible."""

@@ -163,15 +163,15 @@ class Frames:
 
     def feed(self, data: bytes) -> Iterator[memoryview]:
         """Add received data and yield the encoded messages that are now complete."""
-        whole = self._rest + data if self._rest else data
-        view, at, end = memoryview(whole), 0, len(whole)
+        buffer = self._rest + data if self._rest else data
+        view, at, end = memoryview(buffer), 0, len(buffer)
         while end - at >= 4:
-            (length,) = LENGTH.unpack_from(whole, at)
+            (length,) = LENGTH.unpack_from(buffer, at)
             if end - at - 4 < length:
                 break
             yield view[at + 4 : at + 4 + length]
             at += 4 + length
-        self._rest = whole[at:]
+        self._rest = buffer[at:]
 
 
 def work(number: int, usable_until: float, delivery: Delivery) -> Work:

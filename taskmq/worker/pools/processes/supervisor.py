@@ -63,7 +63,7 @@ class Supervisor:
         max_tasks: int | None,
         max_memory: int | None,
     ) -> None:
-        self.slots = [Slot(place) for place in range(len(queue.running))]
+        self.slots = [Slot(index) for index in range(len(queue.running))]
         self.startup_error = ""
         queue.slots = 0  # until the first child is ready
         self._queue = queue
@@ -90,7 +90,7 @@ class Supervisor:
         alive = [(slot, child) for slot in self.slots for child in (slot.child, slot.next) if child is not None]
         return alive + [(self.slots[0], child) for child in self.exiting]
 
-    def lost(self, slot: Slot, child: ChildState, how: str) -> bool:
+    def lost(self, slot: Slot, child: ChildState, exit_description: str) -> bool:
         """Remove a child that has exited, and return whether it was active."""
         if child is slot.child:
             slot.child = None
@@ -100,7 +100,7 @@ class Supervisor:
         if child is slot.next:
             slot.next = None
             if not child.ready:
-                self._start_failed(slot, how)
+                self._start_failed(slot, exit_description)
         return False
 
     def _spawn(self, slot: Slot) -> None:
@@ -232,16 +232,16 @@ class Supervisor:
                 with suppress(KeyError, ValueError):
                     self._selector.unregister(source)
 
-    def _start_failed(self, slot: Slot, how: str) -> None:
+    def _start_failed(self, slot: Slot, exit_description: str) -> None:
         """Back off after a child failed to start. Raise ConfigError if none has ever started after several tries."""
         slot.failures += 1
-        self.startup_error = self.startup_error or f"each {how}"
-        failures = [one.failures for one in self.slots]
+        self.startup_error = self.startup_error or f"each {exit_description}"
+        failures = [other_slot.failures for other_slot in self.slots]
         if not self._any_started and all(failures) and sum(failures) >= MAX_START_FAILURES:
             raise ConfigError(f"no child process could be started: {self.startup_error}")
         seconds = pause(slot.failures, MIN_RESTART_DELAY, MAX_RESTART_DELAY)
         slot.not_before = monotonic() + seconds
-        log.error("a child process failed to start: it %s; retrying in %.1f s", how, seconds)
+        log.error("a child process failed to start: it %s; retrying in %.1f s", exit_description, seconds)
 
 
 def _mib(child: ChildState) -> int:

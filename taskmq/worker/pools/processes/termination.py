@@ -83,14 +83,20 @@ class Enforcement:
             for message in (*messages, *child.process.unsent())
         )
 
-    def outcome(self, child: ChildState, number: int, job: Job, how: str) -> Outcome:
+    def outcome(self, child: ChildState, number: int, job: Job, exit_description: str) -> Outcome:
         """Return the outcome of the job that was running when its process died."""
         verdict = child.verdict if child.verdict is not None and child.verdict.number == number else None
         if self.abandoned:
             if verdict is None or verdict.stop is not Stop.CANCEL:
                 verdict = KillReason(number, interrupted("its process was ended"), Stop.SHUTDOWN)
         elif verdict is None or not child.killed or not child.process.was_killed:
-            verdict = KillReason(number, ProcessDied(f"the process that ran it {how}"), None)
+            verdict = KillReason(number, ProcessDied(f"the process that ran it {exit_description}"), None)
         if verdict.stop is not Stop.SHUTDOWN:
-            log.error("child %d %s in task %s (%s)", child.process.pid, how, job.delivery.id, job.delivery.handler)
+            log.error(
+                "child %d %s in task %s (%s)",
+                child.process.pid,
+                exit_description,
+                job.delivery.id,
+                job.delivery.handler,
+            )
         return self._executor.on_child_died(job.delivery, verdict.error, verdict.stop, job.started)
