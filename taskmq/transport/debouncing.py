@@ -86,23 +86,31 @@ class Collapsed:
     """
 
     def __init__(
-        self, batch: Sequence[Message], known: Container[str], holder_of: Callable[[Message], Holder | None], now: int
+        self,
+        batch: Sequence[Message],
+        existing_ids: Container[str],
+        holder_of: Callable[[Message], Holder | None],
+        now: int,
     ) -> None:
-        """``known`` has the ids of stored tasks. ``holder_of`` returns the holder of a debounced message's key."""
+        """``existing_ids`` has the ids of stored tasks. ``holder_of`` returns the holder of a debounced message's key."""
         self.messages: list[Message] = []
         self.replaced: set[str] = set()
         self.bodies: dict[str, bytes] = {}
         self._batch = batch
         self._receipts: dict[int, Receipt] = {}
-        calls = [(at, one) for at, one in enumerate(batch) if one.debounce is not None and one.id not in known]
-        latest = {(one.queue, one.key): at for at, one in calls}
+        calls = [
+            (at, message)
+            for at, message in enumerate(batch)
+            if message.debounce is not None and message.id not in existing_ids
+        ]
+        latest = {(message.queue, message.key): at for at, message in calls}
         targets: dict[tuple[str, str | None], tuple[str, Holder | None]] = {}
         for at, message in enumerate(batch):
             if message.debounce is None:
                 self.messages.append(message)
                 continue
             key = message.queue, message.key
-            if message.id in known:
+            if message.id in existing_ids:
                 self._receipts[at] = Receipt(message.id, duplicate=True)
                 continue
             if key not in targets:
@@ -131,5 +139,7 @@ class Collapsed:
 
     def receipts(self, stored: Iterable[Receipt]) -> list[Receipt]:
         """Return a receipt for each message of the batch, given the receipts for ``messages``."""
-        others = (one for one, message in zip(stored, self.messages, strict=True) if message.debounce is None)
-        return [self._receipts.get(at) or next(others) for at in range(len(self._batch))]
+        plain_receipts = (
+            receipt for receipt, message in zip(stored, self.messages, strict=True) if message.debounce is None
+        )
+        return [self._receipts.get(at) or next(plain_receipts) for at in range(len(self._batch))]

@@ -87,7 +87,10 @@ def resolve_collision(
         for task in tasks:
             if task is not None and (task.handler, task.args, task.kwargs, task.attachment) == content:
                 return Receipt(task.id, duplicate=True)
-        free = next((one for one, task in zip(ids, tasks, strict=True) if task is None and one not in tried), None)
+        free = next(
+            (candidate for candidate, task in zip(ids, tasks, strict=True) if task is None and candidate not in tried),
+            None,
+        )
         if free is None:
             text = "%d stored tasks have the external id %r, so the next one cannot be found by it: use unique ids"
             log.warning(text, SLOTS, envelope.external_id)

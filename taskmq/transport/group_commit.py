@@ -114,10 +114,10 @@ class Group(Generic[T, R]):
             for call in filter(_is_pending, group):
                 call.error = error
         except BaseException:
-            others = [call for call in group if _is_pending(call) and call is not me]
+            unanswered_calls = [call for call in group if _is_pending(call) and call is not me]
             with self._mutex:
-                self._waiting = others + [call for call in self._waiting if call not in group]
-            group = [call for call in group if call not in others]
+                self._waiting = unanswered_calls + [call for call in self._waiting if call not in group]
+            group = [call for call in group if call not in unanswered_calls]
             raise
         finally:
             self._hand_over(me, group)

@@ -27,14 +27,14 @@ Digest = Callable[[Message, TaskInfo], str | None]
 """Returns the digest that a message would have with the labels of a task, or None if it cannot be computed."""
 
 
-def refusal(taken: Sequence[tuple[Message, str]]) -> IdempotencyConflict:
+def refusal(conflicts: Sequence[tuple[Message, str]]) -> IdempotencyConflict:
     """Return the error for messages whose keys are taken. Each message is paired with the id of the key's holder."""
-    message, task_id = taken[0]
+    message, task_id = conflicts[0]
     return IdempotencyConflict(
         f"key {message.key!r} of queue {message.queue!r} is taken by task {task_id} with {_CONTENT}",
         key=message.key or "",
         task_id=task_id,
-        holders={message.id: holder for message, holder in taken},
+        holders={message.id: holder for message, holder in conflicts},
     )
 
 
@@ -54,15 +54,19 @@ def publish(
     digest: Digest = _digest,
 ) -> list[Receipt]:
     """Call ``send`` with the messages. Raise IdempotencyConflict only if more than their labels differ."""
-    own: set[str] = set()
+    stored_by_this_call: set[str] = set()
     while True:
         try:
             receipts = send(messages)
         except IdempotencyConflict as conflict:
-            own.update(message.id for message in messages if message.queue in conflict.stored)
+            stored_by_this_call.update(message.id for message in messages if message.queue in conflict.stored)
             messages = _with_known_digests(store, messages, conflict, digest)
             continue
-        return [Receipt(one.id, one.duplicate and one.id not in own) for one in receipts] if own else receipts
+        return (
+            [Receipt(receipt.id, receipt.duplicate and receipt.id not in stored_by_this_call) for receipt in receipts]
+            if stored_by_this_call
+            else receipts
+        )
 
 
 def _with_known_digests(
@@ -74,15 +78,15 @@ def _with_known_digests(
         message.id: conflict.task_id for message in messages if message.key == conflict.key
     }
     seen, conflict.tasks = conflict.tasks, {}
-    wanted = sorted(set(holders.values()) - batch.keys() - seen.keys())
-    tasks = {**seen, **dict(zip(wanted, store.get(wanted), strict=True))}
+    missing_ids = sorted(set(holders.values()) - batch.keys() - seen.keys())
+    tasks = {**seen, **dict(zip(missing_ids, store.get(missing_ids), strict=True))}
     for message_id, holder in holders.items():
         message, task = batch[message_id], tasks.get(holder)
-        known = None if task is None else digest(message, task)
-        if known is None or known in message.digests():
+        holder_digest = None if task is None else digest(message, task)
+        if holder_digest is None or holder_digest in message.digests():
             explain(conflict, message, holder, task or batch.get(holder))
             raise conflict
-        batch[message_id] = replace(message, same=(*message.same, known))
+        batch[message_id] = replace(message, same=(*message.same, holder_digest))
     return [batch[message.id] for message in messages]
 
 
@@ -100,17 +104,17 @@ def explain(conflict: IdempotencyConflict, message: Message, holder: str, task: 
 
 def differences(message: Message, task: TaskInfo | Message) -> tuple[str, ...]:
     """Return the names of the fields that differ. ``options`` stands for fields that the record does not show."""
-    mine, other = _content_fields(message), _content_fields(task)
-    found = [name for name in mine if name in other and mine[name] != other[name]]
+    message_fields, other = _content_fields(message), _content_fields(task)
+    names = [name for name in message_fields if name in other and message_fields[name] != other[name]]
     if codec.decode(message.body).returned is not None:
-        return tuple(found) or ("steps",)
+        return tuple(names) or ("steps",)
     # otherwise available_at may come from a retry
     if isinstance(task, TaskInfo) and not task.epoch and not task.replays:
         begin = task.created_at
-        wanted = begin if message.run_after is None else max(begin, message.run_after.at(begin))
-        if wanted != task.available_at:
-            found.append("delay")
-    return tuple(found) or ("options",)
+        requested_start = begin if message.run_after is None else max(begin, message.run_after.at(begin))
+        if requested_start != task.available_at:
+            names.append("delay")
+    return tuple(names) or ("options",)
 
 
 def _content_fields(task: TaskInfo | Message) -> dict[str, Any]:

@@ -55,9 +55,9 @@ class Place(msgspec.Struct, frozen=True, array_like=True):
 P = TypeVar("P", bound=msgspec.Struct)
 
 
-def cursor(place: msgspec.Struct) -> str:
+def cursor(position: msgspec.Struct) -> str:
     """Encode a position as a cursor string."""
-    return msgspec.json.encode(place).decode()
+    return msgspec.json.encode(position).decode()
 
 
 def decode_cursor(text: str | None, kind: type[P]) -> P | None:
@@ -87,15 +87,15 @@ def page(
     entries: Iterable[tuple[msgspec.Struct, E]], fits: Callable[[E], bool], params: Line | Find
 ) -> tuple[list[E], str | None]:
     """Return one page of the entries that satisfy ``fits``, and a cursor if entries remain."""
-    found: list[E] = []
+    page_entries: list[E] = []
     last = None
-    for scanned, (place, entry) in enumerate(entries):
-        if len(found) == params.limit or scanned == params.look:
-            return found, None if last is None else cursor(last)
-        last = place
+    for scanned, (position, entry) in enumerate(entries):
+        if len(page_entries) == params.limit or scanned == params.look:
+            return page_entries, None if last is None else cursor(last)
+        last = position
         if fits(entry):
-            found.append(entry)
-    return found, None
+            page_entries.append(entry)
+    return page_entries, None
 
 
 def in_turn(

@@ -22,27 +22,27 @@ _IMPORT_PATH = re.compile(r"[^\W\d][\w.]*:[^\W\d][\w.]*")
 
 
 def password_source(
-    shown: str, options: Mapping[str, str], has_password: bool, user_argument: str = "user"
+    redacted_url: str, options: Mapping[str, str], has_password: bool, user_argument: str = "user"
 ) -> Callable[[], dict[str, str]]:
     """Return a function to call for each new connection, which returns the ``password`` argument of the driver.
 
     Its result is empty if the URL has neither option. If a callback also returns a user, the result has that as
-    ``user_argument``. ``shown`` is the URL without secrets.
+    ``user_argument``. ``redacted_url`` is the URL without secrets.
     """
-    given = [name for name in PASSWORD_OPTIONS if name in options]
-    if not given:
+    option_names = [name for name in PASSWORD_OPTIONS if name in options]
+    if not option_names:
         return dict
-    if len(given) > 1 or has_password:
-        raise ConfigError(f"{shown}: give only one of a password, password_file and password_callback")
-    value = options[given[0]]
-    if given == ["password_file"]:
+    if len(option_names) > 1 or has_password:
+        raise ConfigError(f"{redacted_url}: give only one of a password, password_file and password_callback")
+    value = options[option_names[0]]
+    if option_names == ["password_file"]:
         return partial(
-            _current, user_argument, f"{shown}: the password file", partial(_read_file, Path(value).absolute())
+            _current, user_argument, f"{redacted_url}: the password file", partial(_read_file, Path(value).absolute())
         )
     if not _IMPORT_PATH.fullmatch(value):
-        raise ConfigError(f"{shown}: password_callback must name a function as module:function")
+        raise ConfigError(f"{redacted_url}: password_callback must name a function as module:function")
     return partial(
-        _current, user_argument, f"{shown}: the password callback {value}", lambda: pkgutil.resolve_name(value)()
+        _current, user_argument, f"{redacted_url}: the password callback {value}", lambda: pkgutil.resolve_name(value)()
     )
 
 

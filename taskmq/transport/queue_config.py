@@ -82,9 +82,9 @@ def set_queues(store: Store, queues: Mapping[str, QueueConfig], *, force: bool) 
         allowed = without_blocking_reorders(store, queues)
         store.configure_queues(allowed, overwrite=True)
         return [
-            Difference(name, setting, getattr(allowed[name], setting), getattr(wanted, setting), held=True)
-            for name, wanted in queues.items()
-            for setting in config_drift(wanted, allowed[name], wanted.paused)
+            Difference(name, setting, getattr(allowed[name], setting), getattr(declared, setting), held=True)
+            for name, declared in queues.items()
+            for setting in config_drift(declared, allowed[name], declared.paused)
         ]
     if hasattr(store, "follow_apps"):
         return cast(FollowsApps, store).follow_apps(queues)
@@ -98,46 +98,47 @@ def set_queues(store: Store, queues: Mapping[str, QueueConfig], *, force: bool) 
 
 
 def follow(
-    queue: str, wanted: QueueConfig, known: StoredConfig | None, keep_order: bool = False
+    queue: str, declared: QueueConfig, previous: StoredConfig | None, keep_order: bool = False
 ) -> tuple[StoredConfig, list[Difference]]:
-    """Return the settings to store when a worker starts whose app wants ``wanted``, and the differences.
+    """Return the settings to store when a worker starts whose app wants ``declared``, and the differences.
 
-    ``known`` is None for a queue that was never configured. ``keep_order`` leaves ``order`` and ``aging_step`` alone.
+    ``previous`` is None for a queue that was never configured. ``keep_order`` leaves ``order`` and ``aging_step`` alone.
     """
-    if known is None:
+    if previous is None:
         if not keep_order:
-            return StoredConfig(wanted), []
-        known = StoredConfig(replace(wanted, **{name: getattr(QueueConfig(), name) for name in ORDER_SETTINGS}))
-    stored, marked = known
-    drift = config_drift(wanted, stored, stored.paused)
+            return StoredConfig(declared), []
+        previous = StoredConfig(replace(declared, **{name: getattr(QueueConfig(), name) for name in ORDER_SETTINGS}))
+    stored, marked = previous
+    drift = config_drift(declared, stored, stored.paused)
     marked = frozenset(drift if marked is None else marked.intersection(drift))
-    held = marked | ORDER_SETTINGS if keep_order else marked
-    taken = {name: getattr(wanted, name) for name in drift if name not in held}
+    protected_settings = marked | ORDER_SETTINGS if keep_order else marked
+    changes = {name: getattr(declared, name) for name in drift if name not in protected_settings}
     differences = [
-        Difference(queue, name, getattr(stored, name), getattr(wanted, name), name in held) for name in drift
+        Difference(queue, name, getattr(stored, name), getattr(declared, name), name in protected_settings)
+        for name in drift
     ]
-    return StoredConfig(replace(stored, **taken), marked), differences
+    return StoredConfig(replace(stored, **changes), marked), differences
 
 
-def change(known: StoredConfig, changes: Mapping[str, Any]) -> StoredConfig:
+def change(previous: StoredConfig, changes: Mapping[str, Any]) -> StoredConfig:
     """Return the settings after an operator's change."""
-    marked = None if known.marked is None else known.marked.union(changes)
-    return StoredConfig(replace(known.config, **changes), marked)
+    marked = None if previous.marked is None else previous.marked.union(changes)
+    return StoredConfig(replace(previous.config, **changes), marked)
 
 
-def config_drift(wanted: QueueConfig, stored: QueueConfig, paused: bool) -> list[str]:
+def config_drift(declared: QueueConfig, stored: QueueConfig, paused: bool) -> list[str]:
     """Return the names of the settings in which the stored queue differs from the app's."""
     names = [field.name for field in fields(QueueConfig) if field.name != "paused"]
-    drift = [name for name in names if getattr(wanted, name) != getattr(stored, name)]
-    return [*drift, "paused"] if wanted.paused != paused else drift
+    drift = [name for name in names if getattr(declared, name) != getattr(stored, name)]
+    return [*drift, "paused"] if declared.paused != paused else drift
 
 
-def check_room(queue: str, max_queued: int | None, queued: int, more: int) -> None:
-    """Raise QueueFull if ``more`` tasks do not fit in a queue that has ``queued`` ready or scheduled tasks."""
-    if more and max_queued is not None and queued + more > max_queued:
+def check_room(queue: str, max_queued: int | None, queued: int, added_count: int) -> None:
+    """Raise QueueFull if ``added_count`` tasks do not fit in a queue that has ``queued`` ready or scheduled tasks."""
+    if added_count and max_queued is not None and queued + added_count > max_queued:
         raise QueueFull(
             f"queue {queue!r} has {counted(queued, 'task')} waiting and takes {max_queued:,} (max_queued): "
-            f"{counted(more, 'more does', 'more do')} not fit, nothing was stored; try again later",
+            f"{counted(added_count, 'more does', 'more do')} not fit, nothing was stored; try again later",
             queue=queue,
             max_queued=max_queued,
             queued=queued,

@@ -54,9 +54,9 @@ class RecoverableConfigError(ConfigError):
 
 def check_writable(store: Store) -> None:
     """Acquire and release a named lease, to raise any error that prevents this program from writing."""
-    own = new_id()  # a worker's name plus a long namespace would be too long for some stores
-    store.lock(own, own, 1_000_000)
-    store.unlock(own, own)
+    lock_name = new_id()  # a worker's name plus a long namespace would be too long for some stores
+    store.lock(lock_name, lock_name, 1_000_000)
+    store.unlock(lock_name, lock_name)
 
 
 def retry_while_unreachable(work: Callable[[], T], timeout: float) -> T:
@@ -112,8 +112,8 @@ def until_stored(store: Callable[[], list[Receipt]], messages: Sequence[Message]
             raise unknown from error  # only the last attempt is known to have stored nothing
     if unknown is None:
         return receipts
-    own = {message.id for message in messages}
-    return [Receipt(one.id, one.duplicate and one.id not in own) for one in receipts]
+    message_ids = {message.id for message in messages}
+    return [Receipt(receipt.id, receipt.duplicate and receipt.id not in message_ids) for receipt in receipts]
 
 
 # Names of 0.1.0, which third-party stores import.

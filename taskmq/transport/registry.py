@@ -51,12 +51,15 @@ def open_store(url: str, *, namespace: str = "default", clock: Clock | None = No
     scheme = scheme_of(url) if isinstance(url, str) else ""
     factory = _STORES.get(scheme) or _entry_point(scheme)
     if factory is None:
-        known = ", ".join(f"{name}://" for name in sorted(_STORES) if "+mysqldb" not in name)
-        raise ConfigError(f"no store for the URL {without_secrets(str(url))!r}: the scheme must be one of {known}")
+        schemes = ", ".join(f"{name}://" for name in sorted(_STORES) if "+mysqldb" not in name)
+        raise ConfigError(f"no store for the URL {without_secrets(str(url))!r}: the scheme must be one of {schemes}")
     if scheme in _STORES:  # a third-party store defines its own URL syntax
         check_url(url)
-    more = {"credentials": credentials} if scheme in SERVERS else {}
-    return cast(Store, _import_factory(scheme, factory)(with_own_scheme(url), namespace=namespace, clock=clock, **more))
+    extra_arguments = {"credentials": credentials} if scheme in SERVERS else {}
+    return cast(
+        Store,
+        _import_factory(scheme, factory)(with_own_scheme(url), namespace=namespace, clock=clock, **extra_arguments),
+    )
 
 
 def import_driver(url: str) -> None:
@@ -74,10 +77,10 @@ def open_schema(url: str, *plan: Callable[..., Any]) -> Schema:
     scheme = scheme_of(url)
     factory = _SCHEMAS.get(scheme)
     if factory is None:
-        known = ", ".join(f"{name}://" for name in sorted(_SCHEMAS) if "+" not in name)
+        schemes = ", ".join(f"{name}://" for name in sorted(_SCHEMAS) if "+" not in name)
         raise ConfigError(
             f"{without_secrets(url)!r} needs no migration: the store is set up automatically when it is opened; "
-            f"only {known} is migrated"
+            f"only {schemes} is migrated"
         )
     check_url(url)
     return cast(Schema, _import_factory(scheme, factory)(with_own_scheme(url), *plan))

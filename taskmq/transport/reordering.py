@@ -37,15 +37,15 @@ def _unfinished(stats: QueueStats) -> int:
     return stats.scheduled + stats.ready + stats.retrying + stats.running
 
 
-def _would_block(stats: QueueStats, wanted: QueueConfig) -> bool:
+def _would_block(stats: QueueStats, config: QueueConfig) -> bool:
     too_long = _unfinished(stats) > MAX_TASKS or stats.partitions > MAX_PARTITIONS
-    return too_long and wanted.aging_us != stats.config.aging_us
+    return too_long and config.aging_us != stats.config.aging_us
 
 
-def check_reorder(stats: QueueStats, wanted: QueueConfig) -> None:
+def check_reorder(stats: QueueStats, config: QueueConfig) -> None:
     """Raise InvalidArgument if giving the queue these settings would sort too many tasks."""
-    if _would_block(stats, wanted):
-        order = f"aging with a step of {wanted.aging_us / 1e6:g} s" if wanted.aging_us else "strict"
+    if _would_block(stats, config):
+        order = f"aging with a step of {config.aging_us / 1e6:g} s" if config.aging_us else "strict"
         raise InvalidArgument(
             f"cannot change the order of queue {stats.name!r} to {order}: sorting its "
             f"{counted(_unfinished(stats), 'task')} in {counted(stats.partitions, 'partition')} would block the store. "

@@ -82,15 +82,17 @@ def is_silent(address: Address, timeout: float) -> bool:
     return False
 
 
-def reject_wrong_server(shown: str, kind: str, addresses: Sequence[Address]) -> bool:
+def reject_wrong_server(redacted_url: str, kind: str, addresses: Sequence[Address]) -> bool:
     """Raise ConfigError if an address has another type of server. Return whether the expected type responded."""
-    found = ""
+    server_type = ""
     for address in addresses:
-        found = identify_server(address)
-        if found and found != kind:
+        server_type = identify_server(address)
+        if server_type and server_type != kind:
             host, port = address
-            raise ConfigError(f"{shown}: {found} answers at {host}:{port}, not {kind}; check the URL's scheme and port")
-    return bool(found)
+            raise ConfigError(
+                f"{redacted_url}: {server_type} answers at {host}:{port}, not {kind}; check the URL's scheme and port"
+            )
+    return bool(server_type)
 
 
 class ServerProbe:
@@ -100,8 +102,8 @@ class ServerProbe:
     MySQL blocks hosts that abort too many handshakes.
     """
 
-    def __init__(self, shown: str, kind: str, addresses: Sequence[Address]) -> None:
-        self._about = shown, kind, addresses
+    def __init__(self, redacted_url: str, kind: str, addresses: Sequence[Address]) -> None:
+        self._about = redacted_url, kind, addresses
         self.known = False
 
     def enter(self, connect: Callable[[], T]) -> T:

@@ -60,8 +60,8 @@ def key_fields(key: str | None, life: int, until: int | None, now: int) -> dict[
     """
     if key is None or (until is not None and until <= now):
         return {}
-    own: dict[int, dict[str, Any]] = {1: {"key_until": "finished"}, 2: {"key_ttl": (until or now) - now}}
-    return {"key": key, **own.get(life, {})}
+    fields_by_life: dict[int, dict[str, Any]] = {1: {"key_until": "finished"}, 2: {"key_ttl": (until or now) - now}}
+    return {"key": key, **fields_by_life.get(life, {})}
 
 
 def tags_of(text: str | None) -> tuple[str, ...]:

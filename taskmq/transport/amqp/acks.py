@@ -25,8 +25,8 @@ class AckTracker:
 
     def take(self, tag: int) -> None:
         """Record a delivery. Skipped tags, whose messages the driver may have dropped, also count as unacknowledged."""
-        for one in range(self._last + 1, tag + 1):
-            self._tags[one] = None
+        for pending_tag in range(self._last + 1, tag + 1):
+            self._tags[pending_tag] = None
         self._last = tag
 
     def forget(self, tag: int) -> None:

@@ -27,4 +27,4 @@ class BacklogAges:
             for name, priority, ready_at in row.claimed:
                 if name == queue and priority in since:
                     since[priority] = max(since[priority], ready_at)
-        return {priority: max(0, now - moment) for priority, moment in since.items()}
+        return {priority: max(0, now - waiting_since) for priority, waiting_since in since.items()}

@@ -38,20 +38,20 @@ def scan(link: BrokerConnection, queue: str, select: MessageFilter, enough: Call
     def work(channel: Channel) -> Steps[int]:
         get, publish = getting(channel), publishing(channel)
         yield publish()
-        kept: dict[int, int] = {}
-        while not enough() and len(kept) < MAX_MESSAGES and (found := (yield get(queue))) is not None:
-            method, properties, body = found
+        delivery_counts: dict[int, int] = {}
+        while not enough() and len(delivery_counts) < MAX_MESSAGES and (reply := (yield get(queue))) is not None:
+            method, properties, body = reply
             verdict = select(body, properties)
             if verdict is False:
-                kept[method.delivery_tag] = (properties.headers or {}).get("x-delivery-count", 0)
+                delivery_counts[method.delivery_tag] = (properties.headers or {}).get("x-delivery-count", 0)
                 continue
             if isinstance(verdict, OutgoingMessage):
                 yield publish((verdict.exchange, verdict.key, verdict.body, verdict.properties, True))  # mandatory
             channel.basic_ack(method.delivery_tag)
-        for tag in kept:
+        for tag in delivery_counts:
             channel.basic_nack(tag, requeue=True)
         yield partial(channel.queue_declare, queue, passive=True)  # the reply confirms all earlier commands
-        return max(kept.values(), default=0)
+        return max(delivery_counts.values(), default=0)
 
     try:
         return link.ask(work, SCAN_TIMEOUT)
@@ -73,14 +73,14 @@ def _renew(queue: str, channel: Channel) -> Steps[None]:
     """Copy the messages that were returned before. They are at the head of the queue."""
     get, publish = getting(channel), publishing(channel)
     yield publish()
-    taken = []
-    while (found := (yield get(queue))) is not None:
-        taken.append(found)
-        if not found[0].redelivered:
+    replies = []
+    while (reply := (yield get(queue))) is not None:
+        replies.append(reply)
+        if not reply[0].redelivered:
             break
-    if taken:
-        yield publish(*(("", queue, body, copy_of(properties), True) for _, properties, body in taken))
-        channel.basic_ack(taken[-1][0].delivery_tag, multiple=True)
+    if replies:
+        yield publish(*(("", queue, body, copy_of(properties), True) for _, properties, body in replies))
+        channel.basic_ack(replies[-1][0].delivery_tag, multiple=True)
         yield partial(channel.queue_declare, queue, passive=True)
 
 
@@ -104,17 +104,17 @@ def _dead_letter(body: bytes, properties: pika.BasicProperties) -> StoredTask:
 
 def browse(link: BrokerConnection, queue: str, now: int) -> list[StoredTask]:
     """Return the dead letters in a broker queue, and delete those whose retention has expired."""
-    found: list[StoredTask] = []
+    dead_letters: list[StoredTask] = []
 
     def see(body: bytes, properties: pika.BasicProperties) -> bool:
         task = _dead_letter(body, properties)
         expired = (task.ended_at or now) + task.kept(TaskState.FAILED) <= now
         if not expired:
-            found.append(task)
+            dead_letters.append(task)
         return expired
 
     _scan_and_renew(link, queue, see)
-    return found
+    return dead_letters
 
 
 def count_crashes(link: BrokerConnection, queue: str, now: int) -> Counter[tuple[str, int]]:
@@ -123,17 +123,20 @@ def count_crashes(link: BrokerConnection, queue: str, now: int) -> Counter[tuple
 
 
 def replay(
-    link: BrokerConnection, queue: str, wanted: Collection[str], again: Callable[[StoredTask], OutgoingMessage] | None
+    link: BrokerConnection,
+    queue: str,
+    task_ids: Collection[str],
+    republish: Callable[[StoredTask], OutgoingMessage] | None,
 ) -> set[str]:
-    """Remove these dead letters, publishing them again unless ``again`` is None. Return the ids that were found."""
+    """Remove these dead letters, publishing them again unless ``republish`` is None. Return the ids that were found."""
     done: set[str] = set()
 
     def see(body: bytes, _properties: object) -> bool | OutgoingMessage:
         task = decode(body)
-        if task.id not in wanted or task.id in done:
+        if task.id not in task_ids or task.id in done:
             return False
         done.add(task.id)
-        return True if again is None else again(task)
+        return True if republish is None else republish(task)
 
-    _scan_and_renew(link, queue, see, lambda: len(done) == len(wanted))
+    _scan_and_renew(link, queue, see, lambda: len(done) == len(task_ids))
     return done

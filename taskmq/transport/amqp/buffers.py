@@ -68,8 +68,8 @@ class ReceivedMessage:
 def by_channel(messages: Iterable[ReceivedMessage]) -> Iterable[tuple[AckTracker, list[int]]]:
     """Group the delivery tags of unpartitioned tasks by the channel on which they arrived."""
     tags: dict[AckTracker, list[int]] = defaultdict(list)
-    for held in messages:
-        tags[held.acks].append(held.tag)
+    for message in messages:
+        tags[message.acks].append(message.tag)
     return tags.items()
 
 
@@ -120,14 +120,14 @@ class QueueSelector:
         """Return the ready list whose turn it is."""
         if len(buffers) == 1:
             return buffers[0]
-        shares = {one.ready_list.queue: self._share(one.ready_list.queue) for one in buffers}
+        shares = {buffer.ready_list.queue: self._share(buffer.ready_list.queue) for buffer in buffers}
         floor = max(shares.values()) - CATCH_UP
         return min(
             buffers,
-            key=lambda one: (
-                max(shares[one.ready_list.queue], floor),
-                one.ready_list.queue,
-                one.ready_list.pair or ("",),
+            key=lambda buffer: (
+                max(shares[buffer.ready_list.queue], floor),
+                buffer.ready_list.queue,
+                buffer.ready_list.pair or ("",),
             ),
         )
 

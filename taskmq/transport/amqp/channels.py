@@ -56,7 +56,9 @@ class ConsumerChannels:
         """Return the channel of a broker queue, assigning one on first use. The channel may not be open yet."""
         channel = self._assigned.get(queue)
         if channel is None:
-            channel = next((one for one in self._channels if len(one.queues) < QUEUES_PER_CHANNEL), None)
+            channel = next(
+                (candidate for candidate in self._channels if len(candidate.queues) < QUEUES_PER_CHANNEL), None
+            )
             if channel is None:
                 self._channels.append(channel := self._open_channel())
             channel.queues.add(queue)

@@ -102,6 +102,6 @@ def remaining_delay(task: StoredTask, arrived_at: int | None) -> int:
 
 
 def _write_steps(steps: int, contents: RegistryContents) -> bool:
-    more = steps > contents.steps
+    has_grown = steps > contents.steps
     contents.steps = max(steps, contents.steps)
-    return more
+    return has_grown

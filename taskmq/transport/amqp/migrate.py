@@ -50,11 +50,11 @@ class AmqpMigrator:
         """Return the layout that the namespace has, and the one that this release creates."""
         with self._connected() as (_, registry):
             if registry.has_marker(self._names.migrating):
-                found = 1
+                layout = 1
             else:
                 registry.read()
-                found = registry.read_layout()
-        return SchemaStatus(found=found, needed=LAYOUT, steps=[] if found == LAYOUT else [_UPGRADE])
+                layout = registry.read_layout()
+        return SchemaStatus(found=layout, needed=LAYOUT, steps=[] if layout == LAYOUT else [_UPGRADE])
 
     def up(self) -> list[str]:
         """Upgrade and repair the namespace, and return the steps that were applied."""

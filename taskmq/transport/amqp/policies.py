@@ -55,7 +55,7 @@ def check_management(settings: Settings, queues: Collection[str]) -> list[Findin
     """Return an error finding for each unsafe policy that applies to one of these broker queues."""
     if settings.management is None:
         return []
-    found: dict[tuple[str, str], Finding] = {}
+    findings: dict[tuple[str, str], Finding] = {}
     for kind, label in (("policies", "policy"), ("operator-policies", "operator policy")):
         try:
             policies = _fetch(settings, settings.management, kind)
@@ -67,8 +67,8 @@ def check_management(settings: Settings, queues: Collection[str]) -> list[Findin
             if policy is not None and (unsafe := ", ".join(_unsafe(policy["definition"]))):
                 text = f"the {label} {policy['name']!r} sets {unsafe} on {queue}, which would lose tasks"
                 fix = EXEMPTION if kind == "policies" else "change its pattern so that it excludes taskmq's queues"
-                found.setdefault((kind, policy["name"]), Finding(check="policy", level="error", text=text, fix=fix))
-    return list(found.values())
+                findings.setdefault((kind, policy["name"]), Finding(check="policy", level="error", text=text, fix=fix))
+    return list(findings.values())
 
 
 def reject_unsafe(findings: Iterable[Finding]) -> None:
@@ -81,10 +81,10 @@ def reject_unsafe(findings: Iterable[Finding]) -> None:
 
 def _effective(policies: Iterable[Policy], queue: str) -> Policy | None:
     """Return the policy that RabbitMQ applies to a quorum queue: the matching one with the highest priority."""
-    matching = [one for one in policies if one["apply-to"] in _TARGETS and _matches(one["pattern"], queue)]
+    matching = [policy for policy in policies if policy["apply-to"] in _TARGETS and _matches(policy["pattern"], queue)]
     # RabbitMQ skips a policy for quorum queues if it has a key that only classic queues support.
-    usable = [one for one in matching if not any(_is_classic_only(key) for key in one["definition"])]
-    return max(usable, key=lambda one: one["priority"], default=None)
+    usable = [policy for policy in matching if not any(_is_classic_only(key) for key in policy["definition"])]
+    return max(usable, key=lambda policy: policy["priority"], default=None)
 
 
 def _is_classic_only(key: str) -> bool:

@@ -95,8 +95,8 @@ class QueueEntry(msgspec.Struct):
 
     def settings(self) -> StoredConfig:
         """Return the queue's settings, ignoring fields that this version does not know."""
-        known = {field.name for field in fields(QueueConfig)}
-        values = {name: value for name, value in (self.config or {}).items() if name in known}
+        field_names = {field.name for field in fields(QueueConfig)}
+        values = {name: value for name, value in (self.config or {}).items() if name in field_names}
         try:
             if values.get("rate") is not None:
                 values["rate"] = Rate(**values["rate"])
@@ -201,17 +201,17 @@ class QueueRegistry:
         if declare is not None:
             yield from declare(channel)
         deadline = time.monotonic() + BUSY_TIMEOUT
-        while (taken := (yield get(names.directory))) is None:
+        while (newest := (yield get(names.directory))) is None:
             if time.monotonic() > deadline:
                 raise _RegistryEmpty(
                     f"the queue {names.directory} is empty: another client holds its message, so try again. If the "
                     f"error persists, a policy with message-ttl or delivery-limit removed the message: {_REPAIR}"
                 )
             yield _pause(channel, RETRY_DELAY * random.uniform(0.5, 1.5))
-        while (more := (yield get(names.directory))) is not None:  # a client died while changing the registry
-            older, taken = sorted((taken, more), key=lambda one: decode(one[2]).revision)
+        while (duplicate := (yield get(names.directory))) is not None:  # a client died while changing the registry
+            older, newest = sorted((newest, duplicate), key=lambda reply: decode(reply[2]).revision)
             channel.basic_ack(older[0].delivery_tag)
-        method, properties, body = taken
+        method, properties, body = newest
         contents = decode(body)
         changed = edit(contents)
         if declare is not None and (new or changed):  # the client that declared the queue may not have persisted it
@@ -421,23 +421,23 @@ def release_lock(link: BrokerConnection, name: str) -> None:
 
 def counts(link: BrokerConnection, queues: Iterable[str], *, consumers: bool = False) -> dict[str, int]:
     """Return the number of ready messages, or of consumers, for each of these broker queues that exists."""
-    found: dict[str, int] = {}
-    left = list(queues)
+    counts_by_queue: dict[str, int] = {}
+    remaining_queues = list(queues)
 
     def count(channel: Channel) -> Steps[None]:
-        while left:
-            name = left.pop()
+        while remaining_queues:
+            name = remaining_queues.pop()
             try:
                 reply = yield partial(channel.queue_declare, name, passive=True)
             except ChannelClosedByBroker as error:
                 if error.reply_code == NOT_FOUND:
                     return
                 raise
-            found[name] = reply.method.consumer_count if consumers else reply.method.message_count
+            counts_by_queue[name] = reply.method.consumer_count if consumers else reply.method.message_count
 
-    while left:
+    while remaining_queues:
         link.ask(count)
-    return found
+    return counts_by_queue
 
 
 __all__ = [

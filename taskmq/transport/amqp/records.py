@@ -81,9 +81,9 @@ def received(body: bytes, queue: str) -> StoredTask:
     try:
         return decode(body)
     except (msgspec.DecodeError, UnicodeDecodeError):
-        kept = codec.encode(codec.Envelope(args=msgspec.Raw(b'["%b"]' % base64.b64encode(body))))
+        placeholder_body = codec.encode(codec.Envelope(args=msgspec.Raw(b'["%b"]' % base64.b64encode(body))))
         now = time.time_ns() // 1000
-        return StoredTask(new_id(), queue, UNREADABLE, kept, 0, 1, now, now, reason=UNREADABLE)
+        return StoredTask(new_id(), queue, UNREADABLE, placeholder_body, 0, 1, now, now, reason=UNREADABLE)
 
 
 def stored(message: Message, now: int) -> StoredTask:
@@ -101,7 +101,8 @@ def stored(message: Message, now: int) -> StoredTask:
         partition=message.partition.code if message.partition else None,
         key=message.key,
         expires_at=min(
-            (moment.at(now) for moment in (message.expires, message.deadline) if moment is not None), default=None
+            (time_option.at(now) for time_option in (message.expires, message.deadline) if time_option is not None),
+            default=None,
         ),
         deadline_at=message.deadline.at(now) if message.deadline else None,
         retention=message.retention,
@@ -137,8 +138,8 @@ def delivery(task: StoredTask, claims: int, token: object) -> Delivery:
     )
 
 
-def info(task: StoredTask, state: TaskState, **known: Any) -> TaskInfo:
-    """Return the task's public record. ``known`` adds or overrides fields."""
+def info(task: StoredTask, state: TaskState, **overrides: Any) -> TaskInfo:
+    """Return the task's public record. ``overrides`` adds or overrides fields."""
     last = task.attempts[-1] if task.attempts else None
     fields: dict[str, Any] = {
         "id": task.id,
@@ -167,4 +168,4 @@ def info(task: StoredTask, state: TaskState, **known: Any) -> TaskInfo:
         "replays": task.replays,
         **envelope_fields(task.body),
     }
-    return TaskInfo(**(fields | known))
+    return TaskInfo(**(fields | overrides))

@@ -97,13 +97,13 @@ def getting(channel: Channel, arrived: Callable[[int], object] = lambda tag: Non
     """
     waiting: deque[tuple[str, Callable[..., object]]] = deque()
 
-    def reply(*found: Any) -> None:
+    def reply(*arguments: Any) -> None:
         if waiting:
             _, callback = waiting.popleft()
-            if len(found) > 1:
-                arrived(found[1].delivery_tag)
+            if len(arguments) > 1:
+                arrived(arguments[1].delivery_tag)
             ask()
-            callback(found[1:] if len(found) > 1 else None)
+            callback(arguments[1:] if len(arguments) > 1 else None)
 
     def ask() -> None:
         if waiting:
@@ -112,12 +112,12 @@ def getting(channel: Channel, arrived: Callable[[int], object] = lambda tag: Non
     channel.add_callback(reply, [pika.spec.Basic.GetEmpty], one_shot=False)
 
     def get(queue: str) -> BrokerRequest:
-        def question(callback: Callable[..., object]) -> None:
+        def request(callback: Callable[..., object]) -> None:
             waiting.append((queue, callback))
             if len(waiting) == 1:
                 ask()
 
-        return question
+        return request
 
     return get
 
@@ -153,7 +153,7 @@ def publishing(channel: Channel) -> Callable[..., BrokerRequest]:
             channel.close(method.reply_code, f"{method.reply_text} - no queue '{method.routing_key}'")
 
     def publish(*messages: tuple[Any, ...]) -> BrokerRequest:
-        def question(callback: Callable[..., Any]) -> None:
+        def request(callback: Callable[..., Any]) -> None:
             if not messages:
                 channel.add_on_return_callback(returned)
                 channel.confirm_delivery(confirmed, callback=callback)
@@ -163,6 +163,6 @@ def publishing(channel: Channel) -> Callable[..., BrokerRequest]:
                 unconfirmed.add(next(tags))
                 channel.basic_publish(*message)
 
-        return question
+        return request
 
     return publish

@@ -31,18 +31,18 @@ class Settings:
     def __init__(self, url: str) -> None:
         parts = urlsplit(url)
         self.shown = without_secrets(url)
-        given = dict(parse_qsl(parts.query, keep_blank_values=True))
-        unknown = sorted(set(given) - set(_OPTIONS))
+        options = dict(parse_qsl(parts.query, keep_blank_values=True))
+        unknown = sorted(set(options) - set(_OPTIONS))
         if unknown:
             raise ConfigError(f"{self.shown}: unknown option {unknown[0]!r}; there are {', '.join(_OPTIONS)}")
-        check_files(self.shown, given, _FILES)
-        self.state = self._state(given.get("state"))
-        self.management = self._management(given.get("management"))
-        self.tls = context = self._tls(parts.scheme, given)
+        check_files(self.shown, options, _FILES)
+        self.state = self._state(options.get("state"))
+        self.management = self._management(options.get("management"))
+        self.tls = context = self._tls(parts.scheme, options)
         self.virtual_host = unquote(parts.path[1:]) or "/"
         user, _, hosts = parts.netloc.rpartition("@")
         name, _, password = user.partition(":")
-        heartbeat = given.get("heartbeat", str(HEARTBEAT))
+        heartbeat = options.get("heartbeat", str(HEARTBEAT))
         if not heartbeat.isdigit() or not 1 <= int(heartbeat) <= 3600:
             raise ConfigError(f"{self.shown}: heartbeat={heartbeat} is not a number of seconds from 1 to 3600")
         self.heartbeat = int(heartbeat)
@@ -52,7 +52,7 @@ class Settings:
         self.nodes = []
         for host in hosts.split(","):
             address, port = self._address(parts.scheme, host)
-            sni = given.get("server_name_indication", address)
+            sni = options.get("server_name_indication", address)
             self.nodes.append(
                 pika.ConnectionParameters(
                     address,
@@ -95,19 +95,19 @@ class Settings:
             raise ConfigError(f"{self.shown}: management= must be a URL such as https://rabbitmq.example.com:15671")
         return url
 
-    def _tls(self, scheme: str, given: dict[str, str]) -> ssl.SSLContext | None:
-        verify = given.get("verify", "verify_peer")
+    def _tls(self, scheme: str, options: dict[str, str]) -> ssl.SSLContext | None:
+        verify = options.get("verify", "verify_peer")
         if verify not in ("verify_peer", "verify_none"):
             raise ConfigError(f"{self.shown}: verify={verify} must be verify_peer or verify_none")
         if scheme != "amqps":
             for name in (*_FILES, "verify", "server_name_indication"):
-                if name in given:
+                if name in options:
                     raise ConfigError(f"{self.shown}: {name} requires TLS; use amqps://")
             return None
         try:
-            context = ssl.create_default_context(cafile=given.get("cacertfile"))
-            if "certfile" in given:
-                context.load_cert_chain(given["certfile"], given.get("keyfile"))
+            context = ssl.create_default_context(cafile=options.get("cacertfile"))
+            if "certfile" in options:
+                context.load_cert_chain(options["certfile"], options.get("keyfile"))
         except (ssl.SSLError, OSError) as error:
             raise ConfigError(f"{self.shown}: the certificates cannot be used: {error}") from error
         if verify == "verify_none":

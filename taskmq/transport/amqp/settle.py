@@ -45,10 +45,10 @@ class SettleResult:
     started_at: int | None = None
 
 
-def end(held: ReceivedMessage, settlement: Settlement, now: int, worker: str) -> SettleResult:
+def end(message: ReceivedMessage, settlement: Settlement, now: int, worker: str) -> SettleResult:
     """Return the result of applying a settlement to a message."""
     delivery, outcome = settlement.delivery, settlement.outcome
-    old = held.task
+    old = message.task
     forced = forced_state(cancel_requested=False, deadline_at=old.deadline_at, now=now)
     rule = transitions.settled(
         outcome, now, ordered=delivery.ordered, partitioned=old.partition is not None, hold=False, forced=forced
@@ -61,12 +61,12 @@ def end(held: ReceivedMessage, settlement: Settlement, now: int, worker: str) ->
             _log(task, settlement, now, worker)
         result = outcome.result if isinstance(outcome, Ack) else None
         ago = settlement.started_ago
-        return SettleResult(held, task, rule.state, result, started_at=None if ago is None else now - ago)
+        return SettleResult(message, task, rule.state, result, started_at=None if ago is None else now - ago)
     if isinstance(outcome, Leave):
         task.version, task.body = outcome.version, outcome.body
-        return SettleResult(held, task, moves=True)
+        return SettleResult(message, task, moves=True)
     if isinstance(outcome, Yield):
-        return SettleResult(held, task, back=True)
+        return SettleResult(message, task, back=True)
     assert isinstance(outcome, Retry | Defer)
     assert not isinstance(outcome, Await), "workflows are rejected when they are started"
     if isinstance(outcome, Retry):
@@ -75,7 +75,7 @@ def end(held: ReceivedMessage, settlement: Settlement, now: int, worker: str) ->
     if isinstance(outcome, Rerun):
         task.body, task.max_attempts = outcome.body, outcome.max_attempts
     task.available_at, task.expires_at = now + outcome.delay, task.deadline_at  # it was started in time
-    return SettleResult(held, task, delay=outcome.delay)
+    return SettleResult(message, task, delay=outcome.delay)
 
 
 def _log(task: StoredTask, settlement: Settlement, now: int, worker: str) -> None:
@@ -97,17 +97,17 @@ def _log(task: StoredTask, settlement: Settlement, now: int, worker: str) -> Non
     )
 
 
-def dead(held: ReceivedMessage, now: int, reason: str, error: str) -> SettleResult:
+def dead(message: ReceivedMessage, now: int, reason: str, error: str) -> SettleResult:
     """Return the result for a task that fails without another delivery."""
-    task = msgspec.structs.replace(held.task, ended_at=now, reason=reason, error=error)
-    return SettleResult(held, task, TaskState.FAILED)
+    task = msgspec.structs.replace(message.task, ended_at=now, reason=reason, error=error)
+    return SettleResult(message, task, TaskState.FAILED)
 
 
-def expired(held: ReceivedMessage, now: int) -> SettleResult:
+def expired(message: ReceivedMessage, now: int) -> SettleResult:
     """Return the result for a task that was not started in time."""
-    return SettleResult(held, msgspec.structs.replace(held.task, ended_at=now), TaskState.EXPIRED)
+    return SettleResult(message, msgspec.structs.replace(message.task, ended_at=now), TaskState.EXPIRED)
 
 
-def holds(held: ReceivedMessage, delivery: Delivery) -> bool:
+def holds(message: ReceivedMessage, delivery: Delivery) -> bool:
     """Return whether this is the latest delivery of an unsettled message."""
-    return held.open and held.epoch == delivery.epoch
+    return message.open and message.epoch == delivery.epoch

@@ -135,12 +135,12 @@ class Shard:
             return
         self.leaving, self.foreign_since, self._asked = False, None, time.monotonic()
 
-        def over(connection: SelectConnection, why: object) -> None:
+        def on_close(connection: SelectConnection, why: object) -> None:
             if self._connection is connection:  # pika may report both a failed open and a close
                 self._forget()
                 link.loop.call_later(RECONNECT_DELAY, self.open)
 
-        self._connection = link.join(lambda connection: connection.channel(on_open_callback=self._opened), over)
+        self._connection = link.join(lambda connection: connection.channel(on_open_callback=self._opened), on_close)
 
     def _opened(self, channel: Channel) -> None:
         if channel.connection is not self._connection:
@@ -157,7 +157,7 @@ class Shard:
         """Return whether the broker has left the request to consume unanswered, as it may during a leader election."""
         return self._channel is not None and not self._ready and time.monotonic() - self._asked > CONSUME_TIMEOUT
 
-    def _consumes(self, _answer: object) -> None:
+    def _consumes(self, _reply: object) -> None:
         self._ready = True
         waiting, self._waiting = self._waiting, []
         for on_reply in waiting:
@@ -182,9 +182,9 @@ class Shard:
     ) -> None:
         if life != self.life:
             return
-        held = ShardMessage(self, method.delivery_tag, properties, body)
+        message = ShardMessage(self, method.delivery_tag, properties, body)
         with self._changed:
-            self.lanes.setdefault(held.task.partition or "", PartitionBuffer()).messages.append(held)
+            self.lanes.setdefault(message.task.partition or "", PartitionBuffer()).messages.append(message)
             self._changed.notify_all()
 
     def _forget(self) -> None:
@@ -193,17 +193,21 @@ class Shard:
         self._ready = False
         with self._changed:
             self.life += 1
-            held = [one for lane in self.lanes.values() for one in lane.messages]
+            messages = [message for lane in self.lanes.values() for message in lane.messages]
             self.lanes.clear()
             self.deaths = None
-            notices = [one.notice for one in held if one.notice is not None]
+            notices = [message.notice for message in messages if message.notice is not None]
             self._changed.notify_all()
         for generation, tag in notices:
             if self._link.channel is not None and generation == self._link.generation:
                 self._link.acks.drop(tag)
-        for one in held:
-            if one.guard is not None and self._link.channel is not None and one.generation == self._link.generation:
-                self._link.acks.drop(one.guard)  # the original message is no longer in the shard
+        for message in messages:
+            if (
+                message.guard is not None
+                and self._link.channel is not None
+                and message.generation == self._link.generation
+            ):
+                self._link.acks.drop(message.guard)  # the original message is no longer in the shard
 
     def _renew_later(self, channel: Channel) -> None:
         self._link.loop.call_later(OUTAGE_RECONNECT_DELAY, partial(self._renew, channel))
@@ -220,24 +224,24 @@ class Shard:
             self._link.disconnect(connection, channel)
         self._link.loop.call_later(RECONNECT_DELAY, self.open)
 
-    def acknowledge(self, held: ShardMessage) -> None:
+    def acknowledge(self, message: ShardMessage) -> None:
         """Acknowledge a message, unless its connection was lost."""
-        if held.life == self.life and self._channel is not None and self._channel.is_open:
-            self._channel.basic_ack(held.tag)
+        if message.life == self.life and self._channel is not None and self._channel.is_open:
+            self._channel.basic_ack(message.tag)
 
     def end(self, tasks: Sequence[ShardMessage]) -> None:
         """Acknowledge finished tasks. Their successors wait for the broker's reply, or a crash could reorder them."""
-        for held in tasks:
-            if held.guard is None:
-                self.acknowledge(held)
+        for message in tasks:
+            if message.guard is None:
+                self.acknowledge(message)
         if self._channel is not None and self._channel.is_open:
             self._channel.basic_qos(prefetch_count=WINDOW, callback=lambda _: self._ended(tasks))
 
     def _ended(self, tasks: Sequence[ShardMessage]) -> None:
         with self._changed:
-            for held in tasks:
-                if self.owns(held):
-                    self._finish(held)
+            for message in tasks:
+                if self.owns(message):
+                    self._finish(message)
             self._changed.notify_all()
 
     # ── under the lock ──
@@ -254,7 +258,7 @@ class Shard:
 
     def most_returns(self) -> int:
         """Return the highest delivery count among the messages held here."""
-        return max((held.returns for lane in self.lanes.values() for held in lane.messages), default=0)
+        return max((message.returns for lane in self.lanes.values() for message in lane.messages), default=0)
 
     def heads(self, now: float) -> Iterator[PartitionBuffer]:
         """Yield the partitions whose first task may start."""
@@ -263,25 +267,25 @@ class Shard:
                 if lane.messages and not lane.busy and lane.until <= now:
                     yield lane
 
-    def owns(self, held: ShardMessage) -> bool:
+    def owns(self, message: ShardMessage) -> bool:
         """Return whether this process still holds the message and its task is claimed."""
-        lane = self.lanes.get(held.task.partition or "")
-        return held.life == self.life and lane is not None and lane.busy and lane.messages[0] is held
+        lane = self.lanes.get(message.task.partition or "")
+        return message.life == self.life and lane is not None and lane.busy and lane.messages[0] is message
 
-    def release(self, held: ShardMessage, delay: int) -> None:
+    def release(self, message: ShardMessage, delay: int) -> None:
         """Keep a task at the head of its partition, and block the partition for ``delay`` microseconds."""
-        lane = self.lanes[held.task.partition or ""]
+        lane = self.lanes[message.task.partition or ""]
         lane.busy, lane.until = False, time.monotonic() + delay / 1e6
-        self.leaving = self.leaving and held.guard is None
+        self.leaving = self.leaving and message.guard is None
         self._changed.notify_all()
 
-    def _finish(self, held: ShardMessage) -> None:
+    def _finish(self, message: ShardMessage) -> None:
         """Remove a finished task, so that the next task of its partition may start."""
-        lane = self.lanes[held.task.partition or ""]
+        lane = self.lanes[message.task.partition or ""]
         lane.messages.popleft()
         lane.busy, lane.until = False, 0.0
         if not lane.messages:
-            del self.lanes[held.task.partition or ""]
+            del self.lanes[message.task.partition or ""]
 
 
 class Shards:
@@ -340,8 +344,8 @@ class Shards:
     def _close_paused(self) -> None:
         for queue, shards in list(self._queues.items()):
             with self._changed:
-                over = all(shard.paused and shard.idle() and not shard.is_bound() for shard in shards)
-            if over:
+                can_close = all(shard.paused and shard.idle() and not shard.is_bound() for shard in shards)
+            if can_close:
                 self._close(queue)
 
     def _balance_later(self) -> None:
@@ -355,8 +359,8 @@ class Shards:
         self._balance_later()
         for shard in self._all():
             with self._changed:
-                over = shard.leaving and shard.idle()
-            if over or shard.timed_out():
+                is_drained = shard.leaving and shard.idle()
+            if is_drained or shard.timed_out():
                 shard.leave()
         for queue, shards in self._queues.items():
             if self._link.channel is not None and any(shard.lanes for shard in shards):
@@ -365,17 +369,17 @@ class Shards:
                 if channel.is_open:
                     channel.queue_declare(name, durable=True, arguments=QUORUM, callback=partial(self._counted, queue))
 
-    def _counted(self, queue: str, answer: Any) -> None:
+    def _counted(self, queue: str, reply: Any) -> None:
         """Mark shards for release, given the broker's reply with the number of workers on this queue."""
-        workers = answer.method.consumer_count
+        workers = reply.method.consumer_count
         if workers < 2:
             return
         now = time.monotonic()
         with self._changed:
-            mine = [shard for shard in self._queues.get(queue, ()) if shard.lanes and not shard.leaving]
-            free = [shard for shard in mine if not shard.is_bound()]
+            owned_shards = [shard for shard in self._queues.get(queue, ()) if shard.lanes and not shard.leaving]
+            free = [shard for shard in owned_shards if not shard.is_bound()]
             movable = [shard for shard in free if shard.most_returns() < MAX_BALANCING_RETURNS]
-            if len(mine) > -(-SHARDS // workers) and movable:
+            if len(owned_shards) > -(-SHARDS // workers) and movable:
                 random.choice(movable).leaving = True
             for shard in free:
                 waits = any(True for _ in shard.heads(now))
@@ -388,18 +392,18 @@ class Shards:
 
     def end(self, tasks: Sequence[ShardMessage]) -> None:
         """Acknowledge finished tasks, each on the connection of its shard."""
-        for shard in {held.shard for held in tasks}:
-            shard.end([held for held in tasks if held.shard is shard])
+        for shard in {message.shard for message in tasks}:
+            shard.end([message for message in tasks if message.shard is shard])
 
     def after_all(self, queues: Collection[str], callback: Callable[..., object]) -> None:
         """Call ``callback`` when every message that the broker has sent for these queues has arrived."""
         shards = [shard for queue in queues for shard in self._queues.get(queue, ())]
-        left = len(shards)
+        pending_count = len(shards)
 
         def on_reply(_: object) -> None:
-            nonlocal left
-            left -= 1
-            if not left:
+            nonlocal pending_count
+            pending_count -= 1
+            if not pending_count:
                 callback()
 
         for shard in shards:
@@ -419,11 +423,12 @@ class Shards:
                 answered.add(shard)
                 self._changed.notify_all()
 
-        for shard in {held.shard for held in messages}:
+        for shard in {message.shard for message in messages}:
             self._link.do(shard.probe, partial(on_reply, shard))
         with self._changed:
             self._changed.wait_for(
-                lambda: all(held.shard in answered or not held.shard.owns(held) for held in messages), CONSUME_TIMEOUT
+                lambda: all(message.shard in answered or not message.shard.owns(message) for message in messages),
+                CONSUME_TIMEOUT,
             )
 
     # ── under the lock, on the threads of workers ──
@@ -446,28 +451,28 @@ class Shards:
     def take(self, queues: Collection[str], limit: int, can: Callable[[HandlerVersion], bool]) -> list[ShardMessage]:
         """Claim the first task of up to ``limit`` partitions, highest priority first."""
         now = time.monotonic()
-        found: list[PartitionBuffer] = []
+        runnable_lanes: list[PartitionBuffer] = []
         for queue in queues:
             for shard in self._queues.get(queue, ()):
                 heads = list(shard.heads(now))
                 runnable = [
                     lane for lane in heads if can((lane.messages[0].task.handler, lane.messages[0].task.version))
                 ]
-                found += runnable
+                runnable_lanes += runnable
                 if runnable or not heads:
                     shard.foreign_since = None
                     shard.foreign_for = UNRUNNABLE_TIMEOUT if runnable else shard.foreign_for
                 elif shard.foreign_since is None:
                     shard.foreign_since = now
-        found.sort(key=lambda lane: (-lane.messages[0].task.priority, lane.turn))
-        taken = []
-        for lane in found[:limit]:
+        runnable_lanes.sort(key=lambda lane: (-lane.messages[0].task.priority, lane.turn))
+        claimed_messages = []
+        for lane in runnable_lanes[:limit]:
             PartitionBuffer.turns += 1
             lane.busy, lane.turn = True, PartitionBuffer.turns
-            held = lane.messages[0]
-            held.claims += 1
-            taken.append(held)
-        return taken
+            message = lane.messages[0]
+            message.claims += 1
+            claimed_messages.append(message)
+        return claimed_messages
 
     def foreign(self) -> list[Waiting]:
         """Return the ordered partitions whose next task no worker in this process can run."""
@@ -493,7 +498,7 @@ def _enroll(consumers: ConsumerChannel, name: str) -> None:
     """Consume the empty queue ``name``, so that its consumer count includes this worker."""
     channel = consumers.channel
 
-    def consume(_answer: object) -> None:
+    def consume(_reply: object) -> None:
         channel.basic_consume(name, lambda *_: None)
 
     channel.queue_declare(name, durable=True, arguments=QUORUM, callback=consume)

@@ -116,31 +116,33 @@ class StateDatabase:
 
     def _accept(self, connection: Connection, batch: Sequence[tuple[Message, StoredTask]], now: int) -> list[Accepted]:
         hashes = {message.id: _key_hash(message) for message, _ in batch}
-        gone = and_(tasks.c.key_until.is_(None), tasks.c.delete_at <= now)
-        wanted = tasks.c.key_hash.in_(set(hashes.values()))
-        free = update(tasks).where(self._in_namespace, wanted, or_(tasks.c.key_until <= now, gone))
+        is_deleted = and_(tasks.c.key_until.is_(None), tasks.c.delete_at <= now)
+        has_key = tasks.c.key_hash.in_(set(hashes.values()))
+        free = update(tasks).where(self._in_namespace, has_key, or_(tasks.c.key_until <= now, is_deleted))
         connection.execute(free.values(key_hash=None, key_until=None))
-        found = connection.execute(
+        existing_rows = connection.execute(
             select(tasks.c.id, tasks.c.key_hash, tasks.c.digest, tasks.c.placed, tasks.c.body).where(
                 self._in_namespace, or_(tasks.c.key_hash.in_(set(hashes.values())), tasks.c.id.in_(list(hashes)))
             )
         ).all()
-        known = {row.id: row for row in found}
+        rows_by_id = {row.id: row for row in existing_rows}
         holders: dict[str, tuple[str, tuple[str, ...], StoredTask | None]] = {
-            row.key_hash: (row.id, (row.digest,), None if row.placed else _copy(row)) for row in found if row.key_hash
+            row.key_hash: (row.id, (row.digest,), None if row.placed else _copy(row))
+            for row in existing_rows
+            if row.key_hash
         }
-        taken, accepted, new = [], [], []
+        conflicts, accepted, new = [], [], []
         for message, task in batch:
-            if message.id in known:
+            if message.id in rows_by_id:
                 # Send it now if the first call failed. Left to maintenance, it would fall behind later tasks.
-                row = known[message.id]
+                row = rows_by_id[message.id]
                 accepted.append(Accepted(message.id, True, None if row.placed else _copy(row)))
                 continue
             key = hashes[message.id]
             if key in holders:
                 holder, digests, send = holders[key]
                 if not set(message.digests()).intersection(digests):
-                    taken.append((message, holder))
+                    conflicts.append((message, holder))
                 accepted.append(Accepted(holder, True, send))
                 continue
             holders[key] = (message.id, message.digests(), None)
@@ -155,8 +157,8 @@ class StateDatabase:
                     "key_finished": int(message.key_until == "finished"),
                 }
             )
-        if taken:
-            raise refusal(taken)
+        if conflicts:
+            raise refusal(conflicts)
         if new:
             connection.execute(insert(tasks), new)
         return accepted
@@ -183,19 +185,21 @@ class StateDatabase:
     def unplaced(self) -> list[StoredTask]:
         """Return the overdue tasks of the outbox. The caller must send them."""
         now = self._now()
-        late = select(tasks.c.id, tasks.c.body).where(self._in_namespace, tasks.c.placed == 0, tasks.c.send_at <= now)
+        overdue_query = select(tasks.c.id, tasks.c.body).where(
+            self._in_namespace, tasks.c.placed == 0, tasks.c.send_at <= now
+        )
         with self._read() as connection:
-            rows = connection.execute(late.limit(BATCH)).all()
+            rows = connection.execute(overdue_query.limit(BATCH)).all()
         return [_copy(row) for row in rows]
 
     # ── running and finished tasks ──
 
     def duplicates(self, claimed: Mapping[str, int]) -> set[str]:
         """Record the claimed copy of each task, and return the ids of duplicates that must not start."""
-        wanted = self._in_namespace, tasks.c.id.in_(list(claimed))
+        conditions = self._in_namespace, tasks.c.id.in_(list(claimed))
 
         def work(connection: Connection) -> set[str]:
-            seen = select(tasks.c.id, tasks.c.state, tasks.c.copy).where(*wanted).order_by(tasks.c.id)
+            seen = select(tasks.c.id, tasks.c.state, tasks.c.copy).where(*conditions).order_by(tasks.c.id)
             rows = connection.execute(seen.with_for_update()).all()
             finished = {row.id for row in rows if row.state in ENDED or row.copy not in (None, claimed[row.id])}
             new = [
@@ -214,11 +218,11 @@ class StateDatabase:
 
         def work(connection: Connection) -> None:
             ids = [task.id for task, _, _ in started]
-            known = set(connection.scalars(select(tasks.c.id).where(self._in_namespace, tasks.c.id.in_(ids))))
+            existing_ids = set(connection.scalars(select(tasks.c.id).where(self._in_namespace, tasks.c.id.in_(ids))))
             new = [
                 self._row(task, TaskState.RUNNING) | {"placed": 1, "copy": task.copy, "started_at": now}
                 for task, _, _ in started
-                if task.id not in known
+                if task.id not in existing_ids
             ]
             if new:
                 connection.execute(insert(tasks), new)
@@ -238,9 +242,9 @@ class StateDatabase:
 
     def end(self, ended: Sequence[Ended]) -> None:
         """Record the outcomes of these tasks. Repeating the call changes nothing."""
-        rows = [(one, self._end_row(one)) for one in ended]
-        new = [row for one, row in rows if not one.known]
-        old = [(one, row) for one, row in rows if one.known]
+        rows = [(ending, self._end_row(ending)) for ending in ended]
+        new = [row for ending, row in rows if not ending.known]
+        old = [(ending, row) for ending, row in rows if ending.known]
         try:
             with self._database.write() as connection:
                 if new:
@@ -249,21 +253,21 @@ class StateDatabase:
         except IntegrityError:  # an earlier call succeeded, but its response was lost
             self._write(lambda connection: self._end_known(connection, rows))
 
-    def _end_row(self, one: Ended) -> dict[str, Any]:
-        task, kept = one.task, one.task.kept(one.state)
-        row = self._row(task, one.state) | {
+    def _end_row(self, ending: Ended) -> dict[str, Any]:
+        task, retention = ending.task, ending.task.kept(ending.state)
+        row = self._row(task, ending.state) | {
             "placed": 1,
             "copy": task.copy,
-            "result": one.result if kept else None,
-            "worker": one.worker,
-            "started_at": one.started_at,
-            "delete_at": (task.ended_at or 0) + (kept or GONE_RETENTION),
+            "result": ending.result if retention else None,
+            "worker": ending.worker,
+            "started_at": ending.started_at,
+            "delete_at": (task.ended_at or 0) + (retention or GONE_RETENTION),
         }
-        return row if kept else row | {"state": GONE}
+        return row if retention else row | {"state": GONE}
 
     def _end_known(self, connection: Connection, rows: Sequence[tuple[Ended, dict[str, Any]]]) -> None:
-        for one, row in rows:
-            at = self._in_namespace, tasks.c.id == one.task.id
+        for ending, row in rows:
+            at = self._in_namespace, tasks.c.id == ending.task.id
             values = {name: value for name, value in row.items() if name not in ("namespace", "id", "key_finished")}
             if connection.execute(update(tasks).where(*at).values(values)).rowcount == 0:
                 connection.execute(insert(tasks), [row])
@@ -290,8 +294,8 @@ class StateDatabase:
         """Return the record of each task, or None if the database has none."""
         with self._read() as connection:
             rows = connection.execute(select(tasks).where(*self._visible(), tasks.c.id.in_(list(task_ids)))).all()
-        found = {row.id: self._info(row) for row in rows}
-        return [found.get(task_id) for task_id in task_ids]
+        infos_by_id = {row.id: self._info(row) for row in rows}
+        return [infos_by_id.get(task_id) for task_id in task_ids]
 
     def _visible(self) -> list[ColumnElement[bool]]:
         """Return the conditions that select records within their retention. A row may be kept longer for its key."""
@@ -320,26 +324,26 @@ class StateDatabase:
 
     def find(self, params: Find) -> Found:
         """Return one page of matching tasks, newest first."""
-        wanted = self._visible()
+        conditions = self._visible()
         if params.queue is not None:
-            wanted.append(tasks.c.queue == params.queue)
+            conditions.append(tasks.c.queue == params.queue)
         if params.handler is not None:
-            wanted.append(tasks.c.handler == params.handler)
+            conditions.append(tasks.c.handler == params.handler)
         if params.states:  # the reported state of an unfinished task may differ from the stored one
             waits_or_runs = [] if all(state.terminal for state in params.states) else ["QUEUED", "RUNNING"]
-            wanted.append(tasks.c.state.in_([*map(str, params.states), *waits_or_runs]))
-        found: list[TaskInfo] = []
+            conditions.append(tasks.c.state.in_([*map(str, params.states), *waits_or_runs]))
+        matches: list[TaskInfo] = []
         after = params.after
-        while len(found) <= params.limit:
-            page = [*wanted, *([tasks.c.id < after] if after is not None else ())]
+        while len(matches) <= params.limit:
+            page = [*conditions, *([tasks.c.id < after] if after is not None else ())]
             with self._read() as connection:
                 rows = connection.execute(select(tasks).where(*page).order_by(tasks.c.id.desc()).limit(BATCH)).all()
-            found += [task for task in map(self._info, rows) if _matches(task, params)]
+            matches += [task for task in map(self._info, rows) if _matches(task, params)]
             if len(rows) < BATCH:
                 break
             after = rows[-1].id
-        shown = found[: params.limit]
-        return Found(tasks=shown, cursor=shown[-1].id if len(found) > len(shown) else None)
+        page_tasks = matches[: params.limit]
+        return Found(tasks=page_tasks, cursor=page_tasks[-1].id if len(matches) > len(page_tasks) else None)
 
     def purge(self, task_ids: Sequence[str]) -> int:
         """Delete the records of these tasks if they have finished, and return how many were deleted."""
@@ -422,19 +426,19 @@ class StateDatabase:
 
     def schedules(self, names: Sequence[str] = ()) -> list[ScheduleRow]:
         """Return the named schedules, or all, sorted by name."""
-        wanted = select(schedules).where(schedules.c.namespace == self._namespace).order_by(schedules.c.name)
+        query = select(schedules).where(schedules.c.namespace == self._namespace).order_by(schedules.c.name)
         if names:
-            wanted = wanted.where(schedules.c.name.in_(list(names)))
+            query = query.where(schedules.c.name.in_(list(names)))
         with self._read() as connection:
-            return [_schedule(row) for row in connection.execute(wanted)]
+            return [_schedule(row) for row in connection.execute(query)]
 
     def due_schedules(self, params: LookForDue) -> DueSchedules:
         """Return the schedules that need to be evaluated now."""
         now, due = self._now(), schedules.c.due_at
         in_namespace = schedules.c.namespace == self._namespace
-        wanted = select(schedules).where(in_namespace, or_(due <= now - params.late, due > now + params.horizon))
+        query = select(schedules).where(in_namespace, or_(due <= now - params.late, due > now + params.horizon))
         with self._read() as connection:
-            rows = connection.execute(wanted.order_by(due, schedules.c.name).limit(params.limit)).all()
+            rows = connection.execute(query.order_by(due, schedules.c.name).limit(params.limit)).all()
             next_at = connection.scalar(select(func.min(due)).where(in_namespace, due > now))
         return DueSchedules(now=now, rows=[_schedule(row) for row in rows], next_at=next_at)
 
@@ -457,9 +461,9 @@ def _key_hash(message: Message) -> str:
     return hashlib.blake2b(f"{message.queue}\0{message.key}".encode(), digest_size=16).hexdigest()
 
 
-def _matches(task: TaskInfo, wanted: Find) -> bool:
+def _matches(task: TaskInfo, params: Find) -> bool:
     return (
-        (not wanted.states or task.state in wanted.states)
-        and wanted.partition in (None, task.partition)
-        and (wanted.tag is None or wanted.tag in task.tags)
+        (not params.states or task.state in params.states)
+        and params.partition in (None, task.partition)
+        and (params.tag is None or params.tag in task.tags)
     )

@@ -77,10 +77,10 @@ class StatefulAmqpTransport(AmqpTransport):
             if keyed
             else {}
         )
-        send = {one.send.id: one.send for one in accepted.values() if one.send is not None}
+        send = {acceptance.send.id: acceptance.send for acceptance in accepted.values() if acceptance.send is not None}
         tasks = [task for message, task in batch if message.key is None or message.id in send]
-        others = [task for task_id, task in send.items() if task_id not in {task.id for task in tasks}]
-        tasks = [send.get(task.id, task) for task in (*tasks, *others)]
+        holder_tasks = [task for task_id, task in send.items() if task_id not in {task.id for task in tasks}]
+        tasks = [send.get(task.id, task) for task in (*tasks, *holder_tasks)]
         try:
             self._send([(task, None) for task in tasks], now)
         except TransportError as error:
@@ -107,33 +107,35 @@ class StatefulAmqpTransport(AmqpTransport):
 
     # ── work ──
 
-    def _without_duplicates(self, held: list[ReceivedMessage]) -> list[ReceivedMessage]:
-        known: dict[str, int] = {}
-        for one in held:
-            if one.task.copy is not None:
-                known.setdefault(one.task.id, one.task.copy)
-        over = self._state_db.duplicates(known) if known else set()
+    def _without_duplicates(self, messages: list[ReceivedMessage]) -> list[ReceivedMessage]:
+        copies: dict[str, int] = {}
+        for message in messages:
+            if message.task.copy is not None:
+                copies.setdefault(message.task.id, message.task.copy)
+        duplicate_ids = self._state_db.duplicates(copies) if copies else set()
         duplicates = [
-            one for one in held if one.task.id in over or known.get(one.task.id, one.task.copy) != one.task.copy
+            message
+            for message in messages
+            if message.task.id in duplicate_ids or copies.get(message.task.id, message.task.copy) != message.task.copy
         ]
-        self._finish([SettleResult(one, one.task, TaskState.CANCELLED) for one in duplicates])
-        return [one for one in held if one not in duplicates]
+        self._finish([SettleResult(message, message.task, TaskState.CANCELLED) for message in duplicates])
+        return [message for message in messages if message not in duplicates]
 
-    def _remember(self, over: Sequence[SettleResult]) -> None:
-        for one in over:
-            if one.state is None and one.held.shown and one.task.copy is None:
-                one.task.copy = 0
+    def _remember(self, results: Sequence[SettleResult]) -> None:
+        for result in results:
+            if result.state is None and result.held.shown and result.task.copy is None:
+                result.task.copy = 0
         ended = [
             Ended(
-                one.task,
-                one.state,
-                one.result,
-                one.held.worker,
-                one.started_at,
-                one.held.shown or one.task.copy is not None,
+                result.task,
+                result.state,
+                result.result,
+                result.held.worker,
+                result.started_at,
+                result.held.shown or result.task.copy is not None,
             )
-            for one in over
-            if one.state is not None
+            for result in results
+            if result.state is not None
         ]
         if ended:
             self._state_db.end(ended)
@@ -141,26 +143,30 @@ class StatefulAmqpTransport(AmqpTransport):
     def extend(self, params: Extend) -> list[Renewed]:
         """Renew leases, and record the running tasks in the database."""
         replies = super().extend(params)
-        shown = [
-            (one, reply.lease_until)
-            for one, reply in zip(params.items, replies, strict=True)
-            if reply.lease_until is not None and (one.started or one.progress is not None)
+        reported_renewals = [
+            (renewal, reply.lease_until)
+            for renewal, reply in zip(params.items, replies, strict=True)
+            if reply.lease_until is not None and (renewal.started or renewal.progress is not None)
         ]
-        if shown:
-            held: list[ReceivedMessage] = [one.delivery.token for one, _ in shown]
-            until = max(until for _, until in shown)
+        if reported_renewals:
+            messages: list[ReceivedMessage] = [renewal.delivery.token for renewal, _ in reported_renewals]
+            until = max(until for _, until in reported_renewals)
             self._state_db.running(
-                [(item.task, item.worker, one.progress) for item, (one, _) in zip(held, shown, strict=True)], until
+                [
+                    (item.task, item.worker, renewal.progress)
+                    for item, (renewal, _) in zip(messages, reported_renewals, strict=True)
+                ],
+                until,
             )
-            for item in held:
+            for item in messages:
                 item.shown = True
         return replies
 
     def maintain(self, params: Maintain) -> Maintained:
         """Send overdue tasks from the outbox, record lost tasks, and delete expired records."""
         super().maintain(params)
-        late = self._state_db.unplaced()
-        self._send_late(late)
+        overdue_tasks = self._state_db.unplaced()
+        self._send_late(overdue_tasks)
         if abs(self.now() - self._lost_checked_at) >= LOST_CHECK_INTERVAL:
             self._record_lost()
         limit = params.limit or SWEEP_LIMIT
@@ -175,7 +181,7 @@ class StatefulAmqpTransport(AmqpTransport):
         batch: dict[str, StoredTask] = {}
         for write in writes:
             for message in write.messages:
-                unsupported.check_message(message, now, keys=True, later=True)
+                unsupported.check_message(message, now, keys=True, supports_ordered_delays=True)
                 batch[message.id] = msgspec.structs.replace(stored(message, now), copy=0)
         done = self._state_db.write_schedules(writes, batch)
         tasks = [
@@ -252,10 +258,10 @@ class StatefulAmqpTransport(AmqpTransport):
     def watch(self, task_id: str, timeout: float) -> bool:
         end, pause = time.monotonic() + timeout, MIN_POLL_INTERVAL
         while not self._state_db.ended(task_id):
-            left = end - time.monotonic()
-            if left <= 0:
+            remaining_seconds = end - time.monotonic()
+            if remaining_seconds <= 0:
                 return False
-            time.sleep(min(left, pause))
+            time.sleep(min(remaining_seconds, pause))
             pause = min(1.5 * pause, MAX_POLL_INTERVAL)
         return True
 

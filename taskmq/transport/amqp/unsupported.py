@@ -18,10 +18,10 @@ from taskmq.transport.amqp.topology import PERMISSIONS
 _NAME = re.compile(r"(?:queue|exchange) '([^']*)'")
 
 
-def check_message(message: Message, now: int, *, keys: bool, later: bool = False) -> None:
+def check_message(message: Message, now: int, *, keys: bool, supports_ordered_delays: bool = False) -> None:
     """Raise InvalidArgument if the task needs a guarantee that this store cannot provide.
 
-    ``later`` means that the outbox holds the task until it is due.
+    ``supports_ordered_delays`` means that the outbox holds the task until it is due.
     """
     partition = message.partition
     if message.key is not None and not keys:
@@ -32,33 +32,33 @@ def check_message(message: Message, now: int, *, keys: bool, later: bool = False
         return
     if not partition.ordered:
         raise InvalidArgument(f'amqp:// supports only ordered partitions; use "!{partition.code}"')
-    if not later and message.run_after is not None and message.run_after.at(now) > now:
+    if not supports_ordered_delays and message.run_after is not None and message.run_after.at(now) > now:
         raise InvalidArgument("ordered partitions do not support delayed tasks on amqp://; enqueue it when it is due")
 
 
 def check_config(queue: str, config: QueueConfig) -> None:
     """Raise ConfigError for a setting that would have to be enforced across workers."""
-    asked = {
+    settings_in_use = {
         'order="aging"': config.order == "aging",
         "rate": config.rate is not None,
         "max_running": config.max_running is not None,
         "max_queued": config.max_queued is not None,
         'on_dead="hold"': config.on_dead == "hold",
     }
-    for name, wanted in asked.items():
-        if wanted:
+    for name, is_set in settings_in_use.items():
+        if is_set:
             raise ConfigError(f"queue {queue!r}: amqp:// does not support {name}; {OTHERS}")
 
 
-def raise_unsupported(what: str) -> NoReturn:
+def raise_unsupported(problem: str) -> NoReturn:
     """Raise ConfigError for an unsupported operation, naming the stores that support it."""
-    raise ConfigError(f"{what}; {OTHERS}")
+    raise ConfigError(f"{problem}; {OTHERS}")
 
 
 def missing(why: BaseException | None) -> str | None:
     """Return the name of the missing queue or exchange if ``why`` is a 404 channel error, otherwise None."""
-    found = _NAME.search(why.reply_text) if isinstance(why, ChannelClosed) and why.reply_code == 404 else None
-    return None if found is None else found.group(1)
+    match = _NAME.search(why.reply_text) if isinstance(why, ChannelClosed) and why.reply_code == 404 else None
+    return None if match is None else match.group(1)
 
 
 @contextmanager
@@ -74,14 +74,14 @@ def translated(user: str) -> Iterator[None]:
 
 def translate_channel_error(error: ChannelClosed, user: str) -> TaskMQError:
     """Return the taskmq error for a channel that the broker closed."""
-    found = _NAME.search(error.reply_text)
-    name = found.group(1) if found else "its queues"
+    match = _NAME.search(error.reply_text)
+    name = match.group(1) if match else "its queues"
     if error.reply_code == 403:
         return ConfigError(f'user "{user}" may not access {name}: grant configure, write and read on {PERMISSIONS}')
     if error.reply_code == 406 and "inequivalent arg" in error.reply_text:
-        how = error.reply_text.partition("inequivalent arg ")[2]
+        difference = error.reply_text.partition("inequivalent arg ")[2]
         return ConfigError(
-            f"queue {name} exists with other arguments ({how}): "
+            f"queue {name} exists with other arguments ({difference}): "
             "delete it when empty. After taskmq migrate up, restart this process instead"
         )
     return TransportError(f"RabbitMQ rejected the request: {error.reply_code} {error.reply_text}")

@@ -87,7 +87,7 @@ class WorkerRegistry:
 
         def see(body: bytes, _properties: object) -> bool:
             row = _decode(body)
-            rows[row.id] = max(row, rows.get(row.id, row), key=lambda one: one.seen_at)
+            rows[row.id] = max(row, rows.get(row.id, row), key=lambda candidate: candidate.seen_at)
             return False
 
         if self._last_confirm is not None:

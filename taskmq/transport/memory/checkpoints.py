@@ -30,8 +30,10 @@ class MemoryCheckpoints(MemorySettle):
     def load_checkpoints(self, task_ids: Sequence[str], key: str | None = None) -> list[dict[str, str]]:
         with self._lock:
             self._now()
-            found = [self._checkpoints.get(task_id, {}) for task_id in task_ids]
-            return [dict(values) if key is None else {key: values[key]} if key in values else {} for values in found]
+            stored_values = [self._checkpoints.get(task_id, {}) for task_id in task_ids]
+            return [
+                dict(values) if key is None else {key: values[key]} if key in values else {} for values in stored_values
+            ]
 
     def send_message(self, task_id: str, key: str, data: str) -> Sent:
         with self._lock:
@@ -80,9 +82,9 @@ class MemoryCheckpoints(MemorySettle):
     def replace_checkpoints(self, queue: str, values: Mapping[str, Mapping[str, str]]) -> None:
         with self._lock:
             self._now()
-            for task_id, own in values.items():
+            for task_id, task_values in values.items():
                 task = self._tasks.get(task_id)
                 if task is None or task.state is TaskState.FAILED:
                     self._checkpoints.pop(task_id, None)
-                    if own:
-                        self._checkpoints[task_id] = dict(own)
+                    if task_values:
+                        self._checkpoints[task_id] = dict(task_values)

@@ -24,8 +24,8 @@ class MemoryGate:
     def runs(self, spec: Spec) -> bool:
         """Return whether the claim can run tasks with this spec."""
         pair = (spec.handler, spec.version)
-        known = (self._pairs is None or pair in self._pairs) and pair not in self._without
-        return known and (self._keys or not spec.keyed)
+        is_accepted = (self._pairs is None or pair in self._pairs) and pair not in self._without
+        return is_accepted and (self._keys or not spec.keyed)
 
     def hides(self, key: Key) -> bool:
         """Return whether the claim cannot run the task."""

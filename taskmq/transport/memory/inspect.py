@@ -82,7 +82,7 @@ class MemoryInspect(MemoryWorkflows):
                 tasks = self._claimable(queue, params, now)
             elif queue is not None:
                 tasks = self._by_time(queue, params, now)
-            found, after = page(
+            page_tasks, after = page(
                 tasks,
                 lambda task: (
                     task.visible_state(now) is params.state
@@ -91,7 +91,7 @@ class MemoryInspect(MemoryWorkflows):
                 ),
                 params,
             )
-            infos = [self._info(task, now) for task in found]
+            infos = [self._info(task, now) for task in page_tasks]
             return Found(tasks=[brief(info) for info in infos] if params.brief else infos, cursor=after)
 
     def _claimable(self, queue: QueueRecord, params: Line, now: int) -> Iterator[tuple[Place, TaskRecord]]:
@@ -103,8 +103,8 @@ class MemoryInspect(MemoryWorkflows):
                 if start.plain is None or key > start.plain:
                     yield Place((key[0], key[1], key[2])), queue.tasks[key[2]]
         elif start.due is None:
-            for place, key in self._in_turn(queue, start):
-                yield place, queue.tasks[key[2]]
+            for position, key in self._in_turn(queue, start):
+                yield position, queue.tasks[key[2]]
         for due, seq, code in queue.due:
             if due > now:
                 return
@@ -140,11 +140,11 @@ class MemoryInspect(MemoryWorkflows):
             moments = [(Moment(task.lease_until if running else task.ready_at(), task.seq), task) for task in tasks]
         latest_first = (params.state is TaskState.FAILED) is not params.backwards
         moments.sort(key=lambda entry: astuple(entry[0]), reverse=latest_first)
-        for moment, task in moments:
+        for position, task in moments:
             if start is None or (
-                astuple(moment) < astuple(start) if latest_first else astuple(moment) > astuple(start)
+                astuple(position) < astuple(start) if latest_first else astuple(position) > astuple(start)
             ):
-                yield moment, task
+                yield position, task
 
     def _info(self, task: TaskRecord, now: int) -> TaskInfo:
         message = task.message
@@ -216,14 +216,14 @@ class MemoryInspect(MemoryWorkflows):
     def _replay(self, task: TaskRecord | None, queue: str | None, now: int) -> bool:
         if task is None or task.state is not TaskState.FAILED:
             return False
-        own = task.queue
-        target = own if queue is None else self._queue(queue)
-        for one in sorted({own.name, target.name}):
-            self._promote(self._queue(one), now)
-        if target is not own:
+        original_queue = task.queue
+        target = original_queue if queue is None else self._queue(queue)
+        for name in sorted({original_queue.name, target.name}):
+            self._promote(self._queue(name), now)
+        if target is not original_queue:
             self._free_key(task, delete=True)
-        if self._holds(task) and target is own:
-            own.partitions[task.code].held_by = None
+        if self._holds(task) and target is original_queue:
+            original_queue.partitions[task.code].held_by = None
             self._revive(task, task.seq, task.available_at)
         else:
             if self._holds(task):
@@ -231,7 +231,7 @@ class MemoryInspect(MemoryWorkflows):
             task.queue = target
             self._revive(task, next(self._seq), now)
         self._take_key(task, now)
-        own.release_missed_slots()
+        original_queue.release_missed_slots()
         target.release_missed_slots()
         self._work.notify_all()
         return True
@@ -272,8 +272,10 @@ class MemoryInspect(MemoryWorkflows):
 
     def aborted(self, queues: Sequence[str], limit: int) -> list[TaskInfo]:
         with self._lock:
-            held = (task_id for _, task_id in self._ended.irange((HELD, "")))
-            ids = list(islice((task_id for task_id in held if self._tasks[task_id].queue.name in queues), limit))
+            unreported_ids = (task_id for _, task_id in self._ended.irange((HELD, "")))
+            ids = list(
+                islice((task_id for task_id in unreported_ids if self._tasks[task_id].queue.name in queues), limit)
+            )
             return [info for info in self.get(ids) if info is not None]
 
     def mark_reported(self, task_ids: Sequence[str]) -> None:
@@ -359,11 +361,13 @@ class MemoryInspect(MemoryWorkflows):
                 behind = (turn.code for turn in turns if start is None or astuple(turn) > astuple(start))
                 partitions = [record.partitions[code] for code in islice(behind, limit)]
             else:
-                known = sorted(codes or record.partitions, key=str.encode)
-                behind = (code for code in known if after is None or code.encode() > after.encode())
-                some = (record.partitions[code] for code in behind if code in record.partitions)
+                sorted_codes = sorted(codes or record.partitions, key=str.encode)
+                behind = (code for code in sorted_codes if after is None or code.encode() > after.encode())
+                existing_partitions = (record.partitions[code] for code in behind if code in record.partitions)
                 partitions = list(
-                    islice((partition for partition in some if partition.stopped() or not stopped), limit)
+                    islice(
+                        (partition for partition in existing_partitions if partition.stopped() or not stopped), limit
+                    )
                 )
             infos = [self._partition(record, partition) for partition in partitions]
             if by == "turn":
@@ -399,10 +403,10 @@ class MemoryInspect(MemoryWorkflows):
         deadline = time.monotonic() + timeout
         with self._work:
             while (task := self._tasks.get(task_id)) is not None and task.place != task.ENDED:
-                left = deadline - time.monotonic()
-                if left <= 0 or self._closed:
+                remaining_seconds = deadline - time.monotonic()
+                if remaining_seconds <= 0 or self._closed:
                     return False
-                self._work.wait(left)
+                self._work.wait(remaining_seconds)
             return True
 
     def now(self) -> int:

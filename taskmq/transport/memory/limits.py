@@ -112,9 +112,9 @@ class Limits:
         """(booked until, key) for keys that may be kept only for their rate state."""
 
     def _key(self, key: str) -> LimitedKey[QueueHandler]:
-        known = self._keys.setdefault(key, LimitedKey())
-        known.now = self.now
-        return known
+        key_state = self._keys.setdefault(key, LimitedKey())
+        key_state.now = self.now
+        return key_state
 
     def free(self, limit: Limit) -> int:
         """Return how many tasks with this limit may start."""
@@ -198,25 +198,25 @@ class Limits:
 
     def _expect(self, parked_list: ParkedList, at: int | None) -> None:
         """Set or clear the time of this list's next token."""
-        known = self._opens.pop(parked_list, None)
-        if known is not None:
-            self._opening[parked_list.queue].remove((known, parked_list))
+        previous_time = self._opens.pop(parked_list, None)
+        if previous_time is not None:
+            self._opening[parked_list.queue].remove((previous_time, parked_list))
         if at is not None:
             self._opens[parked_list] = at
             self._opening.setdefault(parked_list.queue, SortedList()).add((at, parked_list))
 
     def _reindex(self, key: str) -> None:
         """Update the indexes after a change to a key, and delete the key if it is unused."""
-        known = self._key(key)
-        for ((queue, spec), limit), parked in known.parked_lists.items():
+        key_state = self._key(key)
+        for ((queue, spec), limit), parked in key_state.parked_lists.items():
             parked_list = ParkedList.of(limit, queue, spec)
             if parked.owed:
                 self._owing.setdefault(queue, SortedDict())[parked_list] = None
             if limit.rate is not None:
-                self._expect(parked_list, known.opens_at((queue, spec), limit))
-        if known.kept_until > self.now and not (known.running or known.parked_lists):
-            self._booked[known.kept_until, key] = None
-        if known.empty():
+                self._expect(parked_list, key_state.opens_at((queue, spec), limit))
+        if key_state.kept_until > self.now and not (key_state.running or key_state.parked_lists):
+            self._booked[key_state.kept_until, key] = None
+        if key_state.empty():
             del self._keys[key]
 
     def forget(self) -> None:
@@ -232,10 +232,12 @@ class Limits:
         return [
             LimitInfo(
                 key=key,
-                running=known.running,
-                parked=sum(parked_list.parked for parked_list in known.parked_lists.values()),
-                booked_until=known.booked if known.booked > self.now else None,
-                windows=tuple(sorted(window for window in known.windows if window.end > self.now)),
+                running=key_state.running,
+                parked=sum(parked_list.parked for parked_list in key_state.parked_lists.values()),
+                booked_until=key_state.booked if key_state.booked > self.now else None,
+                windows=tuple(sorted(window for window in key_state.windows if window.end > self.now)),
             )
-            for key, known in ((key, self._keys[key]) for key in sorted(set(keys) or self._keys) if key in self._keys)
+            for key, key_state in (
+                (key, self._keys[key]) for key in sorted(set(keys) or self._keys) if key in self._keys
+            )
         ]

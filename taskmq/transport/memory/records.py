@@ -88,7 +88,8 @@ class TaskRecord:
         self.created_at = origin.created_at or now
         self.available_at = available_at(message, now)
         self.expires_at = min(
-            (moment.at(now) for moment in (message.expires, message.deadline) if moment is not None), default=None
+            (time_option.at(now) for time_option in (message.expires, message.deadline) if time_option is not None),
+            default=None,
         )
         self.deadline_at = message.deadline.at(now) if message.deadline else None
         self.partition: PartitionRecord | None = None

@@ -74,7 +74,9 @@ class MemoryTransport(MemoryCheckpoints, MemoryMoving):
                     messages = collapsed.messages
                     break
             accepted, receipts = self._check_keys(messages, now)
-            self._check_room([one for one in accepted if one.id not in collapsed.replaced] if collapsed else accepted)
+            self._check_room(
+                [message for message in accepted if message.id not in collapsed.replaced] if collapsed else accepted
+            )
             for message in params.messages:
                 self._promote(self._queue(message.queue), now)
             if collapsed is not None:
@@ -99,7 +101,7 @@ class MemoryTransport(MemoryCheckpoints, MemoryMoving):
         """Store the new bodies of debounced tasks, and delete the tasks that are about to be stored again."""
         for task_id, body in collapsed.bodies.items():
             self._tasks[task_id].body = body
-        for task in [self._tasks.pop(one.id) for one in collapsed.messages if one.id in collapsed.replaced]:
+        for task in [self._tasks.pop(message.id) for message in collapsed.messages if message.id in collapsed.replaced]:
             task.queue.drop(task)
             del task.queue.tasks[task.seq]
             if task.partition is not None:
@@ -111,11 +113,11 @@ class MemoryTransport(MemoryCheckpoints, MemoryMoving):
         receipts: list[Receipt] = []
         in_batch: dict[tuple[str, str], tuple[str, list[str]]] = {}
         ids: set[str] = set()
-        taken: list[tuple[Message, str]] = []
+        conflicts: list[tuple[Message, str]] = []
         for message in messages:
             holder, is_same = (message.id, True) if message.id in ids else self._holder(message, in_batch, now)
             if holder is not None and not is_same:
-                taken.append((message, holder))
+                conflicts.append((message, holder))
             if holder is None:
                 ids.add(message.id)
                 accepted.append(message)
@@ -124,15 +126,15 @@ class MemoryTransport(MemoryCheckpoints, MemoryMoving):
                     in_batch[message.queue, message.key] = (message.id, [*message.digests()])
             else:
                 receipts.append(Receipt(holder, duplicate=True))
-        if taken:
-            raise refusal(taken)
+        if conflicts:
+            raise refusal(conflicts)
         return accepted, receipts
 
     def _check_room(self, messages: Iterable[Message]) -> None:
         """Raise QueueFull if a queue would have more than ``max_queued`` waiting tasks."""
-        for name, more in Counter(message.queue for message in messages).items():
+        for name, added_count in Counter(message.queue for message in messages).items():
             queue = self._queue(name)
-            check_room(name, queue.config.max_queued, len(queue.tasks) - queue.running, more)
+            check_room(name, queue.config.max_queued, len(queue.tasks) - queue.running, added_count)
 
     def _holder(
         self, message: Message, in_batch: Mapping[tuple[str, str], tuple[str, list[str]]], now: int
@@ -232,10 +234,10 @@ class MemoryTransport(MemoryCheckpoints, MemoryMoving):
         with self._lock:
             now = self._now()
             queues = [self._queues[name] for name in sorted(set(params.queues)) if name in self._queues]
-            more = backlogged = False
+            has_more = backlogged = False
             for queue in queues:
-                more |= self._promote(queue, now) >= BATCH
-                more |= self._reap(queue, now, BATCH, params.reap_until) >= BATCH
+                has_more |= self._promote(queue, now) >= BATCH
+                has_more |= self._reap(queue, now, BATCH, params.reap_until) >= BATCH
                 if backlogged := self._expire(queue, now, BATCH) == BATCH:
                     break
             self._count_ends(now)
@@ -244,7 +246,7 @@ class MemoryTransport(MemoryCheckpoints, MemoryMoving):
             if backlogged:
                 return Reserved(deliveries=[], more=True)
             for queue in queues:
-                more |= queue.return_parked(MAX_PARKED) >= MAX_PARKED
+                has_more |= queue.return_parked(MAX_PARKED) >= MAX_PARKED
             parking = Parking()
             candidates = [
                 self._candidate(queue, MemoryGate(queue, params, parking), now) for queue in queues if not queue.paused
@@ -256,9 +258,9 @@ class MemoryTransport(MemoryCheckpoints, MemoryMoving):
             for candidate in candidates:
                 self._write_back(candidate, now)
                 candidate.ref.release_missed_slots()
-            more |= parking.over
+            has_more |= parking.over
             next_due = self._next_due(queues, now) if len(deliveries) < params.limit else None
-            return Reserved(deliveries=deliveries, more=more, next_due=next_due)
+            return Reserved(deliveries=deliveries, more=has_more, next_due=next_due)
 
     def _candidate(self, queue: QueueRecord, gate: MemoryGate, now: int) -> claim.Queue:
         turns = queue.turns.walk(gate.runs)
@@ -386,7 +388,7 @@ class MemoryTransport(MemoryCheckpoints, MemoryMoving):
         with self._lock:
             now = self._now()
             promoted = reaped = deleted = 0
-            more = False
+            has_more = False
             for queue in self._queues.values():
                 done = (
                     queue.promote(now, limit),
@@ -394,7 +396,7 @@ class MemoryTransport(MemoryCheckpoints, MemoryMoving):
                     self._expire(queue, now, limit),
                 )
                 queue.release_missed_slots()
-                promoted, reaped, more = promoted + done[0], reaped + done[1], more or max(done) >= limit
+                promoted, reaped, has_more = promoted + done[0], reaped + done[1], has_more or max(done) >= limit
             self._count_ends(now)
             while self._ended and self._ended[0][0] <= now and deleted < limit:
                 self._delete(self._tasks[self._ended[0][1]])
@@ -404,13 +406,13 @@ class MemoryTransport(MemoryCheckpoints, MemoryMoving):
             self._limits.forget()
             if promoted or reaped:
                 self._work.notify_all()
-            return Maintained(promoted=promoted, reaped=reaped, deleted=deleted, more=more or deleted >= limit)
+            return Maintained(promoted=promoted, reaped=reaped, deleted=deleted, more=has_more or deleted >= limit)
 
     def _next_due(self, queues: Iterable[QueueRecord], now: int) -> int | None:
         """Return when the next timer is due or a rate next allows a start."""
-        known = list(queues)
-        times: list[int | None] = [line[0][0] for queue in known for line in (queue.due, queue.leases) if line]
-        times += [at for queue in known for at in (queue.next_start_at(now), self._limits.opens_at(queue.name))]
+        records = list(queues)
+        times: list[int | None] = [line[0][0] for queue in records for line in (queue.due, queue.leases) if line]
+        times += [at for queue in records for at in (queue.next_start_at(now), self._limits.opens_at(queue.name))]
         return min((time for time in times if time is not None), default=None)
 
     # ── waiting ──
@@ -420,10 +422,10 @@ class MemoryTransport(MemoryCheckpoints, MemoryMoving):
         with self._work:
             wakes = self._wakes
             while not self._has_work(params):
-                left = deadline - time.monotonic()
-                if left <= 0 or self._closed:
+                remaining_seconds = deadline - time.monotonic()
+                if remaining_seconds <= 0 or self._closed:
                     return False
-                self._work.wait(min(left, self._time_to_due(params.queues)))
+                self._work.wait(min(remaining_seconds, self._time_to_due(params.queues)))
                 if self._wakes != wakes:
                     return False
             return True
@@ -460,8 +462,8 @@ class MemoryTransport(MemoryCheckpoints, MemoryMoving):
     def lock(self, name: str, owner: str, ttl: int) -> bool:
         with self._lock:
             now = self._now()
-            held = self._locks.get(name)
-            if held is not None and held[0] != owner and held[1] > now:
+            lease = self._locks.get(name)
+            if lease is not None and lease[0] != owner and lease[1] > now:
                 return False
             self._locks[name] = (owner, now + ttl)
             return True
@@ -501,11 +503,13 @@ class MemoryTransport(MemoryCheckpoints, MemoryMoving):
         in_use = reordering.queues_to_sort(self, queues)
         with self._lock:
             self._now()
-            for name, wanted in queues.items():
+            for name, declared in queues.items():
                 queue = self._queue(name)
-                stored, found = follow(name, wanted, queue.known() if queue.configured else None, name in in_use)
+                stored, queue_differences = follow(
+                    name, declared, queue.known() if queue.configured else None, name in in_use
+                )
                 queue.configure(*stored)
-                differences += found
+                differences += queue_differences
             self._work.notify_all()
         return differences
 

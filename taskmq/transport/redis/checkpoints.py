@@ -20,17 +20,17 @@ class RedisCheckpoints(RedisInspect):
     def save_checkpoints(self, delivery: Delivery, values: Mapping[str, str]) -> bool:
         """Store values under the delivery's lease."""
         args = (delivery.id, delivery.epoch, *chain.from_iterable(values.items()))
-        return bool(self._run(SAVE, *args, home=self._home(delivery.queue), again=True))
+        return bool(self._run(SAVE, *args, home=self._home(delivery.queue), idempotent=True))
 
     def load_checkpoints(self, task_ids: Sequence[str], key: str | None = None) -> list[dict[str, str]]:
         """Return the values of each task."""
-        found: list[dict[str, str]] = [{} for _ in task_ids]
+        values_by_position: list[dict[str, str]] = [{} for _ in task_ids]
         for home, positions in self._by_home(task_ids).items():
             for position, values in zip(
                 positions, self._values(home, [task_ids[i] for i in positions], key), strict=True
             ):
-                found[position] = values
-        return found
+                values_by_position[position] = values
+        return values_by_position
 
     def _values(self, home: str, task_ids: Sequence[str], key: str | None = None) -> list[dict[str, str]]:
         hashes = [self._at(home).values(task_id) for task_id in task_ids]
@@ -48,24 +48,24 @@ class RedisCheckpoints(RedisInspect):
         if home is None:
             return Sent("missing")
         stem = f"{MESSAGE}{topic_of(key)}{SEPARATOR}" if key.startswith(POST) else ""
-        reply = self._run(SEND, task_id, key, data, companion_of(key), *quota_of(key), stem, home=home, again=True)
+        reply = self._run(SEND, task_id, key, data, companion_of(key), *quota_of(key), stem, home=home, idempotent=True)
         return Sent(*(word.decode() for word in reply))
 
     def end_delays(self, task_ids: Sequence[str]) -> list[bool]:
         """Make delayed tasks due now, with one call for each."""
         return [
-            home is not None and bool(self._run(END_DELAY, task_id, home=home, again=True))
+            home is not None and bool(self._run(END_DELAY, task_id, home=home, idempotent=True))
             for task_id, home in zip(task_ids, self._homes_of(task_ids), strict=True)
         ]
 
     def replace_checkpoints(self, queue: str, values: Mapping[str, Mapping[str, str]]) -> None:
         """Replace the values of tasks that are FAILED or do not exist."""
-        for (task_id, own), home in zip(values.items(), self._homes_of(list(values)), strict=True):
-            if home is not None or own:
-                self._restore(self._home(queue) if home is None else home, task_id, own, dead=True)
+        for (task_id, task_values), home in zip(values.items(), self._homes_of(list(values)), strict=True):
+            if home is not None or task_values:
+                self._restore(self._home(queue) if home is None else home, task_id, task_values, dead=True)
 
     def _restore(self, home: str, task_id: str, values: Mapping[str, str], *, dead: bool) -> None:
-        self._run(RESTORE, task_id, int(dead), *chain.from_iterable(values.items()), home=home, again=True)
+        self._run(RESTORE, task_id, int(dead), *chain.from_iterable(values.items()), home=home, idempotent=True)
 
     def _copy_checkpoints(self, task_id: str, source: str, target: str) -> None:
         """Copy the values of a dead letter to the home that it is about to move to."""

@@ -58,12 +58,12 @@ class RedisInspect:
         now = 0 if self._clock is None else self._clock.now()
         return ScriptCall(which, [self._prefix, now, *args], self._at(home).declared, home)
 
-    def _run(self, which: Script, *args: Any, home: str, again: bool = False) -> Any:
-        return self._replies([self._call(which, *args, home=home)], again=again)[0]
+    def _run(self, which: Script, *args: Any, home: str, idempotent: bool = False) -> Any:
+        return self._replies([self._call(which, *args, home=home)], idempotent=idempotent)[0]
 
-    def _replies(self, calls: Sequence[ScriptCall], *, again: bool = False) -> list[Any]:
+    def _replies(self, calls: Sequence[ScriptCall], *, idempotent: bool = False) -> list[Any]:
         """Run scripts and return their replies."""
-        return self._runner.scripts(calls, again=again)
+        return self._runner.scripts(calls, idempotent=idempotent)
 
     # ── homes ──
 
@@ -89,14 +89,14 @@ class RedisInspect:
 
     def _by_home(self, task_ids: Sequence[str]) -> dict[str, list[int]]:
         """Group the positions of these ids by home."""
-        found: dict[str, list[int]] = {}
+        positions: dict[str, list[int]] = {}
         for at, home in enumerate(self._homes_of(task_ids)):
             if home is not None:
-                found.setdefault(home, []).append(at)
-        return found
+                positions.setdefault(home, []).append(at)
+        return positions
 
     def _each_home(
-        self, which: Script, first: Sequence[Any], task_ids: Sequence[str], missing: Any, *, again: bool = False
+        self, which: Script, first: Sequence[Any], task_ids: Sequence[str], missing: Any, *, idempotent: bool = False
     ) -> list[Any]:
         """Run a script with the ids of each home, and return one result per id.
 
@@ -106,11 +106,11 @@ class RedisInspect:
         results = [missing] * len(task_ids)
         while by_home:
             calls = [self._call(which, *first, *(task_ids[i] for i in at), home=home) for home, at in by_home.items()]
-            replies = dict(zip(by_home, self._replies(calls, again=again), strict=True))
+            replies = dict(zip(by_home, self._replies(calls, idempotent=idempotent), strict=True))
             for home, reply in replies.items():
-                for i, answer in zip(by_home[home], reply, strict=False):
-                    results[i] = answer
-            by_home = {home: rest for home, at in by_home.items() if (rest := at[len(replies[home]) :])}
+                for i, result in zip(by_home[home], reply, strict=False):
+                    results[i] = result
+            by_home = {home: unanswered for home, at in by_home.items() if (unanswered := at[len(replies[home]) :])}
         return results
 
     def _commands(self, commands: Sequence[Any]) -> list[Any]:
@@ -128,17 +128,17 @@ class RedisInspect:
         return self._infos(task_ids, stored, self.now())
 
     def _records(self, task_ids: Sequence[str]) -> list[Record | None]:
-        found: list[Record | None] = [None] * len(task_ids)
+        task_records: list[Record | None] = [None] * len(task_ids)
         for home, positions in self._by_home(task_ids).items():
             keys = self._at(home)
             for at in range(0, len(positions), PAGE_SIZE):
                 page = positions[at : at + PAGE_SIZE]
-                texts = self._runner.command("MGET", *(keys.task(task_ids[i]) for i in page))
-                for i, text in zip(page, texts, strict=True):
-                    found[i] = None if text is None else Record(text)
+                encoded_records = self._runner.command("MGET", *(keys.task(task_ids[i]) for i in page))
+                for i, text in zip(page, encoded_records, strict=True):
+                    task_records[i] = None if text is None else Record(text)
         if not task_ids:
             self._runner.command("PING")
-        return found
+        return task_records
 
     def _infos(
         self, task_ids: Sequence[str], stored: Sequence[Record | None], now: int, *, brief: bool = False
@@ -165,8 +165,8 @@ class RedisInspect:
     def _configs(self, queues: Sequence[str]) -> dict[str, QueueConfig]:
         if not queues:
             return {}
-        texts = self._commands([("GET", self._at_queue(queue).of_queue("conf", queue)) for queue in queues])
-        return {queue: records.config(text or b"") for queue, text in zip(queues, texts, strict=True)}
+        encoded_configs = self._commands([("GET", self._at_queue(queue).of_queue("conf", queue)) for queue in queues])
+        return {queue: records.config(text or b"") for queue, text in zip(queues, encoded_configs, strict=True)}
 
     def cancel(self, task_ids: Sequence[str]) -> list[TaskState | None]:
         """Cancel waiting tasks and ask running ones to stop."""
@@ -182,17 +182,17 @@ class RedisInspect:
     def aborted(self, queues: Sequence[str], limit: int) -> list[TaskInfo]:
         """Return unreported tasks of these queues."""
         keys = [self._at_queue(queue).of_queue("done", queue) for queue in queues]
-        found = self._commands([("ZRANGEBYSCORE", key, HELD, "+inf", "LIMIT", 0, limit) for key in keys])
-        ids = [task_id.decode() for members in found for task_id in members][:limit]
+        replies = self._commands([("ZRANGEBYSCORE", key, HELD, "+inf", "LIMIT", 0, limit) for key in keys])
+        ids = [task_id.decode() for members in replies for task_id in members][:limit]
         return [info for info in self.get(ids) if info is not None] if ids else []
 
     def mark_reported(self, task_ids: Sequence[str]) -> None:
         """Give unreported tasks their normal deletion time."""
-        self._each_home(REPORTED, (), list(dict.fromkeys(task_ids)), 0, again=True)
+        self._each_home(REPORTED, (), list(dict.fromkeys(task_ids)), 0, idempotent=True)
 
     def purge(self, task_ids: Sequence[str]) -> int:
         """Delete the records of finished tasks."""
-        return sum(self._each_home(PURGE, (), list(dict.fromkeys(task_ids)), 0, again=True))
+        return sum(self._each_home(PURGE, (), list(dict.fromkeys(task_ids)), 0, idempotent=True))
 
     def watch(self, task_id: str, timeout: float) -> bool:
         """Block until the task has finished or been deleted."""
@@ -211,7 +211,7 @@ class RedisInspect:
         if not names:
             self._runner.command("PING")
         now = self.now()
-        results = self._replies([self._call(STATS, name, home=self._home(name)) for name in names], again=True)
+        results = self._replies([self._call(STATS, name, home=self._home(name)) for name in names], idempotent=True)
         return [_stats(name, reply, now) for name, reply in zip(names, results, strict=True) if reply]
 
     def change_queue(self, queue: str, changes: Mapping[str, Any]) -> QueueConfig:
@@ -244,17 +244,19 @@ class RedisInspect:
             after = revised(stored)
             if after == records.stored_config(stored):
                 return after
-            if self._run(CONFIGURE, "change", queue, records.conf(*after), stored, home=home, again=True) == [b"1"]:
+            if self._run(CONFIGURE, "change", queue, records.conf(*after), stored, home=home, idempotent=True) == [
+                b"1"
+            ]:
                 return after
 
     def pause_queue(self, queue: str, paused: bool) -> None:
         """Stop or resume claims from a queue."""
-        self._run(CONFIGURE, "pause" if paused else "resume", queue, "", home=self._home(queue), again=True)
+        self._run(CONFIGURE, "pause" if paused else "resume", queue, "", home=self._home(queue), idempotent=True)
 
     def delete_queue(self, queue: str) -> bool:
         """Delete a queue that has no unfinished tasks."""
         while True:
-            reply = self._run(DELETE_QUEUE, queue, home=self._home(queue), again=True)
+            reply = self._run(DELETE_QUEUE, queue, home=self._home(queue), idempotent=True)
             if reply != 1:
                 return bool(reply)
 
@@ -278,7 +280,7 @@ class RedisInspect:
 
     def pause_partition(self, queue: str, code: str, paused: bool) -> None:
         """Stop or resume claims from a partition."""
-        self._run(PARTITION, "pause" if paused else "resume", queue, code, home=self._home(queue), again=True)
+        self._run(PARTITION, "pause" if paused else "resume", queue, code, home=self._home(queue), idempotent=True)
 
     def release_partition(self, queue: str, code: str) -> bool:
         """Retry the dead head of a held partition."""
@@ -292,51 +294,51 @@ class RedisInspect:
 
     def limits(self, keys: Sequence[str] = ()) -> list[LimitInfo]:
         """Return the limit keys that have running or parked tasks or used tokens."""
-        found: dict[bytes, LimitInfo] = {}
+        infos_by_key: dict[bytes, LimitInfo] = {}
         now = self.now()
         for home in self._homes():
             at = self._at(home)
-            wanted = {key.encode() for key in keys}
+            limit_keys = {key.encode() for key in keys}
             if not keys:
-                wanted.update(self._runner.command("ZRANGE", at.limits, 0, -1))
-                wanted.update(self._runner.command("ZRANGEBYSCORE", at.booked, f"({now}", "+inf"))
-            texts = self._commands([("MGET", at.limit(key), at.rated(key)) for key in wanted])
-            for key, (text, rated) in zip(wanted, texts, strict=True):
+                limit_keys.update(self._runner.command("ZRANGE", at.limits, 0, -1))
+                limit_keys.update(self._runner.command("ZRANGEBYSCORE", at.booked, f"({now}", "+inf"))
+            replies = self._commands([("MGET", at.limit(key), at.rated(key)) for key in limit_keys])
+            for key, (text, rated) in zip(limit_keys, replies, strict=True):
                 booked = _first_number(rated)
                 windows = [window for window in _windows(rated) if window.end > now]
                 if text or booked > now or windows:
-                    other = found.get(key) or LimitInfo(key=key.decode(), running=0, parked=0)
+                    other = infos_by_key.get(key) or LimitInfo(key=key.decode(), running=0, parked=0)
                     lines = [*parked_lines(text), *parked_lines(rated)]
-                    found[key] = LimitInfo(
+                    infos_by_key[key] = LimitInfo(
                         key=other.key,
                         running=_first_number(text) + other.running,
                         parked=sum(parked for *_, parked in lines) + other.parked,
                         booked_until=max(booked if booked > now else 0, other.booked_until or 0) or None,
                         windows=tuple(sorted([*other.windows, *windows])),
                     )
-        return [found[key] for key in sorted(found)]
+        return [infos_by_key[key] for key in sorted(infos_by_key)]
 
     def _parked(self, queues: Sequence[str]) -> list[tuple[str, str, bytes]]:
         """Return (queue, unique name, key) for each set of parked tasks of these queues, sorted."""
-        found = []
+        parked_sets = []
         for home in {self._home(queue) for queue in queues}:
             at = self._at(home)
             limits = self._runner.command("ZRANGE", at.limits, 0, -1)
-            texts = self._commands([("MGET", at.limit(key), at.rated(key)) for key in limits])
-            for key, both in zip(limits, texts, strict=True):
+            replies = self._commands([("MGET", at.limit(key), at.rated(key)) for key in limits])
+            for key, both in zip(limits, replies, strict=True):
                 for queue, spec, n, _ in (line for text in both for line in parked_lines(text)):
                     if queue in queues:
-                        found.append((queue, f"{spec}:{n}:{key.decode()}", at.parked(queue, spec, n, key)))
-        return sorted(found)
+                        parked_sets.append((queue, f"{spec}:{n}:{key.decode()}", at.parked(queue, spec, n, key)))
+        return sorted(parked_sets)
 
     def workers(self) -> list[WorkerInfo]:
         """Return the live workers."""
-        rows = self._run(WORKER, "list", home=self._other_home(WORKERS), again=True)
-        found = [
+        rows = self._run(WORKER, "list", home=self._other_home(WORKERS), idempotent=True)
+        live_workers = [
             replace(msgspec.json.decode(row, type=WorkerInfo), seen_at=int(seen))
             for seen, row in zip(rows[::2], rows[1::2], strict=True)
         ]
-        return sorted(found, key=lambda worker: worker.id)
+        return sorted(live_workers, key=lambda worker: worker.id)
 
     def now(self) -> int:
         """Return the current time by the store's clock."""
@@ -359,8 +361,8 @@ class RedisInspect:
         cursor = b"0"
         while True:
             cursor, keys = self._runner.command(*self._scan(cursor))
-            if mine := [key for key in keys if self._keys.is_own(key)]:
-                yield mine
+            if namespace_keys := [key for key in keys if self._keys.is_own(key)]:
+                yield namespace_keys
             if cursor == b"0":
                 return
 
@@ -383,7 +385,7 @@ def _first_number(text: bytes | None) -> int:
 
 def _windows(rated: bytes | None) -> list[Window]:
     """Return the sliding windows after the last newline of a key's rates."""
-    return [Window(*map(int, one.split(b","))) for one in (rated or b"").rpartition(b"\n")[2].split()]
+    return [Window(*map(int, window.split(b","))) for window in (rated or b"").rpartition(b"\n")[2].split()]
 
 
 def parked_lines(text: bytes | None) -> Iterator[tuple[str, int, str, int]]:
@@ -397,7 +399,7 @@ def _stats(name: str, reply: Sequence[Any], now: int) -> QueueStats:
     conf, numbers, scheduled, running, retrying, dead, oldest, due, counts, specs, lagging = reply
     served, flows, next_start = numbers.decode().split(",")
     count = dict(zip((field.decode() for field in counts[::2]), map(int, counts[1::2]), strict=True))
-    by_priority = {p: count.get(f"r{p}", 0) + int(more) for p, more in enumerate(due.split(b","))}
+    by_priority = {p: count.get(f"r{p}", 0) + int(due_count) for p, due_count in enumerate(due.split(b","))}
     by_handler: dict[str, int] = {}
     for spec, number in zip(specs[::2], specs[1::2], strict=True):
         handler = spec.partition(b"\0")[0].decode()

@@ -114,17 +114,17 @@ class Keys:
         """Return the key of a task's checkpoints and messages."""
         return self._start + b"values:" + task_id.encode()
 
-    def workflow(self, what: str, workflow: str) -> bytes:
+    def workflow(self, structure: str, workflow: str) -> bytes:
         """Return the key of a workflow's ``stages`` or ``waits``."""
-        return self._start + f"{what}:{workflow}".encode()
+        return self._start + f"{structure}:{workflow}".encode()
 
-    def of_queue(self, what: str, queue: str) -> bytes:
+    def of_queue(self, structure: str, queue: str) -> bytes:
         """Return the key of a per-queue structure, such as state, conf, flows or done."""
-        return self._start + (what if self._home else f"{what}:{queue}").encode()
+        return self._start + (structure if self._home else f"{structure}:{queue}").encode()
 
-    def of_spec(self, what: str, spec: int, queue: str) -> bytes:
+    def of_spec(self, structure: str, spec: int, queue: str) -> bytes:
         """Return the key of a queue's per-spec structure: line or turns."""
-        return self.of_queue(f"{what}:{spec}", queue)
+        return self.of_queue(f"{structure}:{spec}", queue)
 
     def partition(self, queue: str, code: bytes) -> bytes:
         """Return the key of a partition's ready list."""
@@ -138,8 +138,8 @@ class Keys:
         """Return the key of a queue's parked tasks for one spec and limit. ``n`` may also be rate terms."""
         return self._named("parked", queue, f"{spec}:{n}:".encode() + key)
 
-    def _named(self, what: str, queue: str, name: bytes) -> bytes:
-        owner = what if self._home else f"{what}:{len(queue.encode())}:{queue}"
+    def _named(self, structure: str, queue: str, name: bytes) -> bytes:
+        owner = structure if self._home else f"{structure}:{len(queue.encode())}:{queue}"
         return self._start + owner.encode() + b":" + name
 
     def limit(self, key: str | bytes) -> bytes:

@@ -82,7 +82,7 @@ class RedisListings(RedisInspect):
                 and params.partition in (None, record.texts.get(b"p", ""))
             )
 
-        return self._page(((place, params.queue, tail) for place, tail in entries), fits, params, now)
+        return self._page(((position, params.queue, tail) for position, tail in entries), fits, params, now)
 
     def _page(
         self, entries: Iterator[Entry[Any]], fits: Callable[[Record], bool], params: Line | Find, now: int
@@ -94,14 +94,18 @@ class RedisListings(RedisInspect):
             return seen[2] is not None and fits(seen[2])
 
         shows_all = isinstance(params, Line) and params.handler is None and params.partition is None
-        whole = shows_all or text is not None
-        some = islice(entries, params.look and params.look + 1)
-        found, after = page(self._seen_at(some, params.handler, None if whole else HEADER_BYTES, text), meant, params)
-        shown = [record for _, _, record in found]
-        if not whole:
-            shown = self._stored([(queue, task_id) for queue, task_id, _ in found])
+        needs_full_records = shows_all or text is not None
+        scanned_entries = islice(entries, params.look and params.look + 1)
+        matches, after = page(
+            self._seen_at(scanned_entries, params.handler, None if needs_full_records else HEADER_BYTES, text),
+            meant,
+            params,
+        )
+        page_records = [record for _, _, record in matches]
+        if not needs_full_records:
+            page_records = self._stored([(queue, task_id) for queue, task_id, _ in matches])
         brief = isinstance(params, Line) and params.brief
-        infos = self._infos([task_id for _, task_id, _ in found], shown, now, brief=brief)
+        infos = self._infos([task_id for _, task_id, _ in matches], page_records, now, brief=brief)
         return Found(tasks=[info for info in infos if info is not None], cursor=after)
 
     def _seen_at(
@@ -110,19 +114,19 @@ class RedisListings(RedisInspect):
         """Yield each entry with queue, id and record. The record is None if it is deleted or cannot match."""
         specs: dict[str, set[bytes]] = {}
         chunk = FIRST_CHUNK
-        while some := list(islice(entries, chunk)):
+        while chunk_entries := list(islice(entries, chunk)):
             if handler is not None:
-                for queue in {queue for _, queue, _ in some} - specs.keys():
+                for queue in {queue for _, queue, _ in chunk_entries} - specs.keys():
                     specs[queue] = self._specs_of(queue, handler)
             tasks = [
                 (queue, tail[-32:].decode())
-                for _, queue, tail in some
+                for _, queue, tail in chunk_entries
                 if handler is None or len(tail) == 32 or tail[:2] in specs[queue]
             ]
-            known = dict(zip(tasks, self._stored(tasks, maximum, text), strict=True))
-            for place, queue, tail in some:
+            records_by_task = dict(zip(tasks, self._stored(tasks, maximum, text), strict=True))
+            for position, queue, tail in chunk_entries:
                 task_id = tail[-32:].decode()
-                yield place, (queue, task_id, known.get((queue, task_id)))
+                yield position, (queue, task_id, records_by_task.get((queue, task_id)))
             chunk = min(2 * chunk, MAX_CHUNK)
 
     def _specs_of(self, queue: str, handler: str) -> set[bytes]:
@@ -134,32 +138,36 @@ class RedisListings(RedisInspect):
         }
 
     def _stored(
-        self, tasks: Sequence[tuple[str, str]], maximum: int | None = None, wanted: bytes | None = None
+        self, tasks: Sequence[tuple[str, str]], maximum: int | None = None, search_text: bytes | None = None
     ) -> list[Record | None]:
         """Return the records of (queue, id) pairs. With ``maximum``, read only that many leading bytes of each.
 
-        With ``wanted``, return None for a record that cannot contain that text, without parsing it.
+        With ``search_text``, return None for a record that cannot contain that text, without parsing it.
         """
         commands: list[Command] = []
-        for queue, some in groupby(tasks, itemgetter(0)):
-            keys = [*map(self._at_queue(queue).task, map(itemgetter(1), some))]
+        for queue, queue_tasks in groupby(tasks, itemgetter(0)):
+            keys = [*map(self._at_queue(queue).task, map(itemgetter(1), queue_tasks))]
             if maximum is None:
                 commands += [("MGET", *keys[at : at + MGET_SIZE]) for at in range(0, len(keys), MGET_SIZE)]
             else:
                 commands += [("GETRANGE", key, 0, maximum - 1) for key in keys]
-        texts = self._commands(commands)
+        encoded_records = self._commands(commands)
         if maximum is None:
-            texts = list(chain.from_iterable(texts))
-        if wanted is not None:
-            pairs = zip(texts, tasks, strict=True)
-            texts = [text if text and records.may_contain(text, task[1], wanted) else None for text, task in pairs]
-        found = [_record(text, maximum) if text else None for text in texts]
+            encoded_records = list(chain.from_iterable(encoded_records))
+        if search_text is not None:
+            pairs = zip(encoded_records, tasks, strict=True)
+            encoded_records = [
+                text if text and records.may_contain(text, task[1], search_text) else None for text, task in pairs
+            ]
+        task_records = [_record(text, maximum) if text else None for text in encoded_records]
         # Read the whole record if its header is longer, or if the task may have moved to another queue.
-        unsure = [at for at, text in enumerate(texts) if text and (found[at] is None or records.moves(text))]
+        unsure = [
+            at for at, text in enumerate(encoded_records) if text and (task_records[at] is None or records.moves(text))
+        ]
         if unsure:
             for at, record in zip(unsure, self._records([tasks[at][1] for at in unsure]), strict=True):
-                found[at] = record
-        return found
+                task_records[at] = record
+        return task_records
 
     def partitions(
         self,
@@ -185,34 +193,36 @@ class RedisListings(RedisInspect):
             names = self._special_codes(queue) if stopped else self._codes(queue)
             names = names if after is None else names[bisect_right(names, after.encode()) :]
         infos = self._partitions_of(queue, names if limit is None or stopped else names[:limit])
-        some = (info for info, is_stopped in infos if is_stopped or not stopped)
-        return list(islice(some, limit))
+        matches = (info for info, is_stopped in infos if is_stopped or not stopped)
+        return list(islice(matches, limit))
 
     def _partitions_of(self, queue: str, codes: Sequence[bytes]) -> list[tuple[PartitionInfo, bool]]:
         """Return the existing partitions with these codes, and whether each is stopped."""
-        found: list[tuple[PartitionInfo, bool]] = []
+        partition_infos: list[tuple[PartitionInfo, bool]] = []
         for at in range(0, len(codes), PAGE_SIZE):
-            found += self._some_partitions(queue, codes[at : at + PAGE_SIZE])
-        return found
+            partition_infos += self._some_partitions(queue, codes[at : at + PAGE_SIZE])
+        return partition_infos
 
     def _some_partitions(self, queue: str, codes: Sequence[bytes]) -> Iterator[tuple[PartitionInfo, bool]]:
         keys = self._at_queue(queue)
         lines = [keys.partition(queue, code) for code in codes]
-        texts, *replies = self._commands(
+        encoded_states, *replies = self._commands(
             [
                 ("HMGET", keys.of_queue("flows", queue), *codes),
                 *(("ZCARD", line) for line in lines),
                 *(("ZRANGE", line, 0, 0, "WITHSCORES") for line in lines),
             ]
         )
-        flows = [_PartitionState(text) for text in texts]
+        flows = [_PartitionState(text) for text in encoded_states]
         heads = [flow.head(first) for flow, first in zip(flows, replies[len(codes) :], strict=True)]
-        there = [head for head in heads if head]
-        known = dict(zip(there, self._stored([(queue, head.decode()) for head in there], HEADER_BYTES), strict=True))
-        for code, flow, waiting, head, text in zip(codes, flows, replies, heads, texts, strict=False):
+        head_ids = [head for head in heads if head]
+        head_records = dict(
+            zip(head_ids, self._stored([(queue, head.decode()) for head in head_ids], HEADER_BYTES), strict=True)
+        )
+        for code, flow, waiting, head, text in zip(codes, flows, replies, heads, encoded_states, strict=False):
             if not waiting and text is None:
                 continue
-            record = known.get(head)
+            record = head_records.get(head)
             name = code.decode()
             yield (
                 PartitionInfo(
@@ -241,8 +251,10 @@ class RedisListings(RedisInspect):
     def samples(self, slots: Sequence[int]) -> list[str | None]:
         """Return the samples in these slots."""
         check_samples(slots)
-        texts = self._runner.command("HMGET", self._at(self._other_home(WORKERS)).samples, *slots) if slots else []
-        return [None if text is None else text.decode() for text in texts]
+        encoded_samples = (
+            self._runner.command("HMGET", self._at(self._other_home(WORKERS)).samples, *slots) if slots else []
+        )
+        return [None if text is None else text.decode() for text in encoded_samples]
 
     def _walk(
         self, key: bytes, start: Member | None = None, low: int = 0, *, backwards: bool = False
@@ -254,11 +266,11 @@ class RedisListings(RedisInspect):
                 at = self._position(key, start, backwards)
             else:
                 at = 0 if backwards else self._runner.command("ZCOUNT", key, "-inf", f"({low}")
-            found = self._range(key, at, chunk, backwards)
-            yield from found
-            if len(found) < chunk:
+            chunk_members = self._range(key, at, chunk, backwards)
+            yield from chunk_members
+            if len(chunk_members) < chunk:
                 return
-            start = found[-1]
+            start = chunk_members[-1]
             chunk = min(2 * chunk, MAX_CHUNK)
 
     def _range(self, key: bytes, at: int, count: int, backwards: bool) -> list[Member]:
@@ -282,8 +294,8 @@ class RedisListings(RedisInspect):
             return int(rank) + 1
         while low < high:
             middle = (low + high) // 2
-            found = self._range(key, middle, 1, backwards)
-            if found and (found[0] >= start if backwards else found[0] <= start) and found[0][0] == score:
+            probe = self._range(key, middle, 1, backwards)
+            if probe and (probe[0] >= start if backwards else probe[0] <= start) and probe[0][0] == score:
                 low = middle + 1
             else:
                 high = middle
@@ -337,13 +349,15 @@ class _Queue:
         self._store = store
         self._name = name
         self._keys: Keys = store._at_queue(name)
-        state, self._conf = store._commands([("GET", self._keys.of_queue(what, name)) for what in ("state", "conf")])
+        state, self._conf = store._commands(
+            [("GET", self._keys.of_queue(structure, name)) for structure in ("state", "conf")]
+        )
         self.known = state is not None
         self._aging = config(self._conf or b"").aging_us > 0
         self._state = queue_state(state)
 
-    def _set(self, what: str) -> bytes:
-        return self._keys.of_queue(what, self._name)
+    def _set(self, structure: str) -> bytes:
+        return self._keys.of_queue(structure, self._name)
 
     # ── tasks ──
 
@@ -357,7 +371,7 @@ class _Queue:
         elif start.due is None:
             yield from self._in_turn(start)
         behind = None if start.due is None else (start.due.at, str(start.due.tie).encode())
-        walks = (self._store._walk(self._set(what), behind) for what in ("delayed", "retries"))
+        walks = (self._store._walk(self._set(structure), behind) for structure in ("delayed", "retries"))
         due = ((score, member, member[SPEC:]) for score, member in merge(*walks))
         freed = (
             (score, member, self._head(member[SEQ:]))
@@ -390,8 +404,8 @@ class _Queue:
         line = keys(merge(*(self._store._walk(key, self._before(start)) for key in lines)))
         heads = (head_of(turn, key, self._aging) for turn, head in self.turns(start.turn) for key in keys([head]))
         v, tag, flows, *_ = self._state
-        for place, key in in_turn(start, heads, line, v=v, tag=tag, aging=self._aging, partitioned=flows > 0):
-            yield place, tails.pop(key[2])
+        for position, key in in_turn(start, heads, line, v=v, tag=tag, aging=self._aging, partitioned=flows > 0):
+            yield position, tails.pop(key[2])
 
     def _key(self, entry: Member) -> tuple[int, int, int]:
         """Return the sort key of a ready task (policy/order.py)."""
@@ -417,10 +431,10 @@ class _Queue:
         sets = (self._keys.of_spec("turns", spec, self._name) for spec in range(1, self._state.specs + 1))
         turns = merge(*(self._store._walk(key, after) for key in sets)) if self._state.flows else iter(())
         chunk = FIRST_CHUNK
-        while some := list(islice(turns, chunk)):
-            codes = [member[SEQ + 1 :] if self._aging else member for _, member in some]
+        while chunk_turns := list(islice(turns, chunk)):
+            codes = [member[SEQ + 1 :] if self._aging else member for _, member in chunk_turns]
             lines = [("ZRANGE", self._keys.partition(self._name, code), 0, 0, "WITHSCORES") for code in codes]
-            for (score, member), code, head in zip(some, codes, self._store._commands(lines), strict=True):
+            for (score, member), code, head in zip(chunk_turns, codes, self._store._commands(lines), strict=True):
                 if not head:  # emptied in the meantime
                     continue
                 if self._aging:
@@ -449,7 +463,7 @@ class _Queue:
             }[params.state]
         if backwards and behind is None and high < 1 << 62:
             behind = high, b""
-        walks = (self._store._walk(self._set(what), behind, low, backwards=backwards) for what in sets)
+        walks = (self._store._walk(self._set(structure), behind, low, backwards=backwards) for structure in sets)
         for score, member in merge(*walks, reverse=backwards):
             if (score < low) if backwards else (score >= high):
                 return

@@ -28,9 +28,9 @@ class RedisEmptying(RedisFinding):
         """Cancel ready tasks until the lists are empty or begin mostly with tasks that the script skips."""
         cancelled = 0
         while True:
-            some = int(self._run(EMPTY, queue, last, BATCH, home=self._home(queue)))
-            cancelled += some
-            if some <= BATCH // 2:
+            batch_count = int(self._run(EMPTY, queue, last, BATCH, home=self._home(queue)))
+            cancelled += batch_count
+            if batch_count <= BATCH // 2:
                 return cancelled
 
     def _cancel_others(self, queue: str, partition: str | None, last: int) -> int:
@@ -39,7 +39,9 @@ class RedisEmptying(RedisFinding):
         while ids := [*dict.fromkeys(tail[-32:].decode() for _, _, tail in islice(entries, BATCH))]:
             matching = [
                 task_id
-                for task_id, record in zip(ids, self._stored([(queue, one) for one in ids], HEADER_BYTES), strict=True)
+                for task_id, record in zip(
+                    ids, self._stored([(queue, candidate_id) for candidate_id in ids], HEADER_BYTES), strict=True
+                )
                 if record is not None
                 and number(record.head[0][2:10]) <= last
                 and record.visible_state(now) in WAITING

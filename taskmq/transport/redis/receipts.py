@@ -29,12 +29,12 @@ def refused(reply: Sequence[bytes]) -> bool:
 
 
 def _refusal(messages: Sequence[Message], reply: Sequence[bytes]) -> TaskMQError:
-    what, *fields = (word.decode() for word in reply)
-    if what == "!full":
-        name, maximum, queued, more = fields
+    error_code, *fields = (word.decode() for word in reply)
+    if error_code == "!full":
+        name, maximum, queued, added_count = fields
         try:
-            check_room(name, int(maximum), int(queued), int(more))
+            check_room(name, int(maximum), int(queued), int(added_count))
         except QueueFull as full:
             return full
     batch = {message.id: message for message in messages}
-    return refusal([(batch[own], holder) for own, holder in zip(fields[::2], fields[1::2], strict=True)])
+    return refusal([(batch[message_id], holder) for message_id, holder in zip(fields[::2], fields[1::2], strict=True)])

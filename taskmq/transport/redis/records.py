@@ -69,15 +69,15 @@ def batch(messages: Sequence[Message], bodies: Sequence[bytes] | None = None) ->
         if shape != last:  # consecutive messages usually differ only in id and body
             last, at = shape, shape[:4]
             if at not in specs:
-                name, texts = _spec(*at)
+                name, string_fields = _spec(*at)
                 spec_args += (queues.setdefault(message.queue, len(queues) + 1), name)
-                specs[at] = (len(specs) + 1, texts)
-            spec, texts = specs[at]
-            kind, head = _kind(spec, message.priority), _head(message, texts)
+                specs[at] = (len(specs) + 1, string_fields)
+            spec, string_fields = specs[at]
+            kind, head = _kind(spec, message.priority), _head(message, string_fields)
         if _is_plain(message):
             args += (kind, message.id, head + body)
         else:
-            args += _special(message, spec, texts, body)
+            args += _special(message, spec, string_fields, body)
     return [len(queues), *queues, len(specs), *spec_args, *args]
 
 
@@ -95,11 +95,11 @@ def packed(message: Message, function: bytes, prefix: str, now: int) -> bytes | 
     """
     if not _is_plain(message):
         return None
-    words, texts = _shared_arguments(
+    shared_arguments, string_fields = _shared_arguments(
         function, prefix, now, message.queue, message.handler, message.version, message.priority
     )
-    task_id, record = message.id.encode(), _head(message, texts) + message.body
-    return b"%b$%d\r\n%b\r\n$%d\r\n%b\r\n" % (words, len(task_id), task_id, len(record), record)
+    task_id, record = message.id.encode(), _head(message, string_fields) + message.body
+    return b"%b$%d\r\n%b\r\n$%d\r\n%b\r\n" % (shared_arguments, len(task_id), task_id, len(record), record)
 
 
 @lru_cache(maxsize=1024)
@@ -107,9 +107,11 @@ def _shared_arguments(
     function: bytes, prefix: str, now: int, queue: str, handler: str, version: str, priority: int
 ) -> tuple[bytes, bytes]:
     """Return the packed part of the command that messages share, and the string fields of their records."""
-    name, texts = _spec(queue, handler, version, False)
-    words = ("FCALL", function.decode(), 0, prefix, now, 1, queue, 1, 1, name, _kind(1, priority))
-    return b"*%d\r\n" % (len(words) + 2) + b"".join(_bulk_string(str(word).encode()) for word in words), texts
+    name, string_fields = _spec(queue, handler, version, False)
+    arguments = ("FCALL", function.decode(), 0, prefix, now, 1, queue, 1, 1, name, _kind(1, priority))
+    return b"*%d\r\n" % (len(arguments) + 2) + b"".join(
+        _bulk_string(str(word).encode()) for word in arguments
+    ), string_fields
 
 
 def _bulk_string(word: bytes) -> bytes:
@@ -128,21 +130,21 @@ def _is_plain(message: Message) -> bool:
     )
 
 
-def _head(message: Message, texts: bytes, cold: bytes = b"") -> bytes:
+def _head(message: Message, string_fields: bytes, cold: bytes = b"") -> bytes:
     """Return the part of a new task's record that precedes the body. ``batch`` compares each field read here."""
     if message.retention is not None:
         cold = b"t%d%b" % (message.retention, cold)
     if message.max_attempts != DEFAULT_MAX_ATTEMPTS:
         cold = b"m%d%b" % (message.max_attempts, cold)
     tags = b"\tg" + _json(message.tags) if message.tags else b""
-    return cold + texts + tags + b"\n\n\n"
+    return cold + string_fields + tags + b"\n\n\n"
 
 
 @lru_cache(maxsize=1024)
 def _spec(queue: str, handler: str, version: str, keyed: bool) -> tuple[str, bytes]:
     """Return a spec's name for the script, and the string fields of its tasks' records."""
-    own = f"\tv{version}" if version else ""
-    return f"{handler}\0{version}\0{int(keyed)}", f"\n\th{handler}{own}\tq{queue}".encode()
+    version_field = f"\tv{version}" if version else ""
+    return f"{handler}\0{version}\0{int(keyed)}", f"\n\th{handler}{version_field}\tq{queue}".encode()
 
 
 def header_size(message: Message) -> int:
@@ -150,25 +152,25 @@ def header_size(message: Message) -> int:
     return len(_special_head(message, _spec(message.queue, message.handler, message.version, False)[1]))
 
 
-def _special_head(message: Message, texts: bytes) -> bytes:
+def _special_head(message: Message, string_fields: bytes) -> bytes:
     """Return the part of a new task's record that precedes the body, with its partition, key and limit."""
     partition, limit, cold = message.partition, message.limit, b""
     if partition is not None:
         cold += b"w%d" % partition.weight if partition.weight is not None else b""
         cold += b"n%d" % partition.max_running if partition.max_running is not None else b""
-        texts += b"\tp" + partition.code.encode()
+        string_fields += b"\tp" + partition.code.encode()
     if message.key is not None:
         mode = 2 if message.key_ttl is not None else 0 if message.key_until == "retention" else 1
         cold += b"k%d" % mode if mode else b""
-        texts += b"\tk" + message.key.encode()
+        string_fields += b"\tk" + message.key.encode()
     if limit is not None:
         terms = terms_of(limit)
         cold += b"" if limit.n is None or terms else b"l%d" % limit.n
-        texts += b"\tl" + limit.key.encode() + (b"\tr" + terms.encode() if terms else b"")
-    return _head(message, texts, cold)
+        string_fields += b"\tl" + limit.key.encode() + (b"\tr" + terms.encode() if terms else b"")
+    return _head(message, string_fields, cold)
 
 
-def _special(message: Message, spec: int, texts: bytes, body: bytes) -> Args:
+def _special(message: Message, spec: int, string_fields: bytes, body: bytes) -> Args:
     """Encode a message that is not plain."""
     partition, limit, digest = message.partition, message.limit, ""
     if message.key is not None:
@@ -178,7 +180,7 @@ def _special(message: Message, spec: int, texts: bytes, body: bytes) -> Args:
     return [
         f"{spec},{message.priority},x",
         message.id,
-        _special_head(message, texts) + body,
+        _special_head(message, string_fields) + body,
         ";".join(map(_moment, (message.run_after, message.expires, message.deadline))) + _origin(message.origin),
         partition.code if partition else "",
         message.key or "",
@@ -187,8 +189,8 @@ def _special(message: Message, spec: int, texts: bytes, body: bytes) -> Args:
     ]
 
 
-def _moment(moment: Moment | None) -> str:
-    return "" if moment is None else f"{'r' if moment.relative else 'a'}{moment.us}"
+def _moment(time_option: Moment | None) -> str:
+    return "" if time_option is None else f"{'r' if time_option.relative else 'a'}{time_option.us}"
 
 
 def _origin(origin: Origin | None) -> str:
@@ -207,13 +209,13 @@ def settlements(items: Sequence[Settlement]) -> Args:
         delivery, ago = item.delivery, item.started_ago
         if item.outcome != outcome or delivery.queue != queue or delivery.epoch != epoch:
             outcome, queue, epoch = item.outcome, delivery.queue, delivery.epoch
-            kind, rest = _outcome(outcome)
+            kind, outcome_arguments = _outcome(outcome)
             tasks: list[str] = []
-            groups.append((f"{kind},{queues.setdefault(queue, len(queues) + 1)},{epoch}", tasks, rest))
+            groups.append((f"{kind},{queues.setdefault(queue, len(queues) + 1)},{epoch}", tasks, outcome_arguments))
         tasks.append(f"{delivery.id} {'' if ago is None else ago} ")
     args: Args = [len(queues), *queues]
-    for first, tasks, rest in groups:
-        args += (first, "".join(tasks), *rest)
+    for first, tasks, outcome_arguments in groups:
+        args += (first, "".join(tasks), *outcome_arguments)
     return args
 
 
@@ -278,9 +280,9 @@ def _number_fields(cold: bytes) -> Mapping[bytes, int]:
 
 
 @lru_cache(maxsize=1024)
-def _string_fields(texts: bytes) -> Mapping[bytes, str]:
+def _string_fields(line: bytes) -> Mapping[bytes, str]:
     """Parse the strings in a record's third line, keyed by letter. All plain tasks of a handler share that line."""
-    return {part[:1]: part[1:].decode() for part in texts.split(b"\t")[1:]}
+    return {part[:1]: part[1:].decode() for part in line.split(b"\t")[1:]}
 
 
 class Record:
@@ -289,10 +291,10 @@ class Record:
     __slots__ = ("body", "cold", "head", "outcome", "progress", "texts", "worker")
 
     def __init__(self, record: bytes) -> None:
-        head, cold, texts, self.progress, self.outcome, self.body = record.split(b"\n", 5)
+        head, cold, string_line, self.progress, self.outcome, self.body = record.split(b"\n", 5)
         *self.head, self.worker = head.decode().split(",", 6)
         self.cold = _number_fields(cold)
-        self.texts = _string_fields(texts)
+        self.texts = _string_fields(string_line)
 
     @property
     def state(self) -> str:
@@ -332,34 +334,36 @@ class Record:
             return TaskState.RUNNING
         return state_in_wait(self.available_at(), self.cold.get(b"r"), now)
 
-    def message(self, task_id: str, held: bytes | None, now: int) -> Message:
-        """Return the message that recreates this task in another store. ``held`` is its idempotency key's value."""
-        cold, texts = self.cold, self.texts
-        holder, digest, until = (held or b"\n\n").decode().split("\n")
-        mine = holder == task_id
+    def message(self, task_id: str, key_value: bytes | None, now: int) -> Message:
+        """Return the message that recreates this task in another store. ``key_value`` is its idempotency key's value."""
+        cold, strings = self.cold, self.texts
+        holder, digest, until = (key_value or b"\n\n").decode().split("\n")
+        holds_key = holder == task_id
         return Message(
             id=task_id,
             queue=self.queue,
-            handler=texts[b"h"],
-            version=texts.get(b"v", ""),
+            handler=strings[b"h"],
+            version=strings.get(b"v", ""),
             body=self.body,
             priority=self.priority,
             run_after=Moment(self.available_at(), relative=False),
-            partition=Partition(texts[b"p"], cold.get(b"w"), cold.get(b"n")) if b"p" in texts else None,
+            partition=Partition(strings[b"p"], cold.get(b"w"), cold.get(b"n")) if b"p" in strings else None,
             expires=_absolute(cold.get(b"e")),
             deadline=_absolute(cold.get(b"d")),
             max_attempts=cold.get(b"m", DEFAULT_MAX_ATTEMPTS),
-            limit=None if b"l" not in texts else _limit(texts[b"l"], cold.get(b"l"), texts.get(b"r")),
+            limit=None if b"l" not in strings else _limit(strings[b"l"], cold.get(b"l"), strings.get(b"r")),
             retention=cold.get(b"t"),
-            tags=tags_of(texts.get(b"g")),
-            origin=Origin(cold[b"c"], int(self.head[1]), int(self.head[2]), digest if mine else None),
-            **key_fields(texts.get(b"k") if mine else None, cold.get(b"k", 0), int(until) if until else None, now),
+            tags=tags_of(strings.get(b"g")),
+            origin=Origin(cold[b"c"], int(self.head[1]), int(self.head[2]), digest if holds_key else None),
+            **key_fields(
+                strings.get(b"k") if holds_key else None, cold.get(b"k", 0), int(until) if until else None, now
+            ),
         )
 
     def info(self, task_id: str, log: bytes | None, aging_us: int, now: int, *, brief: bool = False) -> TaskInfo:
         """Return the task's ``TaskInfo``. ``brief`` omits the potentially large fields (see ``Line`` in base.py)."""
         from_body = envelope_fields(None if brief else self.body)
-        cold, texts = self.cold, self.texts
+        cold, strings = self.cold, self.texts
         started, worker = self.worker.split(",", 1)
         flags = int(self.head[5])
         running, ended = self.state == RUNNING, self.state in ENDED
@@ -371,19 +375,19 @@ class Record:
         return TaskInfo(
             id=task_id,
             queue=self.queue,
-            handler=texts[b"h"],
+            handler=strings[b"h"],
             state=self.visible_state(now),
             priority=self.priority,
             seq=number(self.head[0][2:10]),
             attempt=int(self.head[2]) + (running and flags & 1),
             max_attempts=cold.get(b"m", DEFAULT_MAX_ATTEMPTS),
             epoch=int(self.head[1]),
-            version=texts.get(b"v", ""),
-            partition=texts.get(b"p"),
-            key=texts.get(b"k"),
-            limit=None if b"l" not in texts else _limit(texts[b"l"], cold.get(b"l"), texts.get(b"r")),
+            version=strings.get(b"v", ""),
+            partition=strings.get(b"p"),
+            key=strings.get(b"k"),
+            limit=None if b"l" not in strings else _limit(strings[b"l"], cold.get(b"l"), strings.get(b"r")),
             parked=self.state == PARKED,
-            tags=msgspec.json.decode(texts[b"g"]) if b"g" in texts else [],
+            tags=msgspec.json.decode(strings[b"g"]) if b"g" in strings else [],
             result=None if brief else end.get("result"),
             reason=end.get("reason"),
             error=end.get("error")
@@ -425,45 +429,45 @@ def moves(record: bytes) -> bool:
     return b"\tm" in record.split(b"\n", 3)[2]
 
 
-def deliveries(words: Sequence[bytes], leases: Mapping[str, tuple[int, bool]]) -> list[Delivery]:
+def deliveries(reply: Sequence[bytes], leases: Mapping[str, tuple[int, bool]]) -> list[Delivery]:
     """Decode claimed tasks from alternating records and ids.
 
     ``leases`` has each queue's lease duration and whether it is an aging queue. Consecutive records are mostly alike,
     so a part is parsed only if it differs from the previous record's.
     """
-    found = []
+    decoded = []
     last_numbers = last_cold = last_texts = b"\n"
-    where = slice(0)
-    for record, task_id in zip(words[::2], words[1::2], strict=True):
-        head, cold, texts, _, _, body = record.split(b"\n", 5)
-        if head[where] != last_numbers:
-            *numbers, rest = head[_EPOCH:].split(b",", 3)
+    numbers_slice = slice(0)
+    for record, task_id in zip(reply[::2], reply[1::2], strict=True):
+        head, cold, string_line, _, _, body = record.split(b"\n", 5)
+        if head[numbers_slice] != last_numbers:
+            *numbers, remainder = head[_EPOCH:].split(b",", 3)
             epoch, attempts, until = map(int, numbers)
-            where, attempt = slice(_EPOCH, len(head) - len(rest)), attempts + 1
-            last_numbers = head[where]
+            numbers_slice, attempt = slice(_EPOCH, len(head) - len(remainder)), attempts + 1
+            last_numbers = head[numbers_slice]
         if cold != last_cold:
             last_cold, letters = cold, _number_fields(cold)
             created_at, max_attempts = letters[b"c"], letters.get(b"m", DEFAULT_MAX_ATTEMPTS)
             available_at = letters.get(b"a") or created_at
             expires_at, deadline_at, crashes = letters.get(b"e"), letters.get(b"d"), letters.get(b"b", 0)
-        if texts != last_texts:
-            last_texts = texts
-            queue, handler, version, partition, limit_key = _names(texts)
+        if string_line != last_texts:
+            last_texts = string_line
+            queue, handler, version, partition, limit_key = _names(string_line)
             lease, aging = leases[queue]
-        found.append(
+        decoded.append(
             Delivery(  # keyword arguments would take three times as long
                 task_id.decode(), queue, handler, body, head[1] - 48, attempt, max_attempts, epoch, until, lease,
                 partition, aging, expires_at, deadline_at, created_at, available_at, version, limit_key, None, crashes,
             )
         )  # fmt: skip
-    return found
+    return decoded
 
 
 @lru_cache(maxsize=1024)
-def _names(texts: bytes) -> tuple[str, str, str, str | None, str | None]:
+def _names(line: bytes) -> tuple[str, str, str, str | None, str | None]:
     """Return queue, handler, version, partition and limit key from a record's third line."""
-    words = _string_fields(texts)
-    return words[b"q"], words[b"h"], words.get(b"v", ""), words.get(b"p"), words.get(b"l")
+    strings = _string_fields(line)
+    return strings[b"q"], strings[b"h"], strings.get(b"v", ""), strings.get(b"p"), strings.get(b"l")
 
 
 # ── settings ──
@@ -518,9 +522,9 @@ def queue_state(text: bytes | None) -> QueueState:
 def config(stored: bytes) -> QueueConfig:
     """Decode the settings that ``conf`` wrote, including an operator's pause."""
     numbers, _, text = stored.partition(b"\n")
-    found = _config(msgspec.json.decode(text)) if text else QueueConfig()
+    queue_config = _config(msgspec.json.decode(text)) if text else QueueConfig()
     paused = numbers[:1] == b"1"
-    return found if found.paused == paused else replace(found, paused=paused)
+    return queue_config if queue_config.paused == paused else replace(queue_config, paused=paused)
 
 
 def stored_config(stored: bytes) -> StoredConfig | None:
@@ -528,16 +532,16 @@ def stored_config(stored: bytes) -> StoredConfig | None:
     text = stored.partition(b"\n")[2]
     if not text:
         return None
-    found, values = config(stored), msgspec.json.decode(text)
+    queue_config, values = config(stored), msgspec.json.decode(text)
     if "marked" not in values:
-        return StoredConfig(found, None)
+        return StoredConfig(queue_config, None)
     marked = frozenset(values["marked"])
-    return StoredConfig(found, marked if found.paused == values["paused"] else marked | {"paused"})
+    return StoredConfig(queue_config, marked if queue_config.paused == values["paused"] else marked | {"paused"})
 
 
 def _config(values: dict[str, Any]) -> QueueConfig:
     """Build settings, ignoring those that a newer version wrote and this one does not know."""
-    known = {field.name: values[field.name] for field in fields(QueueConfig) if field.name in values}
-    if isinstance(known.get("rate"), dict):
-        known["rate"] = Rate(**known["rate"])
-    return QueueConfig(**known)
+    arguments = {field.name: values[field.name] for field in fields(QueueConfig) if field.name in values}
+    if isinstance(arguments.get("rate"), dict):
+        arguments["rate"] = Rate(**arguments["rate"])
+    return QueueConfig(**arguments)

@@ -69,9 +69,9 @@ class _Queue(NamedTuple):
     flows: bool
     limited: bool
 
-    def set(self, what: str) -> bytes:
+    def set(self, structure: str) -> bytes:
         """Return the key of one of the queue's sets."""
-        return self.keys.of_queue(what, self.name)
+        return self.keys.of_queue(structure, self.name)
 
 
 class _Range(NamedTuple):
@@ -97,12 +97,12 @@ class TaskScan:
 
     def _read(self, names: Sequence[str], handler: str | None) -> Iterator[_Queue]:
         """Yield the queues that have, or had, tasks of the handler."""
-        asked = [
-            (command, self._store._at_queue(name).of_queue(what, name))
+        commands = [
+            (command, self._store._at_queue(name).of_queue(structure, name))
             for name in names
-            for command, what in (("GET", "state"), ("GET", "conf"), ("HGETALL", "counts"))
+            for command, structure in (("GET", "state"), ("GET", "conf"), ("HGETALL", "counts"))
         ]
-        replies = self._store._commands(asked)
+        replies = self._store._commands(commands)
         for name, text, conf, counts in zip(names, replies[::3], replies[1::3], replies[2::3], strict=True):
             state = queue_state(text)
             specs = [*range(1, state.specs + 1)]
@@ -137,8 +137,8 @@ class TaskScan:
             (waits, self._due_later),
         ]
         for part in range(self._start.part, len(parts)):
-            asked, entries = parts[part]
-            if asked:
+            is_requested, entries = parts[part]
+            if is_requested:
                 self._part = part
                 yield from entries(self._start if part == self._start.part and self._start.member else None)
 
@@ -154,7 +154,9 @@ class TaskScan:
     def _due(self, **scores: int) -> list[_Range]:
         """Return the ranges of delayed and retrying tasks."""
         return [
-            _Range(queue.name, queue.set(what), **scores) for queue in self._queues for what in ("delayed", "retries")
+            _Range(queue.name, queue.set(structure), **scores)
+            for queue in self._queues
+            for structure in ("delayed", "retries")
         ]
 
     def _parked(self, start: ScanCursor | None) -> Iterator[Entry[ScanCursor]]:
@@ -208,12 +210,12 @@ class TaskScan:
     ) -> Iterator[Entry[ScanCursor]]:
         """Merge several ranges. ``begins`` is the offset of the spec, or of the id, in a member."""
         begun = []
-        for one in ranges:
-            edge = (one.high, b"\xff") if backwards else (one.low, b"")
-            place = edge if start is None else (start.at + one.less, start.member.encode())
-            begun.append((one, min(edge, place) if backwards else max(edge, place)))
-        each = map(_placed, ranges, self._members(begun, backwards=backwards))
-        for at, member, queue in merge(*each, reverse=backwards):
+        for score_range in ranges:
+            edge = (score_range.high, b"\xff") if backwards else (score_range.low, b"")
+            position = edge if start is None else (start.at + score_range.less, start.member.encode())
+            begun.append((score_range, min(edge, position) if backwards else max(edge, position)))
+        streams = map(_placed, ranges, self._members(begun, backwards=backwards))
+        for at, member, queue in merge(*streams, reverse=backwards):
             yield ScanCursor(self._start.began, self._part, at, member.decode()), queue, member[begins:]
 
     def _one_by_one(
@@ -221,15 +223,15 @@ class TaskScan:
     ) -> Iterator[Entry[ScanCursor]]:
         """Scan sets, given as (queue, name, key), one after another."""
         first = ("", "") if start is None else (start.queue, start.name)
-        left = (one for one in sets if one[:2] >= first)
-        while some := list(islice(left, PARTITIONS_PER_BATCH)):
+        remaining_sets = (entry for entry in sets if entry[:2] >= first)
+        while batch := list(islice(remaining_sets, PARTITIONS_PER_BATCH)):
             begun = []
-            for queue, name, key in some:
+            for queue, name, key in batch:
                 resumes = start is not None and (queue, name) == first
-                place = (start.at, start.member.encode()) if resumes and start is not None else (_ALL, b"")
-                begun.append((_Range(queue, key), place))
-            for (queue, name, _), found in zip(some, self._members(begun), strict=True):
-                for at, member in found:
+                position = (start.at, start.member.encode()) if resumes and start is not None else (_ALL, b"")
+                begun.append((_Range(queue, key), position))
+            for (queue, name, _), set_members in zip(batch, self._members(begun), strict=True):
+                for at, member in set_members:
                     yield (
                         ScanCursor(self._start.began, self._part, at, member.decode(), queue, name),
                         queue,
@@ -238,28 +240,39 @@ class TaskScan:
 
     def _members(self, begun: Sequence[tuple[_Range, Member]], *, backwards: bool = True) -> list[Iterator[Member]]:
         """Return iterators over each range after its position. The first members are read in one round trip."""
-        asked = [
-            ("ZREVRANGEBYSCORE", one.key, place[0], one.low, "WITHSCORES", "LIMIT", 0, PREFETCH_SIZE)
+        commands = [
+            ("ZREVRANGEBYSCORE", score_range.key, position[0], score_range.low, "WITHSCORES", "LIMIT", 0, PREFETCH_SIZE)
             if backwards
-            else ("ZRANGEBYSCORE", one.key, place[0], one.high, "WITHSCORES", "LIMIT", 0, PREFETCH_SIZE)
-            for one, place in begun
+            else (
+                "ZRANGEBYSCORE",
+                score_range.key,
+                position[0],
+                score_range.high,
+                "WITHSCORES",
+                "LIMIT",
+                0,
+                PREFETCH_SIZE,
+            )
+            for score_range, position in begun
         ]
-        replies = self._store._commands(asked)
+        replies = self._store._commands(commands)
         return [
-            self._behind(one, place, members(reply), backwards=backwards)
-            for (one, place), reply in zip(begun, replies, strict=True)
+            self._behind(score_range, position, members(reply), backwards=backwards)
+            for (score_range, position), reply in zip(begun, replies, strict=True)
         ]
 
-    def _behind(self, one: _Range, place: Member, first: Sequence[Member], *, backwards: bool) -> Iterator[Member]:
-        yield from (entry for entry in first if (entry < place if backwards else entry > place))
+    def _behind(
+        self, score_range: _Range, position: Member, first: Sequence[Member], *, backwards: bool
+    ) -> Iterator[Member]:
+        yield from (entry for entry in first if (entry < position if backwards else entry > position))
         if len(first) == PREFETCH_SIZE:
-            place = min(place, first[-1]) if backwards else max(place, first[-1])
-            for entry in self._store._walk(one.key, place, backwards=backwards):
-                if not one.low <= entry[0] <= one.high:
+            position = min(position, first[-1]) if backwards else max(position, first[-1])
+            for entry in self._store._walk(score_range.key, position, backwards=backwards):
+                if not score_range.low <= entry[0] <= score_range.high:
                     return
                 yield entry
 
 
-def _placed(one: _Range, found: Iterator[Member]) -> Iterator[tuple[int, bytes, str]]:
+def _placed(score_range: _Range, range_members: Iterator[Member]) -> Iterator[tuple[int, bytes, str]]:
     """Return members with their positions in the part."""
-    return ((score - one.less, member, one.queue) for score, member in found)
+    return ((score - score_range.less, member, score_range.queue) for score, member in range_members)

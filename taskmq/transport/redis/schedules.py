@@ -20,29 +20,29 @@ class RedisSchedules(RedisInspect):
     def schedules(self, names: Sequence[str] = ()) -> list[ScheduleRow]:
         """Return the named schedules, or all schedules."""
         homes = self._homes()
-        wanted: list[list[bytes]] = [[name.encode() for name in names]] * len(homes)
+        names_by_home: list[list[bytes]] = [[name.encode() for name in names]] * len(homes)
         if not names:
-            wanted = self._commands([("HKEYS", self._at(home).schedules) for home in homes])
-        return sorted(self._read_schedules(zip(homes, wanted, strict=True)), key=lambda row: row.name)
+            names_by_home = self._commands([("HKEYS", self._at(home).schedules) for home in homes])
+        return sorted(self._read_schedules(zip(homes, names_by_home, strict=True)), key=lambda row: row.name)
 
     def schedule_names(self) -> list[str]:
         """Return the names of all schedules."""
-        found = self._commands([("HKEYS", self._at(home).schedules) for home in self._homes()])
-        return sorted({name.decode() for names in found for name in names})
+        replies = self._commands([("HKEYS", self._at(home).schedules) for home in self._homes()])
+        return sorted({name.decode() for names in replies for name in names})
 
     def due_schedules(self, params: LookForDue) -> DueSchedules:
         """Return the schedules that must be evaluated now."""
         now, homes = self.now(), self._homes()
         if len(homes) > 1:  # in a cluster, most queues have no schedules
-            some = self._commands([("EXISTS", self._at(home).ticks) for home in homes])
-            homes = [home for home, there in zip(homes, some, strict=True) if there]
+            existence = self._commands([("EXISTS", self._at(home).ticks) for home in homes])
+            homes = [home for home, has_ticks in zip(homes, existence, strict=True) if has_ticks]
         commands: list[Command] = []
         for home in homes:
-            look = "ZRANGEBYSCORE", self._at(home).ticks
+            command = "ZRANGEBYSCORE", self._at(home).ticks
             commands += [
-                (*look, "-inf", now - params.late, "LIMIT", 0, params.limit),
-                (*look, f"({now + params.horizon}", "+inf", "LIMIT", 0, params.limit),
-                (*look, f"({now}", "+inf", "WITHSCORES", "LIMIT", 0, 1),
+                (*command, "-inf", now - params.late, "LIMIT", 0, params.limit),
+                (*command, f"({now + params.horizon}", "+inf", "LIMIT", 0, params.limit),
+                (*command, f"({now}", "+inf", "WITHSCORES", "LIMIT", 0, 1),
             ]
         replies = self._commands(commands)
         due = [(home, [*replies[3 * i], *replies[3 * i + 1]]) for i, home in enumerate(homes)]
@@ -50,14 +50,14 @@ class RedisSchedules(RedisInspect):
         next_at = min((int(float(reply[1])) for reply in replies[2::3] if reply), default=None)
         return DueSchedules(now=now, rows=rows[: params.limit], next_at=next_at)
 
-    def _read_schedules(self, wanted: Iterable[tuple[str, Sequence[bytes]]]) -> list[ScheduleRow]:
+    def _read_schedules(self, names_by_home: Iterable[tuple[str, Sequence[bytes]]]) -> list[ScheduleRow]:
         """Return the existing schedules with these names in these homes.
 
         The versions are read after the state. If the schedule changes in between, its revision is stale and a later
         write is rejected.
         """
-        there = [(home, list(names)) for home, names in wanted if names]
-        pairs = [(self._at(home), names) for home, names in there]
+        requests = [(home, list(names)) for home, names in names_by_home if names]
+        pairs = [(self._at(home), names) for home, names in requests]
         replies = self._commands(
             list(
                 chain.from_iterable(
@@ -65,15 +65,15 @@ class RedisSchedules(RedisInspect):
                 )
             )
         )
-        found = []
-        for i, (home, names) in enumerate(there):
-            texts = zip(names, replies[2 * i], replies[2 * i + 1], strict=True)
-            found += [(home, _row(*text)) for text in texts if None not in text]
-        return self._locate_schedules(found)
+        located_rows = []
+        for i, (home, names) in enumerate(requests):
+            encoded_rows = zip(names, replies[2 * i], replies[2 * i + 1], strict=True)
+            located_rows += [(home, _row(*text)) for text in encoded_rows if None not in text]
+        return self._locate_schedules(located_rows)
 
-    def _locate_schedules(self, found: list[Found]) -> list[ScheduleRow]:
+    def _locate_schedules(self, located_rows: list[Found]) -> list[ScheduleRow]:
         """Return the rows of the schedules found. The cluster store also resolves moves here."""
-        return [row for _, row in found]
+        return [row for _, row in located_rows]
 
 
 def _row(name: bytes, text: bytes, versions: bytes) -> ScheduleRow:

@@ -57,19 +57,23 @@ class RedisFinding(RedisTagIndex):
         # Only the index can continue after an id within the bound of ``look``.
         return tagged <= in_states or (params.after is not None and in_states > (params.look or in_states))
 
-    def _first_matches(self, candidates: Iterator[tuple[str, str]], params: Find, now: int, look: int | None) -> Found:
-        """Return a page of matches among the first ``look`` (queue, id) pairs, which are sorted by descending id."""
+    def _first_matches(
+        self, candidates: Iterator[tuple[str, str]], params: Find, now: int, scan_limit: int | None
+    ) -> Found:
+        """Return a page of matches among the first ``scan_limit`` (queue, id) pairs, which are sorted by descending id."""
         text = None if params.text is None else params.text.encode()
-        bounded = islice(candidates, look)
-        found: list[tuple[str, str]] = []
+        bounded = islice(candidates, scan_limit)
+        matches: list[tuple[str, str]] = []
         chunk, last = min(params.limit + 1, PAGE_SIZE), None
-        while len(found) <= params.limit and (tasks := list(islice(bounded, chunk))):
+        while len(matches) <= params.limit and (tasks := list(islice(bounded, chunk))):
             stored = self._stored(tasks, HEADER_BYTES if text is None else None, text)
-            found += [task for task, record in zip(tasks, stored, strict=True) if record and _fits(params, now, record)]
+            matches += [
+                task for task, record in zip(tasks, stored, strict=True) if record and _fits(params, now, record)
+            ]
             chunk, last = PAGE_SIZE, tasks[-1][1]
-        shown = found[: params.limit]
-        infos = self._infos([task_id for _, task_id in shown], self._stored(shown), now)
-        after = shown[-1][1] if len(found) > params.limit else last if next(candidates, None) else None
+        page_tasks = matches[: params.limit]
+        infos = self._infos([task_id for _, task_id in page_tasks], self._stored(page_tasks), now)
+        after = page_tasks[-1][1] if len(matches) > params.limit else last if next(candidates, None) else None
         return Found(tasks=[info for info in infos if info is not None], cursor=after)
 
     def _how_many(self, queues: Sequence[str], params: Find) -> int:
@@ -80,8 +84,8 @@ class RedisFinding(RedisTagIndex):
         if ended:
             total += sum(self._commands([("ZCARD", self._at_queue(queue).of_queue(ended, queue)) for queue in queues]))
         if states & {*WAITING, TaskState.RUNNING}:
-            asked = [("HGETALL", self._at_queue(queue).of_queue("counts", queue)) for queue in queues]
-            for counts in self._commands(asked):
+            commands = [("HGETALL", self._at_queue(queue).of_queue("counts", queue)) for queue in queues]
+            for counts in self._commands(commands):
                 total += sum(int(n) for name, n in zip(counts[::2], counts[1::2], strict=True) if name[:1] == b"h")
         return total
 
@@ -89,8 +93,8 @@ class RedisFinding(RedisTagIndex):
         """Yield the ids of a queue's candidates in lifecycle order. A task that changes state may appear twice."""
         states, keys = set(params.states or TaskState), self._at_queue(queue)
         if states & WAITING:
-            for what in ("delayed", "retries"):
-                yield from self._ids(keys.of_queue(what, queue))
+            for structure in ("delayed", "retries"):
+                yield from self._ids(keys.of_queue(structure, queue))
             state = self._state(queue)
             for _, _, key in self._parked([queue]) if state.limited else ():
                 yield from self._ids(key)
@@ -118,13 +122,13 @@ class RedisFinding(RedisTagIndex):
 
 
 def _fits(params: Find, now: int, record: Record) -> bool:
-    texts = record.texts
+    strings = record.texts
     return (
         (params.queue is None or record.queue == params.queue)
         and (not params.states or record.visible_state(now) in params.states)
-        and (params.handler is None or texts[b"h"] == params.handler)
-        and (params.partition is None or texts.get(b"p", "") == params.partition)
-        and (params.tag is None or params.tag in msgspec.json.decode(texts.get(b"g", "[]")))
+        and (params.handler is None or strings[b"h"] == params.handler)
+        and (params.partition is None or strings.get(b"p", "") == params.partition)
+        and (params.tag is None or params.tag in msgspec.json.decode(strings.get(b"g", "[]")))
         and (params.created_from is None or record.cold[b"c"] >= params.created_from)
         and (params.created_to is None or record.cold[b"c"] < params.created_to)
     )

@@ -78,11 +78,11 @@ class RedisTagIndex(RedisListings):
         homes, token = self._homes(), new_id()
         begun = {home for home in homes if self._run(INDEX_TAGS, "begin", token, home=home)}
         for keys in self._own_keys() if begun else ():
-            found = filter(None, (_TASK_KEY.fullmatch(key, len(self._keys.prefix)) for key in keys))
-            tasks = sorted(((match[1] or b"").decode(), match[2].decode()) for match in found)
-            for home, some in groupby(tasks, itemgetter(0)):
+            matches = filter(None, (_TASK_KEY.fullmatch(key, len(self._keys.prefix)) for key in keys))
+            tasks = sorted(((match[1] or b"").decode(), match[2].decode()) for match in matches)
+            for home, home_tasks in groupby(tasks, itemgetter(0)):
                 if home in begun:
-                    self._add_entries(home, [task_id for _, task_id in some])
+                    self._add_entries(home, [task_id for _, task_id in home_tasks])
         for home in homes:
             self._prune_entries(home)
         if not all([self._run(INDEX_TAGS, "finish", token, home=home) for home in begun]):  # noqa: C419
@@ -96,12 +96,14 @@ class RedisTagIndex(RedisListings):
         keys = self._at(home)
         headers = self._commands([("GETRANGE", keys.task(task_id), 0, HEADER_BYTES - 1) for task_id in task_ids])
         pairs = zip(task_ids, headers, strict=True)
-        left = [task_id for task_id, header in pairs if b"\tg" in header or header.count(b"\n") < 3]
-        while left:
-            del left[: self._run(INDEX_TAGS, "add", *left[:REBUILD_BATCH], home=home, again=True)]
+        remaining_ids = [task_id for task_id, header in pairs if b"\tg" in header or header.count(b"\n") < 3]
+        while remaining_ids:
+            del remaining_ids[
+                : self._run(INDEX_TAGS, "add", *remaining_ids[:REBUILD_BATCH], home=home, idempotent=True)
+            ]
 
     def _prune_entries(self, home: str) -> None:
         key, start = self._at(home).tagged, b"-"
         while entries := self._runner.command("ZRANGEBYLEX", key, start, "+", "LIMIT", 0, REBUILD_BATCH):
-            self._run(INDEX_TAGS, "prune", *entries, home=home, again=True)
+            self._run(INDEX_TAGS, "prune", *entries, home=home, idempotent=True)
             start = b"(" + entries[-1]

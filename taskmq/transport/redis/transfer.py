@@ -25,21 +25,29 @@ class RedisMoving(RedisFinding):
             at = self._at_queue(queue)
             ids = list(dict.fromkeys(self._candidates(queue, Find(states=tuple(WAITING)))))
             heads = self._commands([("GETRANGE", at.task(task_id), 0, 9) for task_id in ids])
-            places = sorted(head[2:] + task_id.encode() for head, task_id in zip(heads, ids, strict=True) if head)
+            sort_keys = sorted(head[2:] + task_id.encode() for head, task_id in zip(heads, ids, strict=True) if head)
             del ids, heads
-            for start in range(0, len(places), batch):
-                yield self._messages(queue, [place[8:].decode() for place in places[start : start + batch]])
+            for start in range(0, len(sort_keys), batch):
+                yield self._messages(queue, [sort_key[8:].decode() for sort_key in sort_keys[start : start + batch]])
 
     def _messages(self, queue: str, task_ids: Sequence[str]) -> list[Message]:
         """Return messages for those of these tasks that are waiting."""
         at, now = self._at_queue(queue), self.now()
-        texts = self._commands([("GET", at.task(task_id)) for task_id in task_ids])  # one MGET could block the server
-        found = {i: records.Record(text) for i, text in zip(task_ids, texts, strict=True) if text is not None}
-        found = {i: one for i, one in found.items() if one.state != records.RUNNING and one.state not in records.ENDED}
-        keyed = [(i, one.texts[b"k"]) for i, one in found.items() if b"k" in one.texts]
-        held = self._commands([("GET", at.key(queue, key)) for _, key in keyed])
-        holders = {i: text for (i, _), text in zip(keyed, held, strict=True)}
-        return [one.message(i, holders.get(i), now) for i, one in found.items()]
+        encoded_records = self._commands(
+            [("GET", at.task(task_id)) for task_id in task_ids]
+        )  # one MGET could block the server
+        records_by_id = {
+            i: records.Record(text) for i, text in zip(task_ids, encoded_records, strict=True) if text is not None
+        }
+        records_by_id = {
+            i: record
+            for i, record in records_by_id.items()
+            if record.state != records.RUNNING and record.state not in records.ENDED
+        }
+        keyed = [(i, record.texts[b"k"]) for i, record in records_by_id.items() if b"k" in record.texts]
+        key_values = self._commands([("GET", at.key(queue, key)) for _, key in keyed])
+        holders = {i: text for (i, _), text in zip(keyed, key_values, strict=True)}
+        return [record.message(i, holders.get(i), now) for i, record in records_by_id.items()]
 
     def let_go(self, task_ids: Sequence[str]) -> int:
         return sum(map(int, self._each_home(CANCEL, (_GONE,), task_ids, 0))) if task_ids else 0

@@ -170,10 +170,10 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisMovi
         reply = self._run(PUBLISH, *records.batch(together), home="")
         if refused(reply):
             return False
-        found = receipts(together, reply)
+        remaining_receipts = receipts(together, reply)
         for call in calls:
-            call.answer(found[: len(call.request)])
-            found = found[len(call.request) :]
+            call.answer(remaining_receipts[: len(call.request)])
+            remaining_receipts = remaining_receipts[len(call.request) :]
         return True
 
     def reserve(self, params: Reserve) -> Reserved:
@@ -199,7 +199,7 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisMovi
 
     def _subscribe(self, queues: Sequence[str]) -> None:
         """Send the queue names to the server. A full server may evict them immediately, and calls then include them."""
-        self._run(SUBSCRIBE, self._digest_of(queues), *queues, home="", again=True)
+        self._run(SUBSCRIBE, self._digest_of(queues), *queues, home="", idempotent=True)
 
     def _digest_of(self, queues: Sequence[str]) -> str:
         """Return the digest of these queues. The last one is cached, as comparing is much faster than hashing."""
@@ -213,24 +213,28 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisMovi
         limit = min(params.limit, self._claim_limit)
         if len(params.queues) < self.many:
             return [*self._claim_args(params, limit), *params.queues]
-        return [*self._claim_args(params, limit, look=1), self._digest_of(params.queues)]
+        return [*self._claim_args(params, limit, peek_count=1), self._digest_of(params.queues)]
 
-    def _claim_args(self, params: Reserve, limit: int, *, look: int = 0, plan: str = "", batch: str = "") -> list[Any]:
+    def _claim_args(
+        self, params: Reserve, limit: int, *, peek_count: int = 0, plan: str = "", batch: str = ""
+    ) -> list[Any]:
         """Return the arguments of ``lua/reserve.lua``, without the queues at the end."""
-        named = params.handlers is not None
-        pairs = [pair for pair in params.handlers or () if pair not in params.without] if named else params.without
-        how = plan or ("" if params.runs else "heads")
+        names_handlers = params.handlers is not None
+        pairs = (
+            [pair for pair in params.handlers or () if pair not in params.without] if names_handlers else params.without
+        )
+        mode = plan or ("" if params.runs else "heads")
         if params.batches and plan != "peek":
-            how += "".join(f" {handler}={min(size, self._claim_limit)};" for handler, size in params.batches)
+            mode += "".join(f" {handler}={min(size, self._claim_limit)};" for handler, size in params.batches)
         return [
             limit,
             params.lease,
             msgspec.json.encode(params.worker),
             batch or os.urandom(6).hex(),
             int(params.keys),
-            len(pairs) if named else -1 - len(pairs),
-            look,
-            how,
+            len(pairs) if names_handlers else -1 - len(pairs),
+            peek_count,
+            mode,
             _optional_time(params.reap_until),
             *(f"{handler}\0{version}" for handler, version in pairs),
         ]
@@ -263,7 +267,7 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisMovi
         if not params.items:
             return []
         args = [arg for item in params.items for arg in renewal(item)]
-        return [renewed(reply) for reply in self._run(EXTEND, *args, home="", again=True)]
+        return [renewed(reply) for reply in self._run(EXTEND, *args, home="", idempotent=True)]
 
     # ── housekeeping ──
 
@@ -282,14 +286,14 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisMovi
             if params.limit is None:
                 names *= max(1, CATCH_UP_SCRIPTS // len(names))
         for at in range(0, len(names), QUEUES_PER_BATCH):
-            some = names[at : at + QUEUES_PER_BATCH]
-            calls = [self._call(TIDY, name, limit, reap_until, home=self._home(name)) for name in some]
-            for name, done in zip(some, self._replies(calls, again=True), strict=True):
+            batch = names[at : at + QUEUES_PER_BATCH]
+            calls = [self._call(TIDY, name, limit, reap_until, home=self._home(name)) for name in batch]
+            for name, done in zip(batch, self._replies(calls, idempotent=True), strict=True):
                 promoted, reaped, deleted = promoted + done[0], reaped + done[1], deleted + done[3]
                 if done[4] == 1:
                     self._untidy.append(name)
-        more = bool(self._untidy) or deleted >= limit
-        return Maintained(promoted=promoted, reaped=reaped, deleted=deleted, more=more)
+        has_more = bool(self._untidy) or deleted >= limit
+        return Maintained(promoted=promoted, reaped=reaped, deleted=deleted, more=has_more)
 
     def _next_to_tidy(self) -> list[str]:
         start = self._tidied
@@ -299,8 +303,8 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisMovi
 
     def _needing_maintenance(self, start: int, count: int) -> tuple[int, list[str]]:
         """Return the number of queues in this range of the index, and those that may need maintenance."""
-        found, *names = self._run(UNTIDY, start, start + count - 1, home="", again=True)
-        return found, [name.decode() for name in names]
+        queue_count, *names = self._run(UNTIDY, start, start + count - 1, home="", idempotent=True)
+        return queue_count, [name.decode() for name in names]
 
     def wait(self, params: Wait) -> bool:
         """Block until a task of these queues can be claimed."""
@@ -313,11 +317,11 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisMovi
 
     def _has_work(self, params: Wait) -> Any:
         if len(params.queues) >= self.many:
-            reply = self._run(SET_HAS_WORK, *left_out(params), self._digest_of(params.queues), home="", again=True)
+            reply = self._run(SET_HAS_WORK, *left_out(params), self._digest_of(params.queues), home="", idempotent=True)
             if reply[0] != b"?":
                 return reply
             self._subscribe(params.queues)
-        return self._run(HAS_WORK, *left_out(params), *params.queues, home="", again=True)
+        return self._run(HAS_WORK, *left_out(params), *params.queues, home="", idempotent=True)
 
     def wake(self) -> None:
         """Make every blocked ``wait`` return now."""
@@ -339,11 +343,11 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisMovi
 
     def lock(self, name: str, owner: str, ttl: int) -> bool:
         """Acquire or renew a named lease."""
-        return bool(self._run(LOCK, "lock", name, owner, ttl, home=self._other_home(lock_home(name)), again=True))
+        return bool(self._run(LOCK, "lock", name, owner, ttl, home=self._other_home(lock_home(name)), idempotent=True))
 
     def unlock(self, name: str, owner: str) -> None:
         """Release a named lease."""
-        self._run(LOCK, "unlock", name, owner, home=self._other_home(lock_home(name)), again=True)
+        self._run(LOCK, "unlock", name, owner, home=self._other_home(lock_home(name)), idempotent=True)
 
     def heartbeat(self, worker: WorkerInfo, ttl: int) -> None:
         """Write the worker's row."""
@@ -354,29 +358,29 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisMovi
             msgspec.json.encode(asdict(worker)),
             ttl,
             home=self._other_home(WORKERS),
-            again=True,
+            idempotent=True,
         )
 
     def forget(self, worker_id: str) -> None:
         """Remove a worker's row."""
-        self._run(WORKER, "forget", worker_id, home=self._other_home(WORKERS), again=True)
+        self._run(WORKER, "forget", worker_id, home=self._other_home(WORKERS), idempotent=True)
 
     def configure_queues(self, queues: Mapping[str, QueueConfig], overwrite: bool = False) -> dict[str, list[str]]:
         """Store the settings of queues that were never configured, and return the differences."""
         if not queues:
             return {}
-        how = "overwrite" if overwrite else "seed"
+        mode = "overwrite" if overwrite else "seed"
         stored = self._configs(list(queues))
         reordered = {name: config for name, config in queues.items() if config.aging_us != stored[name].aging_us}
         allowed = {**queues, **reordering.allowed_settings(self, reordered, overwrite)}
         calls = [
-            self._call(CONFIGURE, how, name, records.conf(config), home=self._home(name))
+            self._call(CONFIGURE, mode, name, records.conf(config), home=self._home(name))
             for name, config in allowed.items()
         ]
         drift: dict[str, list[str]] = {}
-        for (name, wanted), (text,) in zip(queues.items(), self._replies(calls, again=True), strict=True):
-            known = records.config(text) if text and not overwrite else allowed[name]
-            if differs := config_drift(wanted, known, known.paused):
+        for (name, declared), (text,) in zip(queues.items(), self._replies(calls, idempotent=True), strict=True):
+            effective = records.config(text) if text and not overwrite else allowed[name]
+            if differs := config_drift(declared, effective, effective.paused):
                 drift[name] = differs
         return drift
 
@@ -413,15 +417,15 @@ def _is_written(write: WriteSchedule, reply: Any) -> bool:
 
 def reserved(reply: Sequence[bytes]) -> Reserved:
     """Decode the reply of a claim."""
-    more, due = reply[0] == b"1", int(reply[1]) if reply[1] else None
+    has_more, due = reply[0] == b"1", int(reply[1]) if reply[1] else None
     if len(reply) == 2:
-        return Reserved(deliveries=[], more=more, next_due=due)
+        return Reserved(deliveries=[], more=has_more, next_due=due)
     leases: dict[str, tuple[int, bool]] = {}
     at = 2
     while reply[at]:
         leases[reply[at].decode()] = int(reply[at + 1]), reply[at + 2] == b"1"
         at += 3
-    return Reserved(deliveries=records.deliveries(reply[at + 1 :], leases), more=more, next_due=due)
+    return Reserved(deliveries=records.deliveries(reply[at + 1 :], leases), more=has_more, next_due=due)
 
 
 def accepted(reply: bytes) -> list[bool]:

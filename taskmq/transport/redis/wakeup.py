@@ -76,13 +76,13 @@ class Wakeup:
                 work, due = poll()
                 if work:
                     return True
-                left = min(deadline - time.monotonic(), interval if due is None else min(interval, due))
+                block_seconds = min(deadline - time.monotonic(), interval if due is None else min(interval, due))
                 if self._wakes != wakes or deadline <= time.monotonic() or self._runner.closed:
                     return False
-                left = max(MIN_BLOCK_TIMEOUT, left)
+                block_seconds = max(MIN_BLOCK_TIMEOUT, block_seconds)
                 lists = lists or [self._own, *map(self.list_of, params.queues)]
                 began = time.monotonic()
-                token = self._runner.block(("BLPOP", *lists, f"{left:.3f}"), left)
+                token = self._runner.block(("BLPOP", *lists, f"{block_seconds:.3f}"), block_seconds)
                 if self._wakes != wakes or self._runner.closed:
                     return False
                 if token is not None and not params.without and time.monotonic() - began > IDLE_BEFORE_DIRECT_CLAIM:

@@ -66,10 +66,10 @@ class Watching:
         with server.listening() as connection:
             _query(server, connection, "CLIENT", "TRACKING", "ON")
             while not ended(_query(server, connection, "GETRANGE", key, 0, 0)):
-                left = deadline - time.monotonic()
-                if left <= 0:
+                remaining_seconds = deadline - time.monotonic()
+                if remaining_seconds <= 0:
                     return False
-                server.wait_for_push(connection, min(left, TRACKING_POLL_INTERVAL))
+                server.wait_for_push(connection, min(remaining_seconds, TRACKING_POLL_INTERVAL))
                 if self._runner.closed:
                     raise TransportError("this store is closed")
         return True
@@ -77,10 +77,10 @@ class Watching:
     def _poll(self, key: bytes, deadline: float, ended: Ended) -> bool:
         pause = MIN_POLL_INTERVAL
         while True:
-            left = deadline - time.monotonic()
-            if left <= 0:
+            remaining_seconds = deadline - time.monotonic()
+            if remaining_seconds <= 0:
                 return False
-            time.sleep(min(pause, left))
+            time.sleep(min(pause, remaining_seconds))
             pause = min(pause * 1.5, MAX_POLL_INTERVAL)
             if ended(self._runner.command("GETRANGE", key, 0, 0)):
                 return True

@@ -42,7 +42,7 @@ class RedisWorkflows(RedisInspect):
 
         def store() -> list[Receipt]:
             args = [params.workflow, next_review(params.workflow, self.now()), *keyed, len(params.stages), *stages]
-            reply = self._run(START, *args, *records.batch(params.messages), home="", again=True)
+            reply = self._run(START, *args, *records.batch(params.messages), home="", idempotent=True)
             return receipts(params.messages[: len(reply)] if len(reply) == 1 else params.messages, reply)
 
         return until_stored(store, params.messages, self._restart_timeout)
@@ -50,7 +50,7 @@ class RedisWorkflows(RedisInspect):
     def stages(self, workflow: str) -> list[Stage]:
         """Return the stages of a workflow."""
         keys = self._at(self._other_home(workflow_home(workflow)))
-        of, counts = (keys.workflow(what, workflow) for what in ("stages", "waits"))
+        of, counts = (keys.workflow(structure, workflow) for structure in ("stages", "waits"))
         members, fields = self._runner.commands([("ZRANGE", of, 0, -1), ("HGETALL", counts)])
         return _stages(members, dict(zip(fields[::2], fields[1::2], strict=True)))
 
@@ -61,8 +61,8 @@ class RedisWorkflows(RedisInspect):
     def stages_between(self, workflow: str, first: int, last: int) -> list[Stage]:
         """Return the root's stage and the stages in this range of steps."""
         keys = self._at(self._other_home(workflow_home(workflow)))
-        found = self._runner.command("ZRANGEBYSCORE", keys.workflow("stages", workflow), first, last)
-        members = {number: member for member in found if int(number := member.partition(b":")[0]) >= first}
+        stage_members = self._runner.command("ZRANGEBYSCORE", keys.workflow("stages", workflow), first, last)
+        members = {number: member for member in stage_members if int(number := member.partition(b":")[0]) >= first}
         fields = [b"root", *(prefix + number for number in (b"0", *members) for prefix in (b"", b"s"))]
         values = self._runner.command("HMGET", keys.workflow("waits", workflow), *fields)
         numbers = {field: value for field, value in zip(fields, values, strict=True) if value is not None}
@@ -70,7 +70,7 @@ class RedisWorkflows(RedisInspect):
 
     def open_steps(self, workflow: str) -> bool:
         """Open runnable steps that were not opened yet."""
-        return bool(self._run(OPEN, workflow, home="", again=True))
+        return bool(self._run(OPEN, workflow, home="", idempotent=True))
 
     def unblock_stages(self, workflow: str, firsts: Sequence[int]) -> None:
         """Open the stages that begin with these steps, whatever they still wait for."""
@@ -83,8 +83,8 @@ class RedisWorkflows(RedisInspect):
         """Make the task that waits for the workflow due."""
         self._unblock(workflow, ["root"])
 
-    def _unblock(self, workflow: str, words: Sequence[int | str]) -> None:
-        self._run(UNBLOCK, workflow, *words, home=self._other_home(workflow_home(workflow)), again=True)
+    def _unblock(self, workflow: str, arguments: Sequence[int | str]) -> None:
+        self._run(UNBLOCK, workflow, *arguments, home=self._other_home(workflow_home(workflow)), idempotent=True)
 
     def check_workflow_in(self, workflow: str, delay: int) -> None:
         """Move the next check of a workflow forward."""
@@ -94,8 +94,8 @@ class RedisWorkflows(RedisInspect):
     def stale_workflows(self, limit: int) -> list[str]:
         """Return the workflows that are due for a check, and postpone their next check."""
         now, key = self.now(), self._at(self._other_home(WORKFLOWS)).looks
-        found = self._runner.command("ZRANGEBYSCORE", key, "-inf", now, "LIMIT", 0, limit)
-        stale = [workflow.decode() for workflow in found]
+        workflow_ids = self._runner.command("ZRANGEBYSCORE", key, "-inf", now, "LIMIT", 0, limit)
+        stale = [workflow.decode() for workflow in workflow_ids]
         if stale:
             looks = [word for workflow in stale for word in (next_review(workflow, now), workflow)]
             self._runner.command("ZADD", key, "XX", *looks)
@@ -104,8 +104,10 @@ class RedisWorkflows(RedisInspect):
     def forget_workflow(self, workflow: str) -> None:
         """Delete the stages of a workflow."""
         keys = self._at(self._other_home(workflow_home(workflow)))
-        own = [keys.workflow(what, workflow) for what in ("stages", "waits", "seen")]
-        self._runner.commands([("UNLINK", *own), ("ZREM", self._at(self._other_home(WORKFLOWS)).looks, workflow)])
+        workflow_keys = [keys.workflow(structure, workflow) for structure in ("stages", "waits", "seen")]
+        self._runner.commands(
+            [("UNLINK", *workflow_keys), ("ZREM", self._at(self._other_home(WORKFLOWS)).looks, workflow)]
+        )
 
     def _open_rest(self, items: Sequence[Settlement]) -> None:
         """Open the remaining steps after a settle that released more than one script may open."""

@@ -50,7 +50,7 @@ def test_reply_timeout_leaves_outcome_unknown() -> None:
     connection = opened.take()
     opened.put(connection)
     with pytest.raises(OutcomeUnknown, match="timed out"):
-        opened.command("BLPOP", b"none", 5, again=False)
+        opened.command("BLPOP", b"none", 5, idempotent=False)
     assert opened.take() is not connection
     opened.close()
 

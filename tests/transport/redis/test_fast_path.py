@@ -152,7 +152,9 @@ def by_path(path: str, server: RedisServer, clock: FakeClock) -> Store:
 
     def renamed(calls: Sequence[ScriptCall], *, again: bool = False) -> list[Any]:
         known = [call.script._replace(function=other.function(call.script.name).encode()) for call in calls]
-        return list(scripts([call._replace(script=it) for call, it in zip(calls, known, strict=True)], again=again))
+        return list(
+            scripts([call._replace(script=it) for call, it in zip(calls, known, strict=True)], idempotent=again)
+        )
 
     runner.scripts = renamed
     return store

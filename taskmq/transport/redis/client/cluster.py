@@ -146,11 +146,13 @@ class Step:
             return
         step = 1 + (self.asked is not None)
         self.asked = None
-        mine = list(islice(replies, step * (1 if self.bundle is None else len(self.bundle.commands))))[step - 1 :: step]
+        step_replies = list(islice(replies, step * (1 if self.bundle is None else len(self.bundle.commands))))[
+            step - 1 :: step
+        ]
         if self.bundle is None:
-            (self.reply,) = mine
+            (self.reply,) = step_replies
         else:
-            self.reply = next((reply for reply in mine if isinstance(reply, Exception)), mine)
+            self.reply = next((reply for reply in step_replies if isinstance(reply, Exception)), step_replies)
 
 
 class Cluster:
@@ -176,11 +178,11 @@ class Cluster:
 
     # ── the Runner interface ──
 
-    def scripts(self, calls: Sequence[ScriptCall], *, again: bool = False) -> list[Any]:
+    def scripts(self, calls: Sequence[ScriptCall], *, idempotent: bool = False) -> list[Any]:
         """Run scripts, each in the slot of its keys, and return their replies. Order is kept within a slot."""
-        return list(all_or_error(self.each(calls, again=again)))
+        return list(all_or_error(self.each(calls, idempotent=idempotent)))
 
-    def each(self, requests: Sequence[Request], *, again: bool = False, optional: int = 0) -> list[Any]:
+    def each(self, requests: Sequence[Request], *, idempotent: bool = False, optional: int = 0) -> list[Any]:
         """Run scripts and bundles. A failure is returned in place of its reply, because the others have run.
 
         The last ``optional`` requests are not retried with backoff if other requests have a reply.
@@ -191,7 +193,7 @@ class Cluster:
             else Step(request.slot, bundle=request)
             for request in requests
         ]
-        return self._run(steps, again, steps[len(steps) - optional :])
+        return self._run(steps, idempotent, steps[len(steps) - optional :])
 
     def command(self, *command: bytes | str | int | float) -> Any:
         """Run a command and return its reply."""
@@ -241,16 +243,19 @@ class Cluster:
 
     # ── routing and retries ──
 
-    def _run(self, steps: Sequence[Step], again: bool, optional: Sequence[Step] = ()) -> list[Any]:
+    def _run(self, steps: Sequence[Step], idempotent: bool, optional: Sequence[Step] = ()) -> list[Any]:
         pauses, waiting = Backoff(), list(steps)
         while waiting:
-            self._answer(waiting, again)
-            wait, left = False, []
+            self._answer(waiting, idempotent)
+            wait, retried_steps = False, []
             for step in waiting:
-                if isinstance(step.reply, Exception) and (backs_off := self._should_retry(step, again)) is not None:
-                    left.append(step)
+                if (
+                    isinstance(step.reply, Exception)
+                    and (backs_off := self._should_retry(step, idempotent)) is not None
+                ):
+                    retried_steps.append(step)
                     wait = wait or backs_off
-            waiting = left
+            waiting = retried_steps
             enough = wait and len(waiting) < len(steps) and all(step in optional for step in waiting)
             if waiting and (enough or pauses.over()):
                 break
@@ -258,24 +263,24 @@ class Cluster:
                 pauses.next(wait=wait)
         return [self._error(step) if isinstance(step.reply, Exception) else step.reply for step in steps]
 
-    def _answer(self, steps: Sequence[Step], again: bool) -> None:
+    def _answer(self, steps: Sequence[Step], idempotent: bool) -> None:
         """Get a reply for each step."""
         self._round(steps)
 
-    def _should_retry(self, step: Step, again: bool) -> bool | None:
+    def _should_retry(self, step: Step, idempotent: bool) -> bool | None:
         """After an error, return True to retry with backoff, False to retry immediately, or None to give up."""
         reply = step.reply
         if isinstance(reply, REDIRECTIONS):
             return self._redirected(step)
         step.lost = step.lost or isinstance(reply, OutcomeUnknown)
-        if isinstance(reply, TransportUnavailable) or (isinstance(reply, OutcomeUnknown) and again):
+        if isinstance(reply, TransportUnavailable) or (isinstance(reply, OutcomeUnknown) and idempotent):
             if not isinstance(reply, UnconfirmedError):
                 self._forget_table(doubted=True)
             return True
-        way = None if step.call is None else self._server_of(step).next_way(reply)
-        if way is None:
+        mode = None if step.call is None else self._server_of(step).next_way(reply)
+        if mode is None:
             return None
-        step.way = way
+        step.way = mode
         return False
 
     def _redirected(self, step: Step) -> bool:
@@ -358,8 +363,8 @@ class Cluster:
         answers = iter(replies)
         for step in group:
             step.hear(answers)
-        if self.settings.min_replicas and (left := list(answers)):
-            self._check_confirmed(server, group, left)
+        if self.settings.min_replicas and (confirmations := list(answers)):
+            self._check_confirmed(server, group, confirmations)
 
     def _confirmation_commands(self, group: Sequence[Step]) -> list[Command]:
         """Return the commands that confirm replication: a trace in each slot that may have changed, then WAIT."""
@@ -449,9 +454,9 @@ class Cluster:
 
     def _table_sources(self) -> list[Address]:
         """Return the nodes to ask for the table, starting with the last source, or the next if that was wrong."""
-        known = list(dict.fromkeys((*self.settings.nodes, *list(self._servers))))
-        first = known.index(self._table_source) + self._doubted if self._table_source in known else 0
-        return known[first:] + known[:first]
+        addresses = list(dict.fromkeys((*self.settings.nodes, *list(self._servers))))
+        first = addresses.index(self._table_source) + self._doubted if self._table_source in addresses else 0
+        return addresses[first:] + addresses[:first]
 
 
 class _Replying(suppress):
@@ -461,11 +466,11 @@ class _Replying(suppress):
         super().__init__(OutcomeUnknown, TransportUnavailable)
         self._group = group
 
-    def __exit__(self, *what: Any) -> bool:
-        if what[1] is not None:
+    def __exit__(self, *exc_info: Any) -> bool:
+        if exc_info[1] is not None:
             for step in self._group:
-                step.reply = what[1]
-        return super().__exit__(*what)
+                step.reply = exc_info[1]
+        return super().__exit__(*exc_info)
 
 
 def all_or_error(replies: Sequence[Any]) -> Sequence[Any]:

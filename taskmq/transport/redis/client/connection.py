@@ -83,36 +83,38 @@ class Server:
 
     # ── commands and scripts ──
 
-    def command(self, *command: bytes | str | int | float, again: bool = True) -> Any:
-        """Run a command and return its reply. ``again`` allows resending it if the first reply is lost."""
-        return self.commands([command], again=again)[0]
+    def command(self, *command: bytes | str | int | float, idempotent: bool = True) -> Any:
+        """Run a command and return its reply. ``idempotent`` allows resending it if the first reply is lost."""
+        return self.commands([command], idempotent=idempotent)[0]
 
-    def commands(self, commands: Sequence[Command], *, again: bool = True) -> list[Any]:
+    def commands(self, commands: Sequence[Command], *, idempotent: bool = True) -> list[Any]:
         """Run commands in one round trip and return their replies, or raise the first error among them."""
-        replies = self._exchange(commands, again)
+        replies = self._exchange(commands, idempotent)
         for reply in replies:
             if isinstance(reply, Exception):
                 raise self.error(reply)
         return replies
 
-    def scripts(self, calls: Sequence[ScriptCall], *, again: bool = False) -> list[Any]:
+    def scripts(self, calls: Sequence[ScriptCall], *, idempotent: bool = False) -> list[Any]:
         """Run scripts in one round trip and return their replies, loading any that the server does not know."""
         if (
             not self._functions
             and len(calls) > 1
             and not self._cached_scripts.issuperset(call.script.name for call in calls)
         ):
-            return [self.scripts([call], again=again)[0] for call in calls]  # keeps order if one must be resent
+            return [
+                self.scripts([call], idempotent=idempotent)[0] for call in calls
+            ]  # keeps order if one must be resent
         writes, commands = False, []
         for call in calls:
             writes = writes or call.script.writes
             commands.append(self.script_command(call))
         if writes:
             self.check_permissions()
-        replies = self._exchange(commands, again, writes)
+        replies = self._exchange(commands, idempotent, writes)
         for at, reply in enumerate(replies):
             if isinstance(reply, Exception):
-                replies[at] = self._retry_unknown_script(calls[at], reply, again, writes)
+                replies[at] = self._retry_unknown_script(calls[at], reply, idempotent, writes)
         if not self._functions:
             self._cached_scripts.update(call.script.name for call in calls)
         return replies
@@ -124,23 +126,23 @@ class Server:
         """
         return self._exchange([command], False, True)[0] if self._functions and self._permitted else None
 
-    def _retry_unknown_script(self, call: ScriptCall, reply: Any, again: bool, writes: bool) -> Any:
+    def _retry_unknown_script(self, call: ScriptCall, reply: Any, idempotent: bool, writes: bool) -> Any:
         """Resend a script that the server did not know, and return its reply. Raise any other error."""
         for _ in range(MAX_SCRIPT_LOADS):
-            way = self.next_way(reply)
-            if way is None:
+            mode = self.next_way(reply)
+            if mode is None:
                 break
-            (reply,) = self._exchange([self.script_command(call, way)], again, writes)
+            (reply,) = self._exchange([self.script_command(call, mode)], idempotent, writes)
         if isinstance(reply, Exception):
             raise self.error(reply)
         return reply
 
-    def script_command(self, call: ScriptCall, way: ScriptMode = "library") -> Command:
+    def script_command(self, call: ScriptCall, mode: ScriptMode = "library") -> Command:
         """Return the command that runs a script."""
         script, args, keys, _ = call
-        if way == "whole":
+        if mode == "whole":
             return ("EVAL", script.text, len(keys), *keys, *args)
-        if self._functions and way == "library":
+        if self._functions and mode == "library":
             return ("FCALL", script.function, len(keys), *keys, *args)
         return ("EVALSHA", script.sha, len(keys), *keys, *args)
 
@@ -170,23 +172,23 @@ class Server:
 
     def _delete_old_libraries(self) -> None:
         """Delete other versions' libraries if there are too many. A client that needs one loads it again."""
-        (known,) = self._exchange([("FUNCTION", "LIST", "LIBRARYNAME", f"{LIBRARY}*")], True)
-        if isinstance(known, Exception):
+        (libraries,) = self._exchange([("FUNCTION", "LIST", "LIBRARYNAME", f"{LIBRARY}*")], True)
+        if isinstance(libraries, Exception):
             return
-        names = {dict(zip(one[::2], one[1::2], strict=True))[b"library_name"] for one in known}
-        others = names - {library().name.encode()}
-        if len(others) > MAX_OTHER_LIBRARIES:
-            self._exchange([("FUNCTION", "DELETE", name) for name in others], True)
+        names = {dict(zip(entry[::2], entry[1::2], strict=True))[b"library_name"] for entry in libraries}
+        other_libraries = names - {library().name.encode()}
+        if len(other_libraries) > MAX_OTHER_LIBRARIES:
+            self._exchange([("FUNCTION", "DELETE", name) for name in other_libraries], True)
 
     def check_permissions(self) -> None:
         """Check once that the scripts may run all their write commands. Raise ConfigError if not."""
         if self._permitted:
             return
-        shown = self.settings.shown
+        redacted_url = self.settings.shown
         with self.connection() as connection:
-            (begun,) = exchange(shown, connection, [("MULTI",)])
+            (begun,) = exchange(redacted_url, connection, [("MULTI",)])
             if not isinstance(begun, Exception):  # without MULTI there is no check, and the scripts fail later
-                for reply in exchange(shown, connection, rehearsal(self.settings.prefix)):
+                for reply in exchange(redacted_url, connection, rehearsal(self.settings.prefix)):
                     if isinstance(reply, NoPermissionError) or "unknown command" in str(reply):
                         raise self.error(reply)
         self._permitted = True
@@ -251,13 +253,13 @@ class Server:
 
     # ── round trips ──
 
-    def _exchange(self, commands: Sequence[Piece], again: bool, writes: bool = False) -> list[Any]:
+    def _exchange(self, commands: Sequence[Piece], idempotent: bool, writes: bool = False) -> list[Any]:
         connection = self.take()
         try:
             return self._send_and_read(connection, commands, writes)
         except (OutcomeUnknown, TransportUnavailable) as first:
             unknown = isinstance(first, OutcomeUnknown)
-            if self._closed or (unknown and not again):
+            if self._closed or (unknown and not idempotent):
                 raise
             try:
                 return self._send_and_read(self.take(), commands, writes)
@@ -267,11 +269,11 @@ class Server:
                 raise
 
     def _send_and_read(self, connection: Any, commands: Sequence[Piece], writes: bool) -> list[Any]:
-        settings, asked = self.settings, commands
+        settings, all_commands = self.settings, commands
         if confirmed := writes and settings.min_replicas:
-            asked = [*commands, trace(settings.prefix.encode()), wait_command(settings)]
+            all_commands = [*commands, trace(settings.prefix.encode()), wait_command(settings)]
         try:
-            replies = exchange(settings.shown, connection, asked)
+            replies = exchange(settings.shown, connection, all_commands)
         except BaseException as error:
             self.drop(connection, error)
             raise
@@ -313,20 +315,20 @@ class Server:
 
     def _connect(self, protocol: int = 2) -> Any:
         settings, now = self.settings, monotonic()
-        options, shown = {**settings.kwargs, **settings.password(), "protocol": protocol}, settings.shown
+        options, redacted_url = {**settings.kwargs, **settings.password(), "protocol": protocol}, settings.shown
         timeout = options["socket_timeout"]
         options["socket_timeout"] = min(timeout, options["socket_connect_timeout"])
         if self.sentinels:
             options["host"], options["port"] = self.sentinels.primary()
-            shown += f" (now {options['host']}:{options['port']})"
+            redacted_url += f" (now {options['host']}:{options['port']})"
         try:
             connection = settings.connection_class(**options, retry=Retry(NoBackoff(), 0))
         except TypeError as error:
-            raise ConfigError(f"{shown}: {error}") from error
+            raise ConfigError(f"{redacted_url}: {error}") from error
         try:
             connection.connect()
             if self.sentinels or not self._checked:
-                self._check(self._info_of(connection), shown)
+                self._check(self._info_of(connection), redacted_url)
                 self._checked = True
         except BaseException as error:
             connection.disconnect()
@@ -336,7 +338,7 @@ class Server:
                 raise
             if isinstance(error, (ResponseError, AuthenticationError)) and not (self._checked or self.sentinels):
                 self._probe_for_sentinel(options)
-            mapped = self.error(error, shown)
+            mapped = self.error(error, redacted_url)
             if isinstance(mapped, TransportError) and not (self._checked or self.sentinels):
                 settings.reject_wrong_server()
                 if isinstance(mapped, ServerUnreachable):
@@ -393,30 +395,32 @@ class Server:
         except ResponseError:
             return {}
 
-    def _check(self, info: dict[str, str], shown: str) -> None:
+    def _check(self, info: dict[str, str], redacted_url: str) -> None:
         if not info:
             return
         self._reject_sentinel(info)
         if self.sentinels and info.get("role") == "slave":
-            raise ServerUnreachable(f"{shown} is a replica; a failover is in progress, or the sentinel is out of date")
+            raise ServerUnreachable(
+                f"{redacted_url} is a replica; a failover is in progress, or the sentinel is out of date"
+            )
         version = info.get("redis_version", "")
         numbers = tuple(int(part) for part in version.split(".")[:2] if part.isdigit())
         if numbers and numbers < MIN_VERSION:
-            raise ConfigError(f"{shown} is Redis {version}; taskmq needs Redis 6.2 or newer, or Valkey")
+            raise ConfigError(f"{redacted_url} is Redis {version}; taskmq needs Redis 6.2 or newer, or Valkey")
         clustered = info.get("cluster_enabled") == "1"
         if clustered and not self.settings.cluster:
             raise ConfigError(
-                f"{shown} is a node of a cluster, where tasks of different queues live on different nodes: "
+                f"{redacted_url} is a node of a cluster, where tasks of different queues live on different nodes: "
                 "add ?cluster=1 to the URL"
             )
         if self.settings.cluster and not clustered:
-            raise ConfigError(f"{shown} is a plain server, not a cluster: remove cluster=1 from the URL")
+            raise ConfigError(f"{redacted_url} is a plain server, not a cluster: remove cluster=1 from the URL")
         if clustered and numbers and numbers < MIN_CLUSTER_VERSION:
-            raise ConfigError(f"{shown} is Redis {version}; a cluster needs Redis 7.0 or newer, or Valkey")
+            raise ConfigError(f"{redacted_url} is Redis {version}; a cluster needs Redis 7.0 or newer, or Valkey")
         policy = info.get("maxmemory_policy", "noeviction")
         if drops_tasks(policy) and not self.settings.allow_eviction:
             raise RecoverableConfigError(
-                f"{shown} drops keys when its memory is full (maxmemory-policy {policy}), and tasks with them: "
+                f"{redacted_url} drops keys when its memory is full (maxmemory-policy {policy}), and tasks with them: "
                 "set maxmemory-policy noeviction, or accept it with ?allow_eviction=1"
             )
 
@@ -444,13 +448,13 @@ class Server:
             "with the user and password of the server"
         )
 
-    def error(self, error: Exception, shown: str = "") -> Exception:
+    def error(self, error: Exception, redacted_url: str = "") -> Exception:
         """Return the taskmq error for a driver error.
 
         An operator may fix a rejected login or permission in several steps. After a rejection, the next call therefore
         logs in and checks permissions again.
         """
-        mapped = error_for(shown or self.settings.shown, error)
+        mapped = error_for(redacted_url or self.settings.shown, error)
         if isinstance(mapped, ConfigError):
             self._discard_connections()
         return mapped

@@ -18,10 +18,10 @@ MAX_CLOCK_SKEW = 1.0
 def checkup(server: Server) -> list[Finding]:
     """Return the settings and conditions under which tasks are lost or will soon be rejected."""
     info = server.info()
-    found: list[Finding] = []
+    findings: list[Finding] = []
     policy = info.get("maxmemory_policy", "noeviction")
     if drops_tasks(policy):
-        found.append(
+        findings.append(
             Finding(
                 check="eviction",
                 level="error",
@@ -30,7 +30,7 @@ def checkup(server: Server) -> list[Finding]:
             )
         )
     if info.get("aof_enabled") == "0":
-        found.append(
+        findings.append(
             Finding(
                 check="durability",
                 level="warning",
@@ -39,7 +39,7 @@ def checkup(server: Server) -> list[Finding]:
             )
         )
     elif info.get("aof_last_write_status", "ok") != "ok":
-        found.append(
+        findings.append(
             Finding(
                 check="durability",
                 level="error",
@@ -49,7 +49,7 @@ def checkup(server: Server) -> list[Finding]:
         )
     used, maximum = int(info.get("used_memory", 0)), int(info.get("maxmemory", 0))
     if maximum and used > NEARLY_FULL * maximum:
-        found.append(
+        findings.append(
             Finding(
                 check="memory",
                 level="warning",
@@ -58,7 +58,7 @@ def checkup(server: Server) -> list[Finding]:
             )
         )
     if info.get("role") == "slave":
-        found.append(
+        findings.append(
             Finding(
                 check="role",
                 level="error",
@@ -68,7 +68,7 @@ def checkup(server: Server) -> list[Finding]:
         )
     missing = server.settings.min_replicas - int(info.get("connected_slaves", 0))
     if missing > 0:
-        found.append(
+        findings.append(
             Finding(
                 check="replicas",
                 level="error",
@@ -76,15 +76,15 @@ def checkup(server: Server) -> list[Finding]:
                 fix="restore the replicas, or lower min_replicas",
             )
         )
-    return found
+    return findings
 
 
 def checkup_watched(server: Server, sentinels: Sentinels) -> list[Finding]:
     """Return problems with a primary and the sentinels that monitor it."""
     name = server.settings.primary
-    found = [replace(finding, text=f"master {name!r}: {finding.text}") for finding in checkup(server)]
+    findings = [replace(finding, text=f"master {name!r}: {finding.text}") for finding in checkup(server)]
     if server.info().get("connected_slaves") == "0":
-        found.append(
+        findings.append(
             Finding(
                 check="replicas",
                 level="warning",
@@ -92,21 +92,21 @@ def checkup_watched(server: Server, sentinels: Sentinels) -> list[Finding]:
                 fix="start one with replicaof",
             )
         )
-    found += [
+    findings += [
         Finding(check="sentinels", level="warning", text=text, fix="repair the sentinel: a failover needs a majority")
         for text in sentinels.faults()
     ]
-    return found
+    return findings
 
 
 def checkup_cluster(
     servers: Mapping[tuple[str, int], Server], table: Sequence[tuple[str, int] | None]
 ) -> list[Finding]:
     """Return problems with a cluster and each of its masters."""
-    found: list[Finding] = []
+    findings: list[Finding] = []
     uncovered = sum(1 for address in table if address is None)
     if uncovered:
-        found.append(
+        findings.append(
             Finding(
                 check="slots",
                 level="error",
@@ -120,9 +120,9 @@ def checkup_cluster(
         before = time.time()
         seconds, micros = server.command("TIME")
         clocks[node] = int(seconds) + int(micros) / 1e6 - (before + time.time()) / 2
-        found += [replace(finding, text=f"{node}: {finding.text}") for finding in checkup(server)]
+        findings += [replace(finding, text=f"{node}: {finding.text}") for finding in checkup(server)]
         if server.info().get("connected_slaves") == "0":
-            found.append(
+            findings.append(
                 Finding(
                     check="replicas",
                     level="warning",
@@ -132,7 +132,7 @@ def checkup_cluster(
             )
     if clocks and (skew := max(clocks.values()) - min(clocks.values())) > MAX_CLOCK_SKEW:
         ahead = max(clocks, key=lambda node: clocks[node])
-        found.append(
+        findings.append(
             Finding(
                 check="clocks",
                 level="warning",
@@ -140,4 +140,4 @@ def checkup_cluster(
                 fix="synchronise the clocks (NTP)",
             )
         )
-    return found
+    return findings

@@ -90,7 +90,7 @@ def is_no_primary(reply: Exception) -> bool:
     )
 
 
-def error_for(shown: str, error: Exception) -> Exception:
+def error_for(redacted_url: str, error: Exception) -> Exception:
     """Return the taskmq error for a driver error, with the server's message appended."""
     if not isinstance(error, (RedisError, OSError)):
         return error
@@ -98,14 +98,14 @@ def error_for(shown: str, error: Exception) -> Exception:
     quoted = detail.replace("`", "'")  # Redis 6.2 quotes commands with backticks
     for marker, kind, explanation in _MEANINGS:
         if marker in quoted or type(error).__name__.upper().startswith(marker):
-            mapped: Exception = kind(f"{shown} {explanation} ({detail})")
+            mapped: Exception = kind(f"{redacted_url} {explanation} ({detail})")
             break
     else:
         if isinstance(error, AuthenticationError):
-            mapped = RecoverableConfigError(f"{shown} refuses the user name or password of the URL ({detail})")
+            mapped = RecoverableConfigError(f"{redacted_url} refuses the user name or password of the URL ({detail})")
         elif isinstance(error, (ConnectionLost, TimedOut, OSError)):
-            mapped = ServerUnreachable(f"{shown} cannot be reached: {detail}")
+            mapped = ServerUnreachable(f"{redacted_url} cannot be reached: {detail}")
         else:
-            mapped = TransportError(f"{shown}: {detail}")
+            mapped = TransportError(f"{redacted_url}: {detail}")
     mapped.__cause__ = error
     return mapped

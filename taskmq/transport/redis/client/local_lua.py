@@ -84,15 +84,15 @@ class Engine:
     def _make_lock(self) -> None:
         self._mutex = threading.Lock()
 
-    def run(self, server: Server, call: ScriptCall, again: bool) -> Any:
-        """Run a script and return its reply. ``again`` allows rerunning it if the reply to EXEC is lost."""
+    def run(self, server: Server, call: ScriptCall, idempotent: bool) -> Any:
+        """Run a script and return its reply. ``idempotent`` allows rerunning it if the reply to EXEC is lost."""
         if server not in self._permitted:
             self._check_permissions(server)
         with self._mutex:
             interpreter = self._idle.pop() if self._idle else None
         interpreter = interpreter or Interpreter(self._new_runtime())
         try:
-            return self._run(server, interpreter, call._replace(args=[_bytes(arg) for arg in call.args]), again)
+            return self._run(server, interpreter, call._replace(args=[_bytes(arg) for arg in call.args]), idempotent)
         finally:
             with self._mutex:
                 self._idle.append(interpreter)
@@ -105,7 +105,7 @@ class Engine:
                     raise server.error(reply)
         self._permitted.add(server)
 
-    def _run(self, server: Server, interpreter: Interpreter, call: ScriptCall, again: bool) -> Any:
+    def _run(self, server: Server, interpreter: Interpreter, call: ScriptCall, idempotent: bool) -> Any:
         name, args = call.script.name, call.args
         start = call.keys[0][: -len("state")] if call.keys else args[0]
         topic = (name, start, _topic(name, args))
@@ -136,7 +136,7 @@ class Engine:
             except OutcomeUnknown as error:
                 lost += 1
                 doubt = doubt if transaction.reading else error
-                if lost > 1 or not (again or transaction.reading):
+                if lost > 1 or not (idempotent or transaction.reading):
                     raise doubt or TransportUnavailable(str(error)) from error
                 continue
             except TransportUnavailable as error:
@@ -164,9 +164,9 @@ class InProcess(OneServer):
         super().__init__(server)
         self._engine = Engine()
 
-    def scripts(self, calls: Sequence[ScriptCall], *, again: bool = False) -> list[Any]:
+    def scripts(self, calls: Sequence[ScriptCall], *, idempotent: bool = False) -> list[Any]:
         """Run scripts one after another and return their replies."""
-        return [self._engine.run(self.server, call, again) for call in calls]
+        return [self._engine.run(self.server, call, idempotent) for call in calls]
 
 
 class ClusterInProcess(Cluster):
@@ -176,18 +176,18 @@ class ClusterInProcess(Cluster):
         super().__init__(settings)
         self._engine = Engine()
 
-    def _answer(self, steps: Sequence[Step], again: bool) -> None:
+    def _answer(self, steps: Sequence[Step], idempotent: bool) -> None:
         """Run scripts one after another, each on its node; then the commands, which may read what the scripts wrote."""
         for step in steps:
             if step.call is None:
                 continue
             try:
-                step.reply = self._engine.run(self.server_at(step.slot), step.call, again)
+                step.reply = self._engine.run(self.server_at(step.slot), step.call, idempotent)
             except Redirected as redirected:
                 step.reply = redirected.reply
             except TaskMQError as error:
                 step.reply = error
-        super()._answer([step for step in steps if step.call is None], again)
+        super()._answer([step for step in steps if step.call is None], idempotent)
 
     def _redirected(self, step: Step) -> bool:
         """Follow a redirection. A script reads many keys, so it waits until its slot has finished migrating."""
@@ -315,11 +315,11 @@ class Transaction:
 
     def steady(self, prefix: int) -> tuple[Read, ...]:
         """Return the reads of this run that the next run is likely to repeat."""
-        known = (read for read in self._used if len(read) > 1 and read[1][prefix:].partition(b":")[0] in _STEADY)
-        steady = tuple(read for read, _ in zip(known, range(MAX_PREFETCH), strict=False))
-        strings = tuple(key for what, key in (read[:2] for read in steady) if what == b"GET")
-        others = tuple(read for read in steady if read[0] != b"GET")
-        return ((b"MGET", *strings), *others) if strings else others
+        steady_reads = (read for read in self._used if len(read) > 1 and read[1][prefix:].partition(b":")[0] in _STEADY)
+        steady = tuple(read for read, _ in zip(steady_reads, range(MAX_PREFETCH), strict=False))
+        strings = tuple(key for command, key in (read[:2] for read in steady) if command == b"GET")
+        other_reads = tuple(read for read in steady if read[0] != b"GET")
+        return ((b"MGET", *strings), *other_reads) if strings else other_reads
 
     def _exchange(self, commands: Sequence[Command]) -> list[Any]:
         replies = exchange(self._server.settings.shown, self._connection, commands)

@@ -29,4 +29,4 @@ STAGING_WRITES = ("SETRANGE", "PERSIST", "RENAME")
 
 def rehearsal(prefix: str) -> list[tuple[str, ...]]:
     """Return every write command on a key with this prefix, followed by DISCARD, to be sent after MULTI."""
-    return [*((name, f"{prefix}none", *rest) for name, rest in WRITES.items()), ("DISCARD",)]
+    return [*((name, f"{prefix}none", *arguments) for name, arguments in WRITES.items()), ("DISCARD",)]

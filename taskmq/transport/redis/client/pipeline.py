@@ -31,21 +31,21 @@ _NOTHING_YET = (b"OK", b"QUEUED")
 """Replies to commands that only prepare the next one."""
 
 
-def exchange(shown: str, connection: Any, commands: Sequence[Piece]) -> list[Any]:
+def exchange(redacted_url: str, connection: Any, commands: Sequence[Piece]) -> list[Any]:
     """Send commands together and return all replies, including errors."""
-    send(shown, connection, commands)
-    return receive(shown, connection, len(commands))
+    send(redacted_url, connection, commands)
+    return receive(redacted_url, connection, len(commands))
 
 
-def send(shown: str, connection: Any, commands: Sequence[Piece]) -> None:
+def send(redacted_url: str, connection: Any, commands: Sequence[Piece]) -> None:
     """Send commands together."""
     try:
         connection.send_packed_command([_packed(connection, commands)], check_health=False)
     except (ConnectionLost, TimedOut, OSError) as error:
-        raise OutcomeUnknown(f"{shown}: the connection was lost: {error}") from error
+        raise OutcomeUnknown(f"{redacted_url}: the connection was lost: {error}") from error
 
 
-def receive(shown: str, connection: Any, count: int) -> list[Any]:
+def receive(redacted_url: str, connection: Any, count: int) -> list[Any]:
     """Return the next ``count`` replies, including errors."""
     replies: list[Any] = []
     for _ in range(count):
@@ -53,16 +53,16 @@ def receive(shown: str, connection: Any, count: int) -> list[Any]:
             replies.append(connection.read_response())
         except (ResponseError, AuthenticationError, BusyLoadingError) as error:
             if is_no_primary(error):
-                raise _not_done(shown, error, replies) from error
+                raise _not_done(redacted_url, error, replies) from error
             replies.append(error)
         except (ConnectionLost, TimedOut, OSError) as error:
-            raise OutcomeUnknown(f"{shown}: the answer was lost: {error}") from error
+            raise OutcomeUnknown(f"{redacted_url}: the answer was lost: {error}") from error
     return replies
 
 
-def _not_done(shown: str, error: Exception, before: Sequence[Any]) -> Exception:
+def _not_done(redacted_url: str, error: Exception, before: Sequence[Any]) -> Exception:
     """Return the error for a demoted server, which may still have been the primary for the earlier replies."""
-    mapped = error_for(shown, error)
+    mapped = error_for(redacted_url, error)
     if all(reply in _NOTHING_YET for reply in before):
         return mapped
     return OutcomeUnknown(f"{mapped}; some commands had already run")

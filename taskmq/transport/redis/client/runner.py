@@ -21,10 +21,10 @@ class Runner(Protocol):
         """The settings from the URL."""
         ...
 
-    def scripts(self, calls: Sequence[ScriptCall], *, again: bool = False) -> list[Any]:
+    def scripts(self, calls: Sequence[ScriptCall], *, idempotent: bool = False) -> list[Any]:
         """Run scripts in as few round trips as possible and return their replies.
 
-        ``again`` allows rerunning them if a reply is lost.
+        ``idempotent`` allows rerunning them if a reply is lost.
         """
         ...
 

@@ -110,8 +110,8 @@ def _read(name: str) -> str:
 @cache
 def script(name: str) -> Script:
     """Return the script ``lua/<name>.lua``."""
-    whole = library()
+    full_library = library()
     opening = "" if name in _READING | _GROWING else "redis.call('DEL', KEYS[2] or ARGV[1] .. 'none')\n"
-    text = f"{whole.text}{opening}return enter_script('{name}', KEYS, ARGV)\n".encode()
+    text = f"{full_library.text}{opening}return enter_script('{name}', KEYS, ARGV)\n".encode()
     sha = hashlib.sha1(text, usedforsecurity=False).hexdigest().encode()
-    return Script(name, whole.function(name).encode(), text, sha, name not in _READING)
+    return Script(name, full_library.function(name).encode(), text, sha, name not in _READING)

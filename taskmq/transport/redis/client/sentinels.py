@@ -38,22 +38,22 @@ class Sentinels:
         ConfigError if they reject this client or do not know the name.
         """
         failures: list[Exception] = []
-        others: list[str] | None = None
+        other_names: list[str] | None = None
         for address in self._addresses:
             try:
-                found, others = self._ask(address)
+                primary_address, other_names = self._ask(address)
             except (ConfigError, TransportError) as error:
                 failures.append(error)
                 continue
             self._has_responded = True
-            if found is not None:
+            if primary_address is not None:
                 self._addresses = [address, *(other for other in self._addresses if other != address)]
-                return found
-        shown = self._settings.shown
-        if others is not None:
-            there = ", ".join(map(repr, others)) or "none at all"
+                return primary_address
+        redacted_url = self._settings.shown
+        if other_names is not None:
+            name_list = ", ".join(map(repr, other_names)) or "none at all"
             raise RecoverableConfigError(
-                f"{shown}: the sentinels know no master {self._settings.primary!r}; they know {there}"
+                f"{redacted_url}: the sentinels know no master {self._settings.primary!r}; they know {name_list}"
             )
         for failure in failures:
             if isinstance(failure, ConfigError):
@@ -61,7 +61,7 @@ class Sentinels:
         if not self._has_responded:
             self._settings.reject_wrong_server()
         kind = ServerUnreachable if self._has_responded else TransportUnavailable
-        raise kind(f"{shown}: no sentinel answers: {'; '.join(map(str, failures))}")
+        raise kind(f"{redacted_url}: no sentinel answers: {'; '.join(map(str, failures))}")
 
     def doubt(self) -> None:
         """Try another sentinel first next time, because the last one was wrong."""
@@ -69,45 +69,49 @@ class Sentinels:
 
     def faults(self) -> list[str]:
         """Return a description of each sentinel that cannot name the primary."""
-        found: list[str] = []
+        descriptions: list[str] = []
         for address in self._addresses:
             try:
                 if self._ask(address)[0] is None:
-                    found.append(f"the sentinel {address[0]}:{address[1]} does not know {self._settings.primary!r}")
+                    descriptions.append(
+                        f"the sentinel {address[0]}:{address[1]} does not know {self._settings.primary!r}"
+                    )
             except (ConfigError, TransportError) as error:
-                found.append(f"a sentinel fails: {error}")
-        return found
+                descriptions.append(f"a sentinel fails: {error}")
+        return descriptions
 
     def _ask(self, address: Address) -> tuple[Address | None, list[str]]:
         """Return the primary's address according to one sentinel, or else the names that it does know."""
-        found = self._reply(address, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", self._settings.primary)
-        if found is not None:
-            return (found[0].decode(), int(found[1])), []
+        reply = self._reply(address, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", self._settings.primary)
+        if reply is not None:
+            return (reply[0].decode(), int(reply[1])), []
         masters = self._reply(address, "SENTINEL", "MASTERS")
-        return None, sorted(dict(zip(one[::2], one[1::2], strict=True))[b"name"].decode() for one in masters)
+        return None, sorted(dict(zip(entry[::2], entry[1::2], strict=True))[b"name"].decode() for entry in masters)
 
     def _reply(self, address: Address, *command: str) -> Any:
         host, port = address
-        shown, settings = f"{host}:{port}", self._settings
+        address_text, settings = f"{host}:{port}", self._settings
         connection = settings.connection_class(**settings.sentinel, host=host, port=port, retry=Retry(NoBackoff(), 0))
         try:
             connection.connect()
-            (reply,) = exchange(shown, connection, [command])
+            (reply,) = exchange(address_text, connection, [command])
         except (RedisError, OSError) as error:
-            raise _translate(shown, error) from error
+            raise _translate(address_text, error) from error
         finally:
             connection.disconnect()
         if isinstance(reply, Exception):
-            raise _translate(shown, reply) from reply
+            raise _translate(address_text, reply) from reply
         return reply
 
 
-def _translate(shown: str, error: Exception) -> Exception:
+def _translate(address_text: str, error: Exception) -> Exception:
     if "unknown command" in str(error):
-        return ConfigError(f"{shown} is a server, not a sentinel: list the sentinels' addresses, or use redis://")
-    mapped = error_for(shown, error)
+        return ConfigError(
+            f"{address_text} is a server, not a sentinel: list the sentinels' addresses, or use redis://"
+        )
+    mapped = error_for(address_text, error)
     if isinstance(mapped, ConfigError) and isinstance(error, (AuthenticationError, NoPermissionError)):
         return RecoverableConfigError(
-            f"the sentinel {shown} refuses this client ({error}): see sentinel_username and sentinel_password"
+            f"the sentinel {address_text} refuses this client ({error}): see sentinel_username and sentinel_password"
         )
     return mapped

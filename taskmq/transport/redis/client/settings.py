@@ -65,24 +65,24 @@ class Settings:
             for name, value in parse_qsl(parts.query, keep_blank_values=True)
             if name not in _IGNORED
         ]
-        given = dict(query)
+        options = dict(query)
         self.shown = without_secrets(url)
         scheme, sentinels, _ = parts.scheme.partition(_SENTINEL)
-        own = (*_OWN_OPTIONS, *(_OF_SENTINELS if sentinels else ()))
-        unknown = sorted(set(given) - set(own) - _DRIVER_OPTIONS)
+        taskmq_options = (*_OWN_OPTIONS, *(_OF_SENTINELS if sentinels else ()))
+        unknown = sorted(set(options) - set(taskmq_options) - _DRIVER_OPTIONS)
         if unknown:
-            known = ", ".join((*own, *sorted(_DRIVER_OPTIONS)))
-            raise ConfigError(f"{self.shown}: unknown option {unknown[0]!r}; there are {known}")
-        check_files(self.shown, given, _FILES)
-        self.password = password_source(self.shown, given, bool(parts.password), user_argument="username")
-        if scheme != "rediss" and (tls_option := next((name for name in given if name.startswith("ssl_")), None)):
+            option_list = ", ".join((*taskmq_options, *sorted(_DRIVER_OPTIONS)))
+            raise ConfigError(f"{self.shown}: unknown option {unknown[0]!r}; there are {option_list}")
+        check_files(self.shown, options, _FILES)
+        self.password = password_source(self.shown, options, bool(parts.password), user_argument="username")
+        if scheme != "rediss" and (tls_option := next((name for name in options if name.startswith("ssl_")), None)):
             raise ConfigError(f"{self.shown}: {tls_option} needs TLS: write rediss:// instead of {scheme}://")
-        self.prefix = given.get("prefix", DEFAULT_PREFIX)
-        self.lua = self._switch(given, "lua", {"on": True, "off": False}, True)
-        self.cluster = self._switch(given, "cluster", {"1": True, "0": False}, False)
-        self.allow_eviction = self._switch(given, "allow_eviction", {"1": True, "0": False}, False)
-        self._switch(given, "ssl_cert_reqs", dict.fromkeys(("required", "optional", "none"), True), True)
-        self.min_replicas = self._min_replicas(given.get("min_replicas", "0"))
+        self.prefix = options.get("prefix", DEFAULT_PREFIX)
+        self.lua = self._switch(options, "lua", {"on": True, "off": False}, True)
+        self.cluster = self._switch(options, "cluster", {"1": True, "0": False}, False)
+        self.allow_eviction = self._switch(options, "allow_eviction", {"1": True, "0": False}, False)
+        self._switch(options, "ssl_cert_reqs", dict.fromkeys(("required", "optional", "none"), True), True)
+        self.min_replicas = self._min_replicas(options.get("min_replicas", "0"))
         if not self.prefix:
             raise ConfigError(f"{self.shown}: the prefix is empty; set one to separate taskmq's keys from other keys")
         path = parts.path.strip("/")
@@ -90,13 +90,13 @@ class Settings:
         if sentinels:
             self.primary, _, path = path.partition("/")
             self._check_sentinels()
-        rest = urlencode([(name, value) for name, value in query if name not in own])
+        driver_query = urlencode([(name, value) for name, value in query if name not in taskmq_options])
         scheme = "redis" if scheme == "valkey" else scheme
         user, at, hosts = parts.netloc.rpartition("@")
-        place = parts.path if scheme == "unix" else f"/{path}"
+        url_path = parts.path if scheme == "unix" else f"/{path}"
         try:
-            first, *others = (
-                parse_url(f"{scheme}://{user}{at}{host}{place}?{rest}")  # type: ignore[no-untyped-call]
+            first, *other_nodes = (
+                parse_url(f"{scheme}://{user}{at}{host}{url_path}?{driver_query}")  # type: ignore[no-untyped-call]
                 for host in hosts.split(",")
             )
         except ValueError as error:
@@ -104,9 +104,9 @@ class Settings:
         kwargs = first
         port = 26379 if sentinels else 6379
         self.nodes: list[Address] = [
-            (node.pop("host", "localhost"), node.pop("port", port)) for node in (first, *others)
+            (node.pop("host", "localhost"), node.pop("port", port)) for node in (first, *other_nodes)
         ]
-        if others and not (self.cluster or sentinels):
+        if other_nodes and not (self.cluster or sentinels):
             raise ConfigError(
                 f"{self.shown}: several hosts are the nodes of a cluster: add cluster=1 to the URL; "
                 "or they are sentinels: redis+sentinel://host1,host2/NAME"
@@ -132,7 +132,7 @@ class Settings:
             self.kwargs["host"], self.kwargs["port"] = self.nodes[0]
         self.sentinel: dict[str, Any] = {
             **{name: value for name, value in kwargs.items() if name.startswith("ssl_")},
-            **{name.removeprefix("sentinel_"): given[name] for name in _OF_SENTINELS if name in given},
+            **{name.removeprefix("sentinel_"): options[name] for name in _OF_SENTINELS if name in options},
             **dict.fromkeys(("socket_connect_timeout", "socket_timeout"), SENTINEL_QUERY_TIMEOUT),
             "protocol": 2,
         }
@@ -160,10 +160,10 @@ class Settings:
             raise ConfigError(f"{self.shown}: a cluster has only database 0, not {kwargs['db']}")
         self.reject_braces("prefix", self.prefix)
 
-    def reject_braces(self, what: str, name: str) -> None:
+    def reject_braces(self, kind: str, name: str) -> None:
         """Raise ConfigError if a name that is part of a cluster's key prefix contains a brace."""
         if self.cluster and ("{" in name or "}" in name):
-            raise ConfigError(f"{self.shown}: the {what} {name!r} has a brace, which Redis Cluster reads as a hash tag")
+            raise ConfigError(f"{self.shown}: the {kind} {name!r} has a brace, which Redis Cluster reads as a hash tag")
 
     def at(self, host: str, port: int) -> Settings:
         """Return a copy of these settings for one cluster node."""
@@ -178,12 +178,12 @@ class Settings:
         kind = TLS if issubclass(self.connection_class, redis.SSLConnection) else REDIS
         reject_wrong_server(self.shown, kind, [] if "path" in self.kwargs else addresses)
 
-    def _switch(self, given: dict[str, str], name: str, values: dict[str, bool], default: bool) -> bool:
-        if name not in given:
+    def _switch(self, options: dict[str, str], name: str, values: dict[str, bool], default: bool) -> bool:
+        if name not in options:
             return default
-        if given[name] not in values:
-            raise ConfigError(f"{self.shown}: {name}={given[name]} must be one of {', '.join(values)}")
-        return values[given[name]]
+        if options[name] not in values:
+            raise ConfigError(f"{self.shown}: {name}={options[name]} must be one of {', '.join(values)}")
+        return values[options[name]]
 
 
 def _timeouts(cluster: bool, sentinels: bool) -> dict[str, float]:

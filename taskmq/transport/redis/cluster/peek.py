@@ -61,19 +61,21 @@ class Peeks:
         lines = self._lines.get(queue, 0)
         if not lines:
             return None
-        late = self._clock is None and _now() - self._ahead.get(queue, _NEVER)[1] > CLOCK_MAX_AGE
-        look = self._known.get((queue, n, lines, late))
-        if look is None:
+        is_clock_stale = self._clock is None and _now() - self._ahead.get(queue, _NEVER)[1] > CLOCK_MAX_AGE
+        peek = self._known.get((queue, n, lines, is_clock_stale))
+        if peek is None:
             if len(self._known) >= MAX_CACHED_PEEKS:
                 self._known.clear()
-            look = self._known[queue, n, lines, late] = self._peek_ready_lists(queue, n, lines, with_clock=late)
-        return look
+            peek = self._known[queue, n, lines, is_clock_stale] = self._peek_ready_lists(
+                queue, n, lines, with_clock=is_clock_stale
+            )
+        return peek
 
     def _peek_ready_lists(self, queue: str, n: int, lines: int, *, with_clock: bool) -> Peek:
         keys = self._at(queue)
         in_line = [keys.of_spec("line", spec, queue) for spec in range(1, lines + 1)]
         commands: list[Command] = [
-            ["MGET", *(keys.of_queue(what, queue) for what in ("conf", "state", "served"))],
+            ["MGET", *(keys.of_queue(structure, queue) for structure in ("conf", "state", "served"))],
             *(("ZRANGE", key, 0, n - 1, "WITHSCORES") for key in in_line),
             *([("TIME",)] if with_clock else ()),
         ]
@@ -87,16 +89,16 @@ class Peeks:
         self._lines[queue] = int(lines)
         return [Peeked(queue, served, int(weight), bands, followers, parks=parks == b"1")]
 
-    def of_lines(self, look: Peek, replies: Sequence[Any], n: int) -> Peeked | None:
+    def of_lines(self, peek: Peek, replies: Sequence[Any], n: int) -> Peeked | None:
         """Parse the first ready tasks. Return None if the queue is no longer simple and the script must be used."""
         conf, state, service = replies[0]
-        lines = replies[1 : 1 + look.lines]
-        if len(replies) > 1 + look.lines:
+        lines = replies[1 : 1 + peek.lines]
+        if len(replies) > 1 + peek.lines:
             seconds, micros = replies[-1]
-            self._ahead[look.queue] = (int(seconds) * 1_000_000 + int(micros) - _now(), _now())
+            self._ahead[peek.queue] = (int(seconds) * 1_000_000 + int(micros) - _now(), _now())
         weight, aging, gated = _settings(conf or b"")
-        if gated or not state or not self._is_simple(look, state):
-            self._lines.pop(look.queue, None)
+        if gated or not state or not self._is_simple(peek, state):
+            self._lines.pop(peek.queue, None)
             return None
         if len(lines) == 1:
             members = lines[0][::2]
@@ -105,13 +107,13 @@ class Peeks:
             members = [member for _, member in islice(merge(*heads), n)]
         bands = b"0" * len(members) if aging else b"".join([member[:1] for member in members])
         served = service.partition(b",")[0] if service else b"0"
-        return Peeked(look.queue, served, weight, bands, b"", parks=False)
+        return Peeked(peek.queue, served, weight, bands, b"", parks=False)
 
-    def _is_simple(self, look: Peek, state: bytes) -> bool:
+    def _is_simple(self, peek: Peek, state: bytes) -> bool:
         lines, due = _parse_state(state)
-        if lines != look.lines:
+        if lines != peek.lines:
             return False
-        return not due or due > (_now() + self._ahead[look.queue][0] if self._clock is None else self._clock.now())
+        return not due or due > (_now() + self._ahead[peek.queue][0] if self._clock is None else self._clock.now())
 
 
 @lru_cache(maxsize=4096)

@@ -176,29 +176,33 @@ class RedisClusterTransport(ClusterWorkflows):
         remembered = {
             i: queue for i, task_id in enumerate(task_ids) if (queue := recent.get(task_id) or before.get(task_id))
         }
-        found = self._locate_tasks(task_ids, list(remembered.items()))
-        left: set[tuple[int, str]] = set()  # copies that are moving or have moved; used only as a last resort
+        locations = self._locate_tasks(task_ids, list(remembered.items()))
+        moved_copies: set[tuple[int, str]] = set()  # copies that are moving or have moved; used only as a last resort
         for _ in range(2):
-            dead = [(i, queue) for i, (queue, state) in found.items() if state == DEAD]
-            texts = self._commands([("GET", self._at(queue).task(task_ids[i])) for i, queue in dead])
-            left |= {of for of, text in zip(dead, texts, strict=True) if text is None or records.moves(text)}
-            unsure = [i for i in range(len(task_ids)) if i not in found or (i, found[i][0]) in left]
+            dead = [(i, queue) for i, (queue, state) in locations.items() if state == DEAD]
+            dead_records = self._commands([("GET", self._at(queue).task(task_ids[i])) for i, queue in dead])
+            moved_copies |= {
+                of for of, text in zip(dead, dead_records, strict=True) if text is None or records.moves(text)
+            }
+            unsure = [i for i in range(len(task_ids)) if i not in locations or (i, locations[i][0]) in moved_copies]
             if not unsure:
                 break
             queues = self.queue_names()
-            asked = [(i, queue) for i in unsure for queue in queues if (i, queue) not in left]
-            found.update(self._locate_tasks(task_ids, asked))
-        return [found[i][0] if i in found else None for i in range(len(task_ids))]
+            candidates = [(i, queue) for i in unsure for queue in queues if (i, queue) not in moved_copies]
+            locations.update(self._locate_tasks(task_ids, candidates))
+        return [locations[i][0] if i in locations else None for i in range(len(task_ids))]
 
-    def _locate_tasks(self, task_ids: Sequence[str], where: Sequence[tuple[int, str]]) -> dict[int, tuple[str, bytes]]:
+    def _locate_tasks(
+        self, task_ids: Sequence[str], candidates: Sequence[tuple[int, str]]
+    ) -> dict[int, tuple[str, bytes]]:
         """Return queue and state of each task found. A moving task is in two queues, and is dead in the source."""
-        states = self._commands([("GETRANGE", self._at(queue).task(task_ids[i]), 0, 0) for i, queue in where])
-        found: dict[int, tuple[str, bytes]] = {}
-        for (i, queue), state in zip(where, states, strict=True):
-            if state and (i not in found or state != DEAD):
-                found[i] = (queue, state)
+        states = self._commands([("GETRANGE", self._at(queue).task(task_ids[i]), 0, 0) for i, queue in candidates])
+        locations: dict[int, tuple[str, bytes]] = {}
+        for (i, queue), state in zip(candidates, states, strict=True):
+            if state and (i not in locations or state != DEAD):
+                locations[i] = (queue, state)
                 self._remember(queue, (task_ids[i],))
-        return found
+        return locations
 
     def _remember(self, queue: str, task_ids: Iterable[str]) -> None:
         recent = self._queue_of
@@ -210,15 +214,15 @@ class RedisClusterTransport(ClusterWorkflows):
         """Yield the waiting tasks of these queues in batches."""
         for messages in super().waiting(queues, batch):
             for message in messages[:1]:
-                self._remember(message.queue, (one.id for one in messages))
+                self._remember(message.queue, (member.id for member in messages))
             yield messages
 
     # ── scripts ──
 
-    def _replies(self, calls: Sequence[ScriptCall], *, again: bool = False) -> list[Any]:
-        return list(all_or_error(self._each(calls, again=again)))
+    def _replies(self, calls: Sequence[ScriptCall], *, idempotent: bool = False) -> list[Any]:
+        return list(all_or_error(self._each(calls, idempotent=idempotent)))
 
-    def _each(self, requests: Sequence[Asked], *, again: bool = False, optional: int = 0) -> list[Any]:
+    def _each(self, requests: Sequence[Asked], *, idempotent: bool = False, optional: int = 0) -> list[Any]:
         """Return the replies, with errors in place of those that failed (cluster.py)."""
         makes = {
             request.home
@@ -226,7 +230,7 @@ class RedisClusterTransport(ClusterWorkflows):
             if isinstance(request, ScriptCall) and request.script.writes and request.script is not RESERVE
         }
         self._add_to_index(makes - self._indexed)
-        replies = self._cluster.each(requests, again=again, optional=optional)
+        replies = self._cluster.each(requests, idempotent=idempotent, optional=optional)
         begun: set[str] = set()
         woken: dict[str, int] = {}
         for i, (request, reply) in enumerate(zip(requests, replies, strict=True)):
@@ -269,7 +273,7 @@ class RedisClusterTransport(ClusterWorkflows):
             self._call(PUBLISH, *records.batch([call.request[i] for i in part]), home=self._home(queue))
             for call, queue, part in parts
         ]
-        replies = iter(self._each(scripts, again=True))
+        replies = iter(self._each(scripts, idempotent=True))
 
         def read_reply(messages: Sequence[Message]) -> list[Receipt]:
             return receipts(messages, *all_or_error([next(replies)]))
@@ -328,16 +332,18 @@ class RedisClusterTransport(ClusterWorkflows):
         """Settle and then claim. The settlements and the peeks are sent together."""
         parts = _by_queue([item.delivery for item in settle.items])
         calls, notes = self._settle_calls(settle, parts), self._note_commands(settle.items)
-        queues, wanted = list(dict.fromkeys(reserve.queues)), reserve
+        queues, original_claim = list(dict.fromkeys(reserve.queues)), reserve
         if reserve.limit > self._claim_limit:
             reserve = msgspec.structs.replace(reserve, limit=self._claim_limit)
         looks = [self._first_step(reserve, queue, reserve.limit, alone=len(queues) == 1) for queue in queues]
-        asked = _requests(looks)
-        replies = iter(self._each([*calls, *notes.values(), *asked], optional=len(asked) if len(queues) > 1 else 0))
+        peek_requests = _requests(looks)
+        replies = iter(
+            self._each([*calls, *notes.values(), *peek_requests], optional=len(peek_requests) if len(queues) > 1 else 0)
+        )
         answers = _spread(parts, map(accepted, all_or_error([*islice(replies, len(calls))])))
         self._deliver_read_notes(notes, [*islice(replies, len(notes))])
         try:
-            return answers, self._bounded(wanted, self._claimed(self._claim(reserve, looks, [*replies])))
+            return answers, self._bounded(original_claim, self._claimed(self._claim(reserve, looks, [*replies])))
         except (OutcomeUnknown, TransportUnavailable):
             if not calls:
                 raise
@@ -352,9 +358,9 @@ class RedisClusterTransport(ClusterWorkflows):
     def _first_step(self, params: Reserve, queue: str, n: int, *, alone: bool = False, simple: bool = True) -> Peek:
         """Return the first step of a claim: a peek at the queue, or the claim itself if it is the only queue."""
         if simple and not alone and params.takes_all:
-            look = self._peeks.simple(self._home(queue), n)
-            if look is not None:
-                return look
+            peek = self._peeks.simple(self._home(queue), n)
+            if peek is not None:
+                return peek
         return Peek(queue, self._claim_call(params, queue, n, "" if alone else "peek"), 0)
 
     def _claim_call(self, params: Reserve, queue: str, n: int, plan: str, batch: str = "") -> ScriptCall:
@@ -368,44 +374,48 @@ class RedisClusterTransport(ClusterWorkflows):
         followers: list[Any] = []  # those of batch handlers, which the scripts add to the chosen tasks
         errors: list[Exception] = []
         batch = secrets.token_hex(6)  # shared by all queues, because reaping considers tasks claimed together
-        more, due, left, optional = False, None, params.limit, True
+        has_more, due, remaining, optional = False, None, params.limit, True
         for _ in range(MAX_CLAIM_ROUNDS):
-            peeked, more, due, errors = self._read(params, looks, replies, left, optional=optional)
-            picks = choose_from(peeked, left, runs=params.runs)
-            queue_plans = plans(peeked, picks, left)
-            if not queue_plans and (any(look.lines for look in looks) or (errors and optional)):
+            peeked, has_more, due, errors = self._read(params, looks, replies, remaining, optional=optional)
+            picks = choose_from(peeked, remaining, runs=params.runs)
+            queue_plans = plans(peeked, picks, remaining)
+            if not queue_plans and (any(peek.lines for peek in looks) or (errors and optional)):
                 optional = False  # nothing is ready: check the timers, and wait for nodes that did not reply
-                looks = [self._first_step(params, look.queue, left, simple=False) for look in looks]
+                looks = [self._first_step(params, peek.queue, remaining, simple=False) for peek in looks]
                 replies = self._each(_requests(looks))
                 continue
             if not queue_plans:
                 break
             claims = self._each(
-                [self._claim_call(params, name, left, plan, batch) for name, plan in queue_plans.items()]
+                [self._claim_call(params, name, remaining, plan, batch) for name, plan in queue_plans.items()]
             )
             errors += [claim for claim in claims if isinstance(claim, Exception)]
             answers = {
                 name: reserved(claim) for name, claim in zip(queue_plans, claims, strict=True) if _is_answer(claim)
             }
-            more = more or any(reply.more for reply in answers.values())
-            given = {name: iter(answers[name].deliveries if name in answers else ()) for name in queue_plans}
-            found = [delivery for pick in picks if (delivery := next(given[pick.name], None)) is not None]
-            deliveries += found
-            followers += [delivery for rest in given.values() for delivery in rest]
-            left -= len(found)
-            if len(found) == len(picks) or errors:
+            has_more = has_more or any(reply.more for reply in answers.values())
+            deliveries_by_queue = {
+                name: iter(answers[name].deliveries if name in answers else ()) for name in queue_plans
+            }
+            picked_deliveries = [
+                delivery for pick in picks if (delivery := next(deliveries_by_queue[pick.name], None)) is not None
+            ]
+            deliveries += picked_deliveries
+            followers += [delivery for unpicked in deliveries_by_queue.values() for delivery in unpicked]
+            remaining -= len(picked_deliveries)
+            if len(picked_deliveries) == len(picks) or errors:
                 break
-            looks = [self._first_step(params, look.queue, left) for look in looks]
-            asked = _requests(looks)
-            replies = self._each(asked, optional=len(asked) if optional else 0)
+            looks = [self._first_step(params, peek.queue, remaining) for peek in looks]
+            peek_requests = _requests(looks)
+            replies = self._each(peek_requests, optional=len(peek_requests) if optional else 0)
         else:
-            more = True
+            has_more = True
         if not deliveries:  # raising after a partial claim would strand those tasks until their leases expire
             all_or_error(errors)
         if followers:
             heads = {(head.queue, head.partition): at for at, head in enumerate(deliveries)}
-            deliveries += sorted(followers, key=lambda one: heads.get((one.queue, one.partition), 0))
-        return Reserved(deliveries=deliveries, more=more, next_due=None if deliveries else due)
+            deliveries += sorted(followers, key=lambda follower: heads.get((follower.queue, follower.partition), 0))
+        return Reserved(deliveries=deliveries, more=has_more, next_due=None if deliveries else due)
 
     def _read(
         self, params: Reserve, looks: Sequence[Peek], replies: Sequence[Any], n: int, *, optional: bool
@@ -413,34 +423,36 @@ class RedisClusterTransport(ClusterWorkflows):
         """Return the peeked queues, whether they have more to process, the next due time, and any errors."""
         peeked: list[Peeked] = []
         errors: list[Exception] = []
-        again: list[Peek] = []
+        repeated_peeks: list[Peek] = []
         script_replies: list[Sequence[bytes]] = []
-        for look, reply in zip(looks, replies, strict=True):
+        for peek, reply in zip(looks, replies, strict=True):
             if isinstance(reply, Exception):
                 errors.append(reply)
-            elif not look.lines:
+            elif not peek.lines:
                 script_replies.append(reply)
-                peeked += self._peeks.of_script(look.queue, reply)
-            elif (simple := self._peeks.of_lines(look, reply, n)) is not None:
+                peeked += self._peeks.of_script(peek.queue, reply)
+            elif (simple := self._peeks.of_lines(peek, reply, n)) is not None:
                 peeked.append(simple)
             else:
-                again.append(self._first_step(params, look.queue, n, simple=False))
-        if again:
-            asked = _requests(again)
-            for look, reply in zip(again, self._each(asked, optional=len(asked) if optional else 0), strict=True):
+                repeated_peeks.append(self._first_step(params, peek.queue, n, simple=False))
+        if repeated_peeks:
+            peek_requests = _requests(repeated_peeks)
+            for peek, reply in zip(
+                repeated_peeks, self._each(peek_requests, optional=len(peek_requests) if optional else 0), strict=True
+            ):
                 if isinstance(reply, Exception):
                     errors.append(reply)
                 else:
                     script_replies.append(reply)
-                    peeked += self._peeks.of_script(look.queue, reply)
+                    peeked += self._peeks.of_script(peek.queue, reply)
         dues = [int(reply[1]) for reply in script_replies if reply[1]]
-        more = any(reply[0] == b"1" for reply in script_replies)
-        return peeked, more, min(dues, default=None), errors
+        has_more = any(reply[0] == b"1" for reply in script_replies)
+        return peeked, has_more, min(dues, default=None), errors
 
-    def _claimed(self, found: Reserved) -> Reserved:
-        for delivery in found.deliveries:
+    def _claimed(self, reserved_tasks: Reserved) -> Reserved:
+        for delivery in reserved_tasks.deliveries:
             self._remember(delivery.queue, (delivery.id,))
-        return found
+        return reserved_tasks
 
     def extend(self, params: Extend) -> list[Renewed]:
         """Renew leases and mark started tasks."""
@@ -449,7 +461,7 @@ class RedisClusterTransport(ClusterWorkflows):
             self._call(EXTEND, *(arg for i in part for arg in renewal(params.items[i])), home=self._home(queue))
             for queue, part in parts.items()
         ]
-        return _spread(parts, (map(renewed, reply) for reply in self._replies(calls, again=True)))
+        return _spread(parts, (map(renewed, reply) for reply in self._replies(calls, idempotent=True)))
 
     # ── schedules ──
 
@@ -473,15 +485,15 @@ class RedisClusterTransport(ClusterWorkflows):
         if self._run(SCHEDULE, *schedule_args(name, write.seen, leaving), home=home) == 0:
             return False
         versions = row.versions or self._runner.command("HGET", self._at(home).versions, name).decode()
-        there = replace(write, seen=None, row=replace(row, versions=versions))
-        moved = super().write_schedules([there]) == [True]
+        arrival = replace(write, seen=None, row=replace(row, versions=versions))
+        moved = super().write_schedules([arrival]) == [True]
         self._run(SCHEDULE, *schedule_args(name, leaving.revision, None), home=home)
         return moved
 
-    def _locate_schedules(self, found: list[Found]) -> list[ScheduleRow]:
+    def _locate_schedules(self, located_rows: list[Found]) -> list[ScheduleRow]:
         """Return the schedules found. A moving schedule is reported at its source until it has arrived."""
         rows: list[ScheduleRow] = []
-        for home, row in found:
+        for home, row in located_rows:
             if row.queue != home:
                 if self._runner.command("HEXISTS", self._at(self._home(row.queue)).schedules, row.name):
                     self._run(SCHEDULE, *schedule_args(row.name, row.revision, None), home=home)
@@ -499,18 +511,20 @@ class RedisClusterTransport(ClusterWorkflows):
 
     def wait(self, params: Wait) -> bool:
         """Block until a task of these queues can be claimed."""
-        queues, left = list(dict.fromkeys(params.queues)), left_out(params)
+        queues, exclusions = list(dict.fromkeys(params.queues)), left_out(params)
         waiting_ms = WAITING_MS + round((params.poll_interval or 0) * 1000)
 
-        def look() -> tuple[bool, float | None]:
+        def poll() -> tuple[bool, float | None]:
             self._runner.commands(
                 [("SET", self._at(self._home(q)).of_queue("waiting", q), 1, "PX", waiting_ms) for q in queues]
             )
-            replies = self._replies([self._call(HAS_WORK, *left, q, home=self._home(q)) for q in queues], again=True)
+            replies = self._replies(
+                [self._call(HAS_WORK, *exclusions, q, home=self._home(q)) for q in queues], idempotent=True
+            )
             dues = [int(due) for _, due in replies if due]
             return any(work for work, _ in replies), (min(dues) - self.now()) / 1e6 if dues else None
 
-        return self._wakeup.wait(params, look)
+        return self._wakeup.wait(params, poll)
 
     # ── operators ──
 
@@ -527,29 +541,29 @@ class RedisClusterTransport(ClusterWorkflows):
             else:
                 reply = self._each_home(REPLAY, ("",), ids, 48)
                 replies += [
-                    self._move(task_id, home, home) if answer == 50 else answer == 49
-                    for task_id, answer in zip(ids, reply, strict=True)
+                    self._move(task_id, home, home) if status == 50 else status == 49
+                    for task_id, status in zip(ids, reply, strict=True)
                 ]
         self._deliver_notes_in(task_ids)
         return replies
 
     def _move(self, task_id: str, home: str, queue: str) -> bool:
         """Replay a dead letter into another queue, or continue an earlier move that was interrupted."""
-        reply = self._run(DEPART, home, task_id, self._home(queue), "", home=home, again=True)
+        reply = self._run(DEPART, home, task_id, self._home(queue), "", home=home, idempotent=True)
         if not reply:
             return False
         target, record, log, life, end = reply
         to = target.decode()
         self._copy_checkpoints(task_id, home, to)
-        arrived = self._run(ARRIVE, to, task_id, record, log, life, end, home=to, again=True)
-        self._run(DEPART, home, task_id, "", life, home=home, again=True)
+        arrived = self._run(ARRIVE, to, task_id, record, log, life, end, home=to, idempotent=True)
+        self._run(DEPART, home, task_id, "", life, home=home, idempotent=True)
         self._remember(to, (task_id,))
         return bool(arrived) or self.replay([task_id], queue)[0]  # an earlier move was completed; now replay
 
     def delete_queue(self, queue: str) -> bool:
         """Delete a queue that has no unfinished tasks."""
-        gone = super().delete_queue(queue)
-        if gone:
+        is_deleted = super().delete_queue(queue)
+        if is_deleted:
             self._indexed.discard(queue)
             self._runner.command("ZREM", self._keys.queues, queue)
             at = self._at(queue)
@@ -557,7 +571,7 @@ class RedisClusterTransport(ClusterWorkflows):
                 "EXISTS", at.schedules
             ):
                 self._add_to_index({queue})  # the queue was reused before it left the index, or soon will be
-        return gone
+        return is_deleted
 
     def flush(self) -> None:
         """Delete everything of this namespace, on all masters, and nothing else."""
@@ -578,22 +592,22 @@ class RedisClusterTransport(ClusterWorkflows):
 
 def _by_queue(items: Sequence[Any]) -> dict[str, list[int]]:
     """Group the positions of these messages or deliveries by queue."""
-    found: dict[str, list[int]] = {}
+    positions: dict[str, list[int]] = {}
     for at, item in enumerate(items):
-        found.setdefault(item.queue, []).append(at)
-    return found
+        positions.setdefault(item.queue, []).append(at)
+    return positions
 
 
 def _spread(parts: Mapping[str, Sequence[int]], replies: Iterable[Iterable[T]]) -> list[T]:
     """Merge the replies of all queues back into the original order."""
-    found: dict[int, T] = {}
+    results: dict[int, T] = {}
     for part, reply in zip(parts.values(), replies, strict=True):
-        found.update(zip(part, reply, strict=True))
-    return [found[i] for i in range(len(found))]
+        results.update(zip(part, reply, strict=True))
+    return [results[i] for i in range(len(results))]
 
 
 def _requests(looks: Sequence[Peek]) -> list[Asked]:
-    return [look.request for look in looks]
+    return [peek.request for peek in looks]
 
 
 def _is_answer(reply: Any) -> bool:

@@ -44,23 +44,23 @@ class ClusterWorkflows(RedisTransport):
         if connection is not None:
             raise InvalidArgument("connection= requires a SQL store; Redis cannot join your transaction")
         messages = list(params.messages)
-        found: dict[str, Receipt] = {}
+        receipts_by_id: dict[str, Receipt] = {}
         self._add_stages(params)
         if messages[0].key is not None:
             receipt = self._publish_root(params)
             if receipt.id != messages[0].id:
                 return [receipt]
-            found[receipt.id] = receipt
-        left = [message for message in messages if message.id not in found]
-        waiting = [message for message in left if _waits(message)]
-        ready = [message for message in left if not _waits(message)]
+            receipts_by_id[receipt.id] = receipt
+        remaining_messages = [message for message in messages if message.id not in receipts_by_id]
+        waiting = [message for message in remaining_messages if _waits(message)]
+        ready = [message for message in remaining_messages if not _waits(message)]
         gated = len({message.queue for message in ready}) > 1
-        for some in [[*waiting, *map(as_waiting, ready)]] if gated else [waiting, ready]:
-            receipts = self.publish(Publish(messages=some)) if some else []
-            found.update({message.id: receipt for message, receipt in zip(some, receipts, strict=True)})
+        for batch in [[*waiting, *map(as_waiting, ready)]] if gated else [waiting, ready]:
+            receipts = self.publish(Publish(messages=batch)) if batch else []
+            receipts_by_id.update({message.id: receipt for message, receipt in zip(batch, receipts, strict=True)})
         if gated:
             self._release(params.workflow, [number_of(message.id) for message in ready])
-        return [found[message.id] for message in messages]
+        return [receipts_by_id[message.id] for message in messages]
 
     def _publish_root(self, params: Start) -> Receipt:
         """Publish a root that has a key. Delete the stages again if the key belongs to another workflow."""
@@ -101,22 +101,24 @@ class ClusterWorkflows(RedisTransport):
         """Make the task that waits for the workflow due."""
         root = self._runner.command("HGET", self._at(workflow_home(workflow)).workflow("waits", workflow), "root")
         if root:
-            self._each_home(LET, (), [root.decode()], 0, again=True)
+            self._each_home(LET, (), [root.decode()], 0, idempotent=True)
 
     def _advance(self, workflow: str, events: Sequence[str]) -> None:
         """Deliver events to a workflow, and open the steps that became runnable."""
         done = b""
         while True:
-            left, root, blocks = self._run(COUNT, workflow, done, *events, home=workflow_home(workflow), again=True)
+            runnable_ranges, root, blocks = self._run(
+                COUNT, workflow, done, *events, home=workflow_home(workflow), idempotent=True
+            )
             if blocks:
                 self.check_workflow_in(workflow, 0)
-            for ids in _pages(workflow, left.decode()):
-                self._each_home(LET, (), ids, 0, again=True)
-            if root and not left:
-                self._each_home(LET, (), [root.decode()], 0, again=True)
-            if not left:
+            for ids in _pages(workflow, runnable_ranges.decode()):
+                self._each_home(LET, (), ids, 0, idempotent=True)
+            if root and not runnable_ranges:
+                self._each_home(LET, (), [root.decode()], 0, idempotent=True)
+            if not runnable_ranges:
                 return
-            done, events = left, ()
+            done, events = runnable_ranges, ()
 
     # ── notes of finished steps ──
 
@@ -134,22 +136,24 @@ class ClusterWorkflows(RedisTransport):
 
     def _deliver_read_notes(self, looks: Iterable[bytes], replies: Iterable[Any]) -> None:
         """Deliver the notes read after a settle. Maintenance handles those that could not be read."""
-        found = {key: reply[-1] for key, reply in zip(looks, replies, strict=True) if not isinstance(reply, Exception)}
-        self._take(found)
-        self._counted.update({key: notes for key, notes in found.items() if notes})
+        notes_by_key = {
+            key: reply[-1] for key, reply in zip(looks, replies, strict=True) if not isinstance(reply, Exception)
+        }
+        self._take(notes_by_key)
+        self._counted.update({key: notes for key, notes in notes_by_key.items() if notes})
 
     def _deliver_notes(self, queues: Iterable[str]) -> None:
         """Deliver these queues' notes to their workflows, and delete them."""
         keys = [self._at(self._home(queue)).of_queue("ends", queue) for queue in queues]
-        found = dict(zip(keys, self._commands([("HKEYS", key) for key in keys]), strict=True))
-        self._take(found)
-        self._commands([("HDEL", key, *notes) for key, notes in found.items() if notes])
+        notes_by_key = dict(zip(keys, self._commands([("HKEYS", key) for key in keys]), strict=True))
+        self._take(notes_by_key)
+        self._commands([("HDEL", key, *notes) for key, notes in notes_by_key.items() if notes])
 
     def _take(self, notes: Mapping[bytes, Sequence[bytes]]) -> None:
         """Deliver notes to their workflows."""
-        for found in notes.values():
+        for queue_notes in notes.values():
             events: dict[str, list[tuple[int, str, str]]] = {}
-            for note in found:
+            for note in queue_notes:
                 task_id, life, kind = note.decode().split(":")
                 workflow = kind[1:] or workflow_of(task_id)
                 number = 0 if kind[1:] else number_of(task_id)
@@ -166,7 +170,7 @@ class ClusterWorkflows(RedisTransport):
         done = super().maintain(params)
         queues = self.queue_names()
         noted = self._commands([("EXISTS", self._at(self._home(queue)).of_queue("ends", queue)) for queue in queues])
-        self._deliver_notes([queue for queue, there in zip(queues, noted, strict=True) if there])
+        self._deliver_notes([queue for queue, has_notes in zip(queues, noted, strict=True) if has_notes])
         return done
 
     def cancel(self, task_ids: Sequence[str]) -> list[TaskState | None]:
@@ -192,7 +196,7 @@ def _waits(message: Message) -> bool:
 
 def _pages(workflow: str, ranges: str) -> Iterator[list[str]]:
     """Yield batches of the step ids in ranges of the form "first:last,first:last,"."""
-    for words in filter(None, ranges.split(",")):
-        first, last = map(int, words.split(":"))
+    for step_range in filter(None, ranges.split(",")):
+        first, last = map(int, step_range.split(":"))
         for start in range(first, last + 1, PUBLISH_BATCH):
             yield [step_id(workflow, number) for number in range(start, min(start + PUBLISH_BATCH, last + 1))]
