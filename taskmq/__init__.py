@@ -135,8 +135,8 @@ def __getattr__(name: str) -> Any:
     """Import public names on first use, so that commands such as ``taskmq health`` start quickly."""
     if name in __all__:
         modules = (import_module(f"taskmq.{module}") for module in _MODULES)
-        found = globals()[name] = next(getattr(module, name) for module in modules if hasattr(module, name))
-        return found
+        value = globals()[name] = next(getattr(module, name) for module in modules if hasattr(module, name))
+        return value
     if find_spec(f"taskmq.{name}") is not None:
         return import_module(f"taskmq.{name}")
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -43,8 +43,14 @@ def async_variant(method: Callable[Concatenate[S, P], R]) -> Callable[Concatenat
     async def in_thread(self: S, /, *args: P.args, **kwargs: P.kwargs) -> R:
         call, connection = getattr(self, method.__name__), kwargs.get("connection")
 
-        def publish(own: Any) -> R:
-            return cast(R, call(*args, **(kwargs if own is connection else {**kwargs, "connection": own})))
+        def publish(bridged_connection: Any) -> R:
+            return cast(
+                R,
+                call(
+                    *args,
+                    **(kwargs if bridged_connection is connection else {**kwargs, "connection": bridged_connection}),
+                ),
+            )
 
         return await run_in_thread(publish, connection)
 

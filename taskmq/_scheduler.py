@@ -64,8 +64,8 @@ def read(row: ScheduleRow) -> Stored:
 
 
 def _read_state(text: str) -> State:
-    history, brace, rest = text.partition("{")
-    return replace(_decode_state(brace + rest), history=history)
+    history, brace, state_json = text.partition("{")
+    return replace(_decode_state(brace + state_json), history=history)
 
 
 def _state_text(state: State) -> str:
@@ -88,11 +88,11 @@ def _read_or_log(row: ScheduleRow) -> Stored | None:
 
 def declared_by(workers: Iterable[WorkerInfo]) -> dict[str, set[str]]:
     """Return the digests of the versions that these workers declare, by schedule name."""
-    found: dict[str, set[str]] = {}
+    digests_by_name: dict[str, set[str]] = {}
     for worker in workers:
         for name, digest in worker.schedules.items():
-            found.setdefault(name, set()).add(digest)
-    return found
+            digests_by_name.setdefault(name, set()).add(digest)
+    return digests_by_name
 
 
 def writing(
@@ -118,7 +118,7 @@ Change = Callable[[policy.Schedule | None, int], policy.Schedule | None]
 """A function from the current schedule and time to the new schedule, or to None for no change."""
 
 
-def change(store: Store, name: str, wanted: Change) -> policy.Schedule | None:
+def change(store: Store, name: str, apply_change: Change) -> policy.Schedule | None:
     """Change a schedule, retrying on conflicts, and return it. The next poll computes its next tick.
 
     Raise InvalidArgument if the stored schedule is damaged.
@@ -128,7 +128,7 @@ def change(store: Store, name: str, wanted: Change) -> policy.Schedule | None:
         stored = next(map(read, schedules.schedules([name])), None)
         now = store.now()
         schedule = None if stored is None else stored.schedule
-        changed = wanted(schedule, now)
+        changed = apply_change(schedule, now)
         if changed is None:
             return schedule
         if schedules.write_schedules([writing(stored, name, changed, now, ())]) == [True]:
@@ -156,13 +156,13 @@ def declare(store: Store, definitions: Mapping[str, Definition]) -> None:
     workers, began = store.workers(), store.now()
     declared = declared_by(workers)
     for name, definition in definitions.items():
-        wanted = partial(_declare, name, definition, declared.get(name, set()))
+        apply_declaration = partial(_declare, name, definition, declared.get(name, set()))
         try:
-            known = read(rows[name]).schedule if name in rows else None
-            if wanted(known, began) is not None:
-                known = change(store, name, wanted)
-            if known is not None:
-                _warn_about_declaration(known, workers)
+            schedule = read(rows[name]).schedule if name in rows else None
+            if apply_declaration(schedule, began) is not None:
+                schedule = change(store, name, apply_declaration)
+            if schedule is not None:
+                _warn_about_declaration(schedule, workers)
         except InvalidArgument as error:  # one damaged schedule must not stop the others
             log.error("%s", error)
 
@@ -211,29 +211,29 @@ class PollResult(NamedTuple):
     pause: int | None
 
 
-def decide_due(store: Store, late: int = 0) -> PollResult:
-    """Process one batch of schedules that have been due for at least ``late`` microseconds, and enqueue their tasks."""
+def decide_due(store: Store, min_lateness: int = 0) -> PollResult:
+    """Process one batch of schedules that have been due for at least ``min_lateness`` microseconds, and enqueue their tasks."""
     schedules = scheduling(store)
-    due = schedules.due_schedules(LookForDue(late=late, horizon=_HORIZON, limit=BATCH))
+    due = schedules.due_schedules(LookForDue(late=min_lateness, horizon=_HORIZON, limit=BATCH))
     writes = _decided(store, due.rows, due.now) if due.rows else []
     fired = _write_each(store, writes, due.now) if writes else 0
-    more = len(due.rows) >= BATCH and bool(writes)
-    return PollResult(more, fired, None if due.next_at is None else due.next_at - due.now)
+    has_more = len(due.rows) >= BATCH and bool(writes)
+    return PollResult(has_more, fired, None if due.next_at is None else due.next_at - due.now)
 
 
 def _decided(
     store: Store, rows: Iterable[ScheduleRow], now: int, room: int = policy.MAX_CATCH_UP
 ) -> list[tuple[Stored | None, WriteSchedule]]:
-    found = [(row, _read_or_log(row)) for row in rows]
-    readable = [stored for _, stored in found if stored is not None]
+    parsed_rows = [(row, _read_or_log(row)) for row in rows]
+    readable = [stored for _, stored in parsed_rows if stored is not None]
     unfinished = health.unfinished_tasks(store, filter(_may_overlap, (stored.schedule for stored in readable)))
     workers = store.workers() if unfinished or any(stored.schedule.state.declared for stored in readable) else []
     declared = declared_by(workers)
     writes: list[tuple[Stored | None, WriteSchedule]] = []
-    for row, stored in found:
+    for row, stored in parsed_rows:
         if stored is None:  # damaged, so postpone it instead of retrying every second
-            later = replace(row, due_at=now + policy.HOUR, revision=random.getrandbits(53))
-            writes.append((None, WriteSchedule(name=row.name, seen=row.revision, queue=row.queue, row=later)))
+            postponed_row = replace(row, due_at=now + policy.HOUR, revision=random.getrandbits(53))
+            writes.append((None, WriteSchedule(name=row.name, seen=row.revision, queue=row.queue, row=postponed_row)))
             continue
         size = max(len(version.definition.task.body) for version in stored.schedule.versions)
         fitting = max(1, min(room, batching.max_batch_bytes(store) // max(1, size)))
@@ -338,7 +338,10 @@ def made_by_hand(name: str, version: Version, now: int, at: int | None = None, g
 
 def task_of(schedule: policy.Schedule, tick: int) -> str | None:
     """Return the id of the task that was created for this tick, if it is still in the history."""
-    return next((one.task for one in schedule.state.decisions if one.tick == tick and one.task is not None), None)
+    return next(
+        (decision.task for decision in schedule.state.decisions if decision.tick == tick and decision.task is not None),
+        None,
+    )
 
 
 def note_run(store: Store, message: Message) -> None:
@@ -349,11 +352,11 @@ def note_run(store: Store, message: Message) -> None:
     tick = envelope.decode(message.body).tick
     assert tick is not None
 
-    def wanted(schedule: policy.Schedule | None, now: int) -> policy.Schedule | None:
+    def add_run(schedule: policy.Schedule | None, now: int) -> policy.Schedule | None:
         fired = Decision("fired", tick.at, now, tick.version, task=message.id, by_hand=True)
         return schedule and schedule._replace(state=policy.noted(schedule.state, [fired]))
 
     try:
-        change(store, tick.schedule, wanted)
+        change(store, tick.schedule, add_run)
     except TaskMQError as error:
         log.warning("task %s is not in the history of schedule %s: %s", message.id, tick.schedule, error)

@@ -94,8 +94,8 @@ def id_part(text: str) -> str | None:
     """Return the hex digits if the text could be a task id or a part of one, and otherwise None."""
     if _DASHED_ID.fullmatch(text):
         return check_id(text)
-    found = _ID_PART.fullmatch(text)
-    return None if found is None else found[1].lower()
+    match = _ID_PART.fullmatch(text)
+    return None if match is None else match[1].lower()
 
 
 class Scan(NamedTuple):
@@ -111,12 +111,12 @@ def scan(store: Inspect, find: Find, selects: Callable[[TaskInfo], bool], second
     end, tasks, examined = time.monotonic() + seconds, list[TaskInfo](), 0
     find = dataclasses.replace(find, look=SCAN_SIZE)
     while True:
-        found = store.find(find)
-        tasks += filter(selects, found.tasks)
-        examined += SCAN_SIZE if found.cursor is not None and len(found.tasks) < find.limit else len(found.tasks)
-        if found.cursor is None or len(tasks) >= find.limit or time.monotonic() >= end:
-            return Scan(tasks, found.cursor, examined)
-        find = dataclasses.replace(find, after=found.cursor)
+        page = store.find(find)
+        tasks += filter(selects, page.tasks)
+        examined += SCAN_SIZE if page.cursor is not None and len(page.tasks) < find.limit else len(page.tasks)
+        if page.cursor is None or len(tasks) >= find.limit or time.monotonic() >= end:
+            return Scan(tasks, page.cursor, examined)
+        find = dataclasses.replace(find, after=page.cursor)
 
 
 def search_page(
@@ -133,10 +133,10 @@ def search_page(
     cursor, examined = find.after, 0
     while True:
         one_range = dataclasses.replace(find, after=cursor, look=size, limit=find.limit - len(tasks))
-        found = _search_range(read, one_range, selects, max_limit or sys.maxsize)
-        tasks += found.tasks
-        cursor = found.cursor
-        examined += size if cursor is not None and len(tasks) < find.limit else len(found.tasks)
+        page = _search_range(read, one_range, selects, max_limit or sys.maxsize)
+        tasks += page.tasks
+        cursor = page.cursor
+        examined += size if cursor is not None and len(tasks) < find.limit else len(page.tasks)
         if cursor is None or len(tasks) >= find.limit or examined >= budget:
             return Scan(tasks, cursor, examined)
 
@@ -145,13 +145,13 @@ def _search_range(read: Callable[[F], Found], find: F, selects: Callable[[TaskIn
     """Return the selected tasks of one range. The cursor is its end, unless more than the limit are selected."""
     limit = min(find.limit + 1, max_limit)
     while True:
-        found = read(dataclasses.replace(find, limit=limit))
-        positions = [position for position, task in enumerate(found.tasks) if selects(task)]
+        page = read(dataclasses.replace(find, limit=limit))
+        positions = [position for position, task in enumerate(page.tasks) if selects(task)]
         if len(positions) > find.limit:  # read again, to get the cursor that follows the last task of the page
-            found = read(dataclasses.replace(find, limit=positions[find.limit - 1] + 1))
-            return Found(tasks=list(filter(selects, found.tasks)), cursor=found.cursor)
-        if found.cursor is None or len(found.tasks) < limit or limit == max_limit:
-            return Found(tasks=[found.tasks[position] for position in positions], cursor=found.cursor)
+            page = read(dataclasses.replace(find, limit=positions[find.limit - 1] + 1))
+            return Found(tasks=list(filter(selects, page.tasks)), cursor=page.cursor)
+        if page.cursor is None or len(page.tasks) < limit or limit == max_limit:
+            return Found(tasks=[page.tasks[position] for position in positions], cursor=page.cursor)
         limit = min(8 * limit, max_limit)
 
 
@@ -166,19 +166,19 @@ def full_id(store: Inspect, text: str) -> str:
     part = check_id_part(text)
     if len(part) == 32:
         return part
-    found: dict[str, TaskInfo] = {}
+    matches: dict[str, TaskInfo] = {}
     find: Find | None = Find(text=part, limit=MAX_CANDIDATES + 1)
-    while find is not None and len(found) <= MAX_CANDIDATES:
+    while find is not None and len(matches) <= MAX_CANDIDATES:
         page = scan(store, find, lambda task: part in task.id, 1.0)
-        found |= {task.id: task for task in page.tasks}
+        matches |= {task.id: task for task in page.tasks}
         find = None if page.cursor is None else dataclasses.replace(find, after=page.cursor)
-    if not found:
+    if not matches:
         raise TaskNotFound(f"no task has an id that contains {part}")
-    if len(found) > 1:
-        listed = ", ".join(f"{task.id} ({task.handler})" for task in list(found.values())[:MAX_CANDIDATES])
-        more = " and more" if len(found) > MAX_CANDIDATES else ""
-        raise InvalidArgument(f"the id {part} is ambiguous; use one of {listed}{more}")
-    return next(iter(found))
+    if len(matches) > 1:
+        listed = ", ".join(f"{task.id} ({task.handler})" for task in list(matches.values())[:MAX_CANDIDATES])
+        suffix = " and more" if len(matches) > MAX_CANDIDATES else ""
+        raise InvalidArgument(f"the id {part} is ambiguous; use one of {listed}{suffix}")
+    return next(iter(matches))
 
 
 def check_id_part(text: str) -> str:

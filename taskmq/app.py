@@ -557,8 +557,8 @@ class App:
         handles: list[Handle[Any]] = []
         for message, receipt in zip(messages, idempotency.publish(store, messages, send)):  # noqa: B905  # strict is slow
             if receipt.duplicate:
-                again = partial(idempotency.publish, store, send=send)
-                receipt = external_ids.resolve_collision(self._open_store(), message, receipt, again)
+                republish = partial(idempotency.publish, store, send=send)
+                receipt = external_ids.resolve_collision(self._open_store(), message, receipt, republish)
             handles.append(Handle(store, receipt.id, message.queue, receipt.duplicate, self._typed))
         return handles
 
@@ -822,21 +822,23 @@ class App:
         if not callable(function):
             raise InvalidArgument(f"app.task takes a function, not {short(function)}; pass a name as name=…")
         if self._registered_by_schedule:
-            inner = inspect.unwrap(function, stop=lambda one: isinstance(one, Task))
+            inner = inspect.unwrap(function, stop=lambda wrapped: isinstance(wrapped, Task))
             if isinstance(inner, Task) and inner in self._registered_by_schedule:
                 return self._replace_scheduled(inner, function, options)
         task = _make_task(self, function, options)
         names = (task.name, *task.aliases)
         with self._lock:
             existing = {name: self._handlers[name] for name in names if name in self._handlers}
-            taken = next((name for name, old in existing.items() if not is_redefinition(old.function, function)), None)
-            if taken is None:
+            conflicting_name = next(
+                (name for name, old in existing.items() if not is_redefinition(old.function, function)), None
+            )
+            if conflicting_name is None:
                 self._handlers.update(dict.fromkeys(names, task))
                 for old in set(existing.values()):
                     self._unregister(old)
-        if taken is not None:
+        if conflicting_name is not None:
             raise ConfigError(
-                f"two handlers are named {taken!r}, {qualified_name(self._handlers[taken].function)} and "
+                f"two handlers are named {conflicting_name!r}, {qualified_name(self._handlers[conflicting_name].function)} and "
                 f"{qualified_name(function)}: rename one of them with @app.task(name=…)"
             )
         return task
@@ -866,19 +868,21 @@ def _with_defaults(options: dict[str, Any], defaults: dict[str, Any]) -> dict[st
     """Fill in the worker options that are neither given nor configured. Defaults for another pool do not apply."""
     if (options.get("pool") or named("pool") or defaults["pool"]) != defaults["pool"]:
         defaults = {"queues": defaults["queues"]}
-    return options | {name: one for name, one in defaults.items() if options.get(name) is None and named(name) is None}
+    return options | {
+        name: value for name, value in defaults.items() if options.get(name) is None and named(name) is None
+    }
 
 
 def _make_task(app: App, function: Callable[..., Any], options: TaskOptions) -> Task[..., Any]:
-    rest = cast(TaskOptions, {name: value for name, value in options.items() if name != _BATCHING})
+    task_options = cast(TaskOptions, {name: value for name, value in options.items() if name != _BATCHING})
     if isinstance(settings := options.get(_BATCHING), Batching):
-        return batch_task(app, function, rest, settings)
+        return batch_task(app, function, task_options, settings)
     return (AsyncTask if gives_coroutine(function) else Task)(app, function, options)
 
 
 def _wrapped_options(function: Any) -> TaskOptions:
     """Return the options of the handler that another decorator has wrapped in ``function``, without its names."""
-    inner = inspect.unwrap(function, stop=lambda one: isinstance(one, Task))
+    inner = inspect.unwrap(function, stop=lambda wrapped: isinstance(wrapped, Task))
     options = inner._task_options if isinstance(inner, Task) else {}
     return cast(TaskOptions, {name: value for name, value in options.items() if name not in ("name", "aliases")})
 

@@ -71,8 +71,8 @@ class _BatchHandler(Task[[T], R], Generic[T, R]):
     def _check_using(options: Mapping[str, Any]) -> None:
         _check_retry(options.get("retry"))
 
-    def _derive(self, option: str, made: Callable[..., Any], name: str) -> Derived:
-        return Derived(option, _of_item(option, made), name, lambda item: None)
+    def _derive(self, option: str, function: Callable[..., Any], name: str) -> Derived:
+        return Derived(option, _of_item(option, function), name, lambda item: None)
 
     @cached_property
     def prototype(self) -> Callable[..., Any]:
@@ -192,7 +192,7 @@ def _element(annotation: Any) -> Any:
 
 def _result(annotation: Any) -> Any:
     """Return the type of one item's result: the elements of the returned list, without exceptions."""
-    lists = [one for one in _alternatives(annotation) if one is not type(None)]
+    lists = [member for member in _alternatives(annotation) if member is not type(None)]
     kinds = _alternatives(_element(lists[0])) if len(lists) == 1 else ()
     values = [kind for kind in kinds if not (isinstance(kind, type) and issubclass(kind, BaseException))]
     return reduce(operator.or_, values) if values else Any

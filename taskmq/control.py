@@ -60,12 +60,12 @@ class TaskQuery(StoreUser):
         """Iterate over the matching tasks one page at a time."""
         find: Find | None = self._find
         while find is not None:
-            found = self._store.find(find)
-            tasks = list(filter(self._selects, found.tasks))
-            if tasks or found.cursor is None:
+            page = self._store.find(find)
+            tasks = list(filter(self._selects, page.tasks))
+            if tasks or page.cursor is None:
                 yield tasks
-            more = min(2 * find.limit, MAX_PAGE_SIZE)
-            find = None if found.cursor is None else dataclasses.replace(find, after=found.cursor, limit=more)
+            next_limit = min(2 * find.limit, MAX_PAGE_SIZE)
+            find = None if page.cursor is None else dataclasses.replace(find, after=page.cursor, limit=next_limit)
 
     apages = async_iterator_variant(pages)
 
@@ -121,9 +121,9 @@ class TaskQuery(StoreUser):
     aretry_all = async_variant(retry_all)
     apurge_all = async_variant(purge_all)
 
-    def _ids(self, wanted: Callable[[TaskInfo], bool]) -> Iterator[list[str]]:
+    def _ids(self, selects: Callable[[TaskInfo], bool]) -> Iterator[list[str]]:
         for page in self.pages():
-            ids = [task.id for task in page if wanted(task)]
+            ids = [task.id for task in page if selects(task)]
             yield from (ids[at : at + PAGE] for at in range(0, len(ids), PAGE))
 
 
@@ -144,8 +144,8 @@ class QueueControl(StoreUser):
 
     def stats(self) -> QueueStats:
         """Return the queue's settings, task counts and ages."""
-        found = self._store.stats([self.name])
-        return found[0] if found else QueueStats(name=self.name, config=QueueConfig())
+        matches = self._store.stats([self.name])
+        return matches[0] if matches else QueueStats(name=self.name, config=QueueConfig())
 
     def configure(self, /, **changes: Any) -> QueueConfig:
         """Change the queue's settings in the store.
@@ -319,7 +319,7 @@ def task_query(
         store,
         Find(
             queue=None if queue is None else check_name("queue", queue),
-            states=tuple(_state(one) for one in states),
+            states=tuple(_state(name) for name in states),
             handler=None if handler is None else check_name("handler", handler),
             partition=None if partition is None else check_code(partition),
             tag=None if tag is None else check_key("tag", tag),
@@ -349,7 +349,7 @@ def _timestamp(name: str, value: datetime | None) -> int | None:
 
 def check_deletable(store: Store, queue: str) -> None:
     """Raise InvalidArgument if a workflow still needs the record of a step in this queue."""
-    if not purging.may_have_workflows(store) or any(any(found.by_handler.values()) for found in store.stats([queue])):
+    if not purging.may_have_workflows(store) or any(any(stats.by_handler.values()) for stats in store.stats([queue])):
         return  # the store itself rejects a queue with unfinished tasks
     guard = purging.ResultGuard(store, queue)
     for task in task_query(store, queue=queue):

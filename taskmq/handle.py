@@ -282,13 +282,13 @@ class Handle(StoreUser, Generic[R]):
         while True:
             with outage:
                 while (info := self._known()) is None or not info.state.terminal:
-                    left = end - time.monotonic()
-                    if left <= 0:
+                    remaining_seconds = end - time.monotonic()
+                    if remaining_seconds <= 0:
                         raise self._timed_out(timeout, info)
                     about_to_block(*_BLOCKING)
                     about_to_wait(info.queue if info else self._queue or "")
                     self._store.watch(
-                        self.id, min(left, MAX_WATCH_SECONDS)
+                        self.id, min(remaining_seconds, MAX_WATCH_SECONDS)
                     )  # may return early, so check the state again
                     outage.over()
                 return self._result(info)
@@ -493,6 +493,6 @@ def _end(timeout: Duration | None) -> float:
 def _pauses(end: float) -> Iterator[float]:
     """Yield increasing poll intervals, in seconds, until the monotonic time ``end``."""
     pause = MIN_POLL_INTERVAL
-    while (left := end - time.monotonic()) > 0:
-        yield min(pause, left)
+    while (remaining_seconds := end - time.monotonic()) > 0:
+        yield min(pause, remaining_seconds)
         pause = min(pause * _GROWTH, MAX_POLL_INTERVAL)

@@ -40,8 +40,8 @@ class _TaskRecordFactory:
         record = self._make(*args, **kwargs)
         fields = task_fields()
         if fields:
-            own = _extra()
-            record.__dict__.update({name: value for name, value in fields.items() if name not in own})
+            extra_names = _extra()
+            record.__dict__.update({name: value for name, value in fields.items() if name not in extra_names})
             task_log.collect(record)
         return record
 
@@ -112,9 +112,9 @@ class JsonFormatter(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         """Format the record as one line of JSON."""
-        moment = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created))
+        timestamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created))
         line: dict[str, Any] = {
-            "time": f"{moment}.{int(record.msecs):03d}Z",
+            "time": f"{timestamp}.{int(record.msecs):03d}Z",
             "level": record.levelname.lower(),
             "logger": record.name,
             "message": record.getMessage(),

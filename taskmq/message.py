@@ -103,13 +103,13 @@ class Message(msgspec.Struct, Generic[R_co], frozen=True, kw_only=True, omit_def
         Labels do not count as content, but the stored digest includes them because earlier releases compare nothing
         else. The exception is a key that may outlive its task's record, from which the labels would have to be read.
         """
-        whole = self.digest()
+        full_digest = self.digest()
         if not self.may_have_labels:
-            return (whole, *self.same)
+            return (full_digest, *self.same)
         bare = self.bare_digest()
-        kept = DEFAULT_RETENTION_OK if self.retention is None else self.retention
-        outlives = self.origin is None and self.key_ttl is not None and self.key_ttl > kept
-        return (*((bare, whole) if outlives else (whole, bare)), *self.same)
+        retention = DEFAULT_RETENTION_OK if self.retention is None else self.retention
+        outlives = self.origin is None and self.key_ttl is not None and self.key_ttl > retention
+        return (*((bare, full_digest) if outlives else (full_digest, bare)), *self.same)
 
     @property
     def may_have_labels(self) -> bool:

@@ -64,11 +64,11 @@ def of_store(
         for priority, age in queue.oldest.items():
             oldest.add_metric((queue.name, str(priority)), age / 1e6)
         paused.add_metric((queue.name,), queue.config.paused)
-    found = GaugeMetricFamily("taskmq_findings", "findings of taskmq doctor", labels=("check", "level"))
+    findings_gauge = GaugeMetricFamily("taskmq_findings", "findings of taskmq doctor", labels=("check", "level"))
     kinds = [(finding.check, finding.level) for finding in findings]
     for kind in sorted(set(kinds)):
-        found.add_metric(kind, kinds.count(kind))
-    yield from (tasks, oldest, paused, found)
+        findings_gauge.add_metric(kind, kinds.count(kind))
+    yield from (tasks, oldest, paused, findings_gauge)
     yield GaugeMetricFamily("taskmq_workers", "live workers", len(workers))
     yield GaugeMetricFamily("taskmq_snapshot_timestamp_seconds", "when the store was last read", at / 1e6)
 

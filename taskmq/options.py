@@ -211,12 +211,12 @@ def refuse_unknown(
             raise error(f"there is no {what} {name!r}{advice}")
 
 
-def _reject_conflicts(given: Mapping[str, Any], keyed: bool) -> None:
-    for one, other in (("run_after", "delay"), ("partition", "ordered_by"), ("key", "debounce")):
-        if given.get(one) is not None and given.get(other) is not None:
-            raise InvalidArgument(f"{one} and {other} are mutually exclusive: pass only one of them")
+def _reject_conflicts(options: Mapping[str, Any], keyed: bool) -> None:
+    for option, other in (("run_after", "delay"), ("partition", "ordered_by"), ("key", "debounce")):
+        if options.get(option) is not None and options.get(other) is not None:
+            raise InvalidArgument(f"{option} and {other} are mutually exclusive: pass only one of them")
     for name in ("key_ttl", "key_until"):
-        if given.get(name) is not None and given.get("key", keyed or None) is None:
+        if options.get(name) is not None and options.get("key", keyed or None) is None:
             raise InvalidArgument(f"{name} needs key")
 
 
@@ -318,9 +318,9 @@ _ENVELOPE: dict[str, Callable[[Any, dict[str, Any], dict[str, Any]], None]] = {
 
 def check_labels(envelope: Mapping[str, Any]) -> None:
     """Raise PayloadTooLarge if the headers and tags exceed their combined size limit."""
-    texts = [text for item in envelope.get("headers", {}).items() for text in item] + envelope.get("tags", [])
+    labels = [text for item in envelope.get("headers", {}).items() for text in item] + envelope.get("tags", [])
     try:
-        size = sum(len(text.encode()) for text in texts)
+        size = sum(len(text.encode()) for text in labels)
     except UnicodeEncodeError as error:
         raise InvalidArgument(f"headers must be valid Unicode: {error}") from None
     if size > MAX_LABELS:

@@ -88,13 +88,13 @@ def moment_trigger(at: datetime) -> Once:
 
 def take_trigger(options: dict[str, Any]) -> Cron | Interval | Once:
     """Pop ``cron`` and ``tz``, ``every`` or ``at`` from the options. Raise InvalidArgument unless one is set."""
-    given = [name for name in ("cron", "every", "at") if options.get(name) is not None]
-    if len(given) != 1 or ("tz" in options and given != ["cron"]):
+    trigger_names = [name for name in ("cron", "every", "at") if options.get(name) is not None]
+    if len(trigger_names) != 1 or ("tz" in options and trigger_names != ["cron"]):
         raise InvalidArgument("a schedule takes a message and one of cron= (optionally with tz=), every= or at=")
-    value, zone = options.pop(given[0]), options.pop("tz", "UTC")
-    if given == ["cron"]:
+    value, zone = options.pop(trigger_names[0]), options.pop("tz", "UTC")
+    if trigger_names == ["cron"]:
         return cron_trigger(value, zone)
-    return interval_trigger(value) if given == ["every"] else moment_trigger(value)
+    return interval_trigger(value) if trigger_names == ["every"] else moment_trigger(value)
 
 
 def make_definition(message: Any, trigger: Cron | Interval | Once, options: Mapping[str, Any]) -> Definition:
@@ -118,9 +118,9 @@ def check_options(options: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _one_of(name: str, value: Any, kind: Any) -> Any:
-    known = get_args(kind)
-    if value not in known:
-        raise InvalidArgument(f"{name} {short(value)} is not one of {', '.join(known)}")
+    choices = get_args(kind)
+    if value not in choices:
+        raise InvalidArgument(f"{name} {short(value)} is not one of {', '.join(choices)}")
     return value
 
 
@@ -177,8 +177,8 @@ class Declaration:
     @property
     def name(self) -> str:
         """Return the schedule's name; raise InvalidArgument if it is invalid."""
-        given = self.options.get("name")
-        return check_name("schedule", self.task.name if given is None else given)
+        explicit_name = self.options.get("name")
+        return check_name("schedule", self.task.name if explicit_name is None else explicit_name)
 
     def __call__(self) -> Definition:
         with self._named_in_errors():
@@ -255,11 +255,11 @@ def _info(
 ) -> ScheduleInfo:
     schedule = stored.schedule
     state, version = schedule.state, schedule.in_force(declared.get(schedule.name, ()))
-    known = version or schedule.versions[-1]
+    effective_version = version or schedule.versions[-1]
     status: Literal["waiting", "paused", "resting", "over"] = "waiting"
-    why, late, next_at, unknown = "it waits for its next tick", False, None, None
+    why, is_late, next_at, unknown = "it waits for its next tick", False, None, None
     try:
-        next_at = next(iter(policy.next_starts(schedule, known, now, 1)), None)
+        next_at = next(iter(policy.next_starts(schedule, effective_version, now, 1)), None)
     except InvalidArgument as error:
         unknown = f"it does not run on this machine: {error}"
     block = None
@@ -275,21 +275,21 @@ def _info(
         )
     elif unknown is not None:
         why = unknown
-    elif late := policy.overdue(schedule, known, now):
+    elif is_late := policy.overdue(schedule, effective_version, now):
         reason = "no worker is running" if state.refused_at is None else "its queue is full"
         why = f"its tick is overdue: {reason}"
     elif next_at is None:
         status, why = "over", "it has no further ticks"
-    elif block := health.find_block(schedule, known, unfinished, workers, now):
+    elif block := health.find_block(schedule, effective_version, unfinished, workers, now):
         why = f"{block.text}; {block.fix}"
     return ScheduleInfo(
         name=schedule.name,
         status=status,
         why=why,
-        late=late,
+        late=is_late,
         declared=state.declared,
         revision=state.revision,
-        version=known,
+        version=effective_version,
         versions=schedule.versions,
         next_at=next_at if status == "waiting" else None,
         decisions=state.decisions,
@@ -299,12 +299,12 @@ def _info(
     )
 
 
-def infos_of(store: Store, found: Sequence[Stored]) -> list[ScheduleInfo]:
+def infos_of(store: Store, stored_schedules: Sequence[Stored]) -> list[ScheduleInfo]:
     """Return the current status of these schedules."""
-    workers = store.workers() if found else []
-    skipping = (stored.schedule for stored in found if health.skipped_runs(stored.schedule))
+    workers = store.workers() if stored_schedules else []
+    skipping = (stored.schedule for stored in stored_schedules if health.skipped_runs(stored.schedule))
     declared, unfinished, now = declared_by(workers), health.unfinished_tasks(store, skipping), store.now()
-    return [_info(stored, declared, unfinished, workers, now) for stored in found]
+    return [_info(stored, declared, unfinished, workers, now) for stored in stored_schedules]
 
 
 def list_schedules(store: Store) -> list[ScheduleInfo]:
@@ -388,9 +388,9 @@ class Schedule:
         schedule = self._find().schedule
         version, tick = version_in_force(store, schedule), None if at is None else _moment("at", at)
         message = made_by_hand(self.name, version, store.now(), tick, schedule.state.generation)
-        made = None if tick is None else task_of(schedule, tick)
-        if made is not None:
-            return Handle(store, made, message.queue, duplicate=True, typed=typed_by(self._app.handlers))
+        existing_task_id = None if tick is None else task_of(schedule, tick)
+        if existing_task_id is not None:
+            return Handle(store, existing_task_id, message.queue, duplicate=True, typed=typed_by(self._app.handlers))
         handle: Handle[Any] = self._app.enqueue_many([message])[0]
         if not handle.duplicate:
             note_run(store, message)
@@ -409,21 +409,21 @@ class Schedule:
     adelete = async_variant(delete)
 
     def _pause(self, paused: bool) -> None:
-        def wanted(schedule: policy.Schedule | None, now: int) -> policy.Schedule | None:
+        def set_paused(schedule: policy.Schedule | None, now: int) -> policy.Schedule | None:
             return policy.pause(schedule or self._not_found(), now, paused)
 
         self._find()
-        change(self._app.store, self.name, wanted)
+        change(self._app.store, self.name, set_paused)
 
     def _find(self) -> Stored:
         """Read the schedule. If this app declares it and no worker has stored it yet, store it first."""
         store = self._app.store
-        found = read_all(store, [self.name])
+        matches = read_all(store, [self.name])
         declared = self._app.declared.get(self.name)
-        if not found and declared is not None:
+        if not matches and declared is not None:
             declare(store, {self.name: declared()})
-            found = read_all(store, [self.name])
-        return found[0] if found else self._not_found()
+            matches = read_all(store, [self.name])
+        return matches[0] if matches else self._not_found()
 
     def _not_found(self) -> Any:
         raise ScheduleNotFound(f"there is no schedule {self.name!r}; run taskmq schedule list to see all schedules")
@@ -440,12 +440,12 @@ def defined(schedule: policy.Schedule | None, name: str, definition: Definition,
 def put(store: Store, name: str, definition: Definition) -> None:
     """Create or update a schedule that is not declared in code. Raise InvalidArgument if the name is declared."""
 
-    def wanted(schedule: policy.Schedule | None, now: int) -> policy.Schedule | None:
+    def define(schedule: policy.Schedule | None, now: int) -> policy.Schedule | None:
         if schedule is not None and schedule.state.declared:
             raise InvalidArgument(f"schedule {name!r} is declared in code: change it there, or use another name")
         return defined(schedule, name, definition, now)
 
-    change(store, name, wanted)
+    change(store, name, define)
 
 
 __all__ = ["Block", "DeclareOptions", "Schedule", "ScheduleInfo", "ScheduleOptions", "list_schedules"]

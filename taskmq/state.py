@@ -133,12 +133,12 @@ def _schema_of(kind: Any) -> Any:
 def _inline(schema: Any, parts: dict[str, Any]) -> Any:
     """Return the schema with its references inlined."""
     if isinstance(schema, list):
-        return [_inline(one, parts) for one in schema]
+        return [_inline(item, parts) for item in schema]
     if not isinstance(schema, dict):
         return schema
     if "$ref" in schema:
         return _inline(parts[schema["$ref"]], parts)
-    return {name: _inline(one, parts) for name, one in schema.items()}
+    return {name: _inline(item, parts) for name, item in schema.items()}
 
 
 class Checkpoint(Record, frozen=True, kw_only=True):

@@ -93,9 +93,9 @@ def instrument(app: App, *, tracer_provider: TracerProvider | None = None, paren
         )
         _running.set(span)
         contexts.attach(trace.set_span_in_context(span, publisher))  # never detached: the context ends with the attempt
-        here = span.get_span_context()
-        if here.is_valid:  # without a tracer provider there is no trace
-            context.tell_trace(trace.format_trace_id(here.trace_id), trace.format_span_id(here.span_id))
+        span_context = span.get_span_context()
+        if span_context.is_valid:  # without a tracer provider there is no trace
+            context.tell_trace(trace.format_trace_id(span_context.trace_id), trace.format_span_id(span_context.span_id))
 
     def end(context: Context, outcome: Outcome) -> None:
         if (seconds := killed_after.get()) is not None:  # the child process died before it could end its span
@@ -132,8 +132,8 @@ def _headers() -> dict[str, str]:
 
 
 def _attributes(name: str, kind: str, queue: str | None) -> dict[str, Any]:
-    found = {"messaging.system": "taskmq", "messaging.operation.name": name, "messaging.operation.type": kind}
-    return found if queue is None else {**found, "messaging.destination.name": queue}
+    attributes = {"messaging.system": "taskmq", "messaging.operation.name": name, "messaging.operation.type": kind}
+    return attributes if queue is None else {**attributes, "messaging.destination.name": queue}
 
 
 __all__ = ["instrument"]

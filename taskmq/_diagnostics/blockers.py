@@ -65,8 +65,8 @@ class WorkflowView:
 
     def read(self, numbers: Iterable[int]) -> Iterator[tuple[int, TaskInfo | None]]:
         """Read these steps lazily, in pages that grow."""
-        left, size = iter(numbers), FIRST_PAGE_SIZE
-        while page := list(islice(left, size)):
+        remaining_numbers, size = iter(numbers), FIRST_PAGE_SIZE
+        while page := list(islice(remaining_numbers, size)):
             yield from zip(page, self._store.get([step_id(self.workflow, number) for number in page]), strict=True)
             size = min(4 * size, PAGE_SIZE)
 
@@ -132,11 +132,11 @@ class WorkflowView:
             counts = fates[parent.first]
             return counts["pending"] + {"ok": counts["failed"], "failed": counts["succeeded"], "ended": 0}[when]
 
-        known: dict[int, Collection[StepStatus]] = dict(fates)
+        statuses: dict[int, Collection[StepStatus]] = dict(fates)
         for stage in waiting:
             if stage.size and stage.waits != sum(starmap(unsatisfied, self._parents.get(stage.first, ()))):
-                known[stage.first] = {"pending"}
-        return review([stage for stage in waiting if stage.first not in known], self._parents, known).ready
+                statuses[stage.first] = {"pending"}
+        return review([stage for stage in waiting if stage.first not in statuses], self._parents, statuses).ready
 
     def _fates(self, opened: Sequence[Stage]) -> dict[int, set[StepStatus]]:
         """Read how the steps of opened stages have ended."""
@@ -164,27 +164,27 @@ class WorkflowView:
 
     def blocker(self, number: int) -> Blocker | None:
         """Return a step that has not done what this step waits for, or None if there is none."""
-        found = self._cause(self.stage_of(number))
-        return self._first_unsatisfied("ok", found) if isinstance(found, Stage) else found
+        cause = self._cause(self.stage_of(number))
+        return self._first_unsatisfied("ok", cause) if isinstance(cause, Stage) else cause
 
     def origin(self, number: int) -> Blocker | None:
         """Follow the blockers of a step back to one that does not wait for its turn itself."""
         path: list[int] = []
-        found: Stage | Blocker | None = self.stage_of(number)
-        while isinstance(found, Stage):
-            path.append(found.first)
-            found = self._origins[found.first] if found.first in self._origins else self._cause(found)
-        self._origins.update(dict.fromkeys(path, found))
-        return found
+        cause: Stage | Blocker | None = self.stage_of(number)
+        while isinstance(cause, Stage):
+            path.append(cause.first)
+            cause = self._origins[cause.first] if cause.first in self._origins else self._cause(cause)
+        self._origins.update(dict.fromkeys(path, cause))
+        return cause
 
     def _cause(self, stage: Stage) -> Stage | Blocker | None:
         """Return a step that keeps a stage waiting, or else an earlier stage that is waiting too."""
         edges = self._parents.get(stage.first, [])
         for when, parent in edges:
             if not parent.waits or parent.size < len(parent.numbers):
-                found = self._first_unsatisfied(when, parent)
-                if found is not None:
-                    return found
+                blocker = self._first_unsatisfied(when, parent)
+                if blocker is not None:
+                    return blocker
         waiting = [(when != "ok", parent) for when, parent in edges if parent.waits and parent.size]
         return min(waiting, key=lambda edge: edge[0])[1] if waiting else None
 
@@ -192,12 +192,12 @@ class WorkflowView:
         """Return the first step of a stage that does not satisfy an edge, preferring one whose turn has come."""
         if (when, stage.first) not in self._unsatisfied:
             untouched = stage.waits and stage.size == len(stage.numbers)
-            found = (
+            blockers = (
                 Blocker(number, task)
                 for number, task in self.read(stage.numbers)
                 if untouched or not (_satisfies(task, when) or (stage.waits and task and awaits_turn(task)))
             )
-            self._unsatisfied[when, stage.first] = next(found, None)
+            self._unsatisfied[when, stage.first] = next(blockers, None)
         return self._unsatisfied[when, stage.first]
 
 
@@ -228,11 +228,11 @@ def waiting_tasks(store: Inspect, queue: str, partition: str | None = None) -> I
     """List the WAITING tasks of a queue in pages, oldest first, without their arguments and returned steps."""
     after = None
     while True:
-        found = store.line(
+        page = store.line(
             Line(queue=queue, state=TaskState.WAITING, partition=partition, after=after, limit=PAGE_SIZE, brief=True)
         )
-        yield found.tasks
-        if (after := found.cursor) is None:
+        yield page.tasks
+        if (after := page.cursor) is None:
             return
 
 
@@ -272,9 +272,9 @@ def find_deadlock(store: Inspect, task: TaskInfo) -> list[Wait]:
         return []
     reached_by: dict[str, Wait | None] = {task.id: None}
     holders: dict[tuple[str, str], TaskInfo | None] = {}
-    left = [task]
-    while left:
-        waiter = left.pop()
+    unvisited_tasks = [task]
+    while unvisited_tasks:
+        waiter = unvisited_tasks.pop()
         for step in WorkflowView(store, waiter.returned.workflow).active_steps() if waiter.returned else ():
             if step.id == task.id:  # the task is itself a step of a task that its steps wait for
                 return _chain(Wait(waiter, step), reached_by)
@@ -290,7 +290,7 @@ def find_deadlock(store: Inspect, task: TaskInfo) -> list[Wait]:
                 following = holders[key]
             if following is not None and following.id not in reached_by:
                 reached_by[following.id] = Wait(waiter, step)
-                left.append(following)
+                unvisited_tasks.append(following)
     return []
 
 
@@ -311,6 +311,6 @@ def describe_deadlock(cycle: Sequence[Wait]) -> str:
     links = []
     for task, step in cycle:
         holds = f" blocks partition {task.partition} of queue {task.queue} and" if in_ordered_partition(task) else ""
-        where = f" in partition {step.partition} of queue {step.queue}" if in_ordered_partition(step) else ""
-        links.append(f"task {task.id} ({task.handler}){holds} waits for its step {step.handler}{where}")
+        location = f" in partition {step.partition} of queue {step.queue}" if in_ordered_partition(step) else ""
+        links.append(f"task {task.id} ({task.handler}){holds} waits for its step {step.handler}{location}")
     return "; ".join(links)

@@ -157,9 +157,9 @@ def _ended(task: TaskInfo) -> str:
 
 
 def _runs(task: TaskInfo) -> str:
-    asked = " and has been asked to stop" if task.cancel_requested else ""
+    cancel_note = " and has been asked to stop" if task.cancel_requested else ""
     lost = f"unless that worker renews its lease by {_time(task.lease_until)}, another worker may start it"
-    return f"it is running on worker {task.worker}{asked}; {lost}"
+    return f"it is running on worker {task.worker}{cancel_note}; {lost}"
 
 
 def _queue_paused(queue: QueueStats) -> Reason:
@@ -221,25 +221,25 @@ def _partition_state(store: Store, task: TaskInfo, partition: PartitionInfo | No
         text = "it has no partition" if task.partition is None else f"its partition {task.partition} is not blocked"
         yield Reason("partition", text)
         return
-    what = f"its partition {partition.code}"
-    held = partition.paused or partition.held_by is not None
+    subject = f"its partition {partition.code}"
+    is_stopped = partition.paused or partition.held_by is not None
     if partition.paused:
-        text = f"{what} is paused by an operator: taskmq partition resume {task.queue} '{partition.code}'"
+        text = f"{subject} is paused by an operator: taskmq partition resume {task.queue} '{partition.code}'"
         yield Reason("partition", text, "partition_paused")
     elif partition.held_by is not None:
-        text = f"{what} is held by the failed task {partition.held_by}: release it, skip it or retry that task"
+        text = f"{subject} is held by the failed task {partition.held_by}: release it, skip it or retry that task"
         yield Reason("partition", text, "partition_held")
     if partition.blocked_until is not None and partition.blocked_until >= UNKNOWN:
-        text = f"{what} waits for the steps that its first task has returned{_holder(store, partition)}"
+        text = f"{subject} waits for the steps that its first task has returned{_holder(store, partition)}"
         yield Reason("partition", text, "partition_blocked", partition.blocked_until)
     elif partition.blocked_until is not None:
-        text = f"{what} is blocked until {_time(partition.blocked_until)} by a retry or defer"
+        text = f"{subject} is blocked until {_time(partition.blocked_until)} by a retry or defer"
         yield Reason("partition", text, "partition_blocked", partition.blocked_until)
-    if not held and partition.ordered and partition.running:
-        text = f"{what} is ordered and held by worker {partition.worker}, with {partition.running} of its tasks"
+    if not is_stopped and partition.ordered and partition.running:
+        text = f"{subject} is ordered and held by worker {partition.worker}, with {partition.running} of its tasks"
         yield Reason("partition", text, "partition_busy", running=partition.running)
-    elif not held and partition.blocked_until is None:
-        yield Reason("partition", f"{what} is not blocked")
+    elif not is_stopped and partition.blocked_until is None:
+        yield Reason("partition", f"{subject} is not blocked")
 
 
 def _handler_known(task: TaskInfo, workers: Sequence[WorkerInfo]) -> Reason:
@@ -314,12 +314,12 @@ def _limited(store: Store, task: TaskInfo) -> Iterator[Reason]:
 
 
 def _full_partition(partition: PartitionInfo) -> Reason:
-    what, limit = f"its partition {partition.code} runs", partition.max_running
+    subject, limit = f"its partition {partition.code} runs", partition.max_running
     if limit is not None and partition.running >= limit:
-        text = f"{what} {counted(partition.running, 'task')}, which is its limit (max_running={limit})"
+        text = f"{subject} {counted(partition.running, 'task')}, which is its limit (max_running={limit})"
         return Reason("partition", text, "partition_full", running=partition.running)
     return Reason(
-        "partition", f"{what} {partition.running} of {counted(limit or 0, 'task')}", running=partition.running
+        "partition", f"{subject} {partition.running} of {counted(limit or 0, 'task')}", running=partition.running
     )
 
 
@@ -366,8 +366,12 @@ def _turn(task: TaskInfo, queue: QueueStats, partition: PartitionInfo | None, wo
 def _similar_handlers(handler: str, workers: Sequence[WorkerInfo]) -> str:
     """Name known handlers with the same function name, because a module may have been loaded under two names."""
     function = handler.rpartition(".")[2]
-    known = sorted({name for worker in workers for name in worker.handlers if name.rpartition(".")[2] == function})
-    return f"; they do know {', '.join(known)}: is one module imported under two names?" if known else ""
+    similar_names = sorted(
+        {name for worker in workers for name in worker.handlers if name.rpartition(".")[2] == function}
+    )
+    return (
+        f"; they do know {', '.join(similar_names)}: is one module imported under two names?" if similar_names else ""
+    )
 
 
 def _time(us: int | None) -> str:

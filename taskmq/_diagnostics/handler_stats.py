@@ -58,10 +58,10 @@ class Attempts(msgspec.Struct, array_like=True, frozen=True):
 
     def quantile(self, share: float) -> int | None:
         """Return the upper bound of the duration that this share of the attempts did not exceed."""
-        left = share * sum(self.durations.values())
+        remaining_count = share * sum(self.durations.values())
         for bound, count in sorted(self.durations.items()):
-            left -= count
-            if left <= 0:
+            remaining_count -= count
+            if remaining_count <= 0:
                 return bound
         return None
 

@@ -57,15 +57,15 @@ def abandoned_tasks(
     The list is empty unless a worker can run ``version``. Otherwise the workers are merely down, or are push targets
     and polling workers of a server, which are not registered.
     """
-    others = [
+    other_version_tasks = [
         task
         for task in map(unfinished.get, schedule.state.tasks)
         if task is not None and task.tick is not None and task.tick.version != version.number
     ]
     current = version.definition.task
-    if not others or not any(_can_run(worker, current.queue, current.handler) for worker in workers):
+    if not other_version_tasks or not any(_can_run(worker, current.queue, current.handler) for worker in workers):
         return []
-    return [task for task in others if not _has_worker(task, workers)]
+    return [task for task in other_version_tasks if not _has_worker(task, workers)]
 
 
 def _can_run(worker: WorkerInfo, queue: str, handler: str) -> bool:
@@ -81,8 +81,12 @@ def _has_worker(task: TaskInfo, workers: Sequence[WorkerInfo]) -> bool:
 
 def skipped_runs(schedule: Schedule) -> list[int]:
     """Return the runs that were skipped for overlap since the schedule last enqueued a task, newest first."""
-    decisions = (one for one in schedule.state.recent_decisions() if not one.by_hand)
-    return [one.tick for one in takewhile(lambda one: one.outcome != "fired", decisions) if one.outcome == "overlap"]
+    decisions = (decision for decision in schedule.state.recent_decisions() if not decision.by_hand)
+    return [
+        decision.tick
+        for decision in takewhile(lambda decision: decision.outcome != "fired", decisions)
+        if decision.outcome == "overlap"
+    ]
 
 
 def find_block(

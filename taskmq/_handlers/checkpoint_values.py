@@ -90,9 +90,9 @@ def name_of(key: str) -> str:
     return key.partition(":")[2].partition(SEPARATOR)[0]
 
 
-def key_of(prefix: str, what: str, name: str) -> str:
+def key_of(prefix: str, kind: str, name: str) -> str:
     """Return the store's key for a name. Raise InvalidArgument for an invalid name."""
-    return prefix + check_text(f"the name of a {what}", name, MAX_NAME_BYTES)
+    return prefix + check_text(f"the name of a {kind}", name, MAX_NAME_BYTES)
 
 
 def check_stored_key(key: str, prefixes: tuple[str, ...]) -> None:
@@ -120,12 +120,12 @@ def check_entry(text: str) -> Entry:
     return entry
 
 
-def encode(what: str, value: Any, converter: Converter = UNTYPED, limit: int = MAX_VALUE_BYTES) -> msgspec.Raw:
+def encode(subject: str, value: Any, converter: Converter = UNTYPED, limit: int = MAX_VALUE_BYTES) -> msgspec.Raw:
     """Encode a value as JSON. Raise InvalidArgument if that is impossible or the value is too large."""
-    data = encode_value(converter, value, f"{what} cannot be stored as JSON")
+    data = encode_value(converter, value, f"{subject} cannot be stored as JSON")
     if len(data) > limit:
         raise PayloadTooLarge(
-            f"{what} is {len(data):,} bytes, and the limit is {limit:,}: "
+            f"{subject} is {len(data):,} bytes, and the limit is {limit:,}: "
             "store the data elsewhere and use a reference to it",
             size=len(data),
             limit=limit,

@@ -30,16 +30,18 @@ class Derived:
             raise InvalidArgument(f"{self._where} must be a synchronous function of the arguments, e.g. lambda to: …")
         self._takes_all = any(parameter.kind is parameter.VAR_KEYWORD for parameter in parameters)
         self._names = frozenset(_names(self._where, parameters))
-        known = _parameters(handler)
-        if known is None or any(parameter.kind is parameter.VAR_KEYWORD for parameter in known):
+        handler_parameters = _parameters(handler)
+        if handler_parameters is None or any(
+            parameter.kind is parameter.VAR_KEYWORD for parameter in handler_parameters
+        ):
             return  # the handler accepts any keyword
         lacking = {p.name for p in parameters if p.name in self._names and p.default is p.empty} - {
-            p.name for p in known
+            p.name for p in handler_parameters
         }
         if lacking:
             raise InvalidArgument(
                 f"{self._where} takes {', '.join(sorted(lacking))}, which is not a parameter of the handler; it has "
-                f"{', '.join(p.name for p in known) or 'none'}"
+                f"{', '.join(p.name for p in handler_parameters) or 'none'}"
             )
 
     def make(self, arguments: Mapping[str, Any]) -> Any:
@@ -47,9 +49,11 @@ class Derived:
 
         Raise InvalidArgument if the function fails or its result is invalid.
         """
-        taken = arguments if self._takes_all else {name: arguments[name] for name in self._names if name in arguments}
+        accepted_arguments = (
+            arguments if self._takes_all else {name: arguments[name] for name in self._names if name in arguments}
+        )
         try:
-            value = self._function(**taken)
+            value = self._function(**accepted_arguments)
         except Exception as error:
             raise InvalidArgument(
                 f"{self._where} cannot be computed from these arguments: {type(error).__name__}: {error}; "
@@ -68,9 +72,9 @@ def _parameters(function: Callable[..., Any]) -> list[inspect.Parameter] | None:
         return None
 
 
-def _names(where: str, parameters: list[inspect.Parameter]) -> Iterator[str]:
+def _names(subject: str, parameters: list[inspect.Parameter]) -> Iterator[str]:
     for parameter in parameters:
         if parameter.kind in (parameter.POSITIONAL_ONLY, parameter.VAR_POSITIONAL):
-            raise InvalidArgument(f"{where} gets its arguments by name, so it cannot have the parameter {parameter}")
+            raise InvalidArgument(f"{subject} gets its arguments by name, so it cannot have the parameter {parameter}")
         if parameter.kind is not parameter.VAR_KEYWORD:
             yield parameter.name

@@ -282,8 +282,8 @@ def _note(note: str | None) -> str | None:
     if note is None:
         return None
     if not isinstance(note, str) or len(note) > MAX_NOTE:
-        what = f"{len(note):,} characters long" if isinstance(note, str) else repr(note)
-        raise InvalidArgument(f"a progress note must be a string of at most {MAX_NOTE} characters, not {what}")
+        description = f"{len(note):,} characters long" if isinstance(note, str) else repr(note)
+        raise InvalidArgument(f"a progress note must be a string of at most {MAX_NOTE} characters, not {description}")
     try:
         return note.encode().decode()  # converts a subclass to a plain str
     except UnicodeEncodeError as error:

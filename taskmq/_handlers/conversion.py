@@ -203,8 +203,8 @@ class Named:
 
     def decode(self, data: msgspec.Raw | bytes) -> Any:
         """Decode JSON with class tags."""
-        found = decode_any(data)
-        return self._build(found) if b'"$' in bytes(data) else found
+        value = decode_any(data)
+        return self._build(value) if b'"$' in bytes(data) else value
 
     def _name(self, value: Any) -> Any:
         kind = type(value)
@@ -215,7 +215,9 @@ class Named:
             return {key: self._name(item) for key, item in value.items()}
         if kind is list or (kind is tuple and kind not in self._names):
             return [self._name(item) for item in value]
-        name = self._names.get(kind) or next((self._names[one] for one in self._names if isinstance(value, one)), None)
+        name = self._names.get(kind) or next(
+            (self._names[base] for base in self._names if isinstance(value, base)), None
+        )
         if kind in _SCALARS or name is None:
             return value
         return {name: [self._name(item) for item in value] if name in _COLLECTIONS else value}
@@ -240,7 +242,7 @@ def _members(annotation: Any) -> list[Callable[[bytes], Any]]:
     if typing.get_origin(annotation) not in (typing.Union, types.UnionType):
         return []
     try:
-        return [msgspec.json.Decoder(one, dec_hook=from_data).decode for one in typing.get_args(annotation)]
+        return [msgspec.json.Decoder(member, dec_hook=from_data).decode for member in typing.get_args(annotation)]
     except Exception:
         return []
 

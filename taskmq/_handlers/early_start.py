@@ -21,6 +21,8 @@ def run_now(store: Store, task_ids: Sequence[str]) -> list[bool]:
     tasks = store.get(task_ids) if can_end_delays(store) else []
     delayed = [task for task in tasks if task is not None and task.state in (TaskState.SCHEDULED, TaskState.RETRYING)]
     values = stored_values(store, [task.id for task in delayed])
-    chosen = [task.id for task, own in zip(delayed, values, strict=True) if not awaited_keys(own, task.epoch)]
+    chosen = [
+        task.id for task, task_values in zip(delayed, values, strict=True) if not awaited_keys(task_values, task.epoch)
+    ]
     ended = {task_id for task_id, done in zip(chosen, end_delays(store, chosen), strict=True) if done}
     return [task_id in ended for task_id in task_ids]

@@ -56,9 +56,9 @@ class Hooks:
 
         ``run`` runs a coroutine to completion on an event loop. By default a new loop is started in a separate thread.
         """
-        rest = self.call((event, *args))
-        if rest is not None:
-            (run or run_alone)(rest)
+        remaining_hooks = self.call((event, *args))
+        if remaining_hooks is not None:
+            (run or run_alone)(remaining_hooks)
 
     def call(self, *events: tuple[Any, ...]) -> Rest | None:
         """Call the hooks of these events, each a tuple of name and arguments, until one returns an awaitable.
@@ -109,10 +109,10 @@ def _log_failure(event: str, hook: Hook, error: BaseException) -> None:
     _log.error("a hook of %s failed: %r", event, hook, exc_info=error)
 
 
-def run_alone(rest: Rest) -> None:
+def run_alone(coroutine: Rest) -> None:
     """Run a coroutine to completion on a new event loop. A thread is used because the caller may be on a loop."""
     import asyncio  # imported lazily: it would add 35 ms to every import of taskmq
 
-    thread = threading.Thread(target=copy_context().run, args=(asyncio.run, rest), name="taskmq-hook")
+    thread = threading.Thread(target=copy_context().run, args=(asyncio.run, coroutine), name="taskmq-hook")
     thread.start()
     thread.join()

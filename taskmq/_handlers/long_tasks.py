@@ -430,7 +430,7 @@ class LongTaskMethods:
 
     async def acomplete(self, connection: Any = None, *, result: object = None) -> None:
         """Async variant of ``complete``, which also accepts async connections and sessions."""
-        await run_in_thread(lambda own: self.complete(own, result=result), connection)
+        await run_in_thread(lambda bridged_connection: self.complete(bridged_connection, result=result), connection)
 
 
 class StepOptions:

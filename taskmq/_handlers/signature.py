@@ -65,7 +65,9 @@ class Parameter:
         else:
             self._where = f"argument '{name}: {inspect.formatannotation(annotation)}' of {handler}"
             self._fix = "pass a value of the declared type"
-            self.atoms = frozenset(one for one in _alternatives(annotation) if any(one is atom for atom in _ATOMS))
+            self.atoms = frozenset(
+                member for member in _alternatives(annotation) if any(member is atom for atom in _ATOMS)
+            )
             self._classes = tuple(set(_named_classes(annotation)))
 
     def encode(self, value: Any) -> bytes:
@@ -174,13 +176,16 @@ class Signature:
 
     def _make_decoders(self, hints: Mapping[str, Any]) -> None:
         """Build one-step decoders, with and without the envelope, for calls that pass every argument by position."""
-        named = [hints.get(name, Any) for name in self._signature.parameters][: len(self._positional)]
-        row: Any = tuple[*[Any if hint is object else hint for hint in named]]  # type: ignore[misc]
+        positional_hints = [hints.get(name, Any) for name in self._signature.parameters][: len(self._positional)]
+        row: Any = tuple[*[Any if hint is object else hint for hint in positional_hints]]  # type: ignore[misc]
         together = Converter(row)
         if together.named is None:
             self._decode_all = together.decode
             plain = msgspec.defstruct(
-                "Plain", [("args", row) if named else ("args", row, ())], forbid_unknown_fields=True, gc=False
+                "Plain",
+                [("args", row) if positional_hints else ("args", row, ())],
+                forbid_unknown_fields=True,
+                gc=False,
             )
             self._decode_plain = Converter(plain).decode
 
@@ -198,7 +203,11 @@ class Signature:
     def named_parameters(self) -> list[inspect.Parameter]:
         """The handler's parameters, except ``*args`` and ``**kwargs``."""
         parameters = self._signature.parameters.values()
-        return [one for one in parameters if one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD)]
+        return [
+            parameter
+            for parameter in parameters
+            if parameter.kind not in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
+        ]
 
     def parse(self, name: str, text: str) -> Any:
         """Convert text that a person has typed to a value for one of the ``named_parameters``."""
@@ -221,10 +230,10 @@ class Signature:
 
     def encode(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[msgspec.Raw, msgspec.Raw]:
         """Encode the arguments of a call as a JSON array and a JSON object."""
-        shown = self._bind(args, kwargs)
+        is_shown = self._bind(args, kwargs)
         wire_args, wire_kwargs = EMPTY_ARGS, EMPTY_KWARGS
         if args:
-            wire_args = msgspec.Raw(b"[%b]" % b",".join([p.encode(value) for p, value in self._pairs(args, shown)]))
+            wire_args = msgspec.Raw(b"[%b]" % b",".join([p.encode(value) for p, value in self._pairs(args, is_shown)]))
         if kwargs:
             wire_kwargs = msgspec.Raw(b"{%b}" % b",".join([self._item(*item) for item in kwargs.items()]))
         return wire_args, wire_kwargs
@@ -233,10 +242,10 @@ class Signature:
         self, args: Sequence[Any], kwargs: Mapping[str, Any], gaps: Collection[int | str]
     ) -> tuple[msgspec.Raw, msgspec.Raw]:
         """Encode a call whose ``gaps`` (positions or names) await step results. They are checked once filled in."""
-        shown = self._bind(args, kwargs)
+        is_shown = self._bind(args, kwargs)
         by_position = [
             _encode_open(self._handler, value) if at in gaps else parameter.encode(value)
-            for at, (parameter, value) in enumerate(self._pairs(args, shown))
+            for at, (parameter, value) in enumerate(self._pairs(args, is_shown))
         ]
         by_name = [
             b"%b:%b" % (_encode(name), _encode_open(self._handler, value)) if name in gaps else self._item(name, value)
@@ -265,14 +274,14 @@ class Signature:
 
     def _decode_each(self, args: msgspec.Raw, kwargs: msgspec.Raw) -> tuple[list[Any], dict[str, Any]]:
         raw_args, raw_kwargs = self._parts(args, kwargs)
-        shown = self._bind(raw_args, raw_kwargs)
+        is_shown = self._bind(raw_args, raw_kwargs)
         try:
             return (
-                [parameter.decode(raw) for parameter, raw in self._pairs(raw_args, shown)],
+                [parameter.decode(raw) for parameter, raw in self._pairs(raw_args, is_shown)],
                 {name: self._by_name(name).decode(raw) for name, raw in raw_kwargs.items()} if raw_kwargs else {},
             )
         except Exception:
-            for parameter, raw in self._pairs(raw_args, shown):
+            for parameter, raw in self._pairs(raw_args, is_shown):
                 parameter.explain(raw)
             for name, raw in raw_kwargs.items():
                 self._by_name(name).explain(raw)
@@ -293,14 +302,16 @@ class Signature:
         raw_args, raw_kwargs = self._parts(args, kwargs)
         pairs = enumerate(self._pairs(raw_args, self._bind(raw_args, raw_kwargs)))
         values = [_GAP if at in gaps else parameter.decode(raw) for at, (parameter, raw) in pairs]
-        named = {name: _GAP if name in gaps else self._by_name(name).decode(raw) for name, raw in raw_kwargs.items()}
-        found = self.named(values, named)
+        keyword_values = {
+            name: _GAP if name in gaps else self._by_name(name).decode(raw) for name, raw in raw_kwargs.items()
+        }
+        arguments = self.named(values, keyword_values)
         for name, parameter in self._signature.parameters.items():
             if parameter.kind is parameter.VAR_KEYWORD:
-                found |= found.pop(name, {})
-            elif parameter.kind is parameter.VAR_POSITIONAL and any(item is _GAP for item in found.get(name, ())):
-                del found[name]
-        return {name: value for name, value in found.items() if value is not _GAP}
+                arguments |= arguments.pop(name, {})
+            elif parameter.kind is parameter.VAR_POSITIONAL and any(item is _GAP for item in arguments.get(name, ())):
+                del arguments[name]
+        return {name: value for name, value in arguments.items() if value is not _GAP}
 
     def _parts(self, args: msgspec.Raw, kwargs: msgspec.Raw) -> tuple[list[msgspec.Raw], dict[str, msgspec.Raw]]:
         try:
@@ -344,12 +355,12 @@ class Signature:
             ) from None
         return True
 
-    def _pairs(self, args: Sequence[Any], shown: bool) -> Iterable[tuple[Parameter | _Movable, Any]]:
+    def _pairs(self, args: Sequence[Any], is_shown: bool) -> Iterable[tuple[Parameter | _Movable, Any]]:
         parameters: Sequence[Parameter | _Movable] = self._positional
         if len(args) > len(parameters):
-            rest = self._rest or Parameter("*args", self._handler, Any)
-            parameters = [*parameters, *[rest] * (len(args) - len(parameters))]
-        if not shown:
+            variadic = self._rest or Parameter("*args", self._handler, Any)
+            parameters = [*parameters, *[variadic] * (len(args) - len(parameters))]
+        if not is_shown:
             parameters = [_Movable(parameter) for parameter in parameters]  # type: ignore[arg-type]
         return zip(parameters, args)  # noqa: B905  # the keyword alone costs 0.2 µs
 
@@ -411,13 +422,13 @@ def _resolved_return(function: Callable[..., Any]) -> Any:
 
 def _names_after(signature: inspect.Signature, positional: int) -> list[tuple[frozenset[str], frozenset[str]]]:
     """Return the required and the allowed keyword names after each possible number of positional arguments."""
-    named = [p for p in signature.parameters.values() if p.kind not in (p.VAR_POSITIONAL, p.VAR_KEYWORD)]
-    by_position, only_named = named[:positional], named[positional:]
+    parameters = [p for p in signature.parameters.values() if p.kind not in (p.VAR_POSITIONAL, p.VAR_KEYWORD)]
+    by_position, only_named = parameters[:positional], parameters[positional:]
     table = []
     for n in range(positional + 1):
-        left = by_position[n:] + only_named
-        required = frozenset(p.name for p in left if p.default is p.empty)
-        table.append((required, frozenset(p.name for p in left if p.kind is not p.POSITIONAL_ONLY)))
+        unfilled = by_position[n:] + only_named
+        required = frozenset(p.name for p in unfilled if p.default is p.empty)
+        table.append((required, frozenset(p.name for p in unfilled if p.kind is not p.POSITIONAL_ONLY)))
     return table
 
 

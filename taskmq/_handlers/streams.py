@@ -138,12 +138,12 @@ class StreamWriter:
                 size += len(value) + 1
             sealed = {mark: n for mark, n in self._newly_sealed.items() if n > self._sealed_earlier.get(mark, 0)}
             self._buffer, self._newly_sealed = [], {}
-            texts = {}
+            chunks_by_key = {}
             for group in groups if groups[0] or sealed else ():
                 chunk = Chunk(self._offset, attempt, epoch, group, sealed if group is groups[-1] else {})
-                texts[f"{EVENTS}{self._next_chunk}"] = _text(chunk)
+                chunks_by_key[f"{EVENTS}{self._next_chunk}"] = _text(chunk)
                 self._next_chunk, self._offset = self._next_chunk + 1, self._offset + len(group)
-            return texts
+            return chunks_by_key
 
     def _resume(self, chunks: list[Chunk]) -> None:
         """Continue after the stored chunks. ``emit`` cannot wait for them, so it may have accepted repeated events."""

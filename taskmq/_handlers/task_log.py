@@ -70,7 +70,7 @@ def _finish(store: Callable[[], object], context: Context, _: object) -> Awaitab
 
 
 def _last_lines(records: Iterable[logging.LogRecord]) -> list[tuple[int, str, str, str]]:
-    lines = deque((round(one.created * 1e6), one.levelname, one.name, _message(one)) for one in records)
+    lines = deque((round(record.created * 1e6), record.levelname, record.name, _message(record)) for record in records)
     size = sum(len(msgspec.json.encode(line)) + 1 for line in lines)
     while size > MAX_BYTES:
         size -= len(msgspec.json.encode(lines.popleft())) + 1

@@ -44,10 +44,10 @@ def _forwards_arguments(function: FunctionType, wrapped: Any) -> bool:
     cells = dict(zip(function.__code__.co_freevars, function.__closure__ or (), strict=True))
     names = {name: "wrapped" for name, cell in cells.items() if _content(cell) is wrapped}
     code = "\n".join(_steps(function.__code__, names | _starred(function.__code__)))
-    rest = code
+    remaining_code = code
     for call in _calls():
-        rest = rest.replace(call, "")
-    return rest != code and not _CHANGE.search(rest)
+        remaining_code = remaining_code.replace(call, "")
+    return remaining_code != code and not _CHANGE.search(remaining_code)
 
 
 def _content(cell: Any) -> Any:

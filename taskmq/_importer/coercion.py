@@ -77,32 +77,34 @@ class Cells:
         """Return whether the handler accepts an argument with this name."""
         return self.open or name in self._signature.parameters
 
-    def check(self, names: Collection[str], where: str) -> None:
-        """Raise ConfigError if the columns of the source ``where`` do not match the handler's parameters."""
+    def check(self, names: Collection[str], source_name: str) -> None:
+        """Raise ConfigError if the columns of the source ``source_name`` do not match the handler's parameters."""
         try:
             self._signature.bind(**dict.fromkeys(names))
         except TypeError as error:
             if may_fit(self._function, (), dict.fromkeys(names)):
                 return
             raise ConfigError(
-                f"the columns of {where} do not fit {self._name}{self._signature}: {error}; {self._choice(names)}"
+                f"the columns of {source_name} do not fit {self._name}{self._signature}: {error}; {self._choice(names)}"
             ) from error
 
     def fit_among(self, names: Collection[str]) -> bool:
         """Return whether a subset of these columns satisfies the handler's signature."""
-        known = [name for name in names if self.accepts(name)]
+        accepted_names = [name for name in names if self.accepts(name)]
         try:
-            self._signature.bind(**dict.fromkeys(known))
+            self._signature.bind(**dict.fromkeys(accepted_names))
         except TypeError:
             return False
-        return bool(known)
+        return bool(accepted_names)
 
     def _choice(self, names: Collection[str]) -> str:
         """Suggest options that select the right columns, ready to paste if surplus columns are the only problem."""
         if not self.fit_among(names):
             return "choose columns with --column-arg COLUMN or COLUMN=PARAMETER"
-        known = filter(self.accepts, names)
-        return f"select the others with {shlex.join(word for name in known for word in ('--column-arg', name))}"
+        accepted_names = filter(self.accepts, names)
+        return (
+            f"select the others with {shlex.join(word for name in accepted_names for word in ('--column-arg', name))}"
+        )
 
     def convert(self, line: int, cells: dict[str, str], point: bool = True) -> dict[str, Any]:
         """Convert cells to their parameters' types, or raise RowError. ``point`` means that decimals use a dot."""
@@ -114,8 +116,8 @@ class Cells:
                 continue
             try:
                 value = self._read(cell, annotation, point)
-            except _AmbiguousCell as question:
-                raise RowError(line, f"{name} is {cell!r}: {question}") from None
+            except _AmbiguousCell as ambiguity:
+                raise RowError(line, f"{name} is {cell!r}: {ambiguity}") from None
             except msgspec.ValidationError as error:
                 if cell.strip():
                     message = f"{name} is {cell!r}: {lower_first(error)}{_example(annotation)}"
@@ -157,13 +159,13 @@ class Cells:
         moments = dates(cell, self._order)
         for spelled, option in (
             (truths(cell), ""),
-            ([moment.isoformat() for moment in moments], _ORDER),
-            ([moment.date().isoformat() for moment in moments if moment.time() == time()], _ORDER),
+            ([reading.isoformat() for reading in moments], _ORDER),
+            ([reading.date().isoformat() for reading in moments if reading.time() == time()], _ORDER),
             (numbers(cell, self._decimal), _DECIMAL),
         ):
-            found = _one(spelled, annotation, option)
-            if found is not None and not (option == _DECIMAL and isinstance(found, datetime)):
-                return found
+            value = _one(spelled, annotation, option)
+            if value is not None and not (option == _DECIMAL and isinstance(value, datetime)):
+                return value
         return None
 
     def fix_row(self, line: int, values: dict[str, Any]) -> dict[str, Any]:
@@ -171,22 +173,22 @@ class Cells:
 
         Raises RowError.
         """
-        texts = {
+        cells = {
             name: str(value) for name, value in values.items() if _may_be_other(value) and not self._fits(name, value)
         }
-        if not texts:
+        if not cells:
             return values
-        read = self.convert(line, texts)
-        return {name: read.get(name, value) for name, value in values.items() if name in read or name not in texts}
+        read = self.convert(line, cells)
+        return {name: read.get(name, value) for name, value in values.items() if name in read or name not in cells}
 
     def _fits(self, name: str, value: Any) -> bool:
         try:
-            found = msgspec.convert(value, self._types.get(name, Any), dec_hook=from_data)
+            converted = msgspec.convert(value, self._types.get(name, Any), dec_hook=from_data)
         except msgspec.ValidationError:
             return False
         except TypeError:
             return True
-        return not (self._decimal and isinstance(found, decimal.Decimal))  # "1.234" may use a thousands separator
+        return not (self._decimal and isinstance(converted, decimal.Decimal))  # "1.234" may use a thousands separator
 
     def _empty(self, line: int, name: str, annotation: Any) -> Any:
         parameter = self._signature.parameters.get(name)

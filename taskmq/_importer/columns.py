@@ -43,23 +43,23 @@ class Columns:
         """The columns that are used, or None if all of them are."""
         return None if self.arguments is None else self._named
 
-    def check(self, header: Collection[str], where: str) -> None:
+    def check(self, header: Collection[str], source_name: str) -> None:
         """Raise ConfigError if the header lacks a column that an option names."""
         for name in self._named:
             if name not in header:
-                raise ConfigError(f"{where} has no column {name!r}; its columns are {', '.join(header)}")
+                raise ConfigError(f"{source_name} has no column {name!r}; its columns are {', '.join(header)}")
 
     def respelled(self, header: list[str], parameters: Collection[str]) -> list[str]:
         """Return the header, renamed to match options and parameters that differ only in case, spaces or
         punctuation.
         """
-        wanted = [*self._named, *(parameters if self.arguments is None else ())]
-        missing = [name for name in dict.fromkeys(wanted) if name not in header]
+        expected_names = [*self._named, *(parameters if self.arguments is None else ())]
+        missing = [name for name in dict.fromkeys(expected_names) if name not in header]
         folded = [_folded(name) for name in header]
         names = list(header)
         for name in missing:
             alike = _folded(name)
-            if folded.count(alike) == 1 and header[at := folded.index(alike)] not in wanted:
+            if folded.count(alike) == 1 and header[at := folded.index(alike)] not in expected_names:
                 names[at] = name
         return names
 

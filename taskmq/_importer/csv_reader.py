@@ -47,8 +47,8 @@ class Row(NamedTuple):
 class RowError(Exception):
     """A line of the file is invalid. ``line`` counts from 1."""
 
-    def __init__(self, line: int, what: str) -> None:
-        super().__init__(f"line {line:,}: {what}")
+    def __init__(self, line: int, problem: str) -> None:
+        super().__init__(f"line {line:,}: {problem}")
         self.line = line
 
 
@@ -129,18 +129,18 @@ def _layout(sample: list[str], first: int, fits: Fits | None, separator: str | N
                     # a single word on a later line may be a value
                     if (line == first or len(header) > 1) and fits(header):
                         return layout
-    found = [
+    layouts = [
         layout
         for candidate in tried
         if (layout := _at(sample, first, candidate)) and len(_heads(sample, layout)[0]) > 1
     ]
-    if len(found) > 1:
-        even = [layout for layout in found if len({len(cells) for cells in _heads(sample, layout)}) == 1]
-        found = even or found
-    if len(found) > 1:
-        names = " and ".join(f"{SEPARATORS[layout.separator]}s" for layout in found)
+    if len(layouts) > 1:
+        even = [layout for layout in layouts if len({len(cells) for cells in _heads(sample, layout)}) == 1]
+        layouts = even or layouts
+    if len(layouts) > 1:
+        names = " and ".join(f"{SEPARATORS[layout.separator]}s" for layout in layouts)
         raise RowError(first, f"{names} both split the header into columns; choose one with --separator")
-    return found[0] if found else Layout(first, separator or ",")
+    return layouts[0] if layouts else Layout(first, separator or ",")
 
 
 def _at(sample: list[str], line: int, separator: str) -> Layout | None:
@@ -187,20 +187,20 @@ def _rows(records: Iterator[tuple[int, list[str]]], header: list[str]) -> Iterat
 
 def _without_totals(rows: Iterator[Row], totals: Totals | None) -> Iterator[Row]:
     """Filter out rows labelled as a total that have empty cells or come last. Raise RowError unless told to skip."""
-    held = None
+    pending_row = None
     for row in rows:
-        if held is not None:
-            yield held
-            held = None
+        if pending_row is not None:
+            yield pending_row
+            pending_row = None
         name = next(iter(row.values.values())) or next(filter(None, row.values.values()), "")
         if not _TOTAL.fullmatch(name):
             yield row
         elif "" in row.values.values():
             _require_totals_option(row, name, totals)
         else:
-            held = row
-    if held is not None:
-        _require_totals_option(held, name, totals)
+            pending_row = row
+    if pending_row is not None:
+        _require_totals_option(pending_row, name, totals)
 
 
 def _require_totals_option(row: Row, name: str, totals: Totals | None) -> None:

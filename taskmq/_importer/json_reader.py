@@ -26,9 +26,9 @@ def read_objects(lines: Iterator[str]) -> Iterator[Row]:
         blank += 1
     else:
         return iter(())
-    again = chain([first], lines)
+    all_lines = chain([first], lines)
     over_lines = first.lstrip()[0] == "[" or first.strip() == "{"
-    return _scanned(again, blank + 1) if over_lines else _by_line(again, blank + 1)
+    return _scanned(all_lines, blank + 1) if over_lines else _by_line(all_lines, blank + 1)
 
 
 def _by_line(lines: Iterator[str], number: int) -> Iterator[Row]:
@@ -43,8 +43,8 @@ def _row(line: int, text: str, decode: Any) -> Row:
         value = decode(text)
     except (msgspec.DecodeError, RecursionError) as error:
         offset = _BYTE_OFFSET.search(str(error))
-        rest = text.encode()[int(offset[1]) :].decode(errors="replace") if offset else ""
-        raise RowError(line, f"not JSON: {error}{_at(rest)}") from error
+        remainder = text.encode()[int(offset[1]) :].decode(errors="replace") if offset else ""
+        raise RowError(line, f"not JSON: {error}{_at(remainder)}") from error
     if not isinstance(value, dict):
         raise RowError(line, f"not a JSON object but {_kind(value)}")
     return Row(line, value)
@@ -70,13 +70,13 @@ def _scanned(lines: Iterator[str], line: int) -> Iterator[Row]:
         try:
             _, end = scan(text, at)
         except (json.JSONDecodeError, RecursionError) as error:
-            rest = text[at:]
+            remainder = text[at:]
             cut = isinstance(error, json.JSONDecodeError) and error.pos >= len(text.rstrip()) - 1
-            more = _chunk(lines, max(_CHUNK, len(rest))) if cut or _within_a_value(error) else ""
-            if more:
-                text, at = rest + more, 0
+            next_chunk = _chunk(lines, max(_CHUNK, len(remainder))) if cut or _within_a_value(error) else ""
+            if next_chunk:
+                text, at = remainder + next_chunk, 0
                 continue
-            if not rest and not array:
+            if not remainder and not array:
                 return
             if cut:
                 raise RowError(line, "the file ends in the middle of a JSON value") from error
@@ -97,19 +97,19 @@ def _within_a_value(error: Exception) -> bool:
 
 def _chunk(lines: Iterator[str], size: int) -> str:
     """Read and join lines until they reach this size or the input ends."""
-    taken = []
+    chunk_lines = []
     for line in lines:
-        taken.append(line)
+        chunk_lines.append(line)
         size -= len(line)
         if size <= 0:
             break
-    return "".join(taken)
+    return "".join(chunk_lines)
 
 
-def _at(rest: str) -> str:
+def _at(remainder: str) -> str:
     """Quote the text at an error's position, which shows a comment, ``NaN`` or code fence better than an offset."""
-    rest = rest.strip()
-    return f", at {rest[:20]!r}" if rest else ""
+    remainder = remainder.strip()
+    return f", at {remainder[:20]!r}" if remainder else ""
 
 
 def _kind(value: Any) -> str:

@@ -52,8 +52,8 @@ def numbers(text: str, decimal: Decimal | None) -> list[str]:
     readings = []
     for sign in [_POINTS[decimal]] if decimal else _POINTS.values():
         if match := _NUMBERS[sign].fullmatch(text):
-            whole = re.sub(r"\D", "", match[2]) or "0"
-            readings.append(f"{match[1]}{whole}" + (f".{match[4]}" if match[4] else "") + (match[5] or ""))
+            integer_part = re.sub(r"\D", "", match[2]) or "0"
+            readings.append(f"{match[1]}{integer_part}" + (f".{match[4]}" if match[4] else "") + (match[5] or ""))
     return list(dict.fromkeys(readings))
 
 
@@ -72,11 +72,11 @@ def dates(text: str, order: Order | None) -> list[datetime]:
     else:
         day, month = (third, second, first), (third, first, second)
         spelled = [month] if order == "month-first" else [day] if order or sign == "." else [day, month]
-    found = []
+    readings = []
     for year, month_, day_ in spelled:
         with suppress(ValueError):
-            found.append(datetime.fromisoformat(f"{year}-{month_:0>2}-{day_:0>2}T{_clock(time or '0:00')}"))
-    return list(dict.fromkeys(found))
+            readings.append(datetime.fromisoformat(f"{year}-{month_:0>2}-{day_:0>2}T{_clock(time or '0:00')}"))
+    return list(dict.fromkeys(readings))
 
 
 def with_full_year(text: str, first_year: int) -> str | None:

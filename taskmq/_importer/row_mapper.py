@@ -125,25 +125,25 @@ class Recipe:
             return cells is not None and cells.fit_among(self.columns.respelled(header, cells.parameters))
         return True
 
-    def _matched(self, header: list[str], where: str) -> list[str]:
+    def _matched(self, header: list[str], source_name: str) -> list[str]:
         """Return the column names as the options and the handler spell them. Raise ConfigError if they do not match.
 
         A header that already matches is left unchanged, which keeps its rows' keys stable.
         """
         try:
-            self._check_header(header, where)
+            self._check_header(header, source_name)
         except ConfigError:
             names = self.columns.respelled(header, self.cells.parameters if self.cells else ())
             if names == header:
                 raise
-            self._check_header(names, where)
+            self._check_header(names, source_name)
             return names
         return header
 
-    def _check_header(self, header: list[str], where: str) -> None:
-        self.columns.check(header, where)
+    def _check_header(self, header: list[str], source_name: str) -> None:
+        self.columns.check(header, source_name)
         if self.cells is not None:
-            self.cells.check(self._arguments_of()(Row(1, dict.fromkeys(header))), where)
+            self.cells.check(self._arguments_of()(Row(1, dict.fromkeys(header))), source_name)
 
     def _message(
         self, row: Row, arguments: dict[str, Any], keys: RowKeys, point: bool, task: BoundTask[..., Any]

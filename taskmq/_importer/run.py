@@ -96,8 +96,8 @@ class Publication:
             faults.add(fault)
         if faults.first:
             detail = "; ".join(str(fault) for fault in faults.first)
-            others = f"; {counted(faults.more, 'more row is', 'more rows are')} wrong" if faults.more else ""
-            raise InvalidArgument(f"{self.source.name}, {detail}{others}; nothing was published") from faults.first[0]
+            suffix = f"; {counted(faults.more, 'more row is', 'more rows are')} wrong" if faults.more else ""
+            raise InvalidArgument(f"{self.source.name}, {detail}{suffix}; nothing was published") from faults.first[0]
         return count
 
     def run(self, progress: Callable[[int], None]) -> Counts:
@@ -140,13 +140,13 @@ class Publication:
 
     def _describe(self, conflict: IdempotencyConflict, batch: Iterable[Item]) -> str:
         lines = [f"{line:,}" for line, message in batch if message.key == conflict.key]
-        where = f"line {' and line '.join(lines)}: the key {conflict.key!r}"
+        subject = f"line {' and line '.join(lines)}: the key {conflict.key!r}"
         detail = f" ({', '.join(conflict.differs)})" if conflict.differs else ""
         if self.recipe.columns.key is not None:
             column = self.recipe.columns.key
-            return f"{where} belongs to a row or task with other content{detail}; the keys in {column} must be unique"
+            return f"{subject} belongs to a row or task with other content{detail}; the keys in {column} must be unique"
         return (
-            f"{where} belongs to task {conflict.task_id}, published with other options{detail}; "
+            f"{subject} belongs to task {conflict.task_id}, published with other options{detail}; "
             "--skip-conflicts leaves such rows as they are, another --source-id publishes all rows once more"
         )
 

@@ -16,7 +16,11 @@ Values = Mapping[str, Mapping[str, str]]
 def read(store: object, messages: Sequence[Message]) -> Values:
     """Return the values of those of these tasks that have any."""
     task_ids = [message.id for message in messages]
-    return {task_id: own for task_id, own in zip(task_ids, stored_values(store, task_ids), strict=True) if own}
+    return {
+        task_id: task_values
+        for task_id, task_values in zip(task_ids, stored_values(store, task_ids), strict=True)
+        if task_values
+    }
 
 
 def suspended(store: object, messages: Sequence[Message]) -> list[Message]:
@@ -32,17 +36,17 @@ def write(store: object, messages: Sequence[Message], values: Values) -> None:
     for message in messages:
         if message.id in values:
             by_queue[message.queue][message.id] = values[message.id]
-    for queue, own in by_queue.items():
-        checkpoints_of(store, "moving a long task").replace_checkpoints(queue, own)
+    for queue, queue_values in by_queue.items():
+        checkpoints_of(store, "moving a long task").replace_checkpoints(queue, queue_values)
 
 
 def forward_messages(source: object, target: object, messages: Sequence[Message]) -> None:
     """Deliver the messages that reached tasks at the source after their copy was made. Call it after ``let_go``."""
     final = read(source, messages)
     copied = read(target, [message for message in messages if message.id in final]) if final else {}
-    for task_id, own in final.items():
-        new_keys = own.keys() - copied.get(task_id, {}).keys()
-        named = {key: key for key in new_keys if key.startswith(MESSAGE) and topic_of(key) is None}
-        posts = {own[key]: key for key in new_keys if key.startswith(POST)}
-        for message_key, key in sorted((named | posts).items(), key=lambda item: (len(item[0]), item[0])):
-            checkpoints_of(target, "moving a long task").send_message(task_id, key, own[message_key])
+    for task_id, task_values in final.items():
+        new_keys = task_values.keys() - copied.get(task_id, {}).keys()
+        named_messages = {key: key for key in new_keys if key.startswith(MESSAGE) and topic_of(key) is None}
+        posts = {task_values[key]: key for key in new_keys if key.startswith(POST)}
+        for message_key, key in sorted((named_messages | posts).items(), key=lambda item: (len(item[0]), item[0])):
+            checkpoints_of(target, "moving a long task").send_message(task_id, key, task_values[message_key])

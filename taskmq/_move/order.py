@@ -44,11 +44,11 @@ def to_append_again(current: Sequence[Entry], appended: Container[str] | None) -
     and all tasks are sorted by time.
     """
     if appended is None:
-        wanted = sorted(current)
+        target_order = sorted(current)
     else:
         groups = [[entry for entry in current if (entry.id in appended) is side] for side in (True, False)]
-        wanted = list(heapq.merge(*groups))
+        target_order = list(heapq.merge(*groups))
     in_place = 0
     for entry in current:
-        in_place += entry == wanted[in_place]
-    return [entry.id for entry in wanted[in_place:]]
+        in_place += entry == target_order[in_place]
+    return [entry.id for entry in target_order[in_place:]]

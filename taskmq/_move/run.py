@@ -127,18 +127,18 @@ class Move:
         """Return the source's queues. Raise ConfigError, InvalidArgument or QueueFull if they cannot move."""
         if _is_same_store(self.source, self.target):
             raise ConfigError("--from and --to refer to the same store")
-        found = self.source.stats(self.queues)
-        if missing := sorted(set(self.queues) - {stats.name for stats in found}):
+        source_stats = self.source.stats(self.queues)
+        if missing := sorted(set(self.queues) - {stats.name for stats in source_stats}):
             raise ConfigError(f"the store that --from names has no queue {missing[0]!r}")
-        there = self._target_stats(found)  # raises ConfigError for a name that the target does not allow
-        for stats in found:
-            if stats.name not in there:
+        target_stats = self._target_stats(source_stats)  # raises ConfigError for a name that the target does not allow
+        for stats in source_stats:
+            if stats.name not in target_stats:
                 continue
-            config = there[stats.name].config if _has_settings(there[stats.name]) else stats.config
-            check_reorder(there[stats.name], config)
+            config = target_stats[stats.name].config if _has_settings(target_stats[stats.name]) else stats.config
+            check_reorder(target_stats[stats.name], config)
             max_queued = config.max_queued
             if max_queued is not None and not self._is_marked(self.target, stats.name):
-                queued = waiting(there[stats.name])
+                queued = waiting(target_stats[stats.name])
                 if queued + waiting(stats) > max_queued:
                     raise QueueFull(
                         f"queue {stats.name!r} has {counted(queued, 'task')} waiting at the new store "
@@ -148,12 +148,16 @@ class Move:
                         max_queued=max_queued,
                         queued=queued,
                     )
-        if len(found) > 1 and _OVER_QUEUES in self.target.limitations and _OVER_QUEUES not in self.source.limitations:
-            self._check_limits([stats.name for stats in found])
-        return found
+        if (
+            len(source_stats) > 1
+            and _OVER_QUEUES in self.target.limitations
+            and _OVER_QUEUES not in self.source.limitations
+        ):
+            self._check_limits([stats.name for stats in source_stats])
+        return source_stats
 
-    def _target_stats(self, found: Sequence[QueueStats]) -> dict[str, QueueStats]:
-        names = [stats.name for stats in found]
+    def _target_stats(self, source_stats: Sequence[QueueStats]) -> dict[str, QueueStats]:
+        names = [stats.name for stats in source_stats]
         return {stats.name: stats for stats in self.target.stats(names)} if names else {}
 
     def _check_limits(self, names: Sequence[str]) -> None:
@@ -175,15 +179,15 @@ class Move:
         Raise TaskMQError if another move into the target is in progress, and any error of ``check`` or ``publish``. It
         is safe to repeat after any failure.
         """
-        found = self.check()
-        names = [stats.name for stats in found]
+        source_stats = self.check()
+        names = [stats.name for stats in source_stats]
         self._acquire_lock()
         try:
             begun = [name for name in names if self._was_interrupted(name)]
-            there, served = self._target_stats(found), self._served_too_early(names)
+            target_stats, served = self._target_stats(source_stats), self._served_too_early(names)
             stop_schedules(self.source, self.queues)
-            for stats in found:
-                self._pause_queue(stats, there.get(stats.name))
+            for stats in source_stats:
+                self._pause_queue(stats, target_stats.get(stats.name))
             resumed = {key for name in names for key in self._resume_partitions(self.target, name)}
             for name in names:
                 self._resume_partitions(self.source, name)
@@ -204,7 +208,7 @@ class Move:
 
     def _left(self, names: Sequence[str]) -> Left:
         now = self.source.stats(names) if names else []
-        running, dead = sum(one.running for one in now), sum(one.dead for one in now)
+        running, dead = sum(stats.running for stats in now), sum(stats.dead for stats in now)
         return Left(running, self._stay["behind"], self._stay["steps"], dead, len(self.conflicts), self._stay["full"])
 
     def _acquire_lock(self) -> None:
@@ -249,17 +253,21 @@ class Move:
         store.unlock(mark, self._owner)
         return False
 
-    def _pause_queue(self, stats: QueueStats, there: QueueStats | None) -> None:
+    def _pause_queue(self, stats: QueueStats, target_stats: QueueStats | None) -> None:
         """Pause a queue in both stores, and copy its settings if the target has none."""
         worked = self._is_active(self.source, stats)
-        if worked if there is None else self._is_active(self.target, there):
+        if worked if target_stats is None else self._is_active(self.target, target_stats):
             self.target.lock(self._mark(stats.name), _MOVE_LOCK, _MARK_DURATION)
         if worked:
             self.source.lock(self._mark(stats.name), _MOVE_LOCK, _MARK_DURATION)
         self.target.lock(self._mark(stats.name, _UNFINISHED, ""), _MOVE_LOCK, _MARK_DURATION)
         default = QueueConfig()
-        if there is None or not _has_settings(there):
-            values = {one.name: getattr(stats.config, one.name) for one in fields(QueueConfig) if one.name != "paused"}
+        if target_stats is None or not _has_settings(target_stats):
+            values = {
+                setting.name: getattr(stats.config, setting.name)
+                for setting in fields(QueueConfig)
+                if setting.name != "paused"
+            }
             changes = {name: value for name, value in values.items() if value != getattr(default, name)}
             self.target.change_queue(stats.name, {**changes, "paused": True})
         else:
@@ -300,7 +308,9 @@ class Move:
         blocked: set[PartitionKey] = set()
         oldest: dict[PartitionKey, int] = {}
         stats = self.source.stats(names) if names else []
-        for key, message in self._ordered(self.source, [one.name for one in stats if one.partitions or one.scheduled]):
+        for key, message in self._ordered(
+            self.source, [queue.name for queue in stats if queue.partitions or queue.scheduled]
+        ):
             oldest.setdefault(key, created_at(message))
             if _belongs_to_workflow(message):
                 blocked.add(key)
@@ -323,12 +333,12 @@ class Move:
             entries: dict[PartitionKey, list[Entry]] = defaultdict(list)
             for position, (key, message) in enumerate(tasks):
                 entries[key].append(Entry(created_at(message), position, message.id))
-            found = {
+            ids_by_partition = {
                 key: to_append_again(current, None if key[0] in interrupted or key in resumed else self._appended[key])
                 for key, current in entries.items()
                 if key[0] in interrupted or key in resumed or key in self._appended
             }
-            return {key: ids for key, ids in found.items() if ids and key not in self.unsorted}
+            return {key: ids for key, ids in ids_by_partition.items() if ids and key not in self.unsorted}
 
         for rounds_left in reversed(range(_SORT_ROUNDS)):
             keys = misplaced(self._ordered(self.target, queues)).keys()
@@ -486,11 +496,13 @@ def _copy(store: MovingStore, messages: Sequence[Message], values: checkpoints.V
     """
     checkpoints.write(store, messages, values)
     pairs = list(zip(messages, _send(store, messages), strict=True))
-    own = [message for message, receipt in pairs if receipt.id == message.id]  # else another task has its key
-    known = [receipt.id for message, receipt in pairs if receipt.duplicate and receipt.id == message.id]
-    infos = store.get(known) if known else []
+    copied_messages = [
+        message for message, receipt in pairs if receipt.id == message.id
+    ]  # else another task has its key
+    existing_ids = [receipt.id for message, receipt in pairs if receipt.duplicate and receipt.id == message.id]
+    infos = store.get(existing_ids) if existing_ids else []
     ran = {info.id for info in infos if info is not None and info.reason != MOVED and not _waits(info)}
-    back = [message for message in own if message.id not in ran]
+    back = [message for message in copied_messages if message.id not in ran]
     if any(info is None or info.reason == MOVED for info in infos):
         _delete(store, [message.id for message in back])
         checkpoints.write(store, back, values)
@@ -531,12 +543,12 @@ def _belongs_to_workflow(message: Message) -> bool:
     return is_step(message.id) or (b'"returned"' in message.body and envelope.decode(message.body).returned is not None)
 
 
-def _is_same_store(one: MovingStore, other: MovingStore) -> bool:
+def _is_same_store(first: MovingStore, other: MovingStore) -> bool:
     """Return whether two stores are the same, by testing if a named lease taken in one is held in the other."""
     name = f"{_MOVE_LOCK}:{new_id()}"
-    one.lock(name, "one", _LEASE)
+    first.lock(name, "one", _LEASE)
     try:
         return not other.lock(name, "other", _LEASE)
     finally:
         other.unlock(name, "other")
-        one.unlock(name, "one")
+        first.unlock(name, "one")

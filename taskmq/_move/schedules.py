@@ -31,14 +31,18 @@ def stop_schedules(source: Store, queues: Sequence[str]) -> None:
 
 def transfer_schedules(source: Store, target: Store, queues: Sequence[str]) -> int:
     """Let the stopped schedules continue at the new store, and return how many it did not have before."""
-    stopped = [one for one in _read(source, queues) if (moved := one.schedule.state.moved) and not moved.complete]
+    stopped = [
+        stored for stored in _read(source, queues) if (moved := stored.schedule.state.moved) and not moved.complete
+    ]
     added = 0
     for page in _pages(stopped):
         now, resumed = target.now(), [_resumed(stored.schedule) for stored in page]
         writes = [_scheduler.writing(None, schedule.name, schedule, now, ()) for schedule in resumed]
         for schedule, is_new in zip(resumed, scheduling(target).write_schedules(writes), strict=True):
             added += is_new or _merge_into(target, schedule)
-        marks = [_mark(one, Moved(new.state.paused, complete=True)) for one, new in zip(page, resumed, strict=True)]
+        marks = [
+            _mark(stored, Moved(new.state.paused, complete=True)) for stored, new in zip(page, resumed, strict=True)
+        ]
         scheduling(source).write_schedules(marks)
     return added
 
@@ -71,13 +75,13 @@ def _merge_into(target: Store, arriving: Schedule) -> bool:
         if existing is None or existing.state.moved is not None:
             returned = True
             return arriving
-        own, other = existing.state, arriving.state
-        at = max(own.at, other.at)
+        existing_state, other = existing.state, arriving.state
+        at = max(existing_state.at, other.at)
         first, second = (schedule.versions[-1].definition for schedule in (existing, arriving))
-        if not own.history and not other.paused and same_times(first, second, other.at):
+        if not existing_state.history and not other.paused and same_times(first, second, other.at):
             at = other.at  # a run that fell due between the last old worker and the first new one follows misfire
-        tasks = tuple(dict.fromkeys((*other.tasks, *own.tasks)))[-2:]
-        return existing._replace(state=replace(own, at=at, tasks=tasks))
+        tasks = tuple(dict.fromkeys((*other.tasks, *existing_state.tasks)))[-2:]
+        return existing._replace(state=replace(existing_state, at=at, tasks=tasks))
 
     with suppress(InvalidArgument):  # the new store's schedule is damaged, which its workers report
         _scheduler.change(target, arriving.name, merged)

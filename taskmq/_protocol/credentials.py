@@ -58,18 +58,18 @@ class Credentials:
         """Read a credentials file. Raise ConfigError if it is unreadable, invalid or accessible to other users."""
         data = _read_private(path)
         try:
-            found = msgspec.json.decode(data, type=_File)
+            content = msgspec.json.decode(data, type=_File)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise ConfigError(f"{path} is not a credentials file: {error}") from None
-        if found.format != FORMAT:
-            raise ConfigError(f"{path} has format {found.format}; this version of taskmq reads format {FORMAT}")
+        if content.format != FORMAT:
+            raise ConfigError(f"{path} has format {content.format}; this version of taskmq reads format {FORMAT}")
         return cls(
-            token=found.token,
-            url=found.url,
-            application=found.application,
-            namespace=found.namespace,
-            environment=found.environment,
-            queue=found.queue,
+            token=content.token,
+            url=content.url,
+            application=content.application,
+            namespace=content.namespace,
+            environment=content.environment,
+            queue=content.queue,
         )
 
 

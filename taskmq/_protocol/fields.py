@@ -59,9 +59,11 @@ def _members(annotation: Any) -> tuple[Any, ...]:
 
 def unconstrained(annotation: Any) -> Any:
     """Return a type without its ranges and patterns."""
-    return reduce(or_, (get_args(one)[0] if get_origin(one) is Annotated else one for one in _members(annotation)))
+    return reduce(
+        or_, (get_args(member)[0] if get_origin(member) is Annotated else member for member in _members(annotation))
+    )
 
 
 def required(annotation: Any) -> Any:
     """Return a type without None and UNSET."""
-    return reduce(or_, (one for one in _members(annotation) if one not in (NoneType, UnsetType)))
+    return reduce(or_, (member for member in _members(annotation) if member not in (NoneType, UnsetType)))

@@ -15,5 +15,5 @@ def may_scrape(client: str | None, header: Callable[[str], str | None], token: s
     """Return whether a client with this address and these headers may read the metrics."""
     if client is not None and is_loopback(client) and not any(header(name) for name in _FORWARDED):
         return True
-    given = (header("authorization") or "").removeprefix("Bearer ").strip()
-    return token is not None and hmac.compare_digest(given.encode(), token.encode())
+    presented_token = (header("authorization") or "").removeprefix("Bearer ").strip()
+    return token is not None and hmac.compare_digest(presented_token.encode(), token.encode())

@@ -78,12 +78,12 @@ def _check_containers(data: bytes) -> None:
             raise NotStrict(f"more than {MAX_CONTAINERS:,} arrays and objects: split the request", "body")
 
 
-def check_depth(value: Any, field: str | None, most: int = MAX_DEPTH) -> None:
-    """Raise NotStrict if a decoded value is nested more than ``most`` levels deep."""
+def check_depth(value: Any, field: str | None, max_depth: int = MAX_DEPTH) -> None:
+    """Raise NotStrict if a decoded value is nested more than ``max_depth`` levels deep."""
     level, values = 0, [value] if isinstance(value, _NESTING) else []
     while values:
         level += 1
-        if level > most:
+        if level > max_depth:
             raise NotStrict(f"nested more than {MAX_DEPTH} levels deep", field)
         values = [w for v in values for w in (v.values() if isinstance(v, dict) else v) if isinstance(w, _NESTING)]
 

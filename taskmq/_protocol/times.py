@@ -23,12 +23,12 @@ def parse_time(text: str) -> int:
     if (hours is not None and int(hours) > 23) or (minutes is not None and int(minutes) > 59):
         raise ValueError("the UTC offset is out of range")
     try:
-        moment = datetime(
+        parsed = datetime(
             *(int(year), int(month), int(day), int(hour), int(minute), int(second)),
             microsecond=int((fraction or "").ljust(6, "0")),
             tzinfo=timezone(-offset if sign == "-" else offset),
         )
-        us = (moment - _EPOCH) // _MICROSECOND
+        us = (parsed - _EPOCH) // _MICROSECOND
     except (ValueError, OverflowError) as error:
         raise ValueError(f"not a time: {error}") from None
     if not 0 <= us <= MAX_TIME:

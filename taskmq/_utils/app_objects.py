@@ -9,21 +9,21 @@ from typing import Any
 from taskmq.errors import ConfigError, TaskMQError
 
 
-def is_celery_app(found: object) -> bool:
+def is_celery_app(candidate: object) -> bool:
     """Return whether the object is a Celery app, without importing Celery."""
     celery = sys.modules.get("celery.app.base")
-    return celery is not None and isinstance(found, celery.Celery)
+    return celery is not None and isinstance(candidate, celery.Celery)
 
 
-def as_app(found: Any) -> Any:
+def as_app(candidate: Any) -> Any:
     """Return the taskmq app that runs a Celery app's tasks, and any other object unchanged.
 
     Raise ConfigError if the Celery app's settings or tasks cannot be loaded.
     """
-    if not is_celery_app(found):
-        return found
+    if not is_celery_app(candidate):
+        return candidate
     try:
-        return import_module("taskmq.celery.worker").load(found)
+        return import_module("taskmq.celery.worker").load(candidate)
     except TaskMQError:
         raise
     except (Exception, SystemExit) as error:

@@ -48,8 +48,8 @@ def _cpu_quotas(root: Path) -> Iterator[float]:
         path = PurePosixPath(group.lstrip("/"))
         for folder in (path, *path.parents):
             with suppress(OSError, ValueError, ZeroDivisionError):  # no such file, or "max" for no quota
-                texts = [(root / "sys/fs/cgroup" / mount / folder / name).read_text() for name in file_names]
-                quota, period = map(int, " ".join(texts).split())
+                contents = [(root / "sys/fs/cgroup" / mount / folder / name).read_text() for name in file_names]
+                quota, period = map(int, " ".join(contents).split())
                 if quota > 0:
                     yield quota / period
 

@@ -31,44 +31,44 @@ class Moment(NamedTuple):
         return now + self.us if self.relative else self.us
 
 
-def seconds(what: str, value: Any, low: float, high: float) -> float:
-    """Convert a duration to seconds. Raise InvalidArgument, naming ``what``, if it is invalid or out of range."""
-    number = _as_seconds(what, value)
+def seconds(name: str, value: Any, low: float, high: float) -> float:
+    """Convert a duration to seconds. Raise InvalidArgument, naming ``name``, if it is invalid or out of range."""
+    number = _as_seconds(name, value)
     if not low <= number <= high:
-        raise InvalidArgument(f"{what} {short(value)} is not within {_human(low)} to {_human(high)}")
+        raise InvalidArgument(f"{name} {short(value)} is not within {_human(low)} to {_human(high)}")
     return number
 
 
-def microseconds(what: str, value: Any, low: float, high: float) -> int:
+def microseconds(name: str, value: Any, low: float, high: float) -> int:
     """Convert a duration to whole microseconds. The range is given in seconds, as for ``seconds``."""
-    return round(seconds(what, value, low, high) * 1e6)
+    return round(seconds(name, value, low, high) * 1e6)
 
 
-def moment(what: str, value: Any) -> Moment:
+def moment(name: str, value: Any) -> Moment:
     """Convert a duration or aware datetime to a Moment. Raise InvalidArgument if invalid or over ten years ahead."""
     if isinstance(value, datetime):
         if value.tzinfo is None or value.utcoffset() is None:
             raise InvalidArgument(
-                f"{what} {value!r} has no time zone: give an aware datetime, e.g. datetime(…, tzinfo=timezone.utc)"
+                f"{name} {value!r} has no time zone: give an aware datetime, e.g. datetime(…, tzinfo=timezone.utc)"
             )
         if value.timestamp() - time.time() > TEN_YEARS:
-            raise InvalidArgument(f"{what} {value.isoformat()} is more than ten years ahead")
+            raise InvalidArgument(f"{name} {value.isoformat()} is more than ten years ahead")
         return Moment(round(value.timestamp() * 1e6), relative=False)
-    return Moment(microseconds(what, value, 0.0, TEN_YEARS), relative=True)
+    return Moment(microseconds(name, value, 0.0, TEN_YEARS), relative=True)
 
 
 def as_datetime(us: int, zone: str) -> datetime:
     """Convert a stored time to an aware datetime in a time zone, or in UTC if this machine does not know the zone."""
     from zoneinfo import ZoneInfo  # imported lazily to keep startup fast
 
-    moment = datetime.fromtimestamp(us // 1_000_000, UTC).replace(microsecond=us % 1_000_000)
+    utc_time = datetime.fromtimestamp(us // 1_000_000, UTC).replace(microsecond=us % 1_000_000)
     try:
-        return moment if zone == "UTC" else moment.astimezone(ZoneInfo(zone))
+        return utc_time if zone == "UTC" else utc_time.astimezone(ZoneInfo(zone))
     except (LookupError, ValueError, OSError):
-        return moment
+        return utc_time
 
 
-def _as_seconds(what: str, value: Any) -> float:
+def _as_seconds(name: str, value: Any) -> float:
     if isinstance(value, timedelta):
         return value.total_seconds()
     if isinstance(value, str):
@@ -83,7 +83,7 @@ def _as_seconds(what: str, value: Any) -> float:
         if math.isfinite(number):
             return number
     raise InvalidArgument(
-        f'{what} {short(value)} is not a duration: use seconds, a string such as "30s" or "5m", or a timedelta'
+        f'{name} {short(value)} is not a duration: use seconds, a string such as "30s" or "5m", or a timedelta'
     )
 
 

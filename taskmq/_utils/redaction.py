@@ -131,9 +131,11 @@ def as_line(value: Any) -> str:
 def call_of(task: Any, handler: Any, hide: Pattern[str] = HIDE, between: str = ", ") -> str:
     """Format a ``TaskInfo``'s arguments as in a call, with secrets masked and with names if all of them have one."""
     args, kwargs = redacted_call(task, handler, hide)
-    named = dict(zip(parameters_of(None if handler is None else handler.names_from).positional, args, strict=False))
-    if len(named) == len(args) and named.keys().isdisjoint(kwargs):
-        args, kwargs = [], named | kwargs
+    named_args = dict(
+        zip(parameters_of(None if handler is None else handler.names_from).positional, args, strict=False)
+    )
+    if len(named_args) == len(args) and named_args.keys().isdisjoint(kwargs):
+        args, kwargs = [], named_args | kwargs
     return (
         between.join([*map(as_line, args), *(f"{name}={as_line(value)}" for name, value in kwargs.items())]) or "none"
     )

@@ -438,7 +438,10 @@ if sys.platform == "win32":
 
         function = ctypes.WinDLL(library, use_last_error=True)[name]
         function.restype = ctypes.c_void_p if name.startswith(("Create", "Open")) else ctypes.c_int
-        return function(*(one if isinstance(one, str) else ctypes.c_void_p(one) for one in arguments)) or 0
+        return (
+            function(*(argument if isinstance(argument, str) else ctypes.c_void_p(argument) for argument in arguments))
+            or 0
+        )
 
     def _start_python(arguments: Sequence[str], env: Mapping[str, str], **options: Any) -> tuple[Popen[bytes], Any]:
         """Start Python where Ctrl-C does not reach it, and return the process and its job object.

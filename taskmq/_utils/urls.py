@@ -93,9 +93,9 @@ def _mask_match(match: re.Match[str]) -> str:
 
 def _mask_url(url: str, depth: int) -> str:
     start, end = _password_span(url)
-    head, rest = (f"{url[:start]}{MASK}", url[end:]) if start < end else ("", _SECRET_USER.sub(rf"\1{MASK}@", url))
-    own, *nested = _NESTED_URL.split(rest)
-    masked = head + _SECRET_OPTION.sub(rf"\1{MASK}", own)
+    head, remainder = (f"{url[:start]}{MASK}", url[end:]) if start < end else ("", _SECRET_USER.sub(rf"\1{MASK}@", url))
+    outer_url, *nested = _NESTED_URL.split(remainder)
+    masked = head + _SECRET_OPTION.sub(rf"\1{MASK}", outer_url)
     for option, value in zip(nested[::2], nested[1::2], strict=True):
         masked += option + _mask_nested(value, depth)
     return _TOKEN.sub(rf"\1{MASK}", masked)
@@ -162,11 +162,11 @@ def _nested_problem(value: str) -> str | None:
     return problem and f"in the nested URL, {problem}; then percent-encode the whole nested URL"
 
 
-def check_files(shown: str, options: Mapping[str, str], names: Iterable[str]) -> None:
+def check_files(redacted_url: str, options: Mapping[str, str], names: Iterable[str]) -> None:
     """Raise ConfigError unless this process can read the files that these options of a URL name."""
     for name in names:
         if name in options and not os.access(options[name], os.R_OK):
-            raise ConfigError(f"{shown}: {name}={options[name]}: there is no such file, or it is not readable")
+            raise ConfigError(f"{redacted_url}: {name}={options[name]}: there is no such file, or it is not readable")
 
 
 def sqlite_file(url: str) -> Path | None:
@@ -186,8 +186,8 @@ def scheme_of(url: str) -> str:
 
 def with_own_scheme(url: str) -> str:
     """Return the URL with taskmq's name for its scheme: ``postgres://…`` becomes ``postgresql://…``."""
-    given, separator, rest = url.partition("://")
-    return _SCHEME_ALIASES.get(given.lower(), given) + separator + rest
+    scheme, separator, remainder = url.partition("://")
+    return _SCHEME_ALIASES.get(scheme.lower(), scheme) + separator + remainder
 
 
 def address_of(text: str) -> tuple[str, int]:

@@ -31,10 +31,10 @@ def as_text(value: Any) -> Any:
     return str(value) if isinstance(value, UUID) else value
 
 
-def check_name(what: str, value: Any) -> str:
+def check_name(subject: str, value: Any) -> str:
     """Return a valid queue or handler name, or raise InvalidArgument."""
     if not isinstance(value, str) or not _NAME.match(value):
-        raise InvalidArgument(f"{what} {short(value)} is not 1 to 128 characters of A-Za-z0-9_.:/{{}}-")
+        raise InvalidArgument(f"{subject} {short(value)} is not 1 to 128 characters of A-Za-z0-9_.:/{{}}-")
     return value
 
 
@@ -49,7 +49,7 @@ def check_queues(value: Any) -> str:
 
 def covers(queues: Iterable[str], queue: str) -> bool:
     """Return whether any of these names and patterns matches the queue."""
-    return any(fnmatchcase(queue, one) if "*" in one else queue == one for one in queues)
+    return any(fnmatchcase(queue, pattern) if "*" in pattern else queue == pattern for pattern in queues)
 
 
 def check_code(value: Any) -> str:
@@ -57,9 +57,9 @@ def check_code(value: Any) -> str:
     return check_text("partition code", value, MAX_CODE_BYTES)
 
 
-def check_key(what: str, value: Any) -> str:
+def check_key(subject: str, value: Any) -> str:
     """Return a valid idempotency or limit key, or raise InvalidArgument."""
-    return check_text(what, value, MAX_KEY_BYTES)
+    return check_text(subject, value, MAX_KEY_BYTES)
 
 
 def check_attachment(value: Any) -> str:
@@ -93,27 +93,29 @@ def check_priority(value: Any) -> int:
     return int(value)
 
 
-def check_int(what: str, value: Any, low: int, high: int) -> int:
+def check_int(subject: str, value: Any, low: int, high: int) -> int:
     """Return a plain int that is within the range, or raise InvalidArgument."""
     if type(value) is not int or not low <= value <= high:
         if isinstance(value, int) and type(value) not in (int, bool):
-            raise InvalidArgument(f"{what} {short(value)} has the type {type(value).__name__}: convert it with int()")
-        raise InvalidArgument(f"{what} {short(value)} is not an integer from {low:,} to {high:,}")
+            raise InvalidArgument(
+                f"{subject} {short(value)} has the type {type(value).__name__}: convert it with int()"
+            )
+        raise InvalidArgument(f"{subject} {short(value)} is not an integer from {low:,} to {high:,}")
     return value
 
 
-def check_text(what: str, value: Any, max_bytes: int) -> str:
+def check_text(subject: str, value: Any, max_bytes: int) -> str:
     """Return a string of 1 to ``max_bytes`` bytes without control characters, or raise InvalidArgument."""
     if not isinstance(value, str):
-        raise InvalidArgument(f"{what} {short(value)} is not a string")
+        raise InvalidArgument(f"{subject} {short(value)} is not a string")
     try:
         size = len(value.encode())
     except UnicodeEncodeError:
-        raise InvalidArgument(f"{what} {short(value)} has a lone surrogate, which is not valid Unicode") from None
+        raise InvalidArgument(f"{subject} {short(value)} has a lone surrogate, which is not valid Unicode") from None
     if not 1 <= size <= max_bytes:
-        raise InvalidArgument(f"{what} {short(value)} is {size} bytes long; 1 to {max_bytes} are allowed")
+        raise InvalidArgument(f"{subject} {short(value)} is {size} bytes long; 1 to {max_bytes} are allowed")
     if has_control(value):
-        raise InvalidArgument(f"{what} {short(value)} has a control character")
+        raise InvalidArgument(f"{subject} {short(value)} has a control character")
     return value
 
 

@@ -216,11 +216,11 @@ def optional(step: T, /) -> T | None:
     return cast(T, Step(step._call, optional=True))
 
 
-def _calls(what: str, value: object) -> tuple[Call, ...]:
+def _calls(subject: str, value: object) -> tuple[Call, ...]:
     gaps: list[Gap] = []
     _cut(value, (), gaps)
     if not gaps and not _has_empty_group(value):
-        raise InvalidArgument(f"{what} takes steps, such as shop.fetch.step(7), not {short(value)}")
+        raise InvalidArgument(f"{subject} takes steps, such as shop.fetch.step(7), not {short(value)}")
     return tuple(call for gap in gaps for call in gap.calls)
 
 
@@ -235,8 +235,8 @@ def _conditions(after: object) -> Iterator[tuple[When, Call]]:
     if isinstance(after, After):
         yield from ((after.when, call) for call in after.calls)
     elif type(after) in (list, tuple):
-        for one in after:  # type: ignore[attr-defined]
-            yield from _conditions(one)
+        for condition in after:  # type: ignore[attr-defined]
+            yield from _conditions(condition)
     elif after is not None:
         when: When = "ended" if type(after) is Step and after._optional else "ok"
         yield from ((when, call) for call in _calls("after", after))
@@ -263,12 +263,12 @@ def _cut(value: Any, path: tuple[int | str, ...], gaps: list[Gap]) -> Any:
     if kind in (list, tuple) and value and _is_group(value):
         gaps.append(Gap(path, [item._call for item in value], whole=True, optional=value[0]._optional))
         return []
-    known = len(gaps)
+    gap_count = len(gaps)
     if kind in (list, tuple):
         cut: Any = [_cut(item, (*path, at), gaps) for at, item in enumerate(value)]
     elif kind is dict:
         cut = {key: _cut(item, (*path, str(key)), gaps) for key, item in value.items()}
-    return value if len(gaps) == known else cut
+    return value if len(gaps) == gap_count else cut
 
 
 def _is_group(items: Sequence[Any]) -> bool:
@@ -282,16 +282,16 @@ def _optional(gaps: Sequence[Gap]) -> list[int]:
 
 def _places(gaps: Sequence[Gap]) -> list[Place]:
     """Convert gaps to places, storing consecutive step numbers as ranges."""
-    places = []
-    for path, calls, whole, _ in gaps:
+    placeholders = []
+    for path, calls, is_group, _ in gaps:
         steps: list[int] = []
         for call in calls:
             if steps and steps[-1] == call.number - 1:
                 steps[-1] = call.number
             else:
                 steps += (call.number, call.number)
-        places.append(Place(list(path), steps if whole else calls[0].number))
-    return places
+        placeholders.append(Place(list(path), steps if is_group else calls[0].number))
+    return placeholders
 
 
 def has_steps(value: Any) -> bool:
@@ -314,14 +314,14 @@ def decoder(value: Any) -> Callable[[Any], Any]:
     """Return a function that converts a stored value to the return types of the handlers of its steps."""
     if type(value) is Step:
         decode = value._call.signature.decode_result
-        return (lambda found: None if found is None else decode(found)) if value._optional else decode
+        return (lambda stored: None if stored is None else decode(stored)) if value._optional else decode
     if type(value) in (list, tuple):
         items = [decoder(item) for item in value]
-        return lambda found: type(value)(decode(item) for decode, item in zip(items, found, strict=True))
+        return lambda stored: type(value)(decode(item) for decode, item in zip(items, stored, strict=True))
     if type(value) is dict:
-        named = {str(key): (key, decoder(item)) for key, item in value.items()}
-        return lambda found: {named[key][0]: named[key][1](item) for key, item in found.items()}
-    return lambda found: found
+        decoders_by_key = {str(key): (key, decoder(item)) for key, item in value.items()}
+        return lambda stored: {decoders_by_key[key][0]: decoders_by_key[key][1](item) for key, item in stored.items()}
+    return lambda stored: stored
 
 
 # ── from steps to tasks ──────────────────────────────────────────────────────────────────────────────────────────────
@@ -345,10 +345,10 @@ class Plan:
         self._gaps = gaps
         if not gaps and not _has_empty_group(value):
             raise InvalidArgument(f"start takes a step, such as shop.fetch.step(7), not {short(value)}")
-        wanted = [call for gap in gaps for call in gap.calls]
+        final_calls = [call for gap in gaps for call in gap.calls]
         for other in also:
-            wanted += _calls("start", other)
-        self.calls = _with_all_before(wanted)
+            final_calls += _calls("start", other)
+        self.calls = _with_all_before(final_calls)
         if len(self.calls) > MAX_STEPS:
             raise InvalidArgument(f"a workflow can have at most {MAX_STEPS:,} steps, not {len(self.calls):,}")
         for number, call in enumerate(self.calls, 1):
@@ -382,32 +382,32 @@ class Plan:
         self, store: Store, workflow: str, root: Message, headers: Mapping[str, str], connection: Any
     ) -> Receipt:
         workflows = workflows_in(store)
-        found: Receipt | None = None
+        root_receipt: Receipt | None = None
         began = monotonic()
         pieces: Iterable[Start] = self._own_pieces(workflow, root, headers)
         if connection is not None:  # a rejection must undo all pieces and nothing else in the transaction
-            first, *more = pieces
-            pieces = [msgspec.structs.replace(first, more=more)]
+            first, *further_pieces = pieces
+            pieces = [msgspec.structs.replace(first, more=further_pieces)]
         try:
             for piece in pieces:
                 send = partial(_send, workflows, piece, connection)
                 receipt = idempotency.publish(store, piece.messages, send, partial(self._digest_like, store))[0]
-                if found is None:
-                    found = receipt
+                if root_receipt is None:
+                    root_receipt = receipt
                     if receipt.duplicate:
                         self._complete(store, workflow_of(receipt.id), headers)
                         break
         except QueueFull:
             if connection is None:
-                stored = workflow if found is None else workflow_of(found.id)
+                stored = workflow if root_receipt is None else workflow_of(root_receipt.id)
                 withdraw(store, stored, with_root=root.key_ttl is None)  # such a key would outlive the deleted root
             raise
-        assert found is not None
+        assert root_receipt is not None
         if connection is None and (monotonic() - began) * SECOND > STALLED_AFTER:  # maintenance may have given up on it
-            self._complete(store, workflow_of(found.id), headers)
+            self._complete(store, workflow_of(root_receipt.id), headers)
         for call in self.calls:
-            call.workflow = workflow_of(found.id)
-        return found
+            call.workflow = workflow_of(root_receipt.id)
+        return root_receipt
 
     def _own_pieces(self, workflow: str, root: Message | None, headers: Mapping[str, str]) -> Iterator[Start]:
         """Return the pieces of a workflow that ``start`` stores; ``root`` is None if it is stored already."""
@@ -459,19 +459,19 @@ class Plan:
                     "them from a handler that takes its result"
                 )
         opening = [first] if first is not None else []
-        own = [zero]
+        piece_stages = [zero]
         for end in range(len(self.calls), 0, -PUBLISH_BATCH) or [0]:
             begin = max(0, end - PUBLISH_BATCH)
             while stages and stages[-1].last > begin:
-                own.append(stages.pop())
+                piece_stages.append(stages.pop())
             messages = [
                 *opening,
                 *(call.message(workflow, gated=gated, guards=guards) for call in self.calls[begin:end]),
             ]
             if headers:
                 messages = [with_headers(message, headers) for message in messages]
-            yield Start(workflow=workflow, messages=messages, stages=own)
-            opening, own = [], []
+            yield Start(workflow=workflow, messages=messages, stages=piece_stages)
+            opening, piece_stages = [], []
 
     def _root(self, workflow: str, options: PublishOptions) -> Message:
         fields = check_options(options)
@@ -494,12 +494,12 @@ class Plan:
         )
         if root.key is None:
             return root
-        whole, bare = blake2b(digest_size=16), blake2b(digest_size=16)
+        full_hash, bare = blake2b(digest_size=16), blake2b(digest_size=16)
         for part in self._contents(root):
             digest = part.digest()
-            whole.update(digest.encode())
+            full_hash.update(digest.encode())
             bare.update((part.bare_digest() if part.may_have_labels else digest).encode())
-        return msgspec.structs.replace(root, content=whole.hexdigest(), bare_content=bare.hexdigest())
+        return msgspec.structs.replace(root, content=full_hash.hexdigest(), bare_content=bare.hexdigest())
 
     def _contents(self, root: Message) -> Iterator[Message]:
         """Yield the content that an idempotency key compares: the root and the steps, without the workflow's id."""
@@ -514,12 +514,14 @@ class Plan:
             return None
         try:
             steps = tasks_of(store, workflow_of(task.id), range(1, len(self.calls) + 1))
-            whole = blake2b(digest_size=16)
-            for message, one in zip(self._contents(root), itertools.chain([task], steps), strict=True):
-                whole.update(self._with_old_priority(message, one).digest_with(idempotency.labels(one)).encode())
+            full_hash = blake2b(digest_size=16)
+            for message, stored_task in zip(self._contents(root), itertools.chain([task], steps), strict=True):
+                full_hash.update(
+                    self._with_old_priority(message, stored_task).digest_with(idempotency.labels(stored_task)).encode()
+                )
         except TaskNotFound:
             return None
-        return msgspec.structs.replace(root, content=whole.hexdigest()).digest()
+        return msgspec.structs.replace(root, content=full_hash.hexdigest()).digest()
 
     def _with_old_priority(self, message: Message, stored: TaskInfo) -> Message:
         """Return the message with priority 0 if an earlier release stored its task with that default."""
@@ -535,14 +537,14 @@ def _send(workflows: Workflows, piece: Start, connection: Any, messages: Sequenc
 
 def _with_all_before(calls: Sequence[Call]) -> list[Call]:
     """Return these calls and all their dependencies, ordered by depth and then by creation."""
-    found: set[Call] = set()
-    left = list(calls)
-    while left:
-        call = left.pop()
-        if call not in found:
-            found.add(call)
-            left += (before for _, before in call.edges)
-    return sorted(found, key=lambda call: (call.depth, call.order))
+    visited: set[Call] = set()
+    unvisited = list(calls)
+    while unvisited:
+        call = unvisited.pop()
+        if call not in visited:
+            visited.add(call)
+            unvisited += (before for _, before in call.edges)
+    return sorted(visited, key=lambda call: (call.depth, call.order))
 
 
 def _edges(call: Call) -> tuple[Edge, ...]:

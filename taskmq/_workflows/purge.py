@@ -40,8 +40,10 @@ def purge(store: Inspect, selects: Selector, cancel_selected: Callable[[], int])
             parents.append(task.id)
     cancelled = sum(_disarm(store, workflow, selects) for workflow in sorted(workflows)) + cancel_selected()
     for start in range(0, len(parents), PAGE):
-        found = store.get(parents[start : start + PAGE])
-        cancel_steps(store, [task.id for task in found if task is not None and task.state is TaskState.CANCELLED])
+        parent_tasks = store.get(parents[start : start + PAGE])
+        cancel_steps(
+            store, [task.id for task in parent_tasks if task is not None and task.state is TaskState.CANCELLED]
+        )
     return cancelled
 
 
@@ -86,16 +88,16 @@ def _is_purged(task: TaskInfo, selects: Selector) -> bool:
 
 def _has_purged_steps(store: Inspect, task: TaskInfo, selects: Selector) -> bool:
     """Return whether the purge cancels any of the steps that a task has returned, at any depth."""
-    left = [task]
-    while left:
-        parent = left.pop()
+    unvisited = [task]
+    while unvisited:
+        parent = unvisited.pop()
         if parent.returned is not None and not parent.state.terminal:
             view = WorkflowView(store, parent.returned.workflow)
             for _, step in view.read(range(1, view.step_count + 1)):
                 if step is not None and _is_purged(step, selects):
                     return True
                 if step is not None and step.returned is not None:
-                    left.append(step)
+                    unvisited.append(step)
     return False
 
 

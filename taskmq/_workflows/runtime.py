@@ -66,41 +66,45 @@ def value_of(store: Inspect, returned: Returned) -> Any:
     return fill(msgspec.json.decode(returned.value), returned.places, store, returned.workflow, returned.optional)
 
 
-def fill(value: Any, places: Sequence[Place], store: Inspect, workflow: str, optional: Collection[int] = ()) -> Any:
+def fill(
+    value: Any, placeholders: Sequence[Place], store: Inspect, workflow: str, optional: Collection[int] = ()
+) -> Any:
     """Put the results of a workflow's steps into a value, including the steps that those steps have returned.
 
-    Raises TaskNotFound if the record of a step is missing, unless its position in ``places`` is in ``optional``.
+    Raises TaskNotFound if the record of a step is missing, unless its position in ``placeholders`` is in ``optional``.
     """
     top = [value]
-    left: list[tuple[Any, int | str, Sequence[Place], str, Collection[int]]] = [(top, 0, places, workflow, optional)]
-    while left:
-        container, key, places, workflow, optional = left.pop()
-        wanted = sorted({number for place in places for number in place.numbers()})
+    unfilled: list[tuple[Any, int | str, Sequence[Place], str, Collection[int]]] = [
+        (top, 0, placeholders, workflow, optional)
+    ]
+    while unfilled:
+        container, key, placeholders, workflow, optional = unfilled.pop()
+        step_numbers = sorted({number for placeholder in placeholders for number in placeholder.numbers()})
         results = {
             number: (task.result, task.returned if task.state is TaskState.SUCCEEDED else None)
-            for number, task in WorkflowView(store, workflow, ()).read(wanted)
+            for number, task in WorkflowView(store, workflow, ()).read(step_numbers)
             if task is not None
         }
         optional = set(optional)
-        for position, place in enumerate(places):
-            for at, index, number in _slots(container, key, place):
+        for position, placeholder in enumerate(placeholders):
+            for at, index, number in _slots(container, key, placeholder):
                 if number not in results and position not in optional:
                     raise _missing(workflow, number)
                 at[index], returned = results.get(number, (None, None))
                 if returned is not None:
                     at[index] = msgspec.json.decode(returned.value)
-                    left.append((at, index, returned.places, returned.workflow, returned.optional))
+                    unfilled.append((at, index, returned.places, returned.workflow, returned.optional))
     return top[0]
 
 
-def _slots(container: Any, key: int | str, place: Place) -> Iterator[tuple[Any, int | str, int]]:
+def _slots(container: Any, key: int | str, placeholder: Place) -> Iterator[tuple[Any, int | str, int]]:
     """Yield container, key and step number for each result that belongs at a place in ``container[key]``."""
-    for part in place.path:
+    for part in placeholder.path:
         container, key = container[key], part
-    if isinstance(place.steps, int):
-        yield container, key, place.steps
+    if isinstance(placeholder.steps, int):
+        yield container, key, placeholder.steps
     else:
-        numbers = place.numbers()
+        numbers = placeholder.numbers()
         container[key] = group = [None] * len(numbers)
         yield from ((group, index, number) for index, number in enumerate(numbers))
 
@@ -202,15 +206,15 @@ def cancel(store: Inspect, workflow: str, stages: Iterable[Stage]) -> None:
 
     The last steps are cancelled first, so that no step starts because an earlier one has ended.
     """
-    left: list[tuple[str, Iterable[Stage] | None]] = [(workflow, stages)]
-    while left:
-        workflow, some = left.pop()
-        some = workflows_in(store).stages(workflow) if some is None else some
-        numbers = [number for stage in some if stage.first for number in stage.numbers]
+    unvisited: list[tuple[str, Iterable[Stage] | None]] = [(workflow, stages)]
+    while unvisited:
+        workflow, selected_stages = unvisited.pop()
+        selected_stages = workflows_in(store).stages(workflow) if selected_stages is None else selected_stages
+        numbers = [number for stage in selected_stages if stage.first for number in stage.numbers]
         for end in range(len(numbers), 0, -PAGE):
             page = [step_id(workflow, number) for number in reversed(numbers[max(0, end - PAGE) : end])]
             cancel_tasks(store, cancel_generation(store, page, store.cancel)[1])
-            left += ((nested, None) for nested in _awaited(store, page))
+            unvisited += ((nested, None) for nested in _awaited(store, page))
 
 
 def cancel_waiting(store: Inspect, workflow: str, stages: Iterable[Stage]) -> None:
@@ -300,7 +304,7 @@ def _is_orphaned(root: TaskInfo, workflow: str) -> bool:
 
 def _delete(store: Inspect, workflows: Workflows, workflow: str, last: int) -> None:
     """Delete the records of all steps. Steps that are still running are deleted in a later round."""
-    left = False
+    has_remaining_steps = False
     for start in range(1, last + 1, PAGE):
         ids = [step_id(workflow, number) for number in range(start, min(start + PAGE, last + 1))]
         nested = [task.returned.workflow for task in store.get(ids) if task is not None and task.returned is not None]
@@ -308,8 +312,8 @@ def _delete(store: Inspect, workflows: Workflows, workflow: str, last: int) -> N
         if isinstance(store, Unblocking):
             for returned in nested:
                 store.check_workflow_in(returned, 0)
-        left = left or any(store.get(ids))
-    if not left:
+        has_remaining_steps = has_remaining_steps or any(store.get(ids))
+    if not has_remaining_steps:
         workflows.forget_workflow(workflow)
 
 
@@ -324,8 +328,8 @@ def culprit(view: WorkflowView, task: TaskInfo) -> Blocker:
 
 def interrupted_start(root: TaskInfo) -> str:
     """Return the commands that repair a workflow whose start was interrupted."""
-    again = f"start it once more with its key {root.key}, or " if root.key else ""
-    return f"{again}taskmq workflow cancel {root.id}"
+    restart_advice = f"start it once more with its key {root.key}, or " if root.key else ""
+    return f"{restart_advice}taskmq workflow cancel {root.id}"
 
 
 def waits_for(store: Inspect, task: TaskInfo, view: WorkflowView | None = None) -> str:
@@ -344,8 +348,8 @@ def waits_for(store: Inspect, task: TaskInfo, view: WorkflowView | None = None) 
         return "the steps that it waited for have finished, so its turn has come"
     if before.task is None or before.task.state.terminal:
         return f"it waits for {_finished(before, root)}"
-    others = f" and {counted(stage.waits - 1, 'other')}" if stage.waits > 1 else ""
-    text = f"it waits for step {before.number}, {before.task.handler}{others}; that one is {before.task.state}"
+    suffix = f" and {counted(stage.waits - 1, 'other')}" if stage.waits > 1 else ""
+    text = f"it waits for step {before.number}, {before.task.handler}{suffix}; that one is {before.task.state}"
     origin = view.origin(number)
     if origin is not None and (origin.task is None or origin.task.state.terminal):
         return f"{text}, behind {_finished(origin, root)}"

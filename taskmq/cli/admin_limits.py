@@ -75,11 +75,11 @@ def _change(db: Database, application_id: str, changes: dict[str, Any]) -> None:
         for option, value in changes.items()
     }
     with db.write() as connection:
-        known, revision = quota_rows.read(connection, application_id, lock=True)
-        wanted = msgspec.structs.replace(known, **values).normal()
-        if wanted != known:
-            quota_rows.write(connection, application_id, wanted, revision)
-            tenants.note(connection, None, "cli", "limits.change", application_id, msgspec.to_builtins(wanted))
+        stored_quotas, revision = quota_rows.read(connection, application_id, lock=True)
+        new_quotas = msgspec.structs.replace(stored_quotas, **values).normal()
+        if new_quotas != stored_quotas:
+            quota_rows.write(connection, application_id, new_quotas, revision)
+            tenants.note(connection, None, "cli", "limits.change", application_id, msgspec.to_builtins(new_quotas))
 
 
 def _usage(db: Database, application_id: str) -> Usage | None:
@@ -89,12 +89,12 @@ def _usage(db: Database, application_id: str) -> Usage | None:
     from taskmq.server.stores import Stores
 
     with db.read() as connection:
-        found = tenants.list_environments(connection, application_id)
-    if not found:
+        environment_rows = tenants.list_environments(connection, application_id)
+    if not environment_rows:
         return None
     stores = Stores(db.url)
     try:
-        return quota_rows.usage(db, stores.of(found[0]["environment_id"]), application_id)
+        return quota_rows.usage(db, stores.of(environment_rows[0]["environment_id"]), application_id)
     finally:
         stores.close()
 
@@ -106,6 +106,6 @@ def _show(quotas: Quotas, usage: Usage | None, as_json: bool) -> None:
     rows = []
     for name in quotas.__struct_fields__:
         limit, used = getattr(quotas, name), getattr(usage, _USED.get(name, name), None)
-        shown = "" if limit is None else str(limit) if isinstance(limit, int) else str(limit.rate())
-        rows.append([name, shown, "" if used is None else str(used)])
+        limit_text = "" if limit is None else str(limit) if isinstance(limit, int) else str(limit.rate())
+        rows.append([name, limit_text, "" if used is None else str(used)])
     echo_table(("quota", "limit", "used"), rows, numbers=("limit", "used"))

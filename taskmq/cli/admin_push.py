@@ -71,7 +71,7 @@ def set_target(
         from taskmq.server.database import push_targets, tenants
         from taskmq.server.push.allowlist import Allowlist, PushRejected
 
-        check_migrated(db.url, whole=True)
+        check_migrated(db.url, requires_all=True)
         hosts = Allowlist(push_host)
         try:
             asyncio.run(hosts.addresses(hosts.place(url)))
@@ -113,9 +113,9 @@ def show(database: str | None, queue_id: str, as_json: bool) -> None:
     with opened(database) as db, db.read() as connection:
         _, target = _target(connection, queue_id)
     settings = target.settings
-    shown = {"concurrency": str(settings.concurrency), "timeout_ms": str(settings.timeout_ms)}
+    fields = {"concurrency": str(settings.concurrency), "timeout_ms": str(settings.timeout_ms)}
     trouble = {} if target.trouble is None else {"trouble": target.trouble.error}
-    echo_fields(as_json, queue_id=queue_id, url=without_secrets(settings.url), **shown, **trouble)
+    echo_fields(as_json, queue_id=queue_id, url=without_secrets(settings.url), **fields, **trouble)
 
 
 @push.command()

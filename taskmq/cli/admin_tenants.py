@@ -155,10 +155,10 @@ def create_environment(database: str | None, owner: str, within: str, name: str)
                 raise CliError(f"there is no application {owner}", MISSING)
             if tenants.find_scope(connection, owner, within, name) is not None:
                 raise CliError(f"environment {owner}/{within}/{name} already exists", CONFLICT)
-            made = tenants.make_scope(connection, owner, within, name).environment_id
+            environment_id = tenants.make_scope(connection, owner, within, name).environment_id
             detail = {"namespace": within, "environment": name}
-            tenants.note(connection, made, "cli", "environment.create", made, detail)
-    echo(f"environment={name} environment_id={made} namespace={within} application={owner}")
+            tenants.note(connection, environment_id, "cli", "environment.create", environment_id, detail)
+    echo(f"environment={name} environment_id={environment_id} namespace={within} application={owner}")
 
 
 @environment.command("delete")
@@ -180,19 +180,22 @@ def delete_environment(database: str | None, within: str, name: str) -> None:
         check_migrated(db.url)
         detail = {"namespace": within, "environment": name}
         with db.read() as connection:
-            found = tenants.find_environment(connection, within, name)
+            environment_id = tenants.find_environment(connection, within, name)
         stores = Stores(db.url)
         try:
-            gone = found is not None and environments.delete(
-                db, stores, found, lambda c: tenants.note(c, None, "cli", "environment.delete", found, detail)
+            is_deleted = environment_id is not None and environments.delete(
+                db,
+                stores,
+                environment_id,
+                lambda c: tenants.note(c, None, "cli", "environment.delete", environment_id, detail),
             )
         except environments.NotEmpty as error:
             raise CliError(str(error), CONFLICT) from None
         finally:
             stores.close()
-        if not gone:
+        if not is_deleted:
             raise CliError(f"there is no environment {name} in namespace {within}", MISSING)
-    echo(f"deleted={name} environment_id={found} namespace={within}")
+    echo(f"deleted={name} environment_id={environment_id} namespace={within}")
 
 
 @click.group()

@@ -73,24 +73,24 @@ def create(
 
         check_migrated(db.url)
         with db.write() as connection:
-            place = _place(connection, application, namespace, environment)
-            grants = [_grant(connection, place.environment_id, scope) for scope in scopes]
+            tenant_scope = _place(connection, application, namespace, environment)
+            grants = [_grant(connection, tenant_scope.environment_id, scope) for scope in scopes]
             expires_at = None if expires is None else SystemClock().now() + expires
-            made = tenants.make_token(connection, place.environment_id, name, grants, expires_at)
+            new_token = tenants.make_token(connection, tenant_scope.environment_id, name, grants, expires_at)
             detail = {"name": name, "scopes": grants}
-            tenants.note(connection, place.environment_id, "cli", "token.create", made.token_id, detail)
+            tenants.note(connection, tenant_scope.environment_id, "cli", "token.create", new_token.token_id, detail)
         names = {"application": application, "namespace": namespace, "environment": environment}
-        write(file, credentials(made, grants, names, url, None))
-    echo_fields(as_json, token_id=made.token_id, output=output)
+        write(file, credentials(new_token, grants, names, url, None))
+    echo_fields(as_json, token_id=new_token.token_id, output=output)
 
 
 def _place(connection: Connection, application: str, namespace: str, environment: str) -> Scope:
     from taskmq.server.database import tenants
 
-    place = tenants.find_scope(connection, application, namespace, environment)
-    if place is None:
+    scope = tenants.find_scope(connection, application, namespace, environment)
+    if scope is None:
         raise CliError(f"there is no environment {application}/{namespace}/{environment}", MISSING)
-    return place
+    return scope
 
 
 def _grant(connection: Connection, environment_id: str, text: str) -> Grant:
@@ -140,19 +140,19 @@ def revoke(database: str | None, token_id: str) -> None:
         from taskmq.server.database import tenants
 
         with db.write() as connection:
-            found = _find(connection, token_id)
+            token = _find(connection, token_id)
             tenants.revoke_token(connection, token_id)
-            tenants.note(connection, found.environment_id, "cli", "token.revoke", token_id, {"name": found.name})
+            tenants.note(connection, token.environment_id, "cli", "token.revoke", token_id, {"name": token.name})
     echo(f"token_id={token_id} revoked=true")
 
 
 def _find(connection: Connection, token_id: str) -> Token:
     from taskmq.server.database import tenants
 
-    found = tenants.find_token(connection, token_id)
-    if found is None:
+    token = tenants.find_token(connection, token_id)
+    if token is None:
         raise CliError(f"there is no token {token_id}", MISSING)
-    return found
+    return token
 
 
 @token.command()
@@ -168,11 +168,11 @@ def narrow(database: str | None, token_id: str, scopes: tuple[str, ...]) -> None
         from taskmq.server.database import tenants
 
         with db.write() as connection:
-            found = _find(connection, token_id)
-            grants = [_grant(connection, found.environment_id, scope) for scope in scopes]
-            tenants.narrow_token(connection, found, grants)
-            detail = {"name": found.name, "scopes": grants}
-            tenants.note(connection, found.environment_id, "cli", "token.narrow", token_id, detail)
+            token = _find(connection, token_id)
+            grants = [_grant(connection, token.environment_id, scope) for scope in scopes]
+            tenants.narrow_token(connection, token, grants)
+            detail = {"name": token.name, "scopes": grants}
+            tenants.note(connection, token.environment_id, "cli", "token.narrow", token_id, detail)
     echo(f"token_id={token_id} narrowed=true")
 
 
@@ -204,9 +204,9 @@ def rotate(
         with db.write() as connection:
             old = _find(connection, token_id)
             expires_at = old.expires_at if expires is None else SystemClock().now() + expires
-            made = tenants.replace_token(connection, old, expires_at, overlap or 0)
-            subject = f"{token_id} {made.token_id}"
+            new_token = tenants.replace_token(connection, old, expires_at, overlap or 0)
+            subject = f"{token_id} {new_token.token_id}"
             tenants.note(connection, old.environment_id, "cli", "token.rotate", subject, {"name": old.name})
             names = tenants.names_of(connection, old.environment_id)
-        write(file, credentials(made, old.grants, names, url, None))
-    echo_fields(as_json, token_id=made.token_id, replaces=token_id, output=output)
+        write(file, credentials(new_token, old.grants, names, url, None))
+    echo_fields(as_json, token_id=new_token.token_id, replaces=token_id, output=output)

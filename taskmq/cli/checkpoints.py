@@ -40,7 +40,7 @@ def show_task(store: Store, task: TaskInfo, as_json: bool) -> None:
     """Print a task with its checkpoints and its log."""
     checkpoints, lines = list_checkpoints(store, task), stored_log.read(store, task.id)
     if as_json:
-        listed = [msgspec.structs.asdict(one) | {"until": iso(one.until)} for one in checkpoints]
+        listed = [msgspec.structs.asdict(checkpoint) | {"until": iso(checkpoint.until)} for checkpoint in checkpoints]
         logged = [msgspec.structs.asdict(line) | {"time": iso(line.time)} for line in lines]
         echo_json(task_json(task) | ({"checkpoints": listed} if listed else {}) | ({"log": logged} if logged else {}))
     else:
@@ -50,13 +50,13 @@ def show_task(store: Store, task: TaskInfo, as_json: bool) -> None:
 
 
 def _echo_log(lines: Sequence[LogLine]) -> None:
-    for attempt, own in groupby(lines, lambda line: line.attempt):
+    for attempt, attempt_lines in groupby(lines, lambda line: line.attempt):
         echo()
         echo(f"log of attempt {attempt}:")
-        for line in own:
-            first, *rest = line.message.split("\n")
+        for line in attempt_lines:
+            first, *further_lines = line.message.split("\n")
             echo(f"  {iso(line.time)} {line.level} {line.logger}: {first}")
-            for text in rest:
+            for text in further_lines:
                 echo(f"    {text}")
 
 
@@ -67,13 +67,15 @@ def _echo_checkpoints(checkpoints: Sequence[Checkpoint]) -> None:
     if len(checkpoints) > MAX_LISTED:
         echo(f"({len(checkpoints) - MAX_LISTED:,} earlier checkpoints are shown with --json)")
     listed = checkpoints[-MAX_LISTED:]
-    width = max(len(one.name) for one in listed)
-    for one in listed:
-        echo(f"{one.kind:<10}  {one.name:<{width}}  {_state(one)}".rstrip())
+    width = max(len(checkpoint.name) for checkpoint in listed)
+    for checkpoint in listed:
+        echo(f"{checkpoint.kind:<10}  {checkpoint.name:<{width}}  {_state(checkpoint)}".rstrip())
 
 
-def _state(one: Checkpoint) -> str:
-    if one.kind in ("sleep", "receive", "timeout", "backoff"):
-        return ("waiting " if one.waiting else "") + ("" if one.until is None else f"until {iso(one.until)}")
-    text = to_json(one.value)
+def _state(checkpoint: Checkpoint) -> str:
+    if checkpoint.kind in ("sleep", "receive", "timeout", "backoff"):
+        return ("waiting " if checkpoint.waiting else "") + (
+            "" if checkpoint.until is None else f"until {iso(checkpoint.until)}"
+        )
+    text = to_json(checkpoint.value)
     return text if len(text) <= MAX_VALUE_WIDTH else f"{text[:MAX_VALUE_WIDTH]}…"

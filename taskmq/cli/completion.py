@@ -65,10 +65,10 @@ def complete_schedules(ctx: click.Context, param: click.Parameter, incomplete: s
 
 def _names(ctx: click.Context, incomplete: str, read: Callable[[App], list[str]]) -> list[str]:
     """Return the matching names that ``read`` finds for the command line so far. Completion must never print errors."""
-    given = ctx.params
+    parameters = ctx.params
     try:
         with redirect_stdout(StringIO()), redirect_stderr(StringIO()):
-            target = find_target(Target(given.get("app"), given.get("url"), given.get("namespace")))
+            target = find_target(Target(parameters.get("app"), parameters.get("url"), parameters.get("namespace")))
             require_store(target)
             with closing(open_app(target)) as app:
                 names = read(app)

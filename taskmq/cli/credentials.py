@@ -92,17 +92,17 @@ def write(file: int, content: dict[str, Any]) -> None:
 
 
 def credentials(
-    made: NewToken, grants: Iterable[Grant], names: dict[str, str], url: str | None, queue: dict[str, str] | None
+    new_token: NewToken, grants: Iterable[Grant], names: dict[str, str], url: str | None, queue: dict[str, str] | None
 ) -> dict[str, Any]:
     """Return the content of a credentials file."""
     return {
         "format": 1,
         **({} if url is None else {"url": url}),
         **names,
-        "token_id": made.token_id,
-        "token": made.token,
+        "token_id": new_token.token_id,
+        "token": new_token.token,
         "scopes": [{"scope": grant.scope, "queues": grant.queues} for grant in grants],
         **({} if queue is None else {"queue": queue}),
-        "created_at": iso(made.created_at),
-        "expires_at": iso(made.expires_at),
+        "created_at": iso(new_token.created_at),
+        "expires_at": iso(new_token.expires_at),
     }

@@ -39,12 +39,12 @@ def database_or_url_option(command: _Command) -> _Command:
     return click.option("--database", "--url", "database", metavar="URL", help=_DATABASE_HELP)(command)
 
 
-def database_url(given: str | None) -> str:
+def database_url(option_value: str | None) -> str:
     """Return the database URL. Warn if it was given on the command line with a password, which other users can see."""
-    if given is not None:
-        if without_secrets(given) != given and any(given in argument for argument in sys.argv):
+    if option_value is not None:
+        if without_secrets(option_value) != option_value and any(option_value in argument for argument in sys.argv):
             echo("taskmq: other users can see a password in the command line: use TASKMQ_DATABASE_URL", err=True)
-        return given
+        return option_value
     url = os.environ.get("TASKMQ_DATABASE_URL")
     if url:
         return url
@@ -62,8 +62,8 @@ def protocol_exits() -> Iterator[None]:
     except ModuleNotFoundError as error:
         if error.name is None or error.name.startswith("taskmq"):
             raise
-        what = f"the server needs {error.name!r}, which is not installed: {how_to_install('server')}"
-        raise CliError(what, USAGE) from error
+        message = f"the server needs {error.name!r}, which is not installed: {how_to_install('server')}"
+        raise CliError(message, USAGE) from error
     except (ConfigError, InvalidArgument) as error:
         raise CliError(str(error), USAGE) from error
     except TransportError as error:
@@ -87,10 +87,10 @@ def opened(url: str | None) -> Iterator[Database]:
             database.close()
 
 
-def check_migrated(url: str, *, whole: bool = False) -> None:
-    """Raise CliError if required migrations are missing. With ``whole``, optional ones are required too."""
+def check_migrated(url: str, *, requires_all: bool = False) -> None:
+    """Raise CliError if required migrations are missing. With ``requires_all``, optional ones are required too."""
     from taskmq.server.database import migrations
 
     status = migrations.status(url)
-    if not status.ready or (whole and status.pending):
+    if not status.ready or (requires_all and status.pending):
         raise CliError(f"{status.pending} migrations are missing: run taskmq migrate up", USAGE)

@@ -144,8 +144,8 @@ def _find(store: Store, queue: str | None, handler: str | None) -> TaskQuery:
     return task_query(store, queue=queue, handler=handler, state=TaskState.FAILED)
 
 
-def _echo_count(words: str, name: str, count: int, as_json: bool) -> None:
+def _echo_count(label: str, name: str, count: int, as_json: bool) -> None:
     if as_json:
         echo_json({name: count})
     else:
-        echo(f"{words}: {count:,}")
+        echo(f"{label}: {count:,}")

@@ -53,12 +53,12 @@ def command(
         module_app = None
     if module_app and app:
         raise click.UsageError("the app is given twice, as the argument and as --app")
-    found = find_app(module_app or app)
+    app_path = find_app(module_app or app)
     grace_seconds = seconds("--grace", grace, 0.0, 86400.0)
     watch = watcher()
     from taskmq.cli.reload import Reloader
 
-    worker = ["worker", found, "--debug", "--grace", grace, *worker_options]
+    worker = ["worker", app_path, "--debug", "--grace", grace, *worker_options]
     Reloader(worker, grace_seconds).run(lambda stop: changes(watch, paths or ["."], stop))
     return OK
 

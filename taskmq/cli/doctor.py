@@ -36,7 +36,7 @@ def command(target: Target, as_json: bool) -> int:
         for finding in findings:
             echo_json(asdict(finding))
     elif findings:
-        echo_table(_COLUMNS, [(one.level, one.check, one.text, one.fix) for one in findings])
+        echo_table(_COLUMNS, [(finding.level, finding.check, finding.text, finding.fix) for finding in findings])
     else:
         echo("no problems found")
     return FAILED if any(finding.level == "error" for finding in findings) else OK

@@ -75,8 +75,8 @@ def _encoding(_ctx: click.Context, _param: click.Parameter, name: str | None) ->
         "".encode(name)
     except LookupError as error:
         raise click.BadParameter(f"{error}; try utf-8, utf-16, cp1252 or cp1250") from error
-    known = codecs.lookup(name).name
-    return "utf-8-sig" if known == "utf-8" else known
+    canonical_name = codecs.lookup(name).name
+    return "utf-8-sig" if canonical_name == "utf-8" else canonical_name
 
 
 @click.command("enqueue")
@@ -210,12 +210,12 @@ def _task(app: App, handler: str, target: Target) -> BoundTask[..., Any]:
     """Return the app's handler with this name or raise UnknownHandler. Without an app, return a reference by name."""
     if target.app is None:
         return app.ref(handler)
-    found = app.handlers.get(handler)
-    if found is None:
+    task = app.handlers.get(handler)
+    if task is None:
         near = difflib.get_close_matches(handler, app.handlers, n=1)
         hint = f"did you mean {near[0]}?" if near else f"it has {', '.join(sorted(app.handlers)) or 'none at all'}"
         raise UnknownHandler(f"the app {target.app} has no handler {handler!r}; {hint} (use --url to enqueue by name)")
-    return found
+    return task
 
 
 # ── one task ─────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -234,15 +234,15 @@ def _enqueue_one(task: BoundTask[..., Any], options: dict[str, Any], as_json: bo
         echo("taskmq: the key is already in use: this is the id of the original task", err=True)
 
 
-def _parse(text: str | None, name: str, kind: type, what: str) -> Any:
+def _parse(text: str | None, name: str, kind: type, expected: str) -> Any:
     if text is None:
         return None
     try:
         value = msgspec.json.decode(text)
     except (msgspec.DecodeError, UnicodeEncodeError, RecursionError) as error:
-        raise click.UsageError(f"--{name} is not JSON: {error}; give {what}") from error
+        raise click.UsageError(f"--{name} is not JSON: {error}; give {expected}") from error
     if not isinstance(value, kind):
-        raise click.UsageError(f"--{name} {short(text)} is JSON, but not {what}")
+        raise click.UsageError(f"--{name} {short(text)} is JSON, but not {expected}")
     return value
 
 
@@ -284,12 +284,12 @@ def _enqueue_rows(app: App, task: BoundTask[..., Any], options: dict[str, Any], 
 def _source(path: str, options: dict[str, Any]) -> Source:
     from taskmq._importer.row_mapper import Source
 
-    found = options["form"] or _FORMATS.get(Path(path).suffix.lower())
-    if found is None:
+    file_format = options["form"] or _FORMATS.get(Path(path).suffix.lower())
+    if file_format is None:
         name = "standard input" if path == _STDIN else path
         raise click.UsageError(f"cannot infer the format of {name}: pass --format csv or --format json")
     separator = next((sign for sign, name in SEPARATORS.items() if name == options["separator"]), None)
-    reading = Reading(found, options["encoding"], separator, options["header_line"], options["totals"])
+    reading = Reading(file_format, options["encoding"], separator, options["header_line"], options["totals"])
     if path == _STDIN:
         return Source(open=lambda: nullcontext(sys.stdin.buffer), reading=reading, name=_STDIN, rereadable=False)
     regular = stat.S_ISREG(Path(path).stat().st_mode)

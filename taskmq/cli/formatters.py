@@ -51,11 +51,11 @@ def task_json(task: TaskInfo) -> dict[str, Any]:
     arguments = {"args": task.args, "kwargs": task.kwargs}
     fields |= {**(msgspec.to_builtins(arguments) if task.places else arguments), "result": task.result}
     del fields["returned"], fields["places"]
-    for place in task.places:
-        at = fields["args"] if isinstance(place.path[0], int) else fields["kwargs"]
-        for key in place.path[:-1]:
+    for placeholder in task.places:
+        at = fields["args"] if isinstance(placeholder.path[0], int) else fields["kwargs"]
+        for key in placeholder.path[:-1]:
             at = at[key]
-        at[place.path[-1]] = {"$result": _steps_text(place)}
+        at[placeholder.path[-1]] = {"$result": _steps_text(placeholder)}
     if task.returned is not None:
         fields["workflow"] = task.returned.workflow
     if task.limit is not None:
@@ -69,11 +69,11 @@ def task_json(task: TaskInfo) -> dict[str, Any]:
     return fields
 
 
-def _steps_text(place: Place) -> str:
+def _steps_text(placeholder: Place) -> str:
     """Name the steps whose results fill a position, as ``workflow show`` does: ``step 1`` or ``steps 1-12, 14``."""
-    if isinstance(place.steps, int):
-        return f"step {place.steps}"
-    ranges = zip(place.steps[::2], place.steps[1::2], strict=True)
+    if isinstance(placeholder.steps, int):
+        return f"step {placeholder.steps}"
+    ranges = zip(placeholder.steps[::2], placeholder.steps[1::2], strict=True)
     return "steps " + ", ".join(f"{first}-{last}" if first < last else str(first) for first, last in ranges)
 
 
@@ -263,9 +263,9 @@ def cancel_outcome(task_id: str, state: TaskState | None) -> tuple[str, int, str
 
 def purge_outcomes(store: Inspect, task_ids: Sequence[str]) -> Iterator[tuple[str, int, str]]:
     """Delete the given tasks that have failed, and yield the outcome for each."""
-    found = store.get(task_ids)
-    store.purge([task.id for task in found if task is not None and task.state is TaskState.FAILED])
-    for task_id, task in zip(task_ids, found, strict=True):
+    tasks = store.get(task_ids)
+    store.purge([task.id for task in tasks if task is not None and task.state is TaskState.FAILED])
+    for task_id, task in zip(task_ids, tasks, strict=True):
         if task is None:
             yield task_id, NOT_FOUND, _NOT_FOUND_MESSAGE
         elif task.state is not TaskState.FAILED:
@@ -290,8 +290,8 @@ def replay_outcomes(
         start_over=start_over,
         from_checkpoint=from_checkpoint,
     )
-    found = store.get(task_ids) if store.capabilities.records else [None] * len(task_ids)
-    for task_id, done, task in zip(task_ids, replayed, found, strict=True):
+    tasks = store.get(task_ids) if store.capabilities.records else [None] * len(task_ids)
+    for task_id, done, task in zip(task_ids, replayed, tasks, strict=True):
         if done:
             yield task_id, OK, f"queued again in {task.queue}" if task else "queued again"
         elif task is None:

@@ -103,9 +103,14 @@ def status(database: str | None, namespace: str | None, as_json: bool) -> int:
             return int(bool(layout.steps))
         from taskmq.server.database import migrations
 
-        found = migrations.status(database_url(database))
-    _echo_result(as_json, current=f"{found.current:06d}", latest=f"{migrations.LATEST:06d}", pending=found.pending)
-    return int(found.pending > 0)
+        migration_status = migrations.status(database_url(database))
+    _echo_result(
+        as_json,
+        current=f"{migration_status.current:06d}",
+        latest=f"{migrations.LATEST:06d}",
+        pending=migration_status.pending,
+    )
+    return int(migration_status.pending > 0)
 
 
 @command.command()

@@ -83,19 +83,19 @@ def _move(source: str, target: str, queues: tuple[str, ...], namespace: str, dry
     with closing(_opened(source, namespace)) as old, closing(_opened(target, namespace)) as new:
         _reject_memory(target)
         move = Move(old, new, queues)
-        found = move.check()
+        source_stats = move.check()
         if dry_run:
-            _show(found, as_json)
+            _show(source_stats, as_json)
             return OK
         try:
-            with progress("moving", sum(map(waiting, found))) as advance:
-                left = move.run(advance)
+            with progress("moving", sum(map(waiting, source_stats))) as advance:
+                remaining = move.run(advance)
         except KeyboardInterrupt as interrupt:
             raise CliError(f"interrupted; {_so_far(move)}", INTERRUPTED) from interrupt
         except TaskMQError as error:
             cli_error = explain(error)
             raise CliError(f"{cli_error.message}; {_so_far(move)}", cli_error.exit_code) from error
-    return _report(move, left, as_json)
+    return _report(move, remaining, as_json)
 
 
 def _require_existing_file(url: str) -> None:
@@ -123,8 +123,8 @@ def _so_far(move: Move) -> str:
     )
 
 
-def _show(found: Sequence[QueueStats], as_json: bool) -> None:
-    rows = [{"queue": stats.name, "waiting": waiting(stats), "running": stats.running} for stats in found]
+def _show(source_stats: Sequence[QueueStats], as_json: bool) -> None:
+    rows = [{"queue": stats.name, "waiting": waiting(stats), "running": stats.running} for stats in source_stats]
     if as_json:
         for row in rows:
             echo_json(row)
@@ -134,7 +134,7 @@ def _show(found: Sequence[QueueStats], as_json: bool) -> None:
         )
 
 
-def _report(move: Move, left: Left, as_json: bool) -> int:
+def _report(move: Move, remaining: Left, as_json: bool) -> int:
     """Report what has moved, what is left and how to continue. Return the exit code."""
     if as_json:
         details = {
@@ -143,16 +143,16 @@ def _report(move: Move, left: Left, as_json: bool) -> int:
                 {"queue": queue, "code": code} for queue, code in sorted(move.paused | move.unsorted)
             ],
         }
-        echo_json({"moved": move.moved, "schedules": move.schedules, **left._asdict(), **details})
+        echo_json({"moved": move.moved, "schedules": move.schedules, **remaining._asdict(), **details})
     else:
         echo(f"moved {move.moved:,}, schedules {move.schedules:,}")
-        for line in _remarks(move, left):
+        for line in _remarks(move, remaining):
             echo(f"taskmq: {line}", err=True)
-    return FAILED if any(left._replace(dead=0)) or move.paused or move.unsorted else OK
+    return FAILED if any(remaining._replace(dead=0)) or move.paused or move.unsorted else OK
 
 
-def _remarks(move: Move, left: Left) -> Iterator[str]:
-    for name, count in left._asdict().items():
+def _remarks(move: Move, remaining: Left) -> Iterator[str]:
+    for name, count in remaining._asdict().items():
         if count:
             yield f"the old store keeps {count:,} {_LEFT_BEHIND[name]}"
     for task_id, conflict in islice(move.conflicts.items(), _MAX_NAMES):

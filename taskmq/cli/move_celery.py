@@ -39,11 +39,11 @@ def move_from_celery(
     spec = app or named("app")
     if not (spec or url or named("url")):
         raise ConfigError("no store to move to: give the Celery app as --app, or a URL as --to")
-    found = import_object(spec) if spec else None
-    if app and not is_celery_app(found):
+    imported = import_object(spec) if spec else None
+    if app and not is_celery_app(imported):
         raise ConfigError(f"{app} is not a Celery app: give it as module:name, e.g. proj.celery:app")
-    loaded = as_app(found)
-    celery_app = found if is_celery_app(found) else import_module("celery").Celery(fixups=[])
+    loaded = as_app(imported)
+    celery_app = imported if is_celery_app(imported) else import_module("celery").Celery(fixups=[])
     if url or loaded is None:
         loaded = open_app(Target(None, url, None if namespace == "default" else namespace))
     with closing(loaded):

@@ -81,8 +81,8 @@ def echo_table(columns: Sequence[str], rows: Iterable[Sequence[str]], numbers: C
 
     table = Table(box=None, pad_edge=False, header_style="bold")
     for column in columns:
-        whole: dict[str, Any] = {"no_wrap": True} if column in _NEVER_WRAPPED else {"overflow": "fold"}
-        table.add_column(column, justify="right" if column in numbers else "left", **whole)
+        wrapping: dict[str, Any] = {"no_wrap": True} if column in _NEVER_WRAPPED else {"overflow": "fold"}
+        table.add_column(column, justify="right" if column in numbers else "left", **wrapping)
     for row in rows:
         styles = (
             _COLOURS.get(cell.partition(" ")[0], "") if name in _COLOURED else ""
@@ -93,7 +93,7 @@ def echo_table(columns: Sequence[str], rows: Iterable[Sequence[str]], numbers: C
 
 
 @contextmanager
-def progress(what: str, total: int | None) -> Iterator[Callable[[int], None]]:
+def progress(label: str, total: int | None) -> Iterator[Callable[[int], None]]:
     """Show a progress bar on stderr, if it is a terminal. Yield a function that advances the bar."""
     if not sys.stderr.isatty():
         yield lambda count: None
@@ -102,17 +102,17 @@ def progress(what: str, total: int | None) -> Iterator[Callable[[int], None]]:
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 
     columns = (TextColumn("{task.description}", markup=False), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
-    with Progress(*columns, console=Console(stderr=True), transient=True) as shown:
-        bar = shown.add_task(sanitize(what), total=total)
-        yield lambda count: shown.advance(bar, count)
+    with Progress(*columns, console=Console(stderr=True), transient=True) as display:
+        bar = display.add_task(sanitize(label), total=total)
+        yield lambda count: display.advance(bar, count)
 
 
 def iso(us: int | None) -> str | None:
     """Format a stored time as RFC 3339 in UTC with microseconds, like the HTTP API. Return None if it is unknown."""
     if us is None or us >= UNKNOWN:
         return None
-    moment = datetime.fromtimestamp(us // 1_000_000, tz=UTC).replace(microsecond=us % 1_000_000)
-    return moment.strftime("%Y-%m-%dT%H:%M:%S.%fZ")
+    utc_time = datetime.fromtimestamp(us // 1_000_000, tz=UTC).replace(microsecond=us % 1_000_000)
+    return utc_time.strftime("%Y-%m-%dT%H:%M:%S.%fZ")
 
 
 def short_time(us: int | None) -> str:
@@ -127,10 +127,10 @@ def duration(us: int | None) -> str:
         return ""
     if us < 1_000_000:
         return f"{us // 1000}ms"
-    left = us // 1_000_000
+    remaining_seconds = us // 1_000_000
     parts: list[str] = []
     for unit, size in (("d", 86400), ("h", 3600), ("m", 60), ("s", 1)):
-        count, left = divmod(left, size)
+        count, remaining_seconds = divmod(remaining_seconds, size)
         if count or parts:
             parts.append(f"{count}{unit}")
     return " ".join(parts[:2])

@@ -43,7 +43,7 @@ def intended_code(store: Store, queues: Sequence[str], code: str) -> str:
     """Return ``!code`` if that partition is active in one of the queues and ``code`` is not, and otherwise ``code``."""
     if check_code(code).startswith("!") or len(code.encode()) == MAX_CODE_BYTES:
         return code
-    active = {found.code for queue in queues for found in store.partitions(queue, [code, f"!{code}"])}
+    active = {partition.code for queue in queues for partition in store.partitions(queue, [code, f"!{code}"])}
     if active != {f"!{code}"}:
         return code
     echo(f"taskmq: using the ordered partition !{code}", err=True)
@@ -75,10 +75,10 @@ def list_partitions(target: Target, queue: str, stopped: bool, limit: int | None
 def info(target: Target, queue: str, code: str, as_json: bool) -> None:
     """Show one partition."""
     with _opened(target, queue, code) as partition:
-        found = partition.info()
-    if found is None:
+        partition_info = partition.info()
+    if partition_info is None:
         raise CliError(f"partition {code} of queue {queue} is empty or does not exist", NOT_FOUND)
-    _echo([found], as_json)
+    _echo([partition_info], as_json)
 
 
 @command.command("pause")

@@ -34,10 +34,10 @@ def _opened(target: Target, name: str) -> Iterator[QueueControl]:
     """Yield the queue. Warn on stderr if it did not exist before, because the name may be mistyped."""
     with opened_store(target) as store:
         queue = QueueControl(store, check_name("queue", name))
-        known = queue_names(store)
+        existing_names = queue_names(store)
         yield queue
-    if name not in known:
-        near = difflib.get_close_matches(name, known, n=1)
+    if name not in existing_names:
+        near = difflib.get_close_matches(name, existing_names, n=1)
         hint = f": did you mean {near[0]}?" if near else ""
         echo(f"taskmq: there was no queue {name} before{hint}", err=True)
 

@@ -34,9 +34,9 @@ begun.
 class Reloader:
     """A supervisor that runs ``taskmq`` with the arguments ``words``, allowing ``grace`` seconds for each stop."""
 
-    def __init__(self, words: Sequence[str], grace: float) -> None:
+    def __init__(self, arguments: Sequence[str], grace: float) -> None:
         self._stop_timeout = grace + KILL_DELAY
-        self._argv = ["-m", "taskmq", *words]
+        self._argv = ["-m", "taskmq", *arguments]
         self._worker: system.DetachedWorker | None = None
         self._stop = Event()
 
@@ -56,7 +56,7 @@ class Reloader:
                     self._start()
                 else:
                     self._report_exit()
-            self._end(told=self._stop.is_set())
+            self._end(was_signalled=self._stop.is_set())
         finally:
             self._kill()
             for number, handler in before.items():
@@ -74,11 +74,11 @@ class Reloader:
             _echo(f"the worker has ended with exit code {self._worker.popen.returncode}; waiting for the next change")
             self._worker = None
 
-    def _end(self, told: bool = False) -> None:
+    def _end(self, was_signalled: bool = False) -> None:
         """Wait for the worker to exit, first sending SIGTERM unless it has already been signalled."""
         if self._worker is None:
             return
-        if not told:
+        if not was_signalled:
             self._worker.request_stop()
         deadline = time.monotonic() + self._stop_timeout
         while self._worker.popen.poll() is None:  # on Windows, wait() would delay the handler of a second Ctrl-C

@@ -53,12 +53,12 @@ def list_command(target: Target, as_json: bool) -> None:
     from taskmq.schedules import list_schedules
 
     with _opened(target) as app:
-        found = list_schedules(app.store)
+        infos = list_schedules(app.store)
     if as_json:
-        for info in found:
+        for info in infos:
             echo_json(_json(info))
         return
-    echo_table(_COLUMNS, map(_cells, found))
+    echo_table(_COLUMNS, map(_cells, infos))
 
 
 @command.command("show")
@@ -192,7 +192,7 @@ def _origin(info: ScheduleInfo) -> str:
 
 def _cells(info: ScheduleInfo) -> tuple[str, ...]:
     definition = info.version.definition
-    last = next((one for one in reversed(info.decisions) if one.outcome == "fired"), None)
+    last = next((decision for decision in reversed(info.decisions) if decision.outcome == "fired"), None)
     return (
         info.name,
         _status(info),
@@ -209,10 +209,16 @@ def _version(version: Version, info: ScheduleInfo) -> str:
     return f"{version.number} of {short_time(version.made_at)}{mark}"
 
 
-def _decision(one: Decision) -> tuple[str, ...]:
-    upto = "" if one.last in (None, one.tick) else f" to {short_time(one.last)}"
-    outcome = f"{one.outcome}{' by hand' if one.by_hand else ''}"
-    return f"{short_time(one.tick)}{upto}", outcome, short_time(one.decided_at), str(one.version), one.task or ""
+def _decision(decision: Decision) -> tuple[str, ...]:
+    upto = "" if decision.last in (None, decision.tick) else f" to {short_time(decision.last)}"
+    outcome = f"{decision.outcome}{' by hand' if decision.by_hand else ''}"
+    return (
+        f"{short_time(decision.tick)}{upto}",
+        outcome,
+        short_time(decision.decided_at),
+        str(decision.version),
+        decision.task or "",
+    )
 
 
 def _json(info: ScheduleInfo) -> dict[str, Any]:
@@ -231,18 +237,18 @@ def _json(info: ScheduleInfo) -> dict[str, Any]:
         "misfire": definition.misfire,
         "overlap": definition.overlap,
         "version": info.version.number,
-        "versions": [{"version": one.number, "made_at": iso(one.made_at)} for one in info.versions],
+        "versions": [{"version": version.number, "made_at": iso(version.made_at)} for version in info.versions],
         "next_at": iso(info.next_at),
         "decisions": [
             {
-                "tick": iso(one.tick),
-                "last": iso(one.last),
-                "outcome": one.outcome,
-                "decided_at": iso(one.decided_at),
-                "version": one.version,
-                "task": one.task,
-                "by_hand": one.by_hand,
+                "tick": iso(decision.tick),
+                "last": iso(decision.last),
+                "outcome": decision.outcome,
+                "decided_at": iso(decision.decided_at),
+                "version": decision.version,
+                "task": decision.task,
+                "by_hand": decision.by_hand,
             }
-            for one in info.decisions
+            for decision in info.decisions
         ],
     }

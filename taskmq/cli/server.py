@@ -136,14 +136,14 @@ _LIMITS = {
 
 def limits() -> dict[str, Any]:
     """Read the limits from the environment."""
-    found = {}
+    values = {}
     for name, (low, high) in _LIMITS.items():
         text = os.environ.get(f"TASKMQ_{name.upper()}")
         if text:
             if not text.isascii() or not text.isdigit() or not low <= int(text[:12]) <= high:
                 raise ConfigError(f"TASKMQ_{name.upper()} is not a number from {low:,} to {high:,}")
-            found[name] = int(text)
-    return found
+            values[name] = int(text)
+    return values
 
 
 def _log_to_stderr(log_format: str) -> None:

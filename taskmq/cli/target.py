@@ -69,24 +69,24 @@ def app_option(command: _Command) -> _Command:
     return click.option("--app", metavar="MODULE:NAME", help="The app to load. [default: TASKMQ_APP]")(command)
 
 
-def find_target(given: Target) -> Target:
+def find_target(requested: Target) -> Target:
     """Resolve the app or URL. Raise UsageError for conflicting options, and ConfigError for an invalid pyproject."""
-    if given.app and given.url:
+    if requested.app and requested.url:
         raise click.UsageError("--app and --url are mutually exclusive: an app defines its own store")
-    if given.url:
-        return given
-    app = given.app or named("app")
-    if app and given.namespace:
+    if requested.url:
+        return requested
+    app = requested.app or named("app")
+    if app and requested.namespace:
         raise click.UsageError(f"--namespace requires --url: the app {app} defines its own namespace")
-    return Target(app) if app else Target(None, None, given.namespace)
+    return Target(app) if app else Target(None, None, requested.namespace)
 
 
 def find_app(app: str | None) -> str:
     """Return the given or configured app. Raise ConfigError if there is none."""
-    found = app or named("app")
-    if not found:
+    app_path = app or named("app")
+    if not app_path:
         raise ConfigError(f"no app is configured: {_APP_HINT}")
-    return str(found)
+    return str(app_path)
 
 
 def load_app(spec: str) -> App:
@@ -94,39 +94,39 @@ def load_app(spec: str) -> App:
 
     Raise ConfigError if the module is missing, its import fails, or the name does not refer to an App or a Celery app.
     """
-    found = as_app(import_object(spec))
+    imported = as_app(import_object(spec))
     from taskmq.app import App
 
-    if isinstance(found, App):
-        return found
+    if isinstance(imported, App):
+        return imported
     module_name, _, attribute = spec.partition(":")
     members = vars(sys.modules[module_name]).items()
     apps = [name for name, value in members if isinstance(value, App) or is_celery_app(value)]
-    there = f"; it has {', '.join(f'{module_name}:{name}' for name in apps)}" if apps else " nor any other App"
-    raise ConfigError(f"module {module_name} has no App named {attribute or 'app'!r}{there}")
+    alternatives = f"; it has {', '.join(f'{module_name}:{name}' for name in apps)}" if apps else " nor any other App"
+    raise ConfigError(f"module {module_name} has no App named {attribute or 'app'!r}{alternatives}")
 
 
 def import_object(spec: str) -> Any:
     """Import ``module:name``, or return None if the module has no such name. Raise ConfigError if the import fails."""
     module_name, _, attribute = spec.partition(":")
-    found = _import(module_name, spec)
+    value = _import(module_name, spec)
     for part in (attribute or "app").split("."):
-        found = getattr(found, part, None)
-    return found
+        value = getattr(value, part, None)
+    return value
 
 
 def _import(name: str, spec: str) -> Any:
     if not all(part.isidentifier() for part in name.split(".")):
         raise ConfigError(f"{spec!r} does not name an app: write module:name, e.g. shop.tasks:app")
-    here = str(Path.cwd())
-    if here not in sys.path:
-        sys.path.insert(0, here)
+    working_directory = str(Path.cwd())
+    if working_directory not in sys.path:
+        sys.path.insert(0, working_directory)
     try:
         return importlib.import_module(name)
     except ModuleNotFoundError as error:
         if error.name and (name == error.name or name.startswith(f"{error.name}.")):
             raise ConfigError(
-                f"no module {error.name!r} for the app {spec!r}, neither in {here} nor installed"
+                f"no module {error.name!r} for the app {spec!r}, neither in {working_directory} nor installed"
             ) from error
         raise _import_failed(name, error) from error
     except (Exception, SystemExit) as error:

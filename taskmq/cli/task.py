@@ -48,10 +48,10 @@ def _time(ctx: click.Context, param: click.Parameter, text: str | None) -> datet
     if "-" not in text:
         return datetime.now(UTC) - timedelta(seconds=seconds(f"--{param.name}", text, 0.0, TEN_YEARS))
     try:
-        given = datetime.fromisoformat(text)
+        parsed = datetime.fromisoformat(text)
     except ValueError:
         raise click.BadParameter("expected a duration such as 2h, or a time such as 2026-03-04T09:30") from None
-    return given if given.tzinfo else given.replace(tzinfo=UTC)
+    return parsed if parsed.tzinfo else parsed.replace(tzinfo=UTC)
 
 
 @command.command("list")
@@ -89,7 +89,7 @@ def list_tasks(
     with opened_app(target) as app:
         if partition is not None:
             partition = intended_code(app.store, [queue] if queue else queue_names(app.store), partition)
-        found = app.tasks(
+        tasks = app.tasks(
             queue=queue,
             state=states,
             handler=handler,
@@ -100,9 +100,9 @@ def list_tasks(
             until=until,
         )
         if search is None or as_json:
-            echo_tasks(islice(found, limit), as_json, app.store)
+            echo_tasks(islice(tasks, limit), as_json, app.store)
         else:
-            echo_matches(islice(found, limit), app.handlers)
+            echo_matches(islice(tasks, limit), app.handlers)
 
 
 @command.command("show")

@@ -78,8 +78,8 @@ def command(
         from taskmq.worker.logs import log_to_stderr
 
         def access(request: Request) -> Access | None:
-            found = sign_in.access(request)
-            return found if found is None or not read_only else found._replace(act=False)
+            granted = sign_in.access(request)
+            return granted if granted is None or not read_only else granted._replace(act=False)
 
         log_to_stderr(None, None)
         actions = logging.getLogger("taskmq.web")
@@ -91,8 +91,8 @@ def command(
         dashboard = Dashboard(app, access=access, title=title, trace_url=trace_url)
         key = getattr(sign_in, "key", None)
         scheme = "https" if tls_cert else "http"
-        shown = f"[{host}]" if ":" in host else host
-        echo_unmasked(f"{scheme}://{shown}:{listening.getsockname()[1]}{root}/{f'?key={key}' if key else ''}")
+        url_host = f"[{host}]" if ":" in host else host
+        echo_unmasked(f"{scheme}://{url_host}:{listening.getsockname()[1]}{root}/{f'?key={key}' if key else ''}")
         with closing(dashboard):
             dashboard.begin()
             serve(AuthMiddleware(dashboard, sign_in, token).answer, listening, root, tls_cert, tls_key)

@@ -88,7 +88,7 @@ class AsyncClient(Configured):
 
         Return one entry per item, in order: the task, or the error with which the server rejected it.
         """
-        return [answer for call in requests.batches(items) for answer in await self._run(call)]
+        return [result for call in requests.batches(items) for result in await self._run(call)]
 
     async def get_task(self, task_id: str, *, wait: Duration = 0) -> Task:
         """Return a task, after waiting up to ``wait`` (at most 30 seconds) for it to finish."""

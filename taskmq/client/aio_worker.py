@@ -65,8 +65,8 @@ class AsyncWorker:
     async def run(self) -> None:
         """Run tasks until SIGTERM or SIGINT, then drain. If an error stops the worker, raise that error."""
         loop, stop_requested = asyncio.get_running_loop(), asyncio.Event()
-        with signals_of_this_process(*SIGNALS) as taken:
-            for number in taken:
+        with signals_of_this_process(*SIGNALS) as handled_signals:
+            for number in handled_signals:
                 system.add_signal_handler(loop, number, stop_requested.set)
             try:
                 await self.start()
@@ -76,7 +76,7 @@ class AsyncWorker:
                 if not self._core.ended:
                     await self.drain(25.0)
             finally:
-                for number in taken:
+                for number in handled_signals:
                     system.remove_signal_handler(loop, number)
                 await self.stop()
         self._core.raise_failure()

@@ -66,8 +66,8 @@ class Batches:
         """Return the deliveries of the in-flight request if ``ref`` matches it, and allow the next request."""
         if ref is None or ref != self._ref:
             return []
-        asked, self._in_flight, self._ref = self._in_flight, [], None
-        return asked
+        tokens, self._in_flight, self._ref = self._in_flight, [], None
+        return tokens
 
     def one_by_one(self) -> None:
         """Send one task per request, because the server rejected a batch without naming the task."""

@@ -20,7 +20,7 @@ class ServerCheckpoints:
 
     def _checkpoint_request(self, operation: str, body: Any, kind: Any) -> Any:
         try:
-            return self._request(operation, body, kind, again=True)
+            return self._request(operation, body, kind, idempotent=True)
         except NotFound as error:
             raise ConfigError(f"this server does not support {operation}: upgrade it") from error
         except FailedPrecondition as error:

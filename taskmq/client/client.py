@@ -115,7 +115,7 @@ class Client(Configured):
 
         Return one entry per item, in order: the task, or the error with which the server rejected it.
         """
-        return [answer for call in requests.batches(items) for answer in self._run(call)]
+        return [result for call in requests.batches(items) for result in self._run(call)]
 
     def get_task(self, task_id: str, *, wait: Duration = 0) -> Task:
         """Return a task, after waiting up to ``wait`` (at most 30 seconds) for it to finish."""

@@ -20,21 +20,23 @@ def resolve(url: str | None, credentials: Credentials | str | None, *, insecure:
         raise ConfigError("no credentials are configured: pass credentials= or set TASKMQ_CREDENTIALS_FILE")
     if not isinstance(credentials, Credentials):
         credentials = Credentials.read(os.fspath(credentials))
-    found = url or os.environ.get("TASKMQ_URL") or credentials.url
-    if not found:
+    server_url = url or os.environ.get("TASKMQ_URL") or credentials.url
+    if not server_url:
         raise ConfigError("no server URL is configured: pass url=, set TASKMQ_URL, or add it to the credentials file")
-    check_url(found)
-    parts = urlsplit(found)
+    check_url(server_url)
+    parts = urlsplit(server_url)
     if parts.scheme not in ("http", "https") or not parts.hostname:
-        raise ConfigError(f"{without_secrets(found)!r} is not a server URL: it must start with http:// or https://")
+        raise ConfigError(
+            f"{without_secrets(server_url)!r} is not a server URL: it must start with http:// or https://"
+        )
     if parts.username is not None or parts.query or parts.fragment:
-        raise ConfigError(f"{without_secrets(found)!r} may contain only a scheme, host, port and path")
+        raise ConfigError(f"{without_secrets(server_url)!r} may contain only a scheme, host, port and path")
     if parts.scheme == "http" and not insecure and not is_loopback(parts.hostname):
         raise ConfigError(
-            f"{without_secrets(found)!r} would send the token unencrypted to another machine: use https://, "
+            f"{without_secrets(server_url)!r} would send the token unencrypted to another machine: use https://, "
             "or pass insecure=True"
         )
-    return found.rstrip("/"), credentials
+    return server_url.rstrip("/"), credentials
 
 
 def trust(verify: Any) -> Any:

@@ -85,9 +85,9 @@ class OpenSocket:
         self._unsent.append(data)
         self._call(self._filled.set)
 
-    def later(self, seconds: float, what: Callable[[], object]) -> None:
-        """Call ``what`` on the reader thread after ``seconds``, if the connection is still open."""
-        self._call(lambda: self._loop.call_later(seconds, what))
+    def later(self, seconds: float, callback: Callable[[], object]) -> None:
+        """Call ``callback`` on the reader thread after ``seconds``, if the connection is still open."""
+        self._call(lambda: self._loop.call_later(seconds, callback))
 
     def close(self) -> None:
         """Close the connection with a closing handshake."""
@@ -163,16 +163,16 @@ class Link:
             if self.socket is not None:
                 self.socket.close()
 
-    def run(self, over: Callable[[], bool], wait: Callable[[float], object], lost: Callable[[], None]) -> None:
+    def run(self, is_finished: Callable[[], bool], wait: Callable[[float], object], lost: Callable[[], None]) -> None:
         """Connect, read and reconnect until ``over()`` is true. Call ``lost`` on each disconnect. May raise Final."""
         pause, first = INITIAL_BACKOFF, True
-        while not over():
+        while not is_finished():
             if not first:
                 wait(random.uniform(0, pause))
                 pause = min(MAX_BACKOFF, pause * 2)
             first, began = False, monotonic()
             try:
-                asyncio.run(self._run_connection(over))
+                asyncio.run(self._run_connection(is_finished))
             except (ConnectionClosed, InvalidHandshake, OSError, TimeoutError, EOFError) as error:
                 if self.socket is None:
                     log.warning("cannot connect to %s, retrying: %s", self._client.url, error)
@@ -206,7 +206,7 @@ class Link:
                 raise Final(_refused(error)) from None
             raise ConnectionRefusedError(str(_refused(error))) from None
 
-    async def _run_connection(self, over: Callable[[], bool]) -> None:
+    async def _run_connection(self, is_finished: Callable[[], bool]) -> None:
         async with await self._connect() as link:
             sent = monotonic()
             await link.send(strict_json.dumps(self._hello()).decode())
@@ -220,14 +220,14 @@ class Link:
                 async for data in link:
                     message = json.loads(data)
                     self._on_message(message, self._sent.pop(message.get("ref", 0), monotonic()))
-                    if over():
+                    if is_finished():
                         return
             finally:
                 writer.cancel()
                 closed = link.protocol.close_rcvd
                 if closed is not None and closed.code == 1008 and closed.reason in FATAL_REASONS:
                     raise Final(_of_close(closed.reason))
-                if closed is not None and closed.code in FATAL_CODES and not over():
+                if closed is not None and closed.code in FATAL_CODES and not is_finished():
                     raise Final(TaskMQError(f"the server disconnected this worker: {closed.code} {closed.reason}"))
 
 

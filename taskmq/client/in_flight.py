@@ -62,7 +62,7 @@ class HeldTasks:
 
     def busy(self) -> int:
         """Count the deliveries that use or will use a worker slot. Unconfirmed results do not count."""
-        return sum(held.result is None for held in self._held.values()) + len(self._lost_running)
+        return sum(entry.result is None for entry in self._held.values()) + len(self._lost_running)
 
     def named(self) -> list[Message]:
         """Return the task id and epoch of every delivery."""
@@ -71,48 +71,48 @@ class HeldTasks:
     def shortest(self) -> float:
         """Return the shortest lease in seconds, or infinity if there is none."""
         self.shorter.clear()
-        self._last_shortest = min((held.lease for held in self._held.values()), default=float("inf"))
+        self._last_shortest = min((entry.lease for entry in self._held.values()), default=float("inf"))
         return self._last_shortest
 
     def cancel(self) -> None:
         """Ask every handler to stop."""
-        for held in self._held.values():
-            held.execution.cancel()
+        for entry in self._held.values():
+            entry.execution.cancel()
 
     def give_back_running(self) -> None:
         """Finish the running tasks as interrupted by a shutdown. Their handlers' later results are discarded."""
-        for held in list(self._held.values()):
-            if held.running and held.result is None:
-                self.ended(held, finish_at_shutdown(held.execution.task), alone=False)
+        for entry in list(self._held.values()):
+            if entry.running and entry.result is None:
+                self.ended(entry, finish_at_shutdown(entry.execution.task), alone=False)
         self.say()
 
     def unconfirmed(self) -> bool:
         """Return whether the server has yet to confirm a result."""
-        return any(held.result is not None for held in self._held.values())
+        return any(entry.result is not None for entry in self._held.values())
 
-    def is_held(self, held: InFlightTask) -> bool:
+    def is_held(self, entry: InFlightTask) -> bool:
         """Return whether the worker still holds a delivery."""
-        task = held.execution.task
-        return self._held.get((task.task_id, task.epoch)) is held
+        task = entry.execution.task
+        return self._held.get((task.task_id, task.epoch)) is entry
 
-    def may_begin(self, held: InFlightTask) -> bool:
+    def may_begin(self, entry: InFlightTask) -> bool:
         """Return whether a handler may start. Its lease can already have expired if the server's response was late."""
         self.unbegun -= 1
-        if held.execution.expired:
-            self.lose(_token(held))
-        return self.is_held(held)
+        if entry.execution.expired:
+            self.lose(_token(entry))
+        return self.is_held(entry)
 
-    def ended(self, held: InFlightTask, result: Message, *, alone: bool = True) -> None:
+    def ended(self, entry: InFlightTask, result: Message, *, alone: bool = True) -> None:
         """Record a handler's outcome, which is resent until it is confirmed or the delivery is lost.
 
         If ``alone`` is false, the outcome is held back and sent with others by ``say``.
         """
-        self._lost_running.discard(held)
+        self._lost_running.discard(entry)
         self.unsaid += 1
-        if self.is_held(held) and held.result is None:
-            held.execution.say_rest()
-            held.result = result
-            self._ends.add(_token(held), result)
+        if self.is_held(entry) and entry.result is None:
+            entry.execution.say_rest()
+            entry.result = result
+            self._ends.add(_token(entry), result)
         if alone:
             self.say()
 
@@ -146,7 +146,7 @@ class HeldTasks:
         A lease counts from ``sent``, the time of the request, not from the arrival of the response.
         """
         kind = message["type"]
-        asked = self._starts.answered(message.get("ref")) or self._ends.answered(message.get("ref"))
+        tokens = self._starts.answered(message.get("ref")) or self._ends.answered(message.get("ref"))
         if kind == "dispatch":
             for fields in message["tasks"]:
                 self._offered(msgspec.convert(fields, Dispatched))
@@ -158,10 +158,10 @@ class HeldTasks:
         elif kind == "cancel":
             self._cancel(message)
         elif kind == "error":
-            asked = [(message["task_id"], message["epoch"])] if "task_id" in message else asked
-            self._handle_error(message, asked)
+            tokens = [(message["task_id"], message["epoch"])] if "task_id" in message else tokens
+            self._handle_error(message, tokens)
         self._go()
-        return bool(asked)
+        return bool(tokens)
 
     def _answered(self, kind: str, item: Message, sent: float) -> None:
         """Apply the response to one task's ``start`` or ``finish``."""
@@ -176,68 +176,68 @@ class HeldTasks:
             self._begin(self._held[token], item["lease_ms"], sent)
 
     def _offered(self, task: Dispatched) -> None:
-        held = self._held[task.task_id, task.epoch] = InFlightTask(Execution(task, self._send))
+        entry = self._held[task.task_id, task.epoch] = InFlightTask(Execution(task, self._send))
         if task.run is None or task.run.pos == 0:
-            self._ask(held)
+            self._ask(entry)
         else:  # stays reserved until the previous task of the run has finished
-            self._set_lease(held, task.reserve_ms / 1000)
+            self._set_lease(entry, task.reserve_ms / 1000)
 
-    def _set_lease(self, held: InFlightTask, seconds: float) -> None:
-        held.lease = seconds
+    def _set_lease(self, entry: InFlightTask, seconds: float) -> None:
+        entry.lease = seconds
         if seconds < self._last_shortest:
             self.shorter.set()
 
-    def _ask(self, held: InFlightTask) -> None:
+    def _ask(self, entry: InFlightTask) -> None:
         """Queue a ``start`` request, or a ``finish`` request if the delivery has a result."""
-        token = _token(held)
-        if held.result is None:
+        token = _token(entry)
+        if entry.result is None:
             self._starts.add(token, {"type": "start", **named(token)})
         else:
-            self._ends.add(token, held.result)
+            self._ends.add(token, entry.result)
 
     def _go(self) -> None:
         self._starts.go()
         self._ends.go()
 
-    def _begin(self, held: InFlightTask, lease_ms: int, sent: float) -> None:
+    def _begin(self, entry: InFlightTask, lease_ms: int, sent: float) -> None:
         """Hand a started task to a worker slot. A repeated call only updates the lease."""
-        self._set_lease(held, lease_ms / 1000)
-        held.execution.until = sent + held.lease
-        if not held.running:
-            held.running = True
-            if held.execution.task.timeout_ms is not None:
-                held.execution.ends = sent + held.execution.task.timeout_ms / 1000
+        self._set_lease(entry, lease_ms / 1000)
+        entry.execution.until = sent + entry.lease
+        if not entry.running:
+            entry.running = True
+            if entry.execution.task.timeout_ms is not None:
+                entry.execution.ends = sent + entry.execution.task.timeout_ms / 1000
             self.unbegun += 1
-            self.queue.put(held)
+            self.queue.put(entry)
 
     def _confirmed(self, token: Token) -> None:
-        held = self._held.pop(token, None)
-        run = held.execution.task.run if held is not None else None
+        entry = self._held.pop(token, None)
+        run = entry.execution.task.run if entry is not None else None
         if run is not None:
             self._start_next(run.id, run.pos + 1)
 
     def _start_next(self, run_id: str, pos: int) -> None:
-        for held in self._held.values():
-            run = held.execution.task.run
-            if run is not None and (run.id, run.pos) == (run_id, pos) and not held.running:
-                self._ask(held)
+        for entry in self._held.values():
+            run = entry.execution.task.run
+            if run is not None and (run.id, run.pos) == (run_id, pos) and not entry.running:
+                self._ask(entry)
 
     def lose(self, token: Token) -> None:
         """Drop a delivery that another worker may now hold, and ask its handler to stop."""
-        held = self._held.pop(token, None)
-        if held is None:
+        entry = self._held.pop(token, None)
+        if entry is None:
             return
-        held.execution.cancel(lost=True)
-        if held.running and held.result is None:
-            self._lost_running.add(held)
-        if held.running:
+        entry.execution.cancel(lost=True)
+        if entry.running and entry.result is None:
+            self._lost_running.add(entry)
+        if entry.running:
             log.warning("task %s lost its lease; its result is discarded", token[0])
 
     def _renewed(self, message: Message, sent: float) -> None:
         until = sent + message["lease_ms"] / 1000
-        for held in self._held.values():
-            if held.running:
-                held.execution.until = max(held.execution.until, until)
+        for entry in self._held.values():
+            if entry.running:
+                entry.execution.until = max(entry.execution.until, until)
         for item in message["cancel"]:
             self._cancel(item)
         for item in message["lost"]:
@@ -247,45 +247,45 @@ class HeldTasks:
                 self.lose(token)
 
     def _cancel(self, item: Message) -> None:
-        held = self._held.get((item["task_id"], item["epoch"]))
-        if held is not None:
-            held.execution.cancel()
+        entry = self._held.get((item["task_id"], item["epoch"]))
+        if entry is not None:
+            entry.execution.cancel()
 
-    def _handle_error(self, error: Message, asked: Sequence[Token]) -> None:
+    def _handle_error(self, error: Message, tokens: Sequence[Token]) -> None:
         """Handle a rejected request: repeat it, replace it, or drop its deliveries."""
-        remaining = [(token, held) for token in asked if (held := self._held.get(token)) is not None]
+        remaining = [(token, entry) for token in tokens if (entry := self._held.get(token)) is not None]
         if error.get("retryable") or error["code"] == "TIMEOUT":
             timer = threading.Timer(RETRY_DELAY, self._retry, [remaining])
             timer.daemon = True
             timer.start()
-        elif len(asked) > 1:  # the error does not say which task caused it
+        elif len(tokens) > 1:  # the error does not say which task caused it
             self._starts.one_by_one()
             self._ends.one_by_one()
-            for _, held in remaining:
-                self._ask(held)
+            for _, entry in remaining:
+                self._ask(entry)
         else:
-            for token, held in remaining:
+            for token, entry in remaining:
                 if (
                     error["code"] in INVALID_RESULT_CODES
-                    and held.result is not None
-                    and held.result["outcome"] == "success"
+                    and entry.result is not None
+                    and entry.result["outcome"] == "success"
                 ):
-                    held.result = {"type": "finish", **named(token), **invalid_result(error["message"])}
-                    self._ask(held)
+                    entry.result = {"type": "finish", **named(token), **invalid_result(error["message"])}
+                    self._ask(entry)
                 else:
                     self.lose(token)
 
     def _retry(self, remaining: Sequence[tuple[Token, InFlightTask]]) -> None:
         """Repeat requests whose outcome is unknown."""
         with self._lock:
-            for token, held in remaining:
-                if self._held.get(token) is held:
-                    self._ask(held)
+            for token, entry in remaining:
+                if self._held.get(token) is entry:
+                    self._ask(entry)
             self._go()
 
 
-def _token(held: InFlightTask) -> Token:
-    return held.execution.task.task_id, held.execution.task.epoch
+def _token(entry: InFlightTask) -> Token:
+    return entry.execution.task.task_id, entry.execution.task.epoch
 
 
 def named(token: Token) -> Message:

@@ -36,8 +36,8 @@ def as_library(queue: Queue) -> QueueConfig:
 def stored_config(settings: Mapping[str, Any]) -> QueueConfig:
     """Convert the settings in a ``/v1/store/stats`` response to a QueueConfig."""
     rate = settings["rate"]
-    known = {field.name: settings[field.name] for field in fields(QueueConfig) if field.name in settings}
-    return QueueConfig(**known | {"rate": None if rate is None else _rate(**rate)})
+    arguments = {field.name: settings[field.name] for field in fields(QueueConfig) if field.name in settings}
+    return QueueConfig(**arguments | {"rate": None if rate is None else _rate(**rate)})
 
 
 def _of_server(rate: Mapping[str, int]) -> Rate:

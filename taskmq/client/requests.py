@@ -64,10 +64,10 @@ class Call(Generic[T]):
     parse: Callable[[bytes], T] | None = None
 
 
-def invalid(message: str, where: str | None = None) -> InvalidArgument:
+def invalid(message: str, field: str | None = None) -> InvalidArgument:
     """Return the error for an invalid argument that was detected before sending."""
     error = InvalidArgument(message)
-    error.code, error.field, error.details = "INVALID_ARGUMENT", where, {}
+    error.code, error.field, error.details = "INVALID_ARGUMENT", field, {}
     return error
 
 
@@ -165,16 +165,16 @@ def submission(handler: str, options: Mapping[str, Any]) -> dict[str, Any]:
     return _without(fields, _DEFAULTS)
 
 
-def check_names(value: Any, where: str) -> None:
+def check_names(value: Any, field: str) -> None:
     """Raise InvalidArgument for an object key that is not a string, which JSON would silently convert."""
     if isinstance(value, dict):
         for name, inner in value.items():
             if not isinstance(name, str):
-                raise invalid(f"the object key {name!r:.60} must be a string", where)
-            check_names(inner, f"{where}.{name}")
+                raise invalid(f"the object key {name!r:.60} must be a string", field)
+            check_names(inner, f"{field}.{name}")
     elif isinstance(value, (list, tuple)):
         for index, inner in enumerate(value):
-            check_names(inner, f"{where}[{index}]")
+            check_names(inner, f"{field}[{index}]")
 
 
 def encode(body: Any) -> bytes:
@@ -185,9 +185,11 @@ def encode(body: Any) -> bytes:
         raise invalid(f"cannot be sent as JSON: {error}", "payload") from None
 
 
-def _json(method: str, path: str, read: Any, body: Any, *, again: bool, headers: dict[str, str] | None = None) -> Any:
+def _json(
+    method: str, path: str, read: Any, body: Any, *, idempotent: bool, headers: dict[str, str] | None = None
+) -> Any:
     sent = {"Content-Type": "application/json", **(headers or {})}
-    return Call(method, path, read, encode(body), sent, again)
+    return Call(method, path, read, encode(body), sent, idempotent)
 
 
 def as_task(data: dict[str, Any], headers: Mapping[str, str]) -> Task:
@@ -223,7 +225,9 @@ def page_of(kind: type[T]) -> Callable[[dict[str, Any], Mapping[str, str]], tupl
 def submit_task(key: str, handler: str, options: Mapping[str, Any]) -> Call[Task]:
     """``POST /v1/tasks``."""
     headers = {"Idempotency-Key": check_key(key)}
-    call: Call[Task] = _json("POST", "/v1/tasks", as_task, submission(handler, options), again=True, headers=headers)
+    call: Call[Task] = _json(
+        "POST", "/v1/tasks", as_task, submission(handler, options), idempotent=True, headers=headers
+    )
     return call
 
 
@@ -301,35 +305,35 @@ def list_page(path: str, kind: type[T], filters: Mapping[str, Any]) -> Call[tupl
 def cancel_task(task_id: str, reason: str | None) -> Call[Task]:
     """``POST /v1/tasks/{id}/cancel``."""
     body = {} if reason is None else {"reason": reason}
-    call: Call[Task] = _json("POST", f"/v1/tasks/{_id(task_id)}/cancel", as_task, body, again=True)
+    call: Call[Task] = _json("POST", f"/v1/tasks/{_id(task_id)}/cancel", as_task, body, idempotent=True)
     return call
 
 
 def send_message(task_id: str, name: str, value: Any) -> Call[dict[str, Any]]:
     """``POST /v1/tasks/{id}/messages``."""
     body = {"name": name, "value": value}
-    call: Call[dict[str, Any]] = _json("POST", f"/v1/tasks/{_id(task_id)}/messages", data_of, body, again=True)
+    call: Call[dict[str, Any]] = _json("POST", f"/v1/tasks/{_id(task_id)}/messages", data_of, body, idempotent=True)
     return call
 
 
 def post_message(task_id: str, topic: str, value: Any, key: str | None) -> Call[dict[str, Any]]:
     """``POST /v1/tasks/{id}/posts``. Without a key it gets a random one, so that the request may be repeated."""
     body = {"topic": topic, "value": value, "key": new_id() if key is None else key}
-    call: Call[dict[str, Any]] = _json("POST", f"/v1/tasks/{_id(task_id)}/posts", data_of, body, again=True)
+    call: Call[dict[str, Any]] = _json("POST", f"/v1/tasks/{_id(task_id)}/posts", data_of, body, idempotent=True)
     return call
 
 
 def replay_task(task_id: str, expected: int | None, available_at: datetime | None) -> Call[Task]:
     """``POST /v1/tasks/{id}/replay``; repeatable only with the expected count."""
     body = fields_of({"expected_replay_count": expected, "available_at": available_at})
-    call: Call[Task] = _json("POST", f"/v1/tasks/{_id(task_id)}/replay", as_task, body, again=expected is not None)
+    call: Call[Task] = _json("POST", f"/v1/tasks/{_id(task_id)}/replay", as_task, body, idempotent=expected is not None)
     return call
 
 
 def replay_tasks(options: Mapping[str, Any]) -> Call[dict[str, Any]]:
     """``POST /v1/tasks:replay``."""
     body = {"state": "FAILED", **fields_of(options)}
-    call: Call[dict[str, Any]] = _json("POST", "/v1/tasks:replay", data_of, body, again=False)
+    call: Call[dict[str, Any]] = _json("POST", "/v1/tasks:replay", data_of, body, idempotent=False)
     return call
 
 
@@ -348,7 +352,7 @@ def why_task(task_id: str) -> Call[list[Hold]]:
 def create_queue(name: str, options: Mapping[str, Any]) -> Call[Queue]:
     """``POST /v1/queues``."""
     body = {"name": name, **_without(fields_of(options), _QUEUE_DEFAULTS)}
-    call: Call[Queue] = _json("POST", "/v1/queues", as_queue, body, again=True)
+    call: Call[Queue] = _json("POST", "/v1/queues", as_queue, body, idempotent=True)
     return call
 
 
@@ -362,14 +366,14 @@ def update_queue(queue_id: str, if_match: int | None, options: Mapping[str, Any]
     nulls = {_DURATIONS.get(name, name): None for name, value in options.items() if value is None}
     headers = {} if if_match is None else {"If-Match": f'"{if_match}"'}
     body = {**fields_of(options), **nulls}
-    call: Call[Queue] = _json("PATCH", f"/v1/queues/{_id(queue_id)}", as_queue, body, again=False, headers=headers)
+    call: Call[Queue] = _json("PATCH", f"/v1/queues/{_id(queue_id)}", as_queue, body, idempotent=False, headers=headers)
     return call
 
 
 def queue_action(queue_id: str, action: str, body: dict[str, Any] | None = None) -> Call[dict[str, Any]]:
     """``POST /v1/queues/{id}/{action}``, where the action is pause, resume or purge."""
     path = f"/v1/queues/{_id(queue_id)}/{action}"
-    call: Call[dict[str, Any]] = _json("POST", path, data_of, body or {}, again=action != "purge")
+    call: Call[dict[str, Any]] = _json("POST", path, data_of, body or {}, idempotent=action != "purge")
     return call
 
 
@@ -393,7 +397,7 @@ def partition_action(queue_id: str, partition: str, action: str) -> Call[dict[st
     """``POST /v1/queues/{id}/partitions``."""
     body = {"partition": partition, "action": action}
     path = f"/v1/queues/{_id(queue_id)}/partitions"
-    call: Call[dict[str, Any]] = _json("POST", path, data_of, body, again=action in ("pause", "resume"))
+    call: Call[dict[str, Any]] = _json("POST", path, data_of, body, idempotent=action in ("pause", "resume"))
     return call
 
 
@@ -417,8 +421,8 @@ def definition_body(definition: Mapping[str, Any]) -> dict[str, Any]:
 
 def _converted(options: Mapping[str, Any]) -> dict[str, Any]:
     """Convert options like ``fields_of``, but leave strings unchanged."""
-    texts = {name: value for name, value in options.items() if isinstance(value, str)}
-    return {**texts, **fields_of({name: value for name, value in options.items() if name not in texts})}
+    strings = {name: value for name, value in options.items() if isinstance(value, str)}
+    return {**strings, **fields_of({name: value for name, value in options.items() if name not in strings})}
 
 
 def as_schedule(data: dict[str, Any], headers: Mapping[str, str]) -> Schedule:
@@ -434,15 +438,15 @@ def _times(data: dict[str, Any], headers: Mapping[str, str]) -> list[datetime]:
     return msgspec.convert(data["times"], list[datetime])
 
 
-def schedule_path(schedule_id: str, more: str = "") -> str:
-    """Return the path of a schedule, followed by ``more``."""
-    return f"/v1/schedules/{_id(schedule_id)}{more}"
+def schedule_path(schedule_id: str, suffix: str = "") -> str:
+    """Return the path of a schedule, followed by ``suffix``."""
+    return f"/v1/schedules/{_id(schedule_id)}{suffix}"
 
 
 def create_schedule(name: str, definition: Mapping[str, Any], paused: bool) -> Call[Schedule]:
     """``POST /v1/schedules``."""
     body = {"name": name, "definition": definition_body(definition), **({"paused": True} if paused else {})}
-    call: Call[Schedule] = _json("POST", "/v1/schedules", as_schedule, body, again=True)
+    call: Call[Schedule] = _json("POST", "/v1/schedules", as_schedule, body, idempotent=True)
     return call
 
 
@@ -453,7 +457,7 @@ def add_schedule_version(
     headers = {} if if_match is None else {"If-Match": f'"{if_match}"'}
     body = {"definition": definition_body(definition)}
     path = schedule_path(schedule_id, "/versions")
-    call: Call[ScheduleVersion] = _json("POST", path, _as_version, body, again=if_match is None, headers=headers)
+    call: Call[ScheduleVersion] = _json("POST", path, _as_version, body, idempotent=if_match is None, headers=headers)
     return call
 
 
@@ -464,7 +468,7 @@ def get_schedule(schedule_id: str) -> Call[Schedule]:
 
 def schedule_action(schedule_id: str, action: str) -> Call[Schedule]:
     """``POST /v1/schedules/{id}/{action}``, where the action is pause or resume."""
-    call: Call[Schedule] = _json("POST", schedule_path(schedule_id, f"/{action}"), as_schedule, {}, again=True)
+    call: Call[Schedule] = _json("POST", schedule_path(schedule_id, f"/{action}"), as_schedule, {}, idempotent=True)
     return call
 
 
@@ -482,14 +486,14 @@ def next_firings(schedule_id: str, count: int) -> Call[list[datetime]]:
 def preview_trigger(trigger: Mapping[str, Any], count: int, after: datetime | None) -> Call[list[datetime]]:
     """``POST /v1/schedules:preview``."""
     body = {"trigger": _converted(trigger), "count": count, **fields_of({"after": after})}
-    call: Call[list[datetime]] = _json("POST", "/v1/schedules:preview", _times, body, again=True)
+    call: Call[list[datetime]] = _json("POST", "/v1/schedules:preview", _times, body, idempotent=True)
     return call
 
 
 def run_schedule(schedule_id: str, key: str, at: datetime | None) -> Call[Task]:
     """``POST /v1/schedules/{id}/run``."""
     path, headers = schedule_path(schedule_id, "/run"), {"Idempotency-Key": check_key(key)}
-    call: Call[Task] = _json("POST", path, as_task, fields_of({"at": at}), again=True, headers=headers)
+    call: Call[Task] = _json("POST", path, as_task, fields_of({"at": at}), idempotent=True, headers=headers)
     return call
 
 
@@ -502,14 +506,14 @@ def create_token(
     """``POST /v1/tokens``. Not idempotent: each request creates a token."""
 
     def read(data: dict[str, Any], headers: Mapping[str, str]) -> MadeToken:
-        shown = msgspec.convert(data, Token)
-        return MadeToken(**msgspec.structs.asdict(shown), credentials=Credentials(token=data["token"]))
+        token = msgspec.convert(data, Token)
+        return MadeToken(**msgspec.structs.asdict(token), credentials=Credentials(token=data["token"]))
 
     if isinstance(scopes, str):
         raise invalid("scopes must be a list of scopes", "scopes")
     granted = [msgspec.to_builtins(scope if isinstance(scope, Scope) else Scope(scope)) for scope in scopes]
     body = {"name": name, "scopes": granted, **fields_of({"expires_at": expires_at, "environment_id": environment_id})}
-    call: Call[MadeToken] = _json("POST", "/v1/tokens", read, body, again=False)
+    call: Call[MadeToken] = _json("POST", "/v1/tokens", read, body, idempotent=False)
     return call
 
 
@@ -538,6 +542,8 @@ def limits() -> Call[Limits]:
 def set_application_limits(if_match: int | None, quotas: Mapping[str, Any]) -> Call[Limits]:
     """``PUT /v1/limits/application``."""
     headers = {} if if_match is None else {"If-Match": f'"{if_match}"'}
-    body, again = fields_of(quotas), if_match is None
-    call: Call[Limits] = _json("PUT", "/v1/limits/application", _as_limits, body, again=again, headers=headers)
+    body, idempotent = fields_of(quotas), if_match is None
+    call: Call[Limits] = _json(
+        "PUT", "/v1/limits/application", _as_limits, body, idempotent=idempotent, headers=headers
+    )
     return call

@@ -70,20 +70,20 @@ class Configured:
 class Attempts(Generic[T]):
     """The attempts of one call: at most ``most`` retries, all within ``timeout`` seconds."""
 
-    def __init__(self, call: Call[T], url: str, timeout: float, most: int) -> None:
+    def __init__(self, call: Call[T], url: str, timeout: float, max_retries: int) -> None:
         self._call = call
         self._url = url
-        self._left = most
+        self._left = max_retries
         self._made = 0
         self._status = 0
         self._end = time.monotonic() + timeout + call.extra
 
     def request(self) -> dict[str, Any]:
         """Return the arguments of the next httpx2 request."""
-        call, left = self._call, max(0.001, self._end - time.monotonic())
+        call, remaining_seconds = self._call, max(0.001, self._end - time.monotonic())
         self._status = 0
-        where = {"method": call.method, "url": self._url + call.path}
-        return {**where, "content": call.body, "headers": call.headers, "timeout": left}
+        target = {"method": call.method, "url": self._url + call.path}
+        return {**target, "content": call.body, "headers": call.headers, "timeout": remaining_seconds}
 
     def in_time(self, chunk: bytes) -> bytes:
         """Return a response chunk, or raise if the deadline has passed. httpx2's own timeout applies per chunk."""

@@ -110,8 +110,10 @@ def open_url(
     if options.get("insecure", "0") not in ("0", "1"):
         raise ConfigError(f"{without_secrets(url)!r}: insecure must be 1 or 0")
     insecure = options.get("insecure") == "1"
-    where, found = resolve(parts._replace(query="").geturl(), credentials, insecure=insecure)
-    return ServerStore(partial(Client, where, found, insecure=insecure, verify=trust(options.get("verify", True))))
+    server_url, resolved_credentials = resolve(parts._replace(query="").geturl(), credentials, insecure=insecure)
+    return ServerStore(
+        partial(Client, server_url, resolved_credentials, insecure=insecure, verify=trust(options.get("verify", True)))
+    )
 
 
 class ServerStore(ServerCheckpoints):
@@ -147,9 +149,9 @@ class ServerStore(ServerCheckpoints):
 
     # ── requests ──
 
-    def _request(self, operation: str, body: Any, kind: type[T], *, again: bool = False) -> T:
-        """Call a store operation and return its result. ``again`` marks it as safe to retry."""
-        call: Call[T] = _call(operation, _encode(body), kind, again=again)
+    def _request(self, operation: str, body: Any, kind: type[T], *, idempotent: bool = False) -> T:
+        """Call a store operation and return its result. ``idempotent`` marks it as safe to retry."""
+        call: Call[T] = _call(operation, _encode(body), kind, idempotent=idempotent)
         return self._run(call)
 
     def _check_open(self) -> None:
@@ -169,11 +171,11 @@ class ServerStore(ServerCheckpoints):
 
     def _as_store_error(self, error: TaskMQError) -> TaskMQError:
         """Convert a client error to the error that other stores raise."""
-        where = self._client.url
+        url = self._client.url
         if isinstance(error, Unauthenticated):
-            return ConfigError(f"{where} does not accept the token: it is unknown, revoked or has expired")
+            return ConfigError(f"{url} does not accept the token: it is unknown, revoked or has expired")
         if isinstance(error, PermissionDenied):
-            return ConfigError(f"{where}: {error}")
+            return ConfigError(f"{url}: {error}")
         if isinstance(error, QuotaExceeded):
             details = error.details
             if "queue" not in details:
@@ -181,9 +183,9 @@ class ServerStore(ServerCheckpoints):
             numbers = {"max_queued": details.get("max", 0), "queued": details.get("current", 0)}
             return QueueFull(str(error), queue=details["queue"], **numbers)
         if isinstance(error, OutcomeUnknown) and error.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
-            return RequestRejected(f"a proxy in front of {where} rejects a request of this size: raise its limit")
+            return RequestRejected(f"a proxy in front of {url} rejects a request of this size: raise its limit")
         if isinstance(error, RateLimited):
-            return ServerUnreachable(f"{where}: {error}")
+            return ServerUnreachable(f"{url}: {error}")
         if isinstance(error, IdempotencyConflict):
             error.holders = error.details.get("holders", {})
             error.tasks = dict.fromkeys(error.holders.values())  # the server has already read these tasks
@@ -244,17 +246,17 @@ class ServerStore(ServerCheckpoints):
         """Settle and claim in one request, unless the outcomes are too large for one."""
         settled: list[bool] = []
         portions = list(_split_outcomes(ended)) or [[]]
-        found = Reserved(deliveries=[])
+        reserved = Reserved(deliveries=[])
         for portion in portions:
             last = portion is portions[-1]
             if not portion and claim is None:
                 break
             encoded_claim = _encode(claim) if last and claim is not None else b"null"
             body = b'{"ended":[%b],"claim":%b}' % (b",".join(portion), encoded_claim)
-            answer = self._run(_call("exchange", body, store_api.Exchanged))
-            settled += answer.settled
-            found = answer.reserved or found
-        return settled, found
+            response = self._run(_call("exchange", body, store_api.Exchanged))
+            settled += response.settled
+            reserved = response.reserved or reserved
+        return settled, reserved
 
     def extend(self, params: Extend) -> list[Renewed]:
         answers: list[Renewed] = []
@@ -266,7 +268,7 @@ class ServerStore(ServerCheckpoints):
 
     def wait(self, params: Wait) -> bool:
         body = store_api.Wait(params.queues, params.timeout, params.without)
-        call = _call("wait", _encode(body), bool, again=True, extra=params.timeout)
+        call = _call("wait", _encode(body), bool, idempotent=True, extra=params.timeout)
         return self._interruptible(lambda: self._run(call), self._waiting)
 
     def _interruptible(self, ask: Callable[[], bool], those: set[SimpleQueue[Any]]) -> bool:
@@ -285,22 +287,22 @@ class ServerStore(ServerCheckpoints):
 
         threading.Thread(target=work, name="taskmq-wait", daemon=True).start()
         try:
-            answer = answers.get()
+            result = answers.get()
         finally:
             those.discard(answers)
-        if isinstance(answer, BaseException):
-            raise answer
-        return bool(answer)
+        if isinstance(result, BaseException):
+            raise result
+        return bool(result)
 
     def wake(self) -> None:
         for answers in tuple(self._waiting):
             answers.put(False)
 
     def heartbeat(self, worker: WorkerInfo, ttl: int) -> None:
-        self._request("heartbeat", store_api.Heartbeat(worker, ttl), type(None), again=True)
+        self._request("heartbeat", store_api.Heartbeat(worker, ttl), type(None), idempotent=True)
 
     def forget(self, worker_id: str) -> None:
-        self._request("forget", store_api.Names([worker_id]), type(None), again=True)
+        self._request("forget", store_api.Names([worker_id]), type(None), idempotent=True)
 
     # ── operations that the server performs itself ──
 
@@ -338,14 +340,14 @@ class ServerStore(ServerCheckpoints):
     # ── tasks ──
 
     def get(self, task_ids: Sequence[str]) -> list[TaskInfo | None]:
-        found: list[TaskInfo | None] = []
+        infos: list[TaskInfo | None] = []
         for start in range(0, len(task_ids), store_api.MAX_TASKS):
             page = store_api.Tasks(task_ids[start : start + store_api.MAX_TASKS])
-            found += self._request("get", page, list[TaskInfo | None], again=True)
-        return found
+            infos += self._request("get", page, list[TaskInfo | None], idempotent=True)
+        return infos
 
     def find(self, params: Find) -> Found:
-        return self._request("find", store_api.Search(params), Found, again=True)
+        return self._request("find", store_api.Search(params), Found, idempotent=True)
 
     def cancel(self, task_ids: Sequence[str]) -> list[TaskState | None]:
         return self._in_pages("cancel", task_ids, list[TaskState | None], again=True)
@@ -353,12 +355,12 @@ class ServerStore(ServerCheckpoints):
     def replay(self, task_ids: Sequence[str], queue: str | None = None) -> list[bool]:
         return self._in_pages("replay", task_ids, list[bool], queue=queue)
 
-    def _in_pages(self, operation: str, task_ids: Sequence[str], kind: type[list[T]], **more: Any) -> list[T]:
-        again, found = more.pop("again", False), []
+    def _in_pages(self, operation: str, task_ids: Sequence[str], kind: type[list[T]], **fields: Any) -> list[T]:
+        idempotent, results = fields.pop("again", False), []
         for start in range(0, len(task_ids), store_api.MAX_TASKS):
-            page = store_api.Tasks(task_ids[start : start + store_api.MAX_TASKS], **more)
-            found += self._into_queues(_call(operation, _encode(page), kind, again=again))
-        return found
+            page = store_api.Tasks(task_ids[start : start + store_api.MAX_TASKS], **fields)
+            results += self._into_queues(_call(operation, _encode(page), kind, idempotent=idempotent))
+        return results
 
     def watch(self, task_id: str, timeout: float) -> bool:
         def ask() -> bool:
@@ -371,16 +373,16 @@ class ServerStore(ServerCheckpoints):
         return self._interruptible(ask, self._watching)
 
     def now(self) -> int:
-        return self._request("now", store_api.Nothing(), int, again=True)
+        return self._request("now", store_api.Nothing(), int, idempotent=True)
 
     def workers(self) -> list[WorkerInfo]:
-        return self._request("workers", store_api.Nothing(), list[WorkerInfo], again=True)
+        return self._request("workers", store_api.Nothing(), list[WorkerInfo], idempotent=True)
 
     def limits(self, keys: Sequence[str] = ()) -> list[LimitInfo]:
-        return self._request("limits", store_api.Names(keys), list[LimitInfo], again=True)
+        return self._request("limits", store_api.Names(keys), list[LimitInfo], idempotent=True)
 
     def line(self, params: Line) -> Found:
-        return self._request("line", store_api.Listing(params), Found, again=True)
+        return self._request("line", store_api.Listing(params), Found, idempotent=True)
 
     def partitions(
         self,
@@ -392,12 +394,13 @@ class ServerStore(ServerCheckpoints):
         limit: int | None = None,
         by: Order = "code",
     ) -> list[PartitionInfo]:
-        wanted = store_api.Partitions(queue, codes, stopped, after, limit, by)
-        return self._request("partitions", wanted, list[PartitionInfo], again=True)
+        request = store_api.Partitions(queue, codes, stopped, after, limit, by)
+        return self._request("partitions", request, list[PartitionInfo], idempotent=True)
 
     def stats(self, queues: Sequence[str] = ()) -> list[QueueStats]:
         return [
-            _stats(found) for found in self._request("stats", store_api.Names(queues), list[dict[str, Any]], again=True)
+            _stats(response)
+            for response in self._request("stats", store_api.Names(queues), list[dict[str, Any]], idempotent=True)
         ]
 
     # ── queues ──
@@ -407,9 +410,9 @@ class ServerStore(ServerCheckpoints):
 
     def _ensure_queue(self, name: str, config: QueueConfig = _DEFAULTS) -> tuple[Queue, bool]:
         """Return the named queue, creating it if necessary, and whether it was created."""
-        found = self._find_queue(name)
-        if found is not None:
-            return found, False
+        queue = self._find_queue(name)
+        if queue is not None:
+            return queue, False
         try:
             return self._run(requests.create_queue(name, as_server(asdict(config)))), True
         except AlreadyExists:  # created concurrently
@@ -417,15 +420,15 @@ class ServerStore(ServerCheckpoints):
 
     def configure_queues(self, queues: Mapping[str, QueueConfig], overwrite: bool = False) -> dict[str, list[str]]:
         drift = {}
-        for name, wanted in queues.items():
-            queue, made = self._ensure_queue(name, wanted)
-            known = as_library(queue)
-            differs = [] if made else config_drift(wanted, known, known.paused)
-            unset = queue.revision == 1 and known == _DEFAULTS  # created implicitly by an enqueue
+        for name, declared in queues.items():
+            queue, is_new = self._ensure_queue(name, declared)
+            server_config = as_library(queue)
+            differs = [] if is_new else config_drift(declared, server_config, server_config.paused)
+            unset = queue.revision == 1 and server_config == _DEFAULTS  # created implicitly by an enqueue
             if differs and (overwrite or unset):
-                settings = asdict(wanted)
-                if not overwrite and queues_to_sort(self, {name: wanted}):  # a server only reorders empty queues
-                    settings |= {setting: getattr(known, setting) for setting in ORDER_SETTINGS}
+                settings = asdict(declared)
+                if not overwrite and queues_to_sort(self, {name: declared}):  # a server only reorders empty queues
+                    settings |= {setting: getattr(server_config, setting) for setting in ORDER_SETTINGS}
                     drift[name] = [setting for setting in differs if setting in ORDER_SETTINGS]
                 self._run(requests.update_queue(queue.queue_id, None, as_server(settings)))
             elif differs:
@@ -434,16 +437,16 @@ class ServerStore(ServerCheckpoints):
 
     def change_queue(self, queue: str, changes: Mapping[str, Any]) -> QueueConfig:
         checked = asdict(QueueConfig(**changes))
-        wanted = as_server({name: checked[name] for name in changes})
-        return as_library(self._run(requests.update_queue(self._ensure_queue(queue)[0].queue_id, None, wanted)))
+        settings = as_server({name: checked[name] for name in changes})
+        return as_library(self._run(requests.update_queue(self._ensure_queue(queue)[0].queue_id, None, settings)))
 
     def pause_queue(self, queue: str, paused: bool) -> None:
         self._run(requests.queue_action(self._ensure_queue(queue)[0].queue_id, "pause" if paused else "resume"))
 
     def delete_queue(self, queue: str) -> bool:
-        found = self._find_queue(queue)
+        record = self._find_queue(queue)
         try:
-            return found is None or bool(self._run(requests.delete_queue(found.queue_id, None))["deleted"])
+            return record is None or bool(self._run(requests.delete_queue(record.queue_id, None))["deleted"])
         except FailedPrecondition:  # it has unfinished tasks
             return False
 
@@ -479,7 +482,7 @@ def _is_due_to(error: BaseException | None, kind: type[BaseException]) -> bool:
     return error is not None
 
 
-def _call(operation: str, body: bytes, kind: Any, *, again: bool = False, extra: float = 0.0) -> Call[Any]:
+def _call(operation: str, body: bytes, kind: Any, *, idempotent: bool = False, extra: float = 0.0) -> Call[Any]:
     headers, parse = {"Content-Type": "application/json"}, _reader(kind)
     return Call(
         "POST",
@@ -487,7 +490,7 @@ def _call(operation: str, body: bytes, kind: Any, *, again: bool = False, extra:
         requests.data_of,
         body,
         headers,
-        again,
+        idempotent,
         extra,
         patient=False,
         parse=parse,
@@ -516,9 +519,9 @@ def _split_outcomes(ended: Sequence[bytes]) -> Iterator[Sequence[bytes]]:
     yield ended[start:]
 
 
-def _stats(found: dict[str, Any]) -> QueueStats:
+def _stats(response: dict[str, Any]) -> QueueStats:
     """Convert a response to QueueStats, ignoring fields that this version does not know."""
-    values = {field.name: found[field.name] for field in fields(QueueStats) if field.name in found}
+    values = {field.name: response[field.name] for field in fields(QueueStats) if field.name in response}
     by_priority: dict[str, Any] = {
         name: {int(priority): number for priority, number in values[name].items()}
         for name in ("by_priority", "oldest")

@@ -145,8 +145,8 @@ class Worker:
     def run(self) -> None:
         """Run tasks until SIGTERM or SIGINT, then drain. If an error stops the worker, raise that error."""
         stop_requested = threading.Event()
-        with signals_of_this_process(*SIGNALS) as taken:
-            for number in taken:
+        with signals_of_this_process(*SIGNALS) as handled_signals:
+            for number in handled_signals:
                 signal.signal(number, lambda *_: stop_requested.set())
             try:
                 self.start()
@@ -281,16 +281,16 @@ class Worker:
         if not pause:
             self._claim_more()
         elif self._claim is None:
-            later = threading.Timer(pause, self._claim_more)
-            later.daemon = True
-            later.start()
+            timer = threading.Timer(pause, self._claim_more)
+            timer.daemon = True
+            timer.start()
 
     def _claim_more(self) -> None:
         """Claim a task for each free worker slot, unless a claim is in flight."""
         with self._lock:
             free = self._capacity - self._held.busy()
-            over = self._draining or self._server_draining or self._stopping.is_set()
-            if free > 0 and self._claim is None and not over:
+            is_stopping = self._draining or self._server_draining or self._stopping.is_set()
+            if free > 0 and self._claim is None and not is_stopping:
                 claim = {"type": "claim", "queues": self._queues, "n": min(free, self._max_claim)}
                 self._claim = self._link.send(claim)
 
@@ -313,20 +313,20 @@ class Worker:
     def _slot(self) -> None:
         """Run one execution after another."""
         while True:
-            held = self._held.queue.get()
-            if held is None or self._stopping.is_set():
+            entry = self._held.queue.get()
+            if entry is None or self._stopping.is_set():
                 return
-            task = held.execution.task
+            task = entry.execution.task
             function = self._handlers.get((task.handler, task.handler_version))
             message = {}
             with self._lock:
-                begins = self._held.may_begin(held)
+                begins = self._held.may_begin(entry)
                 if self._held.unsaid and not self._held.unbegun and self._link.socket is not None:
                     self._link.socket.later(BATCH_DELAY, self._flush_outcomes)
             if begins:
-                message = finish(task, lambda f=function, e=held.execution: self._run(f, e))  # type: ignore[misc]
+                message = finish(task, lambda f=function, e=entry.execution: self._run(f, e))  # type: ignore[misc]
             with self._lock:
-                self._held.ended(held, message, alone=False)
+                self._held.ended(entry, message, alone=False)
                 self._flush_outcomes()
 
     def _flush_outcomes(self) -> None:

@@ -140,9 +140,9 @@ class Flow:
     def head(self) -> Key | None:
         """Return the next key that has been neither taken nor parked, reading more keys if necessary."""
         if self.position == len(self.keys) and self.read is not None:
-            more = self.read(len(self.keys) + 1)
-            self.keys += more
-            if not more:
+            next_keys = self.read(len(self.keys) + 1)
+            self.keys += next_keys
+            if not next_keys:
                 self.read = None
         return self.keys[self.position] if self.position < len(self.keys) else None
 
@@ -259,10 +259,10 @@ class Queue:
         while self.read is not None and (
             not self._heap or self._last_read is None or self._heap[0][0] > self._last_read
         ):
-            more = self.read(max(1, len(self.flows)))
-            if not more:
+            next_flows = self.read(max(1, len(self.flows)))
+            if not next_flows:
                 self.read = None
-            self.flows += more
+            self.flows += next_flows
             self._admit()
         return self._heap[0][1] if self._heap else None
 
@@ -374,12 +374,12 @@ def take_batches(
     """
     end = len(picks) + maximum
     for queue, flow, head in [pick for pick in picks if pick[1].ordered]:
-        wanted, spec = min(size_of(queue, head) - 1, end - len(picks)), spec_of(queue, head)
-        missing = flow.position + wanted - len(flow.keys)
-        while missing > 0 and flow.read is not None and (more := flow.read(missing)):
-            flow.keys += more
-            missing -= len(more)
-        for key in flow.keys[flow.position : flow.position + wanted]:
+        follower_count, spec = min(size_of(queue, head) - 1, end - len(picks)), spec_of(queue, head)
+        missing = flow.position + follower_count - len(flow.keys)
+        while missing > 0 and flow.read is not None and (next_keys := flow.read(missing)):
+            flow.keys += next_keys
+            missing -= len(next_keys)
+        for key in flow.keys[flow.position : flow.position + follower_count]:
             if queue.room == 0 or spec_of(queue, key) != spec or queue.follow(flow) is None:
                 break
             picks.append((queue, flow, key))
@@ -416,12 +416,12 @@ def _next_queue(candidates: Sequence[Queue], unopened: UnopenedQueue | None) -> 
     band = max(bands)
     if unopened is not None and unopened.band < band:
         unopened = None
-    own = [
+    competitors = [
         (queue.served / queue.weight, queue) for queue, level in zip(candidates, bands, strict=True) if level == band
     ]
-    top = max(f for f, _ in own)
+    top = max(f for f, _ in competitors)
     floor = (top if unopened is None else max(top, unopened.top)) - CATCH_UP
-    f, queue = min(own, key=lambda one: (max(one[0], floor), one[1].name))
+    f, queue = min(competitors, key=lambda competitor: (max(competitor[0], floor), competitor[1].name))
     if unopened is not None and (unopened.band > band or unopened.key(floor) < (max(f, floor), queue.name)):
         raise _StopClaim
     queue.served = queue.served + 1 if f >= floor else floor * queue.weight + 1

@@ -41,13 +41,13 @@ def check_cron(expression: object) -> str:
         raise InvalidArgument(f"cron {short(expression)} is not a string such as '0 3 * * *'")
     if len(expression) > MAX_LENGTH:
         raise InvalidArgument(f"cron is {len(expression):,} characters long; {MAX_LENGTH} are allowed")
-    known = ALIASES.get(expression.strip().lower(), expression)
-    fields = known.split()
+    expanded = ALIASES.get(expression.strip().lower(), expression)
+    fields = expanded.split()
     if len(fields) != _FIELDS:
-        more = ": for seconds use every=" if len(fields) == _FIELDS + 1 else ": minute hour day month weekday"
-        raise InvalidArgument(f"cron {expression!r} has {len(fields)} fields, not {_FIELDS}{more}")
+        advice = ": for seconds use every=" if len(fields) == _FIELDS + 1 else ": minute hour day month weekday"
+        raise InvalidArgument(f"cron {expression!r} has {len(fields)} fields, not {_FIELDS}{advice}")
     try:
-        next(CronSim(known, datetime.now(UTC)))
+        next(CronSim(expanded, datetime.now(UTC)))
     except CronSimError as error:
         raise InvalidArgument(f"cron {expression!r}: {str(error).lower()}") from None
     except StopIteration:
@@ -82,32 +82,32 @@ def _zone(name: str, _hour: int) -> tzinfo:
     return UTC if name in _UTC_NAMES else ZoneInfo.no_cache(check_zone(name))
 
 
-def ticks(expression: str, place: tzinfo, after: datetime) -> Iterator[datetime]:
+def ticks(expression: str, zone: tzinfo, after: datetime) -> Iterator[datetime]:
     """Yield, in order, the instants after ``after`` at which a validated expression fires."""
     minute, hour = expression.split()[:2]
     fixed = not minute.startswith("*") and not hour.startswith("*")
-    offsets = [(after + by).astimezone(place).utcoffset() or timedelta() for by in (-_DAY, timedelta(), _DAY)]
+    offsets = [(after + by).astimezone(zone).utcoffset() or timedelta() for by in (-_DAY, timedelta(), _DAY)]
     change = max(offsets) - min(offsets)
-    start = after.astimezone(place).replace(tzinfo=None) - (change + _MINUTE if change else change)
+    start = after.astimezone(zone).replace(tzinfo=None) - (change + _MINUTE if change else change)
     last, repeats = after, set[datetime]()
     for wall in CronSim(expression, start):
-        while fixed and not _exists(wall, place):
+        while fixed and not _exists(wall, zone):
             wall += _MINUTE
-        first = wall.replace(tzinfo=place).astimezone(UTC)
+        first = wall.replace(tzinfo=zone).astimezone(UTC)
         # First occurrences are in order, but the second occurrence of an earlier wall time may precede this one.
         ready = sorted(at for at in repeats if at < first)
         repeats.difference_update(ready)
         yield from ready
-        if fixed or _exists(wall, place):
+        if fixed or _exists(wall, zone):
             if first > last:
                 last = first
                 yield first
-            again = first if fixed else wall.replace(tzinfo=place, fold=1).astimezone(UTC)
-            if again > max(first, after):
-                repeats.add(again)
+            second = first if fixed else wall.replace(tzinfo=zone, fold=1).astimezone(UTC)
+            if second > max(first, after):
+                repeats.add(second)
     yield from sorted(repeats)
 
 
-def _exists(wall: datetime, place: tzinfo) -> bool:
+def _exists(wall: datetime, zone: tzinfo) -> bool:
     """Return whether this wall time exists in the zone, that is, whether no clock change skips it."""
-    return wall.replace(tzinfo=place).astimezone(UTC).astimezone(place).replace(tzinfo=None) == wall
+    return wall.replace(tzinfo=zone).astimezone(UTC).astimezone(zone).replace(tzinfo=None) == wall

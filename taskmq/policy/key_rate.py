@@ -43,13 +43,13 @@ def tokens(rate: Rate, booked: int, now: int, windows: Sequence[Window] = ()) ->
 
 def _window(rate: Rate, windows: Sequence[Window]) -> Window:
     empty = Window.of(rate)
-    return next((one for one in windows if (one.size, one.period) == (empty.size, empty.period)), empty)
+    return next((window for window in windows if (window.size, window.period) == (empty.size, empty.period)), empty)
 
 
 def count_start(rate: Rate, windows: Sequence[Window], now: int) -> list[Window]:
     """Return the key's windows after one more start."""
-    own = _window(rate, windows)
-    return [one for one in windows if one is not own] + [own.add(1, now)]
+    current_window = _window(rate, windows)
+    return [window for window in windows if window is not current_window] + [current_window.add(1, now)]
 
 
 def book(rate: Rate, booked: int, now: int, count: int = 1) -> int:
@@ -64,11 +64,11 @@ def room_at(rate: Rate, booked: int, count: int) -> int:
 
 def next_token_at(rate: Rate, booked: int, seen: int, windows: Sequence[Window] = ()) -> int | None:
     """Return when the first token comes that was not there at ``seen``, or None if none was missing."""
-    wanted = max(0, tokens(rate, booked, seen, windows)) + 1
-    if wanted > burst(rate):
+    token_count = max(0, tokens(rate, booked, seen, windows)) + 1
+    if token_count > burst(rate):
         return None
-    in_bucket = room_at(rate, booked, wanted)
-    return max(in_bucket, _window(rate, windows).room_at(wanted)) if rate.is_window else in_bucket
+    in_bucket = room_at(rate, booked, token_count)
+    return max(in_bucket, _window(rate, windows).room_at(token_count)) if rate.is_window else in_bucket
 
 
 def opens_at(rate: Rate, booked: int, now: int, windows: Sequence[Window] = ()) -> int | None:

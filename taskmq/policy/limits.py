@@ -119,7 +119,7 @@ class LimitedKey(Generic[L]):
             self.booked = key_rate.book(limit.pace, self.booked, self.now)
             if limit.pace.is_window:
                 # parked lists still count from earlier times
-                needed = [one for one in self.windows if self.parked_lists or one.end > self.now]
+                needed = [window for window in self.windows if self.parked_lists or window.end > self.now]
                 self.windows = key_rate.count_start(limit.pace, needed, self.now)
 
     def release(self) -> None:

@@ -29,13 +29,13 @@ class QueueRank(NamedTuple):
     name: str
     top: float
 
-    def is_uncertain(self, leader: float, late: bool) -> bool:
+    def is_uncertain(self, leader: float, has_expired_tasks: bool) -> bool:
         """Return whether the queue's rank depends on the level's leader, which only a claim can determine.
 
-        ``leader`` is the largest service of any queue that may be unable to start a task. ``late`` says that some tasks
+        ``leader`` is the largest service of any queue that may be unable to start a task. ``has_expired_tasks`` says that some tasks
         are about to expire, which may empty their queues.
         """
-        return (late or leader > self.top) and self.service < max(leader, self.top) - CATCH_UP
+        return (has_expired_tasks or leader > self.top) and self.service < max(leader, self.top) - CATCH_UP
 
     def key(self, floor: float) -> tuple[float, str]:
         """Return the key with which the unopened queues compete, if this is the best of them and ``floor`` applies.
@@ -43,19 +43,19 @@ class QueueRank(NamedTuple):
         If ``floor`` differs from the one used for the ranking and this queue is below either, any unopened queue could
         be first, so the smallest possible key is returned.
         """
-        known = self.top - CATCH_UP
-        if floor == known or self.service >= max(floor, known):
+        assumed_floor = self.top - CATCH_UP
+        if floor == assumed_floor or self.service >= max(floor, assumed_floor):
             return max(self.service, floor), self.name
         return floor, ""
 
 
 def in_turn(ranks: Iterable[tuple[int, float, str]]) -> list[QueueRank]:
     """Sort queues, given as (priority level, service, name), by their next turn."""
-    given, tops = [*ranks], dict[int, float]()
-    for band, service, _ in given:
+    entries, tops = [*ranks], dict[int, float]()
+    for band, service, _ in entries:
         tops[band] = max(service, tops.get(band, 0.0))
-    found = [QueueRank(band, service, name, tops[band]) for band, service, name in given]
-    return sorted(found, key=lambda rank: (-rank.band, max(rank.service, rank.top - CATCH_UP), rank.name))
+    queue_ranks = [QueueRank(band, service, name, tops[band]) for band, service, name in entries]
+    return sorted(queue_ranks, key=lambda rank: (-rank.band, max(rank.service, rank.top - CATCH_UP), rank.name))
 
 
 # Names of 0.1.0, which third-party stores import.

@@ -80,8 +80,10 @@ class Definition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     def digest(self) -> str:
         """Return a hash of the content. A default value counts as absent."""
-        given = [(one.name, value) for one in _OPTIONS if (value := getattr(self, one.name)) != one.default]
-        content = (self.task.queue, self.task.digest(), self.trigger, given)
+        changed_options = [
+            (option.name, value) for option in _OPTIONS if (value := getattr(self, option.name)) != option.default
+        ]
+        content = (self.task.queue, self.task.digest(), self.trigger, changed_options)
         return hashlib.blake2b(msgspec.msgpack.encode(content), digest_size=8).hexdigest()
 
     @property
@@ -121,16 +123,16 @@ class Decision(msgspec.Struct, frozen=True):
         """Encode the decision compactly, since every write of a schedule includes up to a hundred."""
         last = "" if self.last is None else self.last - self.tick
         manual = "!" if self.by_hand else ""
-        late = self.decided_at - self.tick
-        return f"{self.outcome[0]}{self.tick},{late},{self.version},{self.task or ''},{last},{manual}"
+        lateness = self.decided_at - self.tick
+        return f"{self.outcome[0]}{self.tick},{lateness},{self.version},{self.task or ''},{last},{manual}"
 
     @staticmethod
     def of_line(line: str) -> Decision:
         """Decode the output of ``line``."""
-        tick, late, version, task, last, manual = line[1:].split(",")
+        tick, lateness, version, task, last, manual = line[1:].split(",")
         at = int(tick)
         until = at + int(last) if last else None
-        return Decision(_OUTCOMES[line[0]], at, at + int(late), int(version), task or None, until, bool(manual))
+        return Decision(_OUTCOMES[line[0]], at, at + int(lateness), int(version), task or None, until, bool(manual))
 
 
 _OUTCOMES: dict[str, Outcome] = {outcome[0]: outcome for outcome in get_args(Outcome)}
@@ -200,8 +202,8 @@ class Schedule(NamedTuple):
     def queue(self) -> str:
         """The queue of the version that was in force at the last write."""
         number = self.state.version
-        found = next((version for version in self.versions if version.number == number), self.versions[-1])
-        return found.definition.task.queue
+        current_version = next((version for version in self.versions if version.number == number), self.versions[-1])
+        return current_version.definition.task.queue
 
     def in_force(self, declared: Collection[str]) -> Version | None:
         """Return the newest version that a live worker declares, or None if there is none.
@@ -209,8 +211,8 @@ class Schedule(NamedTuple):
         ``declared`` has the digests that live workers declare under this name. A schedule that is not declared in code
         always uses its newest version.
         """
-        wanted = (version for version in reversed(self.versions) if version.digest in declared)
-        return next(wanted, None) if self.state.declared else self.versions[-1]
+        declared_versions = (version for version in reversed(self.versions) if version.digest in declared)
+        return next(declared_versions, None) if self.state.declared else self.versions[-1]
 
 
 class Decided(NamedTuple):
@@ -230,9 +232,9 @@ class Decided(NamedTuple):
 def ticks(definition: Definition, after: int) -> Iterator[int]:
     """Return the definition's ticks after ``after``, in order."""
     start = after if definition.start_at is None else max(after, definition.start_at - 1)
-    found = fires(definition.trigger, start)
+    all_ticks = fires(definition.trigger, start)
     end = definition.end_at
-    return found if end is None else takewhile(lambda tick: tick <= end, found)
+    return all_ticks if end is None else takewhile(lambda tick: tick <= end, all_ticks)
 
 
 def fires(trigger: Cron | Interval | Once, after: int) -> Iterator[int]:
@@ -251,15 +253,15 @@ def fires(trigger: Cron | Interval | Once, after: int) -> Iterator[int]:
             yield int(at.timestamp()) * 1_000_000
 
 
-def newest(definition: Definition, after: int, until: int, most: int) -> list[int]:
-    """Return up to ``most`` of the latest ticks in (after, until], oldest first."""
-    found = list(islice(takewhile(lambda tick: tick <= until, ticks(definition, after)), most + 1))
-    span = max(MINUTE, found[-1] - found[0]) if len(found) > most else 0
+def newest(definition: Definition, after: int, until: int, limit: int) -> list[int]:
+    """Return up to ``limit`` of the latest ticks in (after, until], oldest first."""
+    latest_ticks = list(islice(takewhile(lambda tick: tick <= until, ticks(definition, after)), limit + 1))
+    span = max(MINUTE, latest_ticks[-1] - latest_ticks[0]) if len(latest_ticks) > limit else 0
     while span:  # there are more, so search backwards from the end in growing spans
         begin = max(after, until - span)
-        found = list(takewhile(lambda tick: tick <= until, ticks(definition, begin)))
-        span = 0 if len(found) >= most or begin == after else span * 4
-    return found[-most:]
+        latest_ticks = list(takewhile(lambda tick: tick <= until, ticks(definition, begin)))
+        span = 0 if len(latest_ticks) >= limit or begin == after else span * 4
+    return latest_ticks[-limit:]
 
 
 def delay(name: str, tick: int, jitter: int) -> int:
@@ -274,8 +276,8 @@ def _stable_hash(text: str) -> int:
 def next_starts(schedule: Schedule, version: Version, now: int, count: int) -> list[int]:
     """Return the earliest start times of the next ``count`` ticks."""
     after = max(now, _trusted(schedule.state.at, now))
-    found = islice(ticks(version.definition, after), count)
-    return [tick + delay(schedule.name, tick, version.definition.jitter) for tick in found]
+    next_ticks = islice(ticks(version.definition, after), count)
+    return [tick + delay(schedule.name, tick, version.definition.jitter) for tick in next_ticks]
 
 
 def _trusted(at: int, now: int) -> int:
@@ -403,8 +405,8 @@ def _due(definition: Definition, after: int, now: int) -> _Due:
     skips = definition.misfire == "skip"
     upcoming = next(walk, None)
     if upcoming is None or upcoming > now:  # the common case: a single due tick needs only one pass
-        late = skips and first < now - definition.grace
-        return _Due(first, [] if late else [first], first if late else None, upcoming)
+        is_too_late = skips and first < now - definition.grace
+        return _Due(first, [] if is_too_late else [first], first if is_too_late else None, upcoming)
     since = max(after, now - definition.grace - 1) if skips else after
     fired = newest(definition, since, now, 1 if definition.misfire == "once" else definition.most)
     missed = newest(definition, after, fired[0] - 1 if fired else now, 1)
@@ -499,7 +501,7 @@ def _put_in_force(changed: Schedule, before: Schedule, now: int, version: Versio
     except for a tick that is being decided at this moment.
     """
     version = version or changed.versions[-1]
-    at, old = now, next((one for one in before.versions if one.number == before.state.version), None)
+    at, old = now, next((candidate for candidate in before.versions if candidate.number == before.state.version), None)
     if old is not None and not before.state.paused:
         decided = _trusted(before.state.at, now)
         with suppress(InvalidArgument):  # this machine does not know the old time zone
@@ -511,11 +513,11 @@ def _put_in_force(changed: Schedule, before: Schedule, now: int, version: Versio
     return changed._replace(state=replace(state, version=version.number, at=at, revision=state.revision + 1))
 
 
-def same_times(one: Definition, other: Definition, after: int) -> bool:
+def same_times(first: Definition, other: Definition, after: int) -> bool:
     """Return whether both definitions have the same ticks after this time, however their triggers are spelled."""
-    if (one.trigger, one.start_at, one.end_at) == (other.trigger, other.start_at, other.end_at):
+    if (first.trigger, first.start_at, first.end_at) == (other.trigger, other.start_at, other.end_at):
         return True
-    pairs = zip_longest(ticks(one, after), ticks(other, after))
+    pairs = zip_longest(ticks(first, after), ticks(other, after))
     return all(first == second for first, second in islice(pairs, _COMPARED_TICKS))
 
 

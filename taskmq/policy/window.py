@@ -48,12 +48,12 @@ class Window(NamedTuple):
         """Return how many tasks may start at ``now``."""
         return max(0, self.size - sum(count for _, count, until in self._slots() if until > now))
 
-    def room_at(self, wanted: int) -> int:
-        """Return the time from which ``wanted`` tasks may start; ``last`` if they already could then."""
+    def room_at(self, start_count: int) -> int:
+        """Return the time from which ``start_count`` tasks may start; ``last`` if they already could then."""
         counted = 0
         for _, count, until in self._slots():
             counted += count
-            if counted > self.size - wanted:
+            if counted > self.size - start_count:
                 return until
         return self.last
 
@@ -61,18 +61,20 @@ class Window(NamedTuple):
         """Return the window after this many more starts."""
         now = max(now, self.last)
         current = now // _layout(self.size, self.period)[1]
-        kept = sum(count * (self.size + 1) ** (current - slot) for slot, count, until in self._slots() if until > now)
-        return Window(self.size, self.period, kept + started, now)
+        retained_starts = sum(
+            count * (self.size + 1) ** (current - slot) for slot, count, until in self._slots() if until > now
+        )
+        return Window(self.size, self.period, retained_starts + started, now)
 
     def _slots(self) -> list[tuple[int, int, int]]:
         """Return each used slot's number, its starts and the time until which they count, newest first."""
         slots, width = _layout(self.size, self.period)
-        found, rest = [], self.starts
+        used_slots, packed_counts = [], self.starts
         for slot in range(self.last // width, self.last // width - slots, -1):
-            rest, count = divmod(rest, self.size + 1)
+            packed_counts, count = divmod(packed_counts, self.size + 1)
             if count:
-                found.append((slot, count, min(self.last, (slot + 1) * width - 1) + self.period))
-        return found
+                used_slots.append((slot, count, min(self.last, (slot + 1) * width - 1) + self.period))
+        return used_slots
 
 
 @lru_cache(256)

@@ -90,8 +90,8 @@ def as_waiting(message: Message) -> Message:
     """Return a step's message as WAITING, with its delay, expiry and deadline counted from its turn."""
     times = {"run_after": message.run_after or Moment(0, relative=True)}
     times |= {name: time for name in ("expires", "deadline") if (time := getattr(message, name)) is not None}
-    later = {name: Moment(UNKNOWN + time.us, relative=False) for name, time in times.items() if time.relative}
-    return msgspec.structs.replace(message, **later)
+    deferred_times = {name: Moment(UNKNOWN + time.us, relative=False) for name, time in times.items() if time.relative}
+    return msgspec.structs.replace(message, **deferred_times)
 
 
 def fulfils(when: When, succeeded: bool) -> bool:
@@ -164,31 +164,33 @@ def stages_to_review(
     return waiting[::-1], opened[::-1]
 
 
-def review(waiting: Iterable[Stage], parents: Parents, known: Mapping[int, Collection[StepStatus]]) -> Review:
+def review(waiting: Iterable[Stage], parents: Parents, other_statuses: Mapping[int, Collection[StepStatus]]) -> Review:
     """Decide the waiting stages, given the fates of the steps in the other stages that they wait for."""
-    statuses = dict(known)
+    statuses = dict(other_statuses)
     unreachable: set[int] = set()  # stages that will probably never run, even if they are not decided yet
     ready, pending = [], False
     for stage in waiting:
-        own: set[StepStatus] = {"failed"} if stage.size < len(stage.numbers) else set()  # some steps were cancelled
-        statuses[stage.first] = own
+        stage_statuses: set[StepStatus] = (
+            {"failed"} if stage.size < len(stage.numbers) else set()
+        )  # some steps were cancelled
+        statuses[stage.first] = stage_statuses
         if not stage.size:
             continue
         edges = [(when, parent.first, statuses[parent.first]) for when, parent in parents[stage.first]]
         skipped = any(
-            (when != "ended" and "skipped" in found) or (when == "failed" and "succeeded" in found)
-            for when, _, found in edges
+            (when != "ended" and "skipped" in parent_statuses) or (when == "failed" and "succeeded" in parent_statuses)
+            for when, _, parent_statuses in edges
         )
-        blocked = any(when == "ok" and "failed" in found for when, _, found in edges)
+        blocked = any(when == "ok" and "failed" in parent_statuses for when, _, parent_statuses in edges)
         if skipped or blocked or any(when != "ended" and first in unreachable for when, first, _ in edges):
             unreachable.add(stage.first)
-        if any("pending" in found for _, _, found in edges):
-            own.add("pending")
+        if any("pending" in parent_statuses for _, _, parent_statuses in edges):
+            stage_statuses.add("pending")
             pending = pending or any(when != "ok" and first in unreachable for when, first, _ in edges)
         elif skipped or blocked:
-            own.add("skipped" if skipped else "failed")
+            stage_statuses.add("skipped" if skipped else "failed")
         else:
-            own.add("pending")
+            stage_statuses.add("pending")
             ready.append(stage.first)
     return Review(ready, pending)
 
@@ -238,7 +240,7 @@ class Ledger:
     def between(self, first: int, last: int) -> list[Stage]:
         """Return the stages that lie wholly in this range of steps."""
         firsts = self._firsts[bisect_left(self._firsts, first) : bisect_right(self._firsts, last)]
-        return [self._stages[one] for one in firsts if self._stages[one].last <= last]
+        return [self._stages[number] for number in firsts if self._stages[number].last <= last]
 
     def end(self, number: int, succeeded: bool) -> list[Stage]:
         """Count a finished step, and return the stages that it has opened."""

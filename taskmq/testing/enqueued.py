@@ -98,11 +98,11 @@ class Published:
         Values that are not JSON data, such as ``mock.ANY``, are left unchanged.
         """
         signature = self._signature(handler)
-        named = signature.named(args, kwargs)
+        by_name = signature.named(args, kwargs)
         try:
             return signature.named(*signature.decode(*signature.encode(args, kwargs)))
         except InvalidArgument:
-            return named
+            return by_name
 
     def matches(self, message: Message, task: BoundTask[..., Any]) -> bool:
         """Return whether a message is for this handler, under any of its names, with the options set by ``using``."""

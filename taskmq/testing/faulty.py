@@ -77,13 +77,13 @@ class Faulty:
         if not callable(method):
             return method
 
-        def call(*params: Any, **named: Any) -> Any:
+        def call(*params: Any, **options: Any) -> Any:
             self._hang(operation)
             self._raise(self._before, operation)
-            answer = method(*params, **named)
+            result = method(*params, **options)
             self._raise(self._after, operation)
-            self.calls.add(Call(operation, params, answer))
-            return answer
+            self.calls.add(Call(operation, params, result))
+            return result
 
         return call
 

@@ -7,9 +7,9 @@ import random
 from taskmq.policy.workflow import Edge, When, fulfils
 
 
-def random_edges(rng: random.Random, most: int = 14) -> list[tuple[Edge, ...]]:
+def random_edges(rng: random.Random, max_size: int = 14) -> list[tuple[Edge, ...]]:
     """Return the dependencies of each step of a random workflow. Adjacent steps often share theirs."""
-    size = rng.randint(1, most)
+    size = rng.randint(1, max_size)
     edges: list[tuple[Edge, ...]] = [()] * rng.randint(1, size)
     for number in range(len(edges) + 1, size + 1):
         if edges[-1] and rng.random() < 0.4:

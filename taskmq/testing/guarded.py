@@ -18,9 +18,9 @@ _WATCH = 'read word || { kill -9 "$0"; sleep 1; rm -rf "$1"; }'
 class GuardedProcess(subprocess.Popen[bytes]):
     """A process that ends with this one, and takes its folder with it when it had to be ended."""
 
-    def __init__(self, command: list[str], folder: str, **words: Any) -> None:
+    def __init__(self, command: list[str], folder: str, **options: Any) -> None:
         self._watch: subprocess.Popen[bytes] | None = None
-        super().__init__(command, **words)
+        super().__init__(command, **options)
         self._watch = subprocess.Popen(
             ["sh", "-c", _WATCH, str(self.pid), folder],
             stdin=subprocess.PIPE,

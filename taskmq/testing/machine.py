@@ -134,8 +134,8 @@ class StoreMachine(RuleBasedStateMachine):
 
     def both(self, verb: Callable[[Store], Any]) -> Any:
         """Run an operation on both stores, assert that the results are equal, and return the result."""
-        want, got = verb(self.model), verb(self.store)
-        assert got == want, f"\n got {got}\nwant {want}"
+        want, actual = verb(self.model), verb(self.store)
+        assert actual == want, f"\n got {actual}\nwant {want}"
         return want
 
     @initialize(
@@ -171,7 +171,7 @@ class StoreMachine(RuleBasedStateMachine):
             values |= dict.fromkeys(ODDITIES)
         if self.apart and values["limit"]:
             values["limit"] = replace(values["limit"], key=f"{values['queue']}:{values['limit'].key}")
-        code, weight, most = values.pop("code"), values.pop("weight"), values.pop("max_running")
+        code, weight, max_running = values.pop("code"), values.pop("weight"), values.pop("max_running")
         if not self.store.capabilities.debounce:
             values |= {"debounce": None, "key_until": values["key_until"].replace("started", "finished")}
         if values["debounce"] is not None:
@@ -179,8 +179,8 @@ class StoreMachine(RuleBasedStateMachine):
             code = code if code and code.startswith("!") else None
         if values["key"] is None or values["key_until"] == "started":
             values["key_ttl"] = None
-        most = None if code and code.startswith("!") else most
-        partition = Partition(code, weight=weight, max_running=most) if code else None
+        max_running = None if code and code.startswith("!") else max_running
+        partition = Partition(code, weight=weight, max_running=max_running) if code else None
         task_id = new_id()
         envelope = Envelope(headers={"call": task_id} if values["debounce"] else {})
         return for_store(Message(id=task_id, body=encode(envelope), partition=partition, **values))
@@ -215,13 +215,13 @@ class StoreMachine(RuleBasedStateMachine):
         params = Reserve(queues=queues, limit=n, worker="w2", lease=LEASE, handlers=can, runs=False, batches=batches)
         self._claimed(queues, self.model.reserve(params), self.store.reserve(params))
 
-    def _claimed(self, queues: list[str], want: Reserved, got: Reserved) -> None:
-        answers = [[_plain(delivery) for delivery in side.deliveries] for side in (got, want)]
+    def _claimed(self, queues: list[str], want: Reserved, actual: Reserved) -> None:
+        answers = [[_plain(delivery) for delivery in side.deliveries] for side in (actual, want)]
         assert answers[0] == answers[1], f"\n got {answers[0]}\nwant {answers[1]}"
-        assert got.more == want.more
-        if want.deliveries == [] and got.next_due != want.next_due:
-            assert got.next_due in self._next_dues(queues)
-        self.held += zip(want.deliveries, got.deliveries, strict=True)
+        assert actual.more == want.more
+        if want.deliveries == [] and actual.next_due != want.next_due:
+            assert actual.next_due in self._next_dues(queues)
+        self.held += zip(want.deliveries, actual.deliveries, strict=True)
 
     def _next_dues(self, names: list[str]) -> set[int | None]:
         """Return the acceptable values of ``next_due``, with or without the rates of queues that have nothing ready."""
@@ -236,8 +236,8 @@ class StoreMachine(RuleBasedStateMachine):
     @rule(picks=st.lists(st.tuples(st.integers(0, 30), outcomes), min_size=1, max_size=5))
     def settle(self, picks: list[tuple[int, Outcome]]) -> None:
         """Settle some of the claimed deliveries, including stale ones."""
-        want, got = self._settlements(picks)
-        assert self.store.settle(got) == self.model.settle(want)
+        want, actual = self._settlements(picks)
+        assert self.store.settle(actual) == self.model.settle(want)
 
     @rule(
         picks=st.lists(st.tuples(st.integers(0, 30), outcomes), min_size=1, max_size=5),
@@ -249,23 +249,25 @@ class StoreMachine(RuleBasedStateMachine):
         self, picks: list[tuple[int, Outcome]], queues: list[str], n: int, without: tuple[tuple[str, str], ...]
     ) -> None:
         """Settle and claim in one call, without runs, as workers do."""
-        want, got = self._settlements(picks)
+        want, actual = self._settlements(picks)
         params = Reserve(queues=queues, limit=n, worker="w1", lease=LEASE, runs=False, without=without)
-        wanted, want_claim = self.model.settle_and_reserve(want, params)
-        results, claim = self.store.settle_and_reserve(got, params)
-        assert results == wanted
+        expected_results, want_claim = self.model.settle_and_reserve(want, params)
+        results, claim = self.store.settle_and_reserve(actual, params)
+        assert results == expected_results
         self._claimed(queues, want_claim, claim)
 
     @rule()
     def ack_all(self) -> None:
         """Acknowledge everything in claim order."""
-        want, got = self._settlements([(index, Ack()) for index in range(len(self.held))])
-        assert self.store.settle(got) == self.model.settle(want)
+        want, actual = self._settlements([(index, Ack()) for index in range(len(self.held))])
+        assert self.store.settle(actual) == self.model.settle(want)
         self.held.clear()
 
     def _settlements(self, picks: list[tuple[int, Outcome]]) -> tuple[Settle, Settle]:
         if not has_checkpoints(self.store):
-            picks = [(index, Defer(one.delay) if isinstance(one, Suspend) else one) for index, one in picks]
+            picks = [
+                (index, Defer(outcome.delay) if isinstance(outcome, Suspend) else outcome) for index, outcome in picks
+            ]
         pairs = [(self.held[index % len(self.held)], outcome) for index, outcome in picks] if self.held else []
         sides = [
             [Settlement(pair[side], outcome, 1000 * number) for number, (pair, outcome) in enumerate(pairs)]
@@ -286,9 +288,9 @@ class StoreMachine(RuleBasedStateMachine):
     def save_checkpoints(self, index: int, keys: set[str]) -> None:
         """Store values under a claimed delivery, which may be stale."""
         if self.held and has_checkpoints(self.store):
-            want, got = self.held[index % len(self.held)]
+            want, actual = self.held[index % len(self.held)]
             values = dict.fromkeys(sorted(keys), f'{{"value":{index}}}')
-            saved = checkpoints_of(self.store, "this rule").save_checkpoints(got, values)
+            saved = checkpoints_of(self.store, "this rule").save_checkpoints(actual, values)
             assert saved == self.model.save_checkpoints(want, values)
 
     @rule(picks=st.lists(st.integers(0, 200), max_size=2), key=st.sampled_from(["message:m", "message:m", "message:n"]))
@@ -297,7 +299,9 @@ class StoreMachine(RuleBasedStateMachine):
         ids = [*self._ids(picks), *(delivery.id for delivery, _ in self.held[-3:])]
         if has_checkpoints(self.store):
             self.maintain(None)  # stores differ in whether a message promotes the queue's other due tasks
-            self.both(lambda store: [checkpoints_of(store, "this rule").send_message(one, key, "{}") for one in ids])
+            self.both(
+                lambda store: [checkpoints_of(store, "this rule").send_message(task_id, key, "{}") for task_id in ids]
+            )
 
     @rule(picks=st.lists(st.integers(0, 200), min_size=1, max_size=3))
     def run_now(self, picks: list[int]) -> None:
@@ -317,7 +321,9 @@ class StoreMachine(RuleBasedStateMachine):
     def checkpoints_agree(self) -> None:
         """Check that every task that exists has the same values in both stores."""
         if self.model._checkpoints:
-            self.both(lambda store: stored_values(store, [one for one in self.ids if one in self.model._tasks]))
+            self.both(
+                lambda store: stored_values(store, [task_id for task_id in self.ids if task_id in self.model._tasks])
+            )
 
     @rule(seconds=st.sampled_from([0.5, 1, 4, 11, 60]))
     def advance(self, seconds: float) -> None:
@@ -338,8 +344,8 @@ class StoreMachine(RuleBasedStateMachine):
     def reconfigure(self, settings: dict[str, QueueConfig], overwrite: bool) -> None:
         """Change queue settings, or only report the differences. A queue's order is never changed."""
         orders = {stats.name: stats.config.order for stats in self.model.stats()}
-        kept = {name: replace(config, order=orders.get(name, config.order)) for name, config in settings.items()}
-        self.both(lambda store: store.configure_queues(kept, overwrite))
+        configs = {name: replace(config, order=orders.get(name, config.order)) for name, config in settings.items()}
+        self.both(lambda store: store.configure_queues(configs, overwrite))
 
     @rule(queue=st.sampled_from(QUEUES))
     def delete_queue(self, queue: str) -> None:
@@ -434,13 +440,13 @@ class StoreMachine(RuleBasedStateMachine):
     def find_in_short_pages(self, queue: str | None, states: list[TaskState], code: str | None, look: int) -> None:
         """Check that the pages contain each task exactly once, however few records a page may examine."""
         params = Find(queue=queue, states=states, partition=code, limit=3, look=look)
-        found = []
+        listed = []
         page = self.store.find(params)
         while page.cursor is not None:
-            found += page.tasks
+            listed += page.tasks
             page = self.store.find(replace(params, after=page.cursor))
         all_of_them = self.model.find(replace(params, limit=1000, look=None)).tasks
-        assert sorted(task.id for task in [*found, *page.tasks]) == sorted(task.id for task in all_of_them)
+        assert sorted(task.id for task in [*listed, *page.tasks]) == sorted(task.id for task in all_of_them)
 
     def _page(self, store: Store, params: Find) -> Any:
         page = store.find(params)

@@ -137,9 +137,9 @@ class MariadbServer:
         """The id of the server's process."""
         return self._process.pid
 
-    def url(self, database: str, *, user: str = "root", scheme: str = "mariadb", **more: str) -> str:
+    def url(self, database: str, *, user: str = "root", scheme: str = "mariadb", **parameters: str) -> str:
         """A URL for it."""
-        options = "".join(f"&{name}={quote(value)}" for name, value in more.items())
+        options = "".join(f"&{name}={quote(value)}" for name, value in parameters.items())
         return f"{scheme}://{user}@localhost/{database}?unix_socket={quote(self.socket)}{options}"
 
     def place(self, name: str) -> str:
@@ -177,9 +177,9 @@ class MariadbServer:
         """A table ``s`` with the numbers ``n`` from 1."""
         return f"(SELECT seq AS n FROM seq_1_to_{count}) s"
 
-    def execute(self, statement: str, place: str | None = None) -> list[tuple[Any, ...]]:
+    def execute(self, statement: str, database: str | None = None) -> list[tuple[Any, ...]]:
         """Run a statement as root; its rows, if it has any."""
-        with closing(self._connect(place)) as connection, connection.cursor() as cursor:
+        with closing(self._connect(database)) as connection, connection.cursor() as cursor:
             cursor.execute(statement)
             return list(cursor.fetchall())
 

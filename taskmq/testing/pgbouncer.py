@@ -52,8 +52,8 @@ class Pgbouncer:
         self._owner = os.getpid()
         self.folder = tempfile.mkdtemp(prefix="taskmq-pool-")
         settings = Path(self.folder, "pgbouncer.ini")
-        places = [f"place{number}" for number in range(SCHEMAS)]
-        databases = "\n".join(_DATABASE.format(schema=place, server=server.folder) for place in places)
+        schemas = [f"place{number}" for number in range(SCHEMAS)]
+        databases = "\n".join(_DATABASE.format(schema=schema, server=server.folder) for schema in schemas)
         ignored = ",options" if deaf else ""
         settings.write_text(_SETTINGS.format(databases=databases, folder=self.folder, pool=POOL, ignored=ignored))
         user = unprivileged()
@@ -82,9 +82,9 @@ class Pgbouncer:
         with socket.socket(socket.AF_UNIX) as client:
             return client.connect_ex(f"{self.folder}/.s.PGSQL.6432") == 0
 
-    def url(self, schema: str, **more: str) -> str:
+    def url(self, schema: str, **parameters: str) -> str:
         """A URL of a place on the server, by way of the pooler."""
-        options = "".join(f"&{name}={quote(value)}" for name, value in more.items())
+        options = "".join(f"&{name}={quote(value)}" for name, value in parameters.items())
         return f"postgresql://postgres@/{schema}?host={quote(self.folder)}&port=6432{options}"
 
     def stop(self) -> None:

@@ -65,8 +65,8 @@ def programs() -> str | None:
     wrapper's directory.
     """
     path = f"{os.environ.get('PATH', '')}:/usr/sbin:/usr/bin:/sbin:/bin"
-    found = shutil.which("rabbitmq-server", path=path)
-    return None if found is None else f"{Path(found).resolve().parent}:{path}"
+    program = shutil.which("rabbitmq-server", path=path)
+    return None if program is None else f"{Path(program).resolve().parent}:{path}"
 
 
 class RabbitServer:
@@ -181,17 +181,17 @@ class RabbitServer:
             names.wait(TIMEOUT)
         shutil.rmtree(self.folder, ignore_errors=True)
 
-    def alarm(self, what: Alarm, on: bool) -> None:
+    def alarm(self, resource: Alarm, on: bool) -> None:
         """Let it be short of this, and take no publishes, or have enough again."""
-        operation, short, enough = ALARMS[what]
+        operation, short, enough = ALARMS[resource]
         self.control(operation, *(short if on else enough))
 
-    def control(self, *words: str) -> str:
+    def control(self, *arguments: str) -> str:
         """What ``rabbitmqctl`` says; each call takes seconds."""
         program = shutil.which("rabbitmqctl", path=self._path) or "rabbitmqctl"
-        command = [program, "-q", "-n", self.node, *words]
+        command = [program, "-q", "-n", self.node, *arguments]
         done = subprocess.run(command, env=self._environment(), capture_output=True, text=True, check=False)
-        assert done.returncode == 0, f"rabbitmqctl {words}: {done.stdout}{done.stderr}"
+        assert done.returncode == 0, f"rabbitmqctl {arguments}: {done.stdout}{done.stderr}"
         return done.stdout
 
     # ── settings ──
@@ -264,7 +264,8 @@ def _definitions(policies: Mapping[str, Mapping[str, Any]]) -> dict[str, Any]:
         for name in USERS
     ]
     permissions = [
-        {"user": name, "vhost": "/", "configure": what, "write": what, "read": what} for name, what in USERS.items()
+        {"user": name, "vhost": "/", "configure": pattern, "write": pattern, "read": pattern}
+        for name, pattern in USERS.items()
     ]
     rules = [
         {"vhost": "/", "name": f"policy-{number}", "pattern": pattern, "apply-to": "queues", "definition": definition}

@@ -48,11 +48,11 @@ class Node:
     def start(self) -> None:
         """Start it, and return when it answers."""
         with (Path(self.folder) / "log").open("ab") as out:
-            words: dict[str, Any] = {"stdout": out, "stderr": out, "stdin": subprocess.DEVNULL}
+            streams: dict[str, Any] = {"stdout": out, "stderr": out, "stdin": subprocess.DEVNULL}
             self.process: subprocess.Popen[bytes] = (
-                subprocess.Popen(self._command, start_new_session=True, **words)
+                subprocess.Popen(self._command, start_new_session=True, **streams)
                 if self._stays
-                else GuardedProcess(self._command, self.folder, **words)
+                else GuardedProcess(self._command, self.folder, **streams)
             )
         wait_until(self._answers, f"{self._command[0]} does not start: {self.folder}/log")
 
@@ -67,8 +67,8 @@ class Node:
 
     def info(self, section: str) -> dict[str, Any]:
         """What it says of itself."""
-        found: dict[str, Any] = self.client.info(section)
-        return found
+        fields: dict[str, Any] = self.client.info(section)
+        return fields
 
     def kill(self) -> None:
         """Kill the node to simulate a crash."""
@@ -92,15 +92,15 @@ class RedisCluster:
         program = binary()
         self._owner = os.getpid()
         count = masters * (1 + replicas)
-        places = ports or [free_port() for _ in range(count)]
-        self.nodes = [Node(program, port, *options, stays=ports is not None) for port in places]
+        node_ports = ports or [free_port() for _ in range(count)]
+        self.nodes = [Node(program, port, *options, stays=ports is not None) for port in node_ports]
         if ports is None:
             atexit.register(self.stop)
         self._join(masters)
 
     def _join(self, masters: int) -> None:
-        first, *others = self.nodes
-        for node in others:
+        first, *other_nodes = self.nodes
+        for node in other_nodes:
             port, bus = node.port, int(node.client.config_get("cluster-port")["cluster-port"])
             first.client.execute_command("CLUSTER MEET", "127.0.0.1", port, bus)
         for i, node in enumerate(self.nodes[:masters]):
@@ -114,8 +114,8 @@ class RedisCluster:
     @staticmethod
     def known_by(node: Node) -> int:
         """How many nodes it knows by their own names."""
-        known = node.client.execute_command("CLUSTER NODES").values()
-        return sum("handshake" not in other["flags"] for other in known)
+        nodes = node.client.execute_command("CLUSTER NODES").values()
+        return sum("handshake" not in other["flags"] for other in nodes)
 
     def ready(self) -> bool:
         """Whether all nodes agree that the cluster works, and all replicas follow."""
@@ -132,9 +132,9 @@ class RedisCluster:
 
     def url(self, prefix: str = "taskmq:", **options: Any) -> str:
         """A URL for it."""
-        more = "".join(f"&{name}={value}" for name, value in options.items())
+        query = "".join(f"&{name}={value}" for name, value in options.items())
         hosts = ",".join(f"127.0.0.1:{node.port}" for node in self.nodes)
-        return f"redis://{hosts}/0?cluster=1&prefix={prefix}{more}"
+        return f"redis://{hosts}/0?cluster=1&prefix={prefix}{query}"
 
     def node_of(self, slot: int) -> Node:
         """The master of a slot."""

@@ -119,14 +119,14 @@ class Sandbox:
         end = self._clock.now() + _length(duration)
         ran = 0
         while True:
-            found = self._worker.next()
-            if isinstance(found, Delivery):
-                failure = yield from self._worker.attempt(found)
-                ran += len(found.items) if isinstance(found, BatchDelivery) else found.handler != ROOT
+            next_work = self._worker.next()
+            if isinstance(next_work, Delivery):
+                failure = yield from self._worker.attempt(next_work)
+                ran += len(next_work.items) if isinstance(next_work, BatchDelivery) else next_work.handler != ROOT
                 if failure is not None and raise_errors:
                     raise failure
-            elif found is not None and found <= end:
-                self._advance_to(found)
+            elif next_work is not None and next_work <= end:
+                self._advance_to(next_work)
             else:
                 self._advance_to(end)
                 return ran
@@ -180,11 +180,11 @@ class Sandbox:
         """
         __tracebackhide__ = True
         task = cast("BoundTask[P, R]", check_task(self._app._as_task(task)))
-        wanted = self._published.arguments(task.name, args, kwargs)
-        for one in reversed(self.enqueued(task)):
-            if one.arguments == wanted:
-                return one
-        text = call_text(task.name, wanted, task._options)
+        expected = self._published.arguments(task.name, args, kwargs)
+        for enqueued_task in reversed(self.enqueued(task)):
+            if enqueued_task.arguments == expected:
+                return enqueued_task
+        text = call_text(task.name, expected, task._options)
         raise AssertionError(f"not enqueued: {text}\n{_listed(self.enqueued())}")
 
 
@@ -192,8 +192,8 @@ def _length(duration: Duration) -> int:
     return microseconds("duration", duration, 0.0, TEN_YEARS)
 
 
-def _listed(found: list[Enqueued[Any]]) -> str:
-    if not found:
+def _listed(tasks: list[Enqueued[Any]]) -> str:
+    if not tasks:
         return "nothing was enqueued"
-    more = [f"and {len(found) - MAX_LISTED:,} before"] if len(found) > MAX_LISTED else []
-    return "\n  ".join(["enqueued tasks:", *more, *map(repr, found[-MAX_LISTED:])])
+    omitted = [f"and {len(tasks) - MAX_LISTED:,} before"] if len(tasks) > MAX_LISTED else []
+    return "\n  ".join(["enqueued tasks:", *omitted, *map(repr, tasks[-MAX_LISTED:])])

@@ -118,7 +118,9 @@ def _by_own_clock(message: Message) -> Message:
     The times of schedules and workflow steps already use the store's clock.
     """
     moments = {name: getattr(message, name) for name in ("run_after", "expires", "deadline")}
-    given = {name: at for name, at in moments.items() if at is not None and not at.relative and at.us < UNKNOWN}
-    if not given or envelope.decode(message.body).tick is not None:
+    absolute_times = {
+        name: at for name, at in moments.items() if at is not None and not at.relative and at.us < UNKNOWN
+    }
+    if not absolute_times or envelope.decode(message.body).tick is not None:
         return message
-    return replace(message, **{name: _OwnMoment(*at) for name, at in given.items()})
+    return replace(message, **{name: _OwnMoment(*at) for name, at in absolute_times.items()})

@@ -55,8 +55,8 @@ class RedisServer:
 
     def url(self, prefix: str = "taskmq:", **options: str) -> str:
         """A URL for it."""
-        more = "".join(f"&{name}={value}" for name, value in options.items())
-        return f"unix://{self.socket}?prefix={prefix}{more}"
+        query = "".join(f"&{name}={value}" for name, value in options.items())
+        return f"unix://{self.socket}?prefix={prefix}{query}"
 
     def start(self) -> None:
         """Start it, and return when it answers."""
@@ -118,16 +118,16 @@ def free_port() -> int:
     raise OSError(f"no port from {PORTS[0]} to {PORTS[-1]} is free")
 
 
-def openssl(folder: Path | str, *words: str) -> None:
+def openssl(folder: Path | str, *arguments: str) -> None:
     """Make keys and certificates in a folder."""
     if shutil.which("openssl") is None:
         missing("openssl", "apt-get install openssl")
-    subprocess.run(["openssl", *words], cwd=folder, check=True, capture_output=True)
+    subprocess.run(["openssl", *arguments], cwd=folder, check=True, capture_output=True)
 
 
-def missing(what: str, how: str) -> NoReturn:
+def missing(program: str, advice: str) -> NoReturn:
     """There is no such server: skip the test, or fail where CI=true."""
-    text = f"there is no {what}: {how}"
+    text = f"there is no {program}: {advice}"
     if os.environ.get("CI", "").lower() in ("1", "true"):
         pytest.fail(text)
     pytest.skip(text)

@@ -35,11 +35,13 @@ class Record(Generic[T]):
         """Wait until ``count`` things have happened, and return all so far; raises AssertionError if they do not."""
         return self.wait_until(lambda items: len(items) >= count, f"{count} events")
 
-    def wait_until(self, true_of: Callable[[list[T]], object], what: str) -> list[T]:
+    def wait_until(self, true_of: Callable[[list[T]], object], description: str) -> list[T]:
         """Wait until something is true of the record, and return it; raises AssertionError if it never is."""
         with self._changed:
             if not self._changed.wait_for(lambda: true_of(self._items), TIMEOUT):
-                raise AssertionError(f"timed out after {TIMEOUT:g} s waiting for {what}; so far: {self._items!r}")
+                raise AssertionError(
+                    f"timed out after {TIMEOUT:g} s waiting for {description}; so far: {self._items!r}"
+                )
             return list(self._items)
 
 

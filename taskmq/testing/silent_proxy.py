@@ -55,17 +55,17 @@ class _Pair:
         self.dark = dark
         self._ends = client, server
         self._threads = [
-            threading.Thread(target=self._pass_on, args=way, daemon=True)
-            for way in ((client, server), (server, client))
+            threading.Thread(target=self._pass_on, args=direction, daemon=True)
+            for direction in ((client, server), (server, client))
         ]
         for thread in self._threads:
             thread.start()
 
-    def _pass_on(self, one: socket.socket, other: socket.socket) -> None:
+    def _pass_on(self, source: socket.socket, other: socket.socket) -> None:
         with suppress(OSError):  # one that died sends a reset
-            while said := one.recv(65536):
+            while data := source.recv(65536):
                 if not self.dark:
-                    other.sendall(said)
+                    other.sendall(data)
         if not self.dark:
             with suppress(OSError):
                 other.shutdown(socket.SHUT_RDWR)

@@ -26,19 +26,19 @@ class SqliteFile:
     def __init__(self, path: str) -> None:
         self._path = path
 
-    def url(self, place: str = "", **more: str) -> str:
+    def url(self, schema: str = "", **parameters: str) -> str:
         """A URL for it."""
-        return f"sqlite:///{self._path}?{'&'.join(f'{name}={value}' for name, value in more.items())}"
+        return f"sqlite:///{self._path}?{'&'.join(f'{name}={value}' for name, value in parameters.items())}"
 
     def numbers(self, count: int) -> str:
         """A table ``s`` with the numbers ``n`` from 1."""
         return f"(WITH RECURSIVE s(n) AS (SELECT 1 UNION ALL SELECT n+1 FROM s WHERE n<{count}) SELECT n FROM s) s"
 
-    def execute(self, statement: str, place: str = "") -> list[tuple[Any, ...]]:
+    def execute(self, statement: str, schema: str = "") -> list[tuple[Any, ...]]:
         """Run a statement; its rows, if it has any."""
         with closing(sqlite3.connect(self._path)) as connection, connection:
             connection.create_function("md5", 1, lambda text: md5(text.encode()).hexdigest(), deterministic=True)
-            connection.create_function("concat", -1, lambda *words: "".join(map(str, words)), deterministic=True)
+            connection.create_function("concat", -1, lambda *parts: "".join(map(str, parts)), deterministic=True)
             return connection.execute(statement).fetchall()
 
 
@@ -95,9 +95,9 @@ SELECT md5(concat('ended-{{prefix}}-', s.n*{{stride}}+h.handler_id)), q.queue_id
 """
 
 
-def register(server: Server, place: str, queue: str, handlers: Sequence[str]) -> None:
+def register(server: Server, schema: str, queue: str, handlers: Sequence[str]) -> None:
     """Make the queue know the handlers, as one published task of each does; they are cancelled again."""
-    with closing(open_store(server.url(place))) as store:
+    with closing(open_store(server.url(schema))) as store:
         for name in handlers:
             task = Message(id=new_id(), queue=queue, handler=name, body=encode(Envelope()))
             store.publish(Publish(messages=[task]))
@@ -105,11 +105,11 @@ def register(server: Server, place: str, queue: str, handlers: Sequence[str]) ->
 
 
 def fill_tasks(
-    server: Server, place: str, queue: str, count: int, handlers: Sequence[str] = ("h",), *, partitioned: bool = False
+    server: Server, schema: str, queue: str, count: int, handlers: Sequence[str] = ("h",), *, partitioned: bool = False
 ) -> None:
     """Insert ready tasks, cycling through the handlers. With ``partitioned``, each has its own ordered partition."""
-    register(server, place, queue, handlers)
-    ((first,),) = server.execute("SELECT coalesce(max(seq), 0)+100000 FROM taskmq_tasks", place)
+    register(server, schema, queue, handlers)
+    ((first,),) = server.execute("SELECT coalesce(max(seq), 0)+100000 FROM taskmq_tasks", schema)
     whose = " ".join(f"WHEN {number} THEN '{name}'" for number, name in enumerate(handlers))
     at = {"queue": queue, "first": first, "last": first + count, "count": count, "numbers": server.numbers(count)}
     tasks = _TASKS.format(
@@ -118,54 +118,54 @@ def fill_tasks(
         code=f"concat('!', {first}+n)" if partitioned else "NULL",
         handler=f"CASE n%{len(handlers)} {whose} END",
     )
-    server.execute(tasks, place)
+    server.execute(tasks, schema)
     if partitioned:
-        server.execute(_WORKFLOWS.format(**at), place)
-        server.execute(_KNOWN.format(**at), place)
-    server.execute(_COUNTS.format(**at), place)
-    _advance_sequence(server, place, first + count)
+        server.execute(_WORKFLOWS.format(**at), schema)
+        server.execute(_KNOWN.format(**at), schema)
+    server.execute(_COUNTS.format(**at), schema)
+    _advance_sequence(server, schema, first + count)
 
 
-def _advance_sequence(server: Server, place: str, seq: int) -> None:
+def _advance_sequence(server: Server, schema: str, seq: int) -> None:
     if isinstance(server, MariadbServer):
-        server.execute(f"ALTER TABLE taskmq_seqs AUTO_INCREMENT={seq + 1}", place)
+        server.execute(f"ALTER TABLE taskmq_seqs AUTO_INCREMENT={seq + 1}", schema)
     else:
-        server.execute(f"SELECT setval('taskmq_seq', {seq})", place)
+        server.execute(f"SELECT setval('taskmq_seq', {seq})", schema)
 
 
-def fill_history(server: Server, place: str, queue: str, count: int, delete_at: int) -> None:
+def fill_history(server: Server, schema: str, queue: str, count: int, delete_at: int) -> None:
     """Insert finished tasks with keys. Their retention ends at ``delete_at`` and at successive times."""
-    register(server, place, queue, ("h",))
+    register(server, schema, queue, ("h",))
     at = {"queue": queue, "numbers": server.numbers(count)}
-    server.execute(_HISTORY.format(**at, delete_at=delete_at), place)
+    server.execute(_HISTORY.format(**at, delete_at=delete_at), schema)
     keys = {"prefix": "concat('key', n)", "task": "md5(concat('ended', n))", "expires": "NULL"}
-    server.execute(_KEYS.format(**at, **keys), place)
+    server.execute(_KEYS.format(**at, **keys), schema)
 
 
-def fill_keys(server: Server, place: str, queue: str, count: int, expires_at: int) -> None:
+def fill_keys(server: Server, schema: str, queue: str, count: int, expires_at: int) -> None:
     """Insert keys that have a TTL and whose tasks are deleted."""
     keys = {"prefix": "concat('own', n)", "task": "md5(concat('gone', n))", "expires": f"{expires_at}+n"}
-    server.execute(_KEYS.format(queue=queue, numbers=server.numbers(count), **keys), place)
+    server.execute(_KEYS.format(queue=queue, numbers=server.numbers(count), **keys), schema)
 
 
 def fill_queues(
-    server: Server | SqliteFile, place: str, prefix: str, queues: int, waiting: int, ended: int = 0
+    server: Server | SqliteFile, schema: str, prefix: str, queues: int, waiting: int, ended: int = 0
 ) -> list[str]:
     """Create queues named with ``prefix``, fill each with plain tasks, and return their names."""
     names = [f"{prefix}{number}" for number in range(queues)]
     if not names:  # MariaDB counts down to 0
         return names
-    with closing(open_store(server.url(place))):  # which makes the tables of a file
-        server.execute(_EACH.format(prefix=prefix, numbers=server.numbers(queues)), place)
-    server.execute(_EACH_KNOWS.format(prefix=prefix), place)
-    ((stride,),) = server.execute("SELECT max(handler_id)+1 FROM taskmq_handlers", place)
-    ((first,),) = server.execute("SELECT coalesce(max(seq), 0) FROM taskmq_tasks", place)
+    with closing(open_store(server.url(schema))):  # which makes the tables of a file
+        server.execute(_EACH.format(prefix=prefix, numbers=server.numbers(queues)), schema)
+    server.execute(_EACH_KNOWS.format(prefix=prefix), schema)
+    ((stride,),) = server.execute("SELECT max(handler_id)+1 FROM taskmq_handlers", schema)
+    ((first,),) = server.execute("SELECT coalesce(max(seq), 0) FROM taskmq_tasks", schema)
     at = {"prefix": prefix, "stride": stride, "first": first}
     if waiting:
-        server.execute(_EACH_WAITING.format(**at, numbers=server.numbers(waiting)), place)
-        server.execute(_EACH_COUNTED.format(**at, count=waiting), place)
+        server.execute(_EACH_WAITING.format(**at, numbers=server.numbers(waiting)), schema)
+        server.execute(_EACH_COUNTED.format(**at, count=waiting), schema)
     if ended:
-        server.execute(_EACH_ENDED.format(**at, numbers=server.numbers(ended)), place)
+        server.execute(_EACH_ENDED.format(**at, numbers=server.numbers(ended)), schema)
     if not isinstance(server, SqliteFile):
-        _advance_sequence(server, place, first + (waiting + 1) * stride)
+        _advance_sequence(server, schema, first + (waiting + 1) * stride)
     return names

@@ -32,8 +32,8 @@ SCHEMAS = 6
 
 def programs() -> Path | None:
     """The folder of the server's programs: of the first on PATH, or Debian's."""
-    found = shutil.which("postgres")
-    folders = [Path(found).resolve().parent] if found else sorted(Path("/usr/lib/postgresql").glob("*/bin"))
+    program = shutil.which("postgres")
+    folders = [Path(program).resolve().parent] if program else sorted(Path("/usr/lib/postgresql").glob("*/bin"))
     usable = [folder for folder in folders if (folder / "postgres").exists() and (folder / "initdb").exists()]
     return usable[-1] if usable else None
 
@@ -72,11 +72,11 @@ class PostgresServer:
         self._data = f"{self.folder}/data"
         self._places: OrderedDict[str, str] = OrderedDict()
         if follows is None:
-            words = ["-A", "trust", "-E", "UTF8", "--locale=C", "--no-sync"]
-            self._run("initdb", "-D", self._data, "-U", "postgres", *words)
+            arguments = ["-A", "trust", "-E", "UTF8", "--locale=C", "--no-sync"]
+            self._run("initdb", "-D", self._data, "-U", "postgres", *arguments)
         else:
-            words = ["--write-recovery-conf", "--checkpoint=fast", "--no-sync"]
-            self._run("pg_basebackup", "-D", self._data, "-U", "postgres", "-h", follows.folder, *words)
+            arguments = ["--write-recovery-conf", "--checkpoint=fast", "--no-sync"]
+            self._run("pg_basebackup", "-D", self._data, "-U", "postgres", "-h", follows.folder, *arguments)
         self.start()
         atexit.register(self.stop)
 
@@ -90,9 +90,9 @@ class PostgresServer:
         shutil.copytree(folder.parent, f"{self.folder}/install", symlinks=True)
         return Path(self.folder) / "install" / "bin"
 
-    def _run(self, program: str, *words: str) -> None:
+    def _run(self, program: str, *arguments: str) -> None:
         done = subprocess.run(
-            [str(self._programs / program), *words],
+            [str(self._programs / program), *arguments],
             capture_output=True,
             text=True,
             check=False,
@@ -115,11 +115,11 @@ class PostgresServer:
             "shared_buffers": "64MB",
             "max_wal_size": "256MB",
         }
-        words = [word for name, value in settings.items() for word in ("-c", f"{name}={value}")]
+        arguments = [word for name, value in settings.items() for word in ("-c", f"{name}={value}")]
         with log.open("ab") as out:
             limit = [] if largest_file is None else ["prlimit", f"--fsize={largest_file}"]
             self._process = GuardedProcess(
-                [*limit, str(self._programs / "postgres"), "-D", self._data, *words],
+                [*limit, str(self._programs / "postgres"), "-D", self._data, *arguments],
                 self.folder,
                 stdout=out,
                 stderr=out,
@@ -181,11 +181,13 @@ class PostgresServer:
         """For psycopg, as the superuser."""
         return f"host={self.folder} user=postgres dbname={database}"
 
-    def url(self, schema: str | None = None, *, user: str = "postgres", database: str = "postgres", **more: str) -> str:
+    def url(
+        self, schema: str | None = None, *, user: str = "postgres", database: str = "postgres", **parameters: str
+    ) -> str:
         """A URL for it."""
         if schema is not None:
-            more = {**more, "options": f"-csearch_path={schema}"}
-        options = "".join(f"&{name}={quote(value)}" for name, value in more.items())
+            parameters = {**parameters, "options": f"-csearch_path={schema}"}
+        options = "".join(f"&{name}={quote(value)}" for name, value in parameters.items())
         return f"postgresql://{user}@/{database}?host={quote(self.folder)}{options}"
 
     def place(self, name: str) -> str:
@@ -226,11 +228,11 @@ class PostgresServer:
         """A table ``s`` with the numbers ``n`` from 1."""
         return f"generate_series(1, {count}) AS s(n)"
 
-    def execute(self, statement: str, place: str = "public") -> list[tuple[Any, ...]]:
+    def execute(self, statement: str, schema: str = "public") -> list[tuple[Any, ...]]:
         """Run a statement as the superuser; its rows, if it has any."""
         import psycopg
 
-        options = f"-csearch_path={place} -capplication_name={BY_HAND}"
+        options = f"-csearch_path={schema} -capplication_name={BY_HAND}"
         with psycopg.connect(self.dsn(), autocommit=True, options=options) as connection:
             cursor = connection.execute(statement)
             return cursor.fetchall() if cursor.description else []

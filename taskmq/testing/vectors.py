@@ -62,12 +62,12 @@ class Program:
         return message
 
     def _reserve(self, wants: Sequence[dict[str, Any]], answers: Sequence[list[str]]) -> None:
-        (want,), (answer,) = wants, answers
-        got = self._store.reserve(Reserve(queues=want["queues"], limit=want["n"], worker="w", lease=_LEASE))
-        for delivery in got.deliveries:
+        (want,), (expected_names,) = wants, answers
+        reserved = self._store.reserve(Reserve(queues=want["queues"], limit=want["n"], worker="w", lease=_LEASE))
+        for delivery in reserved.deliveries:
             self._held[self._names[delivery.id]] = delivery
-        names = [self._names[delivery.id] for delivery in got.deliveries]
-        assert names == answer, f"got {names}"
+        names = [self._names[delivery.id] for delivery in reserved.deliveries]
+        assert names == expected_names, f"got {names}"
 
     def _settle(self, names: Sequence[str], outcome: Outcome) -> None:
         items = [Settlement(self._held.pop(name), outcome) for name in names]

@@ -27,9 +27,9 @@ def check_origin(request: Request) -> None:
     """
     site = request.headers.get("sec-fetch-site")
     if site is not None:
-        own = site == "same-origin"
+        is_same_origin = site == "same-origin"
     else:
         origin = request.headers.get("origin", "").partition("://")[2]
-        own = bool(origin) and origin.lower() == request.headers.get("host", "").lower()
-    if not own:
+        is_same_origin = bool(origin) and origin.lower() == request.headers.get("host", "").lower()
+    if not is_same_origin:
         raise Refused(403, "the form was not submitted from this dashboard; reload the page and try again")

@@ -73,8 +73,8 @@ def _schedule_paused(paused: bool) -> Do:
 def _skip_head(context: PageContext, form: Mapping[str, str]) -> bool:
     """Skip the head only if it is still the task in the form, so that a double click skips one task."""
     queue, code = _queue(form), _code(form)
-    found = context.store.partitions(queue, [code])
-    return bool(found) and [found[0].head] == _task(form) and context.store.skip_head(queue, code)
+    partitions = context.store.partitions(queue, [code])
+    return bool(partitions) and [partitions[0].head] == _task(form) and context.store.skip_head(queue, code)
 
 
 def _run_schedule(context: PageContext, form: Mapping[str, str]) -> bool:
@@ -227,18 +227,18 @@ def notice(query: Mapping[str, str]) -> Notice | None:
 def _settings(context: PageContext, form: Mapping[str, str]) -> Response | Page:
     """Save the settings that the user edited, unless another user has changed the same settings since."""
     queue = context.queue(_queue(form))
-    (config,) = (one.config for one in context.store.stats([queue.name]))
+    (config,) = (stats.config for stats in context.store.stats([queue.name]))
     changes: dict[str, Any] = {}
     conflicts = []
     for setting in SETTINGS:
         name = setting.name
-        shown, stored = form.get(f"was_{name}", ""), as_text(getattr(config, name))
-        wanted = form.get(name, shown).strip()
-        if wanted == shown:
+        previous_text, stored = form.get(f"was_{name}", ""), as_text(getattr(config, name))
+        new_text = form.get(name, previous_text).strip()
+        if new_text == previous_text:
             continue
-        if stored not in (shown, wanted):
-            conflicts.append(f"{name} was {shown or 'not set'}, and is now {stored or 'not set'}")
-        changes[name] = _value(setting, wanted)
+        if stored not in (previous_text, new_text):
+            conflicts.append(f"{name} was {previous_text or 'not set'}, and is now {stored or 'not set'}")
+        changes[name] = _value(setting, new_text)
     try:
         if conflicts:
             raise InvalidArgument(f"another user changed the settings: {'; '.join(conflicts)}. Nothing was saved")
@@ -259,11 +259,11 @@ def _value(setting: Setting, text: str) -> Any:
     return int(text) if text.isascii() and text.isdigit() and len(text) < 10 else text
 
 
-def _bulk(context: PageContext, what: str, form: Mapping[str, str]) -> Response:
+def _bulk(context: PageContext, action_name: str, form: Mapping[str, str]) -> Response:
     """Apply a bulk action to one batch."""
-    action = BULK_ACTIONS.get(what)
+    action = BULK_ACTIONS.get(action_name)
     if action is None:
-        raise Refused(404, f"there is no action {what}")
+        raise Refused(404, f"there is no action {action_name}")
     selection = Selection.of(form, context.now)
     context.queue(selection.queue)
     first = form.get("n") == "first"
@@ -271,18 +271,18 @@ def _bulk(context: PageContext, what: str, form: Mapping[str, str]) -> Response:
     sofar = number_of(form.get("sofar") or "0", "sofar", 0, 1_000_000_000)
     batch = action.batch(context.store, selection, form.get("after") or None, FIRST if first else min(BATCH, pace))
     # The preview names its ten tasks, because the oldest ten would differ if the form were submitted again.
-    named = form["ids"].split(",")[:FIRST] if first and "ids" in form else batch.ids
-    ids = [task_id for task_id in batch.ids if task_id in named]
+    requested_ids = form["ids"].split(",")[:FIRST] if first and "ids" in form else batch.ids
+    ids = [task_id for task_id in batch.ids if task_id in requested_ids]
     try:
         done = action.act(context.store, ids) if ids else 0
     except QueueFull as error:
         raise Refused(409, f"{error}. This batch was not queued; {number(sofar)} were queued earlier") from None
-    _log_action(context, what, selection.words(), done)
+    _log_action(context, action_name, selection.words(), done)
     if first:
-        more = {"ids": ",".join(named), "pace": pace, "at": context.store.now()}
-        return redirect(link(context.request, "/failures/first", **selection.words(), **more))
+        parameters = {"ids": ",".join(requested_ids), "pace": pace, "at": context.store.now()}
+        return redirect(link(context.request, "/failures/first", **selection.words(), **parameters))
     if batch.cursor is None:
-        back = queue_path(selection.queue) if what == "cancel" else "/failures"
-        return redirect(link(context.request, back, done=what, done_n=sofar + done))
-    more = {"after": batch.cursor, "pace": pace, "sofar": sofar + done}
-    return redirect(link(context.request, f"/bulk/{what}/rest", **selection.words(), **more))
+        back = queue_path(selection.queue) if action_name == "cancel" else "/failures"
+        return redirect(link(context.request, back, done=action_name, done_n=sofar + done))
+    parameters = {"after": batch.cursor, "pace": pace, "sofar": sofar + done}
+    return redirect(link(context.request, f"/bulk/{action_name}/rest", **selection.words(), **parameters))

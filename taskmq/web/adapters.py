@@ -15,14 +15,14 @@ Answer = Callable[[Request], Response]
 THREADS = 4
 
 
-def _request(answer: Answer, body: bytes, query: str, headers: Mapping[str, str], **rest: Any) -> Response:
-    """Parse a request and return its response. A malformed request is rejected before ``answer`` is called."""
+def _request(respond: Answer, body: bytes, query: str, headers: Mapping[str, str], **request_fields: Any) -> Response:
+    """Parse a request and return its response. A malformed request is rejected before ``respond`` is called."""
     try:
-        given, typed = fields(query), form(body, headers.get("content-type", ""))
+        query_fields, typed = fields(query), form(body, headers.get("content-type", ""))
     except Refused as refused:
         response = Response(status=refused.status, body=f"{refused.text}\n".encode(), kind="text/plain; charset=utf-8")
     else:
-        response = answer(Request(query=given, form=typed, headers=headers, **rest))
+        response = respond(Request(query=query_fields, form=typed, headers=headers, **request_fields))
     return replace(response, headers={**HEADERS, **response.headers})
 
 
@@ -34,7 +34,7 @@ def _below(path: str, root: str) -> str:
 Message = MutableMapping[str, Any]
 
 
-def asgi(answer: Answer) -> Callable[..., Awaitable[None]]:
+def asgi(respond: Answer) -> Callable[..., Awaitable[None]]:
     """Return an ASGI application for Starlette, FastAPI or uvicorn. It handles requests on its own thread pool."""
     threads = ThreadPoolExecutor(THREADS, thread_name_prefix="taskmq-web")
 
@@ -47,13 +47,13 @@ def asgi(answer: Answer) -> Callable[..., Awaitable[None]]:
         if scope["type"] == "websocket":
             await send({"type": "websocket.close", "code": 1000})
             return
-        body, more = b"", True
-        while more and len(body) <= MAX_FORM_BYTES:
+        body, has_more = b"", True
+        while has_more and len(body) <= MAX_FORM_BYTES:
             message = await receive()
-            body, more = body + message.get("body", b""), message.get("more_body", False)
+            body, has_more = body + message.get("body", b""), message.get("more_body", False)
         root = scope.get("root_path", "").rstrip("/")
         headers = {name.decode("latin-1").lower(): value.decode("latin-1") for name, value in scope["headers"]}
-        rest = {
+        request_fields = {
             "method": scope["method"],
             "path": _below(scope["path"], root),
             "root": root,
@@ -63,7 +63,9 @@ def asgi(answer: Answer) -> Callable[..., Awaitable[None]]:
         }
         query = scope.get("query_string", b"").decode("latin-1")
         loop = asyncio.get_running_loop()
-        response = await loop.run_in_executor(threads, lambda: _request(answer, body, query, headers, **rest))
+        response = await loop.run_in_executor(
+            threads, lambda: _request(respond, body, query, headers, **request_fields)
+        )
         sent = [(name.encode("latin-1"), value.encode("latin-1")) for name, value in _headers(response)]
         await send({"type": "http.response.start", "status": response.status, "headers": sent})
         await send({"type": "http.response.body", "body": b"" if scope["method"] == "HEAD" else response.body})
@@ -71,7 +73,7 @@ def asgi(answer: Answer) -> Callable[..., Awaitable[None]]:
     return app
 
 
-def wsgi(answer: Answer) -> Callable[[Mapping[str, Any], Callable[..., Any]], Iterable[bytes]]:
+def wsgi(respond: Answer) -> Callable[[Mapping[str, Any], Callable[..., Any]], Iterable[bytes]]:
     """Return a WSGI application for Flask, Django or gunicorn."""
 
     def app(environ: Mapping[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
@@ -80,7 +82,7 @@ def wsgi(answer: Answer) -> Callable[[Mapping[str, Any], Callable[..., Any]], It
         headers = {name[5:].replace("_", "-").lower(): value for name, value in environ.items() if name[:5] == "HTTP_"}
         headers["content-type"] = environ.get("CONTENT_TYPE", "")
         response = _request(
-            answer,
+            respond,
             environ["wsgi.input"].read(size) if size else b"",
             environ.get("QUERY_STRING", ""),
             headers,
@@ -98,14 +100,14 @@ def wsgi(answer: Answer) -> Callable[[Mapping[str, Any], Callable[..., Any]], It
     return app
 
 
-def django(answer: Answer) -> Callable[..., Any]:
+def django(respond: Answer) -> Callable[..., Any]:
     """Return a Django view for ``re_path(r"^tasks/(?P<path>.*)$", …)``."""
 
     def view(request: Any, path: str = "") -> Any:
         from django.http import HttpResponse
 
         response = _request(
-            answer,
+            respond,
             request.read(MAX_FORM_BYTES + 1) if request.method == "POST" else b"",
             request.META.get("QUERY_STRING", ""),
             {name.lower(): value for name, value in request.headers.items()},

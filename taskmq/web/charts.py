@@ -27,12 +27,12 @@ class Chart(NamedTuple):
     what: str
 
 
-def nice_top(most: float) -> int:
-    """Return a round, even number that is at least ``most``."""
+def nice_top(maximum: float) -> int:
+    """Return a round, even number that is at least ``maximum``."""
     size = 2
     while True:
         for step in _STEPS:
-            if most <= size * step:
+            if maximum <= size * step:
                 return size * step
         size *= 10
 
@@ -43,14 +43,14 @@ def chart(
     now: int,
     length: int,
     every: int,
-    what: str,
+    description: str,
 ) -> Chart:
     """Chart the last ``length`` microseconds, with one line for each function in ``reads``."""
     values = [[(at, read(point)) for at, point in points] for read in reads]
     top = nice_top(max((value for line in values for _, value in line), default=0))
     start = now - length
     lines = [path(line, start, length, top, every) for line in values]
-    return Chart(lines, top, [start + length * part // 3 for part in range(4)], what)
+    return Chart(lines, top, [start + length * part // 3 for part in range(4)], description)
 
 
 def path(values: Sequence[tuple[int, float]], start: int, length: int, top: float, every: int) -> Series:
@@ -67,5 +67,7 @@ def path(values: Sequence[tuple[int, float]], start: int, length: int, top: floa
         ends[-1] = (ends[-1][0], x)
         last = at
     drawn = ["M" + "L".join(part) for part in parts]
-    closed = [f"{one}L{to:.1f} {HEIGHT}L{begin:.1f} {HEIGHT}Z" for one, (begin, to) in zip(drawn, ends, strict=True)]
+    closed = [
+        f"{segment}L{to:.1f} {HEIGHT}L{begin:.1f} {HEIGHT}Z" for segment, (begin, to) in zip(drawn, ends, strict=True)
+    ]
     return Series("".join(drawn), "".join(closed))

@@ -85,18 +85,18 @@ class PageContext:
 
     def asked(self, *names: str) -> dict[str, str]:
         """Return the query parameters. Raise Refused for any that is not in ``names``."""
-        given = {name: value for name, value in self.request.query.items() if value and name != "tz"}
-        unknown = sorted(name for name in given if name not in names and not name.startswith("done"))
+        parameters = {name: value for name, value in self.request.query.items() if value and name != "tz"}
+        unknown = sorted(name for name in parameters if name not in names and not name.startswith("done"))
         if unknown:
             raise Refused(400, f"unknown parameter {unknown[0]}; this page takes {', '.join(names) or 'no parameters'}")
-        return given
+        return parameters
 
     def queue(self, name: str) -> QueueStats:
         """Return a queue from the snapshot. Raise Refused if it does not exist."""
-        found = self.snapshot.by_name.get(check_name("queue", name))
-        if found is None:
+        stats = self.snapshot.by_name.get(check_name("queue", name))
+        if stats is None:
             raise Refused(404, f"there is no queue {name}: no task was ever enqueued in it, or it was deleted")
-        return found
+        return stats
 
     def call(self, task: TaskInfo) -> tuple[list[Any], dict[str, Any]]:
         """Return a task's positional and keyword arguments, with secrets hidden."""
@@ -131,16 +131,16 @@ def queue_in(part: str) -> str:
 
 def link(request: Request, path: str, /, **query: object) -> str:
     """Return the URL of a dashboard page."""
-    given = {name: str(value) for name, value in query.items() if value not in (None, "")}
+    parameters = {name: str(value) for name, value in query.items() if value not in (None, "")}
     if zone := request.query.get("tz"):
-        given["tz"] = zone
-    return quote(request.root + path, safe="/:") + (f"?{urlencode(given)}" if given else "")
+        parameters["tz"] = zone
+    return quote(request.root + path, safe="/:") + (f"?{urlencode(parameters)}" if parameters else "")
 
 
-def return_url(request: Request, place: str, **done: object) -> str:
-    """Return the URL of the page that contained a form. It is always inside the dashboard, whatever ``place`` is."""
-    path, _, given = place.partition("?")
-    query = {name: value for name, value in parse_qsl(given) if not name.startswith("done") and name != "tz"}
+def return_url(request: Request, origin: str, **done: object) -> str:
+    """Return the URL of the page that contained a form. It is always inside the dashboard, whatever ``origin`` is."""
+    path, _, query_string = origin.partition("?")
+    query = {name: value for name, value in parse_qsl(query_string) if not name.startswith("done") and name != "tz"}
     return link(request, "/" + path.lstrip("/\\"), **query, **done)
 
 

@@ -223,6 +223,6 @@ class Dashboard:
 
 def _page(context: PageContext) -> Page | Response:
     for path, page in PAGES:
-        if (found := path.fullmatch(context.request.path)) is not None:
-            return page(context, *found.groups())
+        if (match := path.fullmatch(context.request.path)) is not None:
+            return page(context, *match.groups())
     raise Refused(404, "there is no such page")

@@ -89,13 +89,11 @@ def failures(store: Store, queues: Sequence[QueueStats], since: int = 0) -> Fail
     looked_at = 0
     for queue in worst:
         scan_limit = MAX_SCANNED if len(worst) == 1 else MAX_SCANNED // 5
-        found = store.line(
-            Line(queue=queue.name, state=TaskState.FAILED, brief=True, limit=scan_limit, look=scan_limit)
-        )
-        tasks = [task for task in found.tasks if (task.finished_at or 0) >= since]
-        looked_at += len(found.tasks)
+        page = store.line(Line(queue=queue.name, state=TaskState.FAILED, brief=True, limit=scan_limit, look=scan_limit))
+        tasks = [task for task in page.tasks if (task.finished_at or 0) >= since]
+        looked_at += len(page.tasks)
         # Counts are exact if the scan reached the start of the period.
-        share = 1.0 if found.cursor is None or len(tasks) < len(found.tasks) else len(found.tasks) / max(1, queue.dead)
+        share = 1.0 if page.cursor is None or len(tasks) < len(page.tasks) else len(page.tasks) / max(1, queue.dead)
         groups += [group if share >= 1 else _estimated(group, share) for group in grouped(tasks)]
     groups.sort(key=lambda group: (-group.tasks, -group.last, group.kind.handler))
     return Failures(groups, looked_at, sum(queue.dead for queue in queues))
@@ -140,7 +138,7 @@ class Groups:
         self._queues = snapshot.queues
 
         def read() -> Failures:  # also called later, when the queues may have changed
-            queues = [one for one in self._queues if queue in (None, one.name)]
+            queues = [stats for stats in self._queues if queue in (None, stats.name)]
             return failures(self._store, queues, since)
 
         with self._lock:
@@ -148,10 +146,10 @@ class Groups:
             self._kept[queue, since] = shared
             while len(self._kept) > SELECTIONS:
                 self._kept.popitem(last=False)
-        found = shared.get()
-        if found is None:
+        result = shared.get()
+        if result is None:
             raise shared.error or TransportError("the failures could not be read")
-        return found
+        return result
 
     def forget(self) -> None:
         """Clear the cache after an action."""

@@ -37,10 +37,10 @@ def span(us: float | None) -> str:
         return f"{round(us / SECOND, 1):g} s"
     if us < MINUTE:
         return f"{us // SECOND} s"
-    for place, (size, name) in enumerate(_UNITS):
+    for index, (size, name) in enumerate(_UNITS):
         if us >= size:
-            rest = us % size // _UNITS[place + 1][0] if place + 1 < len(_UNITS) else 0
-            return f"{us // size} {name}" + (f" {rest} {_UNITS[place + 1][1]}" if rest else "")
+            remainder = us % size // _UNITS[index + 1][0] if index + 1 < len(_UNITS) else 0
+            return f"{us // size} {name}" + (f" {remainder} {_UNITS[index + 1][1]}" if remainder else "")
     raise AssertionError(us)
 
 
@@ -70,21 +70,21 @@ def iso(us: int, zone: tzinfo) -> str:
 def zoned(text: str, zone: tzinfo, now: int) -> str:
     """Reformat the timestamps in a sentence from ``why`` to match the rest of the page."""
 
-    def local(found: re.Match[str]) -> str:
+    def local(match: re.Match[str]) -> str:
         try:
-            us = round(datetime.fromisoformat(found[1]).timestamp() * SECOND)
+            us = round(datetime.fromisoformat(match[1]).timestamp() * SECOND)
         except ValueError:  # user text that only resembles a timestamp
-            return found[0]
-        return found[0].replace(found[1], clock(us, zone, now))
+            return match[0]
+        return match[0].replace(match[1], clock(us, zone, now))
 
     return _MOMENT.sub(local, text)
 
 
-def plain(text: object, most: int = SHOWN) -> str:
-    """Return a user's text with secrets masked and control characters escaped, cut to ``most`` characters."""
-    masked = mask_secrets(str(text)[: most + SHOWN])  # before the cut, which could separate a password from its @
-    cut = escape_controls(masked[:most], multiline=True)
-    return cut if len(masked) <= most else f"{cut}…"
+def plain(text: object, max_length: int = SHOWN) -> str:
+    """Return a user's text with secrets masked and control characters escaped, cut to ``max_length`` characters."""
+    masked = mask_secrets(str(text)[: max_length + SHOWN])  # before the cut, which could separate a password from its @
+    cut = escape_controls(masked[:max_length], multiline=True)
+    return cut if len(masked) <= max_length else f"{cut}…"
 
 
 def sentence(text: str) -> str:

@@ -81,11 +81,11 @@ class Sample(msgspec.Struct, frozen=True):
 
 def ended(before: Iterable[WorkerInfo], after: Iterable[WorkerInfo]) -> dict[str, tuple[int, int]]:
     """Count each queue's succeeded and failed attempts between two readings of the workers."""
-    known = {worker.id: worker.totals for worker in before}
+    previous_totals = {worker.id: worker.totals for worker in before}
     counts: dict[str, tuple[int, int]] = {}
     for worker in after:
         for queue, totals in worker.totals.items():
-            old = known.get(worker.id, {}).get(queue, Totals())
+            old = previous_totals.get(worker.id, {}).get(queue, Totals())
             succeeded, failed = counts.get(queue, (0, 0))
             counts[queue] = (
                 succeeded + totals.succeeded - old.succeeded,
@@ -96,14 +96,14 @@ def ended(before: Iterable[WorkerInfo], after: Iterable[WorkerInfo]) -> dict[str
 
 def paces(before: Iterable[WorkerInfo], after: Iterable[WorkerInfo]) -> dict[str, float]:
     """Return the successful attempts per minute of each worker that reported between two readings."""
-    known = {worker.id: worker for worker in before}
-    found = {}
+    previous_workers = {worker.id: worker for worker in before}
+    rates = {}
     for worker in after:
-        old = known.get(worker.id)
+        old = previous_workers.get(worker.id)
         if old is not None and old.started_at == worker.started_at and old.seen_at < worker.seen_at:
             done = sum(succeeded for succeeded, _ in ended([old], [worker]).values())
-            found[worker.id] = done * 60e6 / (worker.seen_at - old.seen_at)
-    return found
+            rates[worker.id] = done * 60e6 / (worker.seen_at - old.seen_at)
+    return rates
 
 
 def sample(before: Snapshot | None, now: Snapshot) -> Sample:
@@ -118,8 +118,8 @@ def sample(before: Snapshot | None, now: Snapshot) -> Sample:
         points[OTHERS] = Point(0, 0, *(count / minutes for count in counts[OTHERS]))
     if len(points) > MAX_QUEUES:
         busiest = sorted(points, key=lambda name: (points[name].ready + points[name].dead, name), reverse=True)
-        rest = sum((points.pop(name) for name in busiest[MAX_QUEUES - 1 :]), Point())
-        points[OTHERS] = rest
+        other_queues = sum((points.pop(name) for name in busiest[MAX_QUEUES - 1 :]), Point())
+        points[OTHERS] = other_queues
     return Sample(now.at, points)
 
 
@@ -171,20 +171,20 @@ class History:
         before = 0 if self._before is None else self._before.at
         if snapshot is None or snapshot.at // HOURS.every <= before // HOURS.every:
             return
-        kept = sample(self._before, snapshot)
+        new_sample = sample(self._before, snapshot)
         self.paces = paces(self._before.workers if self._before else (), snapshot.workers)
         self._before = snapshot
         if not self._local_only and not self._store.lock("web-samples", self._owner, LEASE):
             return
-        text = msgspec.json.encode(kept).decode()
+        text = msgspec.json.encode(new_sample).decode()
         for ring in (HOURS, WEEK):
             last = max(self._samples[ring], default=0)
-            if kept.at // ring.every > last // ring.every:
+            if new_sample.at // ring.every > last // ring.every:
                 with self._lock:
-                    self._samples[ring][kept.at] = kept
-                    self._drop_old(ring, kept.at)
+                    self._samples[ring][new_sample.at] = new_sample
+                    self._drop_old(ring, new_sample.at)
                 if not self._local_only:
-                    self._store.keep_sample(ring.slot(kept.at), text)
+                    self._store.keep_sample(ring.slot(new_sample.at), text)
 
     def samples(self, ring: Ring) -> list[Sample]:
         """Return the known samples, oldest first."""
@@ -194,28 +194,28 @@ class History:
         with self._lock:
             self._read(ring, snapshot.at)
             self._drop_old(ring, snapshot.at)
-            known = self._samples[ring]
-            return [known[at] for at in sorted(known)]
+            samples_by_time = self._samples[ring]
+            return [samples_by_time[at] for at in sorted(samples_by_time)]
 
     def _drop_old(self, ring: Ring, now: int) -> None:
-        known = self._samples[ring]
-        for at in [at for at in known if at < now - ring.size * ring.every]:
-            del known[at]
+        samples_by_time = self._samples[ring]
+        for at in [at for at in samples_by_time if at < now - ring.size * ring.every]:
+            del samples_by_time[at]
 
     def _read(self, ring: Ring, now: int) -> None:
         """Read the samples that were written since the last read."""
-        wanted = ring.moments(self._read_until[ring], now)
-        for start in range(0, len(wanted), 1000):
-            slots = [ring.slot(at) for at in wanted[start : start + 1000]]
+        sample_times = ring.moments(self._read_until[ring], now)
+        for start in range(0, len(sample_times), 1000):
+            slots = [ring.slot(at) for at in sample_times[start : start + 1000]]
             try:
-                texts = self._store.samples(slots)
+                encoded_samples = self._store.samples(slots)
             except TaskMQError:
                 return
-            for text in texts:
-                found = _decoded(text)
-                if found is not None and self._read_until[ring] < found.at <= now:
-                    self._samples[ring][found.at] = found
-        if wanted:
+            for text in encoded_samples:
+                decoded_sample = _decoded(text)
+                if decoded_sample is not None and self._read_until[ring] < decoded_sample.at <= now:
+                    self._samples[ring][decoded_sample.at] = decoded_sample
+        if sample_times:
             self._read_until[ring] = max(self._samples[ring], default=self._read_until[ring])
 
     def rates(self) -> Mapping[str, Point]:
@@ -234,5 +234,5 @@ def _decoded(text: str | None) -> Sample | None:
 def series(samples: Sequence[Sample], queue: str | None = None) -> list[tuple[int, Point]]:
     """Return the points of one queue, or the totals of all queues. Samples without the queue are skipped."""
     if queue is None:
-        return [(one.at, one.total()) for one in samples]
-    return [(one.at, one.queues[queue]) for one in samples if queue in one.queues]
+        return [(entry.at, entry.total()) for entry in samples]
+    return [(entry.at, entry.queues[queue]) for entry in samples if queue in entry.queues]

@@ -25,19 +25,19 @@ def order(snapshot: Snapshot) -> list[Served]:
     """Return all queues by priority level, eligible ones by turn before blocked ones; then paused and empty ones."""
     free = sum(max(0, worker.concurrency - worker.running) for worker in snapshot.workers)
     open_ = {queue.name: queue for queue in snapshot.queues if _competes(queue)}
-    held = {name: _held(queue, snapshot) for name, queue in open_.items()}
-    free_ones = [queue for name, queue in open_.items() if held[name] is None]
+    obstacles = {name: _held(queue, snapshot) for name, queue in open_.items()}
+    free_ones = [queue for name, queue in open_.items() if obstacles[name] is None]
     turns = in_turn((_band(queue), queue.served / queue.config.weight, queue.name) for queue in free_ones)
-    places = {line.name: place for place, line in enumerate(turns)}
+    positions = {line.name: position for position, line in enumerate(turns)}
     bands = {name: _band(queue) for name, queue in open_.items()}
 
-    def words(name: str) -> str:
-        return held[name] or _place(places[name], bands[name] == turns[0].band, free)
+    def describe(name: str) -> str:
+        return obstacles[name] or _place(positions[name], bands[name] == turns[0].band, free)
 
-    names = sorted(open_, key=lambda name: (-bands[name], places.get(name, len(places)), name))
+    names = sorted(open_, key=lambda name: (-bands[name], positions.get(name, len(positions)), name))
     idle = [queue for queue in snapshot.queues if queue.name not in open_]
     idle.sort(key=lambda queue: (not queue.ready, queue.name))
-    served = [Served(open_[name], bands[name], words(name)) for name in names]
+    served = [Served(open_[name], bands[name], describe(name)) for name in names]
     return served + [Served(queue, None, _idle(queue)) for queue in idle]
 
 
@@ -68,11 +68,11 @@ def _held(queue: QueueStats, snapshot: Snapshot) -> str | None:
     return None
 
 
-def _place(place: int, first_band: bool, free: int) -> str:
-    if place == 0:
+def _place(position: int, first_band: bool, free: int) -> str:
+    if position == 0:
         return "Next in turn"
     if free:
         return "In turn"
     if not first_band:
         return "Waiting behind higher priorities"
-    return "Second in turn" if place == 1 else "In turn"
+    return "Second in turn" if position == 1 else "In turn"

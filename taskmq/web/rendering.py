@@ -51,12 +51,14 @@ AS_OF = "\N{SYMBOL FOR SUBSTITUTE}"
 @cache
 def _files() -> dict[str, Response]:
     """Return the static files by path. Each path contains a content hash, so browsers can cache it permanently."""
-    kept = {"cache-control": "public, max-age=31536000, immutable"}
-    found = {}
+    cache_headers = {"cache-control": "public, max-age=31536000, immutable"}
+    responses = {}
     for name, kind in FILES.items():
         body = (HERE / "static" / name).read_bytes()
-        found[f"/static/{hashlib.sha256(body).hexdigest()[:12]}/{name}"] = Response(body=body, kind=kind, headers=kept)
-    return found
+        responses[f"/static/{hashlib.sha256(body).hexdigest()[:12]}/{name}"] = Response(
+            body=body, kind=kind, headers=cache_headers
+        )
+    return responses
 
 
 def static(path: str) -> Response | None:
@@ -64,9 +66,9 @@ def static(path: str) -> Response | None:
     return _files().get(path) if path.startswith("/static/") else None
 
 
-def say(text: object, most: int = formatting.SHOWN) -> Markup:
+def say(text: object, max_length: int = formatting.SHOWN) -> Markup:
     """Escape user-supplied text and isolate its writing direction from the surrounding text."""
-    return Markup("<bdi>{}</bdi>").format(formatting.plain(text, most))
+    return Markup("<bdi>{}</bdi>").format(formatting.plain(text, max_length))
 
 
 def exact(text: object) -> Markup:
@@ -156,7 +158,7 @@ class Renderer:
         """Render a page that shows no data from the store."""
         return _templates().get_template(template).render({**self._context(request, heading, ""), **fields}).encode()
 
-    def _context(self, request: Request, heading: str, here: str) -> Mapping[str, Any]:
+    def _context(self, request: Request, heading: str, section: str) -> Mapping[str, Any]:
         def url(path: str, **query: object) -> str:
             return link(request, path, **query)
 
@@ -165,17 +167,17 @@ class Renderer:
             fields = {"action": action, "label": label, "looks": looks, "on": on, "url": url, "back": back}
             return Markup(_templates().get_template("act.html").render(fields))  # noqa: S704  # the template escapes it
 
-        def told(text: str) -> Markup:
+        def link_ids(text: str) -> Markup:
             """Escape a message and link the task ids in it."""
             marks = Markup('<a class="id" href="{}">{}</a>')
-            found = _TASK.sub(
+            linked_text = _TASK.sub(
                 lambda name: marks.format(url(f"/tasks/{name[0]}"), formatting.short_id(name[0])), say(text)
             )
-            return Markup(found)  # noqa: S704  # its parts are escaped
+            return Markup(linked_text)  # noqa: S704  # its parts are escaped
 
         back = _here(request)
-        ways = {"url": url, "act": act, "told": told, "back": back, "tz": request.query.get("tz")}
-        return {**self._common, "heading": heading, "here": here, **ways}
+        ways = {"url": url, "act": act, "told": link_ids, "back": back, "tz": request.query.get("tz")}
+        return {**self._common, "heading": heading, "here": section, **ways}
 
 
 def _here(request: Request) -> str:

@@ -35,16 +35,16 @@ class Selection:
     message: str | None = None
 
     @classmethod
-    def of(cls, given: Mapping[str, str], now: int) -> Selection:
+    def of(cls, fields: Mapping[str, str], now: int) -> Selection:
         """Parse a selection from a query or form. Raise Refused or InvalidArgument if it is invalid."""
-        if not given.get("queue"):
+        if not fields.get("queue"):
             raise Refused(400, "the queue parameter is missing; check that the link is complete")
         return cls(
-            queue=check_name("queue", given["queue"]),
-            until=number_of(given.get("until") or str(now), "until", 0, LATEST),
-            handler=given.get("handler") or None,
-            error=given.get("error") or None,
-            message=given.get("message") or None,
+            queue=check_name("queue", fields["queue"]),
+            until=number_of(fields.get("until") or str(now), "until", 0, LATEST),
+            handler=fields.get("handler") or None,
+            error=fields.get("error") or None,
+            message=fields.get("message") or None,
         )
 
     def words(self) -> dict[str, str]:
@@ -73,26 +73,26 @@ class Batch(NamedTuple):
     cursor: str | None
 
 
-def dead(store: Store, selection: Selection, after: str | None, most: int) -> Batch:
+def dead(store: Store, selection: Selection, after: str | None, limit: int) -> Batch:
     """Return the next failed tasks, oldest first so that partitions keep their order."""
     line = Line(
         queue=selection.queue,
         state=TaskState.FAILED,
         handler=selection.handler,
         after=after or None,
-        limit=most if selection.error is None else SCAN_LIMIT,
+        limit=limit if selection.error is None else SCAN_LIMIT,
         brief=True,
         backwards=True,
     )
-    found = store.line(line)
-    selected = [task.id for task in found.tasks if selection.means(task)]
-    if len(selected) > most:  # the next scan finds the rest, because these will no longer be failed tasks
-        return Batch(selected[:most], after or "")
-    over = any((task.finished_at or 0) > selection.until for task in found.tasks)
-    return Batch(selected, None if over else found.cursor)
+    page = store.line(line)
+    selected = [task.id for task in page.tasks if selection.means(task)]
+    if len(selected) > limit:  # the next scan finds the rest, because these will no longer be failed tasks
+        return Batch(selected[:limit], after or "")
+    is_past_end = any((task.finished_at or 0) > selection.until for task in page.tasks)
+    return Batch(selected, None if is_past_end else page.cursor)
 
 
-def waiting(store: Store, selection: Selection, after: str | None, most: int) -> Batch:
+def waiting(store: Store, selection: Selection, after: str | None, limit: int) -> Batch:
     """Return the next waiting tasks, newest first."""
-    found = store.find(Find(queue=selection.queue, states=WAITING, after=after, limit=most, look=MAX_SCANNED))
-    return Batch([task.id for task in found.tasks if task.created_at <= selection.until], found.cursor)
+    page = store.find(Find(queue=selection.queue, states=WAITING, after=after, limit=limit, look=MAX_SCANNED))
+    return Batch([task.id for task in page.tasks if task.created_at <= selection.until], page.cursor)

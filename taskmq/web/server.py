@@ -23,10 +23,10 @@ class _Server(uvicorn.Server):
         self.should_exit = True
 
 
-def serve(answer: Answer, listening: socket.socket, root: str, tls_cert: str | None, tls_key: str | None) -> None:
+def serve(respond: Answer, listening: socket.socket, root: str, tls_cert: str | None, tls_key: str | None) -> None:
     """Serve on a socket until a signal arrives."""
     config = uvicorn.Config(
-        asgi(answer),
+        asgi(respond),
         log_config=None,
         access_log=False,
         server_header=False,

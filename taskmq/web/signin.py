@@ -73,8 +73,8 @@ def cookie_header(request: Request, name: str, value: str, seconds: int) -> str:
 def _cookie_names(request: Request, name: str) -> tuple[str, str]:
     """Return a cookie's names without and with TLS. They include the port, since all ports share cookies."""
     port = request.headers.get("host", "").rpartition(":")[2]
-    own = f"{name}-{port}" if port.isdigit() else name
-    return own, f"__Host-{own}"
+    port_name = f"{name}-{port}" if port.isdigit() else name
+    return port_name, f"__Host-{port_name}"
 
 
 class Sessions:
@@ -138,8 +138,8 @@ class Passwords:
     def access(self, request: Request) -> Access | None:
         """Return the signed-in user, as long as the file has the entry with which the user signed in."""
         user = self._sessions.user(request)
-        known = None if user is None else read_users(self._file).get(user)
-        return Access(user, act=not known.startswith("read:")) if user and known else None
+        entry = None if user is None else read_users(self._file).get(user)
+        return Access(user, act=not entry.startswith("read:")) if user and entry else None
 
     def answer(self, request: Request) -> Response | str | None:
         """Show the sign-in form, or check the submitted name and password."""
@@ -161,7 +161,7 @@ class Proxy:
     def __init__(self, header: str, addresses: tuple[str, ...]) -> None:
         self._header = header.lower()
         try:
-            self._proxies = [ipaddress.ip_network(one, strict=False) for one in addresses]
+            self._proxies = [ipaddress.ip_network(address, strict=False) for address in addresses]
         except ValueError as error:
             raise ConfigError(f"--proxy {error}") from None
 
@@ -213,8 +213,8 @@ def add_user(file: Path, user: str, password: str, read_only: bool) -> None:
 
 def is_password(password: str, stored: str | None) -> bool:
     """Return whether a password matches a stored hash. The check takes equally long for an unknown user."""
-    kind, salt, known = ["", "", "", *(stored or "").removeprefix("read:").split(":")][-3:]
-    return hmac.compare_digest(_hash(password, salt), known) and kind == "scrypt"
+    kind, salt, stored_hash = ["", "", "", *(stored or "").removeprefix("read:").split(":")][-3:]
+    return hmac.compare_digest(_hash(password, salt), stored_hash) and kind == "scrypt"
 
 
 def _hash(password: str, salt: str) -> str:

@@ -98,10 +98,10 @@ class Shared(Generic[T]):
 def stopped(store: Store, snapshot: Snapshot | None) -> str:
     """Return the badge for partitions with a dead head: ``3``, ``50+`` if not all were read, or empty for none."""
     names = [queue.name for queue in (snapshot.queues if snapshot else ()) if queue.partitions]
-    found: list[PartitionInfo] = []
+    partitions: list[PartitionInfo] = []
     for name in names[:BADGE_QUEUES]:
-        if len(found) < BADGE:
-            found += store.partitions(name, stopped=True, limit=BADGE - len(found))
-    stuck = sum(one.held_by is not None for one in found)
-    more = len(found) >= BADGE or len(names) > BADGE_QUEUES
-    return f"{stuck}{'+' if more else ''}" if stuck else ""
+        if len(partitions) < BADGE:
+            partitions += store.partitions(name, stopped=True, limit=BADGE - len(partitions))
+    stuck = sum(partition.held_by is not None for partition in partitions)
+    has_more = len(partitions) >= BADGE or len(names) > BADGE_QUEUES
+    return f"{stuck}{'+' if has_more else ''}" if stuck else ""

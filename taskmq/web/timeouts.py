@@ -26,25 +26,25 @@ class CallTimeouts:
 
     def call(self, name: str, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> T:
         """Return the function's result. Raise TransportUnavailable if it times out."""
-        late = {other for other, thread in self._late.copy().items() if thread.is_alive()}
-        if name in late:
+        overdue_calls = {other for other, thread in self._late.copy().items() if thread.is_alive()}
+        if name in overdue_calls:
             raise TransportUnavailable(f"an earlier call ({name}) is still unanswered")
-        answer: Future[T] = Future()
+        future: Future[T] = Future()
 
         def run() -> None:
             try:
-                answer.set_result(function(*args, **kwargs))
+                future.set_result(function(*args, **kwargs))
             except BaseException as error:  # raised again in the caller's thread
-                answer.set_exception(error)
+                future.set_exception(error)
 
-        limit = min(OVERDUE_TIMEOUT, CALL_TIMEOUT) if late else CALL_TIMEOUT
+        limit = min(OVERDUE_TIMEOUT, CALL_TIMEOUT) if overdue_calls else CALL_TIMEOUT
         thread = threading.Thread(target=run, name="taskmq-web-call", daemon=True)
         thread.start()
         thread.join(limit)
-        if not answer.done():
+        if not future.done():
             self._late[name] = thread
             raise TransportUnavailable(f"a call ({name}) took more than {limit:g} s")
-        return answer.result()
+        return future.result()
 
     def store(self, store: Store) -> Store:
         """Return a wrapper of the store that applies the timeout to each operation."""
@@ -64,5 +64,5 @@ class _Limited:
         return self._timeouts.call(name, getattr(self._store, name), *args, **kwargs)
 
     def __getattr__(self, name: str) -> Any:
-        found = getattr(self._store, name)
-        return partial(self._call, name) if callable(found) else found
+        attribute = getattr(self._store, name)
+        return partial(self._call, name) if callable(attribute) else attribute

@@ -28,16 +28,16 @@ def examine(app: ExaminedApp, write: bool = True, quick: bool = False) -> list[F
         store = app.store
     except TaskMQError as error:
         return [unusable(error)]
-    found: list[Finding] = []
-    found += read(store.quick_checkup if quick and isinstance(store, QuickCheckup) else store.checkup, found)
+    findings: list[Finding] = []
+    findings += read(store.quick_checkup if quick and isinstance(store, QuickCheckup) else store.checkup, findings)
     if write:
-        found += _writable(store)
-    facts = read_facts(app, store, found, quick)
-    found += chain.from_iterable(check(facts) for check in CHECKS)
-    if any(finding.check == "housekeeping" for finding in found):  # the cause of the wait, with the better fix
-        found = [finding for finding in found if finding.check != "backlog"]
+        findings += _writable(store)
+    facts = read_facts(app, store, findings, quick)
+    findings += chain.from_iterable(check(facts) for check in CHECKS)
+    if any(finding.check == "housekeeping" for finding in findings):  # the cause of the wait, with the better fix
+        findings = [finding for finding in findings if finding.check != "backlog"]
     # a stable sort keeps the order of the checks
-    return sorted(dict.fromkeys(found), key=lambda finding: finding.level != "error")
+    return sorted(dict.fromkeys(findings), key=lambda finding: finding.level != "error")
 
 
 def find_blocked_queues(store: Store) -> list[Finding]:
@@ -46,8 +46,8 @@ def find_blocked_queues(store: Store) -> list[Finding]:
     Raises TransportError.
     """
     facts = read_queue_facts(store)
-    found = chain.from_iterable(check(facts) for check in (partitions, without_workers, handlers))
-    return [finding for finding in found if finding.level == "error"]
+    findings = chain.from_iterable(check(facts) for check in (partitions, without_workers, handlers))
+    return [finding for finding in findings if finding.level == "error"]
 
 
 def _writable(store: Store) -> Iterator[Finding]:

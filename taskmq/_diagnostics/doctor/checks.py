@@ -36,17 +36,17 @@ _SERVER_NAMESPACE = re.compile("[0-9a-f]{32}")
 def durability(facts: Facts) -> Iterator[Finding]:
     """Report a store that loses its tasks when the process exits, or that other processes cannot use."""
     if not facts.durable or not facts.shared:
-        what = "keeps tasks only until this process exits" if not facts.durable else "keeps tasks"
+        behaviour = "keeps tasks only until this process exits" if not facts.durable else "keeps tasks"
         alone = "" if facts.shared else ", and no other process sees them"
-        yield _warning("durability", f"the store {what}{alone}", "outside of tests, use sqlite:///taskmq.db")
+        yield _warning("durability", f"the store {behaviour}{alone}", "outside of tests, use sqlite:///taskmq.db")
 
 
 def clock(facts: Facts) -> Iterator[Finding]:
     """Compare the clocks of this machine, the workers and a publisher with the store's, and detect a clock set back."""
     fix = "synchronize it with NTP: times computed on that machine, such as run_after, are off by the same amount"
-    here = facts.clock - facts.now
-    if abs(here) > MAX_CLOCK_SKEW:
-        yield _warning("clock", f"the clock of this machine is {_off(here)} the store's", fix)
+    local_offset = facts.clock - facts.now
+    if abs(local_offset) > MAX_CLOCK_SKEW:
+        yield _warning("clock", f"the clock of this machine is {_off(local_offset)} the store's", fix)
     for worker in facts.workers:
         off = worker.clock - worker.seen_at
         if worker.clock and abs(off) > MAX_CLOCK_SKEW:
@@ -58,11 +58,11 @@ def clock(facts: Facts) -> Iterator[Finding]:
     marks = {f"worker {worker.id} was seen": worker.seen_at for worker in facts.workers}
     if task is not None:
         marks[f"task {task.id} was enqueued"] = task.created_at
-    for what, when in marks.items():
+    for event, when in marks.items():
         if when - facts.now > MAX_CLOCK_SKEW:
             yield _error(
                 "clock",
-                f"{what} {_seconds(when - facts.now)} in the future: the store's clock has been set back",
+                f"{event} {_seconds(when - facts.now)} in the future: the store's clock has been set back",
                 "correct the store's clock; until then, leases expire and delayed tasks run that much later",
             )
             break
@@ -88,11 +88,11 @@ def without_workers(facts: Facts) -> Iterator[Finding]:
         if _SERVER_NAMESPACE.fullmatch(facts.config.namespace):
             fix = "connect one to the server (docs/protocol.md): a worker on the database cannot run these tasks"
         if queue.ready or queue.retrying:
-            what = f"{counted(queue.ready + queue.retrying, 'task waits', 'tasks wait')} in queue {queue.name}"
-            yield _error("workers", f"{what}, and no live worker subscribes to it", fix)
+            problem = f"{counted(queue.ready + queue.retrying, 'task waits', 'tasks wait')} in queue {queue.name}"
+            yield _error("workers", f"{problem}, and no live worker subscribes to it", fix)
         elif queue.scheduled:
-            what = f"{counted(queue.scheduled, 'task is', 'tasks are')} due later in queue {queue.name}"
-            yield _warning("workers", f"{what}, and no live worker subscribes to it", fix)
+            problem = f"{counted(queue.scheduled, 'task is', 'tasks are')} due later in queue {queue.name}"
+            yield _warning("workers", f"{problem}, and no live worker subscribes to it", fix)
 
 
 def handlers(facts: Facts) -> Iterator[Finding]:
@@ -101,17 +101,17 @@ def handlers(facts: Facts) -> Iterator[Finding]:
         workers = facts.serving(queue.name)
         if any(not worker.handlers for worker in workers):
             continue  # this worker does not report its handlers
-        known = {name for worker in workers for name in worker.handlers}
+        worker_handlers = {name for worker in workers for name in worker.handlers}
         for name, count in queue.by_handler.items():
-            if not count or name in known or (name == ROOT and not workers):
+            if not count or name in worker_handlers or (name == ROOT and not workers):
                 continue
-            what = f"{count:,} unfinished tasks of queue {queue.name} have the handler {name}"
+            problem = f"{count:,} unfinished tasks of queue {queue.name} have the handler {name}"
             fix = f"deploy code that has it, or cancel them: taskmq task list --queue {queue.name} --handler {name}"
             if workers:
                 nor = "" if not facts.handlers or name in facts.handlers else ", and neither does this app"
-                yield _error("handlers", f"{what}, which no live worker of the queue knows{nor}", fix)
+                yield _error("handlers", f"{problem}, which no live worker of the queue knows{nor}", fix)
             elif facts.handlers and name not in facts.handlers:
-                yield _warning("handlers", f"{what}, which this app does not know", fix)
+                yield _warning("handlers", f"{problem}, which this app does not know", fix)
 
 
 def misfits(facts: Facts) -> Iterator[Finding]:
@@ -153,22 +153,28 @@ def backlog(facts: Facts) -> Iterator[Finding]:
 def partitions(facts: Facts) -> Iterator[Finding]:
     """Report partitions that are held by a failed task, paused, or blocked for a long time."""
     for queue, stopped in facts.stopped.items():
-        held = [one for one in stopped if one.held_by is not None]
-        if held:
-            what = f"{_named(held, queue)} stopped at a failed task, with {counted(_waiting(held), 'task')} behind"
+        held_partitions = [partition for partition in stopped if partition.held_by is not None]
+        if held_partitions:
+            problem = f"{_named(held_partitions, queue)} stopped at a failed task, with {counted(_waiting(held_partitions), 'task')} behind"
             fix = f"fix the cause, then taskmq partition release (or skip); see taskmq partition list {queue} --stopped"
-            yield _finding("error" if _waiting(held) else "warning", "partitions", what, fix, queue)
-        paused = [one for one in stopped if one.paused and one.waiting and one.held_by is None]
+            yield _finding("error" if _waiting(held_partitions) else "warning", "partitions", problem, fix, queue)
+        paused = [
+            partition for partition in stopped if partition.paused and partition.waiting and partition.held_by is None
+        ]
         if paused:
-            what = f"{_named(paused, queue)} paused, with {counted(_waiting(paused), 'task')} waiting"
-            yield _warning("partitions", what, f"taskmq partition resume {queue} CODE", queue)
-        blocked = [one for one in stopped if LONG_BLOCK < (one.blocked_until or 0) - facts.now < UNKNOWN - facts.now]
-        blocked = [one for one in blocked if one.waiting]
+            problem = f"{_named(paused, queue)} paused, with {counted(_waiting(paused), 'task')} waiting"
+            yield _warning("partitions", problem, f"taskmq partition resume {queue} CODE", queue)
+        blocked = [
+            partition
+            for partition in stopped
+            if LONG_BLOCK < (partition.blocked_until or 0) - facts.now < UNKNOWN - facts.now
+        ]
+        blocked = [partition for partition in blocked if partition.waiting]
         if blocked:
-            longest = max(one.blocked_until or 0 for one in blocked) - facts.now
-            what = f"{_named(blocked, queue)} blocked by a retry or defer for up to {_seconds(longest)} more"
+            longest = max(partition.blocked_until or 0 for partition in blocked) - facts.now
+            problem = f"{_named(blocked, queue)} blocked by a retry or defer for up to {_seconds(longest)} more"
             yield _warning(
-                "partitions", what, "if that is too long: taskmq partition skip, or a shorter retry cap", queue
+                "partitions", problem, "if that is too long: taskmq partition skip, or a shorter retry cap", queue
             )
 
 
@@ -178,34 +184,38 @@ def rates(facts: Facts) -> Iterator[Finding]:
         rate = limit.pace
         opens_at = None if rate is None else key_rate.opens_at(rate, info.booked_until or 0, facts.now, info.windows)
         if rate is not None and opens_at is not None and opens_at - facts.now > LONG_BLOCK:
-            what = f"{counted(info.parked, 'task')} with the limit {info.key} must wait for its rate, {rate}"
-            more = f"the next one may start in {_seconds(opens_at - facts.now)}"
+            problem = f"{counted(info.parked, 'task')} with the limit {info.key} must wait for its rate, {rate}"
+            next_start = f"the next one may start in {_seconds(opens_at - facts.now)}"
             yield _warning(
-                "rates", f"{what}; {more}", "if that is too long, enqueue with a higher rate or a different key"
+                "rates",
+                f"{problem}; {next_start}",
+                "if that is too long, enqueue with a higher rate or a different key",
             )
 
 
 def housekeeping(facts: Facts) -> Iterator[Finding]:
     """Report expired leases and partition blocks that maintenance has not cleared."""
-    late = [
+    overdue_tasks = [
         task
         for task in facts.running
         if task.lease_until is not None and task.lease_until < facts.now - MAX_MAINTENANCE_LAG
     ]
-    if late:
-        oldest = facts.now - min(task.lease_until or 0 for task in late)
-        what = f"{counted(len(late), 'task counts', 'tasks count')} as running, e.g. {late[0].id}, "
-        what += f"{_seconds(oldest)} after the lease ended"
-        yield _error("housekeeping", what, _maintenance_fix(facts, late[0].queue))
+    if overdue_tasks:
+        oldest = facts.now - min(task.lease_until or 0 for task in overdue_tasks)
+        problem = (
+            f"{counted(len(overdue_tasks), 'task counts', 'tasks count')} as running, e.g. {overdue_tasks[0].id}, "
+        )
+        problem += f"{_seconds(oldest)} after the lease ended"
+        yield _error("housekeeping", problem, _maintenance_fix(facts, overdue_tasks[0].queue))
     for queue, stopped in facts.stopped.items():
-        over = [
-            one
-            for one in stopped
-            if one.blocked_until is not None and one.blocked_until < facts.now - MAX_MAINTENANCE_LAG
+        overdue_partitions = [
+            partition
+            for partition in stopped
+            if partition.blocked_until is not None and partition.blocked_until < facts.now - MAX_MAINTENANCE_LAG
         ]
-        if over and facts.serving(queue):
-            what = f"{_named(over, queue)} still blocked although the delay has passed"
-            yield _error("housekeeping", what, _maintenance_fix(facts, queue))
+        if overdue_partitions and facts.serving(queue):
+            problem = f"{_named(overdue_partitions, queue)} still blocked although the delay has passed"
+            yield _error("housekeeping", problem, _maintenance_fix(facts, queue))
 
 
 def _maintenance_fix(facts: Facts, queue: str) -> str:
@@ -218,9 +228,9 @@ def schedules(facts: Facts) -> Iterator[Finding]:
     """Report schedules that are not paused but create no tasks."""
     for info in facts.schedules:
         if info.status == "resting":
-            what = f"schedule {info.name} is inactive: no live worker declares it"
+            problem = f"schedule {info.name} is inactive: no live worker declares it"
             fix = f"start a worker that does, or run taskmq schedule delete {info.name}; it is deleted after 7 days"
-            yield _warning("schedules", what, fix)
+            yield _warning("schedules", problem, fix)
         elif info.late:
             fix = "start a worker; if one is running, check its log and whether the queue is full (max_queued)"
             yield _error("schedules", f"the tick of schedule {info.name} is overdue and has not been processed", fix)
@@ -250,13 +260,13 @@ def dead_letters(facts: Facts) -> Iterator[Finding]:
 def settings(facts: Facts) -> Iterator[Finding]:
     """Report queues whose stored settings differ from the app's. Pausing or resuming a queue does not count."""
     stored = {queue.name: queue.config for queue in facts.queues}
-    for name, wanted in facts.config.queues.items():
-        known = stored.get(name)
-        for field in config_drift(wanted, known, wanted.paused) if known is not None else ():
-            there, here = getattr(known, field), getattr(wanted, field)
+    for name, declared in facts.config.queues.items():
+        stored_config = stored.get(name)
+        for field in config_drift(declared, stored_config, declared.paused) if stored_config is not None else ():
+            stored_value, declared_value = getattr(stored_config, field), getattr(declared, field)
             yield _warning(
                 "settings",
-                f"queue {name}: {field} is {there!r} in the store and {here!r} in the app",
+                f"queue {name}: {field} is {stored_value!r} in the store and {declared_value!r} in the app",
                 "change the app's Config, or update the store with taskmq queue configure or a worker's apply_config",
             )
 
@@ -308,9 +318,9 @@ def waits(facts: Facts) -> Iterator[Finding]:
 
 def versions(facts: Facts) -> Iterator[Finding]:
     """Report workers that run different versions of taskmq."""
-    found = sorted({worker.version for worker in facts.workers})
-    if len(found) > 1:
-        text = f"the live workers run different versions of taskmq: {', '.join(found)}"
+    worker_versions = sorted({worker.version for worker in facts.workers})
+    if len(worker_versions) > 1:
+        text = f"the live workers run different versions of taskmq: {', '.join(worker_versions)}"
         yield _warning("versions", text, "this is normal during a deployment; otherwise upgrade the older workers")
 
 
@@ -387,11 +397,11 @@ def _named(partitions: list[PartitionInfo], queue: str) -> str:
     """Return ``partition !a of queue q is``, or ``7 partitions (!a, !b, …) of queue q are``."""
     if len(partitions) == 1:
         return f"partition {partitions[0].code} of queue {queue} is"
-    codes = ", ".join(one.code for one in partitions[:MAX_NAMES])
+    codes = ", ".join(partition.code for partition in partitions[:MAX_NAMES])
     return (
         f"{len(partitions):,} partitions ({codes}{', …' if len(partitions) > MAX_NAMES else ''}) of queue {queue} are"
     )
 
 
 def _waiting(partitions: list[PartitionInfo]) -> int:
-    return sum(one.waiting for one in partitions)
+    return sum(partition.waiting for partition in partitions)

@@ -91,22 +91,22 @@ class Facts:
         return [worker for worker in self.workers if covers(worker.queues, queue)]
 
 
-def read_facts(app: ExaminedApp, store: Store, found: list[Finding], quick: bool = False) -> Facts:
-    """Read the snapshot. A part that cannot be read is left empty, and a finding is added to ``found``."""
-    queues = read(store.stats, found)
+def read_facts(app: ExaminedApp, store: Store, findings: list[Finding], quick: bool = False) -> Facts:
+    """Read the snapshot. A part that cannot be read is left empty, and a finding is added to ``findings``."""
+    queues = read(store.stats, findings)
     before = _clock()
-    now = read(lambda: [store.now()], found) or [before]
+    now = read(lambda: [store.now()], findings) or [before]
     clock = (before + _clock()) // 2
     running = Find(states=[TaskState.RUNNING], limit=SAMPLE)
 
-    def find(wanted: Find) -> list[TaskInfo]:
-        return read(lambda: store.find(wanted).tasks, found) if store.capabilities.records else []
+    def find(params: Find) -> list[TaskInfo]:
+        return read(lambda: store.find(params).tasks, findings) if store.capabilities.records else []
 
     waiting = find(Find(states=[TaskState.QUEUED], limit=SAMPLE, look=MAX_SCANNED))
     rated = {task.limit.key: task.limit for task in waiting if task.parked and task.limit and task.limit.rate}
     newest = find(Find(limit=1, look=SAMPLE))
     stopped = {
-        queue.name: read(partial(store.partitions, queue.name, stopped=True), found)
+        queue.name: read(partial(store.partitions, queue.name, stopped=True), findings)
         for queue in queues
         if queue.partitions
     }
@@ -118,13 +118,13 @@ def read_facts(app: ExaminedApp, store: Store, found: list[Finding], quick: bool
         config=app.config,
         handlers=app.handlers,
         queues=queues,
-        workers=read(store.workers, found),
+        workers=read(store.workers, findings),
         stopped=stopped,
         newest=newest[0] if newest else None,
         running=find(running),
-        rated=read(lambda: [(rated[info.key], info) for info in store.limits(list(rated))], found) if rated else [],
-        schedules=read(lambda: _schedules(app, store), found),
-        workflows=read(lambda: examine_workflows(store, queues, stopped, quick=quick), found),
+        rated=read(lambda: [(rated[info.key], info) for info in store.limits(list(rated))], findings) if rated else [],
+        schedules=read(lambda: _schedules(app, store), findings),
+        workflows=read(lambda: examine_workflows(store, queues, stopped, quick=quick), findings),
     )
 
 
@@ -160,14 +160,14 @@ def _schedules(app: ExaminedApp, store: Store) -> list[ScheduleInfo]:
         return []
 
 
-def read(what: Callable[[], list[T]], found: list[Finding]) -> list[T]:
-    """Return the result of ``what()``. If it raises, add a finding to ``found`` and return an empty list."""
+def read(read_part: Callable[[], list[T]], findings: list[Finding]) -> list[T]:
+    """Return the result of ``what()``. If it raises, add a finding to ``findings`` and return an empty list."""
     try:
-        return what()
+        return read_part()
     except TransportError as error:
-        found.append(unusable(error))
+        findings.append(unusable(error))
     except Exception as error:  # a corrupted record may raise any exception
-        found.append(
+        findings.append(
             Finding(
                 check="content",
                 level="error",

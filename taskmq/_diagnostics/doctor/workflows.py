@@ -52,13 +52,18 @@ def examine_workflows(
 
 
 def _deadlocks(store: Store, stopped: Mapping[str, Sequence[PartitionInfo]], limit: int) -> Iterator[Finding]:
-    blocked = [one for partitions in stopped.values() for one in partitions if (one.blocked_until or 0) >= UNKNOWN]
-    named: set[str] = set()
-    for partition in sorted(blocked, key=lambda one: one.since or 0)[:limit]:
+    blocked = [
+        partition
+        for partitions in stopped.values()
+        for partition in partitions
+        if (partition.blocked_until or 0) >= UNKNOWN
+    ]
+    reported_ids: set[str] = set()
+    for partition in sorted(blocked, key=lambda candidate: candidate.since or 0)[:limit]:
         holder = partition_holder(store, partition.queue, partition.code)
-        cycle = [] if holder is None or holder.id in named else find_deadlock(store, holder)
+        cycle = [] if holder is None or holder.id in reported_ids else find_deadlock(store, holder)
         if cycle:
-            named.update(wait.task.id for wait in cycle)
+            reported_ids.update(wait.task.id for wait in cycle)
             victim = deadlock_victim(cycle).id
             fix = f"a running worker fails task {victim} within about a minute; or taskmq workflow cancel {victim}"
             yield _finding("error", f"ordered partitions are in a deadlock: {describe_deadlock(cycle)}", fix)
@@ -105,8 +110,8 @@ def _failed(store: Store, steps: Counter[str], limit: int) -> Iterator[Finding]:
         text = f"workflow {root.id} has failed, and {counted(count, 'step of it waits', 'steps of it wait')}: "
         fix = f"fix the cause, then taskmq workflow retry {root.id}; or taskmq workflow cancel {root.id}"
         yield _finding("warning", f"{text}{root.error}", interrupted_start(root) if root.reason == START else fix)
-    if more := failed[MAX_FAILED_NAMED:]:
-        text = f"{counted(len(more), 'more workflow has', 'more workflows have')} failed with steps that wait"
+    if unnamed := failed[MAX_FAILED_NAMED:]:
+        text = f"{counted(len(unnamed), 'more workflow has', 'more workflows have')} failed with steps that wait"
         yield _finding("warning", text, "list them: taskmq workflow list --state failed")
 
 

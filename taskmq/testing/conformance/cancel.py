@@ -34,8 +34,8 @@ def cancel_answers_in_order_and_for_the_unknown(kit: Kit) -> None:
     kit.claim()
     kit.publish("queued")
     kit.message("unknown")
-    answer = kit.cancel("unknown", "done", "queued", "running")
-    assert answer == [None, TaskState.SUCCEEDED, CANCELLED, TaskState.RUNNING]
+    states = kit.cancel("unknown", "done", "queued", "running")
+    assert states == [None, TaskState.SUCCEEDED, CANCELLED, TaskState.RUNNING]
 
 
 def cancel_changes_no_terminal_state(kit: Kit) -> None:

@@ -39,8 +39,8 @@ def claims_that_can_run_nothing_get_nothing(kit: Kit) -> None:
     """A claim that lists no handlers, or only handlers without tasks, is empty and does not report ``more`` (§8)."""
     kit.publish("A", handler="g")
     for handlers in ([], [("never seen", "")], [("G", "")]):
-        got = kit.reserve(9, handlers=handlers)
-        assert (got.deliveries, got.more) == ([], False)
+        reserved = kit.reserve(9, handlers=handlers)
+        assert (reserved.deliveries, reserved.more) == ([], False)
     assert kit.claim(9) == ["A"]
 
 
@@ -75,8 +75,8 @@ def claims_keep_the_order_over_handlers(kit: Kit) -> None:
     """A claim that can run several handlers gets their tasks in queue order, not grouped by handler (§8, §4)."""
     for number in range(12):
         kit.publish(f"{number}", handler="ghi"[number % 3], priority=number % 2)
-    wanted = [str(n) for odd in (1, 0) for n in range(12) if n % 2 == odd and n % 3 != 2]
-    assert kit.claim(12, handlers=BOTH) == wanted
+    expected_names = [str(n) for odd in (1, 0) for n in range(12) if n % 2 == odd and n % 3 != 2]
+    assert kit.claim(12, handlers=BOTH) == expected_names
     kit.store.flush()
     kit.configure(order="aging")
     for number in range(6):
@@ -89,8 +89,8 @@ def claims_find_the_first_they_can_run_behind_many(kit: Kit) -> None:
     """A claim finds a runnable task behind any number of unpartitioned tasks of another handler (§8)."""
     kit.publish(*names("g", 700), handler="g", priority=5)
     kit.publish("h", handler="h")
-    got = kit.reserve(1, handlers=H)
-    assert [kit.name(delivery.id) for delivery in got.deliveries] == ["h"]
+    reserved = kit.reserve(1, handlers=H)
+    assert [kit.name(delivery.id) for delivery in reserved.deliveries] == ["h"]
 
 
 def claims_find_the_first_partition_they_can_run_behind_many(kit: Kit) -> None:
@@ -235,6 +235,6 @@ def settle_and_reserve_names_capabilities_too(kit: Kit) -> None:
     kit.publish("C", handler="h")
     kit.claim(1, handlers=G)
     settle = Settle(items=[Settlement(kit.delivery("A"), Ack())])
-    results, got = kit.store.settle_and_reserve(settle, Reserve(queues=["q"], limit=9, worker="w", handlers=H))
+    results, reserved = kit.store.settle_and_reserve(settle, Reserve(queues=["q"], limit=9, worker="w", handlers=H))
     assert results == [True]
-    assert [kit.name(delivery.id) for delivery in got.deliveries] == ["C"]
+    assert [kit.name(delivery.id) for delivery in reserved.deliveries] == ["C"]

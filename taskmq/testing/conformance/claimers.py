@@ -61,13 +61,13 @@ def children(kit: Kit, count: int, job: Job) -> Iterator[list[Connection]]:
 
     pipes, processes = [], []
     for number in range(count):
-        mine, theirs = context.Pipe()
+        parent_end, theirs = context.Pipe()
         child = context.Process(target=run, args=(theirs, number), daemon=True)
         with warnings.catch_warnings():
             warnings.simplefilter("ignore", DeprecationWarning)  # the test runner's other threads are idle
             child.start()
         theirs.close()
-        pipes.append(mine)
+        pipes.append(parent_end)
         processes.append(child)
     try:
         yield pipes
@@ -102,10 +102,10 @@ def run_claimers(kit: Kit, work: Work[T]) -> list[T]:
         return run_concurrently(CLAIMERS, lambda number: work(kit.store, number))
 
     def job(store: Store, pipe: Connection, number: int) -> None:
-        mine = range(number, CLAIMERS, PROCESSES)
-        pipe.send(run_concurrently(len(mine), lambda index: work(store, mine[index])))
+        claimer_numbers = range(number, CLAIMERS, PROCESSES)
+        pipe.send(run_concurrently(len(claimer_numbers), lambda index: work(store, claimer_numbers[index])))
 
-    return [one for some in answers(kit, PROCESSES, job) for one in some]
+    return [result for process_results in answers(kit, PROCESSES, job) for result in process_results]
 
 
 class Hold(NamedTuple):
@@ -131,10 +131,10 @@ def claim_and_settle(*queues: str, rounds: int = 5, limit: int = 2, depth: int =
             holds.extend(Hold(item.delivery.id, since, until) for item in items)
 
         for _ in range(rounds):
-            got = store.reserve(params).deliveries
-            if got:
-                hands.append((time.monotonic_ns(), [Settlement(delivery, Ack()) for delivery in got]))
-            if hands and (not got or len(hands) > depth):
+            deliveries = store.reserve(params).deliveries
+            if deliveries:
+                hands.append((time.monotonic_ns(), [Settlement(delivery, Ack()) for delivery in deliveries]))
+            if hands and (not deliveries or len(hands) > depth):
                 settle()
         while hands:
             settle()
@@ -146,11 +146,11 @@ def claim_and_settle(*queues: str, rounds: int = 5, limit: int = 2, depth: int =
 def peak_concurrency(holds: Iterable[Hold]) -> int:
     """Return the largest number of tasks that were definitely held at the same time."""
     steps = [(hold.since, 1) for hold in holds] + [(hold.until, -1) for hold in holds]
-    held = most = 0
+    in_flight = peak = 0
     for _, step in sorted(steps):  # at equal timestamps, ends sort before starts
-        held += step
-        most = max(most, held)
-    return most
+        in_flight += step
+        peak = max(peak, in_flight)
+    return peak
 
 
 def each_once(holds: Iterable[Hold]) -> list[str]:

@@ -15,23 +15,23 @@ from taskmq.transport.base import Maintain, Publish, Reserve, Settle, Settlement
 
 def _reserve(kit: Kit, worker: int, limit: int) -> list[str]:
     """Claim tasks and return their names, bypassing the kit's delivery records, which are not thread-safe."""
-    got = kit.store.reserve(Reserve(queues=["q"], limit=limit, worker=f"w{worker}"))
-    return [kit.name(delivery.id) for delivery in got.deliveries]
+    reserved = kit.store.reserve(Reserve(queues=["q"], limit=limit, worker=f"w{worker}"))
+    return [kit.name(delivery.id) for delivery in reserved.deliveries]
 
 
 def reserve_gives_each_task_to_one_worker(kit: Kit) -> None:
     """Under concurrent claims, each task is claimed once and none is lost (§10.1, §10.2)."""
-    wanted = names("T", 240)
-    kit.publish(*wanted)
+    task_names = names("T", 240)
+    kit.publish(*task_names)
 
     def claim(worker: int) -> list[str]:
-        mine: list[str] = []
-        for _ in wanted:
-            mine += _reserve(kit, worker, 1 + worker % 5)
-        return mine
+        claimed_names: list[str] = []
+        for _ in task_names:
+            claimed_names += _reserve(kit, worker, 1 + worker % 5)
+        return claimed_names
 
-    claimed = [name for mine in run_concurrently(8, claim) for name in mine]
-    assert Counter(claimed) == Counter(wanted)
+    claimed = [name for worker_names in run_concurrently(8, claim) for name in worker_names]
+    assert Counter(claimed) == Counter(task_names)
 
 
 def publish_of_one_key_makes_one_task(kit: Kit) -> None:
@@ -65,8 +65,8 @@ def publish_from_many_threads_loses_nothing(kit: Kit) -> None:
     claimed = kit.claim(200)
     assert len(claimed) == 160
     for number in range(8):
-        mine = [int(name.split()[1]) for name in claimed if name.startswith(f"{number} ")]
-        assert mine == list(range(20))
+        positions = [int(name.split()[1]) for name in claimed if name.startswith(f"{number} ")]
+        assert positions == list(range(20))
 
 
 def settle_from_two_threads_is_accepted_once(kit: Kit) -> None:
@@ -92,11 +92,11 @@ def ordered_partitions_stay_ordered_under_load(kit: Kit) -> None:
 
     def work(worker: int) -> None:
         for step in range(2000):
-            got = kit.store.reserve(Reserve(queues=["q"], limit=1 + worker % 4, worker=f"w{worker}")).deliveries
-            if not got and all(kit.store.stats(["q"])[0].__getattribute__(f) == 0 for f in ("ready", "running")):
+            deliveries = kit.store.reserve(Reserve(queues=["q"], limit=1 + worker % 4, worker=f"w{worker}")).deliveries
+            if not deliveries and all(kit.store.stats(["q"])[0].__getattribute__(f) == 0 for f in ("ready", "running")):
                 return
             runs: dict[str, list[Settlement]] = {}
-            for position, delivery in enumerate(got):
+            for position, delivery in enumerate(deliveries):
                 fails = (step + position + worker) % 7 == 6 and delivery.attempt < 4
                 runs.setdefault(delivery.partition or "", []).append(Settlement(delivery, Retry(0) if fails else Ack()))
             with lock:
@@ -135,13 +135,13 @@ def lock_is_taken_by_one_of_many(kit: Kit) -> None:
 
 def changes_of_two_settings_at_once_both_stand(kit: Kit) -> None:
     """Concurrent changes to different settings do not overwrite each other (base.py, change_queue)."""
-    wanted = [("weight", 1), ("max_running", 1), ("max_queued", 1)]
+    settings = [("weight", 1), ("max_running", 1), ("max_queued", 1)]
 
     def change(number: int) -> None:
-        kit.store.change_queue("q", dict([wanted[number]]))
+        kit.store.change_queue("q", dict([settings[number]]))
 
     for value in range(2, 12):
-        wanted = [(name, value) for name, _ in wanted]
-        run_concurrently(len(wanted), change)
+        settings = [(name, value) for name, _ in settings]
+        run_concurrently(len(settings), change)
         config = kit.stats("q").config
-        assert [(name, getattr(config, name)) for name, _ in wanted] == wanted
+        assert [(name, getattr(config, name)) for name, _ in settings] == settings

@@ -29,27 +29,27 @@ from taskmq.transport.base import Publish, Reserve, Store
 
 def _claim_once(*queues: str) -> Work[list[str]]:
     def work(store: Store, number: int) -> list[str]:
-        got = store.reserve(Reserve(queues=queues or ("q",), limit=1, worker=f"w{number}"))
-        return [delivery.id for delivery in got.deliveries]
+        reserved = store.reserve(Reserve(queues=queues or ("q",), limit=1, worker=f"w{number}"))
+        return [delivery.id for delivery in reserved.deliveries]
 
     return work
 
 
 def _exactly(kit: Kit, count: int, *queues: str) -> list[str]:
     """Have 50 claimers each try to claim one task. Assert that exactly ``count`` succeed, and return the names."""
-    claimed = [task_id for mine in run_claimers(kit, _claim_once(*queues)) for task_id in mine]
+    claimed = [task_id for claimed_ids in run_claimers(kit, _claim_once(*queues)) for task_id in claimed_ids]
     assert len(claimed) == len(set(claimed)) == count
     return [kit.name(task_id) for task_id in claimed]
 
 
-def _all_done(kit: Kit, holds: list[list[Hold]], most: int, *queues: str, published: int) -> None:
-    """Assert that at most ``most`` tasks were in flight concurrently, and that the remaining tasks each run once."""
-    flat = [hold for mine in holds for hold in mine]
+def _all_done(kit: Kit, holds: list[list[Hold]], limit: int, *queues: str, published: int) -> None:
+    """Assert that at most ``limit`` tasks were in flight concurrently, and that the remaining tasks each run once."""
+    flat = [hold for claimer_holds in holds for hold in claimer_holds]
     done = {kit.name(task_id) for task_id in each_once(flat)}
-    assert 0 < peak_concurrency(flat) <= most
-    left = kit.work_off(*queues, n=9)
-    assert len(done) + len(left) == published
-    assert not done & set(left)
+    assert 0 < peak_concurrency(flat) <= limit
+    remaining = kit.work_off(*queues, n=9)
+    assert len(done) + len(remaining) == published
+    assert not done & set(remaining)
 
 
 def crowd_keeps_max_running(kit: Kit) -> None:
@@ -81,7 +81,7 @@ def crowd_keeps_each_task_s_own_limit(kit: Kit) -> None:
     kit.publish(*names("one", 60), limit=Limit("k", 1))
     kit.publish(*names("three", 60), limit=Limit("k", 3))
     holds = run_claimers(kit, claim_and_settle("q"))
-    ones = [hold for mine in holds for hold in mine if kit.name(hold.task_id).startswith("one")]
+    ones = [hold for claimer_holds in holds for hold in claimer_holds if kit.name(hold.task_id).startswith("one")]
     assert peak_concurrency(ones) <= 1
     _all_done(kit, holds, 3, published=120)
 
@@ -100,7 +100,7 @@ def crowd_keeps_a_rate(kit: Kit) -> None:
     kit.configure(rate=Rate(count=60, per=60.0, burst=9))
     kit.publish(*names("T", 90))
     holds = run_claimers(kit, claim_and_settle("q"))
-    assert len(each_once([hold for mine in holds for hold in mine])) == 9
+    assert len(each_once([hold for claimer_holds in holds for hold in claimer_holds])) == 9
     kit.advance(4)
     _exactly(kit, 4)
 
@@ -109,7 +109,7 @@ def crowd_keeps_a_key_s_rate(kit: Kit) -> None:
     """A key's bucket of N tokens lets concurrent claimers start exactly N tasks with that key (§8)."""
     kit.publish(*names("T", 90), limit=Limit("k", rate=Rate(count=60, per=60.0, burst=9)))
     holds = run_claimers(kit, claim_and_settle("q"))
-    assert len(each_once([hold for mine in holds for hold in mine])) == 9
+    assert len(each_once([hold for claimer_holds in holds for hold in claimer_holds])) == 9
     kit.advance(4)
     _exactly(kit, 4)
 
@@ -119,10 +119,10 @@ def crowd_keeps_max_queued(kit: Kit) -> None:
     kit.configure(max_queued=12)
     kit.publish("first", key="k")
     messages = [kit.message(f"T{number}") for number in range(CLAIMERS)]
-    again = [kit.message(f"again {number}", key="k") for number in range(CLAIMERS)]
+    duplicates = [kit.message(f"again {number}", key="k") for number in range(CLAIMERS)]
 
     def work(store: Store, number: int) -> str | None:
-        (receipt,) = store.publish(Publish(messages=[again[number]]))
+        (receipt,) = store.publish(Publish(messages=[duplicates[number]]))
         assert receipt.duplicate
         return f"T{number}" if _accepted(store, [messages[number]]) else None
 
@@ -140,7 +140,7 @@ def crowd_keeps_max_queued_beside_claimers(kit: Kit) -> None:
     def work(store: Store, number: int) -> tuple[int, list[str]]:
         if number % 2:
             return 0, each_once(claims(store, number))
-        accepted = sum(_accepted(store, batches[number + more]) for more in (0, 1))
+        accepted = sum(_accepted(store, batches[number + offset]) for offset in (0, 1))
         (stats,) = store.stats(["q"])
         assert stats.ready + stats.scheduled + stats.retrying <= 9
         return 4 * accepted, []
@@ -182,10 +182,10 @@ def crowd_keeps_a_pause(kit: Kit) -> None:
 
     results = run_claimers(kit, work)
     answered = max(at for at, _ in results)
-    claims = [one for _, some in results for one in some]
-    late = [holds for began, holds in claims if began > answered]
-    assert len(late) >= 2
-    assert not any(late)
+    claims = [timed_claim for _, claimer_claims in results for timed_claim in claimer_claims]
+    claims_after_pause = [holds for began, holds in claims if began > answered]
+    assert len(claims_after_pause) >= 2
+    assert not any(claims_after_pause)
     each_once([hold for _, holds in claims for hold in holds])
     assert kit.claim(9) == []
     kit.store.pause_queue("q", False)
@@ -198,11 +198,11 @@ def crowd_keeps_ordered_partitions(kit: Kit) -> None:
     for code in codes:
         kit.publish(*names(f"{code} ", 30), partition=code)
     results = run_claimers(kit, claim_and_settle("q", limit=1))
-    holds = sorted((hold for mine in results for hold in mine), key=lambda hold: hold.since)
+    holds = sorted((hold for claimer_holds in results for hold in claimer_holds), key=lambda hold: hold.since)
     for code in codes:
-        mine = [hold for hold in holds if kit.name(hold.task_id).startswith(f"{code} ")]
-        assert peak_concurrency(mine) <= 1
-        assert [kit.name(hold.task_id) for hold in mine] == names(f"{code} ", 30)[: len(mine)]
+        partition_holds = [hold for hold in holds if kit.name(hold.task_id).startswith(f"{code} ")]
+        assert peak_concurrency(partition_holds) <= 1
+        assert [kit.name(hold.task_id) for hold in partition_holds] == names(f"{code} ", 30)[: len(partition_holds)]
     each_once(holds)
 
 

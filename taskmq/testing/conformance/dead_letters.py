@@ -113,11 +113,11 @@ def replay_refuses_what_is_not_dead(kit: Kit) -> None:
     kit.cancel("cancelled")
     kit.publish("queued")
     kit.message("unknown")
-    known = ("done", "running", "cancelled", "queued")
-    before = kit.states(*known)
-    assert kit.replay("unknown", *known) == [False] * 5
-    assert kit.states(*known) == before
-    assert kit.replay(*known, queue="new") == [False] * 4
+    task_names = ("done", "running", "cancelled", "queued")
+    before = kit.states(*task_names)
+    assert kit.replay("unknown", *task_names) == [False] * 5
+    assert kit.states(*task_names) == before
+    assert kit.replay(*task_names, queue="new") == [False] * 4
     assert [stats.name for stats in kit.store.stats()] == ["q"]
 
 

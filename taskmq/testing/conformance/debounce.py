@@ -15,9 +15,11 @@ from taskmq.testing.conformance.kit import LEASE, Kit, needs, us
 from taskmq.transport.base import Receipt
 
 
-def _message(kit: Kit, name: str, debounce: str = "k", wait: float = 5, max_wait: float = 60, **more: Any) -> Message:
+def _message(
+    kit: Kit, name: str, debounce: str = "k", wait: float = 5, max_wait: float = 60, **options: Any
+) -> Message:
     """Build a debounced message whose argument is its name."""
-    return for_store(kit.message(name, args=[name], debounce=Debouncing(debounce, us(wait), us(max_wait)), **more))
+    return for_store(kit.message(name, args=[name], debounce=Debouncing(debounce, us(wait), us(max_wait)), **options))
 
 
 def _call(kit: Kit, name: str, debounce: str = "k", **options: Any) -> Receipt:

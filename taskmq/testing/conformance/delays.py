@@ -74,11 +74,11 @@ def maintain_promotes_what_is_due(kit: Kit) -> None:
 
 def reserve_loses_nothing_when_many_fall_due_at_once(kit: Kit) -> None:
     """If more tasks become due than one promotion handles, each is still claimed exactly once (§10.1, §11)."""
-    wanted = names("T", 700)
-    kit.publish(*wanted, delay=1)
+    task_names = names("T", 700)
+    kit.publish(*task_names, delay=1)
     kit.advance(1)
     kit.maintain()
-    assert kit.claim(700) == wanted
+    assert kit.claim(700) == task_names
 
 
 def reserve_keeps_delayed_tasks_of_every_queue(kit: Kit) -> None:

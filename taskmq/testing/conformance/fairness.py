@@ -22,9 +22,9 @@ def reserve_shares_by_weight(kit: Kit) -> None:
     kit.configure("a", weight=3)
     kit.configure("b", weight=1)
     _fill(kit, 100, "a", "b")
-    got = Counter(_turns(kit.claim_one_by_one(40, "a", "b")))
-    assert abs(got["a"] - 30) <= 2
-    assert abs(got["b"] - 10) <= 2
+    counts = Counter(_turns(kit.claim_one_by_one(40, "a", "b")))
+    assert abs(counts["a"] - 30) <= 2
+    assert abs(counts["b"] - 10) <= 2
 
 
 def reserve_shares_by_weight_within_a_batch(kit: Kit) -> None:
@@ -32,9 +32,9 @@ def reserve_shares_by_weight_within_a_batch(kit: Kit) -> None:
     kit.configure("a", weight=1)
     kit.configure("b", weight=3)
     _fill(kit, 100, "a", "b")
-    got = Counter(_turns(kit.claim(40, "a", "b")))
-    assert abs(got["a"] - 10) <= 2
-    assert abs(got["b"] - 30) <= 2
+    counts = Counter(_turns(kit.claim(40, "a", "b")))
+    assert abs(counts["a"] - 10) <= 2
+    assert abs(counts["b"] - 30) <= 2
 
 
 def reserve_alternates_between_equal_queues(kit: Kit) -> None:
@@ -105,10 +105,10 @@ def reserve_lets_a_late_queue_catch_up_ten_turns(kit: Kit) -> None:
     """A queue that joins after another has served many tasks gets at most 10 extra turns (§5, clamp)."""
     _serve(kit, "a", 300)
     _fill(kit, 60, "a", "b")
-    got = _turns(kit.claim_one_by_one(60, "a", "b"))
-    assert got.count("b") <= 30 + 5
-    assert got.count("b") >= 30
-    assert Counter(got[20:])["a"] == 20
+    turns = _turns(kit.claim_one_by_one(60, "a", "b"))
+    assert turns.count("b") <= 30 + 5
+    assert turns.count("b") >= 30
+    assert Counter(turns[20:])["a"] == 20
 
 
 def reserve_catches_up_by_weight(kit: Kit) -> None:
@@ -116,8 +116,8 @@ def reserve_catches_up_by_weight(kit: Kit) -> None:
     kit.configure("b", weight=3)
     _serve(kit, "a", 300)
     _fill(kit, 60, "a", "b")
-    got = _turns(kit.claim_one_by_one(60, "a", "b"))
-    assert abs(got.index("a") - 30) <= 1
+    turns = _turns(kit.claim_one_by_one(60, "a", "b"))
+    assert abs(turns.index("a") - 30) <= 1
 
 
 def reserve_catches_up_fully_within_ten_turns(kit: Kit) -> None:
@@ -146,17 +146,19 @@ def reserve_keeps_service_over_idle_times(kit: Kit) -> None:
 
 def reserve_gives_a_batch_over_queues_as_it_gives_singles(kit: Kit) -> None:
     """Across queues, a batch of n returns the same tasks and ``served`` counts as n single claims (§5)."""
-    for way in ("batch", "single"):
-        kit.configure(f"a-{way}", weight=3, max_running=9)
-        kit.configure(f"b-{way}", order="aging")
+    for mode in ("batch", "single"):
+        kit.configure(f"a-{mode}", weight=3, max_running=9)
+        kit.configure(f"b-{mode}", order="aging")
         for number in range(12):
-            kit.publish(f"a-{way} {number}", queue=f"a-{way}", priority=number % 2)
-            kit.publish(f"b-{way} {number}", queue=f"b-{way}", priority=number % 5, partition="xyz"[number % 3])
-            kit.publish(f"c-{way} {number}", queue=f"c-{way}", partition=f"!{number % 4}")
+            kit.publish(f"a-{mode} {number}", queue=f"a-{mode}", priority=number % 2)
+            kit.publish(f"b-{mode} {number}", queue=f"b-{mode}", priority=number % 5, partition="xyz"[number % 3])
+            kit.publish(f"c-{mode} {number}", queue=f"c-{mode}", partition=f"!{number % 4}")
     batch = kit.claim(20, "a-batch", "b-batch", "c-batch")
     singles = kit.claim_one_by_one(20, "a-single", "b-single", "c-single")
     assert [name.replace("batch", "single") for name in batch] == singles
-    served = [[stats.served for stats in kit.store.stats([f"{q}-{way}" for q in "abc"])] for way in ("batch", "single")]
+    served = [
+        [stats.served for stats in kit.store.stats([f"{q}-{mode}" for q in "abc"])] for mode in ("batch", "single")
+    ]
     assert served[0] == served[1]
 
 

@@ -156,19 +156,19 @@ def max_running_survives_lost_leases(kit: Kit) -> None:
 
 def configure_seeds_a_queue_once(kit: Kit) -> None:
     """The configuration initializes a queue's settings once; later starts only report drift (base.py)."""
-    wanted = QueueConfig(weight=3, max_running=7, on_dead="hold", lease=5.0)
-    assert kit.store.configure_queues({"q": wanted}) == {}
-    assert kit.stats().config == wanted
+    config = QueueConfig(weight=3, max_running=7, on_dead="hold", lease=5.0)
+    assert kit.store.configure_queues({"q": config}) == {}
+    assert kit.stats().config == config
     drift = kit.store.configure_queues({"q": QueueConfig(weight=4, max_running=7, on_dead="hold", lease=5.0)})
     assert drift == {"q": ["weight"]}
-    assert kit.stats().config == wanted
+    assert kit.stats().config == config
 
 
 def configure_tells_every_setting_that_differs(kit: Kit) -> None:
     """The drift report names every setting that differs, including limits (base.py)."""
     kit.configure(weight=2, max_running=5, max_queued=10, rate="5/s")
-    wanted = QueueConfig(order="aging", aging_step=7.0, max_queued=11, rate="6/s", on_dead="hold", lease=4.0)
-    drift = kit.store.configure_queues({"q": wanted})
+    config = QueueConfig(order="aging", aging_step=7.0, max_queued=11, rate="6/s", on_dead="hold", lease=4.0)
+    drift = kit.store.configure_queues({"q": config})
     assert set(drift["q"]) == {"weight", "order", "aging_step", "max_running", "max_queued", "rate", "on_dead", "lease"}
 
 
@@ -182,16 +182,18 @@ def configure_overwrites_on_demand(kit: Kit) -> None:
 def configure_follows_the_app_but_for_operators(kit: Kit) -> None:
     """Settings changed in code apply at worker startup, unless an operator has overridden them (queue_config.py)."""
 
-    def start(**wanted: Any) -> list[tuple[Any, ...]]:
-        return [tuple(one) for one in cast(FollowsApps, kit.store).follow_apps({"q": QueueConfig(**wanted)})]
+    def start(**settings: Any) -> list[tuple[Any, ...]]:
+        return [
+            tuple(difference) for difference in cast(FollowsApps, kit.store).follow_apps({"q": QueueConfig(**settings)})
+        ]
 
     assert start(weight=2, max_running=5) == []
     kit.store.change_queue("q", {"max_running": 7})
     kit.store.pause_queue("q", True)
-    held = [("q", "max_running", 7, 6, True), ("q", "paused", True, False, True)]
-    assert start(weight=3, max_running=6) == [("q", "weight", 2, 3, False), *held]
+    overridden = [("q", "max_running", 7, 6, True), ("q", "paused", True, False, True)]
+    assert start(weight=3, max_running=6) == [("q", "weight", 2, 3, False), *overridden]
     assert kit.stats().config == QueueConfig(weight=3, max_running=7, paused=True)
-    assert start(weight=3, max_running=6) == held
+    assert start(weight=3, max_running=6) == overridden
     kit.store.pause_queue("q", False)
     assert start(weight=3, max_running=7, rate="5/s") == [("q", "rate", None, Rate.parse("5/s"), False)]
     # the code and the stored value matched before

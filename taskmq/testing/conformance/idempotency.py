@@ -49,13 +49,13 @@ def publish_with_a_known_key_and_other_content_conflicts(kit: Kit) -> None:
 def publish_compares_everything_that_matters(kit: Kit) -> None:
     """Conflicts name a differing handler, arguments, priority, partition, timing, budget, limit or retention (§7)."""
     kit.publish("A", key="k")
-    others: list[tuple[str, dict[str, Any]]] = [
+    variations: list[tuple[str, dict[str, Any]]] = [
         *(("handler", {"handler": "other"}), ("version", {"version": "2"}), ("arguments", {"args": [0]})),
         *(("priority", {"priority": 1}), ("partition", {"partition": "p"}), ("partition", {"partition": "!p"})),
         *(("limit", {"limit": Limit("k", 1)}), ("max_attempts", {"max_attempts": 4}), ("delay", {"delay": 5})),
         *(("options", {"expires": 5}), ("options", {"deadline": 5}), ("options", {"retention": 5})),
     ]
-    for name, other in others:
+    for name, other in variations:
         conflict = _conflict(kit, [kit.message("B", key="k", **other)])
         assert (conflict.task_id, conflict.differs) == (kit.id("A"), (name,))
 
@@ -71,8 +71,10 @@ def publish_does_not_compare_labels(kit: Kit) -> None:
         for first in labels:
             key = f"{first} {options}"
             (receipt,) = kit.publish("A", key=key, **first, **options)
-            again = kit.publish_all([kit.message("B", key=key, **other, **options) for other in labels])
-            assert [(one.id, one.duplicate) for one in again] == [(receipt.id, True)] * len(labels)
+            duplicates = kit.publish_all([kit.message("B", key=key, **other, **options) for other in labels])
+            assert [(duplicate.id, duplicate.duplicate) for duplicate in duplicates] == [(receipt.id, True)] * len(
+                labels
+            )
         batch = [kit.message("A", key=f"batch {options}", **other, **options) for other in labels]
         assert {receipt.id for receipt in kit.publish_all(batch)} == {batch[0].id}
 
@@ -183,9 +185,9 @@ def publish_of_a_batch_is_atomic_over_queues(kit: Kit) -> None:
 def publish_takes_a_batch_of_duplicates_twice(kit: Kit) -> None:
     """Repeating a whole batch changes nothing and returns the original ids (§7)."""
     first = kit.publish_all([kit.message(name, key=name) for name in "ABC"])
-    again = kit.publish_all([kit.message(f"{name}2", key=name) for name in "ABC"])
-    assert [receipt.id for receipt in again] == [receipt.id for receipt in first]
-    assert all(receipt.duplicate for receipt in again)
+    duplicates = kit.publish_all([kit.message(f"{name}2", key=name) for name in "ABC"])
+    assert [receipt.id for receipt in duplicates] == [receipt.id for receipt in first]
+    assert all(receipt.duplicate for receipt in duplicates)
     assert kit.claim(9) == ["A", "B", "C"]
 
 

@@ -112,7 +112,7 @@ def find_goes_on_behind_a_short_page(kit: Kit) -> None:
     kit.claim(2)
     kit.ack("done")
     kit.die("dead")
-    for wanted, conditions in (
+    for expected_names, conditions in (
         (["last", "rare", "done", "dead"], {"handler": "rare"}),
         (["dead"], {"queue": "q", "states": [TaskState.FAILED]}),
     ):
@@ -121,7 +121,7 @@ def find_goes_on_behind_a_short_page(kit: Kit) -> None:
         while page.cursor is not None:
             seen += [kit.name(info.id) for info in page.tasks]
             page = kit.store.find(Find(look=2, after=page.cursor, **conditions))
-        assert [*seen, *(kit.name(info.id) for info in page.tasks)] == wanted
+        assert [*seen, *(kit.name(info.id) for info in page.tasks)] == expected_names
 
 
 def stats_count_by_state_and_priority(kit: Kit) -> None:

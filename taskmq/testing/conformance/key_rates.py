@@ -102,8 +102,8 @@ def key_rate_hides_no_other_work(kit: Kit) -> None:
     assert kit.claim() == ["T1"]
     assert kit.claim() == ["work"]
     assert kit.limit("k") == (1, 249)
-    got = kit.reserve()
-    assert (kit.name(got.deliveries[0].id), got.more) == ("more work", False)
+    reserved = kit.reserve()
+    assert (kit.name(reserved.deliveries[0].id), reserved.more) == ("more work", False)
 
 
 def key_rate_returns_the_most_urgent_in_turn(kit: Kit) -> None:

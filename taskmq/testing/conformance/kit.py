@@ -124,17 +124,17 @@ class Kit(Places):
     ) -> Reserved:
         """Call ``Store.reserve`` once with these capabilities and return the response. The default queue is ``q``."""
         params = Reserve(queues=queues or ("q",), limit=n, worker=worker, lease=us(lease), **capabilities)
-        got = (store or self.store).reserve(params)
-        for delivery in got.deliveries:
+        reserved = (store or self.store).reserve(params)
+        for delivery in reserved.deliveries:
             self._held[self.name(delivery.id)] = delivery
-        return got
+        return reserved
 
     def claim(self, n: int = 1, *queues: str, **options: Any) -> list[str]:
         """Claim up to ``n`` tasks and return their names. Repeat an empty claim while the store reports ``more``."""
         for _ in range(MANY_ROUNDS):
-            got = self.reserve(n, *queues, **options)
-            if got.deliveries or not got.more:
-                return [self.name(delivery.id) for delivery in got.deliveries]
+            reserved = self.reserve(n, *queues, **options)
+            if reserved.deliveries or not reserved.more:
+                return [self.name(delivery.id) for delivery in reserved.deliveries]
         raise AssertionError("reserve keeps setting more=True but returns no tasks")
 
     def claim_one_by_one(self, n: int, *queues: str, **options: Any) -> list[str]:
@@ -206,13 +206,13 @@ class Kit(Places):
 
     def renew(self, of: str | Delivery, started: bool = False, progress: Progress | None = None) -> Renewed:
         """Renew one lease and return the store's response."""
-        (answer,) = self.store.extend(Extend(items=[Renewal(self._delivery(of), started, progress)]))
-        return answer
+        (renewed,) = self.store.extend(Extend(items=[Renewal(self._delivery(of), started, progress)]))
+        return renewed
 
     def start(self, *names: str) -> None:
         """Mark the named tasks as started."""
         answers = self.store.extend(Extend(items=[Renewal(self._held[name], True) for name in names]))
-        assert all(answer.lease_until is not None for answer in answers), f"could not renew every lease of {names}"
+        assert all(renewed.lease_until is not None for renewed in answers), f"could not renew every lease of {names}"
 
     # ── operators ──
 

@@ -186,9 +186,9 @@ def the_same_exchange_leaves_out_what_it_has_left(kit: Kit) -> None:
     kit.claim(2)
     settle = Settle(items=[Settlement(kit.delivery("A"), Leave("!", BODY)), Settlement(kit.delivery("B"), Ack())])
     reserve = Reserve(queues=["q"], limit=9, worker="w", runs=False, without=LEFT)
-    results, got = kit.store.settle_and_reserve(settle, reserve)
+    results, reserved = kit.store.settle_and_reserve(settle, reserve)
     assert results == [True, True]
-    assert [kit.name(delivery.id) for delivery in got.deliveries] == ["C"]
+    assert [kit.name(delivery.id) for delivery in reserved.deliveries] == ["C"]
     assert kit.claim(9) == ["A"]
 
 

@@ -19,10 +19,10 @@ TIMEOUT = 20.0
 SOON = TIMEOUT / 2
 
 
-def _while_waiting(kit: Kit, change: Callable[[], object], again: bool = True) -> tuple[bool, float]:
+def _while_waiting(kit: Kit, change: Callable[[], object], repeat: bool = True) -> tuple[bool, float]:
     """Apply a change while a thread is in ``wait``. Return the result of the wait and its duration.
 
-    With ``again``, the change is repeated until the wait returns, because the caller cannot observe when the thread
+    With ``repeat``, the change is repeated until the wait returns, because the caller cannot observe when the thread
     starts waiting.
     """
     entered = threading.Event()
@@ -32,14 +32,14 @@ def _while_waiting(kit: Kit, change: Callable[[], object], again: bool = True) -
         return kit.store.wait(Wait(queues=["q"], timeout=TIMEOUT))
 
     with ThreadPoolExecutor(1) as pool:
-        answer = pool.submit(wait)
+        future = pool.submit(wait)
         entered.wait(TIMEOUT)
         begun = time.monotonic()
         change()
-        while again and not answer.done() and time.monotonic() - begun < TIMEOUT:
+        while repeat and not future.done() and time.monotonic() - begun < TIMEOUT:
             change()
             threading.Event().wait(0.01)
-        return answer.result(2 * TIMEOUT), time.monotonic() - begun
+        return future.result(2 * TIMEOUT), time.monotonic() - begun
 
 
 def wait_returns_at_once_while_there_is_work(kit: Kit) -> None:
@@ -90,8 +90,8 @@ def wait_ignores_what_cannot_be_claimed(kit: Kit) -> None:
 def wait_is_ended_by_a_publish(kit: Kit) -> None:
     """``wait`` returns when a task is enqueued in one of its queues (base.py)."""
     numbers = iter(range(10**6))
-    answer, took = _while_waiting(kit, lambda: kit.publish(f"T{next(numbers)}"))
-    assert answer
+    has_work, took = _while_waiting(kit, lambda: kit.publish(f"T{next(numbers)}"))
+    assert has_work
     assert took < SOON
 
 
@@ -99,8 +99,8 @@ def wait_is_ended_by_what_becomes_claimable(kit: Kit) -> None:
     """``wait`` returns when a settle frees an ordered partition (base.py)."""
     kit.publish("A", "B", partition="!x")
     kit.claim()
-    answer, took = _while_waiting(kit, lambda: kit.ack("A"), again=False)
-    assert answer
+    has_work, took = _while_waiting(kit, lambda: kit.ack("A"), repeat=False)
+    assert has_work
     assert took < SOON
 
 
@@ -111,15 +111,15 @@ def wait_is_ended_by_what_falls_due_meanwhile(kit: Kit) -> None:
         kit.publish("later", delay=0.05)
         kit.advance(0.06)
 
-    answer, took = _while_waiting(kit, publish_and_pass_time, again=False)
-    assert answer
+    has_work, took = _while_waiting(kit, publish_and_pass_time, repeat=False)
+    assert has_work
     assert took < SOON
 
 
 def wake_ends_a_wait(kit: Kit) -> None:
     """``wake`` makes a blocked ``wait`` return immediately, reporting no work (base.py)."""
-    answer, took = _while_waiting(kit, kit.store.wake)
-    assert not answer
+    has_work, took = _while_waiting(kit, kit.store.wake)
+    assert not has_work
     assert took < SOON
 
 
@@ -162,9 +162,9 @@ def close_ends_a_wait(kit: Kit) -> None:
 
     with ThreadPoolExecutor(1) as pool:
         begun = time.monotonic()
-        answer = pool.submit(ask)
+        future = pool.submit(ask)
         kit.store.close()
-        assert not answer.result(2 * TIMEOUT)
+        assert not future.result(2 * TIMEOUT)
     assert time.monotonic() - begun < SOON
 
 

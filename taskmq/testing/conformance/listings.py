@@ -15,16 +15,16 @@ QUEUED, RUNNING, FAILED = TaskState.QUEUED, TaskState.RUNNING, TaskState.FAILED
 
 def _listing(kit: Kit, state: TaskState = QUEUED, **conditions: object) -> list[str]:
     """Return the names of all tasks in a listing, in order, by reading every page."""
-    found: list[str] = []
+    task_names: list[str] = []
     after = None
     while True:
         params = Line(queue="q", state=state, after=after, **conditions)  # type: ignore[arg-type]
         listed = kit.store.line(params)
         assert len(listed.tasks) <= params.limit
         assert all(task.state is state for task in listed.tasks)
-        found += [kit.name(task.id) for task in listed.tasks]
+        task_names += [kit.name(task.id) for task in listed.tasks]
         if listed.cursor is None:
-            return found
+            return task_names
         assert listed.cursor != after, "the cursor did not advance"
         after = listed.cursor
 
@@ -47,8 +47,8 @@ def line_shows_what_claims_take(kit: Kit) -> None:
     for limit in (1, 3, 50):
         listed = _listing(kit, limit=limit)
         assert sorted(listed) == ["a1", "c1", "d2", "other", "plain1", "plain2"], f"in pages of {limit}"
-    taken = [name for _ in range(9) for name in kit.claim(1)]
-    assert [name for name in taken if name in listed] == listed
+    claimed_names = [name for _ in range(9) for name in kit.claim(1)]
+    assert [name for name in claimed_names if name in listed] == listed
 
 
 def line_of_an_aging_queue_is_one(kit: Kit) -> None:
@@ -60,9 +60,9 @@ def line_of_an_aging_queue_is_one(kit: Kit) -> None:
     kit.publish("second", priority=1, partition="!y")
     kit.advance(10)
     kit.publish("last")
-    wanted = ["second", "first", "third", "fourth", "last"]
-    assert _listing(kit, limit=2) == wanted
-    assert [name for _ in wanted for name in kit.claim(1)] == wanted
+    expected_names = ["second", "first", "third", "fourth", "last"]
+    assert _listing(kit, limit=2) == expected_names
+    assert [name for _ in expected_names for name in kit.claim(1)] == expected_names
 
 
 def line_ends_with_what_has_fallen_due(kit: Kit) -> None:
@@ -104,14 +104,14 @@ def line_keeps_each_state_in_its_order(kit: Kit) -> None:
     kit.die("dead")
     kit.advance(1)
     kit.die("died later")
-    for state, wanted in (
+    for state, expected_names in (
         (TaskState.SCHEDULED, ["soon", "soon too", "late"]),
         (TaskState.RETRYING, ["blocks", "retried"]),
         (RUNNING, ["runs", "runs long"]),
         (FAILED, ["died later", "dead"]),
     ):
-        assert _listing(kit, state, limit=1) == wanted
-        assert _listing(kit, state, limit=1, backwards=True) == wanted[::-1]
+        assert _listing(kit, state, limit=1) == expected_names
+        assert _listing(kit, state, limit=1, backwards=True) == expected_names[::-1]
 
 
 def line_looks_at_no_more_than_it_may(kit: Kit) -> None:
@@ -160,10 +160,10 @@ def partitions_come_in_pages(kit: Kit) -> None:
         kit.publish(code, partition=code)
     kit.store.pause_partition("q", "c", True)
     kit.store.pause_partition("q", "!a", True)
-    wanted = ["!a", "Z", "b", "c", "ä"]
+    expected_codes = ["!a", "Z", "b", "c", "ä"]
     for at in range(5):
-        after = wanted[at - 1] if at else None
-        assert [info.code for info in kit.store.partitions("q", limit=2, after=after)] == wanted[at : at + 2]
+        after = expected_codes[at - 1] if at else None
+        assert [info.code for info in kit.store.partitions("q", limit=2, after=after)] == expected_codes[at : at + 2]
     assert [info.code for info in kit.store.partitions("q", limit=1, stopped=True)] == ["!a"]
     assert [info.code for info in kit.store.partitions("q", limit=9, stopped=True, after="!a")] == ["c"]
 
@@ -176,12 +176,12 @@ def partitions_come_in_turn(kit: Kit) -> None:
     kit.publish("urgent", partition="z", priority=3)
     kit.store.pause_partition("q", "paused", True)
     assert kit.claim(3) == ["urgent", "x1", "busy"]
-    found: list[str] = []
+    codes: list[str] = []
     after = None
-    while some := kit.store.partitions("q", by="turn", limit=1, after=after):
-        found += [info.code for info in some]
-        after = some[-1].turn
-    assert found == ["a", "x"]
+    while page := kit.store.partitions("q", by="turn", limit=1, after=after):
+        codes += [info.code for info in page]
+        after = page[-1].turn
+    assert codes == ["a", "x"]
     assert kit.claim(2) == ["a1", "x2"]
 
 
@@ -201,8 +201,8 @@ def partitions_show_their_heads(kit: Kit) -> None:
     kit.publish("parked", "last", partition="!parked", limit=Limit("k", 1))
     kit.claim(9)
     kit.publish("urgent", partition="!runs", priority=9)
-    shown = kit.store.partitions("q", limit=9)
-    heads = {info.code: (info.head and kit.name(info.head), info.since) for info in shown}
+    partitions = kit.store.partitions("q", limit=9)
+    heads = {info.code: (info.head and kit.name(info.head), info.since) for info in partitions}
     assert heads == {
         "!blocked": ("retried", began),
         "!held": ("dead", began + 2 * SECOND),

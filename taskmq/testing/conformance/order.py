@@ -238,14 +238,14 @@ def aging_retry_in_an_ordered_partition_keeps_its_key(kit: Kit) -> None:
 def aging_hand_back_keeps_the_place(kit: Kit) -> None:
     """Yielded tasks are requeued in order in an aging queue (§10.9)."""
     kit.configure(order="aging")
-    wanted = names("T", 4)
-    for name in wanted:
+    task_names = names("T", 4)
+    for name in task_names:
         kit.publish(name)
         kit.advance(1)
     kit.claim(3)
     for name in ("T2", "T3", "T1"):
         kit.hand_back(name)
-    assert kit.claim_one_by_one(4) == wanted
+    assert kit.claim_one_by_one(4) == task_names
 
 
 def aging_gives_a_batch_as_it_gives_singles(kit: Kit) -> None:

@@ -107,8 +107,8 @@ def park_takes_at_most_a_hundred_a_claim(kit: Kit) -> None:
     kit.publish(*names("T", 251), limit=ONE)
     parked = []
     for _ in range(3):
-        got = kit.reserve(9)
-        parked.append((len(got.deliveries), got.more, kit.limit("k")[1]))
+        reserved = kit.reserve(9)
+        parked.append((len(reserved.deliveries), reserved.more, kit.limit("k")[1]))
     assert parked == [(1, True, 100), (0, True, 200), (0, False, 250)]
 
 
@@ -233,9 +233,9 @@ def settle_and_reserve_fills_the_slot_it_frees(kit: Kit) -> None:
     kit.publish("A", "B", limit=ONE)
     assert kit.claim(9) == ["A"]
     settle = Settle(items=[Settlement(kit.delivery("A"), Ack())])
-    results, got = kit.store.settle_and_reserve(settle, Reserve(queues=["q"], limit=9, worker="w"))
+    results, reserved = kit.store.settle_and_reserve(settle, Reserve(queues=["q"], limit=9, worker="w"))
     assert results == [True]
-    assert [kit.name(delivery.id) for delivery in got.deliveries] == ["B"]
+    assert [kit.name(delivery.id) for delivery in reserved.deliveries] == ["B"]
 
 
 # ── partitions ──

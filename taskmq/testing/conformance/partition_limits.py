@@ -103,8 +103,8 @@ def partition_max_running_is_shown(kit: Kit) -> None:
     """A partition reports its max_running, or None if it has no limit (base.py, PartitionInfo)."""
     kit.publish("A", partition="x", most=4)
     kit.publish("B", partition="y")
-    shown = [(info.code, info.max_running) for info in kit.store.partitions("q")]
-    assert shown == [("x", 4), ("y", None)]
+    limits = [(info.code, info.max_running) for info in kit.store.partitions("q")]
+    assert limits == [("x", 4), ("y", None)]
 
 
 def partition_max_running_is_forgotten_with_its_partition(kit: Kit) -> None:

@@ -26,9 +26,9 @@ def us(seconds: float) -> int:
 class Places:
     """A context manager for a scenario's main store and any others that it opens. Removes their data on exit."""
 
-    def __init__(self, factory: Factory, place: Path) -> None:
+    def __init__(self, factory: Factory, folder: Path) -> None:
         self.clock = FakeClock()
-        self.place = place
+        self.place = folder
         self._factory = factory
         self._opened: list[Store] = []
         self._places: set[Path] = set()
@@ -52,8 +52,8 @@ class Places:
     def _leave_nothing_behind(self) -> None:
         capabilities = self.store.capabilities
         if capabilities.shared or capabilities.durable:
-            for place in self._places:
-                store = self._factory(self.clock, place)
+            for folder in self._places:
+                store = self._factory(self.clock, folder)
                 store.flush()
                 store.close()
 
@@ -63,13 +63,13 @@ class Places:
 
     def elsewhere(self) -> Store:
         """Open a store on a separate test database."""
-        place = self.place.with_name(f"{self.place.name}{len(self._places)}")
-        place.mkdir()
-        return self._open(place)
+        folder = self.place.with_name(f"{self.place.name}{len(self._places)}")
+        folder.mkdir()
+        return self._open(folder)
 
-    def _open(self, place: Path) -> Store:
-        self._places.add(place)
-        store = self._factory(self.clock, place)
+    def _open(self, folder: Path) -> Store:
+        self._places.add(folder)
+        store = self._factory(self.clock, folder)
         self._opened.append(store)
         return store
 

@@ -120,11 +120,11 @@ def retries_are_never_poison(kit: Kit) -> None:
 
 def poison_spares_its_neighbours(kit: Kit) -> None:
     """Tasks claimed together with a poison task finish normally (§2)."""
-    wanted = names("N", 5)
+    task_names = names("N", 5)
     kit.publish("poison", priority=1, max_attempts=50)
-    kit.publish(*wanted, max_attempts=1)
+    kit.publish(*task_names, max_attempts=1)
     for _ in range(10):
         kit.claim(6)
         kit.lose_leases()
     assert kit.state("poison") is TaskState.FAILED
-    assert kit.work_off() == wanted
+    assert kit.work_off() == task_names

@@ -18,22 +18,22 @@ from taskmq.transport.base import Publish, Reserve, Settle, Settlement, Store
 @needs("shared")
 def processes_share_out_the_tasks(kit: Kit) -> None:
     """Workers in three processes take each task once, and none is lost (§10.1, §10.2)."""
-    wanted = names("T", 150)
-    kit.publish(*wanted)
+    task_names = names("T", 150)
+    kit.publish(*task_names)
 
     def job(store: Store, pipe: Connection, number: int) -> None:
-        mine: list[str] = []
-        for _ in wanted:
-            got = store.reserve(Reserve(queues=["q"], limit=3, worker=f"w{number}")).deliveries
-            if not got:
+        claimed_ids: list[str] = []
+        for _ in task_names:
+            deliveries = store.reserve(Reserve(queues=["q"], limit=3, worker=f"w{number}")).deliveries
+            if not deliveries:
                 break
-            assert all(store.settle(Settle(items=[Settlement(delivery, Ack()) for delivery in got])))
-            mine += [delivery.id for delivery in got]
-        pipe.send(mine)
+            assert all(store.settle(Settle(items=[Settlement(delivery, Ack()) for delivery in deliveries])))
+            claimed_ids += [delivery.id for delivery in deliveries]
+        pipe.send(claimed_ids)
 
-    done = [kit.name(task_id) for mine in answers(kit, 3, job) for task_id in mine]
-    assert Counter(done) == Counter(wanted)
-    assert set(kit.states(*wanted)) == {TaskState.SUCCEEDED}
+    done = [kit.name(task_id) for claimed_ids in answers(kit, 3, job) for task_id in claimed_ids]
+    assert Counter(done) == Counter(task_names)
+    assert set(kit.states(*task_names)) == {TaskState.SUCCEEDED}
 
 
 @needs("shared")
@@ -72,11 +72,11 @@ def processes_share_ordered_partitions(kit: Kit) -> None:
     kit.publish(*names("T", 9), partition="!x")
 
     def job(store: Store, pipe: Connection, number: int) -> None:
-        got = store.reserve(Reserve(queues=["q"], limit=4, worker=f"w{number}"))
-        pipe.send([delivery.id for delivery in got.deliveries])
+        reserved = store.reserve(Reserve(queues=["q"], limit=4, worker=f"w{number}"))
+        pipe.send([delivery.id for delivery in reserved.deliveries])
 
-    claims = [mine for mine in answers(kit, 3, job) if mine]
-    assert [[kit.name(task_id) for task_id in mine] for mine in claims] == [names("T", 4)]
+    claims = [claimed_ids for claimed_ids in answers(kit, 3, job) if claimed_ids]
+    assert [[kit.name(task_id) for task_id in claimed_ids] for claimed_ids in claims] == [names("T", 4)]
 
 
 @needs("shared")
@@ -85,8 +85,8 @@ def processes_killed_lose_nothing(kit: Kit) -> None:
     kit.publish(*names("T", 6))
 
     def job(store: Store, pipe: Connection, number: int) -> None:
-        got = store.reserve(Reserve(queues=["q"], limit=3, worker="doomed")).deliveries
-        store.settle(Settle(items=[Settlement(got[0], Ack())]))
+        deliveries = store.reserve(Reserve(queues=["q"], limit=3, worker="doomed")).deliveries
+        store.settle(Settle(items=[Settlement(deliveries[0], Ack())]))
         pipe.send(None)
         system.kill_self()
 
@@ -107,12 +107,12 @@ def processes_killed_free_their_slots(kit: Kit) -> None:
     kit.publish(*names("X", 3), partition="!x", max_attempts=9)
 
     def job(store: Store, pipe: Connection, number: int) -> None:
-        got = store.reserve(Reserve(queues=["q"], limit=9, worker="doomed")).deliveries
-        pipe.send([delivery.id for delivery in got])
+        deliveries = store.reserve(Reserve(queues=["q"], limit=9, worker="doomed")).deliveries
+        pipe.send([delivery.id for delivery in deliveries])
         system.kill_self()
 
-    (held,) = answers(kit, 1, job)
-    assert sorted(kit.name(task_id) for task_id in held) == ["L1", "P1", "X1"]
+    (claimed_ids,) = answers(kit, 1, job)
+    assert sorted(kit.name(task_id) for task_id in claimed_ids) == ["L1", "P1", "X1"]
     assert kit.claim(9, worker="alive") == []
     kit.advance(LEASE)
     assert sorted(kit.claim(9, worker="alive")) == ["L1", "P1", "X1"]

@@ -33,9 +33,9 @@ def publish_of_nothing_is_harmless(kit: Kit) -> None:
 
 def publish_takes_a_full_batch_in_order(kit: Kit) -> None:
     """A batch of the maximum size is stored in order (defaults.md, §4)."""
-    wanted = names("T", PUBLISH_BATCH)
-    kit.publish(*wanted)
-    assert kit.claim(PUBLISH_BATCH) == wanted
+    task_names = names("T", PUBLISH_BATCH)
+    kit.publish(*task_names)
+    assert kit.claim(PUBLISH_BATCH) == task_names
 
 
 def publish_numbers_tasks_in_order_of_acceptance(kit: Kit) -> None:
@@ -118,11 +118,16 @@ def publish_delivers_what_was_given(kit: Kit) -> None:
     published = kit.now
     kit.advance(1)
     kit.claim()
-    got = kit.delivery("A")
-    assert (got.id, got.queue, got.handler, got.body) == (message.id, "q", message.handler, message.body)
-    assert (got.priority, got.partition, got.ordered, got.max_attempts) == (4, "!acct-42", True, 5)
-    assert (got.created_at, got.deadline_at) == (published, published + 90 * SECOND)
-    assert got.expires_at == published + 60 * SECOND
+    delivery = kit.delivery("A")
+    assert (delivery.id, delivery.queue, delivery.handler, delivery.body) == (
+        message.id,
+        "q",
+        message.handler,
+        message.body,
+    )
+    assert (delivery.priority, delivery.partition, delivery.ordered, delivery.max_attempts) == (4, "!acct-42", True, 5)
+    assert (delivery.created_at, delivery.deadline_at) == (published, published + 90 * SECOND)
+    assert delivery.expires_at == published + 60 * SECOND
 
 
 def publish_resolves_times_by_the_store_clock(kit: Kit) -> None:

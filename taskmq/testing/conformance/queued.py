@@ -18,14 +18,14 @@ def _full(kit: Kit, *messages: Message) -> QueueFull:
     raise AssertionError("the publish was accepted beyond max_queued")
 
 
-def _room(kit: Kit, queue: str = "q", most: int = 9) -> int:
+def _room(kit: Kit, queue: str = "q", limit: int = 9) -> int:
     """Fill the queue and return how many tasks it accepted."""
-    for number in range(most):
+    for number in range(limit):
         try:
             kit.publish(f"filler {kit.now} {number}", queue=queue, delay=3600)
         except QueueFull:
             return number
-    return most
+    return limit
 
 
 def publish_beyond_max_queued_is_refused(kit: Kit) -> None:
@@ -141,8 +141,8 @@ def max_queued_knows_duplicates_before_it_counts(kit: Kit) -> None:
     """A duplicate gets a receipt even if the queue is full, because nothing new is stored (§7, §8)."""
     kit.configure(max_queued=1)
     (first,) = kit.publish("A", key="k")
-    (again,) = kit.publish("B", key="k")
-    assert (again.id, again.duplicate) == (first.id, True)
+    (duplicate,) = kit.publish("B", key="k")
+    assert (duplicate.id, duplicate.duplicate) == (first.id, True)
     assert kit.claim(9) == ["A"]
 
 

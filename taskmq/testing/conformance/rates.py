@@ -273,7 +273,7 @@ def _check_window(kit: Kit, count: int, **options: object) -> None:
         kit.advance(7)
         kit.maintain()
         starts += [second] * len(kit.claim(1 + second % 3, lease=3600))
-    assert all(later - earlier >= 60 for earlier, later in zip(starts, starts[count:], strict=False))
+    assert all(later_start - earlier >= 60 for earlier, later_start in zip(starts, starts[count:], strict=False))
     assert len(starts) >= 4 * count
 
 

@@ -90,15 +90,15 @@ def retry_delays_its_own_task_only(kit: Kit) -> None:
 
 def retry_of_many_at_once_comes_back_complete(kit: Kit) -> None:
     """Tasks retried together with different delays each become due after their own delay (§2)."""
-    wanted = [f"T{delay}" for delay in range(1, 21)]
-    kit.publish(*wanted)
+    task_names = [f"T{delay}" for delay in range(1, 21)]
+    kit.publish(*task_names)
     kit.claim(20)
     assert all(kit.settle_all([(f"T{delay}", Retry(us(21 - delay))) for delay in range(1, 21)]))
     back: list[str] = []
     for _ in range(20):
         kit.advance(1)
         back += kit.claim(20)
-    assert back == wanted[::-1]
+    assert back == task_names[::-1]
 
 
 def retry_of_a_partition_without_one_is_a_retry(kit: Kit) -> None:

@@ -203,8 +203,8 @@ def cancel_of_a_follower_takes_effect_when_the_run_breaks(kit: Kit) -> None:
 def runs_start_in_publish_order_for_every_prefetch(kit: Kit) -> None:
     """Tasks first start in enqueue order for every prefetch size, despite retries and yields (§10.3)."""
     for prefetch in (1, 2, 3, 7, 16):
-        wanted = names(f"n{prefetch} ", 20)
-        kit.publish(*wanted, partition="!x", max_attempts=9)
+        task_names = names(f"n{prefetch} ", 20)
+        kit.publish(*task_names, partition="!x", max_attempts=9)
         started: list[str] = []
         for step in range(200):
             claimed = kit.claim(prefetch)
@@ -219,7 +219,7 @@ def runs_start_in_publish_order_for_every_prefetch(kit: Kit) -> None:
                     kit.retry(name)
                     break
                 kit.ack(name)
-        assert started == wanted
+        assert started == task_names
 
 
 def runs_of_two_workers_never_overlap(kit: Kit) -> None:
@@ -234,7 +234,7 @@ def runs_of_two_workers_never_overlap(kit: Kit) -> None:
             assert name == claimed[-1] or kit.claim(4, worker="two") == []
             done.append(name)
             if name == claimed[-1]:
-                more = kit.claim(3, worker="two")
-                kit.ack(*more)
-                done += more
+                next_names = kit.claim(3, worker="two")
+                kit.ack(*next_names)
+                done += next_names
     assert done == names("T", 30)

@@ -40,16 +40,16 @@ def _definition(kit: Kit, trigger: Cron | Interval | Once = EACH_MINUTE, **optio
     return Definition(task=replace(kit.message("template", **fields), id=""), trigger=trigger, **options)
 
 
-def _fire_due(store: Store, late: int = 0) -> None:
-    while decide_due(store, late).more:
+def _fire_due(store: Store, min_lateness: int = 0) -> None:
+    while decide_due(store, min_lateness).more:
         pass
 
 
 def _ticks(kit: Kit, name: str = "s") -> list[float]:
     """Return the ticks of the schedule's tasks as sorted offsets from now, in seconds."""
-    found = kit.store.find(Find(tag=f"schedule:{name}", limit=1000)).tasks
-    assert all(task.tags == [f"schedule:{name}"] for task in found)
-    return sorted((task.tick.at - kit.now) / SECOND for task in found if task.tick is not None)
+    tasks = kit.store.find(Find(tag=f"schedule:{name}", limit=1000)).tasks
+    assert all(task.tags == [f"schedule:{name}"] for task in tasks)
+    return sorted((task.tick.at - kit.now) / SECOND for task in tasks if task.tick is not None)
 
 
 def _claim(kit: Kit) -> Sequence[Delivery]:
@@ -119,16 +119,16 @@ def schedules_that_are_due_are_found(kit: Kit) -> None:
     rows = [_row(name, None if at is None else kit.now + at * SECOND) for name, at in due.items()]
     keeper.write_schedules([WriteSchedule(name=row.name, seen=None, row=row) for row in rows])
 
-    def look(late: int = 0, limit: int = 9) -> tuple[list[str], int | None]:
-        found = keeper.due_schedules(LookForDue(late=late * SECOND, horizon=HORIZON, limit=limit))
-        assert found.now == kit.now
-        return [row.name for row in found.rows], found.next_at
+    def read_due(min_lateness: int = 0, limit: int = 9) -> tuple[list[str], int | None]:
+        due_schedules = keeper.due_schedules(LookForDue(late=min_lateness * SECOND, horizon=HORIZON, limit=limit))
+        assert due_schedules.now == kit.now
+        return [row.name for row in due_schedules.rows], due_schedules.next_at
 
-    assert look() == (["late", "due", "far"], kit.now + 5 * SECOND)
-    assert look(late=5)[0] == ["late", "far"]
-    assert look(limit=1)[0] == ["late"]
+    assert read_due() == (["late", "due", "far"], kit.now + 5 * SECOND)
+    assert read_due(late=5)[0] == ["late", "far"]
+    assert read_due(limit=1)[0] == ["late"]
     kit.advance(5)
-    assert look() == (["late", "due", "soon", "far"], rows[3].due_at)
+    assert read_due() == (["late", "due", "soon", "far"], rows[3].due_at)
 
 
 def schedules_end_with_a_flush(kit: Kit) -> None:
@@ -193,7 +193,7 @@ def tick_outlives_who_was_killed_with_it(kit: Kit) -> None:
         write = keeper.write_schedules
 
         def killed(writes: Sequence[WriteSchedule]) -> None:
-            write([one for one in writes if one.name.startswith("after")])
+            write([schedule_write for schedule_write in writes if schedule_write.name.startswith("after")])
             system.kill_self()
 
         keeper.write_schedules = killed
@@ -214,8 +214,8 @@ def tick_that_others_have_decided_is_refused(kit: Kit) -> None:
     for _ in range(3):
         _fire_due(kit.store)
         kit.advance(60)
-    late = kit.message("late")
-    sleeper = WriteSchedule(name="s", seen=seen.revision, queue=seen.queue, row=seen, messages=[late])
+    stale_message = kit.message("late")
+    sleeper = WriteSchedule(name="s", seen=seen.revision, queue=seen.queue, row=seen, messages=[stale_message])
     assert scheduling(kit.store).write_schedules([sleeper]) == [False]
     assert kit.state("late") is None
     assert _ticks(kit) == [-180, -120, -60]
@@ -288,9 +288,9 @@ def tick_is_left_out_while_the_last_task_is_unfinished(kit: Kit) -> None:
         return len(_ticks(kit))
 
     assert [tick(), tick()] == [1, 1]
-    (held,) = _claim(kit)
+    (delivery,) = _claim(kit)
     assert tick() == 1
-    assert kit.settle(held, Ack())
+    assert kit.settle(delivery, Ack())
     assert [tick(), tick()] == [2, 2]
 
 
@@ -301,8 +301,8 @@ def tick_waits_behind_the_last_one(kit: Kit) -> None:
         kit.advance(60)
         _fire_due(kit.store)
     assert len(_ticks(kit)) == 2
-    got = kit.store.find(Find()).tasks
-    assert {task.partition for task in got} == {"!schedule:s"}
+    tasks = kit.store.find(Find()).tasks
+    assert {task.partition for task in tasks} == {"!schedule:s"}
     assert len(kit.store.find(Find(partition=Partition("!schedule:s").code)).tasks) == 2
 
 
@@ -314,9 +314,9 @@ def tick_takes_the_values_of_its_version(kit: Kit) -> None:
     put(kit.store, "s", _definition(kit, overlap="allow", priority=7, args=["new"]))
     kit.advance(60)
     _fire_due(kit.store)
-    found = kit.store.find(Find()).tasks
-    assert [(task.priority, task.args) for task in found] == [(7, ["new"]), (3, ["old"])]
-    assert [task.tick and task.tick.version for task in found] == [2, 1]
+    tasks = kit.store.find(Find()).tasks
+    assert [(task.priority, task.args) for task in tasks] == [(7, ["new"]), (3, ["old"])]
+    assert [task.tick and task.tick.version for task in tasks] == [2, 1]
 
 
 def tick_may_start_later_by_its_jitter(kit: Kit) -> None:
@@ -338,7 +338,7 @@ def ticks_follow_the_store_s_clock(kit: Kit) -> None:
     kit.advance(600)
     _fire_due(kit.store)
     kit.advance(-300)
-    change(kit.store, "s", lambda found, now: found)  # force the schedule to be evaluated
+    change(kit.store, "s", lambda schedule, now: schedule)  # force the schedule to be evaluated
     for _ in range(3):
         _fire_due(kit.store)
         kit.advance(60)
@@ -358,14 +358,14 @@ def ticks_follow_the_store_s_clock(kit: Kit) -> None:
 
 def schedule_follows_the_newest_version_that_is_declared(kit: Kit) -> None:
     """The newest version declared by a live worker applies, through a deploy, restart and rollback (§12)."""
-    one, two = (_definition(kit, overlap="allow", priority=priority) for priority in (1, 2))
+    first, two = (_definition(kit, overlap="allow", priority=priority) for priority in (1, 2))
 
     def start(worker: str, definition: Definition) -> None:
         _heartbeat(kit, worker, definition)
         declare(kit.store, {"s": definition})
 
     seen = []
-    for worker, definition in (("old", one), ("new", two), ("old2", one)):
+    for worker, definition in (("old", first), ("new", two), ("old2", first)):
         start(worker, definition)
         seen.append(_next_priority(kit))
     kit.store.forget("new")
@@ -406,10 +406,10 @@ def schedule_rests_while_nobody_declares_it(kit: Kit) -> None:
 def schedule_counts_from_its_change(kit: Kit) -> None:
     """Ticks from before a schedule was created, or while it was paused, never fire (§12)."""
     put(kit.store, "s", _definition(kit))
-    change(kit.store, "s", lambda found, now: found and policy.pause(found, now, True))
+    change(kit.store, "s", lambda schedule, now: schedule and policy.pause(schedule, now, True))
     kit.advance(630)
     _fire_due(kit.store)
-    change(kit.store, "s", lambda found, now: found and policy.pause(found, now, False))
+    change(kit.store, "s", lambda schedule, now: schedule and policy.pause(schedule, now, False))
     _fire_due(kit.store)
     assert _ticks(kit) == []
     kit.advance(30)
@@ -441,7 +441,7 @@ def schedule_does_not_notice_a_restart(kit: Kit) -> None:
 def schedule_runs_by_hand(kit: Kit) -> None:
     """A manual run ignores pause and overlap, and running one past tick twice creates one task (§12)."""
     put(kit.store, "s", _definition(kit, HOURLY))
-    change(kit.store, "s", lambda found, now: found and policy.pause(found, now, True))
+    change(kit.store, "s", lambda schedule, now: schedule and policy.pause(schedule, now, True))
     (stored,) = read_all(kit.store)
     for at in (None, None, kit.now - 7200 * SECOND, kit.now - 7200 * SECOND):
         message = made_by_hand("s", stored.schedule.versions[-1], kit.now, at)

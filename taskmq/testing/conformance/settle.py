@@ -75,8 +75,8 @@ def settle_accepts_each_delivery_once(kit: Kit) -> None:
         kit.claim()
         assert kit.settle(name, outcome)
         before = kit.info(name)
-        for late in ALL:
-            kit.settle(name, late)
+        for second_outcome in ALL:
+            kit.settle(name, second_outcome)
         assert kit.info(name) == before
 
 
@@ -197,16 +197,18 @@ def settle_and_reserve_does_both(kit: Kit) -> None:
     kit.publish("A", "B", partition="!x")
     kit.claim()
     settle = Settle(items=[Settlement(kit.delivery("A"), Ack())])
-    results, got = kit.store.settle_and_reserve(settle, Reserve(queues=["q"], limit=5, worker="w", lease=us(LEASE)))
+    results, reserved = kit.store.settle_and_reserve(
+        settle, Reserve(queues=["q"], limit=5, worker="w", lease=us(LEASE))
+    )
     assert results == [True]
-    assert [kit.name(delivery.id) for delivery in got.deliveries] == ["B"]
+    assert [kit.name(delivery.id) for delivery in reserved.deliveries] == ["B"]
 
 
 def settle_and_reserve_works_with_nothing_to_settle(kit: Kit) -> None:
     """A combined call with nothing to settle acts as a reserve (base.py)."""
     kit.publish("A")
-    results, got = kit.store.settle_and_reserve(Settle(items=[]), Reserve(queues=["q"], limit=5, worker="w"))
-    assert (results, [kit.name(delivery.id) for delivery in got.deliveries]) == ([], ["A"])
+    results, reserved = kit.store.settle_and_reserve(Settle(items=[]), Reserve(queues=["q"], limit=5, worker="w"))
+    assert (results, [kit.name(delivery.id) for delivery in reserved.deliveries]) == ([], ["A"])
 
 
 def settle_and_reserve_from_no_queue_settles(kit: Kit) -> None:
@@ -228,8 +230,8 @@ def settle_and_reserve_answers_stale_deliveries(kit: Kit) -> None:
     stale = kit.delivery("A")
     kit.lose_leases()
     settle = Settle(items=[Settlement(stale, Ack())])
-    results, got = kit.store.settle_and_reserve(settle, Reserve(queues=["q"], limit=5, worker="w"))
-    assert (results, [kit.name(delivery.id) for delivery in got.deliveries]) == ([False], ["A", "B"])
+    results, reserved = kit.store.settle_and_reserve(settle, Reserve(queues=["q"], limit=5, worker="w"))
+    assert (results, [kit.name(delivery.id) for delivery in reserved.deliveries]) == ([False], ["A", "B"])
 
 
 def reserve_never_starts_an_ended_task(kit: Kit) -> None:

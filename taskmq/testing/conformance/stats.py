@@ -50,11 +50,11 @@ def stats_follow_each_way_of_a_task(kit: Kit) -> None:
         (kit.claim, (0, 0, 1, 0, 0)),
         (lambda: kit.ack("A"), (0, 0, 0, 0, 0)),
     ]
-    for number, (step, wanted) in enumerate(steps):
+    for number, (step, expected_counts) in enumerate(steps):
         step()
-        assert _counts(kit) == wanted, f"after step {number}"
+        assert _counts(kit) == expected_counts, f"after step {number}"
         kit.maintain()
-        assert _counts(kit) == wanted, f"after step {number} and maintenance"
+        assert _counts(kit) == expected_counts, f"after step {number} and maintenance"
 
 
 def stats_follow_each_way_in_partitions(kit: Kit) -> None:

@@ -49,9 +49,9 @@ class _Shop:
             return f"receipt {order['order']}"
 
         @app.task(name="sum", queue="q")
-        def add_up(sizes: list[int], more: int = 0) -> int:
+        def add_up(sizes: list[int], extra: int = 0) -> int:
             self.ran.append(sizes)
-            return sum(sizes) + more
+            return sum(sizes) + extra
 
         @app.task(name="size", queue="q")
         def size(word: str) -> int:
@@ -63,14 +63,14 @@ class _Shop:
             return {"all": parts, "first": (parts[0], text)}
 
         @app.task(name="note", queue="q")
-        def note(what: Any = None) -> Any:
-            self.ran.append(what)
-            return what
+        def note(value: Any = None) -> Any:
+            self.ran.append(value)
+            return value
 
         @app.task(name="pages", queue="q")
-        def pages(left: int, order: int | None = None) -> Any:
-            if left:
-                return pages.step(left - 1, order)
+        def pages(remaining: int, order: int | None = None) -> Any:
+            if remaining:
+                return pages.step(remaining - 1, order)
             return "last" if order is None else pay.step({"order": order})
 
         @app.task(name="transfer", queue="q", partition=lambda account, **_: f"!{account}")
@@ -81,16 +81,16 @@ class _Shop:
         self.fetch, self.pay, self.add_up, self.size, self.sizes, self.note = fetch, pay, add_up, size, sizes, note
         self._executor = Executor(app, _loop)
 
-    def work(self, most: int = 1000) -> list[str]:
-        """Run up to ``most`` available tasks and return the names of their handlers."""
+    def work(self, limit: int = 1000) -> list[str]:
+        """Run up to ``limit`` available tasks and return the names of their handlers."""
         done: list[str] = []
-        while len(done) < most:
-            got = self.kit.store.reserve(Reserve(queues=["p", "q"], limit=1, worker="w", lease=3600_000_000))
-            for delivery in got.deliveries:
+        while len(done) < limit:
+            reserved = self.kit.store.reserve(Reserve(queues=["p", "q"], limit=1, worker="w", lease=3600_000_000))
+            for delivery in reserved.deliveries:
                 done.append(delivery.handler)
                 outcome = self._executor.run(delivery)
                 assert self.kit.store.settle(Settle(items=[Settlement(delivery, outcome)])) == [True]
-            if not got.deliveries and not got.more:
+            if not reserved.deliveries and not reserved.more:
                 break
         return done
 
@@ -510,8 +510,8 @@ def workflow_keeps_its_steps_as_long_as_itself(kit: Kit) -> None:
 def workflow_of_one_key_starts_once(kit: Kit) -> None:
     """Repeating a start with the same key returns the same workflow, whose steps run once (§13)."""
     shop = _Shop(kit)
-    first, again = (shop.app.start(shop.pay.step(shop.fetch.step(7)), key="k") for _ in range(2))
-    assert (again.id, again.duplicate, first.duplicate) == (first.id, True, False)
+    first, second = (shop.app.start(shop.pay.step(shop.fetch.step(7)), key="k") for _ in range(2))
+    assert (second.id, second.duplicate, first.duplicate) == (first.id, True, False)
     assert shop.work() == ["fetch", "pay", "taskmq.workflow"]
 
 
@@ -551,7 +551,9 @@ def workflow_whose_start_broke_off_fails_visibly(kit: Kit) -> None:
     start = store.start_steps
 
     def start_some(params: Any, connection: Any = None) -> Any:
-        start(replace(params, messages=[one for one in params.messages if one.handler != "size"]), connection)
+        start(
+            replace(params, messages=[message for message in params.messages if message.handler != "size"]), connection
+        )
         raise InterruptedError
 
     def start_all() -> Handle[Any]:
@@ -575,11 +577,11 @@ def _finish_all(kit: Kit) -> list[str]:
     """Acknowledge all claimable tasks in batches without running them, and return their handler names."""
     done: list[str] = []
     while True:
-        got = kit.store.reserve(Reserve(queues=["q"], limit=250, worker="w"))
-        if not got.deliveries and not got.more:
+        reserved = kit.store.reserve(Reserve(queues=["q"], limit=250, worker="w"))
+        if not reserved.deliveries and not reserved.more:
             return done
-        done += (delivery.handler for delivery in got.deliveries)
-        kit.store.settle(Settle(items=[Settlement(delivery, Ack()) for delivery in got.deliveries]))
+        done += (delivery.handler for delivery in reserved.deliveries)
+        kit.store.settle(Settle(items=[Settlement(delivery, Ack()) for delivery in reserved.deliveries]))
 
 
 def workflow_with_too_many_followers_of_one_step_is_refused(kit: Kit) -> None:

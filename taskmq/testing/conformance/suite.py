@@ -100,14 +100,14 @@ def scenarios(families: Collection[str] = FAMILIES) -> dict[str, Scenario]:
     unknown = sorted(set(families) - set(FAMILIES))
     if unknown:
         raise ValueError(f"unknown scenario family: {', '.join(unknown)}; choose from {', '.join(FAMILIES)}")
-    found: dict[str, Scenario] = {}
+    scenarios_by_name: dict[str, Scenario] = {}
     for family in (name for name in FAMILIES if name in families):
         module = importlib.import_module(f"{__package__}.{family}")
         for name, function in inspect.getmembers(module, inspect.isfunction):
             if function.__module__ == module.__name__ and not name.startswith("_"):
-                assert name not in found, f"two scenarios are named {name}"
-                found[name] = function
-    return found
+                assert name not in scenarios_by_name, f"two scenarios are named {name}"
+                scenarios_by_name[name] = function
+    return scenarios_by_name
 
 
 def family_of(scenario: Scenario) -> str:
@@ -123,9 +123,9 @@ def run(scenario: Scenario, factory: Factory, folder: Path) -> None:
             platform lacks a required feature.
 
     """
-    place = folder / f"q{uuid.uuid4().hex[:16]}"
-    place.mkdir()
-    with Kit(factory, place) as kit:
+    store_folder = folder / f"q{uuid.uuid4().hex[:16]}"
+    store_folder.mkdir()
+    with Kit(factory, store_folder) as kit:
         limitations = kit.store.limitations
         reason = limitations.get(scenario.__name__) or limitations.get(family_of(scenario))
         if reason is not None:

@@ -27,9 +27,9 @@ def reserve_takes_turns_by_partition_weight(kit: Kit) -> None:
     """A turn costs 1/weight: weights 3:1 give 30 ± 2 and 10 ± 2 of 40 (§6)."""
     _fill(kit, 50, "x", weight=3)
     _fill(kit, 50, "y")
-    got = Counter(_partitions_of(kit.claim_one_by_one(40)))
-    assert abs(got["x"] - 30) <= 2
-    assert abs(got["y"] - 10) <= 2
+    counts = Counter(_partitions_of(kit.claim_one_by_one(40)))
+    assert abs(counts["x"] - 30) <= 2
+    assert abs(counts["y"] - 10) <= 2
 
 
 def reserve_keeps_a_partition_weight_that_is_not_given_again(kit: Kit) -> None:
@@ -68,10 +68,10 @@ def reserve_counts_unpartitioned_tasks_as_one_flow(kit: Kit) -> None:
     _fill(kit, 50, None)
     _fill(kit, 10, "x")
     _fill(kit, 10, "y", weight=2)
-    got = Counter(_partitions_of(kit.claim_one_by_one(20)))
-    assert abs(got["plain"] - 5) <= 1
-    assert abs(got["x"] - 5) <= 1
-    assert abs(got["y"] - 10) <= 1
+    counts = Counter(_partitions_of(kit.claim_one_by_one(20)))
+    assert abs(counts["plain"] - 5) <= 1
+    assert abs(counts["x"] - 5) <= 1
+    assert abs(counts["y"] - 10) <= 1
 
 
 def reserve_lets_a_new_partition_join_now(kit: Kit) -> None:
@@ -79,8 +79,8 @@ def reserve_lets_a_new_partition_join_now(kit: Kit) -> None:
     _fill(kit, 80, "x", "y")
     kit.claim_one_by_one(60)
     _fill(kit, 20, "z")
-    got = Counter(_partitions_of(kit.claim_one_by_one(15)))
-    assert all(abs(got[code] - 5) <= 1 for code in "xyz")
+    counts = Counter(_partitions_of(kit.claim_one_by_one(15)))
+    assert all(abs(counts[code] - 5) <= 1 for code in "xyz")
 
 
 def reserve_lets_a_partition_rejoin_now(kit: Kit) -> None:
@@ -89,8 +89,8 @@ def reserve_lets_a_partition_rejoin_now(kit: Kit) -> None:
     _fill(kit, 2, "y")
     kit.claim_one_by_one(50)
     kit.publish(*names("y again ", 20), partition="y")
-    got = Counter(_partitions_of(kit.claim_one_by_one(10)))
-    assert abs(got["y"] - 5) <= 1
+    counts = Counter(_partitions_of(kit.claim_one_by_one(10)))
+    assert abs(counts["y"] - 5) <= 1
 
 
 def reserve_gives_no_burst_to_who_waited_at_a_lower_priority(kit: Kit) -> None:

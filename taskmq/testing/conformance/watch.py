@@ -27,11 +27,11 @@ def _assert_woken_by(kit: Kit, name: str, change: Callable[[], object], store: S
         return (store or kit.store).watch(kit.id(name), TIMEOUT)
 
     with ThreadPoolExecutor(1) as pool:
-        answer = pool.submit(watch)
+        future = pool.submit(watch)
         entered.wait(TIMEOUT)
         begun = time.monotonic()
         change()
-        assert answer.result(2 * TIMEOUT), f"watch did not report that {name} finished"
+        assert future.result(2 * TIMEOUT), f"watch did not report that {name} finished"
         assert time.monotonic() - begun < SOON
 
 
@@ -162,9 +162,9 @@ def close_ends_a_watch(kit: Kit) -> None:
 
     with ThreadPoolExecutor(1) as pool:
         begun = time.monotonic()
-        answer = pool.submit(watch)
+        future = pool.submit(watch)
         kit.store.close()
-        assert not answer.result(2 * TIMEOUT)
+        assert not future.result(2 * TIMEOUT)
     assert time.monotonic() - begun < SOON
 
 

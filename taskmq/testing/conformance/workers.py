@@ -33,11 +33,11 @@ def _ids(kit: Kit) -> list[str]:
 
 def heartbeat_shows_a_worker(kit: Kit) -> None:
     """A worker's record contains the information from its heartbeat (base.py)."""
-    wanted = _worker(kit, "w1")
-    kit.store.heartbeat(wanted, TTL)
-    (shown,) = kit.store.workers()
-    shown = replace(shown, queues=list(shown.queues), handlers=list(shown.handlers), seen_at=0)
-    assert shown == wanted
+    info = _worker(kit, "w1")
+    kit.store.heartbeat(info, TTL)
+    (listed,) = kit.store.workers()
+    listed = replace(listed, queues=list(listed.queues), handlers=list(listed.handlers), seen_at=0)
+    assert listed == info
 
 
 def heartbeat_sets_the_time_it_was_seen(kit: Kit) -> None:

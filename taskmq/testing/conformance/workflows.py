@@ -50,10 +50,10 @@ class _Workflow:
         ]
         self.messages: list[Message] = []
         for name, number in numbers.items():
-            own = dict(options.get(name, {}))
+            step_options = dict(options.get(name, {}))
             if gated is not None or edges[number - 1]:
-                own = {**own, "run_after": LATER} | _from_then(own)
-            self.messages.append(kit.message(name, task_id=step_id(self.id, number), **own))
+                step_options = {**step_options, "run_after": LATER} | _from_then(step_options)
+            self.messages.append(kit.message(name, task_id=step_id(self.id, number), **step_options))
         root = kit.id(gated) if gated is not None else step_id(self.id, 0)
         self.stages: list[Stage] = arrange(edges, root)
         if gated is None:
@@ -179,13 +179,13 @@ def step_runs_once_after_a_crowd(kit: Kit) -> None:
     queues = {name: {"queue": "p"} for name in batch[::2]}
     graph: Graph = {name: [] for name in batch} | {"callback": [("ok", name) for name in batch]}
     _Workflow(kit, graph, gated=None, **queues).start()
-    holds = [hold for mine in run_claimers(kit, claim_and_settle("q", "p")) for hold in mine]
+    holds = [hold for claimer_holds in run_claimers(kit, claim_and_settle("q", "p")) for hold in claimer_holds]
     ended = {kit.name(task_id): hold for task_id, hold in zip(each_once(holds), holds, strict=True)}
-    left = kit.work_off("q", "p", n=9)
-    assert sorted([*ended, *left]) == sorted([*batch, "callback", "root"])
+    remaining = kit.work_off("q", "p", n=9)
+    assert sorted([*ended, *remaining]) == sorted([*batch, "callback", "root"])
     if "callback" in ended:
         assert ended["callback"].since > max(ended[name].until for name in batch)
-    assert left[-1:] == ["root"] or "root" in ended
+    assert remaining[-1:] == ["root"] or "root" in ended
 
 
 @needs("shared")
@@ -198,10 +198,10 @@ def step_outlives_workers_that_are_killed(kit: Kit) -> None:
 
     def job(store: Store, pipe: Connection, number: int) -> None:
         request = Reserve(queues=["q"], limit=2, worker=f"w{number}")
-        held = store.reserve(request).deliveries
+        deliveries = store.reserve(request).deliveries
         for _ in range(4):
-            settle = Settle(items=[Settlement(delivery, Ack()) for delivery in held])
-            held = store.settle_and_reserve(settle, request)[1].deliveries
+            settle = Settle(items=[Settlement(delivery, Ack()) for delivery in deliveries])
+            deliveries = store.settle_and_reserve(settle, request)[1].deliveries
             pipe.send(None)
         pipe.poll(TIMEOUT)  # block until the process is killed
 
@@ -224,7 +224,7 @@ def workflow_counts_like_a_model_that_looks_at_all_states(kit: Kit) -> None:
     """Across successes, failures, cancels and replays, the claimed steps match a reference model (§13)."""
     for program in range(6):
         rng = random.Random(program)
-        edges = random_edges(rng, most=8)
+        edges = random_edges(rng, max_size=8)
         steps = names(f"{program}s", len(edges))
         graph: Graph = {
             name: [(when, steps[parent - 1]) for when, parent in parents]
@@ -232,10 +232,12 @@ def workflow_counts_like_a_model_that_looks_at_all_states(kit: Kit) -> None:
         }
         queues = {name: {"queue": rng.choice(["q", "p"])} for name in steps}
         workflow, model = _Workflow(kit, graph, gated=None, **queues).start(), GraphModel(edges)
-        held = set(kit.claim(20, "q", "p"))
+        claimed_names = set(kit.claim(20, "q", "p"))
         for _ in range(25):
-            assert held - {"root"} == {steps[number - 1] for number in model.steps("open")}, f"program {program}"
-            assert ("root" in held) == (not model.steps("open")), f"program {program}"
+            assert claimed_names - {"root"} == {steps[number - 1] for number in model.steps("open")}, (
+                f"program {program}"
+            )
+            assert ("root" in claimed_names) == (not model.steps("open")), f"program {program}"
             change = next_change(rng, model)
             if change is None:
                 break
@@ -250,12 +252,12 @@ def workflow_counts_like_a_model_that_looks_at_all_states(kit: Kit) -> None:
             else:
                 kit.replay(name)
             model.change(number, state)
-            held.discard(name)
-            held |= set(kit.claim(20, "q", "p"))
-            if "root" in held and model.steps("open"):
+            claimed_names.discard(name)
+            claimed_names |= set(kit.claim(20, "q", "p"))
+            if "root" in claimed_names and model.steps("open"):
                 workflow.wait_for("root")
-                held.remove("root")
-        kit.ack(*held)
+                claimed_names.remove("root")
+        kit.ack(*claimed_names)
         kit.work_off("q", "p")
 
 
@@ -381,11 +383,13 @@ def _workflow(kit: Kit, name: str) -> str:
 def start_of_a_taken_key_stores_nothing(kit: Kit) -> None:
     """Starting a workflow with the same key and content returns the first root and stores no steps (§13)."""
     first = _Workflow(kit, {"a": []}, root={"key": "k"}).start()
-    again = _Workflow(kit, {"b": []}, root={"key": "k"})
-    receipts = _workflow_store(kit).start_steps(Start(workflow=again.id, messages=again.messages, stages=again.stages))
+    second = _Workflow(kit, {"b": []}, root={"key": "k"})
+    receipts = _workflow_store(kit).start_steps(
+        Start(workflow=second.id, messages=second.messages, stages=second.stages)
+    )
     assert (receipts[0].id, receipts[0].duplicate) == (step_id(first.id, 0), True)
     assert kit.state("b") is None
-    assert _workflow_store(kit).stages(again.id) == []
+    assert _workflow_store(kit).stages(second.id) == []
 
 
 def start_that_is_refused_stores_nothing(kit: Kit) -> None:

@@ -20,66 +20,74 @@ class Question(NamedTuple):
 
 def confirm(context: PageContext, action: str) -> Page:
     """Ask for confirmation before cancelling or deleting a task, skipping a head, or deleting a queue."""
-    asked = context.asked("queue", "code", "task", "back")
+    parameters = context.asked("queue", "code", "task", "back")
     if action in ("cancel_task", "delete_task"):
-        question, here = _task(context, action, asked.get("task", "")), "/tasks"
+        confirmation, section = _task(context, action, parameters.get("task", "")), "/tasks"
     elif action == "cancel_workflow":
         happens = (
             "Steps that have not started are cancelled.",
             "Running steps are asked to stop but may finish first.",
         )
-        title = f"Cancel workflow {short_id(find(context, asked.get('task', '')).id)}"
-        question, here = Question(title, "Cancel workflow", happens), "/workflows"
+        title = f"Cancel workflow {short_id(find(context, parameters.get('task', '')).id)}"
+        confirmation, section = Question(title, "Cancel workflow", happens), "/workflows"
     elif action == "skip_head":
-        question, asked["task"] = _head(context, asked.get("queue", ""), asked.get("code", ""))
-        here = "/partitions"
+        confirmation, parameters["task"] = _head(context, parameters.get("queue", ""), parameters.get("code", ""))
+        section = "/partitions"
     elif action == "delete_queue":
-        question, here = _queue(context, asked.get("queue", "")), "/"
+        confirmation, section = _queue(context, parameters.get("queue", "")), "/"
     else:
         raise Refused(404, f"there is no action {action}")
-    return _page(context, question, action, asked.pop("back", "/"), asked, here)
+    return _page(context, confirmation, action, parameters.pop("back", "/"), parameters, section)
 
 
 def confirm_cancellation(context: PageContext, task_ids: list[str], back: str) -> Page:
     """Ask for confirmation before cancelling the selected tasks."""
     happens = ("Waiting tasks will not start.", "Running tasks are asked to stop. Finished ones are not changed.")
-    question = Question(f"Cancel {count(len(task_ids), 'task')}", "Cancel tasks", happens)
+    confirmation = Question(f"Cancel {count(len(task_ids), 'task')}", "Cancel tasks", happens)
     fields = {"do": "cancel", "confirmed": "yes", **{f"task_{task_id}": "on" for task_id in task_ids}}
-    return _page(context, question, "selected", back, fields, "/tasks")
+    return _page(context, confirmation, "selected", back, fields, "/tasks")
 
 
-def _page(context: PageContext, question: Question, action: str, back: str, on: dict[str, str], here: str) -> Page:
-    words = {"question": question, "action": action, "to": back, "leave": return_url(context.request, back), "on": on}
-    return Page("confirm.html", question.title, words, here)
+def _page(
+    context: PageContext, confirmation: Question, action: str, back: str, on: dict[str, str], section: str
+) -> Page:
+    variables = {
+        "question": confirmation,
+        "action": action,
+        "to": back,
+        "leave": return_url(context.request, back),
+        "on": on,
+    }
+    return Page("confirm.html", confirmation.title, variables, section)
 
 
 def _task(context: PageContext, action: str, task_id: str) -> Question:
     task = find(context, task_id)
-    what = f"{task.handler} {short_id(task.id)}"
+    subject = f"{task.handler} {short_id(task.id)}"
     if action == "delete_task":
-        gone = "The arguments, result and attempts are deleted permanently."
-        return Question(f"Delete the record of {what}", "Delete record", (gone, "Its key can be used again."))
+        warning = "The arguments, result and attempts are deleted permanently."
+        return Question(f"Delete the record of {subject}", "Delete record", (warning, "Its key can be used again."))
     runs = "If it is running, its handler is asked to stop but may finish first."
-    return Question(f"Cancel {what}", "Cancel task", ("The task will not start.", runs))
+    return Question(f"Cancel {subject}", "Cancel task", ("The task will not start.", runs))
 
 
 def _head(context: PageContext, queue: str, code: str) -> tuple[Question, str]:
-    found = next(iter(context.store.partitions(context.queue(queue).name, [code])), None)
-    if found is None or found.head is None:
+    partition = next(iter(context.store.partitions(context.queue(queue).name, [code])), None)
+    if partition is None or partition.head is None:
         raise Refused(404, f"there is no longer a task at the head of {code or 'this partition'}")
-    head = find(context, found.head)
+    head = find(context, partition.head)
     happens = (
         "The task is listed under Failures and does not run unless it is retried.",
-        f"{count(found.waiting, 'task')} of {code} can start, the first one immediately.",
+        f"{count(partition.waiting, 'task')} of {code} can start, the first one immediately.",
     )
     return Question(f"Skip {head.handler} {short_id(head.id)}", "Skip task", happens), head.id
 
 
 def _queue(context: PageContext, name: str) -> Question:
     queue = context.queue(name)
-    left = queue.ready + queue.scheduled + queue.retrying + queue.running
-    if left:
-        raise Refused(409, f"{name} has {count(left, 'unfinished task')}: cancel them or let them finish")
+    unfinished_count = queue.ready + queue.scheduled + queue.retrying + queue.running
+    if unfinished_count:
+        raise Refused(409, f"{name} has {count(unfinished_count, 'unfinished task')}: cancel them or let them finish")
     return Question(
         f"Delete queue {name}",
         "Delete queue",

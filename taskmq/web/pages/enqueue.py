@@ -53,12 +53,17 @@ def enqueue_form(
 ) -> Page:
     """Show the form with the user's input and the errors."""
     fields = [
-        Field(_PREFIX + one.name, one.name, _describe(one, secret := bool(context.hide.search(one.name))), secret)
-        for one in _signature_of(task).named_parameters
+        Field(
+            _PREFIX + parameter.name,
+            parameter.name,
+            _describe(parameter, secret := bool(context.hide.search(parameter.name))),
+            secret,
+        )
+        for parameter in _signature_of(task).named_parameters
     ]
     options = [Field(name, name.capitalize(), text) for name, text in OPTIONS.items()]
-    words = {"task": task, "fields": fields, "options": options, "values": values, "errors": errors}
-    return Page("enqueue.html", f"Enqueue {task.name}", words, "/handlers", 400 if errors else 200)
+    variables = {"task": task, "fields": fields, "options": options, "values": values, "errors": errors}
+    return Page("enqueue.html", f"Enqueue {task.name}", variables, "/handlers", 400 if errors else 200)
 
 
 def _signature_of(task: Task[..., Any]) -> Signature:

@@ -26,67 +26,73 @@ WHICH = ("queue", "handler", "error", "message", "until")
 
 def failures(context: PageContext) -> Page:
     """Show the failure groups of one queue or all queues."""
-    asked = context.asked("queue", "since")
-    queue = context.queue(asked["queue"]).name if "queue" in asked else None
-    since = number_of(asked.get("since", "0"), "since", 0, LATEST)
+    parameters = context.asked("queue", "since")
+    queue = context.queue(parameters["queue"]).name if "queue" in parameters else None
+    since = number_of(parameters.get("since", "0"), "since", 0, LATEST)
     times = [(f"Since {text}", context.now // MINUTE * MINUTE - length) for text, length in SINCE.items()]
     if since and since not in dict(times).values():  # selected some minutes ago, or from a shared link
         times.append((f"Since {clock(since, context.zone, context.now)}", since))
-    found = context.groups.get(context.snapshot, queue, since)
-    words = {
-        "groups": found.groups[:SHOWN],
-        "more": max(0, len(found.groups) - SHOWN),
-        "found": found,
+    summary = context.groups.get(context.snapshot, queue, since)
+    variables = {
+        "groups": summary.groups[:SHOWN],
+        "more": max(0, len(summary.groups) - SHOWN),
+        "found": summary,
         "queue": queue,
-        "names": [(one.name, one.name) for one in context.snapshot.queues if one.dead or one.name == queue],
+        "names": [(stats.name, stats.name) for stats in context.snapshot.queues if stats.dead or stats.name == queue],
         "since": since,
         "times": times,
-        "bars": [_bars(group, context.now) for group in found.groups[:SHOWN]],
+        "bars": [_bars(group, context.now) for group in summary.groups[:SHOWN]],
     }
-    return Page("failures.html", "Failures", words, "/failures")
+    return Page("failures.html", "Failures", variables, "/failures")
 
 
 def _bars(group: Group, now: int) -> list[tuple[int, int]]:
     """Return the position and height (up to 20) of a bar for each two minutes of the last hour with failures."""
-    places = Counter((at - now + HOUR) // (2 * MINUTE) for at in group.times if at > now - HOUR)
-    most = max(places.values(), default=1)
-    return [(min(place, 29), math.ceil(number / most * 20)) for place, number in sorted(places.items())]
+    buckets = Counter((at - now + HOUR) // (2 * MINUTE) for at in group.times if at > now - HOUR)
+    peak = max(buckets.values(), default=1)
+    return [(min(bucket, 29), math.ceil(number / peak * 20)) for bucket, number in sorted(buckets.items())]
 
 
-def preview(context: PageContext, what: str) -> Page:
+def preview(context: PageContext, action_name: str) -> Page:
     """Preview a bulk action: the number of tasks, three examples, and the consequences."""
-    action = BULK_ACTIONS.get(what)
+    action = BULK_ACTIONS.get(action_name)
     if action is None:
-        raise Refused(404, f"there is no action {what}")
+        raise Refused(404, f"there is no action {action_name}")
     selection = Selection.of(context.asked(*WHICH), context.now)
     queue = context.queue(selection.queue)
-    examples, tasks, about = _selected(context, selection, queue, what)
-    told = f"{'about ' if about else ''}{count(tasks, 'task')}"
-    words = {
-        "what": what,
+    examples, tasks, about = _selected(context, selection, queue, action_name)
+    count_text = f"{'about ' if about else ''}{count(tasks, 'task')}"
+    variables = {
+        "what": action_name,
         "action": action,
         "selection": selection,
         "tasks": tasks,
-        "told": told,
+        "told": count_text,
         "examples": examples,
         "arguments": {task.id: context.arguments(task) for task in examples},
         "pace": PACE,
         "first": FIRST,
-        "ids": action.batch(context.store, selection, None, FIRST).ids if what == "retry" and tasks > FIRST else [],
-        "happens": list(_retry_effects(context, queue, examples, tasks)) if what == "retry" else [],
+        "ids": action.batch(context.store, selection, None, FIRST).ids
+        if action_name == "retry" and tasks > FIRST
+        else [],
+        "happens": list(_retry_effects(context, queue, examples, tasks)) if action_name == "retry" else [],
     }
-    return Page("preview.html", f"{action.does} {told} of {selection.handler or selection.queue}", words, "/failures")
+    return Page(
+        "preview.html", f"{action.does} {count_text} of {selection.handler or selection.queue}", variables, "/failures"
+    )
 
 
 def _selected(
-    context: PageContext, selection: Selection, queue: QueueStats, what: str
+    context: PageContext, selection: Selection, queue: QueueStats, action_name: str
 ) -> tuple[list[TaskInfo], int, bool]:
     """Return example tasks, the number of selected tasks, and whether that number is an estimate."""
-    if what == "cancel":
-        waiting = BULK_ACTIONS[what].batch(context.store, selection, None, 3).ids
+    if action_name == "cancel":
+        waiting = BULK_ACTIONS[action_name].batch(context.store, selection, None, 3).ids
         tasks = queue.ready + queue.scheduled + queue.retrying
         return [task for task in context.store.get(waiting) if task is not None], tasks, True
-    groups = [one for one in context.groups.get(context.snapshot, queue.name).groups if selection.includes(one.kind)]
+    groups = [
+        group for group in context.groups.get(context.snapshot, queue.name).groups if selection.includes(group.kind)
+    ]
     ids = [task_id for group in groups for task_id in group.examples][:3]
     examples = [task for task in context.store.get(ids) if task is not None and task.state is TaskState.FAILED]
     if selection.error is None and selection.handler is None:
@@ -115,41 +121,45 @@ def _retry_effects(context: PageContext, queue: QueueStats, examples: list[TaskI
 
 def first(context: PageContext) -> Page:
     """Show the outcomes of the first retried tasks, and the form for the rest."""
-    asked = context.asked(*WHICH, "ids", "pace", "at")
-    selection = Selection.of(asked, context.now)
-    ids = asked.get("ids", "").split(",")[:FIRST]
-    tried = [task for task in context.store.get([one for one in ids if one]) if task is not None]
+    parameters = context.asked(*WHICH, "ids", "pace", "at")
+    selection = Selection.of(parameters, context.now)
+    ids = parameters.get("ids", "").split(",")[:FIRST]
+    tried = [task for task in context.store.get([task_id for task_id in ids if task_id]) if task is not None]
     ended = Counter(task.state for task in tried)
     good, bad = ended[TaskState.SUCCEEDED], ended[TaskState.FAILED]
-    left = [one for one in context.groups.get(context.snapshot, selection.queue).groups if selection.includes(one.kind)]
-    words = {
+    remaining_groups = [
+        group
+        for group in context.groups.get(context.snapshot, selection.queue).groups
+        if selection.includes(group.kind)
+    ]
+    variables = {
         "selection": selection,
         "tried": tried,
-        "at": number_of(asked.get("at", "0"), "at", 0, LATEST),
+        "at": number_of(parameters.get("at", "0"), "at", 0, LATEST),
         "open": len(tried) - good - bad,
-        "rest": sum(group.tasks for group in left),
-        "about": any(group.about for group in left),
-        "pace": number_of(asked.get("pace") or str(PACE), "pace", 1, MAX_PACE),
+        "rest": sum(group.tasks for group in remaining_groups),
+        "about": any(group.about for group in remaining_groups),
+        "pace": number_of(parameters.get("pace") or str(PACE), "pace", 1, MAX_PACE),
     }
-    again = f"{number(bad) if bad else 'none'} failed again"
-    return Page("first.html", f"{good} of {len(tried)} succeeded, {again}", words, "/failures")
+    failure_text = f"{number(bad) if bad else 'none'} failed again"
+    return Page("first.html", f"{good} of {len(tried)} succeeded, {failure_text}", variables, "/failures")
 
 
-def rest(context: PageContext, what: str) -> Page:
+def rest(context: PageContext, action_name: str) -> Page:
     """Show a bulk action's progress and the form for its next batch, which the page's script submits."""
-    asked = context.asked(*WHICH, "after", "pace", "sofar")
-    action = BULK_ACTIONS.get(what)
+    parameters = context.asked(*WHICH, "after", "pace", "sofar")
+    action = BULK_ACTIONS.get(action_name)
     if action is None:
-        raise Refused(404, f"there is no action {what}")
-    pace = number_of(asked.get("pace") or str(PACE), "pace", 1, MAX_PACE)
-    sofar = number_of(asked.get("sofar", "0"), "sofar", 0, LATEST)
-    words = {
-        "what": what,
+        raise Refused(404, f"there is no action {action_name}")
+    pace = number_of(parameters.get("pace") or str(PACE), "pace", 1, MAX_PACE)
+    sofar = number_of(parameters.get("sofar", "0"), "sofar", 0, LATEST)
+    variables = {
+        "what": action_name,
         "action": action,
-        "selection": Selection.of(asked, context.now),
+        "selection": Selection.of(parameters, context.now),
         "sofar": sofar,
-        "after": asked.get("after"),
+        "after": parameters.get("after"),
         "pace": pace,
         "pause": round(1000 * min(BATCH, pace) / pace),
     }
-    return Page("rest.html", f"{action.done} {count(sofar, 'task')} so far", words, "/failures")
+    return Page("rest.html", f"{action.done} {count(sofar, 'task')} so far", variables, "/failures")

@@ -45,5 +45,5 @@ def handlers(context: PageContext) -> Page:
         for name in {*attempts, *unfinished, *defined} - {ROOT}
     ]
     rows.sort(key=lambda row: (-row.attempts.total, row.name))
-    words = {"rows": rows, "period": period, "periods": PERIODS, "since": since, "supported": supported}
-    return Page("handlers.html", "Handlers", words, "/handlers")
+    variables = {"rows": rows, "period": period, "periods": PERIODS, "since": since, "supported": supported}
+    return Page("handlers.html", "Handlers", variables, "/handlers")

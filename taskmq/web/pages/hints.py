@@ -28,7 +28,7 @@ def remedies(context: PageContext, task: TaskInfo, rules: Sequence[Reason]) -> l
     start = f"taskmq worker module:app --queues {shlex.quote(task.queue)}"
     if holding == ["turn"]:
         return [Remedy(f"A worker for {task.queue} alone", command=start), *_outranked(context, task)]
-    known = {
+    remedies_by_rule = {
         "paused": Remedy(f"Resuming queue {task.queue}", queue),
         "max_running": Remedy(f"A higher max_running for {task.queue}", queue),
         "start_rate": Remedy(f"A higher rate for {task.queue}", queue),
@@ -40,7 +40,7 @@ def remedies(context: PageContext, task: TaskInfo, rules: Sequence[Reason]) -> l
         "application_max_running": Remedy("A higher max_running in its application's quota"),
         "application_start_rate": Remedy("A higher start rate in its application's quota"),
     }
-    return [known[rule] for rule in holding if rule in known]
+    return [remedies_by_rule[rule] for rule in holding if rule in remedies_by_rule]
 
 
 def _outranked(context: PageContext, task: TaskInfo) -> Iterator[Remedy]:

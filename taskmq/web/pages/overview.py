@@ -30,8 +30,8 @@ WHERE = {
 
 def overview(context: PageContext) -> Page:
     """Show the overview."""
-    asked = context.asked("sort")
-    sort = asked.get("sort", "turn")
+    parameters = context.asked("sort")
+    sort = parameters.get("sort", "turn")
     if sort not in SORTS:
         raise Refused(400, f"sort must be one of {', '.join(SORTS)}")
     served = _sorted(order(context.snapshot), sort)
@@ -58,7 +58,9 @@ def overview(context: PageContext) -> Page:
             "rates": rates,
             "priorities": priorities(context.snapshot.queues),
             "charts": charts(samples, context.now, None),
-            "sparks": _sparks([one for one in samples if one.at > context.now - HOUR], context.now, served[:SHOWN]),
+            "sparks": _sparks(
+                [sample for sample in samples if sample.at > context.now - HOUR], context.now, served[:SHOWN]
+            ),
             "sort": sort,
             "sorts": SORTS,
             "where": lambda finding: _where(context, finding),
@@ -86,19 +88,19 @@ def _title(findings: int | None) -> str:
 
 def _sorted(served: list[Served], sort: str) -> list[Served]:
     if sort == "failed":
-        return sorted(served, key=lambda one: (-one.queue.dead, one.queue.name))
+        return sorted(served, key=lambda entry: (-entry.queue.dead, entry.queue.name))
     if sort == "waiting":
-        return sorted(served, key=lambda one: (-(one.queue.oldest_ready_age or 0), one.queue.name))
+        return sorted(served, key=lambda entry: (-(entry.queue.oldest_ready_age or 0), entry.queue.name))
     if sort == "name":
-        return sorted(served, key=lambda one: one.queue.name)
+        return sorted(served, key=lambda entry: entry.queue.name)
     if len(served) > SHOWN:  # keep queues with failures or work within the limit
-        return sorted(served, key=lambda one: not (one.queue.ready or one.queue.running or one.queue.dead))
+        return sorted(served, key=lambda entry: not (entry.queue.ready or entry.queue.running or entry.queue.dead))
     return served
 
 
 def _change(samples: Sequence[Sample], context: PageContext) -> int | None:
     """Return the change in the number of ready tasks over the last ten minutes."""
-    before = [one for one in samples if context.now - 11 * MINUTE < one.at <= context.now - 10 * MINUTE]
+    before = [sample for sample in samples if context.now - 11 * MINUTE < sample.at <= context.now - 10 * MINUTE]
     return sum(queue.ready for queue in context.snapshot.queues) - before[-1].total().ready if before else None
 
 
@@ -122,7 +124,11 @@ def priorities(queues: Sequence[QueueStats]) -> list[tuple[int, int, int | None,
             ready.update(queue.by_priority)
             for priority, age in queue.oldest.items():
                 longest[priority] = max(longest.get(priority, (-1, "")), (age, queue.name))
-    return [(one, ready[one], *longest.get(one, (None, ""))) for one in sorted(ready, reverse=True) if ready[one]]
+    return [
+        (priority, ready[priority], *longest.get(priority, (None, "")))
+        for priority in sorted(ready, reverse=True)
+        if ready[priority]
+    ]
 
 
 def charts(samples: Sequence[Sample], now: int, queue: str | None, ring: Ring = HOURS) -> list[Chart]:
@@ -132,9 +138,9 @@ def charts(samples: Sequence[Sample], now: int, queue: str | None, ring: Ring = 
         return []
     latest = points[-1][1]
     # Use a shorter time axis for a short history, so that the chart is not mostly empty.
-    length = next((one for one in (QUARTER, HOUR) if points[0][0] > now - one), ring.size * ring.every)
-    most = max(point.ready for _, point in points)
-    ready = f"Ready tasks: now {number(latest.ready)}, at most {number(most)} in this period"
+    length = next((period for period in (QUARTER, HOUR) if points[0][0] > now - period), ring.size * ring.every)
+    peak = max(point.ready for _, point in points)
+    ready = f"Ready tasks: now {number(latest.ready)}, at most {number(peak)} in this period"
     attempts = f"Attempts per minute: now {number(latest.succeeded)} succeeded and {number(latest.failed)} failed"
     both = [lambda point: point.succeeded, lambda point: point.failed]
     return [
@@ -148,7 +154,7 @@ def _sparks(samples: Sequence[Sample], now: int, served: Sequence[Served]) -> di
     if len(samples) < 2:
         return {}
     lines = {}
-    for one in served:
-        points = series(samples, one.queue.name)
-        lines[one.queue.name] = chart(points, [lambda point: point.ready], now, HOUR, HOURS.every, "").lines[0].line
+    for entry in served:
+        points = series(samples, entry.queue.name)
+        lines[entry.queue.name] = chart(points, [lambda point: point.ready], now, HOUR, HOURS.every, "").lines[0].line
     return lines

@@ -19,43 +19,43 @@ class State(NamedTuple):
     looks: str
 
 
-def _state(one: PartitionInfo, context: PageContext) -> State:
-    if one.held_by is not None:
+def _state(partition: PartitionInfo, context: PageContext) -> State:
+    if partition.held_by is not None:
         return State("Blocked by a failed task", "bad")
-    if one.paused:
+    if partition.paused:
         return State("Paused", "warn")
-    if one.blocked_until is None:
-        return State("Running" if one.running else "Ready", "")
-    if one.blocked_until >= UNKNOWN:
+    if partition.blocked_until is None:
+        return State("Running" if partition.running else "Ready", "")
+    if partition.blocked_until >= UNKNOWN:
         return State("Waiting for steps", "")
-    return State(f"Retry at {clock(one.blocked_until, context.zone, context.now)}", "")
+    return State(f"Retry at {clock(partition.blocked_until, context.zone, context.now)}", "")
 
 
 def partitions(context: PageContext) -> Page:
     """Show the partitions of one queue."""
-    asked = context.asked("queue", "code", "after", "turn")
+    parameters = context.asked("queue", "code", "after", "turn")
     names = [queue.name for queue in context.snapshot.queues if queue.partitions]
-    name = asked.get("queue") or (names[0] if names else None)
+    name = parameters.get("queue") or (names[0] if names else None)
     if name is None:
         return Page("partitions.html", "Partitions", {"queue": None, "names": []}, "/partitions")
     queue = context.queue(name)
-    if "code" in asked:
-        stopped = context.store.partitions(name, [asked["code"]])
+    if "code" in parameters:
+        stopped = context.store.partitions(name, [parameters["code"]])
         turns: list[PartitionInfo] = []
     else:
-        stopped = context.store.partitions(name, stopped=True, after=asked.get("after"), limit=SHOWN)
-        turns = context.store.partitions(name, by="turn", after=asked.get("turn"), limit=SHOWN)
-    wanted = list(dict.fromkeys(one.head for one in (*stopped, *turns) if one.head is not None))
-    heads: dict[str, TaskInfo] = {task.id: task for task in context.store.get(wanted) if task is not None}
-    words = {
+        stopped = context.store.partitions(name, stopped=True, after=parameters.get("after"), limit=SHOWN)
+        turns = context.store.partitions(name, by="turn", after=parameters.get("turn"), limit=SHOWN)
+    head_ids = list(dict.fromkeys(partition.head for partition in (*stopped, *turns) if partition.head is not None))
+    heads: dict[str, TaskInfo] = {task.id: task for task in context.store.get(head_ids) if task is not None}
+    variables = {
         "queue": queue,
-        "names": [(one, one) for one in dict.fromkeys([*names, name])],
-        "code": asked.get("code"),
+        "names": [(queue_name, queue_name) for queue_name in dict.fromkeys([*names, name])],
+        "code": parameters.get("code"),
         "stopped": stopped,
         "turns": turns,
         "heads": heads,
-        "states": {one.code: _state(one, context) for one in stopped},
+        "states": {partition.code: _state(partition, context) for partition in stopped},
         "more_stopped": stopped[-1].code if len(stopped) == SHOWN else None,
         "more_turns": turns[-1].turn if len(turns) == SHOWN else None,
     }
-    return Page("partitions.html", f"Partitions of {name}", words, "/partitions")
+    return Page("partitions.html", f"Partitions of {name}", variables, "/partitions")

@@ -31,31 +31,36 @@ PAGE = 50
 SPANS = {"hours": HOURS, "week": WEEK}
 
 
-def queue(look: PageContext, part: str) -> Page:
+def queue(context: PageContext, part: str) -> Page:
     """Show one queue."""
     name = queue_in(part)
-    asked = look.asked("state", "handler", "after", "span")
-    stats = look.queue(name)
-    state, ring = asked.get("state", "ready"), SPANS.get(asked.get("span", "hours"))
+    parameters = context.asked("state", "handler", "after", "span")
+    stats = context.queue(name)
+    state, ring = parameters.get("state", "ready"), SPANS.get(parameters.get("span", "hours"))
     if state not in TABS:
         raise Refused(400, f"state must be one of {', '.join(TABS)}")
     if ring is None:
         raise Refused(400, f"span must be one of {', '.join(SPANS)}")
     line = Line(
-        queue=name, state=TABS[state], handler=asked.get("handler"), after=asked.get("after"), limit=PAGE, brief=True
+        queue=name,
+        state=TABS[state],
+        handler=parameters.get("handler"),
+        after=parameters.get("after"),
+        limit=PAGE,
+        brief=True,
     )
-    found, missing, blocked = Found(tasks=[]), None, False
+    page, missing, blocked = Found(tasks=[]), None, False
     try:
-        found = look.store.line(line)
-        if state == "ready" and stats.ready and not found.tasks and not stats.oldest and line.after is None:
-            found, blocked = _blocked(look, line), True
+        page = context.store.line(line)
+        if state == "ready" and stats.ready and not page.tasks and not stats.oldest and line.after is None:
+            page, blocked = _blocked(context, line), True
     except (ConfigError, TransportError) as error:
         missing = str(error)
-    reason = standing(stats, look.snapshot.workers)
-    if blocked and found.tasks and not stats.config.paused:
-        with look.part("what blocks it"):
-            reason = f"no ready task can start. For example, {why(look.store, found.tasks[0])}"
-    rate = look.history.rates().get(name)
+    reason = standing(stats, context.snapshot.workers)
+    if blocked and page.tasks and not stats.config.paused:
+        with context.part("what blocks it"):
+            reason = f"no ready task can start. For example, {why(context.store, page.tasks[0])}"
+    rate = context.history.rates().get(name)
     return Page(
         "queue.html",
         name,
@@ -65,26 +70,26 @@ def queue(look: PageContext, part: str) -> Page:
             "blocked": blocked,
             "settings": _summary(stats.config),
             "forecast": _forecast(stats, rate),
-            "workers": look.snapshot.serving(name),
-            "charts": charts(look.history.samples(ring), look.now, name, ring),
-            "span": asked.get("span", "hours"),
-            "waits": _waits(look, stats),
+            "workers": context.snapshot.serving(name),
+            "charts": charts(context.history.samples(ring), context.now, name, ring),
+            "span": parameters.get("span", "hours"),
+            "waits": _waits(context, stats),
             "tabs": {tab: getattr(stats, "dead" if tab == "failed" else tab) for tab in TABS},
             "state": state,
-            "handler": asked.get("handler"),
-            "tasks": found.tasks,
-            "cursor": found.cursor,
-            "first": asked.get("after") is None,
+            "handler": parameters.get("handler"),
+            "tasks": page.tasks,
+            "cursor": page.cursor,
+            "first": parameters.get("after") is None,
             "missing": missing,
             "columns": COLUMNS,
         },
     )
 
 
-def _blocked(look: PageContext, line: Line) -> Found:
+def _blocked(context: PageContext, line: Line) -> Found:
     """Return some ready tasks of a queue in which limits or partitions keep all of them from starting."""
     find = Find(queue=line.queue, states=[TaskState.QUEUED], handler=line.handler, limit=PAGE, look=line.look)
-    return Found(tasks=sorted(look.store.find(find).tasks, key=lambda task: task.seq))
+    return Found(tasks=sorted(context.store.find(find).tasks, key=lambda task: task.seq))
 
 
 def _summary(config: QueueConfig) -> list[tuple[str, str]]:
@@ -111,14 +116,14 @@ def _forecast(stats: QueueStats, rate: Point | None) -> tuple[int, float] | None
     return round(stats.ready / rate.succeeded * MINUTE), rate.succeeded
 
 
-def _waits(look: PageContext, stats: QueueStats) -> list[tuple[int, int, int | None, int | None, int | None, int]]:
+def _waits(context: PageContext, stats: QueueStats) -> list[tuple[int, int, int | None, int | None, int | None, int]]:
     """Return, per priority: ready tasks, the longest current wait, the p50 and p95 of first waits, and their count."""
     started: dict[int, list[int]] = {}
-    for worker in look.snapshot.workers:
+    for worker in context.snapshot.workers:
         totals = worker.totals.get(stats.name)
         for priority, counts in (totals.waits if totals else {}).items():
-            known = started.setdefault(priority, [0] * (len(WAITS) + 1))
-            started[priority] = [a + b for a, b in zip(known, counts, strict=True)]
+            previous_counts = started.setdefault(priority, [0] * (len(WAITS) + 1))
+            started[priority] = [a + b for a, b in zip(previous_counts, counts, strict=True)]
     now = {priority: (ready, age) for priority, ready, age, _ in priorities([stats])}
     return [
         (
@@ -134,29 +139,29 @@ def _waits(look: PageContext, stats: QueueStats) -> list[tuple[int, int, int | N
 
 def _below(counts: list[int], share: float) -> int | None:
     """Return the histogram bound for a quantile, or None if there is no data or the quantile exceeds all bounds."""
-    sums = [sum(counts[: place + 1]) for place in range(len(counts))]
+    sums = [sum(counts[: index + 1]) for index in range(len(counts))]
     if not sums or not sums[-1]:
         return None
-    place = bisect_left(sums, share * sums[-1])
-    return WAITS[place] if place < len(WAITS) else None
+    bucket = bisect_left(sums, share * sums[-1])
+    return WAITS[bucket] if bucket < len(WAITS) else None
 
 
-def settings(look: PageContext, part: str) -> Page:
+def settings(context: PageContext, part: str) -> Page:
     """Show the form for a queue's settings."""
-    look.asked()
-    queue = look.queue(queue_in(part))
-    return settings_form(look, queue, queue.config, {}, None)
+    context.asked()
+    queue = context.queue(queue_in(part))
+    return settings_form(context, queue, queue.config, {}, None)
 
 
 def settings_form(
-    look: PageContext, queue: QueueStats, config: QueueConfig, typed: Mapping[str, str], error: str | None
+    context: PageContext, queue: QueueStats, config: QueueConfig, typed: Mapping[str, str], error: str | None
 ) -> Page:
     """Show the settings form with the stored values, the user's input and an error."""
     stored = {setting.name: as_text(getattr(config, setting.name)) for setting in SETTINGS}
     values = {name: typed.get(name, text) for name, text in stored.items()}
-    words: dict[str, Any] = {"queue": queue, "stored": stored, "values": values}
-    words |= {"settings": SETTINGS, "error": error}
-    return Page("settings.html", f"Settings of {queue.name}", words, status=200 if error is None else 409)
+    variables: dict[str, Any] = {"queue": queue, "stored": stored, "values": values}
+    variables |= {"settings": SETTINGS, "error": error}
+    return Page("settings.html", f"Settings of {queue.name}", variables, status=200 if error is None else 409)
 
 
 def as_text(value: object) -> str:

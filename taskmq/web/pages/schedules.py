@@ -28,33 +28,33 @@ class Row(NamedTuple):
 
 def schedules(context: PageContext) -> Page:
     """Show the schedules."""
-    asked = context.asked("after")
+    parameters = context.asked("after")
     try:
         infos = list_schedules(context.store)
     except ConfigError as error:
         return Page("schedules.html", "Schedules", {"rows": [], "missing": str(error)}, "/schedules")
-    after = asked.get("after", "")
-    shown = [info for info in infos if info.name > after][:SHOWN]
-    tasks = _tasks(context, shown)
-    words = {
-        "rows": [_row(context, info, tasks) for info in shown],
+    after = parameters.get("after", "")
+    page_infos = [info for info in infos if info.name > after][:SHOWN]
+    tasks = _tasks(context, page_infos)
+    variables = {
+        "rows": [_row(context, info, tasks) for info in page_infos],
         "all": len(infos),
         "waiting": sum(info.status != "waiting" or info.late or info.block is not None for info in infos),
-        "more": shown[-1].name if shown and shown[-1].name != infos[-1].name else None,
+        "more": page_infos[-1].name if page_infos and page_infos[-1].name != infos[-1].name else None,
         "missing": None,
     }
-    return Page("schedules.html", "Schedules", words, "/schedules")
+    return Page("schedules.html", "Schedules", variables, "/schedules")
 
 
 def _tasks(context: PageContext, infos: Sequence[ScheduleInfo]) -> Mapping[str, TaskInfo]:
-    ids = [one.task for info in infos for one in info.decisions[-LAST:] if one.task is not None]
-    found = [task for at in range(0, len(ids), LAST * LAST) for task in context.store.get(ids[at : at + LAST * LAST])]
-    return {task.id: task for task in found if task is not None}
+    ids = [decision.task for info in infos for decision in info.decisions[-LAST:] if decision.task is not None]
+    tasks = [task for at in range(0, len(ids), LAST * LAST) for task in context.store.get(ids[at : at + LAST * LAST])]
+    return {task.id: task for task in tasks if task is not None}
 
 
 def _row(context: PageContext, info: ScheduleInfo, tasks: Mapping[str, TaskInfo]) -> Row:
-    fired = [one.task for one in info.decisions if one.task is not None]
-    runs = "".join(_run(one, tasks) for one in info.decisions[-LAST:])
+    fired = [decision.task for decision in info.decisions if decision.task is not None]
+    runs = "".join(_run(decision, tasks) for decision in info.decisions[-LAST:])
     return Row(info, when(info.version.definition.trigger, context), runs, tasks.get(fired[-1]) if fired else None)
 
 

@@ -41,45 +41,47 @@ class Stretch(NamedTuple):
 def task(context: PageContext, task_id: str) -> Page:
     """Show one task."""
     context.asked()
-    found = find(context, task_id)
+    info = find(context, task_id)
     rules = []
-    if not found.state.terminal:
+    if not info.state.terminal:
         with context.part("what it waits for"):
-            rules = reasons(context.store, found)
+            rules = reasons(context.store, info)
     checkpoints: list[Checkpoint] = []
     activity = None
     with context.part("its checkpoints"):
-        activity = activities(context.store, [found]).get(found.id)
-        checkpoints = list_checkpoints(context.store, found)
+        activity = activities(context.store, [info]).get(info.id)
+        checkpoints = list_checkpoints(context.store, info)
     lines: list[LogLine] = []
     with context.part("its log"):
-        lines = stored_log.read(context.store, found.id)
-    is_suspended = any(one.waiting for one in checkpoints)
-    is_delayed = found.state in (TaskState.SCHEDULED, TaskState.RETRYING) and not is_suspended
+        lines = stored_log.read(context.store, info.id)
+    is_suspended = any(checkpoint.waiting for checkpoint in checkpoints)
+    is_delayed = info.state in (TaskState.SCHEDULED, TaskState.RETRYING) and not is_suspended
     holding = next((rule for rule in rules if rule.rule is not None), None)
-    parts = list(stretches(found, context.now))
-    trace = found.headers.get("traceparent", "").split("-")
+    parts = list(stretches(info, context.now))
+    trace = info.headers.get("traceparent", "").split("-")
     return Page(
         "task.html",
-        found.handler,
+        info.handler,
         {
-            "task": found,
+            "task": info,
             "rules": rules,
-            "remedies": remedies(context, found, rules),
-            "alike": _alike(context, found) if found.state is TaskState.FAILED else None,
+            "remedies": remedies(context, info, rules),
+            "alike": _alike(context, info) if info.state is TaskState.FAILED else None,
             "holding": holding,
-            "sentence": _ended(found, context) if holding is None else sentence(holding.text),
+            "sentence": _ended(info, context) if holding is None else sentence(holding.text),
             "stretches": parts,
             "kinds": {part.kind for part in parts},
-            "end": found.finished_at or context.now,
-            "arguments": context.arguments(found, "\n"),
-            "result": None if found.result is None else as_json(context.result(found)),
-            "checkpoints": [(one, _value(one, context)) for one in checkpoints[-MAX_CHECKPOINTS:]],
+            "end": info.finished_at or context.now,
+            "arguments": context.arguments(info, "\n"),
+            "result": None if info.result is None else as_json(context.result(info)),
+            "checkpoints": [(checkpoint, _value(checkpoint, context)) for checkpoint in checkpoints[-MAX_CHECKPOINTS:]],
             "activity": activity,
             "checkpoint_count": len(checkpoints),
-            "log": [(attempt, list(own)) for attempt, own in groupby(lines, lambda line: line.attempt)][::-1],
+            "log": [
+                (attempt, list(attempt_lines)) for attempt, attempt_lines in groupby(lines, lambda line: line.attempt)
+            ][::-1],
             "can_run_now": is_delayed and can_end_delays(context.store),
-            "workflow": _workflow(found),
+            "workflow": _workflow(info),
             "trace": trace[1] if len(trace) == 4 else None,
             "trace_url": context.trace_url,
         },
@@ -92,13 +94,13 @@ def _value(checkpoint: Checkpoint, context: PageContext) -> str:
     return MASK if context.hide.search(checkpoint.name) else as_line(redacted(checkpoint.value, context.hide))
 
 
-def _alike(context: PageContext, found: TaskInfo) -> Group | None:
+def _alike(context: PageContext, info: TaskInfo) -> Group | None:
     """Return the group of other tasks that failed in the same way, from the shared cache."""
-    kind = kind_of(found)
+    kind = kind_of(info)
     with context.part("similar failures"):
-        for group in context.groups.get(context.snapshot, found.queue).groups:
+        for group in context.groups.get(context.snapshot, info.queue).groups:
             if group.kind in (kind, kind._replace(message=None)):
-                counted = (found.finished_at or 0) <= group.last
+                counted = (info.finished_at or 0) <= group.last
                 return replace(group, tasks=group.tasks - counted)
     return None
 
@@ -111,50 +113,50 @@ _ENDS = {
 }
 
 
-def _ended(found: TaskInfo, context: PageContext) -> str:
-    if not found.state.terminal:  # its rules could not be read
-        return f"It is {found.state.lower()}."
-    tries = f", after {count(found.attempt, 'attempt')}" if found.state is TaskState.FAILED else ""
-    error = "" if found.error is None else f": {found.error}"
-    at = clock(found.finished_at, context.zone, context.now)
-    return f"{_ENDS[found.state]} at {at}{tries}{error}"
+def _ended(info: TaskInfo, context: PageContext) -> str:
+    if not info.state.terminal:  # its rules could not be read
+        return f"It is {info.state.lower()}."
+    tries = f", after {count(info.attempt, 'attempt')}" if info.state is TaskState.FAILED else ""
+    error = "" if info.error is None else f": {info.error}"
+    at = clock(info.finished_at, context.zone, context.now)
+    return f"{_ENDS[info.state]} at {at}{tries}{error}"
 
 
 def find(context: PageContext, task_id: str) -> TaskInfo:
     """Return the task with this id. Raise Refused if it does not exist."""
-    found = context.store.get([check_id(task_id)])[0]
-    if found is None:
+    info = context.store.get([check_id(task_id)])[0]
+    if info is None:
         raise Refused(404, GONE)
-    return found
+    return info
 
 
 def part(context: PageContext, task_id: str, name: str) -> Response:
     """Return a task's complete arguments or result as a text download."""
-    found = find(context, task_id)
-    args, kwargs = context.call(found)
-    value = {"args": args, "kwargs": kwargs} if name == "arguments" else context.result(found)
-    headers = {"content-disposition": f'attachment; filename="{found.id}-{name}.txt"'}
+    info = find(context, task_id)
+    args, kwargs = context.call(info)
+    value = {"args": args, "kwargs": kwargs} if name == "arguments" else context.result(info)
+    headers = {"content-disposition": f'attachment; filename="{info.id}-{name}.txt"'}
     return Response(body=mask_secrets(as_json(value)).encode(), kind="text/plain; charset=utf-8", headers=headers)
 
 
-def _workflow(found: TaskInfo) -> str | None:
-    if found.returned is not None:
-        return found.id
-    return found.id if is_step(found.id) and workflow_of(found.id) else None
+def _workflow(info: TaskInfo) -> str | None:
+    if info.returned is not None:
+        return info.id
+    return info.id if is_step(info.id) and workflow_of(info.id) else None
 
 
-def stretches(found: TaskInfo, now: int) -> Iterator[Stretch]:
+def stretches(info: TaskInfo, now: int) -> Iterator[Stretch]:
     """Yield the segments of a task's timeline, from its enqueue until it finished or until now."""
-    begin, end = found.created_at, found.finished_at or now
+    begin, end = info.created_at, info.finished_at or now
     length = max(1, end - begin)
 
     def stretch(kind: str, since: int, until: int) -> Stretch:
-        since, until = (min(max(moment, begin), end) for moment in (since, until))
+        since, until = (min(max(timestamp, begin), end) for timestamp in (since, until))
         width = max(0.0 if kind in ("wait", "delay") else NARROWEST, (until - since) / length * WIDTH)
         return Stretch(kind, min((since - begin) / length * WIDTH, WIDTH - width), width)
 
     at = begin
-    for attempt in found.attempts:
+    for attempt in info.attempts:
         started = attempt.started_at or attempt.ended_at
         yield stretch("wait", at, started)
         yield stretch("lost" if attempt.outcome == "lease expired" else "ran", started, attempt.ended_at)
@@ -162,11 +164,11 @@ def stretches(found: TaskInfo, now: int) -> Iterator[Stretch]:
         if attempt.again_at is not None and attempt.again_at < UNKNOWN:
             yield stretch("delay", at, attempt.again_at)
             at = min(attempt.again_at, end)
-    if found.state is TaskState.SUCCEEDED and found.started_at is not None:
-        yield stretch("wait", at, found.started_at)
-        yield stretch("ok", found.started_at, end)
-    elif found.state is TaskState.RUNNING and found.started_at is not None:
-        yield stretch("wait", at, found.started_at)
-        yield stretch("runs", found.started_at, end)
-    elif found.finished_at is None:
+    if info.state is TaskState.SUCCEEDED and info.started_at is not None:
+        yield stretch("wait", at, info.started_at)
+        yield stretch("ok", info.started_at, end)
+    elif info.state is TaskState.RUNNING and info.started_at is not None:
+        yield stretch("wait", at, info.started_at)
+        yield stretch("runs", info.started_at, end)
+    elif info.finished_at is None:
         yield stretch("wait", at, end)

@@ -27,8 +27,10 @@ MAX_CHOICES = 500
 
 def tasks(context: PageContext) -> Page:
     """List the tasks that match the filters, as far as one bounded scan gets."""
-    asked = context.asked(*FILTERS, "after", "examined")
-    filters = {name: restore_invisible(asked[name].strip()) for name in FILTERS if asked.get(name, "").strip()}
+    parameters = context.asked(*FILTERS, "after", "examined")
+    filters = {
+        name: restore_invisible(parameters[name].strip()) for name in FILTERS if parameters.get(name, "").strip()
+    }
     query = task_query(
         context.store,
         state=filters.get("state", ()),
@@ -42,32 +44,32 @@ def tasks(context: PageContext) -> Page:
         handlers=context.app.handlers,
         hide=context.hide,
     )
-    find = dataclasses.replace(query._find, limit=PAGE_SIZE, after=asked.get("after"))
-    found: list[TaskInfo] = []
+    find = dataclasses.replace(query._find, limit=PAGE_SIZE, after=parameters.get("after"))
+    matches: list[TaskInfo] = []
     cursor, examined, unavailable = None, 0, None
     try:
         if "q" in filters:
             size = NEXT_SEARCH_SIZE if find.after else FIRST_SEARCH_SIZE
             max_limit = getattr(context.app.store, "max_page_size", None)
-            found, cursor, examined = search_page(context.store.find, find, query._selects, size, max_limit)
+            matches, cursor, examined = search_page(context.store.find, find, query._selects, size, max_limit)
         else:
             seconds = NEXT_SCAN_SECONDS if find.after else FIRST_SCAN_SECONDS
-            found, cursor, examined = scan(context.store, find, query._selects, seconds)
+            matches, cursor, examined = scan(context.store, find, query._selects, seconds)
     except ConfigError as error:  # RabbitMQ without a state database
         unavailable = str(error)
     text = filters.get("q", "").lower()
-    before = asked.get("examined", "")
+    before = parameters.get("examined", "")
     names = {name for queue in context.snapshot.queues for name in queue.by_handler} | {*context.app.handlers}
     activity_of: dict[str, str] = {}
     with context.part("what the tasks wait for"):
-        activity_of = activities(context.store, found)
-    words = {
+        activity_of = activities(context.store, matches)
+    variables = {
         "activities": activity_of,
         "filters": filters,
-        "tasks": sorted(found, key=lambda task: (task.created_at, task.id), reverse=True),
-        "arguments": {task.id: context.arguments(task) for task in found},
+        "tasks": sorted(matches, key=lambda task: (task.created_at, task.id), reverse=True),
+        "arguments": {task.id: context.arguments(task) for task in matches},
         "cursor": cursor,
-        "full": len(found) >= PAGE_SIZE,
+        "full": len(matches) >= PAGE_SIZE,
         "first": find.after is None,
         "examined": examined + (int(before) if before.isascii() and before.isdigit() and len(before) < 16 else 0),
         "unavailable": unavailable,
@@ -76,7 +78,7 @@ def tasks(context: PageContext) -> Page:
         "similar": [queue.name for queue in context.snapshot.queues if text and queue.name.lower().startswith(text)],
         "handlers": sorted(names - {ROOT})[:MAX_CHOICES],
     }
-    return Page("tasks.html", "Tasks", words, "/tasks")
+    return Page("tasks.html", "Tasks", variables, "/tasks")
 
 
 def _time(context: PageContext, filters: dict[str, str], name: str) -> datetime | None:
@@ -84,7 +86,7 @@ def _time(context: PageContext, filters: dict[str, str], name: str) -> datetime 
     if name not in filters:
         return None
     try:
-        given = datetime.fromisoformat(filters[name])
+        parsed = datetime.fromisoformat(filters[name])
     except ValueError:
         raise Refused(400, f"{name} is not a time such as 2026-03-04T09:30") from None
-    return given if given.tzinfo else given.replace(tzinfo=context.zone)
+    return parsed if parsed.tzinfo else parsed.replace(tzinfo=context.zone)

@@ -13,12 +13,12 @@ def workers(context: PageContext) -> Page:
     """Show the workers."""
     context.asked()
     snapshot = context.snapshot
-    words = {
+    variables = {
         "workers": sorted(snapshot.workers, key=lambda worker: (worker.host, worker.id)),
         "slots": sum(worker.concurrency for worker in snapshot.workers),
         "running": sum(worker.running for worker in snapshot.workers),
         "paces": context.history.paces,
         "late": LATE,
-        "queues": [one for one in order(snapshot) if one.queue.running or one.queue.ready],
+        "queues": [entry for entry in order(snapshot) if entry.queue.running or entry.queue.ready],
     }
-    return Page("workers.html", "Workers", words, "/workers")
+    return Page("workers.html", "Workers", variables, "/workers")

@@ -60,26 +60,26 @@ class Graph(NamedTuple):
 def workflows(context: PageContext) -> Page:
     """List the unfinished and failed workflows."""
     context.asked()
-    places = [(queue.name, TaskState.WAITING) for queue in context.snapshot.queues if ROOT in queue.by_handler]
-    places += [(queue.name, TaskState.FAILED) for queue in context.snapshot.queues if queue.dead]
-    found = [
+    listings = [(queue.name, TaskState.WAITING) for queue in context.snapshot.queues if ROOT in queue.by_handler]
+    listings += [(queue.name, TaskState.FAILED) for queue in context.snapshot.queues if queue.dead]
+    pages = [
         context.store.line(Line(queue=queue, state=state, handler=ROOT, limit=SHOWN, look=COUNTED, brief=True))
-        for queue, state in places[:MAX_LISTINGS]
+        for queue, state in listings[:MAX_LISTINGS]
     ]
-    tasks = {task.id: task for page in found for task in page.tasks}
-    more = len(places) > MAX_LISTINGS or any(page.cursor is not None for page in found)
+    tasks = {task.id: task for page in pages for task in page.tasks}
+    has_more = len(listings) > MAX_LISTINGS or any(page.cursor is not None for page in pages)
     if isinstance(context.store, Workflows) and context.store.capabilities.waiting:
         query = workflow_query(context.store, (TaskState.WAITING, TaskState.FAILED))
         returned = scan(context.store, query._find, query._selects, SCAN_SECONDS)  # no index has these
         tasks |= {task.id: task for task in returned.tasks}
-        more |= returned.cursor is not None
+        has_more |= returned.cursor is not None
     roots = sorted(tasks.values(), key=lambda task: task.created_at, reverse=True)
-    words = {
+    variables = {
         "roots": roots[:SHOWN],
         "names": names_of(context.store, roots[:SHOWN]),
-        "more": more or len(roots) > SHOWN,
+        "more": has_more or len(roots) > SHOWN,
     }
-    return Page("workflows.html", "Workflows", words, "/workflows")
+    return Page("workflows.html", "Workflows", variables, "/workflows")
 
 
 def workflow(context: PageContext, task_id: str) -> Page:
@@ -96,10 +96,10 @@ def workflow(context: PageContext, task_id: str) -> Page:
         failed = list(islice((step for step in steps if step.state is TaskState.FAILED), MAX_FAILED + 1))
     except (TaskNotFound, ConfigError) as error:
         raise Refused(404, str(error)) from None
-    words: dict[str, object] = {"root": root, "graph": arranged(boxes), "more": max(0, len(stages) - MAX_STAGES)}
-    words |= {"failed": failed[:MAX_FAILED], "more_failed": len(failed) > MAX_FAILED or last > MAX_SEARCHED}
-    words |= {"arguments": {step.id: context.arguments(step) for step in failed}, "number_of": number_of}
-    return Page("workflow.html", f"Workflow {names_of(context.store, [root])[root.id]}", words, "/workflows")
+    variables: dict[str, object] = {"root": root, "graph": arranged(boxes), "more": max(0, len(stages) - MAX_STAGES)}
+    variables |= {"failed": failed[:MAX_FAILED], "more_failed": len(failed) > MAX_FAILED or last > MAX_SEARCHED}
+    variables |= {"arguments": {step.id: context.arguments(step) for step in failed}, "number_of": number_of}
+    return Page("workflow.html", f"Workflow {names_of(context.store, [root])[root.id]}", variables, "/workflows")
 
 
 def _box(context: PageContext, workflow: str, stage: Stage) -> Box:
@@ -109,7 +109,7 @@ def _box(context: PageContext, workflow: str, stage: Stage) -> Box:
     counts = ", ".join(f"{count:,} {state.lower()}" for state, count in states.most_common())
     worst = next(state for state in _WORST if states[state])
     waiting = steps[0] if worst is TaskState.WAITING else None
-    shown = next(step for step in steps if step.state is worst)
+    worst_step = next(step for step in steps if step.state is worst)
     handlers = sorted({step.handler for step in steps})
     return Box(
         stage=stage,
@@ -117,7 +117,7 @@ def _box(context: PageContext, workflow: str, stage: Stage) -> Box:
         steps=f"step {stage.first:,}" if stage.first == stage.last else f"steps {stage.first:,} to {stage.last:,}",
         looks=worst,
         counts=counts if stage.last - stage.first < COUNTED else f"{counts} of the first {COUNTED:,}",
-        link=context.url(f"/tasks/{shown.id}"),
+        link=context.url(f"/tasks/{worst_step.id}"),
         waits=None if waiting is None else why(context.store, waiting),
         x=0,
         y=0,
