@@ -212,7 +212,7 @@ class PollResult(NamedTuple):
 
 
 def decide_due(store: Store, min_lateness: int = 0) -> PollResult:
-    """Process one batch of schedules that have been due for at least ``min_lateness`` microseconds, and enqueue their tasks."""
+    """Enqueue the tasks of one batch of schedules that have been due for at least ``min_lateness`` microseconds."""
     schedules = scheduling(store)
     due = schedules.due_schedules(LookForDue(late=min_lateness, horizon=_HORIZON, limit=BATCH))
     writes = _decided(store, due.rows, due.now) if due.rows else []

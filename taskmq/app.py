@@ -838,7 +838,8 @@ class App:
                     self._unregister(old)
         if conflicting_name is not None:
             raise ConfigError(
-                f"two handlers are named {conflicting_name!r}, {qualified_name(self._handlers[conflicting_name].function)} and "
+                f"two handlers are named {conflicting_name!r}, "
+                f"{qualified_name(self._handlers[conflicting_name].function)} and "
                 f"{qualified_name(function)}: rename one of them with @app.task(name=…)"
             )
         return task

@@ -32,8 +32,8 @@ class QueueRank(NamedTuple):
     def is_uncertain(self, leader: float, has_expired_tasks: bool) -> bool:
         """Return whether the queue's rank depends on the level's leader, which only a claim can determine.
 
-        ``leader`` is the largest service of any queue that may be unable to start a task. ``has_expired_tasks`` says that some tasks
-        are about to expire, which may empty their queues.
+        ``leader`` is the largest service of any queue that may be unable to start a task. ``has_expired_tasks`` says
+        that some tasks are about to expire, which may empty their queues.
         """
         return (has_expired_tasks or leader > self.top) and self.service < max(leader, self.top) - CATCH_UP
 

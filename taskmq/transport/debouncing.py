@@ -92,7 +92,7 @@ class Collapsed:
         holder_of: Callable[[Message], Holder | None],
         now: int,
     ) -> None:
-        """``existing_ids`` has the ids of stored tasks. ``holder_of`` returns the holder of a debounced message's key."""
+        """``existing_ids`` are those of stored tasks. ``holder_of`` returns the holder of a debounce key."""
         self.messages: list[Message] = []
         self.replaced: set[str] = set()
         self.bodies: dict[str, bytes] = {}

@@ -102,7 +102,8 @@ def follow(
 ) -> tuple[StoredConfig, list[Difference]]:
     """Return the settings to store when a worker starts whose app wants ``declared``, and the differences.
 
-    ``previous`` is None for a queue that was never configured. ``keep_order`` leaves ``order`` and ``aging_step`` alone.
+    ``previous`` is None for a queue that was never configured. ``keep_order`` leaves ``order`` and ``aging_step``
+    alone.
     """
     if previous is None:
         if not keep_order:

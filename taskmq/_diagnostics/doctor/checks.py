@@ -155,7 +155,8 @@ def partitions(facts: Facts) -> Iterator[Finding]:
     for queue, stopped in facts.stopped.items():
         held_partitions = [partition for partition in stopped if partition.held_by is not None]
         if held_partitions:
-            problem = f"{_named(held_partitions, queue)} stopped at a failed task, with {counted(_waiting(held_partitions), 'task')} behind"
+            backlog = counted(_waiting(held_partitions), "task")
+            problem = f"{_named(held_partitions, queue)} stopped at a failed task, with {backlog} behind"
             fix = f"fix the cause, then taskmq partition release (or skip); see taskmq partition list {queue} --stopped"
             yield _finding("error" if _waiting(held_partitions) else "warning", "partitions", problem, fix, queue)
         paused = [

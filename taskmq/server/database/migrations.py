@@ -92,7 +92,8 @@ def status(url: str) -> Status:
     migration_status = Status(open_schema(url).status(), _steps(url).status())
     if migration_status.current > LATEST:
         raise NewerDatabase(
-            f"the database is at version {migration_status.current:06d}, this taskmq supports {LATEST:06d}: upgrade taskmq"
+            f"the database is at version {migration_status.current:06d}, this taskmq supports {LATEST:06d}: "
+            "upgrade taskmq"
         )
     if (migration_status.store.found or 0) > migration_status.store.needed:
         has, needed = migration_status.store.found, migration_status.store.needed

@@ -83,7 +83,7 @@ def matching(name: str, pattern: re.Pattern[str], description: str) -> Param:
 
 
 def text(name: str, max_bytes: int) -> Param:
-    """Define a string parameter of at most ``max_bytes`` bytes. Control characters are invalid in keys and some stores."""
+    """Define a string parameter of at most ``max_bytes`` bytes. Keys and some stores forbid control characters."""
 
     def read(value: str) -> str:
         if not 1 <= len(value.encode()) <= max_bytes or _CONTROL.search(value):

@@ -335,7 +335,7 @@ class Record:
         return state_in_wait(self.available_at(), self.cold.get(b"r"), now)
 
     def message(self, task_id: str, key_value: bytes | None, now: int) -> Message:
-        """Return the message that recreates this task in another store. ``key_value`` is its idempotency key's value."""
+        """Return the message that recreates this task in another store. ``key_value`` is its idempotency record."""
         cold, strings = self.cold, self.texts
         holder, digest, until = (key_value or b"\n\n").decode().split("\n")
         holds_key = holder == task_id

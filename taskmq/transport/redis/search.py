@@ -60,7 +60,7 @@ class RedisFinding(RedisTagIndex):
     def _first_matches(
         self, candidates: Iterator[tuple[str, str]], params: Find, now: int, scan_limit: int | None
     ) -> Found:
-        """Return a page of matches among the first ``scan_limit`` (queue, id) pairs, which are sorted by descending id."""
+        """Return a page of matches among the first ``scan_limit`` (queue, id) pairs, sorted by descending id."""
         text = None if params.text is None else params.text.encode()
         bounded = islice(candidates, scan_limit)
         matches: list[tuple[str, str]] = []

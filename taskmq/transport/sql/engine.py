@@ -233,8 +233,8 @@ class Engine(Protocol):
     def rank_queues(self, queues: Sequence[str], maximum: int, now: int, *, accepts_all_tasks: bool) -> Found:
         """Rank a large set of queues and return the first ``maximum`` in serving order.
 
-        ``accepts_all_tasks`` means that the claim accepts every task. If ``maximum`` queues have work, anything due after ``now``
-        may be omitted.
+        ``accepts_all_tasks`` means that the claim accepts every task. If ``maximum`` queues have work, anything due
+        after ``now`` may be omitted.
         """
         ...
 

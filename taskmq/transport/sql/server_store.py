@@ -86,8 +86,8 @@ class SqlServing(SqlInspect):
         for kind in PLACES:
             with suppress(ConfigError):  # an older database without this table
                 namespaces.update(
-                    self._engine.read(lambda queries, kind=kind: queries.due_places(kind, self._clock.now()))
-                )  # type: ignore[misc]
+                    self._engine.read(lambda queries, kind=kind: queries.due_places(kind, self._clock.now()))  # type: ignore[misc]
+                )
         return namespaces
 
     def enforce_quotas(self, quotas: Collection[str]) -> None:

@@ -134,6 +134,11 @@ def sleep():
 
 
 @task
+def sleep_without_soft_limit():
+    time.sleep(60)
+
+
+@task
 def crash():
     os._exit(3)
 

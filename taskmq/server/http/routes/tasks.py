@@ -42,7 +42,7 @@ def _itself(store: ServingStore, task_id: str) -> TaskInfo | None:
 
 
 async def find(call: Call, scopes: Scopes, read_task: Look = _itself) -> TaskInfo:
-    """Return the task of the path, or the one that ``read_task`` derives from it; raise NOT_FOUND or PERMISSION_DENIED."""
+    """Return the task that ``read_task`` derives from the id in the path. Raise NOT_FOUND or PERMISSION_DENIED."""
     task_id = call.path["task_id"]
 
     def work() -> TaskInfo | None:

@@ -171,7 +171,7 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
 
 
 def connect(settings: Settings, read_timeout: float | None = None) -> MysqlConnection:
-    """Open a connection with the session settings that the statements need. ``read_timeout`` is the read timeout."""
+    """Open a connection with the session settings that the statements need."""
     driver = settings.driver
 
     def enter() -> MysqlConnection:

@@ -105,7 +105,7 @@ class Driver(Protocol):
     """The packages of async drivers that raise the same errors."""
 
     def connect(self, parameters: Mapping[str, Any], tls: Tls, read_timeout: float | None) -> MysqlConnection:
-        """Open an autocommit connection with multi-statement support. ``read_timeout`` is the read timeout in seconds."""
+        """Open an autocommit connection with multi-statement support. ``read_timeout`` is in seconds."""
         ...
 
     def allow(self, connection: Any, read_timeout: float) -> None:

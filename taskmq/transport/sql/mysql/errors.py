@@ -113,7 +113,8 @@ def refused(error: Exception, server_name: str) -> TaskMQError:
         return RecoverableConfigError(f"{server_name}: {detail}; create it: CREATE DATABASE, then taskmq migrate up")
     if code == 2026 or "CERTIFICATE_VERIFY_FAILED" in detail:
         return RecoverableConfigError(
-            f"{server_name}: no connection with TLS: {detail}; ssl_ca=FILE names the CA of the server's certificate, and "
+            f"{server_name}: no connection with TLS: {detail}; "
+            "ssl_ca=FILE names the CA of the server's certificate, and "
             "ssl_verify_identity=off accepts a certificate for another host"
         )
     return ServerUnreachable(f"{server_name}: no connection: {detail}")

@@ -60,8 +60,8 @@ def driver_connection(
 ) -> Any:
     """Return the driver's connection, given that or a wrapper from SQLAlchemy or Django.
 
-    Raises InvalidArgument unless ``accepts`` is true for it, or it belongs to one of ``async_drivers``. ``expected_type``
-    describes the expected connection in the message.
+    Raises InvalidArgument unless ``accepts`` is true for it, or it belongs to one of ``async_drivers``.
+    ``expected_type`` describes the expected connection in the message.
     """
     if is_async(user_connection):
         raise InvalidArgument(f"a connection that is an {_name(user_connection)} {_ADVICE}")

@@ -59,8 +59,8 @@ def check_batch(
 ) -> CheckedBatch:
     """Separate new messages from duplicates. Raise IdempotencyConflict if a key is taken by different content.
 
-    ``existing_ids`` has the task ids that already exist, because a batch may be resent. ``claimed`` has the expiry times of
-    the keys that a claim may have released. Debounced messages must have been collapsed, and are all accepted.
+    ``existing_ids`` has the task ids that already exist, because a batch may be resent. ``claimed`` has the expiry
+    times of the keys that a claim may have released. Debounced messages must have been collapsed, and are all accepted.
     """
     existing_ids, holders, claimed = set(existing_ids), dict(holders), dict(claimed)
     batch, conflicts = CheckedBatch([], [], []), []

@@ -241,7 +241,7 @@ class QueueRanker:
         return [*{line.name for line in ranking.first}.union(name for name, _, _ in ranking.others)]
 
     def rank(self, query: Query, names: Sequence[str], maximum: int, *, accepts_all_tasks: bool) -> Found:
-        """Rank these queues and return the first ``maximum``. ``accepts_all_tasks`` means that the claim accepts every task."""
+        """Rank these queues and return the first ``maximum``. ``accepts_all_tasks`` describes the claim."""
         subscription = self._numbers(query, names)
         while True:
             newest, candidates = (
