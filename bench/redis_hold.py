@@ -98,7 +98,7 @@ class Watched:
 
         def run_timed(calls: Sequence[ScriptCall], *, again: bool = False) -> list[Any]:
             before = self._cpu()
-            replies = run_scripts(calls, again=again)
+            replies = run_scripts(calls, idempotent=again)
             durations.append((self._cpu() - before) * 1e3)
             return replies
 

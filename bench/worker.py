@@ -23,7 +23,7 @@ def measure(store: str, tasks: int) -> None:
             store, tasks, "--pool", "processes", "--concurrency", "2"
         ),
         "four workers, threads": lambda: work(store, tasks, count=4),
-        "four workers, a queue with `max_running=8`": lambda: work(store, tasks // 20, count=4, limit=8),
+        "four workers, a queue with `max_running=8`": lambda: work(store, tasks // 20, count=4, most=8),
     }
     figures: dict[str, list[Worked]] = {name: [] for name in ways}
     for _ in range(ROUNDS):

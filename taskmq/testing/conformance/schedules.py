@@ -125,7 +125,7 @@ def schedules_that_are_due_are_found(kit: Kit) -> None:
         return [row.name for row in due_schedules.rows], due_schedules.next_at
 
     assert read_due() == (["late", "due", "far"], kit.now + 5 * SECOND)
-    assert read_due(late=5)[0] == ["late", "far"]
+    assert read_due(min_lateness=5)[0] == ["late", "far"]
     assert read_due(limit=1)[0] == ["late"]
     kit.advance(5)
     assert read_due() == (["late", "due", "soon", "far"], rows[3].due_at)
