@@ -66,6 +66,8 @@ class Capabilities:
     """The store applies ``Reserve.batches``."""
     lists_claims: bool = False
     """A running task that ``find`` returns can be settled, with its ``seq`` as the delivery's token."""
+    topics: bool = False
+    """``Checkpoints`` has topics, waits for several keys, rejected messages and renewed retry budgets."""
 
 
 # ── publish ──────────────────────────────────────────────────────────────────────────────────────────────────────────

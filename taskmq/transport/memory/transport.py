@@ -58,7 +58,7 @@ class MemoryTransport(MemoryCheckpoints, MemoryMoving):
 
     name = "memory"
     capabilities = Capabilities(
-        durable=False, shared=False, reruns=True, debounce=True, batches=True, lists_claims=True
+        durable=False, shared=False, reruns=True, debounce=True, batches=True, lists_claims=True, topics=True
     )
     limitations: Mapping[str, str] = {}
 

@@ -97,7 +97,9 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisMovi
     """A store in Redis or Valkey."""
 
     name = "redis"
-    capabilities = Capabilities(durable=True, shared=True, reruns=True, debounce=True, batches=True, lists_claims=True)
+    capabilities = Capabilities(
+        durable=True, shared=True, reruns=True, debounce=True, batches=True, lists_claims=True, topics=True
+    )
     limitations: Mapping[str, str] = {}
 
     max_batch_bytes = 4 << 20

@@ -70,7 +70,9 @@ class ServerEngine(ABC, Generic[C]):
     """
 
     name: str
-    capabilities = Capabilities(durable=True, shared=True, reruns=True, debounce=True, batches=True, lists_claims=True)
+    capabilities = Capabilities(
+        durable=True, shared=True, reruns=True, debounce=True, batches=True, lists_claims=True, topics=True
+    )
     batch: ClassVar[int] = SHARED_BATCH
     plain: ClassVar[bool] = True
     fast: ClassVar[bool] = False

@@ -93,7 +93,9 @@ class SqliteEngine:
     batch = BATCH
     plain = fast = False
     restart = 0.0
-    capabilities = Capabilities(durable=True, shared=True, reruns=True, debounce=True, batches=True, lists_claims=True)
+    capabilities = Capabilities(
+        durable=True, shared=True, reruns=True, debounce=True, batches=True, lists_claims=True, topics=True
+    )
 
     def __init__(self, settings: Settings, namespace: str, clock: Clock | None = None) -> None:
         if sqlite3.sqlite_version_info < MIN_SQLITE_VERSION:
