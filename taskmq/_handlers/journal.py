@@ -36,8 +36,8 @@ log = logging.getLogger("taskmq.worker")
 
 FLUSH_INTERVAL = 1.0
 """Seconds between two writes of a task's cursors and other deferred values."""
-MAX_OUTAGE = 60.0
-"""Seconds for which a store call is retried while the store is unreachable, unless the lease is shorter."""
+MAX_WAIT = 60.0
+"""Seconds for which a call is retried while the store is full or locked, unless the lease is shorter."""
 FIRST_RETRY_DELAY, MAX_RETRY_DELAY = 0.05, 1.0
 
 enclosing_steps: ContextVar[tuple[object, ...]] = ContextVar("taskmq.steps", default=())
@@ -87,7 +87,7 @@ class Journal:
         self,
         runtime: Runtime,
         delivery: Delivery,
-        must_stop: Callable[[], bool] = bool,
+        must_stop: Callable[[], bool] = lambda: True,  # without a handler, nothing waits for the end of an outage
         on_load: Callable[[Mapping[str, str]], object] = bool,
     ) -> None:
         self.runtime = runtime
@@ -207,16 +207,33 @@ class Journal:
         return self.retrying(lambda: store.load_checkpoints([self.delivery.id], key)[0])
 
     def retrying(self, call: Callable[[], T]) -> T:
-        """Repeat a store call while the store is unreachable or full, for as long as the lease can last."""
-        began, failures = time.monotonic(), 0
+        """Repeat a store call until an outage is over, or the attempt must stop.
+
+        A store that answers other calls has no outage. It may be full, or locked by the handler's own transaction, so
+        waiting could last forever. A retryable error is then raised after one lease, and any other after two tries.
+        """
+        max_wait = min(self.delivery.lease / SECOND, MAX_WAIT)
+        began, failures, is_last_try = time.monotonic(), 0, False
         while True:
             try:
                 return call()
-            except TransportError as error:
-                if not error.retryable or time.monotonic() >= began + min(self.delivery.lease / SECOND, MAX_OUTAGE):
+            except (TransportError, ConfigError) as error:
+                if is_last_try:
                     raise
-            failures += 1
-            time.sleep(min(exponential(failures, FIRST_RETRY_DELAY), MAX_RETRY_DELAY))
+                is_overdue = not error.retryable or time.monotonic() >= began + max_wait
+            if is_overdue and (self._is_store_available() or self._must_stop()):
+                is_last_try = True  # the outage may have ended since the call
+            else:
+                failures += 1
+                time.sleep(min(exponential(failures, FIRST_RETRY_DELAY), MAX_RETRY_DELAY))
+
+    def _is_store_available(self) -> bool:
+        """Return whether the store answers the call that the worker's readiness probe makes."""
+        try:
+            self.runtime.store().workers()
+        except (TransportError, ConfigError):
+            return False
+        return True
 
     # ── writing ──
 

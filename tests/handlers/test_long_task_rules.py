@@ -8,6 +8,7 @@ import threading
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from functools import partial
 
 import pytest
 
@@ -169,9 +170,56 @@ def test_result_that_cannot_be_stored_fails_the_task_even_if_caught(app):
         assert "checkpoint 'charge' cannot be stored" in handle.info().error
 
 
-def test_outage_after_a_step_is_not_taken_for_its_failure(app, monkeypatch):
-    monkeypatch.setattr(journal, "MAX_OUTAGE", 0)
-    calls, outages = [], [TransportUnavailable("restarting")]
+def break_store(monkeypatch, store, error, has_ended):
+    """Make the calls of a long task raise ``error`` until ``has_ended`` returns True for the number of failures."""
+    failures = []
+
+    def call_or_fail(method, *args):
+        if not has_ended(len(failures)):
+            failures.append(method)
+            raise error
+        return method(*args)
+
+    monkeypatch.setattr(journal, "MAX_WAIT", 0)
+    monkeypatch.setattr(journal, "MAX_RETRY_DELAY", 0)
+    for name in ("save_checkpoints", "load_checkpoints", "workers"):
+        monkeypatch.setattr(store, name, partial(call_or_fail, getattr(store, name)))
+
+
+@pytest.mark.parametrize("error", [TransportUnavailable("restarting"), ConfigError("the password is wrong")])
+@pytest.mark.parametrize("last_call", ["checkpoint", "emit"])
+def test_outage_longer_than_the_lease_costs_no_attempt_and_no_event(app, monkeypatch, error, last_call):
+    calls = []
+
+    @app.task(retry=Retry(max_attempts=1))
+    def order():
+        break_store(monkeypatch, app.store, error, lambda failures: failures == 9)
+        current().emit("shipping")
+        if last_call == "checkpoint":
+            current().checkpoint("ship", calls.append, "ship")
+
+    with Sandbox(app):
+        handle = order.enqueue()
+        handle.result()
+        assert [event.value for event in handle.events()] == ["shipping"]
+        assert calls == ["ship"] * (last_call == "checkpoint")
+
+
+def test_wait_for_the_end_of_an_outage_ends_when_the_attempt_must_stop(app, monkeypatch):
+    @app.task(retry=Retry(max_attempts=1))
+    def order():
+        break_store(monkeypatch, app.store, TransportUnavailable("restarting"), lambda failures: failures == 100)
+        current().checkpoint("ship", setattr, current(), "cancelled", True)
+
+    with Sandbox(app) as tasks:
+        handle = order.enqueue()
+        tasks.run(raise_errors=False)
+        assert "restarting" in handle.info().error
+
+
+def test_failed_write_after_a_step_is_not_taken_for_its_failure(app, monkeypatch):
+    monkeypatch.setattr(journal, "MAX_WAIT", 0)
+    calls, outages = [], [TransportUnavailable("locked")] * 2
 
     @app.task
     def order():
