@@ -43,7 +43,8 @@ def tokens(rate: Rate, booked: int, now: int, windows: Sequence[Window] = ()) ->
 
 def _window(rate: Rate, windows: Sequence[Window]) -> Window:
     empty = Window.of(rate)
-    return next((window for window in windows if (window.size, window.period) == (empty.size, empty.period)), empty)
+    by_period = {window.period: window for window in windows if window.size == empty.size}
+    return by_period.get(empty.period) or by_period.get(Window.legacy_period(rate), empty)._replace(period=empty.period)
 
 
 def count_start(rate: Rate, windows: Sequence[Window], now: int) -> list[Window]:

@@ -7,6 +7,9 @@ start may count for up to one slot too long, and never too briefly. There are as
 The slots are a hundredth wider than the period needs. A slot's starts therefore stop counting just before another slot
 ends, and the starts that replace them still fall into that slot. Otherwise a backlog would lose a slot in each period.
 
+A digit of 1 above the oldest slot marks this layout. Version 1.0.0 used other slot widths, and neither writes nor reads
+that digit. Without the digit, all starts count as if they were at ``last``.
+
 The Redis scripts have the same functions in ``lua/include/window.lua``.
 """
 
@@ -39,6 +42,11 @@ class Window(NamedTuple):
         margin = 0 if rate.count == 1 else min(rate.period_us // 120, MAX_MARGIN)
         return cls(rate.count, rate.period_us + margin)
 
+    @classmethod
+    def legacy_period(cls, rate: Rate) -> int:
+        """Return the period under which version 1.0.0 stored a key's window for this rate."""
+        return rate.period_us + (0 if rate.count == 1 else min(rate.period_us * 3 // 20, MAX_MARGIN))
+
     @property
     def end(self) -> int:
         """Return the time from which no start counts."""
@@ -60,17 +68,20 @@ class Window(NamedTuple):
     def add(self, started: int, now: int) -> Window:
         """Return the window after this many more starts."""
         now = max(now, self.last)
-        current = now // _layout(self.size, self.period)[1]
+        slots, width = _layout(self.size, self.period)
+        current, marker = now // width, (self.size + 1) ** slots
         retained_starts = sum(
             count * (self.size + 1) ** (current - slot) for slot, count, until in self._slots() if until > now
         )
-        return Window(self.size, self.period, retained_starts + started, now)
+        return Window(self.size, self.period, marker + retained_starts + started, now)
 
     def _slots(self) -> list[tuple[int, int, int]]:
         """Return each used slot's number, its starts and the time until which they count, newest first."""
         slots, width = _layout(self.size, self.period)
         used_slots, packed_counts = [], self.starts
-        for slot in range(self.last // width, self.last // width - slots, -1):
+        newest, is_marked = self.last // width, self.starts >= (self.size + 1) ** slots
+        for age in range(slots):
+            slot = newest - age if is_marked else newest
             packed_counts, count = divmod(packed_counts, self.size + 1)
             if count:
                 used_slots.append((slot, count, min(self.last, (slot + 1) * width - 1) + self.period))

@@ -53,8 +53,11 @@ local function terms(of)
   if burst == 0 then burst = count end
   local up = (period or per) + count - 1
   local cost = (up - up % count) / count
-  period = period and limits.window.span(count, period)
-  return remember_terms(of, {n = n, maximum = n or burst, label = of, burst = burst, cost = cost, period = period})
+  return remember_terms(of, {
+    n = n, maximum = n or burst, label = of, burst = burst, cost = cost,
+    period = period and limits.window.span(count, period),
+    legacy_period = period and limits.window.legacy_span(count, period),
+  })
 end
 
 local function name_of_line(name, spec, n) return name .. '\t' .. I(spec) .. '\t' .. terms(n).label end
@@ -132,7 +135,8 @@ end
 -- Return the key's window for these terms, and its name.
 local function window_of(k, of)
   local name = I(of.burst) .. ',' .. I(of.period)
-  return k.windows[name] or {size = of.burst, period = of.period, starts = 0, last = 0}, name
+  local w = k.windows[name] or k.windows[I(of.burst) .. ',' .. I(of.legacy_period)] or {starts = 0, last = 0}
+  return {size = of.burst, period = of.period, starts = w.starts, last = w.last}, name
 end
 
 local function tokens_at(k, of, at)

@@ -8,6 +8,11 @@ local window = limits.window
 -- The period of a rate with its margin: Window.of.
 function window.span(size, period) return size == 1 and period or period + min(floor(period / 120), 500000) end
 
+-- Window.legacy_period.
+function window.legacy_span(size, period)
+  return size == 1 and period or period + min(floor(period * 3 / 20), 500000)
+end
+
 -- The number of slots and their width.
 function window.layout(w)
   local slots, base = 2, w.size + 1
@@ -19,7 +24,9 @@ end
 function window.slots(w)
   local slots, width = window.layout(w)
   local found, rest, newest = {}, w.starts, (w.last - w.last % width) / width
-  for slot = newest, newest - slots + 1, -1 do
+  local is_marked = w.starts >= (w.size + 1) ^ slots
+  for age = 0, slots - 1 do
+    local slot = is_marked and newest - age or newest
     local count = rest % (w.size + 1)
     rest = (rest - count) / (w.size + 1)
     if count > 0 then found[#found + 1] = {slot, count, min(w.last, (slot + 1) * width - 1) + w.period} end
@@ -46,8 +53,8 @@ end
 
 function window.add(w, started, at)
   at = max(at, w.last)
-  local _, width = window.layout(w)
-  local current, starts = (at - at % width) / width, started
+  local slots, width = window.layout(w)
+  local current, starts = (at - at % width) / width, (w.size + 1) ^ slots + started
   for _, slot in ipairs(window.slots(w)) do
     if slot[3] > at then starts = starts + slot[2] * (w.size + 1) ^ (current - slot[1]) end
   end
