@@ -408,3 +408,11 @@ def test_rejected_transaction_does_not_keep_workers_from_a_full_queue(place):
         work_off(place.app.store)
         assert not send.enqueue().duplicate
         assert send.enqueue().duplicate
+
+
+def test_age_of_a_task_that_is_not_promoted_yet_counts_from_its_enqueue(place: Place) -> None:
+    with opened(place, "driver") as connection:
+        handle = place.send.using(connection=connection, partition="p").enqueue()
+        connection.commit()
+    age = place.app.store.stats(["q"])[0].oldest_ready_age
+    assert 0 <= age <= place.app.store.now() - handle.info().created_at

@@ -13,7 +13,7 @@ from taskmq.transport.base import MAX_COUNTED, Find, LimitInfo, Line, Order, Par
 from taskmq.transport.queue_config import StoredConfig
 from taskmq.transport.scheduling import DueSchedules, ScheduleRow
 from taskmq.transport.server_store import Keyed
-from taskmq.transport.sql.constants import COUNT_DEAD, COUNT_QUEUED, COUNT_RUNNING, DUE, READY, RUNNING
+from taskmq.transport.sql.constants import COUNT_DEAD, COUNT_QUEUED, COUNT_RUNNING, DUE, IMMEDIATELY, READY, RUNNING
 from taskmq.transport.sql.queue_config import QUEUE_CONFIGS, stored_configs
 from taskmq.transport.sql.rows import Due, QuotaRow, RateRow, Row
 from taskmq.transport.sql.statements import aborted, checkpoints, due, purge, schedules, transfer
@@ -116,6 +116,7 @@ FROM heads WHERE seq IS NOT NULL
 def _overdue_since(queue_filter: str) -> str:
     """Select queue, priority and due time of tasks that the next claim would make ready (memory/records.py)."""
     task = f"FROM {_OVERDUE} AND t.queue_id=q.queue_id ORDER BY t.due_at, t.seq LIMIT 1"
+    since = f"CASE WHEN t.due_at={IMMEDIATELY} THEN t.available_at ELSE t.due_at END"
     block = """FROM taskmq_flows f WHERE f.queue_id=q.queue_id AND f.blocked_until IS NOT NULL AND f.blocked_until<=:now
   ORDER BY f.blocked_until, f.blocked_seq LIMIT 1"""
     head = (
@@ -123,7 +124,7 @@ def _overdue_since(queue_filter: str) -> str:
     )
     queues = f"q.namespace=:namespace{queue_filter}"
     return f"""
-SELECT q.queue_id, (SELECT t.priority {task}), (SELECT t.due_at {task}) FROM taskmq_queues q WHERE {queues}
+SELECT q.queue_id, (SELECT t.priority {task}), (SELECT {since} {task}) FROM taskmq_queues q WHERE {queues}
 UNION ALL
 SELECT q.queue_id, (SELECT ({head} LIMIT 1) {block}), (SELECT f.blocked_until {block})
 FROM taskmq_queues q WHERE {queues}
