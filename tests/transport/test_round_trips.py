@@ -177,7 +177,7 @@ def test_enqueue_in_the_callers_transaction_on_mariadb_does_not_grow(proxy):
             return proxy.count(lambda: app.enqueue_many(messages, connection=connection))
 
         count(1)
-        assert count(LARGE) == count(SMALL)
+        assert count(LARGE) == count(SMALL) <= 14
 
 
 @pytest.mark.parametrize("proxy", ["postgresql"], indirect=True)
