@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from bench.common import BODY, Median, acknowledge, alternate, claim, duration, fill, message, report, seconds
 from bench.stores import NAMES, each_store, new_url
-from taskmq._scheduler import BATCH, decide_due, writing
+from taskmq._scheduler import BATCH, build_write, decide_due
 from taskmq._utils.ids import new_id
 from taskmq.message import Message
 from taskmq.policy import schedule as policy
@@ -42,8 +42,8 @@ def writes(count: int) -> Iterator[WriteSchedule]:
         schedule = policy.define(None, f"s{number}", Definition(task=task, trigger=Cron("0 12 * * *")), NOON - day)
         assert schedule is not None
         ended = [Decision("fired", NOON - day * n, NOON - day * n, 1, task=new_id()) for n in range(100, 0, -1)]
-        schedule = schedule._replace(state=replace(policy.noted(schedule.state, ended), at=NOON - day))
-        yield writing(None, schedule.name, schedule, NOON, ())
+        schedule = schedule._replace(state=replace(policy.with_decisions(schedule.state, ended), at=NOON - day))
+        yield build_write(None, schedule.name, schedule, NOON, ())
 
 
 def make_due(store: Store, count: int) -> None:

@@ -54,7 +54,7 @@ def async_variant(method: Callable[Concatenate[S, P], R]) -> Callable[Concatenat
 
         return await run_in_thread(publish, connection)
 
-    return _named(in_thread, method)
+    return _copy_identity(in_thread, method)
 
 
 async def run_in_thread(call: Callable[[Any], R], connection: Any) -> R:
@@ -90,7 +90,7 @@ def async_iterator_variant(
         while (item := await run_in_thread(lambda _: next(items, _END), None)) is not _END:
             yield item
 
-    variant = _named(in_thread, method)
+    variant = _copy_identity(in_thread, method)
     variant.__doc__ = f"{variant.__doc__} Iterate over the result with ``async for``."
     return variant
 
@@ -98,7 +98,7 @@ def async_iterator_variant(
 T = TypeVar("T", bound=Callable[..., Any])
 
 
-def _named(function: T, method: Callable[..., Any]) -> T:
+def _copy_identity(function: T, method: Callable[..., Any]) -> T:
     name = method.__name__
     function = cast(T, wraps(method)(function))
     function.__name__ = f"a{name}"

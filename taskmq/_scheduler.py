@@ -95,7 +95,7 @@ def declared_by(workers: Iterable[WorkerInfo]) -> dict[str, set[str]]:
     return digests_by_name
 
 
-def writing(
+def build_write(
     seen: Stored | None, name: str, schedule: policy.Schedule | None, due_at: int | None, messages: Sequence[Message]
 ) -> WriteSchedule:
     """Build the write that replaces ``seen`` with ``schedule``, or deletes it if ``schedule`` is None."""
@@ -131,7 +131,7 @@ def change(store: Store, name: str, apply_change: Change) -> policy.Schedule | N
         changed = apply_change(schedule, now)
         if changed is None:
             return schedule
-        if schedules.write_schedules([writing(stored, name, changed, now, ())]) == [True]:
+        if schedules.write_schedules([build_write(stored, name, changed, now, ())]) == [True]:
             return changed
     raise TransportUnavailable(f"schedule {name} keeps being changed by other processes; nothing was stored, try again")
 
@@ -177,14 +177,14 @@ def _warn_about_declaration(schedule: policy.Schedule, workers: Sequence[WorkerI
 def mark_created_on_import(store: Store, names: Collection[str]) -> None:
     """Record that a worker's code calls ``app.schedule`` for these names, so that doctor notices a removed call."""
 
-    def marked(schedule: policy.Schedule | None, now: int) -> policy.Schedule | None:
+    def mark(schedule: policy.Schedule | None, now: int) -> policy.Schedule | None:
         if schedule is None or schedule.state.created_on_import:
             return None
         return schedule._replace(state=replace(schedule.state, created_on_import=True))
 
     for stored in read_all(store, list(names)) if names else ():
         if not stored.schedule.state.created_on_import:
-            change(store, stored.row.name, marked)
+            change(store, stored.row.name, mark)
 
 
 def _declare(
@@ -215,13 +215,13 @@ def decide_due(store: Store, min_lateness: int = 0) -> PollResult:
     """Enqueue the tasks of one batch of schedules that have been due for at least ``min_lateness`` microseconds."""
     schedules = scheduling(store)
     due = schedules.due_schedules(LookForDue(late=min_lateness, horizon=_HORIZON, limit=BATCH))
-    writes = _decided(store, due.rows, due.now) if due.rows else []
+    writes = _decide_rows(store, due.rows, due.now) if due.rows else []
     fired = _write_each(store, writes, due.now) if writes else 0
     has_more = len(due.rows) >= BATCH and bool(writes)
     return PollResult(has_more, fired, None if due.next_at is None else due.next_at - due.now)
 
 
-def _decided(
+def _decide_rows(
     store: Store, rows: Iterable[ScheduleRow], now: int, room: int = policy.MAX_CATCH_UP
 ) -> list[tuple[Stored | None, WriteSchedule]]:
     parsed_rows = [(row, _read_or_log(row)) for row in rows]
@@ -242,7 +242,7 @@ def _decided(
         except InvalidArgument as error:  # not written, so it stays due for a machine that knows its zone
             _log_once(logging.ERROR, f"schedule {row.name} does not run on this machine: {error}")
             continue
-        writes.append((stored, writing(stored, row.name, decided.schedule, decided.due_at, decided.messages)))
+        writes.append((stored, build_write(stored, row.name, decided.schedule, decided.due_at, decided.messages)))
     return writes
 
 
@@ -313,12 +313,12 @@ def _write_what_fits(store: Store, stored: Stored, count: int, now: int, full: Q
         log.warning("schedule %s: its tick waits, and is retried every second: %s", schedule.name, full)
         schedule = schedule._replace(state=replace(schedule.state, refused_at=now))
     while count := count // 2:
-        ((_, write),) = _decided(store, [stored.row], now, count)
+        ((_, write),) = _decide_rows(store, [stored.row], now, count)
         try:
             return len(write.messages) if schedules.write_schedules([write]) == [True] else 0
         except QueueFull:
             pass
-    schedules.write_schedules([writing(stored, schedule.name, schedule, now + FULL_QUEUE_DELAY, ())])
+    schedules.write_schedules([build_write(stored, schedule.name, schedule, now + FULL_QUEUE_DELAY, ())])
     return 0
 
 
@@ -354,7 +354,7 @@ def note_run(store: Store, message: Message) -> None:
 
     def add_run(schedule: policy.Schedule | None, now: int) -> policy.Schedule | None:
         fired = Decision("fired", tick.at, now, tick.version, task=message.id, by_hand=True)
-        return schedule and schedule._replace(state=policy.noted(schedule.state, [fired]))
+        return schedule and schedule._replace(state=policy.with_decisions(schedule.state, [fired]))
 
     try:
         change(store, tick.schedule, add_run)

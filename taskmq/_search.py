@@ -53,7 +53,7 @@ class Matcher:
     """
 
     def __init__(self, text: str, handlers: Mapping[str, NamesArguments] = {}, hide: Pattern[str] = HIDE) -> None:
-        self._text = _folded(check_key("search text", text))
+        self._text = _fold_case(check_key("search text", text))
         self._id = id_part(text)
         self._handlers = handlers
         self._hide = hide
@@ -66,11 +66,11 @@ class Matcher:
         if self._id is not None and self._id in task.id:
             return True
         return any(
-            text is not None and self._text in _folded(text) and self._text in _folded(mask_secrets(text))
-            for text in self._texts(task)
+            text is not None and self._text in _fold_case(text) and self._text in _fold_case(mask_secrets(text))
+            for text in self._searchable_values(task)
         )
 
-    def _texts(self, task: TaskInfo) -> Iterator[str | None]:
+    def _searchable_values(self, task: TaskInfo) -> Iterator[str | None]:
         yield from (task.handler, task.error, task.reason, task.partition, task.key, task.external_id, *task.tags)
         yield from (attempt.error for attempt in task.attempts)
         args, kwargs = redacted_call(task, self._handlers.get(task.handler), self._hide, None)
@@ -86,7 +86,7 @@ class Matcher:
                 yield value if isinstance(value, str) else msgspec.json.encode(value).decode()
 
 
-def _folded(text: str) -> str:
+def _fold_case(text: str) -> str:
     return text.lower() if text.isascii() else text.translate(_ASCII_LOWER)
 
 

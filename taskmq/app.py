@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from taskmq._async import async_variant
 from taskmq._config.app_config import Config, ConfigSettings
-from taskmq._config.sources import DEFAULT_URL, named
+from taskmq._config.sources import DEFAULT_URL, configured_value
 from taskmq._diagnostics.explain import why
 from taskmq._handlers import task_log
 from taskmq._handlers.extension import Extension
@@ -409,7 +409,7 @@ class App:
 
     def _with_aborted_tag(self, definition: Definition) -> Definition:
         """Tag a schedule's task if the app has an ``aborted`` hook."""
-        return replace(definition, task=aborted.tagged(definition.task)) if self.hooks.aborted else definition
+        return replace(definition, task=aborted.with_report_tag(definition.task)) if self.hooks.aborted else definition
 
     def _declare(self, trigger: Cron | Interval, options: DeclareOptions) -> TaskDecorator:
         from taskmq.schedules import Declaration, check_declare_options
@@ -507,7 +507,7 @@ class App:
             batch = [for_store(message) for message in batch]
             debouncing.require_support(self._enqueue_store, batch, in_transaction=connection is not None)
         if self.hooks.aborted:
-            batch = [aborted.tagged(message) for message in batch]
+            batch = [aborted.with_report_tag(message) for message in batch]
         if self.hooks.before_enqueue:
             for message in batch:
                 self.hooks.fire("before_enqueue", message)
@@ -867,10 +867,10 @@ class App:
 
 def _with_defaults(options: dict[str, Any], defaults: dict[str, Any]) -> dict[str, Any]:
     """Fill in the worker options that are neither given nor configured. Defaults for another pool do not apply."""
-    if (options.get("pool") or named("pool") or defaults["pool"]) != defaults["pool"]:
+    if (options.get("pool") or configured_value("pool") or defaults["pool"]) != defaults["pool"]:
         defaults = {"queues": defaults["queues"]}
     return options | {
-        name: value for name, value in defaults.items() if options.get(name) is None and named(name) is None
+        name: value for name, value in defaults.items() if options.get(name) is None and configured_value(name) is None
     }
 
 
@@ -904,7 +904,7 @@ def _as_config(config: Config | str | None, settings: ConfigSettings) -> Config:
 def _log_sqlite_path(url: str) -> None:
     """Log which file a relative URL resolves to. Warn if the default file is new: the URL may have been forgotten."""
     file = sqlite_file(url)
-    if url == DEFAULT_URL and named("url") is None:
+    if url == DEFAULT_URL and configured_value("url") is None:
         level = logging.INFO if file is not None and file.exists() else logging.WARNING
         log.log(level, "TASKMQ_URL is not set and no other store is configured: tasks are in %s", file)
     elif file is not None and str(file) not in url:

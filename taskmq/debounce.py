@@ -57,9 +57,9 @@ class Debounce:
     max_wait: Duration | None = None
 
     def __post_init__(self) -> None:
-        self._validated()
+        self._validate()
 
-    def _validated(self) -> Debouncing:
+    def _validate(self) -> Debouncing:
         """Validate the arguments and return them in the form that a message holds."""
         key = check_key("debounce key", as_text(self.key))
         if (size := len(key.encode())) > MAX_KEY_BYTES:
@@ -77,7 +77,7 @@ def check_debounce(value: object) -> Debouncing:
     """Validate the ``debounce`` option and return the field of the message."""
     if not isinstance(value, Debounce):
         raise InvalidArgument(f"debounce {short(value)} is not a Debounce, e.g. Debounce('user:7', wait='5s')")
-    return value._validated()
+    return value._validate()
 
 
 def stored_key(handler: str, key: str) -> str:

@@ -20,7 +20,7 @@ from taskmq._handlers.running import about_to_block, about_to_wait
 from taskmq._utils.celery_terms import celery_attribute
 from taskmq._utils.durations import TEN_YEARS, Duration, seconds
 from taskmq._utils.validation import Key, check_id, check_int
-from taskmq._workflows.runtime import cancel_tasks, filled, steps_of
+from taskmq._workflows.runtime import cancel_tasks, steps_of, with_step_results
 from taskmq.errors import (
     ConfigError,
     OutcomeUnknown,
@@ -92,7 +92,7 @@ class Handle(StoreUser, Generic[R]):
         """Return the task's current record."""
         return find_task(self._store, self.id)
 
-    def _known(self) -> TaskInfo | None:
+    def _visible_info(self) -> TaskInfo | None:
         """Return the task's record, or None while it is waiting in a store that cannot show waiting tasks."""
         store = self._store
         if store.capabilities.waiting:
@@ -100,7 +100,7 @@ class Handle(StoreUser, Generic[R]):
         info = store.get([self.id])[0]
         if info is None and not store.watch(self.id, 0.0):
             return None
-        return self.info() if info is None else filled(store, info)
+        return self.info() if info is None else with_step_results(store, info)
 
     def state(self) -> TaskState:
         """Return the task's current state."""
@@ -281,7 +281,7 @@ class Handle(StoreUser, Generic[R]):
         outage, pauses = _Outage(self.id, end), _pauses(end)
         while True:
             with outage:
-                while (info := self._known()) is None or not info.state.terminal:
+                while (info := self._visible_info()) is None or not info.state.terminal:
                     remaining_seconds = end - time.monotonic()
                     if remaining_seconds <= 0:
                         raise self._timed_out(timeout, info)
@@ -306,7 +306,7 @@ class Handle(StoreUser, Generic[R]):
         caller_waits = under_async_to_sync()
 
         def poll(_: object) -> TaskInfo | None:
-            info = self._known()
+            info = self._visible_info()
             if caller_waits and info is not None and not info.state.terminal:
                 self._store.watch(self.id, 0.0)  # raises if the task cannot run before the caller's transaction commits
             return info
@@ -478,7 +478,7 @@ def find_task(store: Store, task_id: str | UUID) -> TaskInfo:
     info = store.get([task_id])[0]
     if info is None:
         _not_found(task_id)
-    return filled(store, info)
+    return with_step_results(store, info)
 
 
 def _not_found(task_id: str) -> NoReturn:

@@ -128,14 +128,16 @@ class JsonFormatter(logging.Formatter):
             line["error.stack"] = record.exc_text or self.formatException(record.exc_info)
         if record.stack_info:
             line["stack"] = record.stack_info
-        return escape_controls(json.dumps(_masked(line), ensure_ascii=False, default=lambda value: _masked(str(value))))
+        return escape_controls(
+            json.dumps(_mask_values(line), ensure_ascii=False, default=lambda value: _mask_values(str(value)))
+        )
 
 
-def _masked(value: Any) -> Any:
+def _mask_values(value: Any) -> Any:
     if isinstance(value, dict):
-        return {name: _masked(item) for name, item in value.items()}
+        return {name: _mask_values(item) for name, item in value.items()}
     if isinstance(value, list | tuple):
-        return [_masked(item) for item in value]
+        return [_mask_values(item) for item in value]
     return mask_secrets(value) if isinstance(value, str) else value
 
 

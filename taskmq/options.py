@@ -9,7 +9,7 @@ from datetime import datetime
 from typing import Any, Literal, TypedDict
 
 from taskmq._utils.celery_terms import advice_for_option
-from taskmq._utils.durations import Duration, Moment, microseconds, moment
+from taskmq._utils.durations import Duration, Moment, microseconds, to_moment
 from taskmq._utils.envelope import RetryWire
 from taskmq._utils.validation import (
     Key,
@@ -226,7 +226,7 @@ def _reject_conflicts(options: Mapping[str, Any], keyed: bool) -> None:
 def _delay(value: Any) -> Moment:
     if isinstance(value, datetime):
         raise InvalidArgument(f"delay {short(value)} is a datetime, not a duration: pass it as run_after")
-    return moment("delay", value)
+    return to_moment("delay", value)
 
 
 def _partition(value: Any) -> Partition:
@@ -254,7 +254,7 @@ def _limit(value: Any) -> Limit:
 _MESSAGE: dict[str, tuple[str, Callable[[Any], Any]]] = {
     "queue": ("queue", lambda value: check_name("queue", value)),
     "priority": ("priority", check_priority),
-    "run_after": ("run_after", lambda value: moment("run_after", value)),
+    "run_after": ("run_after", lambda value: to_moment("run_after", value)),
     "delay": ("run_after", _delay),
     "partition": ("partition", _partition),
     "ordered_by": ("partition", _ordered_by),
@@ -262,8 +262,8 @@ _MESSAGE: dict[str, tuple[str, Callable[[Any], Any]]] = {
     "key_ttl": ("key_ttl", lambda value: microseconds("key_ttl", value, 0.0, YEAR)),
     "key_until": ("key_until", _key_until),
     "debounce": ("debounce", check_debounce),
-    "expires": ("expires", lambda value: moment("expires", value)),
-    "deadline": ("deadline", lambda value: moment("deadline", value)),
+    "expires": ("expires", lambda value: to_moment("expires", value)),
+    "deadline": ("deadline", lambda value: to_moment("deadline", value)),
     "limit": ("limit", _limit),
     "retention": ("retention", lambda value: microseconds("retention", value, 0.0, YEAR)),
 }

@@ -96,7 +96,7 @@ def _rate(value: Any) -> Rate:
     return value
 
 
-def _texts(label: str, text: str, *, unset: str = "") -> dict[str, str]:
+def _setting_labels(label: str, text: str, *, unset: str = "") -> dict[str, str]:
     """Return a setting's texts for the command line and the dashboard. ``unset`` says what None means."""
     return {"label": label, "help": text, "unset": unset}
 
@@ -126,30 +126,32 @@ class QueueConfig:
     """
 
     weight: int = field(
-        default=1, metadata=_texts("Weight", "Share of claims among queues of equal priority, 1 to 1,000,000.")
+        default=1, metadata=_setting_labels("Weight", "Share of claims among queues of equal priority, 1 to 1,000,000.")
     )
     order: Order = field(
-        default="strict", metadata=_texts("Order", "strict: by priority. aging: by priority and waiting time.")
+        default="strict", metadata=_setting_labels("Order", "strict: by priority. aging: by priority and waiting time.")
     )
     aging_step: Duration = field(
-        default=30.0, metadata=_texts("Aging step", "Waiting time that one priority level counts as, e.g. 30s.")
+        default=30.0,
+        metadata=_setting_labels("Aging step", "Waiting time that one priority level counts as, e.g. 30s."),
     )
     max_running: int | None = field(
-        default=None, metadata=_texts("Max running", "Maximum number of claimed tasks.", unset="no limit")
+        default=None, metadata=_setting_labels("Max running", "Maximum number of claimed tasks.", unset="no limit")
     )
     max_queued: int | None = field(
-        default=None, metadata=_texts("Max queued", "Maximum number of waiting tasks.", unset="no limit")
+        default=None, metadata=_setting_labels("Max queued", "Maximum number of waiting tasks.", unset="no limit")
     )
     rate: Rate | str | None = field(
-        default=None, metadata=_texts("Rate limit", "Maximum rate of task starts: 100/s, 5/m, 20/h.", unset="no limit")
+        default=None,
+        metadata=_setting_labels("Rate limit", "Maximum rate of task starts: 100/s, 5/m, 20/h.", unset="no limit"),
     )
     paused: bool = False
     on_dead: OnDead = field(
         default="continue",
-        metadata=_texts("On dead task", "What an ordered partition does after a dead task: continue or hold."),
+        metadata=_setting_labels("On dead task", "What an ordered partition does after a dead task: continue or hold."),
     )
     lease: Duration | None = field(
-        default=None, metadata=_texts("Lease", "Lease duration, e.g. 30s.", unset="the app's setting")
+        default=None, metadata=_setting_labels("Lease", "Lease duration, e.g. 30s.", unset="the app's setting")
     )
 
     def __post_init__(self) -> None:

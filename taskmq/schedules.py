@@ -18,7 +18,7 @@ from taskmq._handlers.unwrap import may_fit
 from taskmq._scheduler import Stored, change, declare, declared_by, delete, made_by_hand, note_run, read_all, task_of
 from taskmq._utils import envelope as codec
 from taskmq._utils.annotations import signature_of
-from taskmq._utils.durations import Duration, as_datetime, microseconds, moment
+from taskmq._utils.durations import Duration, as_datetime, microseconds, to_moment
 from taskmq._utils.validation import check_name, short
 from taskmq.errors import InvalidArgument, ScheduleNotFound
 from taskmq.handle import Handle, typed_by
@@ -83,7 +83,7 @@ def interval_trigger(every: Duration) -> Interval:
 
 def moment_trigger(at: datetime) -> Once:
     """Return a trigger that fires once. Raise InvalidArgument for an invalid datetime."""
-    return Once(_moment("at", at))
+    return Once(_to_timestamp("at", at))
 
 
 def take_trigger(options: dict[str, Any]) -> Cron | Interval | Once:
@@ -140,10 +140,10 @@ def _check_message(message: Message, overlap: str) -> None:
         raise InvalidArgument("a schedule's task takes no partition with overlap='queue', which assigns its own")
 
 
-def _moment(name: str, value: Any) -> int:
+def _to_timestamp(name: str, value: Any) -> int:
     if not isinstance(value, datetime):
         raise InvalidArgument(f"{name} {short(value)} is not a datetime")
-    return moment(name, value).us
+    return to_moment(name, value).us
 
 
 @dataclass(frozen=True, slots=True)
@@ -386,7 +386,7 @@ class Schedule:
         """
         store = self._app.store
         schedule = self._find().schedule
-        version, tick = version_in_force(store, schedule), None if at is None else _moment("at", at)
+        version, tick = version_in_force(store, schedule), None if at is None else _to_timestamp("at", at)
         message = made_by_hand(self.name, version, store.now(), tick, schedule.state.generation)
         existing_task_id = None if tick is None else task_of(schedule, tick)
         if existing_task_id is not None:
@@ -429,7 +429,9 @@ class Schedule:
         raise ScheduleNotFound(f"there is no schedule {self.name!r}; run taskmq schedule list to see all schedules")
 
 
-def defined(schedule: policy.Schedule | None, name: str, definition: Definition, now: int) -> policy.Schedule | None:
+def with_definition(
+    schedule: policy.Schedule | None, name: str, definition: Definition, now: int
+) -> policy.Schedule | None:
     """Return the schedule with this definition, or None if it is unchanged. Raise InvalidArgument if it cannot fire."""
     changed = policy.define(schedule, name, definition, now)
     if changed is not None and next(policy.ticks(definition, changed.state.at), None) is None:
@@ -443,7 +445,7 @@ def put(store: Store, name: str, definition: Definition) -> None:
     def define(schedule: policy.Schedule | None, now: int) -> policy.Schedule | None:
         if schedule is not None and schedule.state.declared:
             raise InvalidArgument(f"schedule {name!r} is declared in code: change it there, or use another name")
-        return defined(schedule, name, definition, now)
+        return with_definition(schedule, name, definition, now)
 
     change(store, name, define)
 

@@ -126,7 +126,7 @@ class WorkflowView:
         for number, task in self.read(number for stage in opened for number in stage.numbers):
             fates[self.stage_of(number).first]["pending" if task is None else self._fate(task)] += 1
 
-        def unsatisfied(when: When, parent: Stage) -> int:
+        def count_unsatisfied(when: When, parent: Stage) -> int:
             if parent.waits:
                 return len(parent.numbers) if when == "ok" else parent.size
             counts = fates[parent.first]
@@ -134,7 +134,7 @@ class WorkflowView:
 
         statuses: dict[int, Collection[StepStatus]] = dict(fates)
         for stage in waiting:
-            if stage.size and stage.waits != sum(starmap(unsatisfied, self._parents.get(stage.first, ()))):
+            if stage.size and stage.waits != sum(starmap(count_unsatisfied, self._parents.get(stage.first, ()))):
                 statuses[stage.first] = {"pending"}
         return review([stage for stage in waiting if stage.first not in statuses], self._parents, statuses).ready
 

@@ -60,7 +60,7 @@ def reasons(store: Store, task: TaskInfo) -> list[Reason]:
     return list(_reasons(store, task))
 
 
-def standing(queue: QueueStats, workers: Sequence[WorkerInfo]) -> str:
+def describe_queue(queue: QueueStats, workers: Sequence[WorkerInfo]) -> str:
     """Return one sentence that says what blocks a queue, or how busy its workers are."""
     for reason in (_queue_paused(queue), *_queue_limits(queue)):
         if reason.rule is not None:
@@ -78,7 +78,7 @@ def standing(queue: QueueStats, workers: Sequence[WorkerInfo]) -> str:
 
 def _reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
     if task.state.terminal:
-        yield Reason("state", _ended(task), "ended")
+        yield Reason("state", _describe_end(task), "ended")
         return
     checkpoints = list_checkpoints(store, task) if task.epoch else []
     finished = finished_text(checkpoints)
@@ -91,7 +91,7 @@ def _reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
     due = _time(task.available_at)
     suspension = awaited(checkpoints)
     if suspension is not None:
-        yield _suspended(task, suspension, finished)
+        yield _suspension_reason(task, suspension, finished)
     elif task.state is TaskState.SCHEDULED:
         yield Reason("due", f"it is not due before {due}", "not_due", task.available_at)
     elif task.state is TaskState.QUEUED:
@@ -104,8 +104,8 @@ def _reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
     if workers:
         yield _handler_known(task, workers)
     if task.state is TaskState.RETRYING and suspension is None:
-        yield Reason("due", _retried(task) + finished, "not_due", task.available_at)
-    yield from _limited(store, task)
+        yield Reason("due", _describe_retry(task) + finished, "not_due", task.available_at)
+    yield from _limit_reasons(store, task)
     if partition is not None and partition.max_running is not None:
         yield _full_partition(partition)
     yield from _queue_limits(queue)
@@ -150,7 +150,7 @@ def _holder(store: Store, partition: PartitionInfo) -> str:
     return f", in a deadlock: {describe_deadlock(cycle)}" if cycle else f": run why on task {holder.id}"
 
 
-def _ended(task: TaskInfo) -> str:
+def _describe_end(task: TaskInfo) -> str:
     reason = f" ({task.reason})" if task.reason else ""
     error = f": {task.error}" if task.error else ""
     return f"it ended {task.state} at {_time(task.finished_at)}{reason}{error}"
@@ -251,7 +251,7 @@ def _handler_known(task: TaskInfo, workers: Sequence[WorkerInfo]) -> Reason:
     return Reason("handler", text, "handler_unknown")
 
 
-def _suspended(task: TaskInfo, awaits: Checkpoint, finished: str) -> Reason:
+def _suspension_reason(task: TaskInfo, awaits: Checkpoint, finished: str) -> Reason:
     if awaits.kind == "sleep":
         return Reason(
             "due", f"it sleeps in {awaits.name!r} until {_time(awaits.until)}{finished}", "sleep", awaits.until
@@ -271,13 +271,13 @@ def _suspended(task: TaskInfo, awaits: Checkpoint, finished: str) -> Reason:
     )
 
 
-def _retried(task: TaskInfo) -> str:
+def _describe_retry(task: TaskInfo) -> str:
     if not task.attempts or task.attempts[-1].attempt != task.attempt or task.attempts[-1].epoch != task.epoch:
         return f"its handler deferred it until {_time(task.available_at)}"
     return f"its attempt {task.attempt} failed; it will be retried at {_time(task.available_at)}"
 
 
-def _limited(store: Store, task: TaskInfo) -> Iterator[Reason]:
+def _limit_reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
     """Evaluate the concurrency and rate limits of the task's limit key."""
     if task.limit is None:
         return

@@ -16,7 +16,7 @@ from taskmq.transport.base import Store
 
 MINUTE = 60_000_000
 MAX_SAMPLE_BYTES = 60_000
-OTHERS = ""
+OTHER_HANDLERS = ""
 """The name under which the least busy handlers are summed when a sample would be too large."""
 
 
@@ -81,23 +81,27 @@ def is_supported(store: Store) -> bool:
 def add(store: Store, period: Period, attempts: Mapping[str, Attempts], now: int) -> None:
     """Add attempts to the current sample of a period. The caller must hold a lock that excludes other writers."""
     at = now - now % period.step
-    stored = _decoded(store.samples([period.slot(at)])[0])
-    handlers = _summed([attempts, stored.handlers] if stored is not None and stored.at == at else [attempts])
+    stored = _decode_sample(store.samples([period.slot(at)])[0])
+    handlers = _sum_attempts([attempts, stored.handlers] if stored is not None and stored.at == at else [attempts])
     while len(data := msgspec.json.encode(Sample(at, handlers))) > MAX_SAMPLE_BYTES:
-        least_busy = sorted(handlers.keys() - {OTHERS}, key=lambda name: handlers[name].total)[: len(handlers) // 4 + 1]
-        handlers[OTHERS] = sum((handlers.pop(name) for name in least_busy), handlers.get(OTHERS, Attempts()))
+        least_busy = sorted(handlers.keys() - {OTHER_HANDLERS}, key=lambda name: handlers[name].total)[
+            : len(handlers) // 4 + 1
+        ]
+        handlers[OTHER_HANDLERS] = sum(
+            (handlers.pop(name) for name in least_busy), handlers.get(OTHER_HANDLERS, Attempts())
+        )
     store.keep_sample(period.slot(at), data.decode())
 
 
 def read(store: Store, period: Period, now: int) -> tuple[dict[str, Attempts], int | None]:
     """Return each handler's attempts in a period that ends now, and the start of the oldest sample."""
     oldest = now - now % period.step - (period.size - 1) * period.step
-    samples = map(_decoded, store.samples(range(period.first, period.first + period.size)))
+    samples = map(_decode_sample, store.samples(range(period.first, period.first + period.size)))
     current = [sample for sample in samples if sample is not None and oldest <= sample.at <= now]
-    return _summed([sample.handlers for sample in current]), min((sample.at for sample in current), default=None)
+    return _sum_attempts([sample.handlers for sample in current]), min((sample.at for sample in current), default=None)
 
 
-def _summed(parts: list[Mapping[str, Attempts]]) -> dict[str, Attempts]:
+def _sum_attempts(parts: list[Mapping[str, Attempts]]) -> dict[str, Attempts]:
     sums: dict[str, Attempts] = {}
     for part in parts:
         for name, attempts in part.items():
@@ -105,7 +109,7 @@ def _summed(parts: list[Mapping[str, Attempts]]) -> dict[str, Attempts]:
     return sums
 
 
-def _decoded(text: str | None) -> Sample | None:
+def _decode_sample(text: str | None) -> Sample | None:
     try:
         return None if text is None else msgspec.json.decode(text, type=Sample)
     except msgspec.DecodeError:  # corrupted, or written by a later version

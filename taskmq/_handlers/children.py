@@ -29,7 +29,7 @@ from taskmq._utils.clock import SECOND
 from taskmq._utils.durations import Duration
 from taskmq._utils.ids import new_id
 from taskmq._utils.validation import short
-from taskmq._workflows.runtime import filled
+from taskmq._workflows.runtime import with_step_results
 from taskmq.errors import InvalidArgument, ResultTimeout, TaskFailed, TaskMQError, TaskNotFound
 from taskmq.handle import Handle
 from taskmq.message import Message
@@ -219,7 +219,7 @@ class Children:
 
     def _copy(self, child_id: str, task: TaskInfo | None) -> None:
         journal, store = self.journal, self.journal.open_store()
-        outcome = ChildOutcome(child_id) if task is None else ChildOutcome.of(filled(store, task))
+        outcome = ChildOutcome(child_id) if task is None else ChildOutcome.of(with_step_results(store, task))
         if journal.retrying(lambda: report(store, journal.delivery.id, outcome)) == "full":
             raise InvalidArgument(
                 f"the result of child {child_id} cannot be copied, because a task takes {MAX_OUTCOME_BYTES:,} bytes "

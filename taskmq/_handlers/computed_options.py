@@ -24,12 +24,12 @@ class Derived:
     def __init__(self, option: str, function: Callable[..., Any], name: str, handler: Callable[..., Any]) -> None:
         self._option = option
         self._function = function
-        self._where = f"{option} of {name}"
+        self._subject = f"{option} of {name}"
         parameters = _parameters(function)
         if parameters is None or inspect.iscoroutinefunction(function):
-            raise InvalidArgument(f"{self._where} must be a synchronous function of the arguments, e.g. lambda to: …")
+            raise InvalidArgument(f"{self._subject} must be a synchronous function of the arguments, e.g. lambda to: …")
         self._takes_all = any(parameter.kind is parameter.VAR_KEYWORD for parameter in parameters)
-        self._names = frozenset(_names(self._where, parameters))
+        self._names = frozenset(_names(self._subject, parameters))
         handler_parameters = _parameters(handler)
         if handler_parameters is None or any(
             parameter.kind is parameter.VAR_KEYWORD for parameter in handler_parameters
@@ -40,7 +40,7 @@ class Derived:
         }
         if lacking:
             raise InvalidArgument(
-                f"{self._where} takes {', '.join(sorted(lacking))}, which is not a parameter of the handler; it has "
+                f"{self._subject} takes {', '.join(sorted(lacking))}, which is not a parameter of the handler; it has "
                 f"{', '.join(p.name for p in handler_parameters) or 'none'}"
             )
 
@@ -56,13 +56,13 @@ class Derived:
             value = self._function(**accepted_arguments)
         except Exception as error:
             raise InvalidArgument(
-                f"{self._where} cannot be computed from these arguments: {type(error).__name__}: {error}; "
+                f"{self._subject} cannot be computed from these arguments: {type(error).__name__}: {error}; "
                 f"set it with using({self._option}=…)"
             ) from error
         try:
             return check_options({self._option: value}).message[DERIVED[self._option]]
         except InvalidArgument as error:
-            raise InvalidArgument(f"{self._where}: {error}") from None
+            raise InvalidArgument(f"{self._subject}: {error}") from None
 
 
 def _parameters(function: Callable[..., Any]) -> list[inspect.Parameter] | None:

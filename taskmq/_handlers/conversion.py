@@ -44,14 +44,14 @@ class Converter:
 
     def __init__(self, annotation: Any) -> None:
         self.typed = annotation is not Any and annotation is not object
-        self.named: Named | None = None
+        self.named: TaggedCodec | None = None
         self.encode: Callable[[Any], bytes] = encode
         self.decode: Callable[[msgspec.Raw | bytes], Any] = decode_any
         if self.typed:
             try:
                 self.decode = msgspec.json.Decoder(annotation, dec_hook=from_data).decode
             except Exception:  # inspecting an annotation's classes may raise anything
-                self.named = Named(annotation)
+                self.named = TaggedCodec(annotation)
                 self.encode, self.decode = self.named.encode, self.named.decode
 
 
@@ -167,7 +167,7 @@ def _is_from_text(kind: Any) -> bool:
 # ── unions that are ambiguous in JSON ────────────────────────────────────────────────────────────────────────────────
 
 
-class Named:
+class TaggedCodec:
     """The codec for an annotation that msgspec cannot decode. It tags non-JSON values with their class name."""
 
     def __init__(self, annotation: Any) -> None:

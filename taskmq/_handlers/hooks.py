@@ -51,7 +51,7 @@ class Hooks:
         hooks[index : index + 1] = [hook]
         setattr(self, event, tuple(hooks))
 
-    def fire(self, event: Event, *args: Any, run: Callable[[Rest], object] | None = None) -> None:
+    def fire(self, event: Event, *args: Any, run: Callable[[RemainingHooks], object] | None = None) -> None:
         """Call an event's hooks in order. Log their exceptions, including SystemExit; only Ctrl-C propagates.
 
         ``run`` runs a coroutine to completion on an event loop. By default a new loop is started in a separate thread.
@@ -60,7 +60,7 @@ class Hooks:
         if remaining_hooks is not None:
             (run or run_alone)(remaining_hooks)
 
-    def call(self, *events: tuple[Any, ...]) -> Rest | None:
+    def call(self, *events: tuple[Any, ...]) -> RemainingHooks | None:
         """Call the hooks of these events, each a tuple of name and arguments, until one returns an awaitable.
 
         Return a coroutine that awaits it and calls the remaining hooks, or None if all hooks have finished.
@@ -69,11 +69,11 @@ class Hooks:
         for event, hook, args in calls:
             awaitable = _call(event, hook, args)
             if awaitable is not None:
-                return _rest(event, hook, awaitable, calls)
+                return _finish_hooks(event, hook, awaitable, calls)
         return None
 
 
-Rest = Coroutine[Any, Any, None]
+RemainingHooks = Coroutine[Any, Any, None]
 
 
 def _call(event: str, hook: Hook, args: list[Any]) -> Awaitable[Any] | None:
@@ -86,7 +86,7 @@ def _call(event: str, hook: Hook, args: list[Any]) -> Awaitable[Any] | None:
         return None
 
 
-async def _rest(
+async def _finish_hooks(
     event: str, hook: Hook, awaitable: Awaitable[Any], calls: Iterator[tuple[str, Hook, list[Any]]]
 ) -> None:
     await _finish(event, hook, awaitable)
@@ -109,7 +109,7 @@ def _log_failure(event: str, hook: Hook, error: BaseException) -> None:
     _log.error("a hook of %s failed: %r", event, hook, exc_info=error)
 
 
-def run_alone(coroutine: Rest) -> None:
+def run_alone(coroutine: RemainingHooks) -> None:
     """Run a coroutine to completion on a new event loop. A thread is used because the caller may be on a loop."""
     import asyncio  # imported lazily: it would add 35 ms to every import of taskmq
 

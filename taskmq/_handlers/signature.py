@@ -51,19 +51,19 @@ class Parameter:
     * ``atoms``: The types whose values need no check, because they arrive unchanged.
     """
 
-    __slots__ = ("_classes", "_encode", "_fix", "_named", "_typed", "_where", "atoms", "decode")
+    __slots__ = ("_classes", "_encode", "_fix", "_keyword_parameters", "_subject", "_typed", "atoms", "decode")
 
     def __init__(self, name: str, handler: str, annotation: Any) -> None:
         converter = Converter(annotation)
-        self._encode, self.decode, self._named = converter.encode, converter.decode, converter.named
+        self._encode, self.decode, self._keyword_parameters = converter.encode, converter.decode, converter.named
         self._typed = converter.typed
         if not converter.typed:
-            self._where = f"argument {name!r} of {handler}"
+            self._subject = f"argument {name!r} of {handler}"
             self._fix = "annotate the parameter with its type"
             self.atoms: frozenset[Any] = _ATOMS
             self._classes: tuple[type, ...] = ()
         else:
-            self._where = f"argument '{name}: {inspect.formatannotation(annotation)}' of {handler}"
+            self._subject = f"argument '{name}: {inspect.formatannotation(annotation)}' of {handler}"
             self._fix = "pass a value of the declared type"
             self.atoms = frozenset(
                 member for member in _alternatives(annotation) if any(member is atom for atom in _ATOMS)
@@ -75,7 +75,7 @@ class Parameter:
         try:
             data = self._encode(value)
         except _ENCODE_ERRORS as error:
-            raise InvalidArgument(f"{self._where} cannot be sent as JSON: {error}") from error
+            raise InvalidArgument(f"{self._subject} cannot be sent as JSON: {error}") from error
         if type(value) not in self.atoms:  # atoms are always valid
             self._check(value, data)
         return data
@@ -94,7 +94,7 @@ class Parameter:
         try:
             self.decode(data)
         except Exception as error:  # a class that validates itself may raise anything
-            raise InvalidArgument(f"{self._where}: {lower_first(error)}") from error
+            raise InvalidArgument(f"{self._subject}: {lower_first(error)}") from error
 
     def _check(self, value: Any, data: bytes) -> None:
         try:
@@ -104,11 +104,15 @@ class Parameter:
         except RecursionError:
             problem = "it is nested too deeply"
         if problem is not None:
-            raise InvalidArgument(f"{self._where}: {problem}; {self._fix}")
+            raise InvalidArgument(f"{self._subject}: {problem}; {self._fix}")
         self.explain(data)
-        problem = self._named.misfit(value, data, plain=_problem(value, ()) is None) if self._named else None
+        problem = (
+            self._keyword_parameters.misfit(value, data, plain=_problem(value, ()) is None)
+            if self._keyword_parameters
+            else None
+        )
         if problem is not None:
-            raise InvalidArgument(f"{self._where}: {problem}")
+            raise InvalidArgument(f"{self._subject}: {problem}")
 
 
 class _Movable:
@@ -151,25 +155,25 @@ class Signature:
         self._signature = _signature(function)
         hints = resolved_annotations(function) if function is not None else {}
         self._positional: list[Parameter] = []
-        self._named: dict[str, Parameter] = {}
-        self._rest: Parameter | None = None
+        self._keyword_parameters: dict[str, Parameter] = {}
+        self._variadic: Parameter | None = None
         self._rest_named: Parameter | None = None
         for name, parameter in self._signature.parameters.items():
             compiled = Parameter(name, handler, hints.get(name, Any))
             if parameter.kind is parameter.VAR_POSITIONAL:
-                self._rest = compiled
+                self._variadic = compiled
             elif parameter.kind is parameter.VAR_KEYWORD:
                 self._rest_named = compiled
             if parameter.kind in (parameter.POSITIONAL_ONLY, parameter.POSITIONAL_OR_KEYWORD):
                 self._positional.append(compiled)
             if parameter.kind in (parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY):
-                self._named[name] = compiled
+                self._keyword_parameters[name] = compiled
         self._after = _names_after(self._signature, len(self._positional))
         self._atoms = [parameter.atoms for parameter in self._positional]
         self._complete = next((n for n, (missing, _) in enumerate(self._after) if not missing), sys.maxsize)
         self._decode_all: Callable[[msgspec.Raw], tuple[Any, ...]] | None = None
         self._decode_plain: Callable[[bytes], Any] | None = None
-        if self._complete == len(self._positional) and self._rest is None:
+        if self._complete == len(self._positional) and self._variadic is None:
             self._make_decoders(hints)
         self._result = Converter(hints.get("return", Any))
         self._result_error = f"the result of {self._handler} cannot be sent as JSON"
@@ -211,7 +215,7 @@ class Signature:
 
     def parse(self, name: str, text: str) -> Any:
         """Convert text that a person has typed to a value for one of the ``named_parameters``."""
-        parameter = self._named.get(name) or self._positional[list(self._signature.parameters).index(name)]
+        parameter = self._keyword_parameters.get(name) or self._positional[list(self._signature.parameters).index(name)]
         return parameter.parse(text)
 
     def body(self, args: Sequence[Any]) -> bytes | None:
@@ -340,7 +344,7 @@ class Signature:
 
         The common case needs only two set comparisons, whereas ``bind`` takes 3 µs.
         """
-        if len(args) < len(self._after) or self._rest is not None:
+        if len(args) < len(self._after) or self._variadic is not None:
             required, possible = self._after[min(len(args), len(self._positional))]
             if (required <= kwargs.keys() <= possible) if kwargs else not required:
                 return True
@@ -358,14 +362,14 @@ class Signature:
     def _pairs(self, args: Sequence[Any], is_shown: bool) -> Iterable[tuple[Parameter | _Movable, Any]]:
         parameters: Sequence[Parameter | _Movable] = self._positional
         if len(args) > len(parameters):
-            variadic = self._rest or Parameter("*args", self._handler, Any)
+            variadic = self._variadic or Parameter("*args", self._handler, Any)
             parameters = [*parameters, *[variadic] * (len(args) - len(parameters))]
         if not is_shown:
             parameters = [_Movable(parameter) for parameter in parameters]  # type: ignore[arg-type]
         return zip(parameters, args)  # noqa: B905  # the keyword alone costs 0.2 µs
 
     def _by_name(self, name: str) -> Parameter:
-        return self._named.get(name) or self._rest_named or Parameter(name, self._handler, Any)
+        return self._keyword_parameters.get(name) or self._rest_named or Parameter(name, self._handler, Any)
 
     def _item(self, name: str, value: Any) -> bytes:
         data = self._by_name(name).encode(value)

@@ -43,7 +43,7 @@ def _forwards_arguments(function: FunctionType, wrapped: Any) -> bool:
     """
     cells = dict(zip(function.__code__.co_freevars, function.__closure__ or (), strict=True))
     names = {name: "wrapped" for name, cell in cells.items() if _content(cell) is wrapped}
-    code = "\n".join(_steps(function.__code__, names | _starred(function.__code__)))
+    code = "\n".join(_steps(function.__code__, names | _variadic_labels(function.__code__)))
     remaining_code = code
     for call in _calls():
         remaining_code = remaining_code.replace(call, "")
@@ -65,14 +65,14 @@ def _example(wrapped: Any, run: Any, *args: Any, **kwargs: Any) -> None:
 @cache
 def _calls() -> tuple[str, str]:
     """Return the bytecode patterns of the two calls in ``_example``, each starting at its first argument."""
-    steps = list(_steps(_example.__code__, {"wrapped": "wrapped", **_starred(_example.__code__)}))
+    steps = list(_steps(_example.__code__, {"wrapped": "wrapped", **_variadic_labels(_example.__code__)}))
     ends = [at + 1 for at, step in enumerate(steps) if step.startswith("CALL_FUNCTION_EX")]
     starts = [next(at for at, step in enumerate(steps[: ends[0]]) if step == "LOAD wrapped")]
     starts.append(next(at for at, step in enumerate(steps) if at > ends[0] and step == "LOAD *args"))
     return "\n".join(steps[starts[0] : ends[0]]), "\n".join(steps[starts[1] : ends[1]])
 
 
-def _starred(code: CodeType) -> dict[str, str]:
+def _variadic_labels(code: CodeType) -> dict[str, str]:
     """Map the code's names for ``*args`` and ``**kwargs`` to those labels."""
     names = list(code.co_varnames[code.co_argcount + code.co_kwonlyargcount :])
     flags = {"*args": inspect.CO_VARARGS, "**kwargs": inspect.CO_VARKEYWORDS}

@@ -129,7 +129,7 @@ class Cells:
 
     def _read(self, cell: str, annotation: Any, point: bool) -> Any:
         try:
-            value = _typed(cell, annotation)
+            value = _convert_cell(cell, annotation)
         except msgspec.ValidationError:
             if (narrow := cell.translate(WIDE)) != cell:
                 return self._read(narrow, annotation, point)
@@ -151,7 +151,7 @@ class Cells:
         if "E" in cell and isinstance(value, int) and _SHORTENED.fullmatch(cell):
             raise msgspec.ValidationError(_SHORTENED_ERROR)
         if (self._decimal or not point) and isinstance(value, _NUMBERS) and not isinstance(value, bool):
-            return _one(numbers(cell, self._decimal), annotation, _DECIMAL) or value
+            return _only_value(numbers(cell, self._decimal), annotation, _DECIMAL) or value
         return value
 
     def _parse_local(self, cell: str, annotation: Any) -> Any:
@@ -163,7 +163,7 @@ class Cells:
             ([reading.date().isoformat() for reading in moments if reading.time() == time()], _ORDER),
             (numbers(cell, self._decimal), _DECIMAL),
         ):
-            value = _one(spelled, annotation, option)
+            value = _only_value(spelled, annotation, option)
             if value is not None and not (option == _DECIMAL and isinstance(value, datetime)):
                 return value
         return None
@@ -208,12 +208,12 @@ class _AmbiguousCell(Exception):
     """A cell has two possible values. The message names the option that chooses between them."""
 
 
-def _one(spelled: list[str], annotation: Any, option: str) -> Any:
+def _only_value(spelled: list[str], annotation: Any, option: str) -> Any:
     """Return the only value among these candidates, or None if none has the type. Raise if there are several."""
     values = []
     for text in spelled:
         with suppress(msgspec.ValidationError):
-            values.append(_typed(text, annotation))
+            values.append(_convert_cell(text, annotation))
     if values and len(spelled) > 1:
         raise _AmbiguousCell(f"{' or '.join(spelled)}? Pass {option}")
     return values[0] if values else None
@@ -229,11 +229,11 @@ def _example(annotation: Any) -> str:
 
 def _is_day(annotation: Any) -> bool:
     with suppress(msgspec.ValidationError):
-        return isinstance(_typed("2026-03-04", annotation), date)
+        return isinstance(_convert_cell("2026-03-04", annotation), date)
     return False
 
 
-def _typed(cell: str, annotation: Any) -> Any:
+def _convert_cell(cell: str, annotation: Any) -> Any:
     try:
         try:
             return msgspec.convert(cell, annotation, strict=annotation not in _NEVER_TEXT, dec_hook=from_data)

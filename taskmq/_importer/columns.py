@@ -35,30 +35,30 @@ class Columns:
     text: bool = True
 
     @property
-    def _named(self) -> list[str]:
+    def _option_columns(self) -> list[str]:
         return [name for name in (self.partition, self.priority, self.key, *(self.arguments or ())) if name is not None]
 
     @property
     def selected(self) -> list[str] | None:
         """The columns that are used, or None if all of them are."""
-        return None if self.arguments is None else self._named
+        return None if self.arguments is None else self._option_columns
 
     def check(self, header: Collection[str], source_name: str) -> None:
         """Raise ConfigError if the header lacks a column that an option names."""
-        for name in self._named:
+        for name in self._option_columns:
             if name not in header:
                 raise ConfigError(f"{source_name} has no column {name!r}; its columns are {', '.join(header)}")
 
-    def respelled(self, header: list[str], parameters: Collection[str]) -> list[str]:
+    def respell(self, header: list[str], parameters: Collection[str]) -> list[str]:
         """Return the header, renamed to match options and parameters that differ only in case, spaces or
         punctuation.
         """
-        expected_names = [*self._named, *(parameters if self.arguments is None else ())]
+        expected_names = [*self._option_columns, *(parameters if self.arguments is None else ())]
         missing = [name for name in dict.fromkeys(expected_names) if name not in header]
-        folded = [_folded(name) for name in header]
+        folded = [_fold_name(name) for name in header]
         names = list(header)
         for name in missing:
-            alike = _folded(name)
+            alike = _fold_name(name)
             if folded.count(alike) == 1 and header[at := folded.index(alike)] not in expected_names:
                 names[at] = name
         return names
@@ -98,7 +98,7 @@ class Columns:
         return pick
 
 
-def _folded(name: str) -> str:
+def _fold_name(name: str) -> str:
     return re.sub(r"[\W_]+", "", name).casefold()
 
 

@@ -28,7 +28,7 @@ def read_objects(lines: Iterator[str]) -> Iterator[Row]:
         return iter(())
     all_lines = chain([first], lines)
     over_lines = first.lstrip()[0] == "[" or first.strip() == "{"
-    return _scanned(all_lines, blank + 1) if over_lines else _by_line(all_lines, blank + 1)
+    return _scan_objects(all_lines, blank + 1) if over_lines else _by_line(all_lines, blank + 1)
 
 
 def _by_line(lines: Iterator[str], number: int) -> Iterator[Row]:
@@ -50,7 +50,7 @@ def _row(line: int, text: str, decode: Any) -> Row:
     return Row(line, value)
 
 
-def _scanned(lines: Iterator[str], line: int) -> Iterator[Row]:
+def _scan_objects(lines: Iterator[str], line: int) -> Iterator[Row]:
     """Yield objects that may span lines. ``json`` finds where each ends, and msgspec decodes it as elsewhere."""
     scan = json.JSONDecoder().raw_decode
     decode = msgspec.json.Decoder().decode

@@ -34,7 +34,7 @@ _SHORT_YEAR = re.compile(
     re.ASCII,
 )
 _HALF_DAY = re.compile(r"(0?[1-9]|1[0-2])(:[0-9:.]+)\s*([AP])M", re.IGNORECASE)
-_NAMED = ("%d %b %Y", "%d %B %Y", "%d-%b-%Y", "%b %d, %Y", "%B %d, %Y")
+_MONTH_NAME_FORMATS = ("%d %b %Y", "%d %B %Y", "%d-%b-%Y", "%b %d, %Y", "%B %d, %Y")
 _TRUTH = {"yes": "true", "y": "true", "on": "true", "no": "false", "n": "false", "off": "false"}
 
 
@@ -60,7 +60,7 @@ def numbers(text: str, decimal: Decimal | None) -> list[str]:
 def dates(text: str, order: Order | None) -> list[datetime]:
     """Return the datetimes that a string can mean. A date means its midnight, and years must have four digits."""
     text = text.strip()
-    for form in _NAMED:
+    for form in _MONTH_NAME_FORMATS:
         with suppress(ValueError):
             return [datetime.strptime(text, form)]  # noqa: DTZ007 - a date has no zone
     match = _DATE.fullmatch(text)

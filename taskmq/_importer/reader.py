@@ -41,20 +41,20 @@ def read_rows(
 
     An invalid header raises RowError immediately, and an invalid row raises it during iteration.
     """
-    lines = _decoded(source, reading)
+    lines = _decode_lines(source, reading)
     if reading.form != "csv":
         return None, read_objects(lines)
     table = read_table(lines, fits, reading.separator, reading.header_line, reading.totals, selected)
     return table, table.rows
 
 
-def _decoded(source: IO[bytes], reading: Reading) -> Iterator[str]:
+def _decode_lines(source: IO[bytes], reading: Reading) -> Iterator[str]:
     """Yield the decoded lines. A JSON array is often one long line, so it is read in pieces."""
     buffered = io.BufferedReader(source, 1 << 16)  # type: ignore[type-var]  # any binary file object works
     start = buffered.peek(4)[:4]
     if start in _WORKBOOKS:
         raise RowError(1, "this is a workbook, not text; save the sheet as CSV (UTF-8) in Excel or LibreOffice")
-    encoding = reading.encoding or _encoding(start)
+    encoding = reading.encoding or _detect_encoding(start)
     errors = "surrogateescape" if encoding.startswith("utf-8") else "strict"
     text = io.TextIOWrapper(buffered, encoding, errors, newline="")
     array = reading.form != "csv" and buffered.peek().decode(encoding, "ignore").lstrip().startswith("[")
@@ -76,7 +76,7 @@ def _decoded(source: IO[bytes], reading: Reading) -> Iterator[str]:
             text.detach().detach()
 
 
-def _encoding(start: bytes) -> str:
+def _detect_encoding(start: bytes) -> str:
     if start[:2] in (b"\xff\xfe", b"\xfe\xff"):
         return "utf-16"
     if len(start) > 1 and start.count(0):

@@ -83,11 +83,11 @@ class Recipe:
             fits = self._fits if self.cells and not self.cells.open else None
             table, rows = read_rows(lines, source.reading, fits, self.columns.selected)
             if table is not None:
-                names = self._matched(table.header, source.name)
+                names = self._match_header(table.header, source.name)
                 if names != table.header:
                     rows = (Row(row.line, dict(zip(names, row.values.values(), strict=True))) for row in rows)
             elif self.cells is not None:
-                rows = self._respelled(rows)
+                rows = self._respell_rows(rows)
             arguments_of = self._arguments_of()
             point = table is None or table.layout.separator == ","
             for row in rows:
@@ -100,18 +100,18 @@ class Recipe:
                 else:
                     yield row.line, message
 
-    def _respelled(self, rows: Iterator[Row]) -> Iterator[Row]:
+    def _respell_rows(self, rows: Iterator[Row]) -> Iterator[Row]:
         """Match the keys of JSON objects like a header. Keys that do not match are kept, and reported later."""
 
         @lru_cache(100)
-        def matched(names: tuple[str, ...]) -> list[str]:
+        def match_names(names: tuple[str, ...]) -> list[str]:
             try:
-                return self._matched(list(names), "")
+                return self._match_header(list(names), "")
             except ConfigError:
                 return list(names)
 
         for line, values in rows:
-            yield Row(line, dict(zip(matched(tuple(values)), values.values(), strict=True)))
+            yield Row(line, dict(zip(match_names(tuple(values)), values.values(), strict=True)))
 
     def _arguments_of(self) -> Callable[[Row], dict[str, Any]]:
         return self.columns.pick(self.cells.accepts if self.cells else None)
@@ -119,13 +119,13 @@ class Recipe:
     def _fits(self, header: list[str]) -> bool:
         """Return whether these names are the header: they match the handler, perhaps after dropping surplus columns."""
         try:
-            self._matched(header, "")
+            self._match_header(header, "")
         except ConfigError:
             cells = self.cells
-            return cells is not None and cells.fit_among(self.columns.respelled(header, cells.parameters))
+            return cells is not None and cells.fit_among(self.columns.respell(header, cells.parameters))
         return True
 
-    def _matched(self, header: list[str], source_name: str) -> list[str]:
+    def _match_header(self, header: list[str], source_name: str) -> list[str]:
         """Return the column names as the options and the handler spell them. Raise ConfigError if they do not match.
 
         A header that already matches is left unchanged, which keeps its rows' keys stable.
@@ -133,7 +133,7 @@ class Recipe:
         try:
             self._check_header(header, source_name)
         except ConfigError:
-            names = self.columns.respelled(header, self.cells.parameters if self.cells else ())
+            names = self.columns.respell(header, self.cells.parameters if self.cells else ())
             if names == header:
                 raise
             self._check_header(names, source_name)

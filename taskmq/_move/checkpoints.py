@@ -23,7 +23,7 @@ def read(store: object, messages: Sequence[Message]) -> Values:
     }
 
 
-def suspended(store: object, messages: Sequence[Message]) -> list[Message]:
+def suspended_messages(store: object, messages: Sequence[Message]) -> list[Message]:
     """Return those of these waiting tasks that have suspended themselves."""
     started = [(message, message.origin.epoch) for message in messages if message.origin and message.origin.epoch]
     marks = stored_values(store, [message.id for message, _ in started], SUSPENDED) if started else []

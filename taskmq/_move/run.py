@@ -67,7 +67,7 @@ _UNFINISHED = "unfinished move"
 _OVER_QUEUES = "limit_counts_over_all_queues"
 
 
-class Left(NamedTuple):
+class RemainingTasks(NamedTuple):
     """The number of tasks that remain at the source, by reason.
 
     * ``behind``: Tasks in partitions that are blocked there by a running task, a delay or a dead task.
@@ -85,7 +85,7 @@ class Left(NamedTuple):
     full: int = 0
 
 
-def waiting(stats: QueueStats) -> int:
+def count_waiting(stats: QueueStats) -> int:
     """Return the number of waiting tasks in a queue."""
     return stats.scheduled + stats.ready + stats.retrying
 
@@ -138,12 +138,12 @@ class Move:
             check_reorder(target_stats[stats.name], config)
             max_queued = config.max_queued
             if max_queued is not None and not self._is_marked(self.target, stats.name):
-                queued = waiting(target_stats[stats.name])
-                if queued + waiting(stats) > max_queued:
+                queued = count_waiting(target_stats[stats.name])
+                if queued + count_waiting(stats) > max_queued:
                     raise QueueFull(
                         f"queue {stats.name!r} has {counted(queued, 'task')} waiting at the new store "
                         f"and takes {max_queued:,} "
-                        f"(max_queued): {waiting(stats):,} more do not fit, nothing was moved",
+                        f"(max_queued): {count_waiting(stats):,} more do not fit, nothing was moved",
                         queue=stats.name,
                         max_queued=max_queued,
                         queued=queued,
@@ -173,7 +173,7 @@ class Move:
                         "moved (use --queue to move one queue anyway)"
                     )
 
-    def run(self, progress: Callable[[int], None] = lambda count: None) -> Left:
+    def run(self, progress: Callable[[int], None] = lambda count: None) -> RemainingTasks:
         """Move every task that can be moved, and return the counts of those that remain.
 
         Raise TaskMQError if another move into the target is in progress, and any error of ``check`` or ``publish``. It
@@ -202,14 +202,16 @@ class Move:
             self.schedules += transfer_schedules(self.source, self.target, self.queues)
             for name in names:
                 self._resume_queue(name)
-            return self._left(names)
+            return self._count_remaining(names)
         finally:
             self.target.unlock(_MOVE_LOCK, self._owner)
 
-    def _left(self, names: Sequence[str]) -> Left:
+    def _count_remaining(self, names: Sequence[str]) -> RemainingTasks:
         now = self.source.stats(names) if names else []
         running, dead = sum(stats.running for stats in now), sum(stats.dead for stats in now)
-        return Left(running, self._stay["behind"], self._stay["steps"], dead, len(self.conflicts), self._stay["full"])
+        return RemainingTasks(
+            running, self._stay["behind"], self._stay["steps"], dead, len(self.conflicts), self._stay["full"]
+        )
 
     def _acquire_lock(self) -> None:
         """Acquire the move lease, waiting for that of a killed move to expire.
@@ -308,18 +310,18 @@ class Move:
         blocked: set[PartitionKey] = set()
         oldest: dict[PartitionKey, int] = {}
         stats = self.source.stats(names) if names else []
-        for key, message in self._ordered(
+        for key, message in self._ordered_tasks(
             self.source, [queue.name for queue in stats if queue.partitions or queue.scheduled]
         ):
             oldest.setdefault(key, created_at(message))
             if _belongs_to_workflow(message):
                 blocked.add(key)
-        for key, message in self._ordered(self.target, sorted({queue for queue, _ in oldest})):
+        for key, message in self._ordered_tasks(self.target, sorted({queue for queue, _ in oldest})):
             if key in oldest and oldest[key] < created_at(message) and _belongs_to_workflow(message):
                 blocked.add(key)
         return blocked
 
-    def _ordered(self, store: MovingStore, queues: Sequence[str]) -> Iterator[tuple[PartitionKey, Message]]:
+    def _ordered_tasks(self, store: MovingStore, queues: Sequence[str]) -> Iterator[tuple[PartitionKey, Message]]:
         """Yield the waiting tasks of ordered partitions, each partition in its order."""
         for batch in store.waiting(queues) if queues else ():
             self._renew_lock()
@@ -329,7 +331,7 @@ class Move:
         """Put the ordered partitions that have received tasks in the order of acceptance."""
         queues = sorted({*interrupted, *(queue for queue, _ in chain(resumed, self._appended))})
 
-        def misplaced(tasks: Iterator[tuple[PartitionKey, Message]]) -> dict[PartitionKey, list[str]]:
+        def find_misplaced(tasks: Iterator[tuple[PartitionKey, Message]]) -> dict[PartitionKey, list[str]]:
             entries: dict[PartitionKey, list[Entry]] = defaultdict(list)
             for position, (key, message) in enumerate(tasks):
                 entries[key].append(Entry(created_at(message), position, message.id))
@@ -341,14 +343,14 @@ class Move:
             return {key: ids for key, ids in ids_by_partition.items() if ids and key not in self.unsorted}
 
         for rounds_left in reversed(range(_SORT_ROUNDS)):
-            keys = misplaced(self._ordered(self.target, queues)).keys()
+            keys = find_misplaced(self._ordered_tasks(self.target, queues)).keys()
             if not keys or not rounds_left:
                 self.unsorted.update(keys)
                 return
             queues = sorted({queue for queue, _ in keys})
-            tasks = [(key, message) for key, message in self._ordered(self.target, queues) if key in keys]
+            tasks = [(key, message) for key, message in self._ordered_tasks(self.target, queues) if key in keys]
             by_id = {message.id: message for _, message in tasks}
-            for key, ids in misplaced(iter(tasks)).items():
+            for key, ids in find_misplaced(iter(tasks)).items():
                 if not self._append_again([by_id[task_id] for task_id in ids]):
                     self.unsorted.add(key)
 
@@ -383,7 +385,7 @@ class Move:
             return _copy(self.source, [_without_key(message) for message in messages], values) == len(messages)
         return False
 
-    def _stopped(self, queue: str) -> set[str]:
+    def _stopped_partitions(self, queue: str) -> set[str]:
         """Return the ordered partitions that cannot move now, and the parallel ones that are blocked."""
         now = self.source.now()
         stopped: set[str] = set()
@@ -396,7 +398,7 @@ class Move:
             elif (info.blocked_until or 0) > now:
                 delayed.add(info.code)
         for batch in self.source.waiting([queue]) if delayed and has_checkpoints(self.target) else ():
-            for message in checkpoints.suspended(self.source, list(filter(ordered_partition, batch))):
+            for message in checkpoints.suspended_messages(self.source, list(filter(ordered_partition, batch))):
                 self._suspended.add(message.id)
                 delayed.discard(message.partition.code if message.partition else "")
         stopped |= delayed
@@ -413,7 +415,9 @@ class Move:
     def _move_all(self, names: Sequence[str], progress: Callable[[int], None]) -> int:
         """Move the waiting tasks that can move, and return how many there were."""
         before = self.moved
-        self._blocked = {(name, code) for name in names for code in self._stopped(name)} | self._with_workflows(names)
+        self._blocked = {
+            (name, code) for name in names for code in self._stopped_partitions(name)
+        } | self._with_workflows(names)
         self._stay.clear()
         self.conflicts.clear()
         for batch in self.source.waiting(names, self.batch):
@@ -423,7 +427,7 @@ class Move:
         return self.moved - before
 
     def _why_it_stays(self, message: Message, values: checkpoints.Values) -> str | None:
-        """Return the field of ``Left`` that counts a task, or None if the task can move."""
+        """Return the field of ``RemainingTasks`` that counts a task, or None if the task can move."""
         if _belongs_to_workflow(message):
             return "steps"
         if message.partition is not None and (message.queue, message.partition.code) in self._blocked:

@@ -36,8 +36,8 @@ def transfer_schedules(source: Store, target: Store, queues: Sequence[str]) -> i
     ]
     added = 0
     for page in _pages(stopped):
-        now, resumed = target.now(), [_resumed(stored.schedule) for stored in page]
-        writes = [_scheduler.writing(None, schedule.name, schedule, now, ()) for schedule in resumed]
+        now, resumed = target.now(), [_resume(stored.schedule) for stored in page]
+        writes = [_scheduler.build_write(None, schedule.name, schedule, now, ()) for schedule in resumed]
         for schedule, is_new in zip(resumed, scheduling(target).write_schedules(writes), strict=True):
             added += is_new or _merge_into(target, schedule)
         marks = [
@@ -57,10 +57,10 @@ def _pages(schedules: Sequence[Stored]) -> Iterator[Sequence[Stored]]:
 
 def _mark(stored: Stored, moved: Moved) -> WriteSchedule:
     schedule = stored.schedule._replace(state=replace(stored.schedule.state, paused=True, moved=moved))
-    return _scheduler.writing(stored, schedule.name, schedule, None, ())
+    return _scheduler.build_write(stored, schedule.name, schedule, None, ())
 
 
-def _resumed(schedule: Schedule) -> Schedule:
+def _resume(schedule: Schedule) -> Schedule:
     moved = schedule.state.moved
     assert moved is not None
     return schedule._replace(state=replace(schedule.state, paused=moved.was_paused, moved=None))
@@ -70,7 +70,7 @@ def _merge_into(target: Store, arriving: Schedule) -> bool:
     """Combine a schedule with the new store's schedule of that name. Return whether that one had moved away."""
     returned = False
 
-    def merged(existing: Schedule | None, now: int) -> Schedule:
+    def merge(existing: Schedule | None, now: int) -> Schedule:
         nonlocal returned
         if existing is None or existing.state.moved is not None:
             returned = True
@@ -84,5 +84,5 @@ def _merge_into(target: Store, arriving: Schedule) -> bool:
         return existing._replace(state=replace(existing_state, at=at, tasks=tasks))
 
     with suppress(InvalidArgument):  # the new store's schedule is damaged, which its workers report
-        _scheduler.change(target, arriving.name, merged)
+        _scheduler.change(target, arriving.name, merge)
     return returned

@@ -57,13 +57,13 @@ def _members(annotation: Any) -> tuple[Any, ...]:
     return get_args(annotation) if get_origin(annotation) in (Union, UnionType) else (annotation,)
 
 
-def unconstrained(annotation: Any) -> Any:
+def without_constraints(annotation: Any) -> Any:
     """Return a type without its ranges and patterns."""
     return reduce(
         or_, (get_args(member)[0] if get_origin(member) is Annotated else member for member in _members(annotation))
     )
 
 
-def required(annotation: Any) -> Any:
+def without_none(annotation: Any) -> Any:
     """Return a type without None and UNSET."""
     return reduce(or_, (member for member in _members(annotation) if member not in (NoneType, UnsetType)))

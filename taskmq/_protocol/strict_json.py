@@ -155,7 +155,7 @@ def _check_surrogates(value: Any, path: list[str | int]) -> None:
         try:
             value.encode()
         except UnicodeEncodeError:
-            raise NotStrict("a string contains a lone surrogate", dotted(path) or None) from None
+            raise NotStrict("a string contains a lone surrogate", format_path(path) or None) from None
     elif isinstance(value, _NESTING):
         for key, inner in value.items() if isinstance(value, dict) else enumerate(value):
             _check_surrogates(key, path)
@@ -164,6 +164,6 @@ def _check_surrogates(value: Any, path: list[str | int]) -> None:
             path.pop()
 
 
-def dotted(path: Iterable[str | int]) -> str:
+def format_path(path: Iterable[str | int]) -> str:
     """Format keys and indexes as the ``field`` of an error, such as ``items[0].payload``."""
     return "".join(f"[{part}]" if isinstance(part, int) else f".{part[:60]}" for part in path).removeprefix(".")

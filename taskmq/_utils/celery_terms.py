@@ -34,12 +34,12 @@ def with_celery_advice(kind: type[T]) -> type[T]:
     initialize = kind.__init__
 
     @wraps(initialize)
-    def checked(self: T, *args: Any, **kwargs: Any) -> None:
+    def check_options(self: T, *args: Any, **kwargs: Any) -> None:
         for name in kwargs.keys() & _OPTIONS.keys():
             raise TypeError(f"{kind.__name__} has no argument {name!r}{advice_for_option(name)}")
         initialize(self, *args, **kwargs)
 
-    kind.__init__ = checked  # type: ignore[method-assign,assignment]
+    kind.__init__ = check_options  # type: ignore[method-assign,assignment]
     return kind
 
 
@@ -49,7 +49,7 @@ def celery_attribute(name: str, instead: str) -> Any:
     ``__getattr__`` would slow down every attribute access of the class.
     """
 
-    def missing(self: object) -> NoReturn:
+    def raise_advice(self: object) -> NoReturn:
         raise AttributeError(f"{self!r} has no attribute {name!r}; instead of Celery's {name}, use {instead}")
 
-    return property(missing)
+    return property(raise_advice)

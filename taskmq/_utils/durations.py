@@ -44,7 +44,7 @@ def microseconds(name: str, value: Any, low: float, high: float) -> int:
     return round(seconds(name, value, low, high) * 1e6)
 
 
-def moment(name: str, value: Any) -> Moment:
+def to_moment(name: str, value: Any) -> Moment:
     """Convert a duration or aware datetime to a Moment. Raise InvalidArgument if invalid or over ten years ahead."""
     if isinstance(value, datetime):
         if value.tzinfo is None or value.utcoffset() is None:

@@ -122,7 +122,7 @@ class Call:
         envelope = Envelope(
             args=self.args,
             kwargs=self.kwargs,
-            places=_places(self.gaps),
+            places=_placeholders_of(self.gaps),
             optional=tuple(_optional(self.gaps)),
             guards=tuple(guards),
             **self.fields.envelope,
@@ -280,7 +280,7 @@ def _optional(gaps: Sequence[Gap]) -> list[int]:
     return [at for at, gap in enumerate(gaps) if gap.optional]
 
 
-def _places(gaps: Sequence[Gap]) -> list[Place]:
+def _placeholders_of(gaps: Sequence[Gap]) -> list[Place]:
     """Convert gaps to places, storing consecutive step numbers as ranges."""
     placeholders = []
     for path, calls, is_group, _ in gaps:
@@ -433,7 +433,7 @@ class Plan:
 
     def returned(self, workflow: str, replays: int = 0) -> Returned:
         """Return the workflow's value, to be filled in when its steps have finished."""
-        return Returned(workflow, self._value, _places(self._gaps), replays, _optional(self._gaps))
+        return Returned(workflow, self._value, _placeholders_of(self._gaps), replays, _optional(self._gaps))
 
     def pieces(
         self,

@@ -54,7 +54,7 @@ def purge_tasks(store: Inspect, task_ids: Sequence[str]) -> list[TaskState | Non
         if is_step(task_id) and number_of(task_id):
             numbers.setdefault(workflow_of(task_id), []).append(number_of(task_id))
     for workflow, purged in numbers.items():
-        _cancel(store, workflow, _triggered(WorkflowView(store, workflow), purged))
+        _cancel(store, workflow, _triggered_stages(WorkflowView(store, workflow), purged))
     return cancel_tasks(store, task_ids)
 
 
@@ -78,7 +78,7 @@ def _disarm(store: Inspect, workflow: str, selects: Selector) -> int:
             selected.add(number)
         elif task is not None and _has_purged_steps(store, task, selects):
             failing.add(number)
-    _cancel(store, workflow, [0] if 0 in selected else selected | _triggered(view, selected | failing))
+    _cancel(store, workflow, [0] if 0 in selected else selected | _triggered_stages(view, selected | failing))
     return len(selected)
 
 
@@ -101,7 +101,7 @@ def _has_purged_steps(store: Inspect, task: TaskInfo, selects: Selector) -> bool
     return False
 
 
-def _triggered(view: WorkflowView, numbers: Iterable[int]) -> set[int]:
+def _triggered_stages(view: WorkflowView, numbers: Iterable[int]) -> set[int]:
     firsts = {view.stage_of(number).first for number in numbers} if view.stages else set()
     return {number for stage in triggered_by(view.stages, firsts) for number in stage.numbers}
 

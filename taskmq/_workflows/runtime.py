@@ -54,7 +54,7 @@ def workflows_in(store: Inspect) -> Workflows:
 # ── values ──
 
 
-def filled(store: Inspect, task: TaskInfo) -> TaskInfo:
+def with_step_results(store: Inspect, task: TaskInfo) -> TaskInfo:
     """Return the task with its result built from its steps, if it has any. Raise TaskNotFound for a missing step."""
     if task.returned is None or task.state is not TaskState.SUCCEEDED:
         return task
@@ -89,7 +89,7 @@ def fill(
         for position, placeholder in enumerate(placeholders):
             for at, index, number in _slots(container, key, placeholder):
                 if number not in results and position not in optional:
-                    raise _missing(workflow, number)
+                    raise _missing_step_error(workflow, number)
                 at[index], returned = results.get(number, (None, None))
                 if returned is not None:
                     at[index] = msgspec.json.decode(returned.value)
@@ -109,7 +109,7 @@ def _slots(container: Any, key: int | str, placeholder: Place) -> Iterator[tuple
         yield from ((group, index, number) for index, number in enumerate(numbers))
 
 
-def _missing(workflow: str, number: int) -> TaskNotFound:
+def _missing_step_error(workflow: str, number: int) -> TaskNotFound:
     return TaskNotFound(f"step {number} of workflow {workflow} is gone: its record was deleted, or never stored")
 
 
@@ -119,7 +119,7 @@ def tasks_of(store: Inspect, workflow: str, numbers: Sequence[int]) -> Iterator[
         page = numbers[start : start + PAGE]
         for number, task in zip(page, store.get([step_id(workflow, number) for number in page]), strict=True):
             if task is None:
-                raise _missing(workflow, number)
+                raise _missing_step_error(workflow, number)
             yield task
 
 
@@ -154,7 +154,7 @@ def steps_of(store: Store, task: TaskInfo) -> Iterator[TaskInfo]:
         workflow = task.returned.workflow
         stages = workflows_in(store).stages(workflow)
         for step in tasks_of(store, workflow, range(1, max((stage.last for stage in stages), default=0) + 1)):
-            yield filled(store, step)
+            yield with_step_results(store, step)
 
 
 def cancel_tasks(
@@ -191,11 +191,11 @@ def _cancel_order(task_id: str) -> tuple[str, bool, int]:
 def cancel_steps(store: Inspect, task_ids: Sequence[str]) -> None:
     """Cancel all steps for which these tasks wait: those of a root, and those that a handler has returned."""
     if isinstance(store, Workflows):
-        for workflow in _awaited(store, task_ids):
+        for workflow in _unfinished_workflows(store, task_ids):
             cancel(store, workflow, store.stages(workflow))
 
 
-def _awaited(store: Inspect, task_ids: Sequence[str]) -> list[str]:
+def _unfinished_workflows(store: Inspect, task_ids: Sequence[str]) -> list[str]:
     """Return the workflows of these tasks that may still have unfinished steps."""
     tasks = [task for task in store.get(task_ids) if task is not None and task.state is not TaskState.SUCCEEDED]
     return [task.returned.workflow for task in tasks if task.returned is not None]
@@ -214,7 +214,7 @@ def cancel(store: Inspect, workflow: str, stages: Iterable[Stage]) -> None:
         for end in range(len(numbers), 0, -PAGE):
             page = [step_id(workflow, number) for number in reversed(numbers[max(0, end - PAGE) : end])]
             cancel_tasks(store, cancel_generation(store, page, store.cancel)[1])
-            unvisited += ((nested, None) for nested in _awaited(store, page))
+            unvisited += ((nested, None) for nested in _unfinished_workflows(store, page))
 
 
 def cancel_waiting(store: Inspect, workflow: str, stages: Iterable[Stage]) -> None:
@@ -347,16 +347,16 @@ def waits_for(store: Inspect, task: TaskInfo, view: WorkflowView | None = None) 
     if before is None:
         return "the steps that it waited for have finished, so its turn has come"
     if before.task is None or before.task.state.terminal:
-        return f"it waits for {_finished(before, root)}"
+        return f"it waits for {_describe_finished(before, root)}"
     suffix = f" and {counted(stage.waits - 1, 'other')}" if stage.waits > 1 else ""
     text = f"it waits for step {before.number}, {before.task.handler}{suffix}; that one is {before.task.state}"
     origin = view.origin(number)
     if origin is not None and (origin.task is None or origin.task.state.terminal):
-        return f"{text}, behind {_finished(origin, root)}"
+        return f"{text}, behind {_describe_finished(origin, root)}"
     return text
 
 
-def _finished(step: Blocker, root: str | None) -> str:
+def _describe_finished(step: Blocker, root: str | None) -> str:
     """Name a finished step that blocks another one, and what an operator can do about it."""
     if step.task is None:
         return f"step {step.number}, whose record is missing: taskmq workflow show {root}"

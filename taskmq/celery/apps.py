@@ -8,7 +8,7 @@ from typing import Any
 
 from kombu.utils.imports import symbol_by_name
 
-from taskmq._config.sources import named
+from taskmq._config.sources import configured_value
 from taskmq._utils.urls import scheme_of
 from taskmq._utils.validation import short
 from taskmq.app import App
@@ -75,7 +75,7 @@ def _django_app() -> App:
     from django.conf import settings
 
     is_backend = "taskmq" in getattr(settings, "TASKS", {}).get("default", {}).get("BACKEND", "")
-    if not is_backend and named("url") is not None:
+    if not is_backend and configured_value("url") is not None:
         return App()
     try:
         from taskmq.django import TaskmqBackend

@@ -68,7 +68,7 @@ def _has_receivers(name: str) -> bool:
 
 def findings(celery_app: Any, app: App) -> Iterator[Finding]:
     """Yield the findings for a Celery app whose tasks have been imported."""
-    for check in (_setup, _settings, _libraries, _worker, _routing, _priorities, _schedules, _behaviour):
+    for check in (_setup, _settings, _libraries, _worker, _check_routes, _priorities, _schedules, _behaviour):
         yield from check(celery_app)
     if not reports_aborted(app):
         text = "this store does not report cancelled tasks or lost workers, so their chords and error links never fire"
@@ -143,7 +143,7 @@ def _worker(celery_app: Any) -> Iterator[Finding]:
         yield error("routing", "worker_direct is set", "remove it, and give each worker its own queue with --queues")
 
 
-def _routing(celery_app: Any) -> Iterator[Finding]:
+def _check_routes(celery_app: Any) -> Iterator[Finding]:
     queues = celery_app.amqp.queues
     for name in sorted({*(default_queue(celery_app, task) for task in celery_app.tasks.values()), *queues}):
         exchange = queues[name].exchange if name in queues else None

@@ -190,7 +190,7 @@ def _reply_builder(
         entries = defaultdict(list)
         for worker, task in _by_worker(tasks, list(workers.values())):
             entries[worker.id].append((task, _describe(celery_app, task, worker, safe=bool(arguments.get("safe")))))
-        return lambda worker: _listing(command, entries[worker.id])
+        return lambda worker: _format_listing(command, entries[worker.id])
     builders: dict[str, Callable[[WorkerInfo], Any]] = {
         "ping": lambda _: {"ok": "pong"},
         "revoke": lambda _: {"ok": "tasks flagged as revoked"},
@@ -249,7 +249,7 @@ def _process_id(task: TaskInfo, worker: WorkerInfo) -> int | None:
     return worker.process_ids.get(task.id) if worker.pool == "processes" else worker.pid
 
 
-def _listing(command: str, entries: list[tuple[TaskInfo, dict[str, Any]]]) -> Any:
+def _format_listing(command: str, entries: list[tuple[TaskInfo, dict[str, Any]]]) -> Any:
     if command == "query_task":
         return {info["id"]: ["active" if info["acknowledged"] else "reserved", info] for _, info in entries}
     if command == "scheduled":

@@ -12,7 +12,7 @@ from taskmq.cli.admin_push import push
 from taskmq.cli.admin_tenants import application, environment, namespace, queue
 from taskmq.cli.admin_tokens import token
 from taskmq.cli.credentials import credentials, file_options, new_file, scope_options, validate_name, write
-from taskmq.cli.database import check_migrated, database_option, opened
+from taskmq.cli.database import check_migrated, database_option, open_server_database
 from taskmq.cli.output import RowLimit, echo_fields, echo_json, echo_table, iso, json_option
 
 if TYPE_CHECKING:
@@ -48,7 +48,7 @@ def bootstrap(
     Creates the application, namespace, environment and queue if they do not exist. A new token is created every time,
     and is written only to the output file.
     """
-    with new_file(output) as file, opened(database) as db:
+    with new_file(output) as file, open_server_database(database) as db:
         from taskmq.server.database import tenants
         from taskmq.server.errors import Conflict
         from taskmq.server.permissions import BOOTSTRAP, WORKER, Grant
@@ -90,7 +90,7 @@ def audit(database: str | None, limit: int, as_json: bool) -> None:
 
     Entries are listed newest first. The actor is a token id, or "cli" for an admin command.
     """
-    with opened(database) as db:
+    with open_server_database(database) as db:
         from taskmq.server.database import tenants
 
         with db.read() as connection:

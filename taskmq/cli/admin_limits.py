@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from taskmq.cli.credentials import validate_name
-from taskmq.cli.database import MISSING, check_migrated, database_option, opened
+from taskmq.cli.database import MISSING, check_migrated, database_option, open_server_database
 from taskmq.cli.errors import CliError
 from taskmq.cli.output import echo_json, echo_table, json_option
 from taskmq.queue import MAX_COUNT, Rate
@@ -41,7 +41,7 @@ def limits(database: str | None, name: str, as_json: bool, **options: Any) -> No
     Quotas apply to all of the application's environments together. A value of 0 removes a quota. Servers apply a
     changed quota immediately, and a new one within a few seconds.
     """
-    with opened(database) as db:
+    with open_server_database(database) as db:
         from taskmq.server.database import quotas as quota_rows
         from taskmq.server.database import tenants
         from taskmq.server.errors import Conflict

@@ -9,7 +9,7 @@ import click
 from taskmq._utils.durations import microseconds
 from taskmq._utils.urls import origin_of, without_secrets
 from taskmq.cli.credentials import days
-from taskmq.cli.database import MISSING, check_migrated, database_option, opened
+from taskmq.cli.database import MISSING, check_migrated, database_option, open_server_database
 from taskmq.cli.errors import USAGE, CliError
 from taskmq.cli.output import echo_fields, json_option
 from taskmq.cli.terminal import echo
@@ -67,7 +67,7 @@ def set_target(
     import asyncio  # imported lazily to keep --help fast
 
     timeout = microseconds("--timeout", longest, 1.0, 3600.0)
-    with opened(database) as db:
+    with open_server_database(database) as db:
         from taskmq.server.database import push_targets, tenants
         from taskmq.server.push.allowlist import Allowlist, PushRejected
 
@@ -89,7 +89,7 @@ def set_target(
 def _queue(connection: Connection, queue_id: str) -> QueueRecord:
     from taskmq.server.database import queues as queue_rows
 
-    queue = queue_rows.living(connection, queue_id)
+    queue = queue_rows.find_live(connection, queue_id)
     if queue is None:
         raise CliError(f"there is no queue {queue_id}: run taskmq admin queue list to see the ids", MISSING)
     return queue
@@ -110,7 +110,7 @@ def _target(connection: Connection, queue_id: str) -> tuple[QueueRecord, Target]
 @json_option
 def show(database: str | None, queue_id: str, as_json: bool) -> None:
     """Show a queue's push target and any delivery error."""
-    with opened(database) as db, db.read() as connection:
+    with open_server_database(database) as db, db.read() as connection:
         _, target = _target(connection, queue_id)
     settings = target.settings
     fields = {"concurrency": str(settings.concurrency), "timeout_ms": str(settings.timeout_ms)}
@@ -135,7 +135,7 @@ def rotate(database: str | None, queue_id: str, overlap: int, as_json: bool) -> 
 
     Requests carry two signatures until the overlap ends.
     """
-    with opened(database) as db:
+    with open_server_database(database) as db:
         from taskmq.server.database import push_targets, tenants
 
         with db.write() as connection:
@@ -153,7 +153,7 @@ def delete(database: str | None, queue_id: str) -> None:
 
     The queue's tasks then wait for workers.
     """
-    with opened(database) as db:
+    with open_server_database(database) as db:
         from taskmq.server.database import push_targets, tenants
 
         with db.write() as connection:

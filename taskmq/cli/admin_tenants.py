@@ -6,14 +6,14 @@ import click
 
 from taskmq.cli.admin_limits import limits
 from taskmq.cli.credentials import validate_name
-from taskmq.cli.database import CONFLICT, MISSING, check_migrated, database_option, opened
+from taskmq.cli.database import CONFLICT, MISSING, check_migrated, database_option, open_server_database
 from taskmq.cli.errors import CliError
 from taskmq.cli.output import echo_json, echo_table, iso, json_option
 from taskmq.cli.terminal import echo
 
 
-def _listing(database: str | None, as_json: bool, table: str, columns: tuple[str, ...]) -> None:
-    with opened(database) as db:
+def _echo_rows(database: str | None, as_json: bool, table: str, columns: tuple[str, ...]) -> None:
+    with open_server_database(database) as db:
         from sqlalchemy import select
 
         from taskmq.server.database import tables
@@ -40,7 +40,7 @@ def application() -> None:
 @json_option
 def list_applications(database: str | None, as_json: bool) -> None:
     """List applications."""
-    _listing(database, as_json, "applications", ("application_id", "name", "created_at"))
+    _echo_rows(database, as_json, "applications", ("application_id", "name", "created_at"))
 
 
 @application.command("create")
@@ -48,7 +48,7 @@ def list_applications(database: str | None, as_json: bool) -> None:
 @click.argument("name", callback=validate_name)
 def create_application(database: str | None, name: str) -> None:
     """Create an application."""
-    with opened(database) as db:
+    with open_server_database(database) as db:
         from taskmq.server.database import tenants
 
         check_migrated(db.url)
@@ -73,7 +73,7 @@ def namespace() -> None:
 @json_option
 def list_namespaces(database: str | None, as_json: bool) -> None:
     """List namespaces."""
-    _listing(database, as_json, "namespaces", ("namespace_id", "application_id", "name", "created_at"))
+    _echo_rows(database, as_json, "namespaces", ("namespace_id", "application_id", "name", "created_at"))
 
 
 @namespace.command("create")
@@ -84,7 +84,7 @@ def list_namespaces(database: str | None, as_json: bool) -> None:
 @click.argument("name", callback=validate_name)
 def create_namespace(database: str | None, owner: str, name: str) -> None:
     """Create a namespace in an application."""
-    with opened(database) as db:
+    with open_server_database(database) as db:
         from taskmq.server.database import tenants
 
         check_migrated(db.url)
@@ -108,7 +108,7 @@ def delete_namespace(database: str | None, name: str) -> None:
 
     Its name can then be used again.
     """
-    with opened(database) as db:
+    with open_server_database(database) as db:
         from taskmq.server.database import tenants
 
         check_migrated(db.url)
@@ -132,7 +132,7 @@ def environment() -> None:
 @json_option
 def list_environments(database: str | None, as_json: bool) -> None:
     """List environments."""
-    _listing(database, as_json, "environments", ("environment_id", "namespace_id", "name", "created_at"))
+    _echo_rows(database, as_json, "environments", ("environment_id", "namespace_id", "name", "created_at"))
 
 
 @environment.command("create")
@@ -146,7 +146,7 @@ def list_environments(database: str | None, as_json: bool) -> None:
 @click.argument("name", callback=validate_name)
 def create_environment(database: str | None, owner: str, within: str, name: str) -> None:
     """Create an environment, and its namespace if needed."""
-    with opened(database) as db:
+    with open_server_database(database) as db:
         from taskmq.server.database import tenants
 
         check_migrated(db.url)
@@ -172,7 +172,7 @@ def delete_environment(database: str | None, within: str, name: str) -> None:
 
     Its queues, tokens and schedules are deleted with it. The command fails if the environment has unfinished tasks.
     """
-    with opened(database) as db:
+    with open_server_database(database) as db:
         from taskmq.server import environments
         from taskmq.server.database import tenants
         from taskmq.server.stores import Stores
@@ -208,4 +208,4 @@ def queue() -> None:
 @json_option
 def list_queues(database: str | None, as_json: bool) -> None:
     """List queues."""
-    _listing(database, as_json, "queues", ("queue_id", "environment_id", "name", "revision", "created_at"))
+    _echo_rows(database, as_json, "queues", ("queue_id", "environment_id", "name", "revision", "created_at"))

@@ -16,7 +16,7 @@ from taskmq.cli.credentials import (
     validate_name,
     write,
 )
-from taskmq.cli.database import MISSING, check_migrated, database_option, opened
+from taskmq.cli.database import MISSING, check_migrated, database_option, open_server_database
 from taskmq.cli.errors import USAGE, CliError
 from taskmq.cli.output import echo_fields, echo_json, echo_table, iso, json_option
 from taskmq.cli.terminal import echo
@@ -68,12 +68,12 @@ def create(
 
     This is the only way to grant tokens:manage, environments:manage and limits:manage.
     """
-    with new_file(output) as file, opened(database) as db:
+    with new_file(output) as file, open_server_database(database) as db:
         from taskmq.server.database import tenants
 
         check_migrated(db.url)
         with db.write() as connection:
-            tenant_scope = _place(connection, application, namespace, environment)
+            tenant_scope = _find_scope(connection, application, namespace, environment)
             grants = [_grant(connection, tenant_scope.environment_id, scope) for scope in scopes]
             expires_at = None if expires is None else SystemClock().now() + expires
             new_token = tenants.make_token(connection, tenant_scope.environment_id, name, grants, expires_at)
@@ -84,7 +84,7 @@ def create(
     echo_fields(as_json, token_id=new_token.token_id, output=output)
 
 
-def _place(connection: Connection, application: str, namespace: str, environment: str) -> Scope:
+def _find_scope(connection: Connection, application: str, namespace: str, environment: str) -> Scope:
     from taskmq.server.database import tenants
 
     scope = tenants.find_scope(connection, application, namespace, environment)
@@ -115,7 +115,7 @@ def _grant(connection: Connection, environment_id: str, text: str) -> Grant:
 @json_option
 def list_tokens(database: str | None, as_json: bool) -> None:
     """List tokens, without their secrets."""
-    with opened(database) as db:
+    with open_server_database(database) as db:
         from taskmq.server.database import tenants
 
         with db.read() as connection:
@@ -136,7 +136,7 @@ def revoke(database: str | None, token_id: str) -> None:
 
     Servers stop accepting it within five seconds.
     """
-    with opened(database) as db:
+    with open_server_database(database) as db:
         from taskmq.server.database import tenants
 
         with db.write() as connection:
@@ -164,7 +164,7 @@ def narrow(database: str | None, token_id: str, scopes: tuple[str, ...]) -> None
 
     Servers apply the change within five seconds.
     """
-    with opened(database) as db:
+    with open_server_database(database) as db:
         from taskmq.server.database import tenants
 
         with db.write() as connection:
@@ -197,7 +197,7 @@ def rotate(
 
     The new token has the same scopes and, unless --expires is given, the same expiry.
     """
-    with new_file(output) as file, opened(database) as db:
+    with new_file(output) as file, open_server_database(database) as db:
         from taskmq.server.database import tenants
 
         check_migrated(db.url)

@@ -51,7 +51,7 @@ def measure(app: App, tasks: int, payload: int, concurrency: int) -> Measured:
     claim = _claim_settle(app)
     _publish_batches(messages(tasks), app)
     with _quiet():
-        worker = tasks / _drained(app, concurrency)
+        worker = tasks / _time_to_drain(app, concurrency)
         waits = _latencies(app, min(tasks, MAX_LATENCY_SAMPLES), "x" * payload, concurrency)
     return Measured(
         publish_single=single,
@@ -75,7 +75,7 @@ def _quiet() -> Iterator[None]:
         log.setLevel(level)
 
 
-def _drained(app: App, concurrency: int) -> float:
+def _time_to_drain(app: App, concurrency: int) -> float:
     """Return the seconds from a worker's start until all enqueued tasks have run."""
     start = perf_counter()
     with app.worker(queues=["bench"], concurrency=concurrency, name="bench") as worker:

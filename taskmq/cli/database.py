@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from taskmq._config.sources import named
+from taskmq._config.sources import configured_value
 from taskmq._utils.extras import how_to_install
 from taskmq._utils.urls import scheme_of, without_secrets
 from taskmq.cli.errors import FAILED, USAGE, CliError
@@ -48,7 +48,7 @@ def database_url(option_value: str | None) -> str:
     url = os.environ.get("TASKMQ_DATABASE_URL")
     if url:
         return url
-    url = named("url") or ""
+    url = configured_value("url") or ""
     if scheme_of(url) in SQL:
         return str(url)
     raise ConfigError("no database is configured: pass --database or set TASKMQ_DATABASE_URL, e.g. sqlite:///taskmq.db")
@@ -75,7 +75,7 @@ def protocol_exits() -> Iterator[None]:
 
 
 @contextmanager
-def opened(url: str | None) -> Iterator[Database]:
+def open_server_database(url: str | None) -> Iterator[Database]:
     """Open the server's database, and close it when the block ends."""
     with protocol_exits():
         from taskmq.server.database.engine import Database

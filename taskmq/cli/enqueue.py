@@ -67,7 +67,7 @@ _FILE_OPTIONS = {
 }
 
 
-def _encoding(_ctx: click.Context, _param: click.Parameter, name: str | None) -> str | None:
+def _check_encoding(_ctx: click.Context, _param: click.Parameter, name: str | None) -> str | None:
     """Validate a text encoding and return its canonical name."""
     if name is None:
         return None
@@ -107,7 +107,7 @@ def _encoding(_ctx: click.Context, _param: click.Parameter, name: str | None) ->
 @click.option(
     "--encoding",
     metavar="NAME",
-    callback=_encoding,
+    callback=_check_encoding,
     help="File encoding, e.g. cp1252. [default: UTF-8, or UTF-16 if detected]",
 )
 @click.option(

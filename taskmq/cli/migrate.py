@@ -12,7 +12,7 @@ from typing import Any
 
 import click
 
-from taskmq._config.sources import find, named
+from taskmq._config.sources import configured_value, find
 from taskmq.cli.database import database_or_url_option, database_url, protocol_exits
 from taskmq.cli.output import echo_json, json_option
 from taskmq.cli.target import load_app
@@ -25,7 +25,7 @@ namespace_option = click.option(
 
 
 def _configured_url() -> str | None:
-    return os.environ.get("TASKMQ_DATABASE_URL") or named("url")
+    return os.environ.get("TASKMQ_DATABASE_URL") or configured_value("url")
 
 
 def _database_options(function: Callable[..., Any], *, app_setting: bool = True) -> Callable[..., Any]:
@@ -38,7 +38,7 @@ def _database_options(function: Callable[..., Any], *, app_setting: bool = True)
     def with_app(app: str | None, **options: Any) -> Any:
         has_store_option = options["database"] is not None or options.get("namespace") is not None
         if app_setting and app is None and not has_store_option and not _configured_url():
-            app = named("app")
+            app = configured_value("app")
         if app is not None:
             if has_store_option:
                 raise click.UsageError("--app cannot be combined with --database, --url or --namespace")

@@ -10,7 +10,7 @@ from typing import Any
 import click
 
 from taskmq._move.order import PartitionKey
-from taskmq._move.run import Left, Move, waiting
+from taskmq._move.run import Move, RemainingTasks, count_waiting
 from taskmq._utils.text import counted
 from taskmq._utils.urls import scheme_of, sqlite_file
 from taskmq.cli.errors import FAILED, INTERRUPTED, OK, CliError, explain
@@ -80,7 +80,7 @@ def command(source: str | None, broker: str | None, target: str | None, **option
 
 def _move(source: str, target: str, queues: tuple[str, ...], namespace: str, dry_run: bool, as_json: bool) -> int:
     _require_existing_file(source)
-    with closing(_opened(source, namespace)) as old, closing(_opened(target, namespace)) as new:
+    with closing(_open_moving_store(source, namespace)) as old, closing(_open_moving_store(target, namespace)) as new:
         _reject_memory(target)
         move = Move(old, new, queues)
         source_stats = move.check()
@@ -88,7 +88,7 @@ def _move(source: str, target: str, queues: tuple[str, ...], namespace: str, dry
             _show(source_stats, as_json)
             return OK
         try:
-            with progress("moving", sum(map(waiting, source_stats))) as advance:
+            with progress("moving", sum(map(count_waiting, source_stats))) as advance:
                 remaining = move.run(advance)
         except KeyboardInterrupt as interrupt:
             raise CliError(f"interrupted; {_so_far(move)}", INTERRUPTED) from interrupt
@@ -112,7 +112,7 @@ def _reject_memory(url: str) -> None:
         )
 
 
-def _opened(url: str, namespace: str) -> MovingStore:
+def _open_moving_store(url: str, namespace: str) -> MovingStore:
     return moving(open_store(url, namespace=namespace))
 
 
@@ -124,7 +124,7 @@ def _so_far(move: Move) -> str:
 
 
 def _show(source_stats: Sequence[QueueStats], as_json: bool) -> None:
-    rows = [{"queue": stats.name, "waiting": waiting(stats), "running": stats.running} for stats in source_stats]
+    rows = [{"queue": stats.name, "waiting": count_waiting(stats), "running": stats.running} for stats in source_stats]
     if as_json:
         for row in rows:
             echo_json(row)
@@ -134,7 +134,7 @@ def _show(source_stats: Sequence[QueueStats], as_json: bool) -> None:
         )
 
 
-def _report(move: Move, remaining: Left, as_json: bool) -> int:
+def _report(move: Move, remaining: RemainingTasks, as_json: bool) -> int:
     """Report what has moved, what is left and how to continue. Return the exit code."""
     if as_json:
         details = {
@@ -151,7 +151,7 @@ def _report(move: Move, remaining: Left, as_json: bool) -> int:
     return FAILED if any(remaining._replace(dead=0)) or move.paused or move.unsorted else OK
 
 
-def _remarks(move: Move, remaining: Left) -> Iterator[str]:
+def _remarks(move: Move, remaining: RemainingTasks) -> Iterator[str]:
     for name, count in remaining._asdict().items():
         if count:
             yield f"the old store keeps {count:,} {_LEFT_BEHIND[name]}"

@@ -8,7 +8,7 @@ from dataclasses import asdict
 from importlib import import_module
 from typing import Any
 
-from taskmq._config.sources import named
+from taskmq._config.sources import configured_value
 from taskmq._utils.app_objects import as_app, is_celery_app
 from taskmq._utils.text import counted
 from taskmq.cli.errors import FAILED, OK
@@ -36,8 +36,8 @@ def move_from_celery(
         takeover = import_module("taskmq.celery.takeover")  # by name, because that layer is above the command line
     except ModuleNotFoundError as error:
         raise ConfigError(str(error)) from error
-    spec = app or named("app")
-    if not (spec or url or named("url")):
+    spec = app or configured_value("app")
+    if not (spec or url or configured_value("url")):
         raise ConfigError("no store to move to: give the Celery app as --app, or a URL as --to")
     imported = import_object(spec) if spec else None
     if app and not is_celery_app(imported):

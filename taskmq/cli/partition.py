@@ -34,7 +34,7 @@ def command() -> None:
 
 
 @contextmanager
-def _opened(target: Target, queue: str, code: str) -> Iterator[PartitionControl]:
+def _open_partition(target: Target, queue: str, code: str) -> Iterator[PartitionControl]:
     with opened_store(target) as store:
         yield PartitionControl(store, check_name("queue", queue), intended_code(store, [queue], code))
 
@@ -74,7 +74,7 @@ def list_partitions(target: Target, queue: str, stopped: bool, limit: int | None
 @json_option
 def info(target: Target, queue: str, code: str, as_json: bool) -> None:
     """Show one partition."""
-    with _opened(target, queue, code) as partition:
+    with _open_partition(target, queue, code) as partition:
         partition_info = partition.info()
     if partition_info is None:
         raise CliError(f"partition {code} of queue {queue} is empty or does not exist", NOT_FOUND)
@@ -90,7 +90,7 @@ def pause(target: Target, queue: str, code: str) -> None:
 
     Workers stop claiming its current and future tasks. Running tasks continue.
     """
-    with _opened(target, queue, code) as partition:
+    with _open_partition(target, queue, code) as partition:
         partition.pause()
     echo(f"partition {code} of queue {queue} is paused")
 
@@ -101,7 +101,7 @@ def pause(target: Target, queue: str, code: str) -> None:
 @_code
 def resume(target: Target, queue: str, code: str) -> None:
     """Resume a paused partition."""
-    with _opened(target, queue, code) as partition:
+    with _open_partition(target, queue, code) as partition:
         partition.resume()
     echo(f"partition {code} of queue {queue} is open")
 
@@ -115,7 +115,7 @@ def release(target: Target, queue: str, code: str) -> None:
 
     The task keeps its position and gets a new retry budget.
     """
-    with _opened(target, queue, code) as partition:
+    with _open_partition(target, queue, code) as partition:
         if not partition.release():
             raise CliError(f"partition {code} of queue {queue} is not held", FAILED)
     echo(f"partition {code} of queue {queue} is released")
@@ -130,7 +130,7 @@ def skip(target: Target, queue: str, code: str) -> None:
 
     A failed task stays failed, and a waiting task fails.
     """
-    with _opened(target, queue, code) as partition:
+    with _open_partition(target, queue, code) as partition:
         if not partition.skip_head():
             raise CliError(f"partition {code} of queue {queue} has no head that could be skipped", FAILED)
     echo(f"partition {code} of queue {queue} continues without its head")
@@ -146,7 +146,7 @@ def purge(target: Target, queue: str, code: str) -> None:
 
     This also clears a hold. Running tasks continue.
     """
-    with _opened(target, queue, code) as partition:
+    with _open_partition(target, queue, code) as partition:
         count = partition.purge()
     echo(f"cancelled {counted(count, 'task')} of partition {code}")
 

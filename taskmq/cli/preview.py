@@ -26,7 +26,7 @@ def show(first: list[Item], count: int, recipe: Recipe, name: str, as_json: bool
     lines = [f"line {line:,}" for line, _ in rows]
     echo_table(
         ("argument", "type", *lines),
-        [(name, kind, *(_shown(row, name) for _, row in rows)) for name, kind in types.items()],
+        [(name, kind, *(_format_cell(row, name) for _, row in rows)) for name, kind in types.items()],
     )
     echo(f"taskmq: {name} has {counted(count, 'row')} for {recipe.task.name}; nothing was published", err=True)
 
@@ -50,7 +50,7 @@ def _type(name: str, value: Any, recipe: Recipe) -> str:
     return (recipe.cells and recipe.cells.type_of(name)) or type(value).__name__
 
 
-def _shown(row: dict[str, Any], name: str) -> str:
+def _format_cell(row: dict[str, Any], name: str) -> str:
     if name not in row:
         return "(default)"
     value = row[name]

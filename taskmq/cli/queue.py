@@ -30,7 +30,7 @@ def command() -> None:
 
 
 @contextmanager
-def _opened(target: Target, name: str) -> Iterator[QueueControl]:
+def _open_queue(target: Target, name: str) -> Iterator[QueueControl]:
     """Yield the queue. Warn on stderr if it did not exist before, because the name may be mistyped."""
     with opened_store(target) as store:
         queue = QueueControl(store, check_name("queue", name))
@@ -50,7 +50,7 @@ def pause(target: Target, name: str) -> None:
 
     Workers stop claiming its tasks. Running tasks continue.
     """
-    with _opened(target, name) as queue:
+    with _open_queue(target, name) as queue:
         queue.pause()
     echo(f"queue {name} is paused")
 
@@ -60,7 +60,7 @@ def pause(target: Target, name: str) -> None:
 @_name
 def resume(target: Target, name: str) -> None:
     """Resume a paused queue."""
-    with _opened(target, name) as queue:
+    with _open_queue(target, name) as queue:
         queue.resume()
     echo(f"queue {name} is open")
 
@@ -92,7 +92,7 @@ def configure(target: Target, name: str, **options: Any) -> None:
             changes[setting.name] = None
     if not changes:
         raise click.UsageError("nothing to change: give at least one setting")
-    with _opened(target, name) as queue:
+    with _open_queue(target, name) as queue:
         config = queue.configure(**changes)
     echo(f"queue {name}: " + ", ".join(f"{setting}={getattr(config, setting)}" for setting in changes))
 
@@ -106,7 +106,7 @@ def purge(target: Target, name: str) -> None:
 
     Running tasks continue.
     """
-    with _opened(target, name) as queue:
+    with _open_queue(target, name) as queue:
         count = queue.purge()
     echo(f"cancelled {counted(count, 'task')} of queue {name}")
 
@@ -117,6 +117,6 @@ def purge(target: Target, name: str) -> None:
 @click.confirmation_option("--yes", prompt="Delete this queue, its history and its keys?")
 def delete(target: Target, name: str) -> None:
     """Delete a queue that has no unfinished tasks."""
-    with _opened(target, name) as queue:
+    with _open_queue(target, name) as queue:
         queue.delete()
     echo(f"queue {name} is deleted")

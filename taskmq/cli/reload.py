@@ -42,7 +42,7 @@ class Reloader:
 
     def run(self, changes: Changes) -> None:
         """Start the worker, restart it after each change, and stop it on a signal."""
-        before = {number: signal.signal(number, self._signalled) for number in shutdown_signals()}
+        before = {number: signal.signal(number, self._forward_signal) for number in shutdown_signals()}
         try:
             watching = iter(changes(self._stop))
             next(watching, None)  # watch before the worker reads the code, or a change in between would be missed
@@ -92,7 +92,7 @@ class Reloader:
             self._worker.popen.kill()
             self._worker.popen.wait()
 
-    def _signalled(self, number: int, frame: FrameType | None) -> None:
+    def _forward_signal(self, number: int, frame: FrameType | None) -> None:
         """Forward a signal to the worker. The first lets running tasks finish, and the second does not."""
         self._stop.set()
         if self._worker is not None:

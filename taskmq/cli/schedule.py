@@ -33,7 +33,7 @@ def command() -> None:
 
 
 @contextmanager
-def _opened(target: Target) -> Iterator[App]:
+def _open_app(target: Target) -> Iterator[App]:
     require_store(target)
     with closing(open_app(target)) as app:
         yield app
@@ -41,7 +41,7 @@ def _opened(target: Target) -> Iterator[App]:
 
 @contextmanager
 def _schedule(target: Target, name: str) -> Iterator[Schedule]:
-    with _opened(target) as app:
+    with _open_app(target) as app:
         yield app.schedule(name)
 
 
@@ -52,7 +52,7 @@ def list_command(target: Target, as_json: bool) -> None:
     """List schedules with their status and next and last run."""
     from taskmq.schedules import list_schedules
 
-    with _opened(target) as app:
+    with _open_app(target) as app:
         infos = list_schedules(app.store)
     if as_json:
         for info in infos:

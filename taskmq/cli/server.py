@@ -11,7 +11,7 @@ from typing import Any
 import click
 
 from taskmq._protocol.codes import MAX_CONTENT
-from taskmq.cli.database import check_migrated, database_option, opened
+from taskmq.cli.database import check_migrated, database_option, open_server_database
 from taskmq.cli.errors import FAILED, CliError
 from taskmq.cli.metrics_auth import metrics_token
 from taskmq.errors import ConfigError
@@ -74,7 +74,7 @@ def command(
       TASKMQ_EMPTY_ANSWERS                empty claim responses to remember
     """  # noqa: D301 - click reads the \b
     _log_to_stderr(log_format)
-    with opened(database) as db:
+    with open_server_database(database) as db:
         from taskmq.server import run
         from taskmq.server.settings import Settings
 

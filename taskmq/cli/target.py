@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 
 import click
 
-from taskmq._config.sources import DEFAULT_URL, find, named
+from taskmq._config.sources import DEFAULT_URL, configured_value, find
 from taskmq._utils.app_objects import as_app, is_celery_app
 from taskmq._utils.urls import sqlite_file
 from taskmq.cli.errors import set_debug
@@ -75,7 +75,7 @@ def find_target(requested: Target) -> Target:
         raise click.UsageError("--app and --url are mutually exclusive: an app defines its own store")
     if requested.url:
         return requested
-    app = requested.app or named("app")
+    app = requested.app or configured_value("app")
     if app and requested.namespace:
         raise click.UsageError(f"--namespace requires --url: the app {app} defines its own namespace")
     return Target(app) if app else Target(None, None, requested.namespace)
@@ -83,7 +83,7 @@ def find_target(requested: Target) -> Target:
 
 def find_app(app: str | None) -> str:
     """Return the given or configured app. Raise ConfigError if there is none."""
-    app_path = app or named("app")
+    app_path = app or configured_value("app")
     if not app_path:
         raise ConfigError(f"no app is configured: {_APP_HINT}")
     return str(app_path)

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from taskmq._config.sources import LOG_FORMATS, LOG_LEVELS, named
+from taskmq._config.sources import LOG_FORMATS, LOG_LEVELS, configured_value
 from taskmq._utils import system
 from taskmq._utils.containers import fork_init
 from taskmq._utils.urls import address_of
@@ -104,14 +104,14 @@ def command(
     system.accept_stop_requests()
     spec = find_app(module_app or app)
     loaded = load_app(spec)
-    level = log_level or named("log_level")
-    log_to_stderr(level and level.upper(), log_format or named("log_format"))
-    if not loaded.handlers and not (options["queues"] or named("queues")):
+    level = log_level or configured_value("log_level")
+    log_to_stderr(level and level.upper(), log_format or configured_value("log_format"))
+    if not loaded.handlers and not (options["queues"] or configured_value("queues")):
         raise CliError(f"the app {module_app or app or ''} has no handlers: import the modules that define them", USAGE)
     with loaded:
         worker = loaded.worker(**options, import_as=spec)
         worker._prepare(owns_process=True)  # it may fork, so it comes before the thread that serves metrics
-        if address := metrics or named("metrics"):
+        if address := metrics or configured_value("metrics"):
             _serve_metrics(worker, address)
         code = worker.run()
     if click.get_current_context().obj == OWN_PROCESS:

@@ -23,7 +23,7 @@ class _LoopWorker(Worker):
     def _call(self, function: Handler | None, execution: Execution) -> Any:
         result = super()._call(function, execution)
         if isinstance(result, Awaitable):
-            value, error = asyncio.run_coroutine_threadsafe(_awaited(result), self.loop).result()
+            value, error = asyncio.run_coroutine_threadsafe(_await_result(result), self.loop).result()
             if error is not None:
                 raise error
             return value
@@ -90,7 +90,7 @@ class AsyncWorker:
         await asyncio.to_thread(self._core.stop)
 
 
-async def _awaited(value: Awaitable[Any]) -> tuple[Any, BaseException | None]:
+async def _await_result(value: Awaitable[Any]) -> tuple[Any, BaseException | None]:
     """Return ``(result, None)``, or ``(None, error)`` for an exception that would stop the event loop."""
     try:
         return await value, None

@@ -62,7 +62,7 @@ class Batches:
         together = {"type": first["type"], "items": items} if len(items) > 1 else first
         self._ref = self._send(together)  # without a connection, the request is repeated when the session resumes
 
-    def answered(self, ref: int | None) -> list[Token]:
+    def take_answered(self, ref: int | None) -> list[Token]:
         """Return the deliveries of the in-flight request if ``ref`` matches it, and allow the next request."""
         if ref is None or ref != self._ref:
             return []

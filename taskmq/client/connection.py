@@ -85,7 +85,7 @@ class OpenSocket:
         self._unsent.append(data)
         self._call(self._filled.set)
 
-    def later(self, seconds: float, callback: Callable[[], object]) -> None:
+    def call_later(self, seconds: float, callback: Callable[[], object]) -> None:
         """Call ``callback`` on the reader thread after ``seconds``, if the connection is still open."""
         self._call(lambda: self._loop.call_later(seconds, callback))
 
@@ -203,8 +203,8 @@ class Link:
             )
         except InvalidStatus as error:
             if error.response.status_code in (401, 403):
-                raise Final(_refused(error)) from None
-            raise ConnectionRefusedError(str(_refused(error))) from None
+                raise Final(_rejection_error(error)) from None
+            raise ConnectionRefusedError(str(_rejection_error(error))) from None
 
     async def _run_connection(self, is_finished: Callable[[], bool]) -> None:
         async with await self._connect() as link:
@@ -241,7 +241,7 @@ async def _welcome(link: ClientConnection) -> Message:
     return message
 
 
-def _refused(error: InvalidStatus) -> TaskMQError:
+def _rejection_error(error: InvalidStatus) -> TaskMQError:
     try:
         value = strict_json.loads(bytes(error.response.body or b""))
     except ValueError:

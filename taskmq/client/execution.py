@@ -15,7 +15,7 @@ from taskmq._protocol.tasks import DispatchedOptions
 from taskmq._utils.clock import monotonic
 from taskmq.outcome import storable
 from taskmq.policy.lease import shutdown_is_free
-from taskmq.worker.failure import STOPPED, Interrupted, interrupted, timed_out, trace
+from taskmq.worker.failure import STOPPED, Interrupted, interruption_error, timed_out, trace
 
 MAX_RESULT = 900 * 1024
 """Maximum result size in bytes that fits in a message. A server may be configured with a lower limit."""
@@ -107,7 +107,7 @@ class Execution:
             return
         if self.task.timeout_ms is not None and monotonic() > self.ends:
             raise timed_out(self.task.timeout_ms / 1000, "the handler stopped early")
-        raise interrupted()
+        raise interruption_error()
 
     def cancel(self, *, lost: bool = False) -> None:
         """Ask the handler to stop."""
@@ -117,7 +117,7 @@ class Execution:
     def progress(self, done: float, total: float | None = None, note: str | None = None) -> None:
         """Report progress. At most one update per second is sent; the last one is sent when the handler returns."""
         update = {"type": "progress", "task_id": self.task.task_id, "epoch": self.task.epoch, "done": done}
-        self._pending_progress = update | _given(total=total, note=None if note is None else note[:MAX_NOTE])
+        self._pending_progress = update | _without_none(total=total, note=None if note is None else note[:MAX_NOTE])
         now = monotonic()
         if now - self._progress_sent_at >= 1.0:
             self._progress_sent_at = now
@@ -196,7 +196,7 @@ def _delay(signal: RetryLater | Defer) -> dict[str, Any]:
     return {"delay_ms": signal.delay // 1000, **blocks}
 
 
-def _given(**values: Any) -> dict[str, Any]:
+def _without_none(**values: Any) -> dict[str, Any]:
     return {name: value for name, value in values.items() if value is not None}
 
 

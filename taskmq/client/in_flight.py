@@ -35,7 +35,7 @@ class InFlightTask:
         self.result: Message | None = None
 
 
-class HeldTasks:
+class InFlightTasks:
     """The deliveries of one worker. ``send`` may drop a request; resuming the session repeats it.
 
     Callers must hold ``lock``, the worker's lock.
@@ -50,7 +50,7 @@ class HeldTasks:
         self._lost_running: set[InFlightTask] = set()
         """Lost deliveries whose handlers are still running."""
         self._send = send
-        self._held: dict[Token, InFlightTask] = {}
+        self._tasks: dict[Token, InFlightTask] = {}
         self._starts, self._ends = Batches(send), Batches(send)
         self.unsaid = 0
         """Number of outcomes that are held back to be sent with the next ones."""
@@ -58,42 +58,42 @@ class HeldTasks:
         """Number of deliveries put on ``queue`` for which no worker slot has called ``may_begin``."""
 
     def __len__(self) -> int:
-        return len(self._held) + len(self._lost_running)
+        return len(self._tasks) + len(self._lost_running)
 
     def busy(self) -> int:
         """Count the deliveries that use or will use a worker slot. Unconfirmed results do not count."""
-        return sum(entry.result is None for entry in self._held.values()) + len(self._lost_running)
+        return sum(entry.result is None for entry in self._tasks.values()) + len(self._lost_running)
 
     def named(self) -> list[Message]:
         """Return the task id and epoch of every delivery."""
-        return [named(token) for token in self._held]
+        return [delivery_fields(token) for token in self._tasks]
 
     def shortest(self) -> float:
         """Return the shortest lease in seconds, or infinity if there is none."""
         self.shorter.clear()
-        self._last_shortest = min((entry.lease for entry in self._held.values()), default=float("inf"))
+        self._last_shortest = min((entry.lease for entry in self._tasks.values()), default=float("inf"))
         return self._last_shortest
 
     def cancel(self) -> None:
         """Ask every handler to stop."""
-        for entry in self._held.values():
+        for entry in self._tasks.values():
             entry.execution.cancel()
 
     def give_back_running(self) -> None:
         """Finish the running tasks as interrupted by a shutdown. Their handlers' later results are discarded."""
-        for entry in list(self._held.values()):
+        for entry in list(self._tasks.values()):
             if entry.running and entry.result is None:
-                self.ended(entry, finish_at_shutdown(entry.execution.task), alone=False)
+                self.record_result(entry, finish_at_shutdown(entry.execution.task), alone=False)
         self.say()
 
-    def unconfirmed(self) -> bool:
+    def has_unconfirmed(self) -> bool:
         """Return whether the server has yet to confirm a result."""
-        return any(entry.result is not None for entry in self._held.values())
+        return any(entry.result is not None for entry in self._tasks.values())
 
     def is_held(self, entry: InFlightTask) -> bool:
         """Return whether the worker still holds a delivery."""
         task = entry.execution.task
-        return self._held.get((task.task_id, task.epoch)) is entry
+        return self._tasks.get((task.task_id, task.epoch)) is entry
 
     def may_begin(self, entry: InFlightTask) -> bool:
         """Return whether a handler may start. Its lease can already have expired if the server's response was late."""
@@ -102,7 +102,7 @@ class HeldTasks:
             self.lose(_token(entry))
         return self.is_held(entry)
 
-    def ended(self, entry: InFlightTask, result: Message, *, alone: bool = True) -> None:
+    def record_result(self, entry: InFlightTask, result: Message, *, alone: bool = True) -> None:
         """Record a handler's outcome, which is resent until it is confirmed or the delivery is lost.
 
         If ``alone`` is false, the outcome is held back and sent with others by ``say``.
@@ -131,7 +131,7 @@ class HeldTasks:
             self.lose((lost["task_id"], lost["epoch"]))
         for item in welcome["resumed"]:
             token = (item["task_id"], item["epoch"])
-            still = self._held.get(token)
+            still = self._tasks.get(token)
             if still is None:
                 continue
             if still.result is not None or item["phase"] == "reserved":
@@ -146,15 +146,15 @@ class HeldTasks:
         A lease counts from ``sent``, the time of the request, not from the arrival of the response.
         """
         kind = message["type"]
-        tokens = self._starts.answered(message.get("ref")) or self._ends.answered(message.get("ref"))
+        tokens = self._starts.take_answered(message.get("ref")) or self._ends.take_answered(message.get("ref"))
         if kind == "dispatch":
             for fields in message["tasks"]:
-                self._offered(msgspec.convert(fields, Dispatched))
+                self._accept_dispatch(msgspec.convert(fields, Dispatched))
         elif kind in ("started", "finished"):
             for item in message.get("items") or (message,):
-                self._answered(kind, item, sent)
+                self._apply_response(kind, item, sent)
         elif kind == "renewed":
-            self._renewed(message, sent)
+            self._on_renewed(message, sent)
         elif kind == "cancel":
             self._cancel(message)
         elif kind == "error":
@@ -163,20 +163,20 @@ class HeldTasks:
         self._go()
         return bool(tokens)
 
-    def _answered(self, kind: str, item: Message, sent: float) -> None:
+    def _apply_response(self, kind: str, item: Message, sent: float) -> None:
         """Apply the response to one task's ``start`` or ``finish``."""
         token = (item["task_id"], item["epoch"])
         if "error" in item:
             self._handle_error(item["error"], [token])
         elif kind == "finished":
-            self._confirmed(token)
+            self._on_confirmed(token)
             for released in item.get("released", ()):
                 self.lose((released["task_id"], released["epoch"]))
-        elif token in self._held:
-            self._begin(self._held[token], item["lease_ms"], sent)
+        elif token in self._tasks:
+            self._begin(self._tasks[token], item["lease_ms"], sent)
 
-    def _offered(self, task: Dispatched) -> None:
-        entry = self._held[task.task_id, task.epoch] = InFlightTask(Execution(task, self._send))
+    def _accept_dispatch(self, task: Dispatched) -> None:
+        entry = self._tasks[task.task_id, task.epoch] = InFlightTask(Execution(task, self._send))
         if task.run is None or task.run.pos == 0:
             self._ask(entry)
         else:  # stays reserved until the previous task of the run has finished
@@ -191,7 +191,7 @@ class HeldTasks:
         """Queue a ``start`` request, or a ``finish`` request if the delivery has a result."""
         token = _token(entry)
         if entry.result is None:
-            self._starts.add(token, {"type": "start", **named(token)})
+            self._starts.add(token, {"type": "start", **delivery_fields(token)})
         else:
             self._ends.add(token, entry.result)
 
@@ -210,21 +210,21 @@ class HeldTasks:
             self.unbegun += 1
             self.queue.put(entry)
 
-    def _confirmed(self, token: Token) -> None:
-        entry = self._held.pop(token, None)
+    def _on_confirmed(self, token: Token) -> None:
+        entry = self._tasks.pop(token, None)
         run = entry.execution.task.run if entry is not None else None
         if run is not None:
             self._start_next(run.id, run.pos + 1)
 
     def _start_next(self, run_id: str, pos: int) -> None:
-        for entry in self._held.values():
+        for entry in self._tasks.values():
             run = entry.execution.task.run
             if run is not None and (run.id, run.pos) == (run_id, pos) and not entry.running:
                 self._ask(entry)
 
     def lose(self, token: Token) -> None:
         """Drop a delivery that another worker may now hold, and ask its handler to stop."""
-        entry = self._held.pop(token, None)
+        entry = self._tasks.pop(token, None)
         if entry is None:
             return
         entry.execution.cancel(lost=True)
@@ -233,27 +233,27 @@ class HeldTasks:
         if entry.running:
             log.warning("task %s lost its lease; its result is discarded", token[0])
 
-    def _renewed(self, message: Message, sent: float) -> None:
+    def _on_renewed(self, message: Message, sent: float) -> None:
         until = sent + message["lease_ms"] / 1000
-        for entry in self._held.values():
+        for entry in self._tasks.values():
             if entry.running:
                 entry.execution.until = max(entry.execution.until, until)
         for item in message["cancel"]:
             self._cancel(item)
         for item in message["lost"]:
             token = (item["task_id"], item["epoch"])
-            lost = self._held.get(token)
+            lost = self._tasks.get(token)
             if lost is not None and lost.result is None:  # otherwise the response to finish decides
                 self.lose(token)
 
     def _cancel(self, item: Message) -> None:
-        entry = self._held.get((item["task_id"], item["epoch"]))
+        entry = self._tasks.get((item["task_id"], item["epoch"]))
         if entry is not None:
             entry.execution.cancel()
 
     def _handle_error(self, error: Message, tokens: Sequence[Token]) -> None:
         """Handle a rejected request: repeat it, replace it, or drop its deliveries."""
-        remaining = [(token, entry) for token in tokens if (entry := self._held.get(token)) is not None]
+        remaining = [(token, entry) for token in tokens if (entry := self._tasks.get(token)) is not None]
         if error.get("retryable") or error["code"] == "TIMEOUT":
             timer = threading.Timer(RETRY_DELAY, self._retry, [remaining])
             timer.daemon = True
@@ -270,7 +270,7 @@ class HeldTasks:
                     and entry.result is not None
                     and entry.result["outcome"] == "success"
                 ):
-                    entry.result = {"type": "finish", **named(token), **invalid_result(error["message"])}
+                    entry.result = {"type": "finish", **delivery_fields(token), **invalid_result(error["message"])}
                     self._ask(entry)
                 else:
                     self.lose(token)
@@ -279,7 +279,7 @@ class HeldTasks:
         """Repeat requests whose outcome is unknown."""
         with self._lock:
             for token, entry in remaining:
-                if self._held.get(token) is entry:
+                if self._tasks.get(token) is entry:
                     self._ask(entry)
             self._go()
 
@@ -288,6 +288,6 @@ def _token(entry: InFlightTask) -> Token:
     return entry.execution.task.task_id, entry.execution.task.epoch
 
 
-def named(token: Token) -> Message:
+def delivery_fields(token: Token) -> Message:
     """Return the fields that identify a delivery in messages."""
     return {"task_id": token[0], "epoch": token[1]}

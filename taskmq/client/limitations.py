@@ -10,7 +10,7 @@ _PERIOD = "a server's rate periods are at least one second"
 _RECORDS = "a server keeps records until their retention ends, even those of a deleted queue"
 _SAMPLES = "a server does not store samples for clients"
 _LOCKS = "a server does its own maintenance, so clients get no named leases"
-_OWN = "a queue on a server keeps its initial settings until they are changed on the server or overwritten"
+_INITIAL_SETTINGS = "a queue on a server keeps its initial settings until they are changed on the server or overwritten"
 _STEPS = "on a server, workflows are started with POST /v1/workflows"
 _TICKS = "on a server, schedules are created with POST /v1/schedules"
 
@@ -38,7 +38,7 @@ LIMITATIONS: Mapping[str, str] = {
     "lock_is_taken_by_one_of_many": _LOCKS,
     "flush_deletes_everything": _LOCKS,
     "places_are_apart": _LOCKS,
-    "configure_follows_the_app_but_for_operators": _OWN,
+    "configure_follows_the_app_but_for_operators": _INITIAL_SETTINGS,
     "workflows": _STEPS,
     "steps": _STEPS,
     "schedules": _TICKS,

@@ -15,7 +15,7 @@ import msgspec
 from taskmq import errors
 from taskmq._protocol.codes import MAX_BATCH, MAX_BATCH_BODY
 from taskmq._protocol.credentials import Credentials
-from taskmq._protocol.fields import defaults_of, required, unconstrained
+from taskmq._protocol.fields import defaults_of, without_constraints, without_none
 from taskmq._protocol.queues import QueueSettings
 from taskmq._protocol.strict_json import dumps
 from taskmq._protocol.tasks import DEFAULTS, RETRY_DEFAULTS, Submit
@@ -39,7 +39,7 @@ from taskmq.errors import TaskMQError
 
 T = TypeVar("T")
 Duration = float | timedelta
-Answer = tuple[dict[str, Any], Mapping[str, str]]
+ResponseParts = tuple[dict[str, Any], Mapping[str, str]]
 """A response's data and its headers, with lowercase names."""
 
 
@@ -104,7 +104,7 @@ _QUEUE_DEFAULTS = defaults_of(QueueSettings)
 
 def _python_type(annotation: Any) -> Any:
     """Return the type of the Python values that a field accepts."""
-    kind = unconstrained(required(annotation))
+    kind = without_constraints(without_none(annotation))
     if get_origin(kind) is Literal:
         return str
     return dict if isinstance(kind, type) and issubclass(kind, msgspec.Struct) else kind
@@ -415,11 +415,11 @@ def definition_body(definition: Mapping[str, Any]) -> dict[str, Any]:
         body["task"] = submission(task.pop("handler", None), task)
     for name in ("trigger", "misfire"):
         if name in body:
-            body[name] = _converted(body[name])
-    return _converted(body)
+            body[name] = _convert_options(body[name])
+    return _convert_options(body)
 
 
-def _converted(options: Mapping[str, Any]) -> dict[str, Any]:
+def _convert_options(options: Mapping[str, Any]) -> dict[str, Any]:
     """Convert options like ``fields_of``, but leave strings unchanged."""
     strings = {name: value for name, value in options.items() if isinstance(value, str)}
     return {**strings, **fields_of({name: value for name, value in options.items() if name not in strings})}
@@ -485,7 +485,7 @@ def next_firings(schedule_id: str, count: int) -> Call[list[datetime]]:
 
 def preview_trigger(trigger: Mapping[str, Any], count: int, after: datetime | None) -> Call[list[datetime]]:
     """``POST /v1/schedules:preview``."""
-    body = {"trigger": _converted(trigger), "count": count, **fields_of({"after": after})}
+    body = {"trigger": _convert_options(trigger), "count": count, **fields_of({"after": after})}
     call: Call[list[datetime]] = _json("POST", "/v1/schedules:preview", _times, body, idempotent=True)
     return call
 

@@ -73,8 +73,8 @@ class Attempts(Generic[T]):
     def __init__(self, call: Call[T], url: str, timeout: float, max_retries: int) -> None:
         self._call = call
         self._url = url
-        self._left = max_retries
-        self._made = 0
+        self._remaining_retries = max_retries
+        self._attempt_count = 0
         self._status = 0
         self._end = time.monotonic() + timeout + call.extra
 
@@ -113,18 +113,18 @@ class Attempts(Generic[T]):
         return unknown(f"the response from {self._url} was lost: {failure}"), True
 
     def _pause(self, error: TaskMQError, sent: bool) -> float | None:
-        if self._left <= 0 or (self._status and self._status not in _RETRY_STATUSES):
+        if self._remaining_retries <= 0 or (self._status and self._status not in _RETRY_STATUSES):
             return None
         if self._status == 429 and not self._call.patient:
             return None
         if not self._call.again and (sent or self._status) and self._status != 429:
             return None
         after = error.retry_after if isinstance(error, Problem) else None
-        pause = after if after is not None else random.uniform(0, exponential(self._made + 1, 0.2, 5.0))
+        pause = after if after is not None else random.uniform(0, exponential(self._attempt_count + 1, 0.2, 5.0))
         if time.monotonic() + pause >= self._end:
             return None
-        self._left -= 1
-        self._made += 1
+        self._remaining_retries -= 1
+        self._attempt_count += 1
         return pause
 
 

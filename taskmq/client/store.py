@@ -237,10 +237,10 @@ class ServerStore(ServerCheckpoints):
         return self._exchange([], params)[1]
 
     def settle(self, params: Settle) -> list[bool]:
-        return self._exchange(_ended(params), None)[0]
+        return self._exchange(_encode_outcomes(params), None)[0]
 
     def settle_and_reserve(self, settle: Settle, reserve: Reserve) -> tuple[list[bool], Reserved]:
-        return self._exchange(_ended(settle), reserve)
+        return self._exchange(_encode_outcomes(settle), reserve)
 
     def _exchange(self, ended: list[bytes], claim: Reserve | None) -> tuple[list[bool], Reserved]:
         """Settle and claim in one request, unless the outcomes are too large for one."""
@@ -503,7 +503,7 @@ def _reader(kind: Any) -> Callable[[bytes], Any]:
     return lambda content: decode(content).data
 
 
-def _ended(params: Settle) -> list[bytes]:
+def _encode_outcomes(params: Settle) -> list[bytes]:
     """Encode the outcome of each finished delivery."""
     return [_encode(store_api.Ended(str(item.delivery.token), item.outcome, item.started_ago)) for item in params.items]
 

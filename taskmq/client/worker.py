@@ -33,7 +33,7 @@ from taskmq.client.aio import AsyncClient
 from taskmq.client.client import Client
 from taskmq.client.connection import Final, Link
 from taskmq.client.execution import Execution, finish
-from taskmq.client.in_flight import HeldTasks
+from taskmq.client.in_flight import InFlightTasks
 from taskmq.errors import ConfigError
 from taskmq.logs import sanitize_own_records
 from taskmq.worker.os_signals import signals_of_this_process
@@ -96,8 +96,8 @@ class Worker:
         for name, function in (handlers or {}).items():
             self._handlers[name if isinstance(name, tuple) else (name, "v1")] = function
         self._lock = threading.RLock()
-        self._link = Link(client, self._lock, self._hello, self._welcomed, self._on_message)
-        self._held = HeldTasks(self._link.send, self._lock)
+        self._link = Link(client, self._lock, self._hello, self._on_welcome, self._on_message)
+        self._in_flight = InFlightTasks(self._link.send, self._lock)
         self._session: str | None = None
         self._claim: int | None = None
         self._heartbeat = 10.0
@@ -190,14 +190,14 @@ class Worker:
         """
         with self._lock:
             self._draining = True
-            self._held.give_back_running()
-            self._held.cancel()
+            self._in_flight.give_back_running()
+            self._in_flight.cancel()
         deadline = monotonic() + CONFIRM_TIMEOUT
         while self._awaits_confirmation() and monotonic() < deadline:
             self._stopping.wait(0.01)
         self._end()
         with self._lock:
-            self._held.cancel()
+            self._in_flight.cancel()
         self._link.close()
         for thread in self._threads:
             if thread is not threading.current_thread():
@@ -205,14 +205,14 @@ class Worker:
 
     def _awaits_confirmation(self) -> bool:
         with self._lock:
-            return self._link.socket is not None and not self.ended and self._held.unconfirmed()
+            return self._link.socket is not None and not self.ended and self._in_flight.has_unconfirmed()
 
     def _end(self) -> None:
         self._stopping.set()
         self._finished.set()
-        self._held.shorter.set()
+        self._in_flight.shorter.set()
         for _ in range(self._capacity):
-            self._held.queue.put(None)
+            self._in_flight.queue.put(None)
 
     # ── reader thread ──
 
@@ -246,15 +246,15 @@ class Worker:
         }
         with self._lock:
             if self._session is not None:
-                hello["resume"] = {"session_id": self._session, "deliveries": self._held.named()}
+                hello["resume"] = {"session_id": self._session, "deliveries": self._in_flight.named()}
         return hello
 
-    def _welcomed(self, welcome: dict[str, Any], sent: float) -> None:
+    def _on_welcome(self, welcome: dict[str, Any], sent: float) -> None:
         with self._lock:
             self._session = welcome["session_id"]
             self._heartbeat = welcome["heartbeat_ms"] / 1000
             self._max_claim = welcome["max_claim"]
-            self._held.resume(welcome, sent)
+            self._in_flight.resume(welcome, sent)
             if self._draining:
                 self._request_drain()
             self._claim_more()
@@ -264,7 +264,7 @@ class Worker:
         with self._lock:
             if message.get("ref") is not None and message["ref"] == self._claim and not message.get("more"):
                 self._claim = None
-            about_tasks = self._held.handle_message(message, sent)
+            about_tasks = self._in_flight.handle_message(message, sent)
             if kind == "drain" and message["reason"] == "operator":
                 self._request_drain()
             elif kind == "drain":
@@ -288,7 +288,7 @@ class Worker:
     def _claim_more(self) -> None:
         """Claim a task for each free worker slot, unless a claim is in flight."""
         with self._lock:
-            free = self._capacity - self._held.busy()
+            free = self._capacity - self._in_flight.busy()
             is_stopping = self._draining or self._server_draining or self._stopping.is_set()
             if free > 0 and self._claim is None and not is_stopping:
                 claim = {"type": "claim", "queues": self._queues, "n": min(free, self._max_claim)}
@@ -301,39 +301,39 @@ class Worker:
         last_heartbeat = monotonic()
         while True:
             with self._lock:
-                pause = max(MIN_HEARTBEAT_INTERVAL, min(self._heartbeat, self._held.shortest() / 3))
+                pause = max(MIN_HEARTBEAT_INTERVAL, min(self._heartbeat, self._in_flight.shortest() / 3))
             if self._stopping.is_set():
                 return
-            if self._held.shorter.wait(max(0.0, last_heartbeat + pause * random.uniform(0.8, 1.0) - monotonic())):
+            if self._in_flight.shorter.wait(max(0.0, last_heartbeat + pause * random.uniform(0.8, 1.0) - monotonic())):
                 continue
             with self._lock:
                 last_heartbeat = monotonic()
-                self._link.send({"type": "renew", "items": self._held.named()})
+                self._link.send({"type": "renew", "items": self._in_flight.named()})
 
     def _slot(self) -> None:
         """Run one execution after another."""
         while True:
-            entry = self._held.queue.get()
+            entry = self._in_flight.queue.get()
             if entry is None or self._stopping.is_set():
                 return
             task = entry.execution.task
             function = self._handlers.get((task.handler, task.handler_version))
             message = {}
             with self._lock:
-                begins = self._held.may_begin(entry)
-                if self._held.unsaid and not self._held.unbegun and self._link.socket is not None:
-                    self._link.socket.later(BATCH_DELAY, self._flush_outcomes)
+                begins = self._in_flight.may_begin(entry)
+                if self._in_flight.unsaid and not self._in_flight.unbegun and self._link.socket is not None:
+                    self._link.socket.call_later(BATCH_DELAY, self._flush_outcomes)
             if begins:
                 message = finish(task, lambda f=function, e=entry.execution: self._run(f, e))  # type: ignore[misc]
             with self._lock:
-                self._held.ended(entry, message, alone=False)
+                self._in_flight.record_result(entry, message, alone=False)
                 self._flush_outcomes()
 
     def _flush_outcomes(self) -> None:
         """Send outcomes and claim again, unless more tasks are about to run, so that a burst is sent as one batch."""
         with self._lock:
-            if self._held.unsaid and (not self._held.unbegun or self._stopping.is_set()):
-                self._held.say()
+            if self._in_flight.unsaid and (not self._in_flight.unbegun or self._stopping.is_set()):
+                self._in_flight.say()
                 self._claim_more()
 
     def _run(self, function: Handler | None, execution: Execution) -> Any:

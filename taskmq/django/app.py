@@ -12,7 +12,7 @@ from uuid import UUID
 import msgspec
 from django.db import connections
 
-from taskmq._config.sources import named
+from taskmq._config.sources import configured_value
 from taskmq._handlers.transactions import ConnectionTransaction, Transaction
 from taskmq._utils.ids import new_workflow
 from taskmq._utils.validation import check_id, check_name
@@ -101,7 +101,7 @@ class DjangoApp(App):
 
     def worker(self, **options: Any) -> Worker:
         """Return a worker in this process, for all queues unless others are named."""
-        if not self._extensions and options.get("queues") is None and named("queues") is None:
+        if not self._extensions and options.get("queues") is None and configured_value("queues") is None:
             options["queues"] = sorted(
                 {*(self._queues or ["default"]), *(handler.queue for handler in self.handlers.values())}
             )

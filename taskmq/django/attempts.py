@@ -114,7 +114,7 @@ class _Attempts:
         try:
             # After a child process has died, the worker calls this hook without having called before_run.
             if isinstance(outcome, Ack | Dead) and (info := _running.get() or self._describe(context)) is not None:
-                self._send_signal(task_finished, _ended(info, outcome))
+                self._send_signal(task_finished, _with_outcome(info, outcome))
         finally:
             if _in_worker(context):
                 _close_connections()
@@ -160,7 +160,7 @@ def _close_connections(*, even_usable: bool = False) -> None:
             (connection.close if even_usable else connection.close_if_unusable_or_obsolete)()
 
 
-def _ended(info: TaskInfo, outcome: Ack | Dead) -> TaskInfo:
+def _with_outcome(info: TaskInfo, outcome: Ack | Dead) -> TaskInfo:
     """Return the record that the store will have once this outcome is settled."""
     now = _now()
     if isinstance(outcome, Ack):

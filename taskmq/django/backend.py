@@ -15,7 +15,7 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from django.utils import timezone
 from django.utils.module_loading import import_string
 
-from taskmq._config.sources import named
+from taskmq._config.sources import configured_value
 from taskmq.django.app import DjangoApp
 from taskmq.django.database import IN_MEMORY, store_url
 from taskmq.django.deferred import after_commit
@@ -84,7 +84,7 @@ class TaskmqBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no typ
     @property
     def supports_get_result(self) -> bool:
         """Return False on RabbitMQ, which cannot look up a task that is waiting."""
-        url = self._test_url if running_tests() else self._settings.get("url") or named("url")
+        url = self._test_url if running_tests() else self._settings.get("url") or configured_value("url")
         return not str(url).startswith(("amqp:", "amqps:"))
 
     @property
@@ -186,4 +186,4 @@ class TaskmqBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no typ
     @cached_property
     def _store_alias(self) -> str | None:
         """The alias of the database that is the store, or None if a URL is configured."""
-        return None if "url" in self._settings or named("url") else self._database
+        return None if "url" in self._settings or configured_value("url") else self._database

@@ -34,7 +34,7 @@ class Deferred:
     @property
     def pending(self) -> bool:
         """Return whether the transaction has neither committed nor rolled back."""
-        return not self.done and self in _waiting(self._connection)
+        return not self.done and self in _pending_callbacks(self._connection)
 
     def __call__(self) -> None:
         """Run the action, unless it has run."""
@@ -99,12 +99,12 @@ class DeferredHandle(DjangoHandle[R]):
 
     def _require_commit(self, action: str) -> None:
         if self.deferred.pending:
-            raise uncommitted(self.id, action)
+            raise uncommitted_error(self.id, action)
         if not self.deferred.done:
             raise TaskNotFound(f"task {self.id} does not exist: the transaction that enqueued it did not commit")
 
 
-def uncommitted(task_id: str, action: str = "wait for") -> TaskMQError:
+def uncommitted_error(task_id: str, action: str = "wait for") -> TaskMQError:
     """Return the error for an action that needs the task's transaction to commit first."""
     return TaskMQError(
         f"cannot {action} task {task_id} before the current transaction commits: do that after the atomic() block"
@@ -127,10 +127,10 @@ def after_commit(connection: Any, action: Callable[[], object], messages: Sequen
 
 def find_deferred(connection: Any, task_id: str) -> Deferred | None:
     """Return the callback that will enqueue this task when the connection's transaction commits."""
-    return next((deferred for deferred in _waiting(connection) if task_id in deferred.messages), None)
+    return next((deferred for deferred in _pending_callbacks(connection) if task_id in deferred.messages), None)
 
 
-def _waiting(connection: Any) -> Iterator[Deferred]:
+def _pending_callbacks(connection: Any) -> Iterator[Deferred]:
     return (
         callback for _, callback, *_ in connection.run_on_commit if isinstance(callback, Deferred) and not callback.done
     )
@@ -140,6 +140,6 @@ def _run_after_release(execute: Callable[..., Any], sql: Any, params: Any, many:
     """In a ``TestCase``, treat the end of the outermost ``atomic()`` block of the code under test as a commit."""
     result, connection = execute(sql, params, many, context), context["connection"]
     if str(sql).startswith("RELEASE SAVEPOINT") and not must_defer(connection):
-        for deferred in list(_waiting(connection)):
+        for deferred in list(_pending_callbacks(connection)):
             deferred()
     return result

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar, cast
 
-from taskmq.django.deferred import uncommitted
+from taskmq.django.deferred import uncommitted_error
 from taskmq.policy.workflow import Stage
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.sql.engine import Engine
@@ -57,12 +57,12 @@ class _ServerView(SqlTransport):
     def cancel(self, task_ids: Sequence[str]) -> list[TaskState | None]:
         for task_id, committed in zip(task_ids, super().get(task_ids), strict=True):
             if committed is None and self.get([task_id])[0] is not None:
-                raise uncommitted(task_id, "cancel")
+                raise uncommitted_error(task_id, "cancel")
         return super().cancel(task_ids)
 
     def watch(self, task_id: str, timeout: float) -> bool:
         if super().get([task_id])[0] is None:
-            raise uncommitted(task_id)
+            raise uncommitted_error(task_id)
         return super().watch(task_id, timeout)
 
 
@@ -70,7 +70,7 @@ class _SqliteView(SqlTransport):
     """A view for SQLite, where no worker can finish a task while the transaction holds the write lock."""
 
     def watch(self, task_id: str, timeout: float) -> bool:
-        raise uncommitted(task_id)
+        raise uncommitted_error(task_id)
 
 
 class _JoinedEngine:

@@ -64,7 +64,7 @@ def _enqueued_at(info: TaskInfo, starts: list[int]) -> int:
     return min([from_id if abs(from_id - info.created_at) < _DAY else info.created_at, *starts])
 
 
-def _changed(task: Task, changes: dict[str, Any]) -> Task:
+def _copy_task(task: Task, changes: dict[str, Any]) -> Task:
     """Copy a task without validating it: a stored task may be in a queue that the settings no longer list."""
     copy = object.__new__(type(task))
     for field in fields(task):
@@ -80,7 +80,7 @@ def to_result(info: TaskInfo, task: Task, backend: str) -> TaskResult:
     if info.state is TaskState.SCHEDULED:
         changes["run_after"] = info.when(info.available_at)
     if any(getattr(task, name) != value for name, value in changes.items()):
-        task = _changed(task, changes)
+        task = _copy_task(task, changes)
     starts = [
         start for start in (*(attempt.started_at for attempt in info.attempts), info.started_at) if start is not None
     ]

@@ -64,16 +64,16 @@ def _parameters(function: Callable[..., Any]) -> tuple[list[str], dict[str, Any]
 def with_normalized_result(function: Callable[..., Any]) -> Callable[..., Any]:
     """Wrap a task's function so that its result is stored as Django would store it."""
 
-    def normalized(result: Any) -> Any:
+    def normalize_result(result: Any) -> Any:
         return normalize(result, _parameters(function)[1].get("return", Any))
 
     @wraps(function)
     def run(*args: Any, **kwargs: Any) -> Any:
-        return normalized(function(*args, **kwargs))
+        return normalize_result(function(*args, **kwargs))
 
     @wraps(function)
     async def run_async(*args: Any, **kwargs: Any) -> Any:
-        return normalized(await function(*args, **kwargs))
+        return normalize_result(await function(*args, **kwargs))
 
     return run_async if gives_coroutine(function) else run
 

@@ -275,19 +275,19 @@ def _stable_hash(text: str) -> int:
 
 def next_starts(schedule: Schedule, version: Version, now: int, count: int) -> list[int]:
     """Return the earliest start times of the next ``count`` ticks."""
-    after = max(now, _trusted(schedule.state.at, now))
+    after = max(now, _trusted_tick(schedule.state.at, now))
     next_ticks = islice(ticks(version.definition, after), count)
     return [tick + delay(schedule.name, tick, version.definition.jitter) for tick in next_ticks]
 
 
-def _trusted(at: int, now: int) -> int:
+def _trusted_tick(at: int, now: int) -> int:
     """Return the last decided tick, or ``now`` if it is so far ahead that a wrong clock must have decided it."""
     return at if at <= now + HOUR else now
 
 
 def overdue(schedule: Schedule, version: Version, now: int) -> bool:
     """Return whether a tick has been due for longer than ``PENDING`` without being decided."""
-    tick = next(ticks(version.definition, _trusted(schedule.state.at, now)), None)
+    tick = next(ticks(version.definition, _trusted_tick(schedule.state.at, now)), None)
     return tick is not None and tick < now - PENDING
 
 
@@ -331,7 +331,7 @@ def decide(
     if version.number != state.version:
         state = _put_in_force(schedule, schedule, now, version).state
     waited = state.refused_at
-    state = replace(state, version=version.number, resting_at=None, refused_at=None, at=_trusted(state.at, now))
+    state = replace(state, version=version.number, resting_at=None, refused_at=None, at=_trusted_tick(state.at, now))
     messages: Sequence[Message] = ()
     tick = None
     if not state.paused:
@@ -375,7 +375,7 @@ def _decide(
             messages.append(message(name, version, tick, start, now, new_id(), state.generation))
             decisions.append(Decision("fired", tick, now, version.number, task=messages[-1].id))
     state = replace(state, at=fired[-1] if fired else missed or first, warned_at=None if messages else state.warned_at)
-    return noted(state, decisions), messages, upcoming
+    return with_decisions(state, decisions), messages, upcoming
 
 
 def overlaps(definition: Definition, unfinished: int) -> bool:
@@ -413,7 +413,7 @@ def _due(definition: Definition, after: int, now: int) -> _Due:
     return _Due(first, fired, next(iter(missed), None), next(ticks(definition, now), None))
 
 
-def noted(state: State, decisions: list[Decision]) -> State:
+def with_decisions(state: State, decisions: list[Decision]) -> State:
     """Return the state with these decisions added to its history, and their scheduled tasks to ``tasks``."""
     tasks = [decision.task for decision in decisions if decision.task is not None and not decision.by_hand]
     lines = [*state.history.split(), *(decision.line() for decision in decisions)][-KEPT_DECISIONS:]
@@ -503,7 +503,7 @@ def _put_in_force(changed: Schedule, before: Schedule, now: int, version: Versio
     version = version or changed.versions[-1]
     at, old = now, next((candidate for candidate in before.versions if candidate.number == before.state.version), None)
     if old is not None and not before.state.paused:
-        decided = _trusted(before.state.at, now)
+        decided = _trusted_tick(before.state.at, now)
         with suppress(InvalidArgument):  # this machine does not know the old time zone
             if same_times(old.definition, version.definition, decided):
                 at = decided

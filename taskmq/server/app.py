@@ -15,7 +15,7 @@ from taskmq import __version__
 from taskmq._protocol import strict_json
 from taskmq._protocol.codes import SUBPROTOCOL
 from taskmq.errors import TaskMQError
-from taskmq.server.errors import ApiError, as_api_error, denied, invalid
+from taskmq.server.errors import ApiError, as_api_error, invalid, permission_denied
 from taskmq.server.http import openapi, urls
 from taskmq.server.http.endpoint import Endpoint, no_such_path, read_headers, request_id_of
 from taskmq.server.node import Node
@@ -132,10 +132,10 @@ class WorkerSocket:
         if b"authorization" in headers:
             token, identity = await hub.node.tokens.of_header(headers[b"authorization"].decode("latin-1"))
             if "workers:connect" not in identity.by_scope:
-                raise denied("the token needs the scope workers:connect")
+                raise permission_denied("the token needs the scope workers:connect")
         origin = headers.get(b"origin")
         if origin is not None and urlsplit(origin).netloc != headers.get(b"host"):
-            raise denied("the Origin header does not match this server")
+            raise permission_denied("the Origin header does not match this server")
         if SUBPROTOCOL not in scope.get("subprotocols", ()):
             raise invalid(f"the subprotocol {SUBPROTOCOL} is missing", "header.Sec-WebSocket-Protocol")
         hub.check_room(peer, None if identity is None else identity.application_id)

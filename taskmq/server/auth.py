@@ -25,13 +25,13 @@ SESSION_SECONDS = 12 * 3600
 """Lifetime of a session in seconds."""
 
 
-def unauthenticated() -> ApiError:
+def unauthenticated_error() -> ApiError:
     """Return a 401 error that does not reveal the reason."""
     return ApiError("UNAUTHENTICATED", "a valid token is needed", headers={"WWW-Authenticate": "Bearer"})
 
 
 @dataclass(slots=True)
-class _Known:
+class _CacheEntry:
     identity: Identity
     looked_up: float
     bucket: Bucket
@@ -68,44 +68,44 @@ class Tokens:
         self._look_up = look_up
         self._rate = rate
         self._burst = burst
-        self._known: OrderedDict[str, _Known] = OrderedDict()
-        self._reading: dict[str, asyncio.Future[_Known | None]] = {}
+        self._cache: OrderedDict[str, _CacheEntry] = OrderedDict()
+        self._reading: dict[str, asyncio.Future[_CacheEntry | None]] = {}
 
     async def of_header(self, header: str | None) -> tuple[str, Identity]:
         """Return the token in an Authorization header and its identity, or raise UNAUTHENTICATED."""
         scheme, _, token = (header or "").partition(" ")
         if scheme.lower() != "bearer":
-            raise unauthenticated()
+            raise unauthenticated_error()
         token = token.strip(" ")
         return token, await self.identify(token)
 
     async def identify(self, token: str) -> Identity:
         """Return the identity of a token or session, or raise UNAUTHENTICATED."""
         token_id, secret = self._read(token)
-        cache_entry = self._known.get(token)
+        cache_entry = self._cache.get(token)
         if cache_entry is None or time.monotonic() - cache_entry.looked_up > CACHE_SECONDS:
             if token not in self._reading:  # concurrent requests with one token share a query
                 self._reading[token] = asyncio.ensure_future(self._refresh(token, token_id, secret))
             cache_entry = await asyncio.shield(self._reading[token])
             if cache_entry is None:
-                raise unauthenticated()
+                raise unauthenticated_error()
         if cache_entry.identity.expires_at is not None and cache_entry.identity.expires_at <= SystemClock().now():
-            raise unauthenticated()
+            raise unauthenticated_error()
         return cache_entry.identity
 
-    async def _refresh(self, token: str, token_id: str, secret: str | None) -> _Known | None:
+    async def _refresh(self, token: str, token_id: str, secret: str | None) -> _CacheEntry | None:
         """Read a token's identity into the cache, or remove an invalid token from the cache and return None."""
         try:
             identity = await self._look_up(token_id, secret)
         finally:
             del self._reading[token]
-        before = self._known.pop(token, None)
+        before = self._cache.pop(token, None)
         if identity is None:
             return None
         bucket = before.bucket if before is not None else Bucket(self._rate, self._burst)
-        cache_entry = self._known[token] = _Known(identity, time.monotonic(), bucket)
-        if len(self._known) > MAX_CACHED:
-            self._known.popitem(last=False)
+        cache_entry = self._cache[token] = _CacheEntry(identity, time.monotonic(), bucket)
+        if len(self._cache) > MAX_CACHED:
+            self._cache.popitem(last=False)
         return cache_entry
 
     def _read(self, token: str) -> tuple[str, str | None]:
@@ -114,23 +114,23 @@ class Tokens:
             return match[1], match[2]
         token_id, _, signed_part = token.partition(".")
         until = signed_part.partition(".")[0]
-        if not self.session_key or not hmac.compare_digest(self._signed(token_id, until).encode(), token.encode()):
-            raise unauthenticated()
+        if not self.session_key or not hmac.compare_digest(self._sign(token_id, until).encode(), token.encode()):
+            raise unauthenticated_error()
         if int(until) < time.time():
-            raise unauthenticated()
+            raise unauthenticated_error()
         return token_id, None
 
     def session(self, token_id: str) -> str:
         """Create a browser session for a token."""
-        return self._signed(token_id, str(int(time.time()) + SESSION_SECONDS))
+        return self._sign(token_id, str(int(time.time()) + SESSION_SECONDS))
 
-    def _signed(self, token_id: str, until: str) -> str:
+    def _sign(self, token_id: str, until: str) -> str:
         name = f"{token_id}.{until}"
         return f"{name}.{hmac.new(self.session_key, name.encode(), 'sha256').hexdigest()}"
 
     def spend(self, token: str) -> None:
         """Count a request against the token's rate, or raise RATE_LIMITED."""
-        cache_entry = self._known.get(token)
+        cache_entry = self._cache.get(token)
         wait = 0.0 if cache_entry is None else cache_entry.bucket.take(time.monotonic())
         if wait:
             details = {"limit": "token.request_rate", "max": int(self._rate)}

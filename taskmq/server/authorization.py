@@ -19,9 +19,9 @@ from msgspec.structs import replace
 
 from taskmq._diagnostics.blockers import WorkflowView
 from taskmq._utils.ids import is_step, workflow_of
-from taskmq._workflows.runtime import filled
+from taskmq._workflows.runtime import with_step_results
 from taskmq.errors import TaskNotFound
-from taskmq.server.errors import ApiError, denied
+from taskmq.server.errors import ApiError, permission_denied
 from taskmq.server.permissions import Identity
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Workflows
@@ -72,7 +72,7 @@ class Authorizer:
     def check_queue(self, scopes: Scopes, queue_id: str, subject: str = "this queue") -> None:
         """Require one of these scopes for a queue. ``subject`` must not reveal more than the request has named."""
         if not self.allows(scopes, queue_id):
-            raise _denied(scopes, subject)
+            raise _scope_error(scopes, subject)
 
     # ── tasks ──
 
@@ -80,7 +80,7 @@ class Authorizer:
         """Require one of these scopes for a task and, unless it is only read, for the steps it waits for. Blocking."""
         self.check_queue(scopes, task.queue, "the task's queue")
         if scopes != READ and not self.allows_steps(scopes, task):
-            raise _denied(scopes, "the queues of all steps of the workflow")
+            raise _scope_error(scopes, "the queues of all steps of the workflow")
 
     def get(self, scopes: Scopes, task_ids: Sequence[str]) -> list[TaskInfo | None]:
         """Read tasks and require one of these scopes for each; None for a task that does not exist. Blocking."""
@@ -146,7 +146,7 @@ class Authorizer:
         if task.returned is None:
             return task
         try:
-            return filled(_read_only(self._store, readable), task)
+            return with_step_results(_read_only(self._store, readable), task)
         except TaskNotFound:
             return task
 
@@ -199,8 +199,8 @@ class Authorizer:
         return all(self.allows(CONSUME, queue_id) for queue_id in (*queues, *claimed_queues))
 
 
-def _denied(scopes: Scopes, subject: str) -> ApiError:
-    return denied(f"the token's scope does not cover {subject}: it needs {' or '.join(scopes)} there")
+def _scope_error(scopes: Scopes, subject: str) -> ApiError:
+    return permission_denied(f"the token's scope does not cover {subject}: it needs {' or '.join(scopes)} there")
 
 
 def _without_errors(task: TaskInfo) -> TaskInfo:

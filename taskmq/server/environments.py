@@ -36,7 +36,7 @@ def delete(database: Database, stores: Stores, environment_id: str, note: Callab
         with database.write() as connection:
             if not tenants.hold_environment(connection, environment_id):
                 return False
-            empty = not _unfinished(store)
+            empty = not _count_unfinished(store)
             living = queue_rows.of_environment(connection, environment_id) if empty else []
             for queue in living:
                 queue_rows.delete(connection, queue.queue_id)
@@ -56,7 +56,7 @@ def delete(database: Database, stores: Stores, environment_id: str, note: Callab
     return True
 
 
-def _unfinished(store: ServingStore) -> int:
+def _count_unfinished(store: ServingStore) -> int:
     return sum(queue.scheduled + queue.ready + queue.running + queue.retrying for queue in store.stats())
 
 

@@ -81,7 +81,7 @@ def not_found(message: str = "there is no such resource") -> ApiError:
     return ApiError("NOT_FOUND", message)
 
 
-def denied(message: str) -> ApiError:
+def permission_denied(message: str) -> ApiError:
     """Return a 403 error."""
     return ApiError("PERMISSION_DENIED", message)
 

@@ -114,7 +114,7 @@ class Node(Resources):
         """Load the quotas, and complete queue changes of a server that stopped between their two transactions."""
         with self.database.read() as connection:
             self._refresh(connection)
-            waiting = queue_rows.unapplied(connection)
+            waiting = queue_rows.list_unapplied(connection)
         for record in waiting:
             self.apply(record)
 

@@ -145,7 +145,7 @@ MATRIX: Mapping[str, Mapping[str, Access]] = {
 }
 
 
-def needed(row: Mapping[str, Access]) -> str:
+def describe_scopes(row: Mapping[str, Access]) -> str:
     """Describe the scopes that a route requires."""
     return (" and " if "&" in row.values() else " or ").join(row)
 

@@ -22,21 +22,21 @@ class KnownQuotas:
     def __init__(self, database: Database, stores: Stores) -> None:
         self._database = database
         self._stores = stores
-        self._known: Mapping[str, InForce] = {}
+        self._in_force: Mapping[str, InForce] = {}
         self.kept = False
         """Whether the database has the quota tables."""
-        stores.on_open = self._opened
+        stores.on_open = self._read_for_new_store
 
     def refresh(self, connection: Connection) -> None:
         """Reload the quotas and update the stores."""
-        self._known = self._read(connection)
+        self._in_force = self._read(connection)
         for environment_id in self._stores.opened():
             self._stores.of(environment_id).enforce_quotas(self.bound(environment_id))
 
-    def _opened(self, environment_id: str) -> Collection[str]:
+    def _read_for_new_store(self, environment_id: str) -> Collection[str]:
         """Read the quotas that a newly opened store must enforce. Its application may not be cached yet."""
         with self._database.read() as connection:
-            self._known = {**self._known, **self._read(connection, environment_id)}
+            self._in_force = {**self._in_force, **self._read(connection, environment_id)}
         return self.bound(environment_id)
 
     def _read(self, connection: Connection, environment_id: str | None = None) -> dict[str, InForce]:
@@ -45,18 +45,18 @@ class KnownQuotas:
 
     def bound(self, environment_id: str) -> Collection[str]:
         """Return the names of the quotas of an environment's application."""
-        in_force = self._known.get(environment_id)
+        in_force = self._in_force.get(environment_id)
         return () if in_force is None else in_force.names
 
     def bounds(self, application_id: str, name: str) -> bool:
         """Return whether an application has this quota."""
         return any(
-            in_force.application_id == application_id and name in in_force.names for in_force in self._known.values()
+            in_force.application_id == application_id and name in in_force.names for in_force in self._in_force.values()
         )
 
     def sharing(self, environment_id: str) -> list[str]:
         """Return the environments in which a task may start when a task of this environment finishes."""
-        in_force = self._known.get(environment_id)
+        in_force = self._in_force.get(environment_id)
         if in_force is None or "max_running" not in in_force.names:
             return []
-        return [name for name, other in self._known.items() if other.application_id == in_force.application_id]
+        return [name for name, other in self._in_force.items() if other.application_id == in_force.application_id]

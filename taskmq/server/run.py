@@ -96,7 +96,7 @@ def bind(settings: Settings) -> socket.socket:
     return listening
 
 
-def configured(application: Application, settings: Settings) -> uvicorn.Config:
+def uvicorn_config(application: Application, settings: Settings) -> uvicorn.Config:
     """Return the uvicorn configuration for an application."""
     return uvicorn.Config(
         application,
@@ -125,6 +125,6 @@ def configured(application: Application, settings: Settings) -> uvicorn.Config:
 def serve(settings: Settings, listening: socket.socket) -> None:
     """Serve on a socket until a signal arrives. Startup errors are raised."""
     application = Application(settings)
-    server = Server(configured(application, settings), application)
+    server = Server(uvicorn_config(application, settings), application)
     gc.freeze()  # otherwise each full collection scans all imported objects and delays requests by 40 ms
     server.run(sockets=[listening])

@@ -28,7 +28,7 @@ class Schedules:
     def __init__(self, stores: Stores, node: str) -> None:
         self._stores = stores
         self._node = node
-        self._places: dict[str, _EnvironmentScheduler] = {}
+        self._schedulers: dict[str, _EnvironmentScheduler] = {}
         self._names: dict[str, dict[str, str]] = {}
 
     def name(self, environment_id: str, requested_id: str) -> str | None:
@@ -43,16 +43,16 @@ class Schedules:
 
     def poll(self, environment_id: str) -> PollResult:
         """Process one batch of due ticks, if it is time for this node to poll."""
-        scheduler = self._places.get(environment_id)
+        scheduler = self._schedulers.get(environment_id)
         if scheduler is None:
-            scheduler = self._places[environment_id] = _EnvironmentScheduler(
+            scheduler = self._schedulers[environment_id] = _EnvironmentScheduler(
                 self._stores.of(environment_id), f"server {self._node}"
             )
         return scheduler.poll()
 
     def close(self) -> None:
         """Release the scheduler leases, so that other nodes can take over immediately."""
-        for scheduler in self._places.values():
+        for scheduler in self._schedulers.values():
             if scheduler.right.mine:
                 scheduler.right.give_up()
 
@@ -62,12 +62,12 @@ class _EnvironmentScheduler:
 
     def __init__(self, store: Store, owner: str) -> None:
         self.right = MaintenanceLease(store, owner)
-        self._poller = SchedulePoller(store, self._mine)
+        self._poller = SchedulePoller(store, self._is_leader)
         self._next = 0.0
 
-    def _mine(self) -> bool:
+    def _is_leader(self) -> bool:
         """Return whether this node may fire ticks. Without schedules, skip the write that acquires the lease."""
-        return not self._poller.some or self.right.ask()
+        return not self._poller.has_schedules or self.right.ask()
 
     def poll(self) -> PollResult:
         if monotonic() < self._next:

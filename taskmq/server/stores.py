@@ -77,7 +77,7 @@ class Stores:
                     if self._closed:
                         raise RuntimeError("the node has stopped")
                     heeded = self.on_open(environment_id)
-                    self._first = self._first or self._connected(environment_id)
+                    self._first = self._first or self._connect(environment_id)
                     store = self._first.for_namespace(environment_id)
                     store.enforce_quotas(heeded)
                     if monotonic() < self._start_grace_ends and any(queue.running for queue in store.stats()):
@@ -85,7 +85,7 @@ class Stores:
                     self._open[environment_id] = store
         return store
 
-    def _connected(self, environment_id: str) -> ServingStore:
+    def _connect(self, environment_id: str) -> ServingStore:
         opened = open_store(self._url, namespace=environment_id)
         if not hasattr(opened, "steps"):
             opened.close()

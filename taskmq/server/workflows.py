@@ -39,7 +39,7 @@ POLL_INTERVAL = 5.0
 _RETURNED = b'"returned":'
 
 
-def completed(store: ServingStore, deliveries: Sequence[Delivery]) -> list[Delivery]:
+def resolve_deliveries(store: ServingStore, deliveries: Sequence[Delivery]) -> list[Delivery]:
     """Return the deliveries that need a worker, with other steps' results inserted. Settle the others."""
     ready, ended = [], []
     for delivery in deliveries:
@@ -104,7 +104,7 @@ class Workflows:
                 reap_until=self._stores.reap_until(environment_id),
             )
             reserved = store.reserve(claim)
-            completed(store, reserved.deliveries)
+            resolve_deliveries(store, reserved.deliveries)
             ended += [delivery.id for delivery in reserved.deliveries]
             if not reserved.deliveries and not reserved.more:
                 break

@@ -32,10 +32,10 @@ class GraphModel:
         """Set a step's state, and open the steps that may now run."""
         self.state[number] = state
         for other, parents in self._edges.items():
-            if self.state[other] == "waiting" and all(map(self._fulfilled, parents)):
+            if self.state[other] == "waiting" and all(map(self._is_fulfilled, parents)):
                 self.state[other] = "open"
 
-    def _fulfilled(self, edge: Edge) -> bool:
+    def _is_fulfilled(self, edge: Edge) -> bool:
         when, parent = edge
         state = self.state[parent]
         return state in ("good", "bad", "cancelled") and fulfils(when, state == "good")

@@ -76,7 +76,7 @@ limits = st.sampled_from(
 handlers = st.sampled_from(["h", "h", "g"])
 versions = st.sampled_from(["", "", "v2"])
 capabilities = st.sampled_from([None, None, None, None, [("h", "")], [("g", ""), ("h", "v2")], [("h", ""), ("g", "")]])
-others = st.sampled_from([(), (), (), (("h", "!"),), (("h", "!"), ("g", ""))])
+exclusions = st.sampled_from([(), (), (), (("h", "!"),), (("h", "!"), ("g", ""))])
 """The handler versions that a claim excludes."""
 
 contents = st.fixed_dictionaries(
@@ -191,7 +191,7 @@ class StoreMachine(RuleBasedStateMachine):
         worker=st.sampled_from(["w1", "w2"]),
         can=capabilities,
         keys=st.sampled_from([True, True, True, False]),
-        without=others,
+        without=exclusions,
     )
     def reserve(
         self,
@@ -206,16 +206,16 @@ class StoreMachine(RuleBasedStateMachine):
         if self.plain:
             can, keys = None, True
         params = Reserve(queues=queues, limit=n, worker=worker, lease=LEASE, handlers=can, keys=keys, without=without)
-        self._claimed(queues, self.model.reserve(params), self.store.reserve(params))
+        self._compare_claims(queues, self.model.reserve(params), self.store.reserve(params))
 
     @rule(queues=queue_sets, n=st.integers(1, 3), size=st.integers(2, 4), can=capabilities)
     def reserve_batches(self, queues: list[str], n: int, size: int, can: list[tuple[str, str]] | None) -> None:
         """Claim as a worker whose handler ``h`` is a batch handler."""
         batches = [("h", size)] if self.store.capabilities.batches else []
         params = Reserve(queues=queues, limit=n, worker="w2", lease=LEASE, handlers=can, runs=False, batches=batches)
-        self._claimed(queues, self.model.reserve(params), self.store.reserve(params))
+        self._compare_claims(queues, self.model.reserve(params), self.store.reserve(params))
 
-    def _claimed(self, queues: list[str], want: Reserved, actual: Reserved) -> None:
+    def _compare_claims(self, queues: list[str], want: Reserved, actual: Reserved) -> None:
         answers = [[_plain(delivery) for delivery in side.deliveries] for side in (actual, want)]
         assert answers[0] == answers[1], f"\n got {answers[0]}\nwant {answers[1]}"
         assert actual.more == want.more
@@ -243,7 +243,7 @@ class StoreMachine(RuleBasedStateMachine):
         picks=st.lists(st.tuples(st.integers(0, 30), outcomes), min_size=1, max_size=5),
         queues=queue_sets,
         n=st.integers(1, 5),
-        without=others,
+        without=exclusions,
     )
     def settle_and_reserve(
         self, picks: list[tuple[int, Outcome]], queues: list[str], n: int, without: tuple[tuple[str, str], ...]
@@ -254,7 +254,7 @@ class StoreMachine(RuleBasedStateMachine):
         expected_results, want_claim = self.model.settle_and_reserve(want, params)
         results, claim = self.store.settle_and_reserve(actual, params)
         assert results == expected_results
-        self._claimed(queues, want_claim, claim)
+        self._compare_claims(queues, want_claim, claim)
 
     @rule()
     def ack_all(self) -> None:
@@ -333,7 +333,7 @@ class StoreMachine(RuleBasedStateMachine):
     @rule(limit=st.sampled_from([None, None, 1, 2]))
     def maintain(self, limit: int | None) -> None:
         """Run maintenance to completion. Stores may differ in which records they delete in which round."""
-        self.both(lambda store: _housekeeping(store, limit))
+        self.both(lambda store: _maintain_fully(store, limit))
 
     @rule(queue=st.sampled_from(QUEUES), paused=st.booleans())
     def pause(self, queue: str, paused: bool) -> None:
@@ -461,7 +461,7 @@ class StoreMachine(RuleBasedStateMachine):
         self.model.close()
 
 
-def _housekeeping(store: Store, limit: int | None) -> tuple[int, int, int]:
+def _maintain_fully(store: Store, limit: int | None) -> tuple[int, int, int]:
     """Run maintenance to completion, and return how many tasks were promoted, reaped and deleted."""
     promoted = reaped = deleted = 0
     while True:

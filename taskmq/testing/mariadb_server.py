@@ -20,7 +20,7 @@ from typing import Any
 from urllib.parse import quote
 
 from taskmq.testing.guarded import GuardedProcess
-from taskmq.testing.servers import missing
+from taskmq.testing.servers import skip_or_fail
 from taskmq.testing.sql_servers import SCHEMAS, TIMEOUT
 
 _LATIN = "latin1"
@@ -35,7 +35,7 @@ def _program() -> str:
         for name in ("mariadbd", "mysqld"):
             if os.access(path := os.path.join(folder, name), os.X_OK):
                 return path
-    return missing("mariadb server", "apt-get install mariadb-server")
+    return skip_or_fail("mariadb server", "apt-get install mariadb-server")
 
 
 class MariadbServer:
@@ -50,20 +50,20 @@ class MariadbServer:
         self._owner = os.getpid()
         self.folder = tempfile.mkdtemp(prefix="taskmq-my-", dir="/dev/shm" if os.path.isdir("/dev/shm") else None)
         self.socket = f"{self.folder}/my.sock"
-        self._words = ["--no-defaults", f"--datadir={self.folder}/data", f"--tmpdir={self.folder}"]
+        self._arguments = ["--no-defaults", f"--datadir={self.folder}/data", f"--tmpdir={self.folder}"]
         if os.getuid() == 0:
-            self._words.append("--user=root")
-        install = [program, *self._words, "--initialize-insecure"]
+            self._arguments.append("--user=root")
+        install = [program, *self._arguments, "--initialize-insecure"]
         if not self.is_mysql:
             maker = shutil.which("mariadb-install-db")
-            maker = maker or missing("mariadb-install-db", "apt-get install mariadb-server")
-            install = [maker, *self._words, "--auth-root-authentication-method=normal", "--skip-test-db"]
+            maker = maker or skip_or_fail("mariadb-install-db", "apt-get install mariadb-server")
+            install = [maker, *self._arguments, "--auth-root-authentication-method=normal", "--skip-test-db"]
         done = subprocess.run(install, capture_output=True, text=True, check=False, cwd=self.folder)
         if done.returncode:
             raise RuntimeError(f"{install[0]}: {done.stdout[-500:]} {done.stderr[-500:]}")
         self._program = program
         self._options = options
-        self._places: OrderedDict[str, str] = OrderedDict()
+        self._databases: OrderedDict[str, str] = OrderedDict()
         self.start()
         atexit.register(self.stop)
 
@@ -78,7 +78,7 @@ class MariadbServer:
         settings += [f"--character-set-server={_LATIN}", f"--collation-server={_LATIN}_swedish_ci"]
         with log.open("ab") as out:
             self._process = GuardedProcess(
-                [self._program, *self._words, *settings, *self._options, *options],
+                [self._program, *self._arguments, *settings, *self._options, *options],
                 self.folder,
                 stdout=out,
                 stderr=out,
@@ -144,17 +144,17 @@ class MariadbServer:
 
     def place(self, name: str) -> str:
         """The database of this place, which is empty when it is first asked for."""
-        database = self._places.get(name)
+        database = self._databases.get(name)
         if database is not None:
-            self._places.move_to_end(name)
+            self._databases.move_to_end(name)
             return database
-        if len(self._places) < SCHEMAS:
-            database = f"place{len(self._places)}"
+        if len(self._databases) < SCHEMAS:
+            database = f"place{len(self._databases)}"
             self._make(database)
         else:
-            _, database = self._places.popitem(last=False)
+            _, database = self._databases.popitem(last=False)
             self._wipe(database)
-        self._places[name] = database
+        self._databases[name] = database
         return database
 
     def _make(self, database: str) -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from taskmq.testing.servers import missing
+from taskmq.testing.servers import skip_or_fail
 
 _DEBIAN = Path("/usr/lib/python3/dist-packages/MySQLdb")
 
@@ -25,7 +25,7 @@ def need_mysqldb() -> None:
         return
     spec = spec_from_file_location("MySQLdb", _DEBIAN / "__init__.py", submodule_search_locations=[str(_DEBIAN)])
     if not _DEBIAN.exists() or spec is None or spec.loader is None:
-        missing("mysqlclient", "apt-get install python3-mysqldb, or pip install mysqlclient")
+        skip_or_fail("mysqlclient", "apt-get install python3-mysqldb, or pip install mysqlclient")
     sys.modules["MySQLdb"] = module = module_from_spec(spec)
     try:
         spec.loader.exec_module(module)

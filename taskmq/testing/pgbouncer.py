@@ -14,7 +14,7 @@ from pathlib import Path
 from urllib.parse import quote
 
 from taskmq.testing.guarded import GuardedProcess
-from taskmq.testing.servers import missing
+from taskmq.testing.servers import skip_or_fail
 from taskmq.testing.sql_servers import SCHEMAS, TIMEOUT, PostgresServer, postgres_server, unprivileged
 
 POOL = 6
@@ -47,7 +47,7 @@ class Pgbouncer:
     def __init__(self, server: PostgresServer, *, deaf: bool = False) -> None:
         program = shutil.which("pgbouncer") or shutil.which("pgbouncer", path="/usr/sbin")
         if program is None:
-            missing("pgbouncer", "apt-get install pgbouncer")
+            skip_or_fail("pgbouncer", "apt-get install pgbouncer")
         self.server = server
         self._owner = os.getpid()
         self.folder = tempfile.mkdtemp(prefix="taskmq-pool-")

@@ -26,7 +26,7 @@ from urllib.parse import urlencode
 import pytest
 
 from taskmq.testing.guarded import GuardedProcess, freeze
-from taskmq.testing.servers import free_port, missing, openssl
+from taskmq.testing.servers import free_port, openssl, skip_or_fail
 from taskmq.transport.amqp.topology import PERMISSIONS
 
 TIMEOUT = PATIENCE = 200.0
@@ -90,7 +90,7 @@ class RabbitServer:
         self.management_port = free_port() if management else None
         self._peers, self._policies = list(peers), policies or {}
         self._cookie: str = peers[0]._cookie if peers else secrets.token_hex(16)
-        self._path = programs() or missing("rabbitmq-server", "apt-get install rabbitmq-server")
+        self._path = programs() or skip_or_fail("rabbitmq-server", "apt-get install rabbitmq-server")
         self._process: subprocess.Popen[bytes] | None = None
         self._names: subprocess.Popen[bytes] | None = None
         self._owner = os.getpid()

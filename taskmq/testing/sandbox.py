@@ -185,14 +185,14 @@ class Sandbox:
             if enqueued_task.arguments == expected:
                 return enqueued_task
         text = call_text(task.name, expected, task._options)
-        raise AssertionError(f"not enqueued: {text}\n{_listed(self.enqueued())}")
+        raise AssertionError(f"not enqueued: {text}\n{_describe_tasks(self.enqueued())}")
 
 
 def _length(duration: Duration) -> int:
     return microseconds("duration", duration, 0.0, TEN_YEARS)
 
 
-def _listed(tasks: list[Enqueued[Any]]) -> str:
+def _describe_tasks(tasks: list[Enqueued[Any]]) -> str:
     if not tasks:
         return "nothing was enqueued"
     omitted = [f"and {len(tasks) - MAX_LISTED:,} before"] if len(tasks) > MAX_LISTED else []

@@ -1,7 +1,7 @@
 """Real servers for tests, started on first use and stopped when the process exits.
 
-The first program on PATH is used. ``make servers`` puts other versions and Valkey there. ``missing`` reports an absent
-program: the test is skipped locally and fails with ``CI=true``.
+The first program on PATH is used. ``make servers`` puts other versions and Valkey there. ``skip_or_fail`` reports an
+absent program: the test is skipped locally and fails with ``CI=true``.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _numbers = count(secrets.randbelow(len(PORTS)))
 
 def binary() -> str:
     """The server's program. That of Valkey is called redis-server, too."""
-    return shutil.which("redis-server") or missing("redis-server", "apt-get install redis-server")
+    return shutil.which("redis-server") or skip_or_fail("redis-server", "apt-get install redis-server")
 
 
 class RedisServer:
@@ -121,11 +121,11 @@ def free_port() -> int:
 def openssl(folder: Path | str, *arguments: str) -> None:
     """Make keys and certificates in a folder."""
     if shutil.which("openssl") is None:
-        missing("openssl", "apt-get install openssl")
+        skip_or_fail("openssl", "apt-get install openssl")
     subprocess.run(["openssl", *arguments], cwd=folder, check=True, capture_output=True)
 
 
-def missing(program: str, advice: str) -> NoReturn:
+def skip_or_fail(program: str, advice: str) -> NoReturn:
     """There is no such server: skip the test, or fail where CI=true."""
     text = f"there is no {program}: {advice}"
     if os.environ.get("CI", "").lower() in ("1", "true"):

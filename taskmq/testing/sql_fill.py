@@ -55,7 +55,7 @@ INSERT INTO taskmq_flows(flow_id, queue_id, code, h1, h2, hseq, hhandler, k2, k3
 SELECT seq, queue_id, code, s1, s2, seq, handler_id, seq, 0, seq, 1 FROM taskmq_tasks
 WHERE code IS NOT NULL AND seq>{first} AND seq<={last}
 """
-_KNOWN = """
+_PARTITION_HANDLERS = """
 UPDATE taskmq_queues SET flows=flows+{count}, j={last}, v=0 WHERE name='{queue}'
 """
 _COUNTS = f"""
@@ -73,7 +73,7 @@ _KEYS = """
 INSERT INTO taskmq_keys(queue_id, idem_key, task_id, digest, expires_at)
 SELECT queue_id, {prefix}, {task}, '', {expires} FROM {numbers} JOIN taskmq_queues q ON q.name='{queue}'
 """
-_EACH = "INSERT INTO taskmq_queues(namespace, name) SELECT 'default', concat('{prefix}', s.n-1) FROM {numbers}"
+_QUEUES = "INSERT INTO taskmq_queues(namespace, name) SELECT 'default', concat('{prefix}', s.n-1) FROM {numbers}"
 _OF_EACH = "taskmq_queues q JOIN taskmq_handlers h ON h.queue_id=q.queue_id WHERE q.name LIKE '{prefix}%'"
 _EACH_KNOWS = """
 INSERT INTO taskmq_handlers(queue_id, name, version, keyed)
@@ -121,7 +121,7 @@ def fill_tasks(
     server.execute(tasks, schema)
     if partitioned:
         server.execute(_WORKFLOWS.format(**at), schema)
-        server.execute(_KNOWN.format(**at), schema)
+        server.execute(_PARTITION_HANDLERS.format(**at), schema)
     server.execute(_COUNTS.format(**at), schema)
     _advance_sequence(server, schema, first + count)
 
@@ -156,7 +156,7 @@ def fill_queues(
     if not names:  # MariaDB counts down to 0
         return names
     with closing(open_store(server.url(schema))):  # which makes the tables of a file
-        server.execute(_EACH.format(prefix=prefix, numbers=server.numbers(queues)), schema)
+        server.execute(_QUEUES.format(prefix=prefix, numbers=server.numbers(queues)), schema)
     server.execute(_EACH_KNOWS.format(prefix=prefix), schema)
     ((stride,),) = server.execute("SELECT max(handler_id)+1 FROM taskmq_handlers", schema)
     ((first,),) = server.execute("SELECT coalesce(max(seq), 0) FROM taskmq_tasks", schema)

@@ -23,7 +23,7 @@ from typing import Any
 from urllib.parse import quote
 
 from taskmq.testing.guarded import GuardedProcess
-from taskmq.testing.servers import missing
+from taskmq.testing.servers import skip_or_fail
 
 TIMEOUT = PATIENCE = 60.0
 SCHEMAS = 6
@@ -59,7 +59,7 @@ class PostgresServer:
     """A PostgreSQL server on a unix socket in a private folder. ``follows`` makes it a standby of that server."""
 
     def __init__(self, *, follows: PostgresServer | None = None) -> None:
-        folder = programs() or missing("PostgreSQL server", "apt-get install postgresql")
+        folder = programs() or skip_or_fail("PostgreSQL server", "apt-get install postgresql")
         self._owner = os.getpid()
         memory = "/dev/shm" if os.path.isdir("/dev/shm") else None
         self.folder = tempfile.mkdtemp(prefix="taskmq-pg-", dir=memory)
@@ -70,7 +70,7 @@ class PostgresServer:
             folder = self._reachable(folder)
         self._programs = folder
         self._data = f"{self.folder}/data"
-        self._places: OrderedDict[str, str] = OrderedDict()
+        self._schemas: OrderedDict[str, str] = OrderedDict()
         if follows is None:
             arguments = ["-A", "trust", "-E", "UTF8", "--locale=C", "--no-sync"]
             self._run("initdb", "-D", self._data, "-U", "postgres", *arguments)
@@ -192,17 +192,17 @@ class PostgresServer:
 
     def place(self, name: str) -> str:
         """The schema of this place, which is empty when it is first asked for."""
-        schema = self._places.get(name)
+        schema = self._schemas.get(name)
         if schema is not None:
-            self._places.move_to_end(name)
+            self._schemas.move_to_end(name)
             return schema
-        if len(self._places) < SCHEMAS:
-            schema = f"place{len(self._places)}"
+        if len(self._schemas) < SCHEMAS:
+            schema = f"place{len(self._schemas)}"
             self._make(schema)
         else:
-            _, schema = self._places.popitem(last=False)
+            _, schema = self._schemas.popitem(last=False)
             self._wipe(schema)
-        self._places[name] = schema
+        self._schemas[name] = schema
         return schema
 
     def _make(self, schema: str) -> None:

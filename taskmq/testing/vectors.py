@@ -32,7 +32,7 @@ class Program:
         self._store = store
         self._clock = clock
         self._names: dict[str, str] = {}
-        self._held: dict[str, Delivery] = {}
+        self._deliveries: dict[str, Delivery] = {}
         store.configure_queues({name: QueueConfig(**settings) for name, settings in program["queues"].items()})
 
     def run(self) -> None:
@@ -65,12 +65,12 @@ class Program:
         (want,), (expected_names,) = wants, answers
         reserved = self._store.reserve(Reserve(queues=want["queues"], limit=want["n"], worker="w", lease=_LEASE))
         for delivery in reserved.deliveries:
-            self._held[self._names[delivery.id]] = delivery
+            self._deliveries[self._names[delivery.id]] = delivery
         names = [self._names[delivery.id] for delivery in reserved.deliveries]
         assert names == expected_names, f"got {names}"
 
     def _settle(self, names: Sequence[str], outcome: Outcome) -> None:
-        items = [Settlement(self._held.pop(name), outcome) for name in names]
+        items = [Settlement(self._deliveries.pop(name), outcome) for name in names]
         assert all(self._store.settle(Settle(items=items))), "a lease is lost"
 
     def _ack(self, names: Sequence[str]) -> None:

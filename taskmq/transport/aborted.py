@@ -2,7 +2,7 @@
 
 A task is aborted if the store finishes it instead of a handler: it was cancelled, it expired, or its last lease was
 lost. An app with such a hook tags its tasks. When a store aborts a tagged task, it moves the record's deletion time to
-``HELD`` or later. The index of deletion times then finds the unreported tasks, and retention cannot delete them.
+``UNREPORTED`` or later. The index of deletion times then finds the unreported tasks, and retention cannot delete them.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from taskmq.state import UNKNOWN, TaskInfo, TaskState
 
 TAG = "taskmq:report"
 """The tag of a task that is reported if it is aborted. ``redis/lua/include/ending.lua`` has a copy."""
-HELD = UNKNOWN
+UNREPORTED = UNKNOWN
 """The deletion time of an unreported task is this value plus its retention."""
 
 
@@ -43,10 +43,10 @@ def is_aborted(state: TaskState, error: str | None) -> bool:
 
 def visible_deletion(delete_at: int | None) -> int | None:
     """Return the deletion time to show, or None while a task is unreported."""
-    return None if delete_at is None or delete_at >= HELD else delete_at
+    return None if delete_at is None or delete_at >= UNREPORTED else delete_at
 
 
-def tagged(message: Message) -> Message:
+def with_report_tag(message: Message) -> Message:
     """Return the message with the tag that makes a store report it."""
     if TAG in message.tags:
         return message

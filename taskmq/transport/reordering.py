@@ -33,12 +33,12 @@ class HasStats(Protocol):
     def stats(self, queues: Sequence[str] = ()) -> list[QueueStats]: ...
 
 
-def _unfinished(stats: QueueStats) -> int:
+def _count_unfinished(stats: QueueStats) -> int:
     return stats.scheduled + stats.ready + stats.retrying + stats.running
 
 
 def _would_block(stats: QueueStats, config: QueueConfig) -> bool:
-    too_long = _unfinished(stats) > MAX_TASKS or stats.partitions > MAX_PARTITIONS
+    too_long = _count_unfinished(stats) > MAX_TASKS or stats.partitions > MAX_PARTITIONS
     return too_long and config.aging_us != stats.config.aging_us
 
 
@@ -48,7 +48,8 @@ def check_reorder(stats: QueueStats, config: QueueConfig) -> None:
         order = f"aging with a step of {config.aging_us / 1e6:g} s" if config.aging_us else "strict"
         raise InvalidArgument(
             f"cannot change the order of queue {stats.name!r} to {order}: sorting its "
-            f"{counted(_unfinished(stats), 'task')} in {counted(stats.partitions, 'partition')} would block the store. "
+            f"{counted(_count_unfinished(stats), 'task')} in {counted(stats.partitions, 'partition')} "
+            "would block the store. "
             f"Wait until it has at most {MAX_TASKS:,} tasks and {MAX_PARTITIONS:,} partitions, or use a new queue"
         )
 

@@ -45,7 +45,7 @@ def _task(form: Mapping[str, str]) -> list[str]:
     return [check_id(form.get("task", ""))]
 
 
-def _paused(paused: bool) -> Do:
+def _pause_action(paused: bool) -> Do:
     def pause(context: PageContext, form: Mapping[str, str]) -> bool:
         context.store.pause_queue(context.queue(_queue(form)).name, paused)
         return True
@@ -88,8 +88,8 @@ def _delete_queue(context: PageContext, form: Mapping[str, str]) -> bool:
 
 
 ACTIONS: Mapping[str, Do] = {
-    "pause_queue": _paused(True),
-    "resume_queue": _paused(False),
+    "pause_queue": _pause_action(True),
+    "resume_queue": _pause_action(False),
     "delete_queue": _delete_queue,
     "pause_partition": _partition_paused(True),
     "resume_partition": _partition_paused(False),
@@ -144,7 +144,7 @@ def act(context: PageContext, name: str) -> Response | Page:
     if name == "enqueue":
         return _enqueue(context, form)
     if name == "selected":
-        return _selected(context, form)
+        return _apply_to_selection(context, form)
     if name.startswith("bulk/"):
         return _bulk(context, name.removeprefix("bulk/"), form)
     if name not in ACTIONS:
@@ -183,7 +183,7 @@ SELECTION_ACTIONS: Mapping[str, Callable[[Store, list[str]], int]] = {
 """The actions for the tasks that are selected on the Tasks page. Each returns the number of tasks that it changed."""
 
 
-def _selected(context: PageContext, form: Mapping[str, str]) -> Response | Page:
+def _apply_to_selection(context: PageContext, form: Mapping[str, str]) -> Response | Page:
     """Apply an action to the selected tasks. Cancelling cannot be undone, so it is confirmed first."""
     action, back = form.get("do", ""), form.get("back") or "/tasks"
     task_ids = [check_id(name.removeprefix("task_")) for name in form if name.startswith("task_")]

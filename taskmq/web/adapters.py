@@ -11,11 +11,13 @@ from typing import Any
 
 from taskmq.web.http import HEADERS, MAX_FORM_BYTES, Refused, Request, Response, fields, form
 
-Answer = Callable[[Request], Response]
+Responder = Callable[[Request], Response]
 THREADS = 4
 
 
-def _request(respond: Answer, body: bytes, query: str, headers: Mapping[str, str], **request_fields: Any) -> Response:
+def _request(
+    respond: Responder, body: bytes, query: str, headers: Mapping[str, str], **request_fields: Any
+) -> Response:
     """Parse a request and return its response. A malformed request is rejected before ``respond`` is called."""
     try:
         query_fields, typed = fields(query), form(body, headers.get("content-type", ""))
@@ -34,7 +36,7 @@ def _below(path: str, root: str) -> str:
 Message = MutableMapping[str, Any]
 
 
-def asgi(respond: Answer) -> Callable[..., Awaitable[None]]:
+def asgi(respond: Responder) -> Callable[..., Awaitable[None]]:
     """Return an ASGI application for Starlette, FastAPI or uvicorn. It handles requests on its own thread pool."""
     threads = ThreadPoolExecutor(THREADS, thread_name_prefix="taskmq-web")
 
@@ -73,7 +75,7 @@ def asgi(respond: Answer) -> Callable[..., Awaitable[None]]:
     return app
 
 
-def wsgi(respond: Answer) -> Callable[[Mapping[str, Any], Callable[..., Any]], Iterable[bytes]]:
+def wsgi(respond: Responder) -> Callable[[Mapping[str, Any], Callable[..., Any]], Iterable[bytes]]:
     """Return a WSGI application for Flask, Django or gunicorn."""
 
     def app(environ: Mapping[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
@@ -100,7 +102,7 @@ def wsgi(respond: Answer) -> Callable[[Mapping[str, Any], Callable[..., Any]], I
     return app
 
 
-def django(respond: Answer) -> Callable[..., Any]:
+def django(respond: Responder) -> Callable[..., Any]:
     """Return a Django view for ``re_path(r"^tasks/(?P<path>.*)$", …)``."""
 
     def view(request: Any, path: str = "") -> Any:

@@ -25,7 +25,7 @@ from taskmq.web.history import History
 from taskmq.web.http import Refused, Request, Response
 from taskmq.web.pages.confirm import confirm
 from taskmq.web.pages.enqueue import enqueue
-from taskmq.web.pages.failures import failures, first, preview, rest
+from taskmq.web.pages.failures import bulk_progress, failures, first, preview
 from taskmq.web.pages.handlers import handlers
 from taskmq.web.pages.overview import overview
 from taskmq.web.pages.partitions import partitions
@@ -59,7 +59,7 @@ PAGES: list[tuple[Pattern[str], Callable[..., Page | Response]]] = [
         (r"/failures", failures),
         (r"/failures/first", first),
         (r"/bulk/([a-z]+)", preview),
-        (r"/bulk/([a-z]+)/rest", rest),
+        (r"/bulk/([a-z]+)/rest", bulk_progress),
         (r"/confirm/([a-z_]+)", confirm),
         (r"/schedules", schedules),
         (r"/workflows", workflows),
@@ -159,7 +159,7 @@ class Dashboard:
         if (file := static(request.path)) is not None:
             return file
         try:
-            return self._answer(request)
+            return self._respond(request)
         except Refused as refused:
             return self.renderer.refusal(request, refused)
         except (TaskNotFound, ScheduleNotFound) as error:
@@ -171,7 +171,7 @@ class Dashboard:
         except TaskMQError as error:  # the store rejected the operation
             return self.renderer.refusal(request, Refused(409, str(error)))
 
-    def _answer(self, request: Request) -> Response:
+    def _respond(self, request: Request) -> Response:
         access = self._access(request)
         if not isinstance(access, Access):  # includes False from ``is_staff and Access(…)``
             raise Refused(403, "you do not have access to this dashboard; ask its administrator")

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from taskmq.errors import TransportError
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import MAX_SCANNED, Line, QueueStats, Store
-from taskmq.web.formatting import SHOWN, plain
+from taskmq.web.formatting import MAX_TEXT_LENGTH, plain
 from taskmq.web.snapshot import Shared, Snapshot
 
 MAX_MESSAGES = 20
@@ -79,7 +79,7 @@ def kind_of(task: TaskInfo) -> Kind:
 
 def _line(text: str) -> str:
     """Return text as one line without control characters, which would not survive a form submission."""
-    return plain(" ".join(text[:SHOWN].split()))
+    return plain(" ".join(text[:MAX_TEXT_LENGTH].split()))
 
 
 def failures(store: Store, queues: Sequence[QueueStats], since: int = 0) -> Failures:
@@ -94,12 +94,12 @@ def failures(store: Store, queues: Sequence[QueueStats], since: int = 0) -> Fail
         looked_at += len(page.tasks)
         # Counts are exact if the scan reached the start of the period.
         share = 1.0 if page.cursor is None or len(tasks) < len(page.tasks) else len(page.tasks) / max(1, queue.dead)
-        groups += [group if share >= 1 else _estimated(group, share) for group in grouped(tasks)]
+        groups += [group if share >= 1 else _estimate(group, share) for group in group_by_kind(tasks)]
     groups.sort(key=lambda group: (-group.tasks, -group.last, group.kind.handler))
     return Failures(groups, looked_at, sum(queue.dead for queue in queues))
 
 
-def grouped(tasks: Iterable[TaskInfo]) -> list[Group]:
+def group_by_kind(tasks: Iterable[TaskInfo]) -> list[Group]:
     """Group tasks by ``kind_of``."""
     kinds: dict[Kind, list[TaskInfo]] = defaultdict(list)
     for task in tasks:
@@ -119,7 +119,7 @@ def _group(kind: Kind, tasks: Sequence[TaskInfo]) -> Group:
     return Group(kind, len(tasks), times[-1], times[0], tuple(examples), times)
 
 
-def _estimated(group: Group, share: float) -> Group:
+def _estimate(group: Group, share: float) -> Group:
     """Extrapolate a group's count from the ``share`` of failed tasks that was scanned."""
     return replace(group, tasks=max(group.tasks, round(group.tasks / share)), about=True)
 
@@ -130,7 +130,7 @@ class Groups:
     def __init__(self, store: Store) -> None:
         self._store = store
         self._queues: Sequence[QueueStats] = ()
-        self._kept: OrderedDict[tuple[str | None, int], Shared[Failures]] = OrderedDict()
+        self._cache: OrderedDict[tuple[str | None, int], Shared[Failures]] = OrderedDict()
         self._lock = threading.Lock()
 
     def get(self, snapshot: Snapshot, queue: str | None = None, since: int = 0) -> Failures:
@@ -142,10 +142,10 @@ class Groups:
             return failures(self._store, queues, since)
 
         with self._lock:
-            shared = self._kept.pop((queue, since), None) or Shared(read, CACHE_SECONDS)
-            self._kept[queue, since] = shared
-            while len(self._kept) > SELECTIONS:
-                self._kept.popitem(last=False)
+            shared = self._cache.pop((queue, since), None) or Shared(read, CACHE_SECONDS)
+            self._cache[queue, since] = shared
+            while len(self._cache) > SELECTIONS:
+                self._cache.popitem(last=False)
         result = shared.get()
         if result is None:
             raise shared.error or TransportError("the failures could not be read")
@@ -154,4 +154,4 @@ class Groups:
     def forget(self) -> None:
         """Clear the cache after an action."""
         with self._lock:
-            self._kept.clear()
+            self._cache.clear()

@@ -12,9 +12,9 @@ from taskmq._utils.urls import mask_secrets
 from taskmq.state import UNKNOWN
 
 SECOND, MINUTE, HOUR, DAY = 1_000_000, 60_000_000, 3_600_000_000, 86_400_000_000
-SHOWN = 4096
+MAX_TEXT_LENGTH = 4096
 """Maximum number of characters of a string that a page shows."""
-_MOMENT = re.compile(r"\b(?:at|before|by|since|until) (2\d{3}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z)")
+_TIMESTAMP = re.compile(r"\b(?:at|before|by|since|until) (2\d{3}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z)")
 _UNITS = ((DAY, "d"), (HOUR, "h"), (MINUTE, "min"))
 
 
@@ -67,7 +67,7 @@ def iso(us: int, zone: tzinfo) -> str:
     return datetime.fromtimestamp(us / 1e6, zone).isoformat(timespec="seconds")
 
 
-def zoned(text: str, zone: tzinfo, now: int) -> str:
+def localize_times(text: str, zone: tzinfo, now: int) -> str:
     """Reformat the timestamps in a sentence from ``why`` to match the rest of the page."""
 
     def local(match: re.Match[str]) -> str:
@@ -77,12 +77,14 @@ def zoned(text: str, zone: tzinfo, now: int) -> str:
             return match[0]
         return match[0].replace(match[1], clock(us, zone, now))
 
-    return _MOMENT.sub(local, text)
+    return _TIMESTAMP.sub(local, text)
 
 
-def plain(text: object, max_length: int = SHOWN) -> str:
+def plain(text: object, max_length: int = MAX_TEXT_LENGTH) -> str:
     """Return a user's text with secrets masked and control characters escaped, cut to ``max_length`` characters."""
-    masked = mask_secrets(str(text)[: max_length + SHOWN])  # before the cut, which could separate a password from its @
+    masked = mask_secrets(
+        str(text)[: max_length + MAX_TEXT_LENGTH]
+    )  # before the cut, which could separate a password from its @
     cut = escape_controls(masked[:max_length], multiline=True)
     return cut if len(masked) <= max_length else f"{cut}…"
 

@@ -22,7 +22,7 @@ import msgspec
 from taskmq.errors import TaskMQError
 from taskmq.transport.base import Store, Totals, WorkerInfo
 from taskmq.web.snapshot import Shared, Snapshot
-from taskmq.worker.counters import OTHERS
+from taskmq.worker.counters import OVERFLOW_NAME
 
 LEASE = 40_000_000
 MAX_QUEUES = 200
@@ -79,7 +79,7 @@ class Sample(msgspec.Struct, frozen=True):
         return sum(self.queues.values(), Point())
 
 
-def ended(before: Iterable[WorkerInfo], after: Iterable[WorkerInfo]) -> dict[str, tuple[int, int]]:
+def count_attempts(before: Iterable[WorkerInfo], after: Iterable[WorkerInfo]) -> dict[str, tuple[int, int]]:
     """Count each queue's succeeded and failed attempts between two readings of the workers."""
     previous_totals = {worker.id: worker.totals for worker in before}
     counts: dict[str, tuple[int, int]] = {}
@@ -101,7 +101,7 @@ def paces(before: Iterable[WorkerInfo], after: Iterable[WorkerInfo]) -> dict[str
     for worker in after:
         old = previous_workers.get(worker.id)
         if old is not None and old.started_at == worker.started_at and old.seen_at < worker.seen_at:
-            done = sum(succeeded for succeeded, _ in ended([old], [worker]).values())
+            done = sum(succeeded for succeeded, _ in count_attempts([old], [worker]).values())
             rates[worker.id] = done * 60e6 / (worker.seen_at - old.seen_at)
     return rates
 
@@ -109,17 +109,17 @@ def paces(before: Iterable[WorkerInfo], after: Iterable[WorkerInfo]) -> dict[str
 def sample(before: Snapshot | None, now: Snapshot) -> Sample:
     """Build the sample for a snapshot."""
     minutes = 0.0 if before is None else (now.at - before.at) / 60e6
-    counts = {} if before is None or minutes <= 0 else ended(before.workers, now.workers)
+    counts = {} if before is None or minutes <= 0 else count_attempts(before.workers, now.workers)
     points = {
         queue.name: Point(queue.ready, queue.dead, *(count / minutes for count in counts.get(queue.name, ())))
         for queue in now.queues
     }
-    if OTHERS in counts:  # from workers with more queues than they count individually
-        points[OTHERS] = Point(0, 0, *(count / minutes for count in counts[OTHERS]))
+    if OVERFLOW_NAME in counts:  # from workers with more queues than they count individually
+        points[OVERFLOW_NAME] = Point(0, 0, *(count / minutes for count in counts[OVERFLOW_NAME]))
     if len(points) > MAX_QUEUES:
         busiest = sorted(points, key=lambda name: (points[name].ready + points[name].dead, name), reverse=True)
         other_queues = sum((points.pop(name) for name in busiest[MAX_QUEUES - 1 :]), Point())
-        points[OTHERS] = other_queues
+        points[OVERFLOW_NAME] = other_queues
     return Sample(now.at, points)
 
 
@@ -212,7 +212,7 @@ class History:
             except TaskMQError:
                 return
             for text in encoded_samples:
-                decoded_sample = _decoded(text)
+                decoded_sample = _decode_sample(text)
                 if decoded_sample is not None and self._read_until[ring] < decoded_sample.at <= now:
                     self._samples[ring][decoded_sample.at] = decoded_sample
         if sample_times:
@@ -224,7 +224,7 @@ class History:
         return newest[0].queues if newest else {}
 
 
-def _decoded(text: str | None) -> Sample | None:
+def _decode_sample(text: str | None) -> Sample | None:
     try:
         return None if text is None else msgspec.json.decode(text, type=Sample)
     except msgspec.DecodeError:  # corrupted, or written by a later version

@@ -25,14 +25,14 @@ def order(snapshot: Snapshot) -> list[Served]:
     """Return all queues by priority level, eligible ones by turn before blocked ones; then paused and empty ones."""
     free = sum(max(0, worker.concurrency - worker.running) for worker in snapshot.workers)
     open_ = {queue.name: queue for queue in snapshot.queues if _competes(queue)}
-    obstacles = {name: _held(queue, snapshot) for name, queue in open_.items()}
+    obstacles = {name: _obstacle(queue, snapshot) for name, queue in open_.items()}
     free_ones = [queue for name, queue in open_.items() if obstacles[name] is None]
     turns = in_turn((_band(queue), queue.served / queue.config.weight, queue.name) for queue in free_ones)
     positions = {line.name: position for position, line in enumerate(turns)}
     bands = {name: _band(queue) for name, queue in open_.items()}
 
     def describe(name: str) -> str:
-        return obstacles[name] or _place(positions[name], bands[name] == turns[0].band, free)
+        return obstacles[name] or _describe_turn(positions[name], bands[name] == turns[0].band, free)
 
     names = sorted(open_, key=lambda name: (-bands[name], positions.get(name, len(positions)), name))
     idle = [queue for queue in snapshot.queues if queue.name not in open_]
@@ -57,7 +57,7 @@ def _idle(queue: QueueStats) -> str:
     return "Blocked by partitions or limits" if queue.partitions else "Blocked by a concurrency or rate limit"
 
 
-def _held(queue: QueueStats, snapshot: Snapshot) -> str | None:
+def _obstacle(queue: QueueStats, snapshot: Snapshot) -> str | None:
     config = queue.config
     if config.max_running is not None and queue.running >= config.max_running:
         return f"At its concurrency limit ({config.max_running:,})"
@@ -68,7 +68,7 @@ def _held(queue: QueueStats, snapshot: Snapshot) -> str | None:
     return None
 
 
-def _place(position: int, first_band: bool, free: int) -> str:
+def _describe_turn(position: int, first_band: bool, free: int) -> str:
     if position == 0:
         return "Next in turn"
     if free:

@@ -27,7 +27,7 @@ try:
 except ImportError as error:
     raise ConfigError(f"the dashboard needs {error.name!r}, which is not installed: {how_to_install('web')}") from error
 
-HERE = Path(__file__).parent
+FOLDER = Path(__file__).parent
 FILES = {
     "taskmq.css": "text/css; charset=utf-8",
     "live.js": "text/javascript; charset=utf-8",
@@ -54,7 +54,7 @@ def _files() -> dict[str, Response]:
     cache_headers = {"cache-control": "public, max-age=31536000, immutable"}
     responses = {}
     for name, kind in FILES.items():
-        body = (HERE / "static" / name).read_bytes()
+        body = (FOLDER / "static" / name).read_bytes()
         responses[f"/static/{hashlib.sha256(body).hexdigest()[:12]}/{name}"] = Response(
             body=body, kind=kind, headers=cache_headers
         )
@@ -66,7 +66,7 @@ def static(path: str) -> Response | None:
     return _files().get(path) if path.startswith("/static/") else None
 
 
-def say(text: object, max_length: int = formatting.SHOWN) -> Markup:
+def say(text: object, max_length: int = formatting.MAX_TEXT_LENGTH) -> Markup:
     """Escape user-supplied text and isolate its writing direction from the surrounding text."""
     return Markup("<bdi>{}</bdi>").format(formatting.plain(text, max_length))
 
@@ -85,7 +85,7 @@ def _finalize(value: object) -> object:
 def _templates() -> Environment:
     """Return the template environment that all dashboards in the process share."""
     templates = Environment(
-        loader=FileSystemLoader(HERE / "templates"),
+        loader=FileSystemLoader(FOLDER / "templates"),
         autoescape=True,
         finalize=_finalize,
         undefined=StrictUndefined,
@@ -134,7 +134,7 @@ class Renderer:
             "time": lambda us: formatting.clock(us, zone, now),
             "iso": lambda us: formatting.iso(us, zone),
             "ago": lambda us: f"{formatting.span(now - us)} ago",
-            "zoned": lambda text: formatting.zoned(text, zone, now),
+            "zoned": lambda text: formatting.localize_times(text, zone, now),
             "as_of": AS_OF,
             "zone": getattr(zone, "key", "UTC"),
             "stopped_badge": look.stopped.get(),
@@ -175,12 +175,12 @@ class Renderer:
             )
             return Markup(linked_text)  # noqa: S704  # its parts are escaped
 
-        back = _here(request)
+        back = _current_url(request)
         ways = {"url": url, "act": act, "told": link_ids, "back": back, "tz": request.query.get("tz")}
         return {**self._common, "heading": heading, "here": section, **ways}
 
 
-def _here(request: Request) -> str:
+def _current_url(request: Request) -> str:
     """Return the current page's path and query, for forms that return to it."""
     query = {name: value for name, value in request.query.items() if not name.startswith("done")}
     return request.path + (f"?{urlencode(query)}" if query else "")

@@ -7,7 +7,7 @@ from types import FrameType
 
 from taskmq._utils.extras import how_to_install
 from taskmq.errors import ConfigError
-from taskmq.web.adapters import Answer, asgi
+from taskmq.web.adapters import Responder, asgi
 
 try:
     import uvicorn
@@ -23,7 +23,7 @@ class _Server(uvicorn.Server):
         self.should_exit = True
 
 
-def serve(respond: Answer, listening: socket.socket, root: str, tls_cert: str | None, tls_key: str | None) -> None:
+def serve(respond: Responder, listening: socket.socket, root: str, tls_cert: str | None, tls_key: str | None) -> None:
     """Serve on a socket until a signal arrives."""
     config = uvicorn.Config(
         asgi(respond),

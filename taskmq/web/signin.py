@@ -87,7 +87,7 @@ class Sessions:
     def cookie(self, user: str, request: Request, credential: str = "") -> str:
         """Return a header that keeps a user signed in for twelve hours. ``credential`` is the hash that was checked."""
         return cookie_header(
-            request, COOKIE, self._signed(f"{int(time.time()) + SESSION_SECONDS}.{user}", credential), SESSION_SECONDS
+            request, COOKIE, self._sign(f"{int(time.time()) + SESSION_SECONDS}.{user}", credential), SESSION_SECONDS
         )
 
     def user(self, request: Request) -> str | None:
@@ -96,11 +96,11 @@ class Sessions:
         until, _, user = value.partition(".")[2].partition(".")
         if not user:
             return None
-        if not hmac.compare_digest(value.encode(), self._signed(f"{until}.{user}", self._credential(user)).encode()):
+        if not hmac.compare_digest(value.encode(), self._sign(f"{until}.{user}", self._credential(user)).encode()):
             return None
         return user if int(until) > time.time() else None
 
-    def _signed(self, text: str, credential: str) -> str:
+    def _sign(self, text: str, credential: str) -> str:
         key = hmac.digest(self._secret, credential.encode(), "sha256")
         return f"{hmac.new(key, text.encode(), 'sha256').hexdigest()}.{text}"
 

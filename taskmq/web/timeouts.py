@@ -22,11 +22,11 @@ class CallTimeouts:
     """Run calls with a timeout. An overdue call is not repeated, so threads do not accumulate on a frozen store."""
 
     def __init__(self) -> None:
-        self._late: dict[str, threading.Thread] = {}
+        self._overdue_threads: dict[str, threading.Thread] = {}
 
     def call(self, name: str, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> T:
         """Return the function's result. Raise TransportUnavailable if it times out."""
-        overdue_calls = {other for other, thread in self._late.copy().items() if thread.is_alive()}
+        overdue_calls = {other for other, thread in self._overdue_threads.copy().items() if thread.is_alive()}
         if name in overdue_calls:
             raise TransportUnavailable(f"an earlier call ({name}) is still unanswered")
         future: Future[T] = Future()
@@ -42,7 +42,7 @@ class CallTimeouts:
         thread.start()
         thread.join(limit)
         if not future.done():
-            self._late[name] = thread
+            self._overdue_threads[name] = thread
             raise TransportUnavailable(f"a call ({name}) took more than {limit:g} s")
         return future.result()
 

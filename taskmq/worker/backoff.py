@@ -101,7 +101,7 @@ class Outage:
     ) -> None:
         self.failures = 0
         self._shared_failures = shared_failures or SharedFailures()
-        self._what = operation
+        self._operation = operation
         self._first = first
         self._longest = longest
         self._last_error: tuple[BaseException, float] | None = None
@@ -120,15 +120,15 @@ class Outage:
         self.failures += 1
         self._last_error = error, monotonic() if self._last_error is None else self._last_error[1]
         seconds = min(at_most, pause(self.failures, self._first, self._longest))
-        is_new = self._shared_failures.begins(self._what, error)
+        is_new = self._shared_failures.begins(self._operation, error)
         also = f"{detail}, " if detail else ""
         level = logging.WARNING if is_new else logging.DEBUG
-        log.log(level, "%s fails (%s); %snext try in %.2f s", self._what, error, also, seconds)
+        log.log(level, "%s fails (%s); %snext try in %.2f s", self._operation, error, also, seconds)
         return seconds
 
     def over(self) -> None:
         """Record a success."""
         self.failures, self._last_error = 0, None
-        tries = self._shared_failures.ends(self._what)
+        tries = self._shared_failures.ends(self._operation)
         if tries:
-            log.info("%s is available again after %d failed attempts", self._what, tries)
+            log.info("%s is available again after %d failed attempts", self._operation, tries)

@@ -29,7 +29,7 @@ from taskmq.message import BatchDelivery, Delivery
 from taskmq.outcome import Ack, Dead, Outcome, Retry
 from taskmq.task import Task
 from taskmq.worker.attempt import Execution, Pause, Stop
-from taskmq.worker.failure import after_shutdown, describe, interrupted, timed_out, trace
+from taskmq.worker.failure import after_shutdown, describe, interruption_error, timed_out, trace
 
 log = logging.getLogger("taskmq.worker")
 
@@ -105,7 +105,7 @@ class BatchClassifier:
             self._outcomes = [after_shutdown(item) for item in self._items[: 1 if self._ordered else count]]
         elif stopped:
             timeout = attempt.stop is Stop.TIMEOUT
-            return self._split(error or (timed_out(attempt.timeout or 0.0) if timeout else interrupted()))
+            return self._split(error or (timed_out(attempt.timeout or 0.0) if timeout else interruption_error()))
         elif isinstance(error, control_flow.RetryLater) and error.call is not None:
             advice = "a raised RetryLater cannot replace the arguments of several items: return one for each item"
             self._classify([InvalidBatchResult(advice)] * count)
@@ -127,19 +127,19 @@ class BatchClassifier:
     def _classify(self, entries: Sequence[Any]) -> None:
         for delivery, entry in zip(self._items, entries, strict=False):
             if isinstance(entry, BaseException):
-                ended = self._failed(delivery, entry)
+                ended = self._item_failure(delivery, entry)
             else:
                 try:
                     ended = Ack(self._executor._encode_result(self._attempt.task, entry))
                 except InvalidArgument as invalid:
-                    ended = self._failed(delivery, InvalidBatchResult(str(invalid)))
+                    ended = self._item_failure(delivery, InvalidBatchResult(str(invalid)))
             self._outcomes.append(ended)
             if self._ordered and type(ended) is not Ack:
                 return
 
-    def _failed(self, delivery: Delivery, error: BaseException) -> Outcome:
+    def _item_failure(self, delivery: Delivery, error: BaseException) -> Outcome:
         item: Execution = self._executor._prepare(delivery)
-        ended: Outcome = self._executor._raised(item, error)
+        ended: Outcome = self._executor._error_outcome(item, error)
         if item.failure is not None:
             self._hooks.append(("failed", item.context, item.failure))
         if type(ended) is Dead:

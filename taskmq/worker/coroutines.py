@@ -14,7 +14,7 @@ from typing import Any
 
 from taskmq._utils.clock import monotonic
 from taskmq.worker.attempt import Execution, Pause
-from taskmq.worker.failure import interrupted, timed_out
+from taskmq.worker.failure import interruption_error, timed_out
 
 AwaitResult = tuple[Any, BaseException | None]
 """A coroutine's return value, and its exception or None."""
@@ -23,7 +23,7 @@ AwaitResult = tuple[Any, BaseException | None]
 class CoroutineRun:
     """One suspension of an attempt, awaited on the loop on behalf of a waiting thread."""
 
-    __slots__ = ("_answer", "_cancelled", "_ended", "_loop", "_pause", "_task")
+    __slots__ = ("_cancelled", "_ended", "_loop", "_pause", "_result", "_task")
 
     def __init__(self, loop: asyncio.AbstractEventLoop, pause: Pause) -> None:
         self._loop = loop
@@ -42,7 +42,7 @@ class CoroutineRun:
         self._ended.acquire()
         if attempt is not None:
             attempt.coroutine = None
-        return self._answer
+        return self._result
 
     def cancel(self) -> None:
         """Cancel the awaitable from any thread. If it has not started, it never starts."""
@@ -58,7 +58,7 @@ class CoroutineRun:
 
     def _end(self, task: asyncio.Task[AwaitResult]) -> None:
         """Release the waiting thread. This must be a done callback, because until then the loop is in the context."""
-        self._answer = (None, interrupted()) if task.cancelled() else task.result()
+        self._result = (None, interruption_error()) if task.cancelled() else task.result()
         self._ended.release()
 
     async def answer(self) -> AwaitResult:
@@ -80,7 +80,7 @@ class CoroutineRun:
                 pause.attempt.context._cancel_seen = True
             return result, None
         except asyncio.CancelledError as error:  # from cancel(), or from something that the handler awaited
-            return None, interrupted().with_traceback(error.__traceback__) if self._cancelled else error
+            return None, interruption_error().with_traceback(error.__traceback__) if self._cancelled else error
         except BaseException as error:
             return None, error
 

@@ -18,7 +18,7 @@ from taskmq.worker.jobs import Job
 
 MAX_PAIRS = 200
 """The maximum number of (queue, handler) pairs that are counted separately. The rest are counted together."""
-OTHERS = ""
+OVERFLOW_NAME = ""
 ENDS = ("succeeded", "failed", "dead", "deferred", "handed_back", "lost")
 SUCCEEDED, FAILED, DEAD, DEFERRED, HANDED_BACK, LOST = range(len(ENDS))
 BOUNDS = tuple(bound / 1e6 for bound in WAITS)
@@ -48,7 +48,7 @@ class Counts:
 
 
 class WaitHistogram:
-    """A histogram (``WAITS``) of how long first attempts waited, for one priority in one queue or in ``OTHERS``."""
+    """A histogram (``WAITS``) of how long first attempts waited, for one priority in one queue or in all others."""
 
     __slots__ = ("counts", "microseconds")
 
@@ -82,7 +82,7 @@ class Meter:
             if delivery.attempt == 1 and outcome_index <= DEAD:
                 if delivery.priority != priority:
                     priority = delivery.priority
-                    key = delivery.queue if pair in self.handlers else OTHERS, priority
+                    key = delivery.queue if pair in self.handlers else OVERFLOW_NAME, priority
                     waits = self.waits.get(key) or self.waits.setdefault(key, WaitHistogram())
                 waited = (started - job.claimed) * 1e6 + (job.at - delivery.available_at)
                 if waited <= above or waited > up_to:
@@ -92,7 +92,9 @@ class Meter:
                 waits.microseconds += waited
 
     def _begin(self, pair: tuple[str, str]) -> Counts:
-        return self.handlers.setdefault(pair if len(self.handlers) < MAX_PAIRS else (OTHERS, OTHERS), Counts())
+        return self.handlers.setdefault(
+            pair if len(self.handlers) < MAX_PAIRS else (OVERFLOW_NAME, OVERFLOW_NAME), Counts()
+        )
 
     def attempts(self) -> dict[str, Attempts]:
         """Return the attempts of each handler that has succeeded or failed."""

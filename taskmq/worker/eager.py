@@ -236,9 +236,9 @@ class _Executor(Executor):
         self._misfit_wait = 0
         self.error: BaseException | None = None
 
-    def _raised(self, attempt: Execution, error: BaseException) -> Outcome:
+    def _error_outcome(self, attempt: Execution, error: BaseException) -> Outcome:
         self.error = error
-        return super()._raised(attempt, error)
+        return super()._error_outcome(attempt, error)
 
 
 def apply(app: RunnableApp, message: Message, caller: AsyncCaller | None = None) -> Any:

@@ -43,7 +43,7 @@ from taskmq.policy.retry import Retry
 from taskmq.task import Publisher, Task
 from taskmq.worker import batch_calls, long_tasks, soft_timeout, workflows
 from taskmq.worker.attempt import Execution, Pause, Stop
-from taskmq.worker.failure import Interrupted, describe, interrupted, timed_out, trace, write_trace
+from taskmq.worker.failure import Interrupted, describe, interruption_error, timed_out, trace, write_trace
 from taskmq.worker.retries import retry_later, retry_or_dead
 from taskmq.worker.superseded import cancel_if_superseded
 from taskmq.worker.unhandled import version_for_others
@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
     from collections.abc import Mapping
 
-    from taskmq._handlers.hooks import Hooks, Rest
+    from taskmq._handlers.hooks import Hooks, RemainingHooks
     from taskmq.transport.base import Store
 
 log = logging.getLogger("taskmq.worker")
@@ -192,10 +192,14 @@ class Executor:
         completion = long_tasks.committed_completion(self.runtime, delivery)
         if type(delivery) is not BatchDelivery:
             attempt.delivery = long_tasks.with_renewed_budget(self.runtime, delivery)
-        ended = self._ended(attempt, None, error) if completion is None else self._call_end_hooks(attempt, completion)
+        ended = (
+            self._after_handler(attempt, None, error)
+            if completion is None
+            else self._call_end_hooks(attempt, completion)
+        )
         return ended if attempt.envelope.parent is None else long_tasks.then_report(self.runtime, attempt, ended)
 
-    def report_abandoned(self, delivery: Delivery, dead: outcome.Dead, run: Callable[[Rest], object]) -> None:
+    def report_abandoned(self, delivery: Delivery, dead: outcome.Dead, run: Callable[[RemainingHooks], object]) -> None:
         """Call the ``dead`` hooks of a task whose handler outlasted the shutdown. ``run`` runs async hooks."""
         if self._first_report(delivery):
             context, variables = Context(delivery, None, None, self._host), copy_context()
@@ -352,26 +356,28 @@ class Executor:
         if attempt.soft_timeout:
             return self._run_interruptibly(attempt, attempt.soft_timeout)
         if task.is_coroutine:
-            return Pause(self._ended, attempt)
+            return Pause(self._after_handler, attempt)
         attempt.overdue_at = attempt.ends_at
         try:
             result = task.function(*attempt.args, **attempt.kwargs) if attempt.kwargs else task.function(*attempt.args)
         except BaseException as error:  # even SystemExit ends only this task
-            return self._ended(attempt, None, error)
-        return self._ended(attempt, result, None)
+            return self._after_handler(attempt, None, error)
+        return self._after_handler(attempt, result, None)
 
     def _run_interruptibly(self, attempt: Execution, seconds: float) -> Outcome | Pause:
         """Call a handler that has a soft timeout. Fail the task if this pool cannot enforce it."""
         task = attempt.task
         call = partial(task.function, *attempt.args, **attempt.kwargs)
         if task.can_be_cancelled:
-            return Pause(self._ended, attempt, soft_timeout.await_within(seconds, task.soft_timeout_error, call))
+            return Pause(
+                self._after_handler, attempt, soft_timeout.await_within(seconds, task.soft_timeout_error, call)
+            )
         attempt.overdue_at = attempt.ends_at
         try:
             result = self._call_within(seconds, task.soft_timeout_error, call)
         except BaseException as error:
-            return self._ended(attempt, None, error)
-        return self._ended(attempt, result, None)
+            return self._after_handler(attempt, None, error)
+        return self._after_handler(attempt, result, None)
 
     def _call_within(self, seconds: float, error: type[Exception], call: Callable[[], Any]) -> Any:
         if self._pool is None:  # a sandbox or an eager app, which enforces no time limit on functions
@@ -380,11 +386,11 @@ class Executor:
             raise control_flow.Dead("soft_timeout") from ConfigError(f"the task has a soft_timeout, but {problem}")
         return soft_timeout.call_within(seconds, error, call)
 
-    def _ended(self, attempt: Execution, result: Any, error: BaseException | None) -> Outcome | Pause:
+    def _after_handler(self, attempt: Execution, result: Any, error: BaseException | None) -> Outcome | Pause:
         """Handle the handler's result or exception. An awaitable result is awaited first."""
         if result is not None and type(result) not in _DATA and hasattr(type(result), "__await__"):
             attempt.overdue_at = math.inf  # an awaitable can be cancelled
-            return Pause(self._ended, attempt, result)
+            return Pause(self._after_handler, attempt, result)
         if attempt.context._journal is not None and not attempt.context._journal.closed:
             return self._close_journal(attempt, attempt.context._journal, result, error)
         self._running.pop(id(attempt.delivery), None)
@@ -396,9 +402,9 @@ class Executor:
                 result, error = batch_calls.only_entry(attempt, result)
         ended: Outcome | Pause
         if attempt.stop is not None and _stopped_early(attempt, error):
-            return self._call_end_hooks(attempt, self._stopped(attempt, error))
+            return self._call_end_hooks(attempt, self._stop_outcome(attempt, error))
         if error is not None:
-            ended = self._raised(attempt, error)
+            ended = self._error_outcome(attempt, error)
         elif result is not None:
             ended = self._success(attempt, result)
         else:
@@ -434,8 +440,8 @@ class Executor:
         if journal.has_progressed and attempt.delivery.attempt > 1:
             attempt.delivery = msgspec.structs.replace(attempt.delivery, attempt=1)
         if journal.fatal is not None:
-            return self._call_end_hooks(attempt, self._raised(attempt, journal.fatal))
-        return self._ended(attempt, result, ending.error)
+            return self._call_end_hooks(attempt, self._error_outcome(attempt, journal.fatal))
+        return self._after_handler(attempt, result, ending.error)
 
     def _call_end_hooks(self, attempt: Execution, ended: Outcome | Pause) -> Outcome | Pause:
         """Call the ``failed``, ``dead`` and ``after_run`` hooks once the outcome is known."""
@@ -460,13 +466,13 @@ class Executor:
 
     # ── classification ──
 
-    def _stopped(self, attempt: Execution, error: BaseException | None) -> Outcome:
+    def _stop_outcome(self, attempt: Execution, error: BaseException | None) -> Outcome:
         """Return the outcome of a handler that stopped early because it was asked to."""
         delivery = attempt.delivery
         if attempt.stop is Stop.TIMEOUT:
-            return self._raised(attempt, error or timed_out(attempt.timeout or 0.0, "the handler stopped early"))
+            return self._error_outcome(attempt, error or timed_out(attempt.timeout or 0.0, "the handler stopped early"))
         if attempt.stop is Stop.CANCEL:
-            return self._raised(attempt, error or interrupted())
+            return self._error_outcome(attempt, error or interruption_error())
         ended = long_tasks.shutdown_outcome(self.runtime, delivery)
         if type(ended) is outcome.Dead:
             log.error(
@@ -475,10 +481,10 @@ class Executor:
         else:
             log.info("task %s (%s) was interrupted by the shutdown and will run again", delivery.id, delivery.handler)
         if isinstance(ended, outcome.Retry | outcome.Dead) and self._hooks.failed:
-            attempt.failure = error or interrupted()
+            attempt.failure = error or interruption_error()
         return ended
 
-    def _raised(self, attempt: Execution, error: BaseException) -> Outcome:
+    def _error_outcome(self, attempt: Execution, error: BaseException) -> Outcome:
         if isinstance(error, control_flow.RetryLater | control_flow.Defer | control_flow.Dead):
             return self._signal_outcome(attempt, error)
         if isinstance(error, batch_calls.InvalidBatchResult):
@@ -503,14 +509,14 @@ class Executor:
         except InvalidArgument as error:  # no retry: it would repeat the side effects and fail again
             if has_steps(result):
                 stored = workflows.keep_publishing(self._app, attempt.delivery, attempt.envelope, result)
-                return Pause(self._stored, attempt, stored, handler=False)
+                return Pause(self._after_storing_steps, attempt, stored, handler=False)
             log.error(
                 "task %s (%s) failed permanently (result): %s", attempt.delivery.id, attempt.delivery.handler, error
             )
             return outcome.Dead("result", describe(error), trace(error))
         return outcome.Ack(data)
 
-    def _stored(self, attempt: Execution, ended: Any, error: BaseException | None) -> Outcome | Pause:
+    def _after_storing_steps(self, attempt: Execution, ended: Any, error: BaseException | None) -> Outcome | Pause:
         """Continue after the steps that the handler returned have been stored, or storing them has failed."""
         delivery = attempt.delivery
         if isinstance(error, InvalidArgument | WorkflowsUnsupported):

@@ -35,7 +35,7 @@ def timed_out(seconds: float, note: str = "") -> TimeoutError:
     return TimeoutError(_with(note, f"the attempt took longer than its timeout of {seconds:g} s"))
 
 
-def interrupted(note: str = "") -> Interrupted:
+def interruption_error(note: str = "") -> Interrupted:
     """Return the error for an attempt that the worker stopped, with ``note`` appended."""
     return Interrupted(_with(note, "cancelled by the worker"))
 

@@ -160,14 +160,14 @@ class Fetch:
         """Run one iteration of the loop. It does not sleep if ``ready()`` says that the caller has a job to run."""
         now = monotonic()
         self._poll_events(now)
-        if self._shutdown.asked:
+        if self._shutdown.requested:
             self._shutdown.step(now)
         if now >= self._resume_at:
             try:
                 self._work(now)
             except FAILURES as error:
                 self._handle_store_error(error)
-        if self._shutdown.asked and self._shutdown.over(monotonic(), self._fatal_store_error):
+        if self._shutdown.requested and self._shutdown.over(monotonic(), self._fatal_store_error):
             self.over = True
         elif not ready():
             self._sleep()
@@ -189,7 +189,7 @@ class Fetch:
             if self._outcome_buffer.pending:
                 self._should_claim = True  # the settle cannot claim if the pool has no slot at the moment
             else:
-                self._waiter.arm(claim_was_empty=False, without=self._outcome_buffer.left.pairs, briefly=True)
+                self._waiter.arm(claim_was_empty=False, without=self._outcome_buffer.unhandled.pairs, briefly=True)
         while self._drain_requests:
             self._drained.append(self._drain_requests.popleft())
             self._should_claim = True
@@ -231,7 +231,7 @@ class Fetch:
     def _postpones_exchange(self, now: float) -> bool:
         """Return whether to collect more outcomes, because every last attempt wakes this loop for its mark."""
         spare = self._queue.offered() - self._queue.slots
-        return spare > 0 and now < self._exchanged_at + prefetch.FILL and not self._shutdown.asked
+        return spare > 0 and now < self._exchanged_at + prefetch.FILL and not self._shutdown.requested
 
     def _hand_back(self, now: float) -> None:
         """Hand back the jobs that have been held too long, last first."""
@@ -249,7 +249,7 @@ class Fetch:
 
     def _room(self, now: float) -> int:
         """Return how many tasks to claim now."""
-        if self._shutdown.asked or not (self._should_claim or self._outcome_buffer.pending):
+        if self._shutdown.requested or not (self._should_claim or self._outcome_buffer.pending):
             return 0
         slots = self._queue.slots
         if not slots or self._settle_size.limit is not None or self._isolation.blocks_claims(now):
@@ -264,14 +264,14 @@ class Fetch:
             slots,
             self._options.prefetch,
             self._outcome_buffer.run_time,
-            self._elapsed(now),
+            self._mean_elapsed(now),
             self._prefetch_paused,
             self._store_time,
         )
         room = prefetch.room(cap, self._outcome_buffer.in_flight, min(self._freed, slots))
         return room if self._batcher.max_heads is None else min(room, slots, self._batcher.max_heads)
 
-    def _elapsed(self, now: float) -> float | None:
+    def _mean_elapsed(self, now: float) -> float | None:
         """Return the mean elapsed time of the running jobs, or None if there are none."""
         times = [now - job.started for job in self._queue.running if job is not None]
         return sum(times) / len(times) if times else None
@@ -312,7 +312,7 @@ class Fetch:
             self._settle_size.grow(len(self._outcome_buffer.pending))
             self._should_claim |= reserved is None
         if reserved is not None:
-            self._received(reserved, room, sent)
+            self._accept_claim(reserved, room, sent)
 
     def _split_settle(self, jobs: list[Job], error: TaskMQError, *, with_claim: bool) -> bool:
         """Prepare a smaller call after one has failed. Return whether to send it without a delay."""
@@ -335,7 +335,7 @@ class Fetch:
 
     def _claim(self, room: int) -> Reserve:
         """Build a claim for ``room`` tasks that excludes the handlers that this worker has found it cannot run."""
-        options, unhandled = self._options, self._outcome_buffer.left
+        options, unhandled = self._options, self._outcome_buffer.unhandled
         if unhandled.pairs:
             unhandled.review(self._store.get if self._store.capabilities.records else _no_records)
         self._subscription.refresh(immediately=bool(self._drained))
@@ -350,7 +350,7 @@ class Fetch:
             reap_until=self._registration.reap_until(),
         )
 
-    def _received(self, reserved: Reserved, room: int, sent: float) -> None:
+    def _accept_claim(self, reserved: Reserved, room: int, sent: float) -> None:
         deliveries = reserved.deliveries
         self._should_claim, self._arm_waiter_at = reserved.more, None
         if deliveries:
@@ -361,14 +361,14 @@ class Fetch:
         due_in = inf if reserved.next_due is None else (reserved.next_due - self._clock_offset) / 1e6 - time_ns() / 1e9
         self._due = self._next_poll(due_in)
         is_empty = not self._outcome_buffer.ledger
-        self._idle.set_idle(is_empty and due_in >= 1.0 and not self._shutdown.asked)
+        self._idle.set_idle(is_empty and due_in >= 1.0 and not self._shutdown.requested)
         if is_empty and self._drained and not self._awaits_reaping():
             self._notify_drained()
         buffer, now = self._outcome_buffer, monotonic()
         if buffer.in_flight and prefetch.expects_outcome_soon(buffer.run_time, now - self._accepted_at):
             self._arm_waiter_at = now + prefetch.BATCH_WINDOW
         else:
-            self._waiter.arm(claim_was_empty=not deliveries, without=buffer.left.pairs)
+            self._waiter.arm(claim_was_empty=not deliveries, without=buffer.unhandled.pairs)
 
     def _awaits_reaping(self) -> bool:
         """Return whether a task of the worker's queues has an expired lease that the worker may not reap yet."""
@@ -401,7 +401,7 @@ class Fetch:
     def _advance_isolation(self) -> None:
         """Start the next task that must run alone, if the worker's other tasks have finished."""
         now = monotonic()
-        job = None if self._shutdown.asked else self._isolation.release_next(self._outcome_buffer.ledger, now)
+        job = None if self._shutdown.requested else self._isolation.release_next(self._outcome_buffer.ledger, now)
         if job is not None:
             self._offer([job], [], now)
 
@@ -421,7 +421,7 @@ class Fetch:
     def _advance_batches(self) -> None:
         """Claim more tasks for the gatherings that have grown, and start the batches that are ready."""
         batcher, buffer = self._batcher, self._outcome_buffer
-        if self._shutdown.asked:
+        if self._shutdown.requested:
             return
         while self._claims_batches and (incomplete_batch := batcher.next_to_fill()) is not None:
             (queue, handler, version), missing = incomplete_batch
@@ -494,7 +494,7 @@ class Fetch:
         self._queue.sleep(1, None if timer is None else timer - monotonic())
 
     def _until(self, now: float, wake_at: float) -> float:
-        if self._shutdown.asked:
+        if self._shutdown.requested:
             wake_at = min(wake_at, self._shutdown.next_time(now))
         return wake_at - now
 
@@ -511,7 +511,7 @@ class Fetch:
                 times.append(max(hold_ends, monotonic() + prefetch.BATCH_WINDOW) if self._extra_hold() else hold_ends)
         if self._isolation.is_active and (quiet_until := self._isolation.next_time(monotonic())) is not None:
             times.append(quiet_until)
-        if self._shutdown.asked:
+        if self._shutdown.requested:
             times.append(self._shutdown.next_time(monotonic()))
         return min(times, default=None)
 

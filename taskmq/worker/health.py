@@ -83,9 +83,11 @@ class Health:
                 connection, _ = listening.accept()
             except OSError:  # closed
                 return
-            threading.Thread(target=self._answer, args=(connection,), name="taskmq-health-answer", daemon=True).start()
+            threading.Thread(
+                target=self._answer_probe, args=(connection,), name="taskmq-health-answer", daemon=True
+            ).start()
 
-    def _answer(self, connection: socket.socket) -> None:
+    def _answer_probe(self, connection: socket.socket) -> None:
         with connection:
             connection.settimeout(PROBE_TIMEOUT)
             try:

@@ -137,9 +137,9 @@ class Heartbeat:
             if item.progress is not None:
                 job.progress_sent_at = sent
                 self._progress.drop(id(job.delivery), item.progress)
-            self._renewed(job, renewed, sent)
+            self._apply_renewal(job, renewed, sent)
 
-    def _renewed(self, job: Job, renewed: Renewed, sent: float) -> None:
+    def _apply_renewal(self, job: Job, renewed: Renewed, sent: float) -> None:
         if job.outcome is not None:
             return  # the job has finished, and its lease may be gone because it was settled
         if renewed.lease_until is None:

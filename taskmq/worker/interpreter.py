@@ -16,7 +16,7 @@ SWITCH_INTERVAL = 0.001
 
 
 @contextmanager
-def switching(interval: float) -> Iterator[None]:
+def switch_interval(interval: float) -> Iterator[None]:
     """Set the thread switch interval for the duration of the block."""
     before = sys.getswitchinterval()
     sys.setswitchinterval(interval)

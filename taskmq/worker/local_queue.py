@@ -219,7 +219,7 @@ class LocalQueue:
 
     def oldest(self) -> list[float | None]:
         """Return the claim time of the first job at each priority level, highest level first."""
-        return [_claimed(level) for level in self._bands]
+        return [_first_claim_time(level) for level in self._bands]
 
     def oldest_held(self) -> float | None:
         """Return the earliest claim time of any waiting job, or None."""
@@ -281,7 +281,7 @@ def _partition_key(job: Job) -> PartitionKey:
     return job.delivery.queue, job.delivery.partition
 
 
-def _claimed(jobs: deque[Job]) -> float | None:
+def _first_claim_time(jobs: deque[Job]) -> float | None:
     try:
         return jobs[0].claimed
     except IndexError:

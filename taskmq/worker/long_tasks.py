@@ -207,7 +207,7 @@ def _is_suspension(error: BaseException) -> bool:
 # ── attempts whose journal is out of reach ──
 
 
-def _stored(runtime: Runtime, delivery: Delivery, key: str) -> dict[str, str]:
+def _read_value(runtime: Runtime, delivery: Delivery, key: str) -> dict[str, str]:
     with suppress(TaskMQError):
         return stored_values(runtime.store(), [delivery.id], key)[0]
     return {}
@@ -215,13 +215,13 @@ def _stored(runtime: Runtime, delivery: Delivery, key: str) -> dict[str, str]:
 
 def committed_completion(runtime: Runtime, delivery: Delivery) -> Ack | None:
     """Return the success that an attempt committed with ``complete`` before it was killed or abandoned."""
-    result = _stored(runtime, delivery, COMPLETED).get(COMPLETED)
+    result = _read_value(runtime, delivery, COMPLETED).get(COMPLETED)
     return None if result is None else _completion(result)
 
 
 def with_renewed_budget(runtime: Runtime, delivery: Delivery) -> Delivery:
     """Return the delivery as a first attempt if it has stored progress."""
-    is_renewed = delivery.attempt > 1 and renewal_in(_stored(runtime, delivery, RENEWED)).epoch == delivery.epoch
+    is_renewed = delivery.attempt > 1 and renewal_in(_read_value(runtime, delivery, RENEWED)).epoch == delivery.epoch
     return replace(delivery, attempt=1) if is_renewed else delivery
 
 
@@ -229,8 +229,8 @@ def shutdown_outcome(runtime: Runtime, delivery: Delivery) -> Outcome:
     """Return ``after_shutdown``, counting only the claims since the task last suspended itself or made progress."""
     if type(ended := after_shutdown(delivery)) is Defer:
         return ended
-    suspended_in = int(_stored(runtime, delivery, SUSPENDED).get(SUSPENDED, "0").partition(" ")[0])
-    first_epoch = max(suspended_in, renewal_in(_stored(runtime, delivery, RENEWED)).epoch)
+    suspended_in = int(_read_value(runtime, delivery, SUSPENDED).get(SUSPENDED, "0").partition(" ")[0])
+    first_epoch = max(suspended_in, renewal_in(_read_value(runtime, delivery, RENEWED)).epoch)
     recent = replace(with_renewed_budget(runtime, delivery), epoch=delivery.epoch - first_epoch)
     return committed_completion(runtime, delivery) or after_shutdown(recent)
 

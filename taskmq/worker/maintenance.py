@@ -42,14 +42,14 @@ class MaintenanceLease:
     def __init__(self, store: Store, owner: str) -> None:
         self._store = store
         self._owner = owner
-        self._asked = float("-inf")
+        self._requested_at = float("-inf")
         self.mine = False
 
     def ask(self) -> bool:
         """Return whether this owner holds the lease, trying to acquire or renew it every few seconds."""
-        if monotonic() - self._asked > RENEW_INTERVAL:
+        if monotonic() - self._requested_at > RENEW_INTERVAL:
             self.mine = self._store.lock(LOCK, self._owner, LEASE)
-            self._asked = monotonic()
+            self._requested_at = monotonic()
         return self.mine
 
     def give_up(self) -> None:

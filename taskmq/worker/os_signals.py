@@ -114,13 +114,13 @@ class SignalWaiter:
 
     def __init__(self, first: Callable[[], None], on_repeated_signal: Callable[[], None]) -> None:
         self._first = first
-        self._again = on_repeated_signal
+        self._on_repeated_signal = on_repeated_signal
         self._seen = 0
         self.signal_name = "SIGTERM"
         """The name of the last signal."""
         self._lock = threading.Lock()
         self._waker: system.Waker | None = None
-        self._taken = False
+        self._is_installed = False
         self._wakeup_before = -1
 
     def __enter__(self) -> SignalWaiter:
@@ -128,13 +128,13 @@ class SignalWaiter:
         if threading.current_thread() is threading.main_thread():
             self._wakeup_before = signal.set_wakeup_fd(self._waker.write_fd, warn_on_full_buffer=False)
             _install(self._handle)
-            self._taken = True
+            self._is_installed = True
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        if self._taken:
+        if self._is_installed:
             _restore_all()
             signal.set_wakeup_fd(self._wakeup_before)
         with self._lock:
@@ -156,6 +156,6 @@ class SignalWaiter:
     def _handle(self, number: int, frame: FrameType | None) -> None:
         self._seen += 1
         self.signal_name = signal.Signals(number).name
-        (self._first if self._seen == 1 else self._again)()
+        (self._first if self._seen == 1 else self._on_repeated_signal)()
         if self._waker is not None:  # on Windows, an event loop made in this thread takes over the wake-up socket
             self._waker.set()

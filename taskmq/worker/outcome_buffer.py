@@ -45,7 +45,7 @@ class OutcomeBuffer:
     def __init__(self, queue: LocalQueue, stats: Stats, unhandled: UnhandledTasks, batcher: Batcher) -> None:
         self.batcher = batcher
         self.isolation = Isolation()
-        self.left = unhandled
+        self.unhandled = unhandled
         self.meter = Meter()
         self.ledger: set[Job] = set()
         self.pending: list[Job] = []
@@ -97,7 +97,7 @@ class OutcomeBuffer:
     def _check_body(self, job: Job) -> None:
         """Handle an outcome that replaces the task's body."""
         if type(job.outcome) is Leave:
-            self.left.add(job)
+            self.unhandled.add(job)
         elif not self.store_reruns:
             job.outcome = Dead("arguments", "this store cannot change a task in a retry: enqueue a new task instead")
 
@@ -159,7 +159,7 @@ class OutcomeBuffer:
             if settled or isinstance(job.outcome, Yield):
                 self._count([job])
             else:
-                self._rejected(job)
+                self._record_rejection(job)
 
     def _count(self, jobs: list[Job]) -> None:
         stats, ended = self._stats, self.meter.ended
@@ -183,7 +183,7 @@ class OutcomeBuffer:
                 stats.failed += len(batch)
                 ended(batch, DEAD)
 
-    def _rejected(self, job: Job) -> None:
+    def _record_rejection(self, job: Job) -> None:
         """Record an outcome that the store rejected because the delivery is stale. It is never sent again."""
         if job.settle_unconfirmed:
             log.info("task %s: already settled, or its lease was lost (the first response was lost)", job.delivery.id)

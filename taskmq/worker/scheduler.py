@@ -39,19 +39,19 @@ class SchedulePoller:
 
     def __init__(self, store: Store, is_leader: Callable[[], bool]) -> None:
         self._store = store
-        self._mine = is_leader
-        self.some = False
+        self._is_leader = is_leader
+        self.has_schedules = False
         self._last_poll = float("-inf")
 
     def poll(self) -> PollResult:
         """Process a batch of due ticks, if it is time to poll."""
-        is_leader = self._mine()
+        is_leader = self._is_leader()
         if not is_leader and monotonic() - self._last_poll < STANDBY_POLL_INTERVAL:
             return PollResult(more=False, fired=0, pause=None)
         result = decide_due(self._store, 0 if is_leader else TAKEOVER_DELAY)
         if not result.more:
             self._last_poll = monotonic()
-        self.some = result.more or result.pause is not None
+        self.has_schedules = result.more or result.pause is not None
         return result
 
 

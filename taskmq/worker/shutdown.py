@@ -35,7 +35,7 @@ class Shutdown:
     ) -> None:
         self._runtime = runtime
         runtime.grace = grace
-        self.asked = False
+        self.requested = False
         self.owns_process = False
         """Whether the process is only a worker, so that its subprocesses belong to the handlers."""
         self.abandoned: list[Job] = []
@@ -51,7 +51,7 @@ class Shutdown:
         """Start the shutdown, or shorten its grace period. Safe to call from any thread or a signal handler."""
         self._grace_end = min(self._grace_end, monotonic() + (self._grace if grace is None else grace))
         self._queue.closed = True  # nothing starts from now on, even the results of a claim in progress
-        self.asked = self._runtime.draining = True
+        self.requested = self._runtime.draining = True
         self._queue.wake()
 
     @property
@@ -63,7 +63,9 @@ class Shutdown:
         """Hand back unstarted jobs. After the grace period, cancel running jobs, and shortly after abandon them."""
         if not self._begun:
             self._begun = True
-            log.info("stopping: %d running, %d prefetched are handed back", self._running(), self._queue.offered())
+            log.info(
+                "stopping: %d running, %d prefetched are handed back", self._count_running(), self._queue.offered()
+            )
             self._queue.close()
             self._pool.withdraw()
         self._outcome_buffer.give_back(self._queue.take_back_all())
@@ -95,7 +97,7 @@ class Shutdown:
         times = (self._grace_end, self._grace_end + STOP_DELAY, self.latest_end)
         return min((time for time in times if time > now), default=now + SETTLE_TIMEOUT)
 
-    def _running(self) -> int:
+    def _count_running(self) -> int:
         return sum(job is not None for job in self._queue.running)
 
     def _reject_unmarked(self) -> None:

@@ -33,12 +33,12 @@ class Subscription:
 
     def __init__(self, store: Store, queues: Sequence[str], on_new_queues: Callable[[Sequence[str]], None]) -> None:
         self._store = store
-        self._found = on_new_queues
+        self._on_new_queues = on_new_queues
         self._patterns = [queue for queue in queues if "*" in queue]
-        self._named = tuple(queue for queue in queues if "*" not in queue)
-        self._known: list[str] = []
+        self._literal_names = tuple(queue for queue in queues if "*" not in queue)
+        self._matched_names: list[str] = []
         self._next_poll = 0.0 if self._patterns else inf
-        self.queues: Sequence[str] = self._named
+        self.queues: Sequence[str] = self._literal_names
         self._warn_of_many_queues()
 
     def refresh(self, *, immediately: bool = False) -> None:
@@ -46,13 +46,13 @@ class Subscription:
         if not self._patterns or (monotonic() < self._next_poll and not immediately):
             return
         names = queue_names(self._store)
-        if names != self._known:
-            covered = [name for name in names if name not in self._named and covers(self._patterns, name)]
+        if names != self._matched_names:
+            covered = [name for name in names if name not in self._literal_names and covers(self._patterns, name)]
             if new := sorted({*covered}.difference(self.queues)):
                 suffix = f" and {len(new) - MAX_NAMES:,} more" if len(new) > MAX_NAMES else ""
                 log.info("queues found for %s: %s%s", ", ".join(self._patterns), ", ".join(new[:MAX_NAMES]), suffix)
-                self._found(new)
-            self._known, self.queues = names, (*self._named, *covered)
+                self._on_new_queues(new)
+            self._matched_names, self.queues = names, (*self._literal_names, *covered)
             if new:
                 self._warn_of_many_queues()
         self._next_poll = monotonic() + POLL_INTERVAL

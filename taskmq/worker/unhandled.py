@@ -82,7 +82,7 @@ class UnhandledTasks:
             self._log_first(job, misfit)
         since, until = (before.since, min(until, before.until)) if before else (monotonic(), until)
         self._exclusions[pair] = _Exclusion(delivery.id, since, until, delivery.handler in self._handlers, misfit)
-        self._changed()
+        self._update_pairs()
 
     def _log_first(self, job: Job, misfit: Misfit | None) -> None:
         """Log the first task of a pair. There may be thousands more."""
@@ -102,7 +102,7 @@ class UnhandledTasks:
                 misfit.error,
             )
 
-    def _changed(self) -> None:
+    def _update_pairs(self) -> None:
         self.pairs = tuple(self._exclusions)
         self.misfits = {pair[0]: met.misfit.error for pair, met in self._exclusions.items() if met.misfit is not None}
         self._review_at = min([monotonic() + REVIEW_INTERVAL, *(met.until for met in self._exclusions.values())])
@@ -118,7 +118,7 @@ class UnhandledTasks:
             learned = not met.known and pair[0] in self._handlers
             if not waits or learned or now >= met.until:
                 del self._exclusions[pair]
-        self._changed()
+        self._update_pairs()
 
 
 def version_for_others(version: str, mark: str) -> str | None:

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from taskmq.client.in_flight import HeldTasks
+from taskmq.client.in_flight import InFlightTasks
 
 TOKEN = {"task_id": "0" * 32, "epoch": 1}
 TASK = {**TOKEN, "queue_id": "1" * 32, "queue": "q", "handler": "h", "attempt": 1, "max_attempts": 3}
@@ -19,17 +19,17 @@ def said() -> list[dict[str, Any]]:
 
 
 @pytest.fixture
-def held_tasks(said: list[dict[str, Any]]) -> HeldTasks:
+def held_tasks(said: list[dict[str, Any]]) -> InFlightTasks:
     def send(message: dict[str, Any]) -> int:
         said.append(message)
         return len(said)
 
-    made = HeldTasks(send)
+    made = InFlightTasks(send)
     made.handle_message({"type": "dispatch", "ref": 1, "tasks": [TASK]}, 0.0)
     return made
 
 
-def test_task_runs_only_after_start_is_confirmed(held_tasks: HeldTasks, said: list[dict[str, Any]]) -> None:
+def test_task_runs_only_after_start_is_confirmed(held_tasks: InFlightTasks, said: list[dict[str, Any]]) -> None:
     """A dispatched task is offered to the slots only when the server has confirmed its start."""
     assert said == [{"type": "start", **TOKEN}]
     assert held_tasks.queue.empty()
@@ -37,7 +37,7 @@ def test_task_runs_only_after_start_is_confirmed(held_tasks: HeldTasks, said: li
     assert not held_tasks.queue.get_nowait().execution.cancelled  # type: ignore[union-attr]
 
 
-def test_lease_counts_from_request_time(held_tasks: HeldTasks) -> None:
+def test_lease_counts_from_request_time(held_tasks: InFlightTasks) -> None:
     """However late the answer came: the server counts from before it."""
     asked = time.monotonic() - 31
     held_tasks.handle_message({"type": "started", **TOKEN, "attempt": 1, "lease_ms": 30_000}, asked)
@@ -48,7 +48,7 @@ def test_lease_counts_from_request_time(held_tasks: HeldTasks) -> None:
     assert (held.execution.lease_lost, held.execution.cancelled) == (False, False)
 
 
-def test_task_with_expired_lease_does_not_start(held_tasks: HeldTasks, said: list[dict[str, Any]]) -> None:
+def test_task_with_expired_lease_does_not_start(held_tasks: InFlightTasks, said: list[dict[str, Any]]) -> None:
     """A start that is confirmed too late is abandoned, because another worker may be running the task."""
     held_tasks.handle_message({"type": "started", **TOKEN, "attempt": 1, "lease_ms": 30_000}, time.monotonic() - 31)
     held = held_tasks.queue.get_nowait()
@@ -59,7 +59,7 @@ def test_task_with_expired_lease_does_not_start(held_tasks: HeldTasks, said: lis
     assert (said, len(held_tasks)) == ([], 0)
 
 
-def test_duplicate_started_updates_lease_and_runs_once(held_tasks: HeldTasks) -> None:
+def test_duplicate_started_updates_lease_and_runs_once(held_tasks: InFlightTasks) -> None:
     """The same confirmation twice leads to one run."""
     for _ in range(2):
         held_tasks.handle_message({"type": "started", **TOKEN, "attempt": 1, "lease_ms": 30_000}, time.monotonic())
@@ -67,7 +67,7 @@ def test_duplicate_started_updates_lease_and_runs_once(held_tasks: HeldTasks) ->
     assert held_tasks.queue.empty()
 
 
-def test_lost_lease_notifies_handler_and_drops_result(held_tasks: HeldTasks, said: list[dict[str, Any]]) -> None:
+def test_lost_lease_notifies_handler_and_drops_result(held_tasks: InFlightTasks, said: list[dict[str, Any]]) -> None:
     """After a lost lease the handler is told, and nothing is sent about its end."""
     held_tasks.handle_message({"type": "started", **TOKEN, "attempt": 1, "lease_ms": 30_000}, time.monotonic())
     held = held_tasks.queue.get_nowait()
@@ -80,7 +80,7 @@ def test_lost_lease_notifies_handler_and_drops_result(held_tasks: HeldTasks, sai
 
 
 def test_renewal_racing_finish_loses_nothing(
-    held_tasks: HeldTasks, said: list[dict[str, Any]], caplog: pytest.LogCaptureFixture
+    held_tasks: InFlightTasks, said: list[dict[str, Any]], caplog: pytest.LogCaptureFixture
 ) -> None:
     """The server had stored the end before it looked: the answer to it comes, and the next task of the run starts."""
     held_tasks.handle_message({"type": "error", "ref": 1, "code": "LEASE_LOST", "message": "", **TOKEN}, 0.0)
@@ -101,7 +101,7 @@ def test_renewal_racing_finish_loses_nothing(
     assert caplog.records == []
 
 
-def test_unconfirmed_result_is_resent_on_resume(held_tasks: HeldTasks, said: list[dict[str, Any]]) -> None:
+def test_unconfirmed_result_is_resent_on_resume(held_tasks: InFlightTasks, said: list[dict[str, Any]]) -> None:
     """A result is sent again after a reconnect, until the server has answered it."""
     held_tasks.handle_message({"type": "started", **TOKEN, "attempt": 1, "lease_ms": 30_000}, time.monotonic())
     held = held_tasks.queue.get_nowait()

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from taskmq import App, Config, ConfigError, QueueConfig, Worker
-from taskmq._config.sources import APP, COMMANDS, SETTINGS, WORKER, find, named
+from taskmq._config.sources import APP, COMMANDS, SETTINGS, WORKER, configured_value, find
 
 VALUES: dict[str, tuple[str, str, Any]] = {
     "url": ("redis://h", '"redis://h"', "redis://h"),
@@ -62,7 +62,7 @@ def test_every_setting_is_in_the_table() -> None:
 def in_effect(name: str) -> Any:
     """What an app, its worker or a command makes of a setting."""
     if name in COMMANDS:
-        return named(name)
+        return configured_value(name)
     if name in APP:
         return getattr(Config(), {"queue": "queues"}.get(name, name))
     given: dict[str, Any] = {"pool": "processes", "queues": "q", name: None}

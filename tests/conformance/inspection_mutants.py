@@ -152,7 +152,7 @@ def progress_lost_at_the_end(patch: pytest.MonkeyPatch) -> None:
 def silence_deletes_progress(patch: pytest.MonkeyPatch) -> None:
     def extend(original: Any, store: Any, params: Any) -> Any:
         for item in params.items:
-            task = store._held(item.delivery)
+            task = store._leased_task(item.delivery)
             if task is not None:
                 task.progress = item.progress
         return original(store, params)

@@ -87,12 +87,12 @@ def tick_lost_to_a_full_queue(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("schedules")
 def tick_repeated_by_a_clock_set_back(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(policy, "_trusted", lambda at, now: min(at, now))
+    patch.setattr(policy, "_trusted_tick", lambda at, now: min(at, now))
 
 
 @mutant("schedules")
 def schedule_silenced_by_a_clock_that_was_ahead(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(policy, "_trusted", lambda at, now: at)
+    patch.setattr(policy, "_trusted_tick", lambda at, now: at)
 
 
 @mutant("schedules")

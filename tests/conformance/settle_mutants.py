@@ -24,7 +24,7 @@ def settle_without_epoch_check(patch: pytest.MonkeyPatch) -> None:
         task: TaskRecord | None = store._tasks.get(delivery.id)
         return task if task and task.place == task.RUNNING else None
 
-    patch.setattr(MemoryTransport, "_held", held)
+    patch.setattr(MemoryTransport, "_leased_task", held)
 
 
 @mutant("leases")

@@ -8,7 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from taskmq import App, Limit, QueueConfig, Rate, TaskInfo, TaskState
-from taskmq._diagnostics.explain import reasons, standing, why
+from taskmq._diagnostics.explain import describe_queue, reasons, why
 from taskmq._utils.envelope import Envelope, Misfit, encode
 from taskmq.outcome import Ack, Dead, Defer, Leave, Retry
 from taskmq.transport.base import LimitInfo, PartitionInfo, QueueStats, Reserve, Settle, Settlement, WorkerInfo
@@ -307,4 +307,4 @@ def test_queue_status_explains_what_blocks_it(queue: QueueStats, words: str) -> 
         WorkerInfo(id="w1", queues=["q"], running=1, **common),  # type: ignore[arg-type]
         WorkerInfo(id="w2", queues=["busy"], running=4, **common),  # type: ignore[arg-type]
     ]
-    assert words in standing(queue, workers)
+    assert words in describe_queue(queue, workers)

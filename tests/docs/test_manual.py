@@ -25,7 +25,7 @@ import taskmq
 from taskmq import TaskFailed
 from taskmq._config.sources import SETTINGS
 from taskmq.cli.main import cli
-from taskmq.transport.redis.keys import ALONE, NAMED
+from taskmq.transport.redis.keys import ALONE, NAMED_STRUCTURES
 from taskmq.transport.sql.schema.tables import metadata
 from tests.support.servers import free_port
 
@@ -98,7 +98,7 @@ def test_the_page_of_stores_has_every_key_and_table(site: Path) -> None:
     """A key or a table that a store makes is on the page, with what it is for."""
     page = (site / "store.html").read_text()
     keys = {key.partition(":")[0] for key in re.findall(r"<td><p><code[^>]*><span class=\"pre\">([^<&]+)", page)}
-    assert {*ALONE, *NAMED} - keys == set()
+    assert {*ALONE, *NAMED_STRUCTURES} - keys == set()
     assert [name for name in metadata.tables if f"<h3>{name}<" not in page] == []
 
 

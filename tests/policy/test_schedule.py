@@ -31,9 +31,9 @@ from taskmq.policy.schedule import (
     delay,
     newest,
     next_starts,
-    noted,
     pause,
     ticks,
+    with_decisions,
 )
 from taskmq.queue import Partition
 
@@ -237,7 +237,7 @@ def test_manual_run_does_not_affect_overlap() -> None:
     schedule = kept(look(made(Definition(task=TASK, trigger=EACH_MINUTE), at("01:00")), at("01:01")))
     running = schedule.state.tasks
     by_hand = [Decision("fired", at("01:01"), at("01:01"), 1, task=task, by_hand=True) for task in ("a", "b")]
-    schedule = schedule._replace(state=noted(schedule.state, by_hand))
+    schedule = schedule._replace(state=with_decisions(schedule.state, by_hand))
     assert not look(schedule, at("01:02"), unfinished=running).messages
 
 

@@ -22,7 +22,7 @@ from taskmq.server.app import Application
 from taskmq.server.database import migrations, tenants
 from taskmq.server.database.engine import Database
 from taskmq.server.permissions import BOOTSTRAP, WORKER, Grant
-from taskmq.server.run import bind, configured
+from taskmq.server.run import bind, uvicorn_config
 from taskmq.server.settings import Settings
 from taskmq.transport.server_store import ServingStore
 from tests.server import documents
@@ -43,7 +43,7 @@ class Running:
         self.port = listening.getsockname()[1]
         self.url = f"{settings.scheme}://{LOOPBACK}:{self.port}"
         self.trusted = None if settings.tls_cert is None else ssl.create_default_context(cafile=settings.tls_cert)
-        self.server = uvicorn.Server(configured(self.application, settings))
+        self.server = uvicorn.Server(uvicorn_config(self.application, settings))
         self.loop: asyncio.AbstractEventLoop | None = None
         self._up = threading.Event()
         self.thread = threading.Thread(target=self._run, args=(listening,), daemon=True)

@@ -432,7 +432,7 @@ def test_slow_request_body_does_not_outlive_its_token(world: World) -> None:
 
     def body() -> Iterator[bytes]:
         yield b'{"queue": "own",'
-        until(lambda: token in world.server.application.node.tokens._known)
+        until(lambda: token in world.server.application.node.tokens._cache)
         world.change(token, None)
         time.sleep(0.6)
         yield b'"handler": "late"}'

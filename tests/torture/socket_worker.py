@@ -48,9 +48,9 @@ def main(url: str, folder: str, clock: str, _lease: str) -> int:
     class Witness(Worker):
         """Tells the journal of the answer to each ``finish``."""
 
-        def _welcomed(self, welcome: Message, sent: float) -> None:
+        def _on_welcome(self, welcome: Message, sent: float) -> None:
             finishes.clear()  # refs start again
-            super()._welcomed(welcome, sent)
+            super()._on_welcome(welcome, sent)
 
         def _on_message(self, message: Message, sent: float) -> None:
             items = finishes.pop(message.get("ref", 0), None)

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from taskmq import InvalidArgument
-from taskmq._utils.durations import TEN_YEARS, Moment, microseconds, moment, seconds
+from taskmq._utils.durations import TEN_YEARS, Moment, microseconds, seconds, to_moment
 
 
 @pytest.mark.parametrize(
@@ -58,13 +58,13 @@ def test_durations_are_integer_microseconds() -> None:
 def test_an_aware_datetime_is_a_point_in_time(zone: tzinfo) -> None:
     """A datetime with a zone is absolute, to the microsecond, whatever the zone."""
     when = datetime(2026, 3, 1, 12, 0, 0, 123456, tzinfo=UTC)
-    assert moment("run_after", when.astimezone(zone)) == Moment(1772366400123456, relative=False)
+    assert to_moment("run_after", when.astimezone(zone)) == Moment(1772366400123456, relative=False)
 
 
 def test_a_naive_datetime_is_refused() -> None:
     """A datetime without a zone is refused, and the message says what to give."""
     with pytest.raises(InvalidArgument, match="no time zone"):
-        moment("run_after", datetime(2026, 3, 1))  # noqa: DTZ001
+        to_moment("run_after", datetime(2026, 3, 1))  # noqa: DTZ001
 
 
 class NoZone(tzinfo):
@@ -80,12 +80,12 @@ class NoZone(tzinfo):
 def test_a_zone_without_an_offset_is_naive() -> None:
     """A datetime whose zone knows no offset is refused as well."""
     with pytest.raises(InvalidArgument, match="no time zone"):
-        moment("run_after", datetime(2026, 3, 1, tzinfo=NoZone()))
+        to_moment("run_after", datetime(2026, 3, 1, tzinfo=NoZone()))
 
 
 def test_duration_stays_relative_to_store_clock() -> None:
     """A duration stays relative until the store's clock resolves it."""
-    due = moment("run_after", "5m")
+    due = to_moment("run_after", "5m")
     assert due == Moment(300_000_000, relative=True)
     assert due.at(1000) == 300_001_000
     assert Moment(7, relative=False).at(1000) == 7
@@ -94,4 +94,4 @@ def test_duration_stays_relative_to_store_clock() -> None:
 def test_timestamp_is_at_most_ten_years_ahead() -> None:
     """Eleven years from now are refused."""
     with pytest.raises(InvalidArgument, match="run_after"):
-        moment("run_after", timedelta(days=4018))
+        to_moment("run_after", timedelta(days=4018))

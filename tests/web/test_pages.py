@@ -22,7 +22,7 @@ from taskmq.web.failures import Groups, kind_of
 from taskmq.web.http import Request, Response
 from taskmq.web.pages.task import NARROWEST, WIDTH, stretches
 from taskmq.web.pages.workflows import COUNTED
-from taskmq.web.rendering import HERE
+from taskmq.web.rendering import FOLDER
 from taskmq.web.snapshot import Shared, Snapshot
 from tests.web.shop import Visitor, end, fill, links, make_app, opened, text, worker
 
@@ -95,7 +95,7 @@ def test_a_short_last_attempt_is_on_the_timeline(app: App) -> None:
 
 def test_no_template_marks_text_as_safe() -> None:
     """Nothing but the engine decides what is escaped, and no page has styles or scripts in it, which are forbidden."""
-    for template in (HERE / "templates").glob("*.html"):
+    for template in (FOLDER / "templates").glob("*.html"):
         html = template.read_text(encoding="utf-8")
         assert not re.search(r"\|\s*safe|autoescape|style=|<script>|onclick", html), template.name
 
@@ -201,7 +201,7 @@ def test_failure_groups_include_new_queues(app: App) -> None:
     assert {group.kind.queue for group in groups.get(Snapshot.read(app.store)).groups} == {"mail", "orders"}
     app.ref("shop.bill", queue="bills", retry=Retry(max_attempts=1)).enqueue()
     end(app, "bills", Dead("failed", "KeyError: 'vat'"), 1)
-    for shared in groups._kept.values():
+    for shared in groups._cache.values():
         shared.forget()
     assert {group.kind.queue for group in groups.get(Snapshot.read(app.store)).groups} == {"mail", "orders", "bills"}
 

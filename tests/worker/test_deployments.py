@@ -74,7 +74,7 @@ def test_worker_does_not_reclaim_unhandled_tasks(two: tuple[App, App], monkeypat
     strange = other.task(name="strange")(lambda: None)
     with app.worker(concurrency=2) as worker:
         waits = [strange.enqueue(), strange.enqueue()]
-        until(lambda: worker._left.pairs == (("strange", ""),))
+        until(lambda: worker._unhandled.pairs == (("strange", ""),))
         ended([known.enqueue() for _ in range(20)])
         time.sleep(0.1)
         assert max(app.get(handle.id).epoch for handle in waits) == 1
@@ -82,7 +82,7 @@ def test_worker_does_not_reclaim_unhandled_tasks(two: tuple[App, App], monkeypat
         assert f"no worker of its queue knows the handler strange: {worker.name}" in app.why(waits[0].id)
         with other.worker():
             ended(waits)
-        until(lambda: worker._left.pairs == ())
+        until(lambda: worker._unhandled.pairs == ())
 
 
 def test_signature_mismatch_waits_then_fails(two: tuple[App, App], caplog: pytest.LogCaptureFixture) -> None:
@@ -93,7 +93,7 @@ def test_signature_mismatch_waits_then_fails(two: tuple[App, App], caplog: pytes
     handles = [old.ref("send").enqueue("me", "pl") for _ in range(5)]
     began = time.monotonic()
     with old.worker(name="w1", concurrency=1) as worker:
-        until(lambda: worker._left.pairs)
+        until(lambda: worker._unhandled.pairs)
         assert task.enqueue("me").result(timeout=10) == "me"
         words = "send(to) cannot be called this way: too many positional arguments"
         assert "worker w1 cannot call send with" in old.why(handles[0].id)
@@ -122,7 +122,7 @@ def test_unhandled_task_does_not_wake_idle_worker(two: tuple[App, App], monkeypa
 
     with app.worker() as worker:
         app.ref("strange").enqueue()
-        until(lambda: worker._left.pairs)
+        until(lambda: worker._unhandled.pairs)
         time.sleep(0.1)
         original = app.store.reserve
         monkeypatch.setattr(app.store, "reserve", reserve)

@@ -88,7 +88,7 @@ def test_shutdown_hands_back_tasks_that_wait_to_run_alone(site, clock):
     @app.task(retry=Retry(max_attempts=2))
     def work():
         started.set()
-        until(lambda: worker._shutdown.asked)
+        until(lambda: worker._shutdown.requested)
 
     first, second = app.enqueue_many([work.message(), work.message()])
     crash(app, clock, 2)

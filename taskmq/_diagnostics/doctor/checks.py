@@ -82,7 +82,7 @@ def _published_at(task: TaskInfo) -> int:
 def without_workers(facts: Facts) -> Iterator[Finding]:
     """Report queues that have waiting tasks but no worker."""
     for queue in facts.queues:
-        if facts.serving(queue.name):
+        if facts.workers_of(queue.name):
             continue
         fix = f"start one: taskmq worker module:app --queues {queue.name}"
         if _SERVER_NAMESPACE.fullmatch(facts.config.namespace):
@@ -98,7 +98,7 @@ def without_workers(facts: Facts) -> Iterator[Finding]:
 def handlers(facts: Facts) -> Iterator[Finding]:
     """Report unfinished tasks whose handler is unknown to the workers or to this app."""
     for queue in facts.queues:
-        workers = facts.serving(queue.name)
+        workers = facts.workers_of(queue.name)
         if any(not worker.handlers for worker in workers):
             continue  # this worker does not report its handlers
         worker_handlers = {name for worker in workers for name in worker.handlers}
@@ -140,7 +140,7 @@ def backlog(facts: Facts) -> Iterator[Finding]:
     """Report queues in which a task has been ready for a long time although they have workers."""
     for queue in facts.queues:
         age, priority = max(((age, priority) for priority, age in queue.oldest.items()), default=(0, 0))
-        if age > LONG_WAIT and not queue.config.paused and facts.serving(queue.name):
+        if age > LONG_WAIT and not queue.config.paused and facts.workers_of(queue.name):
             yield _warning(
                 "backlog",
                 f"a task of priority {priority} has waited {age // SECOND // 60:,} min in queue {queue.name}, "
@@ -155,15 +155,17 @@ def partitions(facts: Facts) -> Iterator[Finding]:
     for queue, stopped in facts.stopped.items():
         held_partitions = [partition for partition in stopped if partition.held_by is not None]
         if held_partitions:
-            backlog = counted(_waiting(held_partitions), "task")
-            problem = f"{_named(held_partitions, queue)} stopped at a failed task, with {backlog} behind"
+            backlog = counted(_count_waiting(held_partitions), "task")
+            problem = f"{_describe_partitions(held_partitions, queue)} stopped at a failed task, with {backlog} behind"
             fix = f"fix the cause, then taskmq partition release (or skip); see taskmq partition list {queue} --stopped"
-            yield _finding("error" if _waiting(held_partitions) else "warning", "partitions", problem, fix, queue)
+            yield _finding("error" if _count_waiting(held_partitions) else "warning", "partitions", problem, fix, queue)
         paused = [
             partition for partition in stopped if partition.paused and partition.waiting and partition.held_by is None
         ]
         if paused:
-            problem = f"{_named(paused, queue)} paused, with {counted(_waiting(paused), 'task')} waiting"
+            problem = (
+                f"{_describe_partitions(paused, queue)} paused, with {counted(_count_waiting(paused), 'task')} waiting"
+            )
             yield _warning("partitions", problem, f"taskmq partition resume {queue} CODE", queue)
         blocked = [
             partition
@@ -173,7 +175,9 @@ def partitions(facts: Facts) -> Iterator[Finding]:
         blocked = [partition for partition in blocked if partition.waiting]
         if blocked:
             longest = max(partition.blocked_until or 0 for partition in blocked) - facts.now
-            problem = f"{_named(blocked, queue)} blocked by a retry or defer for up to {_seconds(longest)} more"
+            problem = (
+                f"{_describe_partitions(blocked, queue)} blocked by a retry or defer for up to {_seconds(longest)} more"
+            )
             yield _warning(
                 "partitions", problem, "if that is too long: taskmq partition skip, or a shorter retry cap", queue
             )
@@ -214,13 +218,13 @@ def housekeeping(facts: Facts) -> Iterator[Finding]:
             for partition in stopped
             if partition.blocked_until is not None and partition.blocked_until < facts.now - MAX_MAINTENANCE_LAG
         ]
-        if overdue_partitions and facts.serving(queue):
-            problem = f"{_named(overdue_partitions, queue)} still blocked although the delay has passed"
+        if overdue_partitions and facts.workers_of(queue):
+            problem = f"{_describe_partitions(overdue_partitions, queue)} still blocked although the delay has passed"
             yield _error("housekeeping", problem, _maintenance_fix(facts, queue))
 
 
 def _maintenance_fix(facts: Facts, queue: str) -> str:
-    if not facts.serving(queue):
+    if not facts.workers_of(queue):
         return f"start a worker: taskmq worker module:app --queues {queue}"
     return "check the workers' logs for maintenance errors, and restart the worker that runs maintenance"
 
@@ -304,7 +308,7 @@ def waits(facts: Facts) -> Iterator[Finding]:
     """Report queues whose worker slots are all taken by handlers that may be waiting for tasks in the same queue."""
     waiting = {name for name, handler in facts.handlers.items() if handler.awaits_tasks}
     for queue in facts.queues:
-        workers = {worker.id: worker.concurrency for worker in facts.serving(queue.name)}
+        workers = {worker.id: worker.concurrency for worker in facts.workers_of(queue.name)}
         stuck = [task for task in facts.running if task.worker in workers and task.handler in waiting]
         if queue.ready and workers and len(stuck) >= sum(workers.values()):
             names = ", ".join(sorted({task.handler for task in stuck})[:MAX_NAMES])
@@ -394,7 +398,7 @@ def _seconds(us: int) -> str:
     return f"{us / SECOND:,.0f} s"
 
 
-def _named(partitions: list[PartitionInfo], queue: str) -> str:
+def _describe_partitions(partitions: list[PartitionInfo], queue: str) -> str:
     """Return ``partition !a of queue q is``, or ``7 partitions (!a, !b, …) of queue q are``."""
     if len(partitions) == 1:
         return f"partition {partitions[0].code} of queue {queue} is"
@@ -404,5 +408,5 @@ def _named(partitions: list[PartitionInfo], queue: str) -> str:
     )
 
 
-def _waiting(partitions: list[PartitionInfo]) -> int:
+def _count_waiting(partitions: list[PartitionInfo]) -> int:
     return sum(partition.waiting for partition in partitions)

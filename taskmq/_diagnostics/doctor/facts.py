@@ -86,7 +86,7 @@ class Facts:
     workflows: list[Finding]
     """Workflows that cannot continue without help."""
 
-    def serving(self, queue: str) -> list[WorkerInfo]:
+    def workers_of(self, queue: str) -> list[WorkerInfo]:
         """Return the live workers that subscribe to a queue."""
         return [worker for worker in self.workers if covers(worker.queues, queue)]
 

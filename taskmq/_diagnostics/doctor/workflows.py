@@ -48,7 +48,11 @@ def examine_workflows(
                     steps[workflow_of(task.id)] += 1
                 elif is_step(task.id) and not number_of(task.id):
                     roots.append(task)
-    return [*_deadlocks(store, stopped, limit), *_stalled(store, roots, limit), *_failed(store, steps, limit)]
+    return [
+        *_deadlocks(store, stopped, limit),
+        *_report_stalled(store, roots, limit),
+        *_report_failed(store, steps, limit),
+    ]
 
 
 def _deadlocks(store: Store, stopped: Mapping[str, Sequence[PartitionInfo]], limit: int) -> Iterator[Finding]:
@@ -69,7 +73,7 @@ def _deadlocks(store: Store, stopped: Mapping[str, Sequence[PartitionInfo]], lim
             yield _finding("error", f"ordered partitions are in a deadlock: {describe_deadlock(cycle)}", fix)
 
 
-def _stalled(store: Store, roots: Sequence[TaskInfo], limit: int) -> Iterator[Finding]:
+def _report_stalled(store: Store, roots: Sequence[TaskInfo], limit: int) -> Iterator[Finding]:
     """Report roots that wait although no step can run. Those without a released first step are examined first."""
     before = store.now() - START_TIMEOUT
     old = sorted((root for root in roots if root.created_at < before), key=lambda root: root.created_at)
@@ -83,19 +87,19 @@ def _stalled(store: Store, roots: Sequence[TaskInfo], limit: int) -> Iterator[Fi
         for root in suspects[:limit]:
             view = WorkflowView(store, workflow_of(root.id))
             if suspects is unstarted and view.step_count > PUBLISH_BATCH:  # the steps that were stored may still run
-                yield _interrupted(root)
+                yield _report_interrupted(root)
             elif is_stalled(store, root, view):
                 fix = f"start a worker, whose maintenance continues it; or taskmq workflow cancel {root.id}"
                 text = f"workflow {root.id} is unfinished, but none of its steps can run"
-                yield _finding("error", text, fix) if view.is_started() else _interrupted(root)
+                yield _finding("error", text, fix) if view.is_started() else _report_interrupted(root)
 
 
-def _interrupted(root: TaskInfo) -> Finding:
+def _report_interrupted(root: TaskInfo) -> Finding:
     text = f"workflow {root.id} was not stored completely: its start was interrupted"
     return _finding("error", text, interrupted_start(root))
 
 
-def _failed(store: Store, steps: Counter[str], limit: int) -> Iterator[Finding]:
+def _report_failed(store: Store, steps: Counter[str], limit: int) -> Iterator[Finding]:
     """Report failed workflows whose remaining steps wait for a retry."""
     workflows = list(steps)
     roots: dict[str, TaskInfo | None] = {}

@@ -28,7 +28,7 @@ from taskmq._utils.ids import is_step
 from taskmq.errors import TaskMQError, TransportError
 from taskmq.message import Delivery
 from taskmq.server.resources import Resources
-from taskmq.server.workflows import completed
+from taskmq.server.workflows import resolve_deliveries
 from taskmq.state import TaskInfo
 from taskmq.transport.base import Reserve, Reserved
 from taskmq.transport.server_store import End, HandBack, Refusal, ServingStore, Step, StepResult
@@ -43,7 +43,7 @@ LOST = Refusal("lost")
 
 Result = tuple[StepResult, TaskInfo | None]
 """A step's result and, for a finish whose lease was lost, the task's record, which reveals a repeated finish."""
-Found = tuple[Reserved, bool]
+ClaimResult = tuple[Reserved, bool]
 """A claim's result, and whether it took every available task."""
 
 
@@ -89,7 +89,9 @@ class Exchange:
         if urgent:
             self._resources.precedence.hurry(self._application, "steps")
 
-    def claim(self, claims: Callable[[], Sequence[Reserve]], done: Callable[[list[Found] | Exception], None]) -> None:
+    def claim(
+        self, claims: Callable[[], Sequence[Reserve]], done: Callable[[list[ClaimResult] | Exception], None]
+    ) -> None:
         """Submit claims. ``claims`` is called to build them when the batch starts."""
         self._ask(_BatchRequest(done, claims=claims))
 
@@ -167,7 +169,7 @@ def _exchange(
     store: ServingStore,
     calls: Sequence[tuple[str, Sequence[Step]]],
     claims: Sequence[tuple[_BatchRequest, Sequence[Reserve]]],
-) -> tuple[list[list[Result]], list[list[Found]]]:
+) -> tuple[list[list[Result]], list[list[ClaimResult]]]:
     results, reserved = store.exchange(calls, [claim for _, claim_group in claims for claim in claim_group])
     pairs = [list(zip(steps, answers, strict=True)) for (_, steps), answers in zip(calls, results, strict=True)]
     lost_task_ids = [
@@ -177,18 +179,19 @@ def _exchange(
     done = [[(result, infos.get(step.task_id)) for step, result in answers] for answers in pairs]
     reservations = iter(reserved)
     return done, [
-        [_found(store, request, claim, next(reservations)) for claim in claim_group] for request, claim_group in claims
+        [_prepare_result(store, request, claim, next(reservations)) for claim in claim_group]
+        for request, claim_group in claims
     ]
 
 
-def _found(store: ServingStore, request: _BatchRequest, claim: Reserve, reserved: Reserved) -> Found:
+def _prepare_result(store: ServingStore, request: _BatchRequest, claim: Reserve, reserved: Reserved) -> ClaimResult:
     """Prepare a claim's deliveries for the worker, or hand them back if the request was abandoned."""
     deliveries = reserved.deliveries
     emptied = len(deliveries) < claim.limit and not reserved.more
     if request.given_up:
         hand_back(store, claim.worker, deliveries)
         return reserved, emptied
-    ready = completed(store, deliveries)
+    ready = resolve_deliveries(store, deliveries)
     may_have_more = reserved.more or (bool(deliveries) and not ready)  # all claimed tasks finished on the server
     return msgspec.structs.replace(reserved, deliveries=ready, more=may_have_more), emptied
 

@@ -20,7 +20,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 
 from taskmq.message import Delivery
-from taskmq.server.claims.batcher import Exchange, Found, hand_back
+from taskmq.server.claims.batcher import ClaimResult, Exchange, hand_back
 from taskmq.server.claims.listener import Listener
 from taskmq.server.claims.scheduler import (
     Accepted,
@@ -196,9 +196,9 @@ class Claims:
         """Report new tasks for these handlers (empty: any) in a queue. Safe to call from any thread."""
         if self._loop is not None:
             with contextlib.suppress(RuntimeError):  # the loop has ended
-                self._loop.call_soon_threadsafe(self._arrived, environment, queue, handlers)
+                self._loop.call_soon_threadsafe(self._on_arrival, environment, queue, handlers)
 
-    def _arrived(self, environment: str, queue: str, handlers: Collection[tuple[str, str]]) -> None:
+    def _on_arrival(self, environment: str, queue: str, handlers: Collection[tuple[str, str]]) -> None:
         self.pool.wake(time.monotonic(), environment, queue, handlers)
         self._notify_waiters(environment, (queue,))
         self._poll()
@@ -289,33 +289,33 @@ class Claims:
 
         first = self._claims[request]
         exchange = self.exchange(first.application, first.environment)
-        exchange.claim(requests, lambda results: self._ended(together, started, results))
+        exchange.claim(requests, lambda results: self._on_query_end(together, started, results))
 
-    def _ended(self, together: list[int], started: float, results: list[Found] | Exception) -> None:
+    def _on_query_end(self, together: list[int], started: float, results: list[ClaimResult] | Exception) -> None:
         """Pass a finished query's result for each of its claims to the pool."""
         now = time.monotonic()
         lane = self._claims[together[0]].environment, self._claims[together[0]].queues
         if isinstance(results, Exception):
             for request in together:
-                self._failed(now, request, results)
+                self._on_failure(now, request, results)
         else:
             self._resources.metrics.statements.observe(now - started)
             for request, (reserved, emptied) in zip(together, results, strict=True):
-                self._answered(now, request, reserved, emptied)
+                self._on_result(now, request, reserved, emptied)
             self._expect(lane, results[-1][0])
         if len(self._last_query_at) > MAX_QUEUE_SETS:
             self._last_query_at.clear()
         self._last_query_at[lane] = now
         self._poll()
 
-    def _failed(self, now: float, request: int, error: Exception) -> None:
+    def _on_failure(self, now: float, request: int, error: Exception) -> None:
         claim = self._claims[request]
         if not claim.future.done():
             claim.future.set_exception(error)
         self._act(self.pool.fail(now, request, error))
         self._claims.pop(request, None)
 
-    def _answered(self, now: float, request: int, reserved: Reserved, emptied: bool) -> None:
+    def _on_result(self, now: float, request: int, reserved: Reserved, emptied: bool) -> None:
         claim = self._claims[request]
         claim.found = reserved
         self._act(self.pool.complete(now, request, len(reserved.deliveries), emptied))

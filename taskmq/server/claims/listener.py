@@ -32,7 +32,7 @@ class Listener:
         self._store = store
         self._on_notify = on_notify
         self._stopped = threading.Event()
-        self._wanted = threading.Event()
+        self._has_queues = threading.Event()
         self._queues: tuple[str, ...] = ()
         self._waited_for: frozenset[str] = frozenset()
         """The queues of the current wait."""
@@ -43,21 +43,21 @@ class Listener:
         if len(queues) != len(self._queues) or not set(self._queues).issuperset(queues):
             self._queues = tuple(sorted(queues))
             if queues:
-                self._wanted.set()
+                self._has_queues.set()
             else:
-                self._wanted.clear()
+                self._has_queues.clear()
             if not self._waited_for.issuperset(queues):
                 self._store().wake()
 
     def stop(self) -> None:
         """Ask the thread to stop, without waiting for it."""
         self._stopped.set()
-        self._wanted.set()
+        self._has_queues.set()
 
     def _run(self) -> None:
         pause = 0.0
         while not self._stopped.wait(pause):
-            self._wanted.wait()
+            self._has_queues.wait()
             queues, began = self._queues, time.monotonic()
             self._waited_for = frozenset(queues)
             if not queues:

@@ -169,7 +169,9 @@ class ClaimPool:
         self._roll(now)
         actions: list[Start | Empty] = []
         for request in _by_arrival(self._parked):
-            if not self._cached(request.key, now):  # checked first: an empty reply requires a valid cache entry
+            if not self._is_cached_empty(
+                request.key, now
+            ):  # checked first: an empty reply requires a valid cache entry
                 self._join(request)
             elif now + EPSILON >= request.deadline:
                 actions.append(self._empty(request))
@@ -177,7 +179,7 @@ class ClaimPool:
             picked = self._pick()
             if picked is None:
                 break
-            if self._cached(picked.key, now):  # no turn is spent
+            if self._is_cached_empty(picked.key, now):  # no turn is spent
                 self._park(picked)
                 if now + EPSILON >= picked.deadline:
                     actions.append(self._empty(picked))
@@ -335,7 +337,7 @@ class ClaimPool:
         if len(self._empties) > self.cache:
             self._empties.popitem(last=False)
 
-    def _cached(self, key: Key, now: float) -> bool:
+    def _is_cached_empty(self, key: Key, now: float) -> bool:
         end = self._empties.get(key)
         return end is not None and now + EPSILON < end
 

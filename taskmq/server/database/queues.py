@@ -61,7 +61,7 @@ def by_id(connection: Connection, environment_id: str, queue_id: str, *, lock: b
     return None if row is None else _record(row)
 
 
-def living(connection: Connection, queue_id: str) -> QueueRecord | None:
+def find_live(connection: Connection, queue_id: str) -> QueueRecord | None:
     """Return the queue with this id in any environment, unless it is deleted."""
     row = connection.execute(
         select(queues).where(queues.c.queue_id == queue_id, queues.c.alias.is_not(None))
@@ -108,7 +108,7 @@ def mark_applied(connection: Connection, record: QueueRecord) -> None:
     connection.execute(update(queues).where(*conditions).values(applied=record.revision))
 
 
-def unapplied(connection: Connection) -> list[QueueRecord]:
+def list_unapplied(connection: Connection) -> list[QueueRecord]:
     """Return the queues whose last change has not reached the store, for example after a server crash."""
     query = select(queues).where(queues.c.applied < queues.c.revision, queues.c.alias.is_not(None))
     return [_record(row) for row in connection.execute(query)]

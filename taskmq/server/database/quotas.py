@@ -77,11 +77,11 @@ def read(connection: Connection, application_id: str, *, lock: bool = False) -> 
         raise ConfigError("the database has no tables for quotas yet: run taskmq migrate up")
     query = select(quotas).where(quotas.c.application_id == application_id).order_by(quotas.c.name)
     rows = connection.execute(query.with_for_update() if lock else query).all()
-    values: dict[str, Any] = {row.name: _shown(row) for row in rows if row.most is not None}
+    values: dict[str, Any] = {row.name: _quota_value(row) for row in rows if row.most is not None}
     return Quotas(**values), max((row.revision for row in rows), default=0)
 
 
-def _shown(row: Any) -> int | StartRate:
+def _quota_value(row: Any) -> int | StartRate:
     return row.most if row.per_us is None else StartRate(row.most, row.per_us // 1000, row.burst)
 
 

@@ -27,7 +27,7 @@ from taskmq.server.permissions import Grant, Identity, beyond
 _decode_grants = msgspec.json.Decoder(list[Grant]).decode
 
 
-class Taken(Conflict):
+class NameTaken(Conflict):
     """The name belongs to another application."""
 
 
@@ -119,7 +119,7 @@ def make_scope(connection: Connection, application: str, namespace: str, environ
     query = select(namespaces).where(namespaces.c.name == namespace).with_for_update()
     namespace_row = connection.execute(query).one_or_none()
     if namespace_row is not None and namespace_row.application_id != application_id:
-        raise Taken(
+        raise NameTaken(
             f"the namespace {namespace} belongs to another application, and namespace names are unique: "
             f"choose another, e.g. --namespace {application}"
         )

@@ -28,14 +28,14 @@ from taskmq._protocol.codes import MAX_BATCH_BODY, MAX_MESSAGE
 from taskmq.errors import TaskMQError
 from taskmq.server.authorization import Authorizer
 from taskmq.server.database import tenants
-from taskmq.server.errors import ApiError, Conflict, as_api_error, denied, invalid, not_found, too_large
+from taskmq.server.errors import ApiError, Conflict, as_api_error, invalid, not_found, permission_denied, too_large
 from taskmq.server.garbage import full_collections
 from taskmq.server.http.pagination import Cursors
 from taskmq.server.http.params import Param, read_query
 from taskmq.server.http.requests import check_batch_length, decode_body, decode_typed
 from taskmq.server.http.serializers import task_object
 from taskmq.server.node import Node
-from taskmq.server.permissions import MATRIX, Access, Identity, needed
+from taskmq.server.permissions import MATRIX, Access, Identity, describe_scopes
 from taskmq.state import TaskInfo
 
 P = ParamSpec("P")
@@ -91,7 +91,7 @@ class Call:
 
     async def reauthenticate(self) -> None:
         """Update ``identity`` after a wait; raise ApiError if the token may no longer call the route."""
-        self.identity = _permitted(await self.node.tokens.identify(self.token), self.scopes)
+        self.identity = _check_permitted(await self.node.tokens.identify(self.token), self.scopes)
 
     def task_objects(self, tasks: Sequence[TaskInfo], *, full: bool = True, sent: bool = False) -> list[dict[str, Any]]:
         """Serialize tasks with the data that the caller may read (``Authorizer.redacted``). Blocking."""
@@ -249,7 +249,7 @@ class Endpoint:
                 raise ApiError(
                     "METHOD_NOT_ALLOWED", "the method is not allowed for this path", headers={"Allow": self._allow}
                 )
-            reply = await self._answer(route, scope, headers, request_id, receive)
+            reply = await self._respond_to(route, scope, headers, request_id, receive)
         except Exception as error:  # every error becomes an error response
             reply = error_reply(error, request_id)
         unread_body = receive if reply.status == 413 else None
@@ -259,7 +259,7 @@ class Endpoint:
         if reply.stream is not None:
             await _send_stream(send, receive, None if scope["method"] == "HEAD" else reply.stream)
 
-    async def _answer(
+    async def _respond_to(
         self, route: Route, scope: Scope, headers: dict[bytes, bytes], request_id: str, receive: Receive
     ) -> Reply:
         request = (headers, receive, request_id)
@@ -270,7 +270,7 @@ class Endpoint:
         header = headers.get(b"authorization")
         token, identity = await self._node.tokens.of_header(None if header is None else header.decode("latin-1"))
         row = self._rows[route.name]
-        _permitted(identity, row)
+        _check_permitted(identity, row)
         self._node.tokens.spend(token)
         began = time.monotonic()
         data = await self._read_body(route, headers, receive)
@@ -334,9 +334,9 @@ class Endpoint:
 ANONYMOUS = Identity("", "", "", "", "", "", ())
 
 
-def _permitted(identity: Identity, row: Mapping[str, Access]) -> Identity:
+def _check_permitted(identity: Identity, row: Mapping[str, Access]) -> Identity:
     if not identity.may_call(row):
-        raise denied(f"the token has no scope for this: it needs {needed(row)}")
+        raise permission_denied(f"the token has no scope for this: it needs {describe_scopes(row)}")
     return identity
 
 

@@ -16,7 +16,7 @@ from taskmq._utils.validation import covers
 from taskmq._workflows.runtime import waits_for
 from taskmq.server.authorization import Authorizer
 from taskmq.server.database.sessions import active
-from taskmq.server.http.serializers import reserved
+from taskmq.server.http.serializers import is_reserved
 from taskmq.server.permissions import Identity
 from taskmq.server.resources import Resources
 from taskmq.state import TaskInfo, TaskState
@@ -51,7 +51,7 @@ def holds(resources: Resources, identity: Identity, info: TaskInfo) -> Holds:
     if info.state is TaskState.RUNNING:
         return (
             [_hold("reserved", "a worker has reserved it but not started it", info.lease_until)]
-            if reserved(info)
+            if is_reserved(info)
             else []
         )
     if info.state is TaskState.WAITING:

@@ -128,14 +128,14 @@ def _responses(route: Route, schemas: dict[type[Any], Any]) -> dict[str, Any]:
         }
     if not responses:
         responses["200" if route.public else "101"] = {"description": "done"}
-    for status in sorted({*route.errors, *_implied(route)}):
+    for status in sorted({*route.errors, *_implied_statuses(route)}):
         codes = route.conflicts if status == 409 else [name for name, code in CODES.items() if code.status == status]
         names = {401: ["WWW-Authenticate"], 429: ["Retry-After"], 503: ["Retry-After"]}.get(status, [])
         responses[str(status)] = _response(" or ".join(codes), schemas[ErrorEnvelope], names) | {"x-codes": list(codes)}
     return responses
 
 
-def _implied(route: Route) -> Iterator[int]:
+def _implied_statuses(route: Route) -> Iterator[int]:
     """Yield the error statuses that follow from a route's definition."""
     if not route.public:
         yield from (400, 401, 403, 429, 500, 503, 504)

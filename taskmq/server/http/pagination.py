@@ -39,7 +39,7 @@ class Cursors:
         """Return a cursor that continues after the position ``after``."""
         content = msgspec.msgpack.encode(_Content(_bound(environment, filters), after, int(now)))
         signature = self._sign(content)
-        return base64.urlsafe_b64encode(signature + self._masked(signature, content)).rstrip(b"=").decode()
+        return base64.urlsafe_b64encode(signature + self._mask(signature, content)).rstrip(b"=").decode()
 
     def read(self, cursor: str, environment: str, filters: Mapping[str, Any], now: float) -> str:
         """Return a cursor's position. Raise ApiError unless it is valid for this environment and these filters."""
@@ -47,7 +47,7 @@ class Cursors:
             data = base64.b64decode(cursor + "=" * (-len(cursor) % 4), altchars=b"-_", validate=True)
             signature, content = data[:_SIGNATURE], data[_SIGNATURE:]
             if not hmac.compare_digest(signature, self._sign(content)):  # earlier versions did not encrypt
-                content = self._masked(signature, content)
+                content = self._mask(signature, content)
             if not hmac.compare_digest(signature, self._sign(content)):
                 raise ValueError
             decoded = msgspec.msgpack.decode(content, type=_Content)
@@ -59,7 +59,7 @@ class Cursors:
             raise invalid("the cursor is older than a day", "query.cursor")
         return decoded.after
 
-    def _masked(self, signature: bytes, content: bytes) -> bytes:
+    def _mask(self, signature: bytes, content: bytes) -> bytes:
         """Encrypt or decrypt with a key stream that is derived from the signature, as in the SIV construction."""
         stream = hashlib.shake_256(b"cursor:" + self._key + signature).digest(len(content))
         return bytes(a ^ b for a, b in zip(content, stream, strict=True))

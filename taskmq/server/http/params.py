@@ -71,7 +71,7 @@ def integer(name: str, low: int, high: int, default: int | None = None) -> Param
     return Param(name, read, {"type": "integer", "minimum": low, "maximum": high}, default)
 
 
-def matching(name: str, pattern: re.Pattern[str], description: str) -> Param:
+def pattern_param(name: str, pattern: re.Pattern[str], description: str) -> Param:
     """Define a string parameter that must match a pattern."""
 
     def read(text: str) -> str:
@@ -132,6 +132,6 @@ def _limit(value: str) -> int:
 LIMIT = Param("limit", _limit, {"type": "integer", "minimum": 1}, DEFAULT_LIMIT)
 CURSOR = text("cursor", 1024)
 ORDER = choice("order", "asc", "desc", default="desc")
-QUEUE_ID = matching("queue_id", ID, "an id of 32 hex digits")
-ENVIRONMENT_ID = matching("environment_id", ID, "an id of 32 hex digits")
-QUEUE_NAME = matching("queue", NAME, "a name")
+QUEUE_ID = pattern_param("queue_id", ID, "an id of 32 hex digits")
+ENVIRONMENT_ID = pattern_param("environment_id", ID, "an id of 32 hex digits")
+QUEUE_NAME = pattern_param("queue", NAME, "a name")

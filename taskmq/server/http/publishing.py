@@ -23,7 +23,7 @@ from taskmq.server.database.queues import QueueRecord
 from taskmq.server.errors import ApiError
 from taskmq.server.http.digest import digest_for
 from taskmq.server.http.serializers import task_object
-from taskmq.server.http.submissions import Prepared, accepted, prepare
+from taskmq.server.http.submissions import Prepared, prepare, stored_info
 from taskmq.server.node import Node
 from taskmq.server.resources import Lookup
 from taskmq.state import TaskInfo
@@ -58,11 +58,11 @@ class Submission:
     def new_task(self, *, full: bool) -> dict[str, Any]:
         """Serialize the task that this submission has created, with its payload if ``full``."""
         assert self.created_at is not None
-        info = accepted(self.prepared, self.body.payload, self.created_at, self.queue.settings.aging_us)
+        info = stored_info(self.prepared, self.body.payload, self.created_at, self.queue.settings.aging_us)
         return task_object(info, Lookup({info.queue: self.queue}, {}, {}), full=full)
 
 
-def pending(submissions: Iterable[Submission]) -> list[Submission]:
+def pending_submissions(submissions: Iterable[Submission]) -> list[Submission]:
     """Return the submissions that are neither stored nor rejected."""
     return [submission for submission in submissions if submission.error is None and not submission.task_id]
 
@@ -74,20 +74,20 @@ def publish(node: Node, environment_id: str, submissions: Sequence[Submission]) 
     """
     store = node.stores.of(environment_id)
     now = store.now()
-    for submission in pending(submissions):
+    for submission in pending_submissions(submissions):
         try:
             submission.prepared = prepare(
                 submission.body, submission.fields, submission.queue, submission.key, now, node.settings.max_payload
             )
         except (ApiError, InvalidArgument) as error:
             submission.error = error
-    first, new = _store_once_per_key(store, pending(submissions))
+    first, new = _store_once_per_key(store, pending_submissions(submissions))
     if new:
         notify_claims(node, environment_id, [submission.prepared.message for submission in new])
         created_at = _creation_time(store, new) or now
         for submission in new:
             submission.created_at = created_at
-    for submission in pending(submissions):  # these repeat the keys of earlier submissions
+    for submission in pending_submissions(submissions):  # these repeat the keys of earlier submissions
         message, earlier = submission.prepared.message, first[submission.queue_key]
         if set(earlier.prepared.message.digests()).isdisjoint(message.digests()):
             submission.error = _conflict(
@@ -114,7 +114,11 @@ def _store_once_per_key(
     # a repeat after the deadline still returns its task
     look_up = any(submission.prepared.too_late is not None for submission in submissions)
     while True:
-        first = _resolve_known(store, pending(submissions), _holders(store, pending(submissions)) if look_up else {})
+        first = _resolve_known(
+            store,
+            pending_submissions(submissions),
+            _holders(store, pending_submissions(submissions)) if look_up else {},
+        )
         try:
             receipts = store.publish(Publish(messages=[submission.prepared.message for submission in first.values()]))
         except IdempotencyConflict:

@@ -11,7 +11,7 @@ from msgspec import UNSET, Meta, UnsetType
 
 from taskmq._protocol import strict_json
 from taskmq._protocol.codes import MAX_BATCH
-from taskmq._protocol.fields import DAY_MS, PATTERNS, Count, Id, Later, Name, Text255, Text512, Time, required
+from taskmq._protocol.fields import DAY_MS, PATTERNS, Count, Id, Later, Name, Text255, Text512, Time, without_none
 from taskmq._protocol.queues import QueueSettings
 from taskmq._protocol.tasks import Submit, TaskFields
 from taskmq.policy.schedule import MAX_CATCH_UP, Misfire, Overlap
@@ -93,7 +93,7 @@ class ChangeRate(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def _patch_type(field: msgspec.structs.FieldInfo) -> Any:
-    return (ChangeRate if field.name == "start_rate" else required(field.type)) | UnsetType | None
+    return (ChangeRate if field.name == "start_rate" else without_none(field.type)) | UnsetType | None
 
 
 ChangeQueue = msgspec.defstruct(
@@ -290,7 +290,7 @@ class NewEnvironment(msgspec.Struct, forbid_unknown_fields=True):
 _AT = " - at `$"
 _UNKNOWN = re.compile(r"Object (?:contains unknown|missing required) field `(.*)`\Z", re.DOTALL)
 _FORM = re.compile(r"Expected `str` matching regex (.*)\Z", re.DOTALL)
-_WORDS = {repr(pattern): description for pattern, description in FORMS.items()}
+_PATTERN_DESCRIPTIONS = {repr(pattern): description for pattern, description in FORMS.items()}
 
 _SKIPPED = msgspec.Raw()
 _BoundedList = msgspec.defstruct(
@@ -329,7 +329,7 @@ def decode_typed(data: bytes | None, kind: Any) -> Any:
     try:
         return _decoder(kind).decode(data or b"")
     except msgspec.ValidationError as error:
-        raise _located(error) from None
+        raise _field_error(error) from None
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise invalid(str(error)[:300]) from None
 
@@ -344,15 +344,15 @@ def convert(value: Any, kind: type[Any]) -> Any:
     try:
         return msgspec.convert(value, kind, strict=True)
     except msgspec.ValidationError as error:
-        raise _located(error) from None
+        raise _field_error(error) from None
 
 
-def _located(error: msgspec.ValidationError) -> ApiError:
+def _field_error(error: msgspec.ValidationError) -> ApiError:
     """Convert a validation error to a 400 that names the field."""
     message, separator, path = str(error).replace(" - at `key` in `$", _AT).rpartition(_AT)
     message, path = (message, path[:-1].lstrip(".")[:200]) if separator else (path, "")
     unknown_field, form = _UNKNOWN.match(message), _FORM.match(message)
     if form:
-        message = f"not {_WORDS.get(form[1], form[1])}"
+        message = f"not {_PATTERN_DESCRIPTIONS.get(form[1], form[1])}"
     field = f"{path}.{unknown_field[1][:60]}".lstrip(".") if unknown_field else path
     return invalid(message[:300], field or None)

@@ -8,7 +8,7 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from taskmq._protocol.codes import CODES
-from taskmq._protocol.fields import Id, unconstrained
+from taskmq._protocol.fields import Id, without_constraints
 from taskmq._protocol.queues import QueueSettings, StartRate
 from taskmq._protocol.tasks import RetryPolicy, ShownOptions
 from taskmq.server.database.quotas import Quotas, Usage
@@ -208,7 +208,7 @@ class Counts(msgspec.Struct):
     retrying: int
 
 
-_SETTINGS = [(field.name, unconstrained(field.type)) for field in msgspec.structs.fields(QueueSettings)]
+_SETTINGS = [(field.name, without_constraints(field.type)) for field in msgspec.structs.fields(QueueSettings)]
 _NamedSettings = msgspec.defstruct("_NamedSettings", [("queue_id", Id), ("name", str), *_SETTINGS])
 """A queue's id, name and settings, all of them required."""
 

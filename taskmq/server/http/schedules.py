@@ -34,7 +34,7 @@ def read_definition(body: requests.ScheduleDefinition, queue: QueueRecord, now: 
     if body.overlap == "queue" and task.partition is not UNSET:
         raise invalid("a schedule's task takes no partition: overlap=queue assigns one", "task.partition")
     headers = extra_headers(task, expires_ms=task.expires_ms, deadline_ms=task.deadline_ms)
-    expires, deadline = _later(task.expires_ms), _later(task.deadline_ms)
+    expires, deadline = _relative_moment(task.expires_ms), _relative_moment(task.deadline_ms)
     try:
         message = make_message(task, queue, max_payload, headers, id="", expires=expires, deadline=deadline)
     except ApiError as error:
@@ -56,17 +56,17 @@ def read_trigger(body: requests.Trigger, now: int) -> Cron | Interval | Once:
     """Convert a request's trigger, or raise ApiError."""
     if isinstance(body, requests.CronTrigger):
         return Cron(
-            _checked("trigger.expression", check_cron, body.expression),
-            _checked("trigger.timezone", check_zone, body.timezone),
+            _parse_field("trigger.expression", check_cron, body.expression),
+            _parse_field("trigger.timezone", check_zone, body.timezone),
         )
     if isinstance(body, requests.IntervalTrigger):
         return Interval(body.every_ms * 1000, read_time("trigger.anchor_at", body.anchor_at, now) or 0)
-    return Once(_checked("trigger.at", partial(_soon, now), body.at))
+    return Once(_parse_field("trigger.at", partial(_soon, now), body.at))
 
 
 def read_time(field: str, value: str | UnsetType, now: int) -> int | None:
     """Parse a time that is at most ten years ahead, or raise ApiError."""
-    return None if value is UNSET else _checked(field, partial(_soon, now), value)
+    return None if value is UNSET else _parse_field(field, partial(_soon, now), value)
 
 
 def _soon(now: int, text: str) -> int:
@@ -76,14 +76,14 @@ def _soon(now: int, text: str) -> int:
     return timestamp
 
 
-def _checked(field: str, read: Callable[[str], T], value: str) -> T:
+def _parse_field(field: str, read: Callable[[str], T], value: str) -> T:
     try:
         return read(value)
     except ValueError as error:
         raise invalid(str(error), field) from None
 
 
-def _later(duration: int | UnsetType) -> Moment | None:
+def _relative_moment(duration: int | UnsetType) -> Moment | None:
     return None if duration is UNSET else Moment(duration * 1000, relative=True)
 
 

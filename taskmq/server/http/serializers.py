@@ -53,12 +53,12 @@ def extras_of(info: TaskInfo) -> dict[str, Any]:
     return read_extras(info.headers, info.tick)
 
 
-def reserved(info: TaskInfo) -> bool:
+def is_reserved(info: TaskInfo) -> bool:
     """Return whether a worker has claimed the task but not started it."""
     return info.state is TaskState.RUNNING and not info.started
 
 
-def deferred(info: TaskInfo) -> bool:
+def is_deferred(info: TaskInfo) -> bool:
     """Return whether the task's handler deferred it. The store records this state as RETRYING."""
     last = info.attempts[-1] if info.attempts else None
     return info.state is TaskState.RETRYING and last is not None and (last.epoch, last.outcome) == (info.epoch, "defer")
@@ -66,9 +66,9 @@ def deferred(info: TaskInfo) -> bool:
 
 def state_of(info: TaskInfo) -> str:
     """Return a task's API state, in which a reserved task is QUEUED and a deferred task is SCHEDULED."""
-    if reserved(info):
+    if is_reserved(info):
         return TaskState.QUEUED.value
-    return TaskState.SCHEDULED.value if deferred(info) else info.state.value
+    return TaskState.SCHEDULED.value if is_deferred(info) else info.state.value
 
 
 def stored_states(api_states: Collection[TaskState]) -> list[TaskState]:
@@ -121,7 +121,7 @@ def _progress_of(info: TaskInfo, lookup: Lookup) -> dict[str, Any]:
     """Return the fields that describe a task's worker and outcome."""
     fields: dict[str, Any] = {}
     worker = None if info.worker is None else lookup.workers.get(info.worker, info.worker)
-    if reserved(info):
+    if is_reserved(info):
         return {"reserved_by": worker}
     running = info.state is TaskState.RUNNING
     if running or info.state.terminal:

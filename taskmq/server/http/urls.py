@@ -31,11 +31,11 @@ _LIST_TASKS = p.table(
     p.choices("state", TaskState),
     p.QUEUE_ID,
     p.QUEUE_NAME,
-    p.matching("handler", p.NAME, "a name"),
+    p.pattern_param("handler", p.NAME, "a name"),
     p.text("partition", 255),
     p.text("resource_key", 255),
     p.integer("priority", 0, 9),
-    p.matching("schedule_id", p.ID, "an id of 32 hex digits"),
+    p.pattern_param("schedule_id", p.ID, "an id of 32 hex digits"),
     p.text("tag", 512),
     p.text("search", 512),
     p.time("created_from"),
@@ -112,7 +112,7 @@ ROUTES = (
     Route(
         operation_id="queues.list_queues",
         method="GET", path="/v1/queues", handler=queues.list_queues, summary="List queues",
-        query=p.table(p.matching("name", p.NAME, "a name"), *_PAGE), answers={200: a.QueuePage},
+        query=p.table(p.pattern_param("name", p.NAME, "a name"), *_PAGE), answers={200: a.QueuePage},
     ),
     Route(
         operation_id="queues.get",
@@ -163,7 +163,7 @@ ROUTES = (
     Route(
         operation_id="schedules.list_schedules",
         method="GET", path="/v1/schedules", handler=schedules.list_schedules, summary="List schedules",
-        query=p.table(p.matching("name", p.NAME, "a name"), p.LIMIT, p.CURSOR), answers={200: a.SchedulePage},
+        query=p.table(p.pattern_param("name", p.NAME, "a name"), p.LIMIT, p.CURSOR), answers={200: a.SchedulePage},
     ),
     Route(
         operation_id="schedules.preview",

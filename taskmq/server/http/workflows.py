@@ -93,7 +93,12 @@ def _step(name: str, task: StepFields, after: Any, steps: Steps, queue: QueueRec
     empty = msgspec.structs.replace(task, payload=None)
     try:
         message = make_message(
-            empty, queue, max_payload, headers, id="", **{field: _later(time) for field, time in times.items()}
+            empty,
+            queue,
+            max_payload,
+            headers,
+            id="",
+            **{field: _relative_moment(time) for field, time in times.items()},
         )
     except ApiError as error:
         raise error.at("task") from None
@@ -111,7 +116,7 @@ def _step(name: str, task: StepFields, after: Any, steps: Steps, queue: QueueRec
     return Step(call)
 
 
-def _later(duration: int | UnsetType) -> Moment | None:
+def _relative_moment(duration: int | UnsetType) -> Moment | None:
     return None if duration is UNSET else Moment(duration * 1000, relative=True)
 
 
@@ -122,15 +127,15 @@ def _with_steps(value: Any, steps: Steps, path: Path) -> Any:
     if not isinstance(value, dict):
         return value
     if value.keys() == {RESULT}:
-        return _named(value[RESULT], steps, path)
+        return _find_step(value[RESULT], steps, path)
     if value.keys() == {OPTIONAL_RESULT}:
-        return optional(_named(value[OPTIONAL_RESULT], steps, path))
+        return optional(_find_step(value[OPTIONAL_RESULT], steps, path))
     return {name: _with_steps(item, steps, [*path, name]) for name, item in value.items()}
 
 
-def _named(name: Any, steps: Mapping[str, Step], path: Path) -> Step:
+def _find_step(name: Any, steps: Mapping[str, Step], path: Path) -> Step:
     if not isinstance(name, str) or name not in steps:
-        raise invalid(f"no earlier step is named {short(name)}", strict_json.dotted(path))
+        raise invalid(f"no earlier step is named {short(name)}", strict_json.format_path(path))
     return steps[name]
 
 
@@ -138,7 +143,7 @@ def _after(after: Any, steps: Steps) -> list[Any]:
     """Return the dependencies of a step that pass no result."""
     dependencies: list[Any] = []
     for kind, names in () if after is UNSET else msgspec.structs.asdict(after).items():
-        named_steps = [_named(name, steps, ["after", kind, index]) for index, name in enumerate(names)]
+        named_steps = [_find_step(name, steps, ["after", kind, index]) for index, name in enumerate(names)]
         if kind == "succeeded":
             dependencies += named_steps
         else:

@@ -83,7 +83,7 @@ def read_host(text: str) -> Host:
         raise ConfigError(f"{SETTING}: {short(text)} is not a host like {hint}") from None
 
 
-def _place(parts: SplitResult) -> PushUrl:
+def _to_push_url(parts: SplitResult) -> PushUrl:
     """Convert a split URL. Raises ValueError if it is not a valid push URL."""
     if parts.scheme not in PORTS or not parts.hostname or "@" in parts.netloc or parts.fragment:
         raise ValueError
@@ -126,15 +126,15 @@ class Allowlist:
         try:
             if not _URL.match(url):
                 raise ValueError
-            push_url = _place(urlsplit(url))
+            push_url = _to_push_url(urlsplit(url))
         except ValueError:
             hint = "https://hooks.example.com/path, in ASCII, without a user or a fragment"
             raise PushRejected(f"{short(origin_of(url))} is not a URL like {hint}") from None
-        if not self._listed(push_url):
+        if not self._matching_hosts(push_url):
             raise PushRejected(f"{push_url} is not listed: ask the server's operator to add it to {SETTING}")
         return push_url
 
-    def _listed(self, push_url: PushUrl) -> list[Host]:
+    def _matching_hosts(self, push_url: PushUrl) -> list[Host]:
         same = [host for host in self._hosts if host.scheme == push_url.scheme and host.port in (None, push_url.port)]
         return [host for host in same if covers([host.name], push_url.name)]
 
@@ -142,7 +142,8 @@ class Allowlist:
         """Return whether a connection for this URL may use this address."""
         address = effective_address(address)
         return any(
-            is_public(address) if host.within is None else address in host.within for host in self._listed(push_url)
+            is_public(address) if host.within is None else address in host.within
+            for host in self._matching_hosts(push_url)
         )
 
     async def addresses(self, push_url: PushUrl) -> list[str]:

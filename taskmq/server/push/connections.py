@@ -23,7 +23,7 @@ IDLE_TIMEOUT = 4.0
 """Seconds for which an idle connection is reused. Many servers close idle connections after five."""
 
 
-class Answer(NamedTuple):
+class TargetResponse(NamedTuple):
     """A target's response. ``body`` is None if it exceeded the size limit."""
 
     status: int
@@ -46,7 +46,7 @@ class TargetConnection:
         self.used = False
         self.idle_since = 0.0
 
-    async def post(self, headers: dict[str, str], body: bytes, max_body: int) -> Answer:
+    async def post(self, headers: dict[str, str], body: bytes, max_body: int) -> TargetResponse:
         """Send a request and return the response, reading at most ``max_body`` bytes of its body. Raises NoAnswer."""
         standard_headers = {
             "host": self.place.host,
@@ -63,7 +63,7 @@ class TargetConnection:
         except (OSError, h11.RemoteProtocolError) as error:
             raise NoAnswer(f"the connection ended without an answer: {str(error) or type(error).__name__}") from None
 
-    async def _read_response(self, max_body: int) -> Answer:
+    async def _read_response(self, max_body: int) -> TargetResponse:
         status, headers, body = 0, dict[str, str](), bytearray()
         while True:
             event = self._http.next_event()
@@ -75,9 +75,9 @@ class TargetConnection:
             elif isinstance(event, h11.Data):
                 body += event.data
                 if len(body) > max_body:
-                    return Answer(status, headers, None)
+                    return TargetResponse(status, headers, None)
             elif isinstance(event, h11.EndOfMessage):
-                return Answer(status, headers, bytes(body))
+                return TargetResponse(status, headers, bytes(body))
             elif isinstance(event, h11.ConnectionClosed):
                 raise h11.RemoteProtocolError("closed")
 

@@ -44,7 +44,7 @@ class Pushes:
         self._hub = hub
         self._node = hub.node
         self._hosts = Allowlist(hub.node.settings.push_hosts)
-        self._places: dict[str, _EnvironmentTargets] = {}
+        self._environments: dict[str, _EnvironmentTargets] = {}
         self._shares: dict[str, Share] = {}
         self._looking: asyncio.Task[None] | None = None
 
@@ -56,7 +56,7 @@ class Pushes:
         """Stop claiming, wait for running requests, and release the targets to other nodes."""
         if self._looking is not None:
             self._looking.cancel()
-            await asyncio.gather(self._looking, *(environment.stop(grace) for environment in self._places.values()),
+            await asyncio.gather(self._looking, *(targets.stop(grace) for targets in self._environments.values()),
                                  return_exceptions=True)  # fmt: skip
 
     async def _poll(self) -> None:
@@ -67,9 +67,9 @@ class Pushes:
                 for target, application_id, _ in await self._node.on("http", self._read):
                     share = self._shares.setdefault(application_id, Share(application_id))
                     targets_by_environment.setdefault(target.environment_id, {})[target.queue_id] = target, share
-                for environment_id in targets_by_environment.keys() - self._places.keys():
-                    self._places[environment_id] = _EnvironmentTargets(self._hub, self._hosts, environment_id)
-                for environment_id, environment in self._places.items():
+                for environment_id in targets_by_environment.keys() - self._environments.keys():
+                    self._environments[environment_id] = _EnvironmentTargets(self._hub, self._hosts, environment_id)
+                for environment_id, environment in self._environments.items():
                     environment.targets = targets_by_environment.get(environment_id, {})
                 warned = False
             except (TaskMQError, TimeoutError) as error:
@@ -99,7 +99,7 @@ class _EnvironmentTargets:
         self._environment_id = environment_id
         self._pushers: dict[str, Pusher] = {}
         self._stopping: set[asyncio.Task[None]] = set()
-        self._asked = float("-inf")
+        self._lease_requested_at = float("-inf")
         self._holds_lease = False
         self._listener: Listener | None = None
         self._running = asyncio.create_task(self._run())
@@ -125,10 +125,10 @@ class _EnvironmentTargets:
 
     async def _update_lease(self) -> None:
         """Acquire or renew the lease while the environment has targets, and release it otherwise."""
-        if (self.targets or self._holds_lease) and time.monotonic() - self._asked > RENEW_INTERVAL:
+        if (self.targets or self._holds_lease) and time.monotonic() - self._lease_requested_at > RENEW_INTERVAL:
             call = self._lock if self.targets else self._unlock
             self._holds_lease = await self._node.on_behalf(self._environment_id, "vital", call)
-            self._asked = time.monotonic()
+            self._lease_requested_at = time.monotonic()
 
     def _lock(self) -> bool:
         return self._node.stores.of(self._environment_id).lock(LOCK, self._owner, LEASE)

@@ -38,11 +38,11 @@ from taskmq.server.errors import ApiError
 from taskmq.server.permissions import Identity
 from taskmq.server.push.allowlist import PushRejected
 from taskmq.server.push.circuit_breaker import CircuitBreaker
-from taskmq.server.push.connections import Answer, NoAnswer, TargetConnection, TargetPool
+from taskmq.server.push.connections import NoAnswer, TargetConnection, TargetPool, TargetResponse
 from taskmq.server.push.responses import Verdict, judge, no_answer
 from taskmq.server.task_waiters import wait_for
 from taskmq.server.workers import messages
-from taskmq.server.workers.claims import dispatched
+from taskmq.server.workers.claims import encode_dispatch
 from taskmq.server.workers.hub import Hub
 from taskmq.server.workers.polling import RequestConnection
 from taskmq.server.workers.session import HeldTask, Session
@@ -65,7 +65,7 @@ _OMITTED_FIELDS = ("payload", "handler", "epoch", "reserve_ms")
 
 def message(delivery: Delivery, queue: QueueRecord) -> tuple[dict[str, str], bytes]:
     """Return a task's request headers and body: a Standard Webhooks event, plus the task's dispatch fields."""
-    task = _read(dispatched(delivery, queue, 0, None))
+    task = _read(encode_dispatch(delivery, queue, 0, None))
     accepted = format_time(int(delivery.id[:12], 16) * 1000)  # a task id begins with its creation time
     event = {"type": task["handler"], "timestamp": accepted, "data": task["payload"]}
     dispatch_fields = {name: value for name, value in task.items() if name not in _OMITTED_FIELDS}
@@ -187,11 +187,11 @@ class Pusher:
             request = asyncio.create_task(self._deliver(delivery, queue, claimed_task))
             self._requests.add(request)
             self._share.requests += 1
-            request.add_done_callback(self._ended)
+            request.add_done_callback(self._on_request_end)
         self._node.metrics.dispatched.inc(len(deliveries))
         return bool(deliveries)
 
-    def _ended(self, request: asyncio.Task[None]) -> None:
+    def _on_request_end(self, request: asyncio.Task[None]) -> None:
         self._requests.discard(request)
         self._share.requests -= 1
 
@@ -266,7 +266,7 @@ class Pusher:
         except (NoAnswer, PushRejected, OSError, TimeoutError) as error:
             return no_answer(error)
 
-    async def _post(self, line: TargetConnection, headers: dict[str, str], body: bytes) -> Answer:
+    async def _post(self, line: TargetConnection, headers: dict[str, str], body: bytes) -> TargetResponse:
         max_body = self._node.settings.max_payload
         try:
             try:

@@ -7,9 +7,9 @@ import time
 from typing import Any, NamedTuple
 
 from taskmq._protocol import strict_json
-from taskmq.server.push.connections import Answer
+from taskmq.server.push.connections import TargetResponse
 
-GONE = 410
+HTTP_GONE = 410
 TOO_MANY_REQUESTS = 429
 DEFER_STATUSES = (TOO_MANY_REQUESTS, 503)
 """With ``Retry-After``, these statuses defer the task instead of failing the attempt."""
@@ -36,7 +36,7 @@ class Verdict(NamedTuple):
     gone: bool = False
 
 
-def judge(response: Answer) -> Verdict:
+def judge(response: TargetResponse) -> Verdict:
     """Return the verdict for a response."""
     if 200 <= response.status < 300:
         return Verdict({"outcome": "success", "result": _result(response)})
@@ -44,7 +44,7 @@ def judge(response: Answer) -> Verdict:
         "type": f"HTTP {response.status}",
         "message": (response.body or b"").decode("utf-8", "replace")[:MAX_ERROR_BODY],
     }
-    if response.status == GONE:
+    if response.status == HTTP_GONE:
         return Verdict({"outcome": "dead", "error": error, "reason": "gone"}, gone=True)
     after = retry_after(response.headers.get("retry-after"))
     if after is not None and response.status in DEFER_STATUSES:
@@ -79,7 +79,7 @@ def retry_after(text: str | None) -> float | None:
     return min(MAX_RETRY_AFTER, max(1.0, seconds))
 
 
-def _result(response: Answer) -> Any:
+def _result(response: TargetResponse) -> Any:
     """Return the decoded body if it is JSON within the limits of a result, otherwise None."""
     kind = response.headers.get("content-type", "").partition(";")[0].strip().lower()
     if not response.body or not (kind == "application/json" or kind.endswith("+json")):

@@ -94,7 +94,7 @@ def _settlements(call: Call, ended: Sequence[store_api.Ended]) -> tuple[list[Sig
         if signed_delivery is not None
     ]
     return signed_deliveries, [
-        Settlement(signed_delivery.delivery(), _checked(call, item.outcome), item.started_ago)
+        Settlement(signed_delivery.delivery(), _limit_outcome(call, item.outcome), item.started_ago)
         for signed_delivery, item in pairs
     ]
 
@@ -113,7 +113,7 @@ def held_delivery(call: Call, token: str) -> SignedDelivery | None:
     )
 
 
-def _checked(call: Call, outcome: Outcome) -> Outcome:
+def _limit_outcome(call: Call, outcome: Outcome) -> Outcome:
     """Turn a success whose result the server does not accept into a failure, and shorten long error texts."""
     if isinstance(outcome, Ack) and outcome.result is not None:
         size, max_size = len(outcome.result), call.node.settings.max_payload

@@ -15,7 +15,7 @@ from taskmq._protocol.strict_json import ITEMS
 from taskmq._utils.ids import is_step
 from taskmq._workflows.runtime import cancel_tasks
 from taskmq.server.authorization import CANCEL, READ, REPLAY
-from taskmq.server.errors import ApiError, denied, invalid
+from taskmq.server.errors import ApiError, invalid, permission_denied
 from taskmq.server.http.endpoint import Call, Reply
 from taskmq.server.http.pagination import Cursors
 from taskmq.server.http.params import ID
@@ -28,7 +28,7 @@ from taskmq.transport.base import Line, WorkerInfo
 from taskmq.transport.server_store import Search
 
 
-def _named(call: Call, infos: Sequence[TaskInfo | None]) -> list[msgspec.Raw | None]:
+def _encode_with_names(call: Call, infos: Sequence[TaskInfo | None]) -> list[msgspec.Raw | None]:
     """Encode tasks with the names of their queues and workers, and the data that the caller may read. Blocking."""
     access = call.access
     lookup = call.node.lookup(call.identity.environment_id, [info for info in infos if info is not None])
@@ -47,7 +47,9 @@ def _named(call: Call, infos: Sequence[TaskInfo | None]) -> list[msgspec.Raw | N
 
 async def get(call: Call) -> Reply:
     """Return tasks by id."""
-    return await call.on_thread(lambda: answer_with_items(ITEMS, _named(call, call.access.get(READ, call.body.ids))))
+    return await call.on_thread(
+        lambda: answer_with_items(ITEMS, _encode_with_names(call, call.access.get(READ, call.body.ids)))
+    )
 
 
 async def find(call: Call) -> Reply:
@@ -78,7 +80,7 @@ async def find(call: Call) -> Reply:
         cursor = page.cursor
         if cursor is not None and not (page.tasks and page.tasks[-1].id == cursor):  # it may be a foreign task's id
             cursor = Cursors(call.node.cursor_key).make(cursor, call.identity.environment_id, {}, time.time())
-        return answer_with_items({"tasks": ITEMS, "cursor": cursor}, _named(call, page.tasks))
+        return answer_with_items({"tasks": ITEMS, "cursor": cursor}, _encode_with_names(call, page.tasks))
 
     return await call.on_thread(work)
 
@@ -104,7 +106,7 @@ async def line(call: Call) -> Reply:
         store = call.node.store_of(call.identity)
         page = store.line(dataclasses.replace(query, queue=next(iter(queues))))
         tasks = call.access.without_step_errors(page.tasks) if query.brief else page.tasks
-        return answer_with_items({"tasks": ITEMS, "cursor": page.cursor}, _named(call, tasks))
+        return answer_with_items({"tasks": ITEMS, "cursor": page.cursor}, _encode_with_names(call, tasks))
 
     return await call.on_thread(work)
 
@@ -125,7 +127,7 @@ async def cancel(call: Call) -> Reply:
     for info, state in zip(infos, states, strict=True):
         if info is not None and state is TaskState.RUNNING:
             call.workers.cancel(info.worker, info.id, info.epoch, "user")
-    _changed(call, infos)
+    _notify_change(call, infos)
     return answer(states)
 
 
@@ -137,7 +139,7 @@ async def replay(call: Call) -> Reply:
         return answer([False] * len(infos))
     queue = None if body.queue is None else (await queue_of(call, body.queue, REPLAY)).queue_id
     done = await call.on_thread(store.replay, body.ids, queue)
-    _changed(call, infos)
+    _notify_change(call, infos)
     if queue is not None:
         call.node.claims.wake(call.identity.environment_id, queue)
     replayed = Counter(
@@ -148,7 +150,7 @@ async def replay(call: Call) -> Reply:
     return answer(done)
 
 
-def _changed(call: Call, infos: Sequence[TaskInfo | None]) -> None:
+def _notify_change(call: Call, infos: Sequence[TaskInfo | None]) -> None:
     """Notify the waiters of these tasks, and the claims on their queues."""
     existing_tasks = [info for info in infos if info is not None]
     call.node.changes.notify(info.id for info in existing_tasks)
@@ -199,7 +201,9 @@ async def partitions(call: Call) -> Reply:
 async def limits(call: Call) -> Reply:
     """Return limits by key. Listing all keys requires read access to every queue of the environment."""
     if not call.body.names and not call.access.allows_all(READ):
-        raise denied("the token's scope does not cover every queue, and limits belong to all of them: name their keys")
+        raise permission_denied(
+            "the token's scope does not cover every queue, and limits belong to all of them: name their keys"
+        )
     return await call.on_thread(lambda: answer(call.node.store_of(call.identity).limits(call.body.names)))
 
 

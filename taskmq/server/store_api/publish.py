@@ -42,10 +42,10 @@ def _publish(call: Call, messages: Sequence[Message], queues: dict[str, QueueRec
             for record in queues.values():
                 node.forget(record)
         refusal = as_api_error(full)
-        raise _named(refusal, full, names, {"queue": names.get(full.queue, full.queue)}) from None
+        raise _with_queue_names(refusal, full, names, {"queue": names.get(full.queue, full.queue)}) from None
     except IdempotencyConflict as conflict:
         details = {"holders": dict(conflict.holders), "differs": list(conflict.differs)}
-        raise _named(as_api_error(conflict), conflict, names, details) from None
+        raise _with_queue_names(as_api_error(conflict), conflict, names, details) from None
     new = [message for message, receipt in zip(stored, receipts, strict=True) if not receipt.duplicate]
     notify_claims(node, call.identity.environment_id, new)
     return answer(receipts)
@@ -85,7 +85,7 @@ def _derived_id(call: Call, message: Message) -> str:
     return message.id[:17] + hmac.new(call.node.cursor_key, name.encode(), "sha256").hexdigest()[:15]
 
 
-def _named(refusal: ApiError, error: Exception, names: dict[str, str], details: dict[str, Any]) -> ApiError:
+def _with_queue_names(refusal: ApiError, error: Exception, names: dict[str, str], details: dict[str, Any]) -> ApiError:
     """Give an API error the library's message, with queue ids replaced by their names."""
     refusal.message = str(error)
     for queue_id, name in names.items():

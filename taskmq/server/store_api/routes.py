@@ -15,7 +15,7 @@ def _route(name: str, handler: Handler, body: type[Any], *, batch: bool = False)
     validate = validation.VALIDATORS[name]
 
     @wraps(handler)
-    async def validated(call: Call) -> Reply:
+    async def validate_and_handle(call: Call) -> Reply:
         await call.by_size(validate, call.body, call.node.settings.max_payload)
         return await handler(call)
 
@@ -23,7 +23,7 @@ def _route(name: str, handler: Handler, body: type[Any], *, batch: bool = False)
         operation_id=f"store.{name}",
         method="POST",
         path=path,
-        handler=validated,
+        handler=validate_and_handle,
         summary=summary,
         body=body,
         batch=batch,

@@ -91,7 +91,7 @@ async def claim_tasks(
             raise
         connection.answer("empty", ref, {"reason": "draining", "retry_after_ms": 0})
     except ClaimRefused as refusal:
-        connection.answer("error", ref, {"error": _refused(str(refusal), node.settings.max_claims)})
+        connection.answer("error", ref, {"error": _claim_error(str(refusal), node.settings.max_claims)})
     except (ApiError, TaskMQError, TimeoutError, RuntimeError) as error:
         connection.fail(ref, error)
     else:
@@ -122,7 +122,7 @@ async def _queues(connection: Claimant, session: Session, names: list[str]) -> l
     if patterns:
         access, records = connection.node.access(session.identity), await connection.node.queues(session.environment_id)
 
-        def matching() -> list[QueueRecord]:
+        def match_queues() -> list[QueueRecord]:
             return [
                 record
                 for record in records
@@ -130,7 +130,7 @@ async def _queues(connection: Claimant, session: Session, names: list[str]) -> l
             ]
 
         cost = sum(map(len, patterns)) * (len(records) + PATTERN_COMPILE_COST)
-        queues += await connection.node.by_size(session.environment_id, cost, matching)
+        queues += await connection.node.by_size(session.environment_id, cost, match_queues)
     return queues
 
 
@@ -160,7 +160,7 @@ async def _wait_for_capacity(session: Session) -> bool:
     return True
 
 
-def _refused(code: str, limit: int) -> ApiError:
+def _claim_error(code: str, limit: int) -> ApiError:
     if code == "CLAIM_PENDING":
         return ApiError("FAILED_PRECONDITION", "a claim of this session is pending", details={"state": "claim_pending"})
     details = {"limit": "node.claims", "max": limit}
@@ -201,7 +201,7 @@ def _encode(
         claimed_tasks[delivery.id, delivery.epoch] = held_for(
             delivery, queue.settings.lease_ms * 1000, reserve_ms * 1000
         )
-        data = dispatched(delivery, queue, reserve_ms, runs.get((delivery.id, delivery.epoch)))
+        data = encode_dispatch(delivery, queue, reserve_ms, runs.get((delivery.id, delivery.epoch)))
         if packed[-1] and size + len(data) > MAX_MESSAGE - 1024:
             packed.append([])
             size = 0
@@ -237,7 +237,7 @@ def _runs(deliveries: list[Delivery]) -> dict[tuple[str, int], dict[str, Any]]:
     return runs
 
 
-def dispatched(delivery: Delivery, queue: QueueRecord, reserve_ms: int, run: dict[str, Any] | None) -> bytes:
+def encode_dispatch(delivery: Delivery, queue: QueueRecord, reserve_ms: int, run: dict[str, Any] | None) -> bytes:
     """Encode one task of a dispatch. The stored payload is copied verbatim, preserving digits and key order."""
     payload, extras = b"null", {}
     try:

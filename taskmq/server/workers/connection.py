@@ -384,7 +384,7 @@ class Connection:
             claimed_task.queue_id for claimed_task in freed if claimed_task is not None and not claimed_task.bound
         }
         pairs = iter(zip(steps, results, strict=True))
-        replies = [step if isinstance(step, dict) else self._answer(session, *next(pairs)) for step in work]
+        replies = [step if isinstance(step, dict) else self._reply_for(session, *next(pairs)) for step in work]
         lifecycle.count(self.node.metrics, steps, [result for result, _ in results])
         session.stay(steps)
         self._reply(message, replies)
@@ -392,8 +392,8 @@ class Connection:
         everywhere = any(claimed_task is None or claimed_task.bound for claimed_task in freed)
         self.hub.freed(session, None if everywhere else queues)
 
-    def _answer(self, session: Session, step: Step, result: Result) -> Reply:
-        return lifecycle.answer(self.node.metrics, session, step, *result)
+    def _reply_for(self, session: Session, step: Step, result: Result) -> Reply:
+        return lifecycle.apply_result(self.node.metrics, session, step, *result)
 
     def _reply(self, message: messages.Message, replies: list[Reply]) -> None:
         if isinstance(message, messages.Release):

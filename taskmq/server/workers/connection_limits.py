@@ -41,7 +41,7 @@ class ConnectionSlots:
 
     def __init__(self, node: Node) -> None:
         self._node = node
-        self._taken: dict[str, tuple[str, asyncio.Future[Full | None]]] = {}
+        self._slots: dict[str, tuple[str, asyncio.Future[Full | None]]] = {}
         """The environment of each slot, and the database insert, which may still be running."""
 
     def most(self, free: int) -> int:
@@ -59,7 +59,7 @@ class ConnectionSlots:
             full = await entry
             if full is not None:
                 raise connection_limit_error(*full)
-        self._taken[slot_id] = identity.environment_id, entry
+        self._slots[slot_id] = identity.environment_id, entry
         return slot_id
 
     async def _enter(self, identity: Identity, slot_id: str) -> Full | None:
@@ -74,7 +74,7 @@ class ConnectionSlots:
 
     async def leave(self, slot_id: str) -> None:
         """Release a slot. If the database write fails, the slot expires a little later."""
-        _, entry = self._taken.pop(slot_id)
+        _, entry = self._slots.pop(slot_id)
         await asyncio.wait([entry])
         if entry.exception() is not None or not self._node.quotas.kept:
             return
@@ -87,7 +87,7 @@ class ConnectionSlots:
 
     async def keep(self) -> None:
         """Renew this node's slots in the database."""
-        environments_by_slot = {slot_id: environment_id for slot_id, (environment_id, _) in self._taken.items()}
+        environments_by_slot = {slot_id: environment_id for slot_id, (environment_id, _) in self._slots.items()}
 
         def work() -> None:
             now = self._node.stores.of(next(iter(environments_by_slot.values()))).now()

@@ -22,11 +22,11 @@ from taskmq._utils.ids import new_id
 from taskmq._workflows.runtime import ROOT
 from taskmq.errors import TaskMQError
 from taskmq.outcome import storable
-from taskmq.server.auth import unauthenticated
+from taskmq.server.auth import unauthenticated_error
 from taskmq.server.authorization import CONSUME
 from taskmq.server.database import sessions as session_rows
 from taskmq.server.database.sessions import SessionRecord
-from taskmq.server.errors import ApiError, denied
+from taskmq.server.errors import ApiError, permission_denied
 from taskmq.server.node import Node
 from taskmq.server.permissions import Identity
 from taskmq.server.task_waiters import until
@@ -136,10 +136,10 @@ class Hub:
         """Authenticate a hello, create or resume its session, and return the fields of ``welcome``."""
         token = connection.token if hello.token is UNSET else hello.token
         if token is None:
-            raise unauthenticated()
+            raise unauthenticated_error()
         identity = await self.node.tokens.identify(token)
         if CONNECT not in identity.by_scope:
-            raise denied("the token has no scope for this")
+            raise permission_denied("the token has no scope for this")
         if connection.application_id != identity.application_id:
             self._check_share(identity.application_id, len(self.connections) - 1)
             connection.application_id = identity.application_id
@@ -158,9 +158,9 @@ class Hub:
             keys=hello.resource_keys,
         )
         resume = None if hello.resume is UNSET else hello.resume
-        stored_session = await self._known(identity, hello, resume.session_id) if resume is not None else None
+        stored_session = await self._find_resumable(identity, hello, resume.session_id) if resume is not None else None
         resumed: list[dict[str, Any]] = []
-        lost = [] if resume is None else [_named(item) for item in resume.deliveries]
+        lost = [] if resume is None else [_delivery_fields(item) for item in resume.deliveries]
         if resume is not None and stored_session is not None:
             session.session_id = stored_session.session_id
             self._supersede(stored_session.session_id)
@@ -188,7 +188,7 @@ class Hub:
             "lost": lost,
         }
 
-    async def _known(self, identity: Identity, hello: messages.Hello, session_id: str) -> SessionRecord | None:
+    async def _find_resumable(self, identity: Identity, hello: messages.Hello, session_id: str) -> SessionRecord | None:
         """Return the session to resume, if it belongs to this worker and the token may continue it."""
 
         def work() -> SessionRecord | None:
@@ -280,7 +280,7 @@ class Hub:
                 phase = "started" if result.started else "reserved"
                 resumed.append({"task_id": h.task_id, "epoch": h.epoch, "phase": phase, **fields})
         alive = {(r["task_id"], r["epoch"]) for r in resumed}
-        lost = [_named(item) for item in resume.deliveries if (item.task_id, item.epoch) not in alive]
+        lost = [_delivery_fields(item) for item in resume.deliveries if (item.task_id, item.epoch) not in alive]
         self.node.claims.wake_all(session.environment_id)
         return resumed, lost
 
@@ -370,9 +370,9 @@ class Hub:
         """Run a coroutine in the background, and log its failure."""
         task: asyncio.Task[Any] = asyncio.ensure_future(work)
         self._tasks.add(task)
-        task.add_done_callback(self._spawned)
+        task.add_done_callback(self._on_task_done)
 
-    def _spawned(self, task: asyncio.Task[Any]) -> None:
+    def _on_task_done(self, task: asyncio.Task[Any]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and task.exception() is not None:
             log.warning("background work for a worker session failed: %s", task.exception())
@@ -394,7 +394,7 @@ class Hub:
                 s for s in self.sessions.values() if s.connection is None and now - s.seen > DISCONNECTED_SESSION_TTL
             ]:
                 del self.sessions[session.session_id]
-            for environment_id in {session.environment_id for session in self._working()}:
+            for environment_id in {session.environment_id for session in self._active_sessions()}:
                 if now - self.shown.get(environment_id, float("-inf")) > WORKER_LIST_INTERVAL:
                     self.shown[environment_id] = now
                     self.spawn(self._show(environment_id))
@@ -458,22 +458,22 @@ class Hub:
             if session is not None and session.connection is not None and record.node != self.node.settings.node:
                 session.connection.close(4001, "SUPERSEDED")
 
-    def _working(self) -> list[Session]:
+    def _active_sessions(self) -> list[Session]:
         """Return the connected sessions that have claimed. Polling workers count as connected between requests."""
         return [s for s in self.sessions.values() if s.queues and (s.polls or s.connection is not None)]
 
     async def _show(self, environment_id: str) -> None:
         """Add this node to the store's worker list on behalf of its workers, so that monitoring tools can see them."""
         store, node = self.node.stores.of(environment_id), self.node.settings.node
-        working = [session for session in self._working() if session.environment_id == environment_id]
+        working = [session for session in self._active_sessions() if session.environment_id == environment_id]
         # a session without capabilities accepts every handler
         for name, takes_all in ((node, False), (f"{node}/push", True)):
             sessions = [session for session in working if takes_all is not bool(session.capabilities)]
             if sessions:
-                worker_info = self._shown(name, sessions)
+                worker_info = self._worker_info(name, sessions)
                 await self.node.on_behalf(environment_id, "http", store.heartbeat, worker_info, WORKER_LIST_TTL)
 
-    def _shown(self, name: str, sessions: list[Session]) -> WorkerInfo:
+    def _worker_info(self, name: str, sessions: list[Session]) -> WorkerInfo:
         handlers = {handler for session in sessions for handler, _ in session.capabilities}
         return WorkerInfo(
             id=name,
@@ -514,14 +514,14 @@ class Hub:
         await until(lambda: not self.connections, 2.0, 0.01)
         if self._ticking is not None:
             self._ticking.cancel()
-        await _settled(self._tasks)
+        await _wait_for_tasks(self._tasks)
 
 
-async def _settled(tasks: Iterable[asyncio.Task[Any]]) -> None:
+async def _wait_for_tasks(tasks: Iterable[asyncio.Task[Any]]) -> None:
     pending = list(tasks)
     if pending:
         await asyncio.wait(pending, timeout=1.0)
 
 
-def _named(item: messages.Item) -> dict[str, Any]:
+def _delivery_fields(item: messages.Item) -> dict[str, Any]:
     return {"task_id": item.task_id, "epoch": item.epoch}

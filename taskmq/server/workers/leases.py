@@ -31,7 +31,7 @@ async def renew(
     reserve = node.settings.reserve_ms * 1000
     keeping = (store, session.session_id, renewals, reserve)
     results, now = await node.on_behalf(environment, "vital", lifecycle.keep, *keeping)
-    fields, overdue_steps = lifecycle.renewed(session, renewals, results, now)
+    fields, overdue_steps = lifecycle.apply_renewals(session, renewals, results, now)
     if overdue_steps:
         await node.on_behalf(environment, "steps", store.steps, session.session_id, overdue_steps)
         node.changes.notify(step.task_id for step in overdue_steps)

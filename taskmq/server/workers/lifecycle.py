@@ -132,7 +132,7 @@ def retry_timeout(item: Keep, claimed_task: HeldTask | None) -> End:
 
 
 def frees(resources: Resources, session: Session, step: Step, result: StepResult) -> bool:
-    """Return whether the step may have made a task claimable. Must be called before ``answer``.
+    """Return whether the step may have made a task claimable. Must be called before ``apply_result``.
 
     Finishing a task frees nothing if it has no partition or resource key and its queue has no concurrency limit.
     """
@@ -164,17 +164,17 @@ def count(metrics: Metrics, steps: Sequence[Step], results: Sequence[StepResult]
         metrics.finished.labels(OUTCOME_LABELS[outcome]).inc(number)
 
 
-def answer(metrics: Metrics, session: Session, step: Step, result: StepResult, info: TaskInfo | None) -> Reply:
+def apply_result(metrics: Metrics, session: Session, step: Step, result: StepResult, info: TaskInfo | None) -> Reply:
     """Update the session and return the fields of a step's reply, which include ``error`` if the step failed."""
     token = (step.task_id, step.epoch)
     reply: Reply = {"task_id": step.task_id, "epoch": step.epoch}
     if isinstance(result, Begun):
-        return reply | _started(session, token, result)
+        return reply | _start_reply(session, token, result)
     if isinstance(result, Ended):
         session.drop(token)
         for released in result.released:
             session.drop(released)
-        return reply | _ended(result)
+        return reply | _finish_reply(result)
     if result.why == "lost":
         session.drop(token)
         repeated = None
@@ -182,10 +182,10 @@ def answer(metrics: Metrics, session: Session, step: Step, result: StepResult, i
             repeated = repeated_finish(info, session.session_id, step)
         if repeated is not None:
             return reply | repeated
-    return _refused(metrics, step, result)
+    return _error_reply(metrics, step, result)
 
 
-def _started(session: Session, token: tuple[str, int], begun: Begun) -> Reply:
+def _start_reply(session: Session, token: tuple[str, int], begun: Begun) -> Reply:
     remaining_lease = max(0, begun.lease_until - begun.now)
     claimed_task = session.held.get(token)
     if claimed_task is None:
@@ -203,7 +203,7 @@ def _started(session: Session, token: tuple[str, int], begun: Begun) -> Reply:
     return reply
 
 
-def _ended(ended: Ended) -> Reply:
+def _finish_reply(ended: Ended) -> Reply:
     reply: Reply = {"state": ended.state.value}
     if ended.available_at is not None:
         reply["available_at"] = format_time(ended.available_at)
@@ -218,7 +218,7 @@ def lost(item: Item | Step) -> Reply:
     return {"task_id": item.task_id, "epoch": item.epoch, "error": error}
 
 
-def _refused(metrics: Metrics, step: Step, refusal: Refusal) -> Reply:
+def _error_reply(metrics: Metrics, step: Step, refusal: Refusal) -> Reply:
     if refusal.why == "lost":
         metrics.lost.inc()
         return lost(step)
@@ -274,8 +274,10 @@ def keep(store: ServingStore, session_id: str, renewals: Sequence[Keep], reserve
     return store.keep(session_id, renewals, reserve=reserve, longest=MAX_RESERVATION), now
 
 
-def renewed(session: Session, renewals: Sequence[Keep], results: Sequence[Kept], now: int) -> tuple[Reply, list[Step]]:
-    """Return the fields of ``renewed``, and the steps that end attempts past their timeout or deadline."""
+def apply_renewals(
+    session: Session, renewals: Sequence[Keep], results: Sequence[Kept], now: int
+) -> tuple[Reply, list[Step]]:
+    """Return the fields of ``apply_renewals``, and the steps that end attempts past their timeout or deadline."""
     lost: list[Reply] = []
     cancel: list[Reply] = []
     leases: list[int] = []

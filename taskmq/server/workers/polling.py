@@ -33,7 +33,7 @@ from taskmq.server.workers.hub import Hub
 from taskmq.server.workers.outbound import Outbound
 from taskmq.server.workers.session import Session
 
-Answer = dict[str, Any]
+ReplyFields = dict[str, Any]
 """The encoded fields of a reply. ``tasks`` is a list of encoded tasks."""
 _read = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _read_tasks = msgspec.json.Decoder(list[msgspec.Raw]).decode
@@ -62,7 +62,7 @@ def _body(name: str, kind: type[Any]) -> type[Any]:
     )
 
 
-def _answer(name: str, kind: type[Any]) -> type[Any]:
+def _response_type(name: str, kind: type[Any]) -> type[Any]:
     """Return the response type for one task, or for several in ``items``, each of which may have an ``error``."""
     item = msgspec.defstruct(
         f"{name}Item", [*_fields(kind, optional=True), ("error", ErrorContent | UnsetType, UNSET)], kw_only=True
@@ -117,7 +117,7 @@ class RequestConnection(Connection):
         self.session = session
         self._caller = caller
 
-    async def ask(self, message: messages.Message, size: int = 0) -> Answer:
+    async def ask(self, message: messages.Message, size: int = 0) -> ReplyFields:
         """Handle a message of ``size`` bytes, and return the reply without type and ref. Raises ApiError."""
         assert self.session is not None
         await self._dispatch(self.session, message, self._caller, size)
@@ -131,11 +131,11 @@ class RequestConnection(Connection):
                 raise _error(strict_json.loads(data))
             tasks += _read_tasks(reply.get("tasks", b"[]"))
             if "more" not in reply:
-                fields: Answer = {name: value for name, value in reply.items() if name not in _FRAME}
+                fields: ReplyFields = {name: value for name, value in reply.items() if name not in _FRAME}
                 return fields | {"tasks": tasks} if tasks else fields
             await asyncio.sleep(0)  # a full dispatch has 25 messages of 1 MiB
 
-    async def wait(self, claim: messages.Claim, seconds: float) -> Answer:
+    async def wait(self, claim: messages.Claim, seconds: float) -> ReplyFields:
         """Repeat a claim until it finds tasks or ``seconds`` have passed, and return the last reply."""
         end = time.monotonic() + seconds
         while True:
@@ -164,7 +164,7 @@ async def _wait_forever() -> Any:
     await asyncio.Event().wait()
 
 
-def _question(call: Call, session: Session | None = None) -> RequestConnection:
+def _new_connection(call: Call, session: Session | None = None) -> RequestConnection:
     return RequestConnection(
         cast("Hub", call.workers), call.token, call.identity.application_id, session, call.identity
     )
@@ -244,7 +244,7 @@ def _look_up(hub: Hub, identity: Identity, session_id: str) -> Session | None:
 
 async def claim(call: Call) -> Reply:
     """Claim tasks, waiting until some are available or ``wait_ms`` has passed."""
-    connection = _question(call)
+    connection = _new_connection(call)
     connection.hub.check_room("", call.identity.application_id)
     session = await _open(call, connection)
     connection.hub.joined(connection)
@@ -295,7 +295,7 @@ async def release(call: Call) -> Reply:
 async def _handle(call: Call, kind: str) -> Reply:
     fields = {name: value for name, value in call.fields.items() if name != "session_id"}
     message = await call.by_size(messages.read, {**fields, "type": kind, "ref": 1})
-    reply = await _question(call, await _find(call)).ask(message, call.size)
+    reply = await _new_connection(call, await _find(call)).ask(message, call.size)
     return Reply(raw=strict_json.pack({"data": reply}))
 
 
@@ -309,7 +309,7 @@ ROUTES = (
     Route(
         operation_id="polling.start",
         method="POST", path="/v1/worker/start", handler=start, summary="Start claimed tasks",
-        body=_body("WorkerStart", messages.Start), answers={200: _answer("WorkerStarted", replies.StartedItem)},
+        body=_body("WorkerStart", messages.Start), answers={200: _response_type("WorkerStarted", replies.StartedItem)},
         conflicts=_LOST,
     ),
     Route(
@@ -321,7 +321,8 @@ ROUTES = (
     Route(
         operation_id="polling.finish",
         method="POST", path="/v1/worker/finish", handler=finish, summary="End started tasks",
-        body=_body("WorkerFinish", messages.Finish), answers={200: _answer("WorkerFinished", replies.FinishedItem)},
+        body=_body("WorkerFinish", messages.Finish),
+        answers={200: _response_type("WorkerFinished", replies.FinishedItem)},
         conflicts=_LOST,
     ),
     Route(

@@ -10,7 +10,7 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from taskmq._protocol.fields import FreeJson, Id, required
+from taskmq._protocol.fields import FreeJson, Id, without_none
 from taskmq._protocol.tasks import DispatchedOptions
 from taskmq.server.http.responses import ErrorContent, Time
 from taskmq.server.workers.limits import Limits
@@ -59,7 +59,7 @@ class Run(msgspec.Struct, kw_only=True):
 
 
 def _option_type(field: msgspec.structs.FieldInfo) -> Any:
-    return (Milliseconds if field.name.endswith("_ms") else required(field.type)) | UnsetType
+    return (Milliseconds if field.name.endswith("_ms") else without_none(field.type)) | UnsetType
 
 
 _Options = msgspec.defstruct(

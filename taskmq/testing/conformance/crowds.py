@@ -124,7 +124,7 @@ def crowd_keeps_max_queued(kit: Kit) -> None:
     def work(store: Store, number: int) -> str | None:
         (receipt,) = store.publish(Publish(messages=[duplicates[number]]))
         assert receipt.duplicate
-        return f"T{number}" if _accepted(store, [messages[number]]) else None
+        return f"T{number}" if _try_publish(store, [messages[number]]) else None
 
     accepted = {name for name in run_claimers(kit, work) if name is not None}
     assert len(accepted) == 11
@@ -140,7 +140,7 @@ def crowd_keeps_max_queued_beside_claimers(kit: Kit) -> None:
     def work(store: Store, number: int) -> tuple[int, list[str]]:
         if number % 2:
             return 0, each_once(claims(store, number))
-        accepted = sum(_accepted(store, batches[number + offset]) for offset in (0, 1))
+        accepted = sum(_try_publish(store, batches[number + offset]) for offset in (0, 1))
         (stats,) = store.stats(["q"])
         assert stats.ready + stats.scheduled + stats.retrying <= 9
         return 4 * accepted, []
@@ -151,7 +151,7 @@ def crowd_keeps_max_queued_beside_claimers(kit: Kit) -> None:
     assert len(done) >= 8
 
 
-def _accepted(store: Store, messages: list[Message]) -> bool:
+def _try_publish(store: Store, messages: list[Message]) -> bool:
     try:
         store.publish(Publish(messages=messages))
     except QueueFull:

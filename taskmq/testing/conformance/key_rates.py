@@ -13,7 +13,7 @@ from taskmq.testing.conformance.rates import _check_window
 from taskmq.transport.base import LimitInfo, Wait
 
 THREE = Limit("k", rate=Rate(count=3, per=60.0))
-ONE = Limit("k", rate=Rate(count=1, per=10.0))
+ONE_TOKEN = Limit("k", rate=Rate(count=1, per=10.0))
 
 
 def key_rate_counts_over_all_queues(kit: Kit) -> None:
@@ -76,7 +76,7 @@ def key_rate_holds_beside_n(kit: Kit) -> None:
 def key_rate_counts_no_task_without_one(kit: Kit) -> None:
     """Tasks without a rate use their key's slots but none of its tokens (§8)."""
     kit.publish("plain", limit=Limit("k", 5))
-    kit.publish("A", "B", limit=ONE)
+    kit.publish("A", "B", limit=ONE_TOKEN)
     kit.publish("one", limit=Limit("k", 1, rate=Rate(count=9, per=1.0)))
     assert kit.claim(9) == ["plain", "A"]
     kit.ack("plain", "A")
@@ -97,7 +97,7 @@ def key_rate_is_each_task_s_own(kit: Kit) -> None:
 
 def key_rate_hides_no_other_work(kit: Kit) -> None:
     """Many tasks waiting for a token neither block other tasks nor add work to the next claim (§8)."""
-    kit.publish(*names("T", 250), limit=ONE)
+    kit.publish(*names("T", 250), limit=ONE_TOKEN)
     kit.publish("work", "more work")
     assert kit.claim() == ["T1"]
     assert kit.claim() == ["work"]
@@ -108,12 +108,12 @@ def key_rate_hides_no_other_work(kit: Kit) -> None:
 
 def key_rate_returns_the_most_urgent_in_turn(kit: Kit) -> None:
     """A new token unparks the highest-priority task, and partitions take turns as they do for slots (§8, §6)."""
-    kit.publish("first", limit=ONE)
+    kit.publish("first", limit=ONE_TOKEN)
     kit.claim()
     kit.ack("first")
     for code in ("p", "r"):
-        kit.publish(*names(code, 2), partition=code, limit=ONE)
-    kit.publish("urgent", limit=ONE, priority=5)
+        kit.publish(*names(code, 2), partition=code, limit=ONE_TOKEN)
+    kit.publish("urgent", limit=ONE_TOKEN, priority=5)
     order: list[str] = []
     for _ in range(5):
         kit.advance(10)
@@ -137,9 +137,9 @@ def key_rate_returns_handlers_in_order(kit: Kit) -> None:
 
 def key_rate_stops_an_ordered_partition_with_its_head(kit: Kit) -> None:
     """No task of an ordered partition overtakes a head that is waiting for a token (§8, §6)."""
-    kit.publish("first", limit=ONE)
+    kit.publish("first", limit=ONE_TOKEN)
     kit.claim()
-    kit.publish("A", partition="!x", limit=ONE)
+    kit.publish("A", partition="!x", limit=ONE_TOKEN)
     kit.publish("B", partition="!x")
     assert kit.claim(9) == []
     kit.advance(10)
@@ -150,7 +150,7 @@ def key_rate_stops_an_ordered_partition_with_its_head(kit: Kit) -> None:
 
 def key_rate_tells_when_the_next_token_comes(kit: Kit) -> None:
     """Empty claims, ``wait`` and ``limits`` reflect when the next task may start (base.py, Reserved and LimitInfo)."""
-    kit.publish("A", "B", limit=ONE)
+    kit.publish("A", "B", limit=ONE_TOKEN)
     kit.claim(lease=3600)
     kit.advance(4)
     assert kit.reserve(9).next_due == kit.now + 6 * SECOND
@@ -177,7 +177,7 @@ def key_rate_is_shown_and_forgotten(kit: Kit) -> None:
 
 def key_rate_lets_tasks_return_after_a_rest(kit: Kit) -> None:
     """Parked tasks start long after the bucket has refilled, even after maintenance or a cancellation (§8)."""
-    kit.publish("A", "B", "C", "D", limit=ONE)
+    kit.publish("A", "B", "C", "D", limit=ONE_TOKEN)
     kit.publish("alone", limit=Limit("k", 1))
     for expected in ("A", "B", "D", "alone"):
         assert kit.claim(9) == [expected]
@@ -191,7 +191,7 @@ def key_rate_lets_tasks_return_after_a_rest(kit: Kit) -> None:
 
 def key_rate_holds_for_a_replayed_task(kit: Kit) -> None:
     """A replayed dead letter waits for a token like any other task (§8, §2)."""
-    kit.publish("A", limit=ONE)
+    kit.publish("A", limit=ONE_TOKEN)
     kit.claim()
     kit.die("A")
     assert kit.replay("A") == [True]
@@ -216,7 +216,7 @@ def key_rate_is_exact_across_stores(kit: Kit) -> None:
 @needs("durable")
 def key_rate_survives_a_restart(kit: Kit) -> None:
     """Spent tokens and parked tasks are preserved when the store is reopened (§8, §10.1)."""
-    kit.publish("A", "B", limit=ONE)
+    kit.publish("A", "B", limit=ONE_TOKEN)
     kit.claim(9)
     kit.store.close()
     kit.store = kit.open()

@@ -47,7 +47,7 @@ class Kit(Places):
     def __init__(self, factory: Factory, place: Path) -> None:
         self._ids: dict[str, str] = {}
         self._names: dict[str, str] = {}
-        self._held: dict[str, Delivery] = {}
+        self._deliveries: dict[str, Delivery] = {}
         super().__init__(factory, place)
 
     # ── publish ──
@@ -126,7 +126,7 @@ class Kit(Places):
         params = Reserve(queues=queues or ("q",), limit=n, worker=worker, lease=us(lease), **capabilities)
         reserved = (store or self.store).reserve(params)
         for delivery in reserved.deliveries:
-            self._held[self.name(delivery.id)] = delivery
+            self._deliveries[self.name(delivery.id)] = delivery
         return reserved
 
     def claim(self, n: int = 1, *queues: str, **options: Any) -> list[str]:
@@ -162,7 +162,7 @@ class Kit(Places):
 
     def delivery(self, name: str) -> Delivery:
         """Return the newest delivery of the named task."""
-        return self._held[name]
+        return self._deliveries[name]
 
     # ── settle, extend ──
 
@@ -177,7 +177,7 @@ class Kit(Places):
         return (store or self.store).settle(Settle(items=settlements))
 
     def _delivery(self, of: str | Delivery) -> Delivery:
-        return self._held[of] if isinstance(of, str) else of
+        return self._deliveries[of] if isinstance(of, str) else of
 
     def _must(self, name: str, outcome: Outcome) -> None:
         assert self.settle(name, outcome), f"{type(outcome).__name__} of {name} was rejected"
@@ -211,7 +211,7 @@ class Kit(Places):
 
     def start(self, *names: str) -> None:
         """Mark the named tasks as started."""
-        answers = self.store.extend(Extend(items=[Renewal(self._held[name], True) for name in names]))
+        answers = self.store.extend(Extend(items=[Renewal(self._deliveries[name], True) for name in names]))
         assert all(renewed.lease_until is not None for renewed in answers), f"could not renew every lease of {names}"
 
     # ── operators ──

@@ -12,7 +12,7 @@ from taskmq.testing.conformance.kit import Kit
 from taskmq.transport.base import Reserve, Settle, Settlement, Wait
 
 G = [("g", "")]
-LEFT = [("h", "!")]
+EXCLUDED = [("h", "!")]
 BODY = encode(Envelope(headers={"left": "once"}))
 
 
@@ -102,9 +102,9 @@ def left_tasks_are_of_another_version(kit: Kit) -> None:
     assert kit.claim(1) == ["A"]
     _leave(kit, "A")
     assert (kit.info("A").version, kit.info("A").headers) == ("!", {"left": "once"})
-    assert kit.claim(9, without=LEFT) == ["B"]
+    assert kit.claim(9, without=EXCLUDED) == ["B"]
     assert kit.claim(9, handlers=[("h", "")]) == []
-    assert kit.claim(9, handlers=LEFT) == ["A"]
+    assert kit.claim(9, handlers=EXCLUDED) == ["A"]
     assert (kit.delivery("A").version, kit.delivery("A").body) == ("!", BODY)
     assert kit.stats().by_handler == {"h": 2}
     kit.ack("A", "B")
@@ -135,7 +135,7 @@ def left_heads_wait_in_their_place(kit: Kit) -> None:
     kit.publish("A", "B", "C", handler="h", partition="!x")
     assert kit.claim(2) == ["A", "B"]
     _leave(kit, "A")
-    assert kit.claim(9, without=LEFT) == []
+    assert kit.claim(9, without=EXCLUDED) == []
     assert kit.claim(9) == ["A", "B", "C"]
 
 
@@ -145,7 +145,7 @@ def left_tasks_of_parallel_partitions_wait_in_their_place(kit: Kit) -> None:
     kit.publish("C", handler="h", partition="y")
     assert kit.claim(1) == ["A"]
     _leave(kit, "A")
-    assert kit.claim(9, without=LEFT) == ["C"]
+    assert kit.claim(9, without=EXCLUDED) == ["C"]
     assert kit.claim(9) == ["A", "B"]
 
 
@@ -154,7 +154,7 @@ def left_tasks_free_their_slot(kit: Kit) -> None:
     kit.publish("A", "B", handler="h", limit=Limit("k", 1))
     assert kit.claim(9) == ["A"]
     _leave(kit, "A")
-    assert kit.claim(9, without=LEFT) == ["B"]
+    assert kit.claim(9, without=EXCLUDED) == ["B"]
     assert kit.claim(9) == []
     kit.ack("B")
     assert kit.claim(9) == ["A"]
@@ -185,7 +185,7 @@ def the_same_exchange_leaves_out_what_it_has_left(kit: Kit) -> None:
     kit.publish("A", "B", "C", handler="h")
     kit.claim(2)
     settle = Settle(items=[Settlement(kit.delivery("A"), Leave("!", BODY)), Settlement(kit.delivery("B"), Ack())])
-    reserve = Reserve(queues=["q"], limit=9, worker="w", runs=False, without=LEFT)
+    reserve = Reserve(queues=["q"], limit=9, worker="w", runs=False, without=EXCLUDED)
     results, reserved = kit.store.settle_and_reserve(settle, reserve)
     assert results == [True, True]
     assert [kit.name(delivery.id) for delivery in reserved.deliveries] == ["C"]

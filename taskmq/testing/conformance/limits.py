@@ -9,7 +9,7 @@ from taskmq.state import TaskState
 from taskmq.testing.conformance.kit import LEASE, Kit, names, needs
 from taskmq.transport.base import LimitInfo, Wait
 
-ONE = Limit("k", 1)
+ONE_SLOT = Limit("k", 1)
 TWO = Limit("k", 2)
 
 
@@ -79,7 +79,7 @@ def limit_n_lets_the_larger_pass_the_smaller(kit: Kit) -> None:
     """A later task with a higher limit can start while the first task is blocked by its limit (§8)."""
     kit.publish("running", limit=TWO)
     kit.claim()
-    kit.publish("one", limit=ONE)
+    kit.publish("one", limit=ONE_SLOT)
     kit.publish("two", limit=TWO)
     assert kit.claim(9) == ["two"]
     kit.ack("two")
@@ -110,7 +110,7 @@ def limit_is_freed_by_every_end(kit: Kit) -> None:
     ]
     for number, end in enumerate(ends):
         kit.store.flush()
-        kit.publish("A", "B", "C", limit=ONE, max_attempts=9)
+        kit.publish("A", "B", "C", limit=ONE_SLOT, max_attempts=9)
         assert kit.claim(9) == ["A"]
         assert kit.claim(9) == []
         end()
@@ -132,7 +132,7 @@ def limit_is_freed_by_lost_leases(kit: Kit) -> None:
 
 def limit_keeps_the_place_of_what_comes_back(kit: Kit) -> None:
     """A retried or yielded task precedes the tasks that waited for its slot (§8, §2)."""
-    kit.publish("A", "B", "C", limit=ONE, max_attempts=9)
+    kit.publish("A", "B", "C", limit=ONE_SLOT, max_attempts=9)
     for end in (kit.retry, kit.hand_back):
         assert kit.claim(9) == ["A"]
         end("A")
@@ -170,7 +170,7 @@ def limit_of_a_task_replayed_into_another_queue_holds(kit: Kit) -> None:
 
 
 def _replay_into(kit: Kit, target: str | None) -> None:
-    kit.publish("A", "B", limit=ONE)
+    kit.publish("A", "B", limit=ONE_SLOT)
     kit.claim()
     kit.die("A")
     assert kit.claim(9) == ["B"]
@@ -183,8 +183,8 @@ def _replay_into(kit: Kit, target: str | None) -> None:
 
 def limit_of_a_delayed_task_counts_when_it_is_due(kit: Kit) -> None:
     """A delayed task holds no slot, and waits for one like any other task once it is due (§8, §4)."""
-    kit.publish("later", limit=ONE, delay=10)
-    kit.publish("now", limit=ONE)
+    kit.publish("later", limit=ONE_SLOT, delay=10)
+    kit.publish("now", limit=ONE_SLOT)
     assert kit.claim(9, lease=60) == ["now"]
     kit.advance(10)
     assert kit.claim(9) == []
@@ -196,13 +196,13 @@ def limit_of_a_delayed_task_counts_when_it_is_due(kit: Kit) -> None:
 def limit_orders_by_age_in_an_aging_queue(kit: Kit) -> None:
     """In an aging queue the tasks of a key come in the order of their aging keys (§8, §4)."""
     kit.configure(order="aging", aging_step=30.0)
-    kit.publish("running", limit=ONE)
+    kit.publish("running", limit=ONE_SLOT)
     kit.claim(lease=3600)
-    kit.publish("old", limit=ONE)
+    kit.publish("old", limit=ONE_SLOT)
     kit.advance(20)
-    kit.publish("urgent", limit=ONE, priority=1)
+    kit.publish("urgent", limit=ONE_SLOT, priority=1)
     kit.advance(60)
-    kit.publish("late", limit=ONE, priority=1)
+    kit.publish("late", limit=ONE_SLOT, priority=1)
     kit.ack("running")
     assert kit.work_off() == ["urgent", "old", "late"]
 
@@ -214,7 +214,7 @@ def limit_gives_a_batch_as_it_gives_singles(kit: Kit) -> None:
         kit.store.flush()
         for number in range(24):
             queue = "ab"[number % 2]
-            limit = (None, ONE, TWO, Limit("other", 2))[number % 4]
+            limit = (None, ONE_SLOT, TWO, Limit("other", 2))[number % 4]
             partition = (None, "p", "r")[number % 3]
             name = f"{number}"
             kit.publish(name, queue=queue, limit=limit, partition=partition, priority=number % 5 % 2)
@@ -235,10 +235,10 @@ def limits_show_who_runs_and_who_waits(kit: Kit) -> None:
 
 def limits_leave_nothing_behind(kit: Kit) -> None:
     """A key is removed once it has no running or parked tasks, however they finished (base.py, limits)."""
-    kit.publish(*names("T", 4), limit=ONE, retention=0)
+    kit.publish(*names("T", 4), limit=ONE_SLOT, retention=0)
     kit.claim(9)
     kit.cancel("T3")
-    kit.publish("late", limit=ONE, expires=5)
+    kit.publish("late", limit=ONE_SLOT, expires=5)
     kit.advance(5)
     kit.maintain()
     assert kit.work_off() == []
@@ -249,7 +249,7 @@ def limits_leave_nothing_behind(kit: Kit) -> None:
 
 def limits_make_waiting_tasks_no_work(kit: Kit) -> None:
     """``wait`` does not return for tasks of a full key, and does when a slot is free (base.py, wait)."""
-    kit.publish("A", "B", limit=ONE)
+    kit.publish("A", "B", limit=ONE_SLOT)
     kit.claim(9, lease=3600)
     kit.claim(9)
     assert not kit.store.wait(Wait(queues=["q"], timeout=0.02))
@@ -260,7 +260,7 @@ def limits_make_waiting_tasks_no_work(kit: Kit) -> None:
 
 def limits_tell_when_a_lease_may_free_a_slot(kit: Kit) -> None:
     """A claim that is empty because a key is full reports when a lease on that key expires (base.py, Reserved)."""
-    kit.publish("A", "B", limit=ONE)
+    kit.publish("A", "B", limit=ONE_SLOT)
     kit.claim()
     assert kit.reserve(9).next_due == kit.delivery("A").lease_until
 
@@ -280,7 +280,7 @@ def limits_are_exact_across_stores(kit: Kit) -> None:
 @needs("durable")
 def limits_survive_a_restart(kit: Kit) -> None:
     """Running and parked tasks are preserved when the store is reopened (§8, §10.1)."""
-    kit.publish("A", "B", "C", limit=ONE)
+    kit.publish("A", "B", "C", limit=ONE_SLOT)
     kit.claim(9)
     kit.store.close()
     kit.store = kit.open()

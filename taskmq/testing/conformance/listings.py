@@ -13,7 +13,7 @@ from taskmq.transport.base import Line
 QUEUED, RUNNING, FAILED = TaskState.QUEUED, TaskState.RUNNING, TaskState.FAILED
 
 
-def _listing(kit: Kit, state: TaskState = QUEUED, **conditions: object) -> list[str]:
+def _list_names(kit: Kit, state: TaskState = QUEUED, **conditions: object) -> list[str]:
     """Return the names of all tasks in a listing, in order, by reading every page."""
     task_names: list[str] = []
     after = None
@@ -45,7 +45,7 @@ def line_shows_what_claims_take(kit: Kit) -> None:
     _fill(kit)
     kit.claim(2)  # advance the turns and leave one partition claimed
     for limit in (1, 3, 50):
-        listed = _listing(kit, limit=limit)
+        listed = _list_names(kit, limit=limit)
         assert sorted(listed) == ["a1", "c1", "d2", "other", "plain1", "plain2"], f"in pages of {limit}"
     claimed_names = [name for _ in range(9) for name in kit.claim(1)]
     assert [name for name in claimed_names if name in listed] == listed
@@ -61,7 +61,7 @@ def line_of_an_aging_queue_is_one(kit: Kit) -> None:
     kit.advance(10)
     kit.publish("last")
     expected_names = ["second", "first", "third", "fourth", "last"]
-    assert _listing(kit, limit=2) == expected_names
+    assert _list_names(kit, limit=2) == expected_names
     assert [name for _ in expected_names for name in kit.claim(1)] == expected_names
 
 
@@ -72,11 +72,11 @@ def line_ends_with_what_has_fallen_due(kit: Kit) -> None:
     kit.retry("retried", delay=5)
     kit.publish("later", "later too", priority=9, delay=10)
     kit.publish("now")
-    assert _listing(kit) == ["now"]
-    assert _listing(kit, TaskState.SCHEDULED) == ["later", "later too"]
+    assert _list_names(kit) == ["now"]
+    assert _list_names(kit, TaskState.SCHEDULED) == ["later", "later too"]
     kit.advance(10)
-    assert _listing(kit, limit=1) == ["now", "retried", "later", "later too"]
-    assert _listing(kit, TaskState.SCHEDULED) == _listing(kit, TaskState.RETRYING) == []
+    assert _list_names(kit, limit=1) == ["now", "retried", "later", "later too"]
+    assert _list_names(kit, TaskState.SCHEDULED) == _list_names(kit, TaskState.RETRYING) == []
     assert kit.claim(9)[:2] == ["later", "later too"]
 
 
@@ -86,9 +86,9 @@ def line_of_a_partition_is_whole(kit: Kit) -> None:
     kit.publish("b", partition="b")
     kit.publish("urgent", partition="!a", priority=1)
     kit.store.pause_partition("q", "!a", True)
-    assert _listing(kit, partition="!a", limit=2) == ["urgent", *names("a", 4)]
-    assert _listing(kit) == ["b"]
-    assert _listing(kit, partition="missing") == []
+    assert _list_names(kit, partition="!a", limit=2) == ["urgent", *names("a", 4)]
+    assert _list_names(kit) == ["b"]
+    assert _list_names(kit, partition="missing") == []
 
 
 def line_keeps_each_state_in_its_order(kit: Kit) -> None:
@@ -110,8 +110,8 @@ def line_keeps_each_state_in_its_order(kit: Kit) -> None:
         (RUNNING, ["runs", "runs long"]),
         (FAILED, ["died later", "dead"]),
     ):
-        assert _listing(kit, state, limit=1) == expected_names
-        assert _listing(kit, state, limit=1, backwards=True) == expected_names[::-1]
+        assert _list_names(kit, state, limit=1) == expected_names
+        assert _list_names(kit, state, limit=1, backwards=True) == expected_names[::-1]
 
 
 def line_looks_at_no_more_than_it_may(kit: Kit) -> None:
@@ -122,9 +122,9 @@ def line_looks_at_no_more_than_it_may(kit: Kit) -> None:
     kit.publish("rare", handler="rare", delay=5)
     first = kit.store.line(Line(queue="q", state=TaskState.SCHEDULED, handler="rare", look=2))
     assert (first.tasks, first.cursor is None) == ([], False)
-    assert _listing(kit, TaskState.SCHEDULED, handler="rare", look=2, limit=1) == ["rare"]
-    assert _listing(kit, handler="b", look=3) == ["b"]
-    assert _listing(kit, handler="a", look=3, limit=2) == names("a", 7)
+    assert _list_names(kit, TaskState.SCHEDULED, handler="rare", look=2, limit=1) == ["rare"]
+    assert _list_names(kit, handler="b", look=3) == ["b"]
+    assert _list_names(kit, handler="a", look=3, limit=2) == names("a", 7)
 
 
 def line_is_brief_if_it_is_wanted(kit: Kit) -> None:

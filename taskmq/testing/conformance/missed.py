@@ -5,7 +5,7 @@ from __future__ import annotations
 from taskmq.queue import Limit
 from taskmq.testing.conformance.kit import Kit, occupy
 
-ONE = Limit("k", 1)
+ONE_SLOT = Limit("k", 1)
 
 
 def _free(kit: Kit) -> None:
@@ -20,8 +20,8 @@ def _free(kit: Kit) -> None:
 
 def slot_missed_by_a_cancelled_task_goes_to_the_next(kit: Kit) -> None:
     """If an unparked task is cancelled, its slot goes to the next task (policy/limits.py)."""
-    occupy(kit, ONE)
-    kit.publish("A", "B", limit=ONE)
+    occupy(kit, ONE_SLOT)
+    kit.publish("A", "B", limit=ONE_SLOT)
     _free(kit)
     kit.cancel("A")
     assert kit.claim(9) == ["B"]
@@ -29,9 +29,9 @@ def slot_missed_by_a_cancelled_task_goes_to_the_next(kit: Kit) -> None:
 
 def slot_missed_by_an_expired_task_goes_to_the_next(kit: Kit) -> None:
     """If an unparked task expires, its slot goes to the next task (policy/limits.py)."""
-    occupy(kit, ONE)
-    kit.publish("A", limit=ONE, expires=5)
-    kit.publish("B", limit=ONE)
+    occupy(kit, ONE_SLOT)
+    kit.publish("A", limit=ONE_SLOT, expires=5)
+    kit.publish("B", limit=ONE_SLOT)
     _free(kit)
     kit.advance(5)
     assert kit.claim(9) == ["B"]
@@ -39,10 +39,10 @@ def slot_missed_by_an_expired_task_goes_to_the_next(kit: Kit) -> None:
 
 def slot_missed_by_a_skipped_head_goes_to_the_next(kit: Kit) -> None:
     """If an unparked partition head is skipped, its slot goes to the next task (policy/limits.py)."""
-    occupy(kit, ONE)
-    kit.publish("A", partition="!x", limit=ONE)
+    occupy(kit, ONE_SLOT)
+    kit.publish("A", partition="!x", limit=ONE_SLOT)
     assert kit.claim(9) == []
-    kit.publish("B", limit=ONE)
+    kit.publish("B", limit=ONE_SLOT)
     _free(kit)
     assert kit.store.skip_head("q", "!x")
     assert kit.claim(9) == ["B"]
@@ -52,9 +52,9 @@ def slot_missed_by_a_paused_partition_goes_to_another(kit: Kit) -> None:
     """Tasks of a paused partition leave their slots to others, whether paused before or after unparking (§8)."""
     for early in (True, False):
         kit.store.flush()
-        occupy(kit, ONE)
-        kit.publish("A", partition="x", limit=ONE)
-        kit.publish("B", limit=ONE)
+        occupy(kit, ONE_SLOT)
+        kit.publish("A", partition="x", limit=ONE_SLOT)
+        kit.publish("B", limit=ONE_SLOT)
         if early:
             kit.store.pause_partition("q", "x", True)
         _free(kit)
@@ -72,9 +72,9 @@ def slot_missed_by_a_blocked_partition_goes_to_another(kit: Kit) -> None:
         kit.store.flush()
         kit.publish("first", partition="x", max_attempts=9)
         kit.claim(lease=36_000)
-        occupy(kit, ONE)
-        kit.publish("A", partition="x", limit=ONE)
-        kit.publish("B", limit=ONE)
+        occupy(kit, ONE_SLOT)
+        kit.publish("A", partition="x", limit=ONE_SLOT)
+        kit.publish("B", limit=ONE_SLOT)
         if early:
             kit.retry("first", delay=60, partition=True)
         _free(kit)
@@ -93,9 +93,9 @@ def slot_missed_by_a_full_partition_goes_to_another(kit: Kit) -> None:
         if early:
             kit.publish("first", partition="x", most=1)
             kit.claim(lease=36_000)
-        occupy(kit, ONE)
-        kit.publish("A", partition="x", limit=ONE, most=1)
-        kit.publish("B", limit=ONE)
+        occupy(kit, ONE_SLOT)
+        kit.publish("A", partition="x", limit=ONE_SLOT, most=1)
+        kit.publish("B", limit=ONE_SLOT)
         _free(kit)
         if not early:
             kit.publish("first", partition="x", priority=5)
@@ -107,10 +107,10 @@ def slot_missed_by_a_full_partition_goes_to_another(kit: Kit) -> None:
 
 def slot_missed_by_a_head_that_was_overtaken_goes_to_another(kit: Kit) -> None:
     """If a higher-priority task overtakes an unparked head, the head's slot goes to another task (§8, §6)."""
-    occupy(kit, ONE)
-    kit.publish("A", partition="!x", limit=ONE)
+    occupy(kit, ONE_SLOT)
+    kit.publish("A", partition="!x", limit=ONE_SLOT)
     assert kit.claim(9) == []
-    kit.publish("B", limit=ONE)
+    kit.publish("B", limit=ONE_SLOT)
     _free(kit)
     kit.publish("urgent", partition="!x", priority=5)
     assert kit.claim(9) == ["urgent", "B"]
@@ -120,10 +120,10 @@ def slot_missed_by_a_head_that_was_overtaken_goes_to_another(kit: Kit) -> None:
 
 def slot_missed_by_a_more_urgent_task_of_its_key_is_taken_by_that(kit: Kit) -> None:
     """A higher-priority task with the same key takes the slot, and the unparked task waits again (§8, §4)."""
-    occupy(kit, ONE)
-    kit.publish("A", limit=ONE)
+    occupy(kit, ONE_SLOT)
+    kit.publish("A", limit=ONE_SLOT)
     _free(kit)
-    kit.publish("urgent", limit=ONE, priority=5)
+    kit.publish("urgent", limit=ONE_SLOT, priority=5)
     assert kit.claim(9) == ["urgent"]
     assert kit.limit("k") == (1, 1)
     kit.ack("urgent")
@@ -132,9 +132,9 @@ def slot_missed_by_a_more_urgent_task_of_its_key_is_taken_by_that(kit: Kit) -> N
 
 def slot_missed_in_one_queue_goes_to_another_queue(kit: Kit) -> None:
     """A slot that a stopped partition cannot use is available to the key's tasks in other queues (§8)."""
-    occupy(kit, ONE)
-    kit.publish("A", partition="x", limit=ONE)
-    kit.publish("B", queue="other", limit=ONE)
+    occupy(kit, ONE_SLOT)
+    kit.publish("A", partition="x", limit=ONE_SLOT)
+    kit.publish("B", queue="other", limit=ONE_SLOT)
     _free(kit)
     kit.store.pause_partition("q", "x", True)
     assert kit.claim(9, "q", "other") == ["B"]
@@ -143,8 +143,8 @@ def slot_missed_in_one_queue_goes_to_another_queue(kit: Kit) -> None:
 def slot_freed_while_its_partition_is_held_goes_to_another(kit: Kit) -> None:
     """With on_dead="hold", a dead head's slot goes to a task outside the held partition (§8, §6)."""
     kit.configure(on_dead="hold")
-    kit.publish("A", "A2", partition="!x", limit=ONE)
-    kit.publish("B", limit=ONE)
+    kit.publish("A", "A2", partition="!x", limit=ONE_SLOT)
+    kit.publish("B", limit=ONE_SLOT)
     assert kit.claim(9) == ["A"]
     kit.die("A")
     assert kit.claim(9) == ["B"]
@@ -152,10 +152,10 @@ def slot_freed_while_its_partition_is_held_goes_to_another(kit: Kit) -> None:
 
 def slot_missed_by_a_head_that_was_overtaken_while_parked_goes_to_another(kit: Kit) -> None:
     """If a higher-priority task overtakes a parked head, the head's slot goes to another task (§8, §6)."""
-    occupy(kit, ONE)
-    kit.publish("A", partition="!x", limit=ONE)
+    occupy(kit, ONE_SLOT)
+    kit.publish("A", partition="!x", limit=ONE_SLOT)
     assert kit.claim(9) == []
-    kit.publish("B", limit=ONE)
+    kit.publish("B", limit=ONE_SLOT)
     kit.publish("urgent", partition="!x", priority=5)
     kit.ack("running")
     assert kit.claim(9) == ["urgent", "B"]
@@ -163,8 +163,8 @@ def slot_missed_by_a_head_that_was_overtaken_while_parked_goes_to_another(kit: K
 
 def slot_hidden_from_a_claim_goes_to_what_it_can_run(kit: Kit) -> None:
     """An unparked task that a claim cannot run does not block runnable tasks with the same key (§8)."""
-    occupy(kit, ONE)
-    kit.publish("A", limit=ONE, handler="cannot")
-    kit.publish("B", limit=ONE, handler="can")
+    occupy(kit, ONE_SLOT)
+    kit.publish("A", limit=ONE_SLOT, handler="cannot")
+    kit.publish("B", limit=ONE_SLOT, handler="can")
     kit.ack("running")
     assert kit.claim(9, handlers=[("can", "")]) == ["B"]

@@ -31,7 +31,7 @@ class Places:
         self.place = folder
         self._factory = factory
         self._opened: list[Store] = []
-        self._places: set[Path] = set()
+        self._folders: set[Path] = set()
         self.store = self.open()
 
     def __enter__(self) -> Self:
@@ -52,7 +52,7 @@ class Places:
     def _leave_nothing_behind(self) -> None:
         capabilities = self.store.capabilities
         if capabilities.shared or capabilities.durable:
-            for folder in self._places:
+            for folder in self._folders:
                 store = self._factory(self.clock, folder)
                 store.flush()
                 store.close()
@@ -63,12 +63,12 @@ class Places:
 
     def elsewhere(self) -> Store:
         """Open a store on a separate test database."""
-        folder = self.place.with_name(f"{self.place.name}{len(self._places)}")
+        folder = self.place.with_name(f"{self.place.name}{len(self._folders)}")
         folder.mkdir()
         return self._open(folder)
 
     def _open(self, folder: Path) -> Store:
-        self._places.add(folder)
+        self._folders.add(folder)
         store = self._factory(self.clock, folder)
         self._opened.append(store)
         return store

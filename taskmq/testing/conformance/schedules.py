@@ -192,11 +192,11 @@ def tick_outlives_who_was_killed_with_it(kit: Kit) -> None:
         keeper: Any = scheduling(store)
         write = keeper.write_schedules
 
-        def killed(writes: Sequence[WriteSchedule]) -> None:
+        def write_partly(writes: Sequence[WriteSchedule]) -> None:
             write([schedule_write for schedule_write in writes if schedule_write.name.startswith("after")])
             system.kill_self()
 
-        keeper.write_schedules = killed
+        keeper.write_schedules = write_partly
         decide_due(store)
 
     with children(kit, 2, job):

@@ -187,7 +187,7 @@ def _test(scenario: Scenario, factory: Factory) -> Callable[..., None]:
         except Skipped as skipped:
             pytest.skip(str(skipped))
 
-    return _named(test, f"test_{scenario.__name__}", scenario.__doc__)
+    return _name_test(test, f"test_{scenario.__name__}", scenario.__doc__)
 
 
 def _limitations_test(factory: Factory, limited: Collection[str]) -> Callable[..., None]:
@@ -202,7 +202,9 @@ def _limitations_test(factory: Factory, limited: Collection[str]) -> Callable[..
 
         run(check, factory, tmp_path)
 
-    return _named(test, "test_limitations_name_scenarios_that_exist", "Every limitation names a scenario and a reason.")
+    return _name_test(
+        test, "test_limitations_name_scenarios_that_exist", "Every limitation names a scenario and a reason."
+    )
 
 
 def _capabilities_test(factory: Factory, lacks: Collection[str]) -> Callable[..., None]:
@@ -213,10 +215,10 @@ def _capabilities_test(factory: Factory, lacks: Collection[str]) -> Callable[...
 
         run(check, factory, tmp_path)
 
-    return _named(test, "test_capabilities_are_as_declared", "Nothing is left out that the store can do.")
+    return _name_test(test, "test_capabilities_are_as_declared", "Nothing is left out that the store can do.")
 
 
-def _named(test: Callable[..., None], name: str, doc: str | None) -> Callable[..., None]:
+def _name_test(test: Callable[..., None], name: str, doc: str | None) -> Callable[..., None]:
     function: Any = test
     function.__name__ = function.__qualname__ = name
     function.__doc__ = doc

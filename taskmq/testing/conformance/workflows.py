@@ -23,7 +23,7 @@ from taskmq.testing.graphs import GraphModel, next_change, random_edges
 from taskmq.transport.base import Maintain, Reserve, Settle, Settlement, Start, Store, Workflows
 from taskmq.transport.delays import can_end_delays, end_delays
 
-LATER = Moment(UNKNOWN, relative=False)
+UNKNOWN_TIME = Moment(UNKNOWN, relative=False)
 Graph = Mapping[str, Sequence[tuple[When, str]]]
 """The dependencies of each step, by name. Steps without dependencies come first."""
 
@@ -52,13 +52,13 @@ class _Workflow:
         for name, number in numbers.items():
             step_options = dict(options.get(name, {}))
             if gated is not None or edges[number - 1]:
-                step_options = {**step_options, "run_after": LATER} | _from_then(step_options)
+                step_options = {**step_options, "run_after": UNKNOWN_TIME} | _from_then(step_options)
             self.messages.append(kit.message(name, task_id=step_id(self.id, number), **step_options))
         root = kit.id(gated) if gated is not None else step_id(self.id, 0)
         self.stages: list[Stage] = arrange(edges, root)
         if gated is None:
             root_options = dict(options.get("root", {}))
-            self.messages.insert(0, kit.message("root", task_id=root, run_after=LATER, **root_options))
+            self.messages.insert(0, kit.message("root", task_id=root, run_after=UNKNOWN_TIME, **root_options))
 
     def start(self) -> _Workflow:
         receipts = _workflow_store(self.kit).start_steps(

@@ -44,13 +44,13 @@ class BrokerClock:
         yield partial(channel.queue_declare, name, exclusive=True, auto_delete=True, arguments=arguments)
 
         def round_trip(callback: Any) -> None:
-            def received(_channel: Channel, method: Any, properties: pika.BasicProperties, _body: bytes) -> None:
+            def on_message(_channel: Channel, method: Any, properties: pika.BasicProperties, _body: bytes) -> None:
                 if (death := last_death(properties)) is None:
                     channel.basic_reject(method.delivery_tag, requeue=False)
                 else:
                     callback(death[1])
 
-            channel.basic_consume(name, received)
+            channel.basic_consume(name, on_message)
             channel.basic_publish("", name, b"?")
 
         seconds: int = yield round_trip

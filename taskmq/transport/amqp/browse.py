@@ -19,7 +19,7 @@ from taskmq.state import TaskState
 from taskmq.transport.amqp.broker_clock import last_death
 from taskmq.transport.amqp.connection import BrokerConnection, OutgoingMessage, has_alarm
 from taskmq.transport.amqp.records import EVICTED, StoredTask, decode
-from taskmq.transport.amqp.rpc import Steps, getting, publishing
+from taskmq.transport.amqp.rpc import Steps, get_requests, publish_requests
 from taskmq.transport.amqp.topology import MAX_RETURNS
 
 MAX_MESSAGES = 10_000
@@ -36,7 +36,7 @@ def scan(link: BrokerConnection, queue: str, select: MessageFilter, enough: Call
     """Pass a queue's messages to ``select``, oldest first. Return the highest delivery count among those kept."""
 
     def work(channel: Channel) -> Steps[int]:
-        get, publish = getting(channel), publishing(channel)
+        get, publish = get_requests(channel), publish_requests(channel)
         yield publish()
         delivery_counts: dict[int, int] = {}
         while not enough() and len(delivery_counts) < MAX_MESSAGES and (reply := (yield get(queue))) is not None:
@@ -71,7 +71,7 @@ def _scan_and_renew(
 
 def _renew(queue: str, channel: Channel) -> Steps[None]:
     """Copy the messages that were returned before. They are at the head of the queue."""
-    get, publish = getting(channel), publishing(channel)
+    get, publish = get_requests(channel), publish_requests(channel)
     yield publish()
     replies = []
     while (reply := (yield get(queue))) is not None:

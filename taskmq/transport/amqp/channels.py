@@ -12,7 +12,7 @@ from pika.channel import Channel
 from pika.connection import Connection
 
 from taskmq.transport.amqp.acks import AckTracker
-from taskmq.transport.amqp.rpc import BrokerRequest, getting
+from taskmq.transport.amqp.rpc import BrokerRequest, get_requests
 
 QUEUES_PER_CHANNEL = 8
 """Below the limit of 10."""
@@ -26,12 +26,12 @@ class ConsumerChannel:
     def __init__(self, connection: Connection, on_close: Callable[[BaseException], None]) -> None:
         self.queues: set[str] = set()
         self._waiting: list[Callable[[], object]] = []
-        self.channel = connection.channel(on_open_callback=self._opened)
+        self.channel = connection.channel(on_open_callback=self._on_open)
         self.channel.add_on_close_callback(lambda _, error: on_close(error))
         self.acks = AckTracker(self.channel)
 
-    def _opened(self, channel: Channel) -> None:
-        self.get = getting(channel, self.acks.take)
+    def _on_open(self, channel: Channel) -> None:
+        self.get = get_requests(channel, self.acks.take)
         waiting, self._waiting = self._waiting, []
         for callback in waiting:
             callback()

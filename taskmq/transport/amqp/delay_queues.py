@@ -39,11 +39,11 @@ class DelayQueues:
         self._clock = clock
         self._directory = directory
         self._names = names
-        self._made = 0
+        self._declared_steps = 0
 
     def forget(self) -> None:
         """Declare the delay queues again on next use, because they may have been deleted."""
-        self._made = 0
+        self._declared_steps = 0
 
     def outgoing_message(self, task: StoredTask, ready_list: str, delay: int) -> OutgoingMessage:
         """Return a message that reaches the ready list ``ready_list`` no earlier than ``delay`` microseconds from
@@ -66,13 +66,13 @@ class DelayQueues:
         return message._replace(exchange=self._names.later(0))
 
     def _create(self, top: int) -> None:
-        if top >= self._made:
-            steps = [self._names.later(step) for step in range(self._made, top + 1)]
+        if top >= self._declared_steps:
+            steps = [self._names.later(step) for step in range(self._declared_steps, top + 1)]
             self._directory.make(steps, partial(self._declare, top), partial(_write_steps, top + 1))
-            self._made = top + 1
+            self._declared_steps = top + 1
 
     def _declare(self, top: int, channel: Channel) -> Steps[None]:
-        for step in range(self._made, top + 1):
+        for step in range(self._declared_steps, top + 1):
             name, below = self._names.later(step), self._names.later(step - 1) if step else ""
             ttl = 2 ** max(0, step - 1) * UNIT // 1000
             yield partial(

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-OTHERS = "redis://, postgresql://, mysql:// and sqlite:// support this"
+SUPPORTING_STORES = "redis://, postgresql://, mysql:// and sqlite:// support this"
 
 STATE = "add ?state=postgresql://… to the URL"
 
@@ -27,10 +27,10 @@ _FAMILIES = {
     NO_RECORDS: "results progress cancel inspect listings stats watch missed dead_letters control",
     NO_GLOBAL_RULES: "gates queued rates limits key_rates parking partition_limits capabilities turns fairness crowds",
     NO_RUNS: "runs batches",
-    f"a broker cannot replace a waiting task; {OTHERS}": "debounce",
+    f"a broker cannot replace a waiting task; {SUPPORTING_STORES}": "debounce",
     "a dead task never holds its partition": "hold",
-    f"a step cannot wait for others on a broker; {OTHERS}": "workflows steps",
-    f"a broker cannot keep values with a task; {OTHERS}": "checkpoints",
+    f"a step cannot wait for others on a broker; {SUPPORTING_STORES}": "workflows steps",
+    f"a broker cannot keep values with a task; {SUPPORTING_STORES}": "checkpoints",
     f"ticks are decided in a database: {STATE}": "schedules",
     KEYS: "idempotency",
 }

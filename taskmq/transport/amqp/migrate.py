@@ -29,7 +29,7 @@ from taskmq.transport.amqp.queue_registry import (
     counts,
     persist_declarations,
 )
-from taskmq.transport.amqp.rpc import Steps, publishing
+from taskmq.transport.amqp.rpc import Steps, publish_requests
 from taskmq.transport.amqp.settings import Settings
 from taskmq.transport.amqp.topology import BOUNDED, LAYOUT, Names
 from taskmq.transport.base import SchemaStatus
@@ -76,7 +76,10 @@ class AmqpMigrator:
 
     @contextmanager
     def _connected(self) -> Iterator[tuple[BrokerConnection, QueueRegistry]]:
-        with closing(BrokerConnection(self._settings, "migrate")) as link, unsupported.translated(self._settings.user):
+        with (
+            closing(BrokerConnection(self._settings, "migrate")) as link,
+            unsupported.translate_errors(self._settings.user),
+        ):
             link.connect()
             yield link, QueueRegistry(link, self._names)
 
@@ -140,7 +143,7 @@ def _move(link: BrokerConnection, source: str, target: str) -> None:
     """Move all messages in order. A consumer is needed because queues with a single active consumer reject ``get``."""
 
     def batch(size: int, channel: Channel) -> Steps[None]:
-        publish = publishing(channel)
+        publish = publish_requests(channel)
         messages: list[tuple[int, pika.BasicProperties, bytes]] = []
 
         def collect(callback: Callable[[], None]) -> None:

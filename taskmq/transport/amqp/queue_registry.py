@@ -32,7 +32,7 @@ from taskmq._utils.fork_safety import renew_in_forks
 from taskmq.errors import ConfigError, InvalidArgument, TransportUnavailable
 from taskmq.queue import QueueConfig, Rate
 from taskmq.transport.amqp.connection import BrokerConnection
-from taskmq.transport.amqp.rpc import BrokerCall, BrokerRequest, Steps, getting, publishing
+from taskmq.transport.amqp.rpc import BrokerCall, BrokerRequest, Steps, get_requests, publish_requests
 from taskmq.transport.amqp.topology import (
     BOUNDED,
     LAYOUT,
@@ -196,7 +196,7 @@ class QueueRegistry:
 
         ``declare`` runs first. ``new`` means that it is expected to create a broker queue.
         """
-        names, get, publish = self._names, getting(channel), publishing(channel)
+        names, get, publish = self._names, get_requests(channel), publish_requests(channel)
         yield partial(channel.exchange_declare, names.notifications, passive=True)
         if declare is not None:
             yield from declare(channel)
@@ -260,7 +260,7 @@ class QueueRegistry:
 
     def _creating(self, channel: Channel, *, directory: bool) -> Steps[None]:
         """Create the worker registry's queue and a fresh canary, and with ``directory`` an empty queue registry."""
-        names, publish = self._names, publishing(channel)
+        names, publish = self._names, publish_requests(channel)
         messages = [("", names.canary, b"canary", _PERSISTENT)]
         yield from self._declaring({names.relay: None}, channel)
         if directory:

@@ -44,19 +44,19 @@ class BrokerCall(Generic[T]):
         self.value: T | None = None
         self.error: BaseException | None = None
         self._work = work
-        self._own = own_channel
+        self._owns_channel = own_channel
         self._then = then
         self._steps: Steps[T] | None = None
         self._channel: Channel | None = None
 
     def begin(self, connection: Connection, channel: Channel) -> None:
-        if not self._own:
-            self._opened(channel)
+        if not self._owns_channel:
+            self._on_open(channel)
             return
-        self._channel = connection.channel(on_open_callback=self._opened)
+        self._channel = connection.channel(on_open_callback=self._on_open)
         self._channel.add_on_close_callback(lambda _, why: self.fail(why))
 
-    def _opened(self, channel: Channel) -> None:
+    def _on_open(self, channel: Channel) -> None:
         self._steps = self._work(channel)
         self._resume()
 
@@ -90,7 +90,9 @@ class BrokerCall(Generic[T]):
             self._channel.close()
 
 
-def getting(channel: Channel, arrived: Callable[[int], object] = lambda tag: None) -> Callable[[str], BrokerRequest]:
+def get_requests(
+    channel: Channel, arrived: Callable[[int], object] = lambda tag: None
+) -> Callable[[str], BrokerRequest]:
     """Return a function that builds ``basic.get`` requests, which are sent one at a time.
 
     Each reply is None or (method, properties, body). ``arrived`` is called with the delivery tag of every message.
@@ -122,7 +124,7 @@ def getting(channel: Channel, arrived: Callable[[int], object] = lambda tag: Non
     return get
 
 
-def publishing(channel: Channel) -> Callable[..., BrokerRequest]:
+def publish_requests(channel: Channel) -> Callable[..., BrokerRequest]:
     """Return a function that builds publish requests, which complete when all their messages are confirmed.
 
     Each message is a tuple of ``basic_publish`` arguments. A first call without messages turns confirms on::
@@ -138,7 +140,7 @@ def publishing(channel: Channel) -> Callable[..., BrokerRequest]:
     unconfirmed: set[int] = set()
     tags = itertools.count(1)
 
-    def confirmed(frame: Any) -> None:
+    def on_confirm(frame: Any) -> None:
         last = frame.method.delivery_tag
         unconfirmed.difference_update([tag for tag in unconfirmed if tag <= last] if frame.method.multiple else [last])
         if not channel.is_open:  # an earlier message was returned or rejected
@@ -148,15 +150,15 @@ def publishing(channel: Channel) -> Callable[..., BrokerRequest]:
         elif not unconfirmed:
             waiting.pop()(frame)
 
-    def returned(_channel: Channel, method: Any, *_: object) -> None:
+    def on_return(_channel: Channel, method: Any, *_: object) -> None:
         if channel.is_open:
             channel.close(method.reply_code, f"{method.reply_text} - no queue '{method.routing_key}'")
 
     def publish(*messages: tuple[Any, ...]) -> BrokerRequest:
         def request(callback: Callable[..., Any]) -> None:
             if not messages:
-                channel.add_on_return_callback(returned)
-                channel.confirm_delivery(confirmed, callback=callback)
+                channel.add_on_return_callback(on_return)
+                channel.confirm_delivery(on_confirm, callback=callback)
                 return
             waiting.append(callback)
             for message in messages:

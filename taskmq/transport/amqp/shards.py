@@ -121,7 +121,7 @@ class Shard:
         self._channel: Channel | None = None
         self._connection: SelectConnection | None = None
         self._ready = False
-        self._asked = time.monotonic()
+        self._connect_began_at = time.monotonic()
         """When the current connection attempt began."""
         self._waiting: list[Callable[..., object]] = []
 
@@ -133,16 +133,16 @@ class Shard:
         if not link.is_up or link.node is None:
             link.loop.call_later(OUTAGE_RECONNECT_DELAY, self.open)
             return
-        self.leaving, self.foreign_since, self._asked = False, None, time.monotonic()
+        self.leaving, self.foreign_since, self._connect_began_at = False, None, time.monotonic()
 
         def on_close(connection: SelectConnection, why: object) -> None:
             if self._connection is connection:  # pika may report both a failed open and a close
                 self._forget()
                 link.loop.call_later(RECONNECT_DELAY, self.open)
 
-        self._connection = link.join(lambda connection: connection.channel(on_open_callback=self._opened), on_close)
+        self._connection = link.join(lambda connection: connection.channel(on_open_callback=self._on_open), on_close)
 
-    def _opened(self, channel: Channel) -> None:
+    def _on_open(self, channel: Channel) -> None:
         if channel.connection is not self._connection:
             drop(channel.connection)
             return
@@ -151,11 +151,15 @@ class Shard:
         channel.add_on_close_callback(lambda *_: self._renew_later(channel))
         channel.add_on_cancel_callback(lambda *_: self._renew(channel))
         channel.basic_qos(prefetch_count=WINDOW)
-        channel.basic_consume(self.name, partial(self._arrived, self.life), callback=self._consumes)
+        channel.basic_consume(self.name, partial(self._on_message, self.life), callback=self._consumes)
 
     def timed_out(self) -> bool:
         """Return whether the broker has left the request to consume unanswered, as it may during a leader election."""
-        return self._channel is not None and not self._ready and time.monotonic() - self._asked > CONSUME_TIMEOUT
+        return (
+            self._channel is not None
+            and not self._ready
+            and time.monotonic() - self._connect_began_at > CONSUME_TIMEOUT
+        )
 
     def _consumes(self, _reply: object) -> None:
         self._ready = True
@@ -165,7 +169,7 @@ class Shard:
 
     def after_all(self, callback: Callable[..., Any]) -> None:
         """Call ``callback`` when every message that the broker has sent so far has arrived."""
-        if not self._ready and time.monotonic() - self._asked > CONSUME_TIMEOUT:
+        if not self._ready and time.monotonic() - self._connect_began_at > CONSUME_TIMEOUT:
             callback(None)  # the shard is unresponsive
         elif self._channel is None or not self._ready:
             self._waiting.append(callback)
@@ -177,7 +181,7 @@ class Shard:
         if self._channel is not None and self._channel.is_open:
             self._channel.basic_qos(prefetch_count=WINDOW, callback=lambda _: on_reply())
 
-    def _arrived(
+    def _on_message(
         self, life: int, _channel: Channel, method: Any, properties: pika.BasicProperties, body: bytes
     ) -> None:
         if life != self.life:
@@ -235,9 +239,9 @@ class Shard:
             if message.guard is None:
                 self.acknowledge(message)
         if self._channel is not None and self._channel.is_open:
-            self._channel.basic_qos(prefetch_count=WINDOW, callback=lambda _: self._ended(tasks))
+            self._channel.basic_qos(prefetch_count=WINDOW, callback=lambda _: self._on_acknowledged(tasks))
 
-    def _ended(self, tasks: Sequence[ShardMessage]) -> None:
+    def _on_acknowledged(self, tasks: Sequence[ShardMessage]) -> None:
         with self._changed:
             for message in tasks:
                 if self.owns(message):
@@ -296,7 +300,7 @@ class Shards:
         self._names = names
         self._changed = changed
         self._queues: dict[str, list[Shard]] = {}
-        self._asked = time.monotonic()
+        self._connect_began_at = time.monotonic()
         self._enrolled: set[str] = set()
         """Queues for which this worker is counted as a member."""
         self._balancing = False
@@ -367,9 +371,11 @@ class Shards:
                 name = self._names.members(queue)
                 channel = self._link.consumers.of(name).channel
                 if channel.is_open:
-                    channel.queue_declare(name, durable=True, arguments=QUORUM, callback=partial(self._counted, queue))
+                    channel.queue_declare(
+                        name, durable=True, arguments=QUORUM, callback=partial(self._on_worker_count, queue)
+                    )
 
-    def _counted(self, queue: str, reply: Any) -> None:
+    def _on_worker_count(self, queue: str, reply: Any) -> None:
         """Mark shards for release, given the broker's reply with the number of workers on this queue."""
         workers = reply.method.consumer_count
         if workers < 2:
@@ -384,7 +390,7 @@ class Shards:
             for shard in free:
                 waits = any(True for _ in shard.heads(now))
                 foreign = shard.foreign_since is not None and now - shard.foreign_since > shard.foreign_for
-                saturated = now - self._asked > SATURATION_TIMEOUT and shard in movable
+                saturated = now - self._connect_began_at > SATURATION_TIMEOUT and shard in movable
                 if waits and shard.idle() and (foreign or saturated):
                     shard.leaving = True
                     if foreign:
@@ -439,7 +445,7 @@ class Shards:
 
     def ask(self) -> None:
         """Record that a worker is ready for more tasks."""
-        self._asked = time.monotonic()
+        self._connect_began_at = time.monotonic()
 
     def best(self, queues: Collection[str], can: Callable[[HandlerVersion], bool]) -> int | None:
         """Return the highest priority among the tasks that may start, or None if there are none."""

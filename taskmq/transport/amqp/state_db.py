@@ -36,15 +36,15 @@ from taskmq.transport.task_info import decode_result
 
 T = TypeVar("T")
 
-GONE = "GONE"
+DELETED = "GONE"
 """The state of a finished task whose retention is zero."""
 GONE_RETENTION = 60_000_000
-"""Microseconds for which a ``GONE`` row is kept, because a caller may be waiting for the task."""
+"""Microseconds for which a ``DELETED`` row is kept, because a caller may be waiting for the task."""
 OUTBOX_DELAY = 5_000_000
 """Microseconds after which maintenance sends a task that its producer has not marked as placed."""
 MAX_WRITE_ATTEMPTS = 5
 BATCH = 500
-ENDED = [*(state.value for state in TaskState if state.terminal), GONE]
+ENDED = [*(state.value for state in TaskState if state.terminal), DELETED]
 
 
 class Accepted(NamedTuple):
@@ -263,7 +263,7 @@ class StateDatabase:
             "started_at": ending.started_at,
             "delete_at": (task.ended_at or 0) + (retention or GONE_RETENTION),
         }
-        return row if retention else row | {"state": GONE}
+        return row if retention else row | {"state": DELETED}
 
     def _end_known(self, connection: Connection, rows: Sequence[tuple[Ended, dict[str, Any]]]) -> None:
         for ending, row in rows:
@@ -271,7 +271,7 @@ class StateDatabase:
             values = {name: value for name, value in row.items() if name not in ("namespace", "id", "key_finished")}
             if connection.execute(update(tasks).where(*at).values(values)).rowcount == 0:
                 connection.execute(insert(tasks), [row])
-            free = or_(tasks.c.key_finished == 1, and_(tasks.c.state == GONE, tasks.c.key_until.is_(None)))
+            free = or_(tasks.c.key_finished == 1, and_(tasks.c.state == DELETED, tasks.c.key_until.is_(None)))
             connection.execute(update(tasks).where(*at, free).values(key_hash=None))
 
     def again(self, task: StoredTask) -> None:
@@ -301,7 +301,7 @@ class StateDatabase:
         """Return the conditions that select records within their retention. A row may be kept longer for its key."""
         return [
             self._in_namespace,
-            tasks.c.state != GONE,
+            tasks.c.state != DELETED,
             or_(tasks.c.delete_at.is_(None), tasks.c.delete_at > self._now()),
         ]
 

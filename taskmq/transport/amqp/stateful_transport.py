@@ -269,8 +269,8 @@ class StatefulAmqpTransport(AmqpTransport):
         super().purge(task_ids)
         return self._state_db.purge(task_ids)
 
-    def _renewed(self, task: StoredTask) -> StoredTask:
-        task = msgspec.structs.replace(super()._renewed(task), copy=0)
+    def _with_new_budget(self, task: StoredTask) -> StoredTask:
+        task = msgspec.structs.replace(super()._with_new_budget(task), copy=0)
         self._state_db.again(task)
         return task
 

@@ -12,7 +12,7 @@ from pika.exceptions import AMQPError, ChannelClosed
 from taskmq.errors import ConfigError, InvalidArgument, OutcomeUnknown, TaskMQError, TransportError
 from taskmq.message import Message
 from taskmq.queue import QueueConfig
-from taskmq.transport.amqp.limitations import OTHERS, STATE
+from taskmq.transport.amqp.limitations import STATE, SUPPORTING_STORES
 from taskmq.transport.amqp.topology import PERMISSIONS
 
 _NAME = re.compile(r"(?:queue|exchange) '([^']*)'")
@@ -27,7 +27,7 @@ def check_message(message: Message, now: int, *, keys: bool, supports_ordered_de
     if message.key is not None and not keys:
         raise InvalidArgument(f"key= requires a state database on RabbitMQ: {STATE}")
     if message.limit is not None:
-        raise InvalidArgument(f"amqp:// cannot enforce limits across workers (limit=); {OTHERS}")
+        raise InvalidArgument(f"amqp:// cannot enforce limits across workers (limit=); {SUPPORTING_STORES}")
     if partition is None:
         return
     if not partition.ordered:
@@ -47,22 +47,22 @@ def check_config(queue: str, config: QueueConfig) -> None:
     }
     for name, is_set in settings_in_use.items():
         if is_set:
-            raise ConfigError(f"queue {queue!r}: amqp:// does not support {name}; {OTHERS}")
+            raise ConfigError(f"queue {queue!r}: amqp:// does not support {name}; {SUPPORTING_STORES}")
 
 
 def raise_unsupported(problem: str) -> NoReturn:
     """Raise ConfigError for an unsupported operation, naming the stores that support it."""
-    raise ConfigError(f"{problem}; {OTHERS}")
+    raise ConfigError(f"{problem}; {SUPPORTING_STORES}")
 
 
-def missing(why: BaseException | None) -> str | None:
+def missing_name(why: BaseException | None) -> str | None:
     """Return the name of the missing queue or exchange if ``why`` is a 404 channel error, otherwise None."""
     match = _NAME.search(why.reply_text) if isinstance(why, ChannelClosed) and why.reply_code == 404 else None
     return None if match is None else match.group(1)
 
 
 @contextmanager
-def translated(user: str) -> Iterator[None]:
+def translate_errors(user: str) -> Iterator[None]:
     """Translate pika's exceptions into taskmq's."""
     try:
         yield
@@ -87,4 +87,12 @@ def translate_channel_error(error: ChannelClosed, user: str) -> TaskMQError:
     return TransportError(f"RabbitMQ rejected the request: {error.reply_code} {error.reply_text}")
 
 
-__all__ = ["OTHERS", "STATE", "check_config", "check_message", "missing", "raise_unsupported", "translated"]
+__all__ = [
+    "STATE",
+    "SUPPORTING_STORES",
+    "check_config",
+    "check_message",
+    "missing_name",
+    "raise_unsupported",
+    "translate_errors",
+]

@@ -18,7 +18,7 @@ class MemoryCheckpoints(MemorySettle):
     def save_checkpoints(self, delivery: Delivery, values: Mapping[str, str]) -> bool:
         with self._lock:
             self._now()
-            task = self._held(delivery)
+            task = self._leased_task(delivery)
             if task is None:
                 return False
             if RENEWED in values:

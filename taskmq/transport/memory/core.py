@@ -74,7 +74,7 @@ class MemoryCore:
         del task.queue.tasks[task.seq]
         task.delete_at = now + task.retention(state)
         if aborted.TAG in task.message.tags and aborted.is_aborted(state, task.error):
-            task.delete_at = aborted.HELD + task.retention(state)
+            task.delete_at = aborted.UNREPORTED + task.retention(state)
         if task.message.key_until != "retention" and task.message.key_ttl is None:
             self._free_key(task)
         if is_step(task.id):

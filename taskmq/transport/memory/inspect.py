@@ -16,7 +16,7 @@ from taskmq.policy.order import Key
 from taskmq.queue import QueueConfig
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
 from taskmq.transport import reordering
-from taskmq.transport.aborted import HELD, visible_deletion
+from taskmq.transport.aborted import UNREPORTED, visible_deletion
 from taskmq.transport.base import (
     Find,
     Finding,
@@ -272,7 +272,7 @@ class MemoryInspect(MemoryWorkflows):
 
     def aborted(self, queues: Sequence[str], limit: int) -> list[TaskInfo]:
         with self._lock:
-            unreported_ids = (task_id for _, task_id in self._ended.irange((HELD, "")))
+            unreported_ids = (task_id for _, task_id in self._ended.irange((UNREPORTED, "")))
             ids = list(
                 islice((task_id for task_id in unreported_ids if self._tasks[task_id].queue.name in queues), limit)
             )
@@ -281,9 +281,9 @@ class MemoryInspect(MemoryWorkflows):
     def mark_reported(self, task_ids: Sequence[str]) -> None:
         with self._lock:
             for task in map(self._tasks.get, task_ids):
-                if task is not None and task.delete_at is not None and task.delete_at >= HELD:
+                if task is not None and task.delete_at is not None and task.delete_at >= UNREPORTED:
                     self._ended.remove((task.delete_at, task.id))
-                    task.delete_at += (task.finished_at or 0) - HELD
+                    task.delete_at += (task.finished_at or 0) - UNREPORTED
                     self._ended.add((task.delete_at, task.id))
 
     def purge(self, task_ids: Sequence[str]) -> int:
@@ -480,7 +480,7 @@ class MemoryInspect(MemoryWorkflows):
     def release_partition(self, queue: str, code: str) -> bool:
         with self._lock:
             now = self._now()
-            record, partition = self._stopped(queue, code, now)
+            record, partition = self._find_partition(queue, code, now)
             if partition is None or partition.held_by is None:
                 return False
             task = self._tasks.get(partition.held_by)
@@ -497,7 +497,7 @@ class MemoryInspect(MemoryWorkflows):
     def skip_head(self, queue: str, code: str) -> bool:
         with self._lock:
             now = self._now()
-            record, partition = self._stopped(queue, code, now)
+            record, partition = self._find_partition(queue, code, now)
             heads = (
                 []
                 if partition is None
@@ -518,7 +518,7 @@ class MemoryInspect(MemoryWorkflows):
             self._work.notify_all()
             return True
 
-    def _stopped(self, queue: str, code: str, now: int) -> tuple[QueueRecord, PartitionRecord | None]:
+    def _find_partition(self, queue: str, code: str, now: int) -> tuple[QueueRecord, PartitionRecord | None]:
         record = self._queue(queue)
         self._promote(record, now)
         return record, record.partitions.get(code)

@@ -150,7 +150,7 @@ class Limits:
         self._key(parked_list.key).unpark(parked_list.place, parked_list.limit, tag)
         if not waiting:
             del self._waiting[parked_list]
-            self._settled(parked_list)
+            self._update_owed(parked_list)
             self._expect(parked_list, None)
         self._reindex(parked_list.key)
 
@@ -183,7 +183,7 @@ class Limits:
         if parked_list.key not in self._keys or not self._key(parked_list.key).owed(
             parked_list.place, parked_list.limit
         ):
-            self._settled(parked_list)
+            self._update_owed(parked_list)
             return None
         return self._waiting[parked_list].first()
 
@@ -192,7 +192,7 @@ class Limits:
         if parked_list.key in self._keys:
             self._key(parked_list.key).returned(parked_list.place, parked_list.limit)
 
-    def _settled(self, parked_list: ParkedList) -> None:
+    def _update_owed(self, parked_list: ParkedList) -> None:
         if parked_list.queue in self._owing:
             self._owing[parked_list.queue].pop(parked_list, None)
 

@@ -275,7 +275,7 @@ class QueueRecord:
                 self.limits.reorder(self._parked_line(task), task.key(), task.code)
         for partition, head in heads:
             if self.head(partition) is not head:
-                self._missed(head)
+                self._release_missed_slot(head)
         self.release_missed_slots()
 
     def known(self) -> StoredConfig:
@@ -394,9 +394,9 @@ class QueueRecord:
         stopped, self._stopped = self._stopped, []
         for partition in stopped:
             for key in islice(partition.ready.walk(), MAX_SCANNED if self.limited and not partition.live else 0):
-                self._missed(self.tasks[key[2]])
+                self._release_missed_slot(self.tasks[key[2]])
 
-    def _missed(self, task: TaskRecord) -> None:
+    def _release_missed_slot(self, task: TaskRecord) -> None:
         """Record that a ready task cannot use the limit slot that it was counted for."""
         if task.limit is not None:
             self.limits.missed(self._parked_line(task))
@@ -419,7 +419,9 @@ class QueueRecord:
             self.park(task)
         else:
             if partition.ordered and partition.live and task.key() < (head := self.head(partition)).key():
-                self._missed(head)  # the more urgent task displaces the head, whose slot goes to other tasks
+                self._release_missed_slot(
+                    head
+                )  # the more urgent task displaces the head, whose slot goes to other tasks
             self.make_ready(task, partition)
         self.update_eligibility(partition)
 
@@ -509,7 +511,7 @@ class QueueRecord:
         was_ready, partition = task.place == task.WAITING, task.partition
         self.leave(task)
         if was_ready:
-            self._missed(task)
+            self._release_missed_slot(task)
         if (
             partition is not None
             and partition.ordered

@@ -18,14 +18,14 @@ from taskmq.policy.window import Window
 from taskmq.queue import QueueConfig
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport import reordering
-from taskmq.transport.aborted import HELD
+from taskmq.transport.aborted import UNREPORTED
 from taskmq.transport.base import Finding, LimitInfo, QueueStats, WorkerInfo
 from taskmq.transport.queue_config import Difference, StoredConfig, change, follow
 from taskmq.transport.redis import records
 from taskmq.transport.redis.client.pipeline import Command
 from taskmq.transport.redis.client.runner import Runner
 from taskmq.transport.redis.client.scripts import Script, ScriptCall, script
-from taskmq.transport.redis.keys import WORKERS, Keys, namespaced
+from taskmq.transport.redis.keys import WORKERS, Keys, namespace_prefix
 from taskmq.transport.redis.records import Record
 from taskmq.transport.redis.watch import Watching
 
@@ -47,7 +47,7 @@ class RedisInspect:
 
     def __init__(self, runner: Runner, namespace: str, clock: Clock | None) -> None:
         self._runner = runner
-        self._prefix = namespaced(runner.settings.prefix, namespace)
+        self._prefix = namespace_prefix(runner.settings.prefix, namespace)
         self._keys = Keys(self._prefix)
         self._clock = clock
         self._watching = Watching(runner)
@@ -182,7 +182,7 @@ class RedisInspect:
     def aborted(self, queues: Sequence[str], limit: int) -> list[TaskInfo]:
         """Return unreported tasks of these queues."""
         keys = [self._at_queue(queue).of_queue("done", queue) for queue in queues]
-        replies = self._commands([("ZRANGEBYSCORE", key, HELD, "+inf", "LIMIT", 0, limit) for key in keys])
+        replies = self._commands([("ZRANGEBYSCORE", key, UNREPORTED, "+inf", "LIMIT", 0, limit) for key in keys])
         ids = [task_id.decode() for members in replies for task_id in members][:limit]
         return [info for info in self.get(ids) if info is not None] if ids else []
 
@@ -217,23 +217,23 @@ class RedisInspect:
     def change_queue(self, queue: str, changes: Mapping[str, Any]) -> QueueConfig:
         """Change some of a queue's settings."""
 
-        def changed(stored: bytes) -> StoredConfig:
+        def apply_changes(stored: bytes) -> StoredConfig:
             return change(records.stored_config(stored) or StoredConfig(records.config(stored)), changes)
 
         reordering.check_changes(self, queue, changes)
-        return self._revise(queue, changed).config
+        return self._revise(queue, apply_changes).config
 
     def follow_apps(self, queues: Mapping[str, QueueConfig]) -> list[Difference]:
         """Apply the app's queue settings, except those that operators have changed."""
         differences: dict[str, list[Difference]] = {}
         in_use = reordering.queues_to_sort(self, queues)
 
-        def followed(name: str, stored: bytes) -> StoredConfig:
+        def apply_declaration(name: str, stored: bytes) -> StoredConfig:
             after, differences[name] = follow(name, queues[name], records.stored_config(stored), name in in_use)
             return after
 
         for name in queues:
-            self._revise(name, partial(followed, name))
+            self._revise(name, partial(apply_declaration, name))
         return [difference for name in queues for difference in differences[name]]
 
     def _revise(self, queue: str, revised: Callable[[bytes], StoredConfig]) -> StoredConfig:

@@ -35,13 +35,13 @@ ALONE = (
     *("queues", "live", "changed", "limits", "seq", "workers"),
     *("schedules", "versions", "ticks", "looks", "booked", "samples", "tagged", "rebuild"),
 )
-NAMED = (
+NAMED_STRUCTURES = (
     *("t", "log", "values", "part", "key", "parked", "limit", "lock", "wake", "line", "turns"),
     *("conf", "state", "served", "specs", "flows", "counts", "delayed", "retries", "inplace", "blocks", "leases"),
     *("expiring", "done", "dead", "keys", "owing", "heads", "theirs", "tags", "waiting", "moved", "set"),
     *("stages", "waits", "seen", "ends", "rated", "opening", "returning", "rank", "ranked", "staged"),
 )
-"""The fixed words after the prefix. ``ALONE`` are complete keys, and ``NAMED`` are followed by a name."""
+"""The fixed words after the prefix. ``ALONE`` are complete keys, and ``NAMED_STRUCTURES`` are followed by a name."""
 _IDS = ("t", "log", "values", "moved", "set", "ranked", "staged")
 _WORKFLOWS = ("stages", "waits", "seen")
 _NUMBERED = ("part", "key", "parked", "line", "turns", "heads", "theirs", "tags", "rank")
@@ -50,8 +50,8 @@ _OWN_KEY = re.compile(
     (
         rf"(?:{'|'.join(ALONE)})\Z|(?:{'|'.join(_IDS)}):[0-9a-f]{{32}}\Z|(?:{'|'.join(_NUMBERED)}):[0-9]+:"
         rf"|(?:{'|'.join(_WORKFLOWS)}):[0-9a-f]{{26}}\Z"
-        rf"|(?:{'|'.join(word for word in NAMED if word not in (*_IDS, *_WORKFLOWS, *_NUMBERED))}):"
-        rf"|\{{.*\}}:(?:{'|'.join((*ALONE, *NAMED))})(?:\Z|:)|\{{\*wake\}}:"
+        rf"|(?:{'|'.join(word for word in NAMED_STRUCTURES if word not in (*_IDS, *_WORKFLOWS, *_NUMBERED))}):"
+        rf"|\{{.*\}}:(?:{'|'.join((*ALONE, *NAMED_STRUCTURES))})(?:\Z|:)|\{{\*wake\}}:"
     ).encode(),
     re.DOTALL,
 )
@@ -67,7 +67,7 @@ def workflow_home(workflow: str) -> str:
     return f"*flow:{workflow}"
 
 
-def namespaced(prefix: str, namespace: str) -> str:
+def namespace_prefix(prefix: str, namespace: str) -> str:
     """Return the prefix of a namespace's keys."""
     return prefix if namespace == "default" else f"{prefix}@{namespace}:"
 
@@ -128,17 +128,17 @@ class Keys:
 
     def partition(self, queue: str, code: bytes) -> bytes:
         """Return the key of a partition's ready list."""
-        return self._named("part", queue, code)
+        return self._named_key("part", queue, code)
 
     def key(self, queue: str, key: str) -> bytes:
         """Return the key that stores the holder of an idempotency key."""
-        return self._named("key", queue, key.encode())
+        return self._named_key("key", queue, key.encode())
 
     def parked(self, queue: str, spec: int, n: str, key: bytes) -> bytes:
         """Return the key of a queue's parked tasks for one spec and limit. ``n`` may also be rate terms."""
-        return self._named("parked", queue, f"{spec}:{n}:".encode() + key)
+        return self._named_key("parked", queue, f"{spec}:{n}:".encode() + key)
 
-    def _named(self, structure: str, queue: str, name: bytes) -> bytes:
+    def _named_key(self, structure: str, queue: str, name: bytes) -> bytes:
         owner = structure if self._home else f"{structure}:{len(queue.encode())}:{queue}"
         return self._start + owner.encode() + b":" + name
 

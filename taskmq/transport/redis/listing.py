@@ -78,8 +78,8 @@ class RedisListings(RedisInspect):
         def fits(record: Record) -> bool:
             return (
                 record.visible_state(now) is params.state
-                and params.handler in (None, record.texts[b"h"])
-                and params.partition in (None, record.texts.get(b"p", ""))
+                and params.handler in (None, record.strings[b"h"])
+                and params.partition in (None, record.strings.get(b"p", ""))
             )
 
         return self._page(((position, params.queue, tail) for position, tail in entries), fits, params, now)
@@ -103,7 +103,7 @@ class RedisListings(RedisInspect):
         )
         page_records = [record for _, _, record in matches]
         if not needs_full_records:
-            page_records = self._stored([(queue, task_id) for queue, task_id, _ in matches])
+            page_records = self._read_records([(queue, task_id) for queue, task_id, _ in matches])
         brief = isinstance(params, Line) and params.brief
         infos = self._infos([task_id for _, task_id, _ in matches], page_records, now, brief=brief)
         return Found(tasks=[info for info in infos if info is not None], cursor=after)
@@ -123,7 +123,7 @@ class RedisListings(RedisInspect):
                 for _, queue, tail in chunk_entries
                 if handler is None or len(tail) == 32 or tail[:2] in specs[queue]
             ]
-            records_by_task = dict(zip(tasks, self._stored(tasks, maximum, text), strict=True))
+            records_by_task = dict(zip(tasks, self._read_records(tasks, maximum, text), strict=True))
             for position, queue, tail in chunk_entries:
                 task_id = tail[-32:].decode()
                 yield position, (queue, task_id, records_by_task.get((queue, task_id)))
@@ -137,7 +137,7 @@ class RedisListings(RedisInspect):
             encode_spec(int(spec)) for name, spec in zip(names[::2], names[1::2], strict=True) if name.startswith(start)
         }
 
-    def _stored(
+    def _read_records(
         self, tasks: Sequence[tuple[str, str]], maximum: int | None = None, search_text: bytes | None = None
     ) -> list[Record | None]:
         """Return the records of (queue, id) pairs. With ``maximum``, read only that many leading bytes of each.
@@ -217,7 +217,7 @@ class RedisListings(RedisInspect):
         heads = [flow.head(first) for flow, first in zip(flows, replies[len(codes) :], strict=True)]
         head_ids = [head for head in heads if head]
         head_records = dict(
-            zip(head_ids, self._stored([(queue, head.decode()) for head in head_ids], HEADER_BYTES), strict=True)
+            zip(head_ids, self._read_records([(queue, head.decode()) for head in head_ids], HEADER_BYTES), strict=True)
         )
         for code, flow, waiting, head, text in zip(codes, flows, replies, heads, encoded_states, strict=False):
             if not waiting and text is None:

@@ -40,12 +40,12 @@ class RedisEmptying(RedisFinding):
             matching = [
                 task_id
                 for task_id, record in zip(
-                    ids, self._stored([(queue, candidate_id) for candidate_id in ids], HEADER_BYTES), strict=True
+                    ids, self._read_records([(queue, candidate_id) for candidate_id in ids], HEADER_BYTES), strict=True
                 )
                 if record is not None
                 and number(record.head[0][2:10]) <= last
                 and record.visible_state(now) in WAITING
-                and partition in (None, record.texts.get(b"p", ""))
+                and partition in (None, record.strings.get(b"p", ""))
             ]
             cancelled += sum(state is not None for state in self.cancel(matching))
         return cancelled

@@ -15,7 +15,7 @@ def receipts(messages: Sequence[Message], reply: Sequence[bytes]) -> list[Receip
     """Return the receipts in a reply, or raise the error if the batch was rejected."""
     if not any(reply):
         return [Receipt(message.id, False) for message in messages]
-    if refused(reply):
+    if is_rejection(reply):
         raise _refusal(messages, reply)
     return [
         Receipt(holder.decode(), True) if holder else Receipt(message.id, False)
@@ -23,7 +23,7 @@ def receipts(messages: Sequence[Message], reply: Sequence[bytes]) -> list[Receip
     ]
 
 
-def refused(reply: Sequence[bytes]) -> bool:
+def is_rejection(reply: Sequence[bytes]) -> bool:
     """Return whether the reply means that nothing was stored."""
     return bool(reply) and reply[0][:1] == b"!"
 

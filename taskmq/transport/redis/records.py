@@ -87,7 +87,7 @@ def _kind(spec: int, priority: int) -> str:
     return f"{spec},{priority}"
 
 
-def packed(message: Message, function: bytes, prefix: str, now: int) -> bytes | None:
+def pack_enqueue(message: Message, function: bytes, prefix: str, now: int) -> bytes | None:
     """Return the complete RESP command that enqueues one plain message, or None if the message is not plain.
 
     Most arguments are the same for all tasks of a handler and are cached. Packing them each time would take longer than
@@ -181,7 +181,7 @@ def _special(message: Message, spec: int, string_fields: bytes, body: bytes) -> 
         f"{spec},{message.priority},x",
         message.id,
         _special_head(message, string_fields) + body,
-        ";".join(map(_moment, (message.run_after, message.expires, message.deadline))) + _origin(message.origin),
+        ";".join(map(_encode_time, (message.run_after, message.expires, message.deadline))) + _origin(message.origin),
         partition.code if partition else "",
         message.key or "",
         digest,
@@ -189,7 +189,7 @@ def _special(message: Message, spec: int, string_fields: bytes, body: bytes) -> 
     ]
 
 
-def _moment(time_option: Moment | None) -> str:
+def _encode_time(time_option: Moment | None) -> str:
     return "" if time_option is None else f"{'r' if time_option.relative else 'a'}{time_option.us}"
 
 
@@ -288,13 +288,13 @@ def _string_fields(line: bytes) -> Mapping[bytes, str]:
 class Record:
     """A parsed task record."""
 
-    __slots__ = ("body", "cold", "head", "outcome", "progress", "texts", "worker")
+    __slots__ = ("body", "cold", "head", "outcome", "progress", "strings", "worker")
 
     def __init__(self, record: bytes) -> None:
         head, cold, string_line, self.progress, self.outcome, self.body = record.split(b"\n", 5)
         *self.head, self.worker = head.decode().split(",", 6)
         self.cold = _number_fields(cold)
-        self.texts = _string_fields(string_line)
+        self.strings = _string_fields(string_line)
 
     @property
     def state(self) -> str:
@@ -309,7 +309,7 @@ class Record:
     @property
     def queue(self) -> str:
         """The name of the task's queue."""
-        return self.texts[b"q"]
+        return self.strings[b"q"]
 
     def number(self, position: int) -> int | None:
         """Return a number from the first line, or None if it is empty."""
@@ -336,7 +336,7 @@ class Record:
 
     def message(self, task_id: str, key_value: bytes | None, now: int) -> Message:
         """Return the message that recreates this task in another store. ``key_value`` is its idempotency record."""
-        cold, strings = self.cold, self.texts
+        cold, strings = self.cold, self.strings
         holder, digest, until = (key_value or b"\n\n").decode().split("\n")
         holds_key = holder == task_id
         return Message(
@@ -363,7 +363,7 @@ class Record:
     def info(self, task_id: str, log: bytes | None, aging_us: int, now: int, *, brief: bool = False) -> TaskInfo:
         """Return the task's ``TaskInfo``. ``brief`` omits the potentially large fields (see ``Line`` in base.py)."""
         from_body = envelope_fields(None if brief else self.body)
-        cold, strings = self.cold, self.texts
+        cold, strings = self.cold, self.strings
         started, worker = self.worker.split(",", 1)
         flags = int(self.head[5])
         running, ended = self.state == RUNNING, self.state in ENDED

@@ -132,8 +132,8 @@ class TaskScan:
             (maybe_ready, self._in_ready_list),
             (maybe_ready, self._in_aging_ready_list),
             (maybe_ready, self._in_partitions),
-            (TaskState.RUNNING in self._states, self._running),
-            (set_of_ended(self._states), self._ended),
+            (TaskState.RUNNING in self._states, self._scan_running),
+            (set_of_ended(self._states), self._scan_finished),
             (waits, self._due_later),
         ]
         for part in range(self._start.part, len(parts)):
@@ -146,10 +146,10 @@ class TaskScan:
 
     def _due_soon(self, start: ScanCursor | None) -> Iterator[Entry[ScanCursor]]:
         """Scan tasks that are due soon, including waiting workflow steps, whose due time is unknown."""
-        return self._merged([*self._due(low=UNKNOWN), *self._due(high=self._start.began + SOON)], start)
+        return self._merge([*self._due(low=UNKNOWN), *self._due(high=self._start.began + SOON)], start)
 
     def _due_later(self, start: ScanCursor | None) -> Iterator[Entry[ScanCursor]]:
-        return self._merged(self._due(low=self._start.began + SOON + 1, high=UNKNOWN - 1), start)
+        return self._merge(self._due(low=self._start.began + SOON + 1, high=UNKNOWN - 1), start)
 
     def _due(self, **scores: int) -> list[_Range]:
         """Return the ranges of delayed and retrying tasks."""
@@ -170,10 +170,10 @@ class TaskScan:
             for queue, key in self._lines(aging=False)
             for rank in queue.ranks
         ]
-        return self._merged(ranges, start)
+        return self._merge(ranges, start)
 
     def _in_aging_ready_list(self, start: ScanCursor | None) -> Iterator[Entry[ScanCursor]]:
-        return self._merged([_Range(queue.name, key) for queue, key in self._lines(aging=True)], start)
+        return self._merge([_Range(queue.name, key) for queue, key in self._lines(aging=True)], start)
 
     def _lines(self, *, aging: bool) -> Iterator[tuple[_Queue, bytes]]:
         for queue in self._queues:
@@ -187,25 +187,25 @@ class TaskScan:
                 sets = ((queue.name, code.decode(), queue.keys.partition(queue.name, code)) for code in codes)
                 yield from self._one_by_one(sets, start)
 
-    def _running(self, start: ScanCursor | None) -> Iterator[Entry[ScanCursor]]:
+    def _scan_running(self, start: ScanCursor | None) -> Iterator[Entry[ScanCursor]]:
         """Scan running tasks by earliest lease expiry, because renewals move them forward during the scan."""
         ranges = [_Range(queue.name, queue.set("leases")) for queue in self._queues]
-        return self._merged(ranges, start, CLAIM + SPEC, backwards=False)
+        return self._merge(ranges, start, CLAIM + SPEC, backwards=False)
 
-    def _ended(self, start: ScanCursor | None) -> Iterator[Entry[ScanCursor]]:
+    def _scan_finished(self, start: ScanCursor | None) -> Iterator[Entry[ScanCursor]]:
         """Scan finished tasks, latest first. The finish time is derived from the default retention periods."""
         if set_of_ended(self._states) == "dead":
-            return self._merged([_Range(queue.name, queue.set("dead")) for queue in self._queues], start, 0)
+            return self._merge([_Range(queue.name, queue.set("dead")) for queue in self._queues], start, 0)
         edge = self._start.began + DEFAULT_RETENTION_OK
         ranges = []
         for queue in self._queues:
             ranges.append(_Range(queue.name, queue.set("done"), high=edge, less=DEFAULT_RETENTION_OK))
             ranges.append(_Range(queue.name, queue.set("done"), low=edge + 1, less=DEFAULT_RETENTION_BAD))
-        return self._merged(ranges, start, 0)
+        return self._merge(ranges, start, 0)
 
     # ── ranges of sets ──
 
-    def _merged(
+    def _merge(
         self, ranges: Sequence[_Range], start: ScanCursor | None, begins: int = SPEC, *, backwards: bool = True
     ) -> Iterator[Entry[ScanCursor]]:
         """Merge several ranges. ``begins`` is the offset of the spec, or of the id, in a member."""
@@ -214,7 +214,7 @@ class TaskScan:
             edge = (score_range.high, b"\xff") if backwards else (score_range.low, b"")
             position = edge if start is None else (start.at + score_range.less, start.member.encode())
             begun.append((score_range, min(edge, position) if backwards else max(edge, position)))
-        streams = map(_placed, ranges, self._members(begun, backwards=backwards))
+        streams = map(_with_positions, ranges, self._members(begun, backwards=backwards))
         for at, member, queue in merge(*streams, reverse=backwards):
             yield ScanCursor(self._start.began, self._part, at, member.decode()), queue, member[begins:]
 
@@ -273,6 +273,6 @@ class TaskScan:
                 yield entry
 
 
-def _placed(score_range: _Range, range_members: Iterator[Member]) -> Iterator[tuple[int, bytes, str]]:
+def _with_positions(score_range: _Range, range_members: Iterator[Member]) -> Iterator[tuple[int, bytes, str]]:
     """Return members with their positions in the part."""
     return ((score - score_range.less, member, score_range.queue) for score, member in range_members)

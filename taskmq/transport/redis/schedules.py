@@ -10,7 +10,7 @@ from taskmq.transport.redis.client.pipeline import Command
 from taskmq.transport.redis.inspect import RedisInspect
 from taskmq.transport.scheduling import DueSchedules, LookForDue, ScheduleRow
 
-Found = tuple[str, ScheduleRow]
+LocatedSchedule = tuple[str, ScheduleRow]
 """A schedule, and the home in which it was found."""
 
 
@@ -71,7 +71,7 @@ class RedisSchedules(RedisInspect):
             located_rows += [(home, _row(*text)) for text in encoded_rows if None not in text]
         return self._locate_schedules(located_rows)
 
-    def _locate_schedules(self, located_rows: list[Found]) -> list[ScheduleRow]:
+    def _locate_schedules(self, located_rows: list[LocatedSchedule]) -> list[ScheduleRow]:
         """Return the rows of the schedules found. The cluster store also resolves moves here."""
         return [row for _, row in located_rows]
 

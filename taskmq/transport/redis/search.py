@@ -33,7 +33,7 @@ class RedisFinding(RedisTagIndex):
         queues = self.queue_names() if params.queue is None else [params.queue]
         scans = params.after is not None and params.after.startswith("[")
         if not scans and params.tag is not None and self._uses_index(queues, params, params.tag):
-            return self._first_matches(self._tagged(queues, params.tag, params.after), params, now, params.look)
+            return self._first_matches(self._tagged_tasks(queues, params.tag, params.after), params, now, params.look)
         if scans or (params.after is None and params.look is not None and self._how_many(queues, params) > params.look):
             start = decode_cursor(params.after, ScanCursor) or ScanCursor(now)
             return self._page(TaskScan(self, queues, params, start).entries(), partial(_fits, params, now), params, now)
@@ -66,13 +66,13 @@ class RedisFinding(RedisTagIndex):
         matches: list[tuple[str, str]] = []
         chunk, last = min(params.limit + 1, PAGE_SIZE), None
         while len(matches) <= params.limit and (tasks := list(islice(bounded, chunk))):
-            stored = self._stored(tasks, HEADER_BYTES if text is None else None, text)
+            stored = self._read_records(tasks, HEADER_BYTES if text is None else None, text)
             matches += [
                 task for task, record in zip(tasks, stored, strict=True) if record and _fits(params, now, record)
             ]
             chunk, last = PAGE_SIZE, tasks[-1][1]
         page_tasks = matches[: params.limit]
-        infos = self._infos([task_id for _, task_id in page_tasks], self._stored(page_tasks), now)
+        infos = self._infos([task_id for _, task_id in page_tasks], self._read_records(page_tasks), now)
         after = page_tasks[-1][1] if len(matches) > params.limit else last if next(candidates, None) else None
         return Found(tasks=[info for info in infos if info is not None], cursor=after)
 
@@ -122,7 +122,7 @@ class RedisFinding(RedisTagIndex):
 
 
 def _fits(params: Find, now: int, record: Record) -> bool:
-    strings = record.texts
+    strings = record.strings
     return (
         (params.queue is None or record.queue == params.queue)
         and (not params.states or record.visible_state(now) in params.states)

@@ -65,7 +65,8 @@ def publish_staged(
         delete_staged()
     if reply[0] == b"!staged":
         raise TransportUnavailable(
-            f"{runner.settings.shown} lost a part of the batch before it was complete, by a failover, a restart or "
+            f"{runner.settings.redacted_url} lost a part of the batch before it was complete, "
+            "by a failover, a restart or "
             "eviction; nothing was stored, try again"
         )
     return reply

@@ -35,17 +35,17 @@ class RedisTagIndex(RedisListings):
     def _count_tagged(self, queues: Sequence[str], tag: str) -> int | None:
         """Return the number of index entries for a tag, or None if the index may lack tasks of these queues."""
         homes, start = [*{self._home(queue) for queue in queues}], msgspec.json.encode(tag)
-        if tag == aborted.TAG or self._unindexed(homes):
+        if tag == aborted.TAG or self._unindexed_homes(homes):
             return None
         counts = [("ZLEXCOUNT", self._at(home).tagged, b"[" + start, b"(" + start + b"\xff") for home in homes]
         return int(sum(self._commands(counts)))
 
-    def _unindexed(self, homes: Sequence[str]) -> list[str]:
+    def _unindexed_homes(self, homes: Sequence[str]) -> list[str]:
         """Return the homes in which an older release has stored a task since the last rebuild."""
         seqs = self._commands([("GET", self._at(home).seq) for home in homes])
         return [home for home, seq in zip(homes, seqs, strict=True) if seq is not None and seq[:1] != b"0"]
 
-    def _tagged(self, queues: Sequence[str], tag: str, before: str | None) -> Iterator[tuple[str, str]]:
+    def _tagged_tasks(self, queues: Sequence[str], tag: str, before: str | None) -> Iterator[tuple[str, str]]:
         """Yield the home and id of each task with a tag, by descending id, starting below ``before``."""
         homes, start = [*{self._home(queue) for queue in queues}], msgspec.json.encode(tag)
 
@@ -68,7 +68,7 @@ class RedisTagIndex(RedisListings):
 
     def has_complete_tag_index(self) -> bool:
         """Return whether the index has all tasks of all queues."""
-        return not self._unindexed(self._homes())
+        return not self._unindexed_homes(self._homes())
 
     def rebuild_tag_index(self) -> bool:
         """Index the tasks that older releases have stored, and remove the entries of the tasks that they have deleted.

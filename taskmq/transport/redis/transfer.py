@@ -14,7 +14,7 @@ from taskmq.transport.redis.scan import WAITING
 from taskmq.transport.redis.search import RedisFinding
 from taskmq.transport.transfer import BATCH, MOVED, MOVED_ERROR
 
-_GONE = msgspec.json.encode({"reason": MOVED, "error": MOVED_ERROR})[1:-1]
+_MOVED_OUTCOME = msgspec.json.encode({"reason": MOVED, "error": MOVED_ERROR})[1:-1]
 
 
 class RedisMoving(RedisFinding):
@@ -44,10 +44,10 @@ class RedisMoving(RedisFinding):
             for i, record in records_by_id.items()
             if record.state != records.RUNNING and record.state not in records.ENDED
         }
-        keyed = [(i, record.texts[b"k"]) for i, record in records_by_id.items() if b"k" in record.texts]
+        keyed = [(i, record.strings[b"k"]) for i, record in records_by_id.items() if b"k" in record.strings]
         key_values = self._commands([("GET", at.key(queue, key)) for _, key in keyed])
         holders = {i: text for (i, _), text in zip(keyed, key_values, strict=True)}
         return [record.message(i, holders.get(i), now) for i, record in records_by_id.items()]
 
     def let_go(self, task_ids: Sequence[str]) -> int:
-        return sum(map(int, self._each_home(CANCEL, (_GONE,), task_ids, 0))) if task_ids else 0
+        return sum(map(int, self._each_home(CANCEL, (_MOVED_OUTCOME,), task_ids, 0))) if task_ids else 0

@@ -66,7 +66,7 @@ from taskmq.transport.redis.client.scripts import ScriptCall, script
 from taskmq.transport.redis.inspect import CONFIGURE, WORKER
 from taskmq.transport.redis.keys import WORKERS, lock_home
 from taskmq.transport.redis.purge import RedisEmptying
-from taskmq.transport.redis.receipts import receipts, refused
+from taskmq.transport.redis.receipts import is_rejection, receipts
 from taskmq.transport.redis.schedules import RedisSchedules, schedule_args
 from taskmq.transport.redis.transfer import RedisMoving
 from taskmq.transport.redis.wakeup import Wakeup
@@ -157,7 +157,7 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisMovi
         if len(call.request) != 1 or not isinstance(runner, OnServer):
             return False
         now = 0 if self._clock is None else self._clock.now()
-        command = records.packed(message, PUBLISH.function, self._prefix, now)
+        command = records.pack_enqueue(message, PUBLISH.function, self._prefix, now)
         reply = None if command is None else runner.packed(command)
         if type(reply) is not list:
             return False
@@ -170,7 +170,7 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisMovi
         if len(together) > PUBLISH_BATCH or staging.needs_staging(together):
             return False
         reply = self._run(PUBLISH, *records.batch(together), home="")
-        if refused(reply):
+        if is_rejection(reply):
             return False
         remaining_receipts = receipts(together, reply)
         for call in calls:
@@ -180,18 +180,18 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisMovi
 
     def reserve(self, params: Reserve) -> Reserved:
         """Claim the next tasks by the claim rule."""
-        return self._reserved(params, self._run(RESERVE, *self._reserve_args(params), home=""))
+        return self._read_claim(params, self._run(RESERVE, *self._reserve_args(params), home=""))
 
-    def _reserved(self, params: Reserve, reply: Sequence[bytes]) -> Reserved:
+    def _read_claim(self, params: Reserve, reply: Sequence[bytes]) -> Reserved:
         """Decode a claim's reply, repeating the claim if the server does not know the digest of its queues."""
         if reply[0] == b"?":
             self._subscribe(params.queues)
             reply = self._run(RESERVE, *self._reserve_args(params), home="")
             if reply[0] == b"?":
                 reply = self._run(RESERVE, *self._claim_args(params, params.limit), *params.queues, home="")
-        return self._bounded(params, reserved(reply))
+        return self._adapt_claim_limit(params, decode_claim(reply))
 
-    def _bounded(self, params: Reserve, claimed: Reserved) -> Reserved:
+    def _adapt_claim_limit(self, params: Reserve, claimed: Reserved) -> Reserved:
         """Size the next claim by this one's tasks, and set ``more`` if this one was cut short."""
         count, limit = len(claimed.deliveries), self._claim_limit
         if count:
@@ -245,12 +245,12 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisMovi
         """Settle deliveries in order."""
         if not params.items:
             return []
-        return self._settled(params.items, self._run(SETTLE, *records.settlements(params.items), home=""))
+        return self._read_settle(params.items, self._run(SETTLE, *records.settlements(params.items), home=""))
 
-    def _settled(self, items: Sequence[Settlement], reply: bytes) -> list[bool]:
+    def _read_settle(self, items: Sequence[Settlement], reply: bytes) -> list[bool]:
         if len(reply) > len(items):
             self._open_rest(items)
-        return accepted(reply[: len(items)])
+        return decode_settle(reply[: len(items)])
 
     def settle_and_reserve(self, settle: Settle, reserve: Reserve) -> tuple[list[bool], Reserved]:
         """Settle and then claim in one round trip."""
@@ -262,14 +262,14 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisMovi
                 self._call(RESERVE, *self._reserve_args(reserve), home=""),
             ]
         )
-        return self._settled(settle.items, settled), self._reserved(reserve, claimed)
+        return self._read_settle(settle.items, settled), self._read_claim(reserve, claimed)
 
     def extend(self, params: Extend) -> list[Renewed]:
         """Renew leases and mark started tasks."""
         if not params.items:
             return []
         args = [arg for item in params.items for arg in renewal(item)]
-        return [renewed(reply) for reply in self._run(EXTEND, *args, home="", idempotent=True)]
+        return [decode_renewal(reply) for reply in self._run(EXTEND, *args, home="", idempotent=True)]
 
     # ── housekeeping ──
 
@@ -417,7 +417,7 @@ def _is_written(write: WriteSchedule, reply: Any) -> bool:
     return True
 
 
-def reserved(reply: Sequence[bytes]) -> Reserved:
+def decode_claim(reply: Sequence[bytes]) -> Reserved:
     """Decode the reply of a claim."""
     has_more, due = reply[0] == b"1", int(reply[1]) if reply[1] else None
     if len(reply) == 2:
@@ -430,7 +430,7 @@ def reserved(reply: Sequence[bytes]) -> Reserved:
     return Reserved(deliveries=records.deliveries(reply[at + 1 :], leases), more=has_more, next_due=due)
 
 
-def accepted(reply: bytes) -> list[bool]:
+def decode_settle(reply: bytes) -> list[bool]:
     """Decode the reply of a settle."""
     return [letter == 49 for letter in reply]
 
@@ -442,7 +442,7 @@ def renewal(item: Renewal) -> tuple[str, str, bytes]:
     return delivery.id, f"{delivery.epoch},{delivery.lease},{int(item.started)}", progress
 
 
-def renewed(reply: bytes) -> Renewed:
+def decode_renewal(reply: bytes) -> Renewed:
     """Decode the reply of one lease renewal."""
     until, _, cancel = reply.partition(b",")
     return Renewed(int(until), cancel == b"1") if until else Renewed(None)

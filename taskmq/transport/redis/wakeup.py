@@ -53,7 +53,7 @@ class Wakeup:
         self._mutex = threading.Lock()
         self._wakes = 0
         self._waiting = 0
-        self._own = self._start + b"*" + uuid.uuid4().hex.encode()
+        self._private_list = self._start + b"*" + uuid.uuid4().hex.encode()
 
     def list_of(self, queue: str) -> bytes:
         """Return the key of the list that wakes a queue's workers."""
@@ -80,7 +80,7 @@ class Wakeup:
                 if self._wakes != wakes or deadline <= time.monotonic() or self._runner.closed:
                     return False
                 block_seconds = max(MIN_BLOCK_TIMEOUT, block_seconds)
-                lists = lists or [self._own, *map(self.list_of, params.queues)]
+                lists = lists or [self._private_list, *map(self.list_of, params.queues)]
                 began = time.monotonic()
                 token = self._runner.block(("BLPOP", *lists, f"{block_seconds:.3f}"), block_seconds)
                 if self._wakes != wakes or self._runner.closed:
@@ -100,6 +100,8 @@ class Wakeup:
             waiting = self._waiting
         if waiting:
             try:
-                self._runner.commands([("RPUSH", self._own, *["1"] * waiting), ("PEXPIRE", self._own, 2000)])
+                self._runner.commands(
+                    [("RPUSH", self._private_list, *["1"] * waiting), ("PEXPIRE", self._private_list, 2000)]
+                )
             except (OutcomeUnknown, TransportUnavailable):
                 pass  # the waiting connections are lost too, which ends their waits

@@ -87,7 +87,7 @@ class Watching:
 
 
 def _query(server: Server, connection: Any, *command: Any) -> Any:
-    (reply,) = exchange(server.settings.shown, connection, [command])
+    (reply,) = exchange(server.settings.redacted_url, connection, [command])
     if isinstance(reply, Exception):
         raise server.error(reply)
     return reply

@@ -32,7 +32,7 @@ COMPLETING = 2
 # expressions that SHORTLIST_INDEXES use on PostgreSQL
 URGENT = f"state={READY} AND s1<{MAX_PRIORITY}"
 """The condition for a ready task above priority 0 in a strict queue."""
-MOMENT = "least(due_at, expires_at)"
+NEXT_TIMER = "least(due_at, expires_at)"
 """When a waiting task becomes due or expires."""
 BLOCK_END = "(blocked_until+0)"
 """When a partition's block ends. The ``+0`` stops single-queue statements from using this index."""

@@ -73,7 +73,7 @@ def _mysql(url: str) -> Callable[[], Any]:
     settings = Settings(url)
 
     def transactional() -> Any:
-        connection = connect(settings, settings.answer)
+        connection = connect(settings, settings.read_timeout)
         connection.autocommit(False)
         return connection
 

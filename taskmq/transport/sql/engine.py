@@ -27,7 +27,7 @@ from taskmq.transport.server_store import Keyed
 from taskmq.transport.sql.fast_session import Notice
 from taskmq.transport.sql.rows import (
     Due,
-    Found,
+    QueueRanking,
     RateRow,
     Row,
 )
@@ -230,7 +230,7 @@ class Engine(Protocol):
         """Run ``work`` on committed data. ``long`` marks work that may be slow."""
         ...
 
-    def rank_queues(self, queues: Sequence[str], maximum: int, now: int, *, accepts_all_tasks: bool) -> Found:
+    def rank_queues(self, queues: Sequence[str], maximum: int, now: int, *, accepts_all_tasks: bool) -> QueueRanking:
         """Rank a large set of queues and return the first ``maximum`` in serving order.
 
         ``accepts_all_tasks`` means that the claim accepts every task. If ``maximum`` queues have work, anything due

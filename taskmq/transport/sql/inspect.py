@@ -84,7 +84,7 @@ class SqlInspect(SqlCheckpoints):
 
     def waiting(self, queues: Sequence[str], batch: int = BATCH) -> Iterator[Sequence[Message]]:
         after = 0
-        while rows := self._engine.read(partial(_waiting, list(queues), after, batch), long=True):
+        while rows := self._engine.read(partial(_read_waiting, list(queues), after, batch), long=True):
             now, after = self._clock.now(), rows[-1]["seq"]
             yield [transfer.message(row, now) for row in rows]
 
@@ -220,7 +220,7 @@ def _in_wait(queue: str, partition: str | None, until: int, queries: Queries) ->
     return queries.in_wait(queue, partition, until)
 
 
-def _waiting(queues: Sequence[str], after: int, limit: int, queries: Queries) -> list[Row]:
+def _read_waiting(queues: Sequence[str], after: int, limit: int, queries: Queries) -> list[Row]:
     return queries.waiting(queues, after, limit)
 
 

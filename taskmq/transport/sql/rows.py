@@ -360,7 +360,7 @@ class Due(NamedTuple):
     """The queue after which the next scan continues, or an empty string if this scan reached the end."""
 
 
-class Found(NamedTuple):
+class QueueRanking(NamedTuple):
     """The ranking of a large set of queues.
 
     * ``first``: the requested number of queues in serving order, for a claim that accepts every task.

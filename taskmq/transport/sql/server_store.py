@@ -53,12 +53,12 @@ from taskmq.transport.sql.fast_session import Promise
 from taskmq.transport.sql.inspect import SqlInspect
 from taskmq.transport.sql.operations import control, leases, quotas
 from taskmq.transport.sql.operations.queue_state import QueueState, locked_queues
-from taskmq.transport.sql.operations.reserve import divided, reserve
+from taskmq.transport.sql.operations.reserve import divide_claim, reserve
 from taskmq.transport.sql.operations.settle import Endings
 from taskmq.transport.sql.operations.workflows import count_again, promote_opened
 from taskmq.transport.sql.rows import DeadLetter, Position, Renewal, TaskRow, TaskUpdate
 from taskmq.transport.sql.session import Session
-from taskmq.transport.sql.statements.due import PLACES
+from taskmq.transport.sql.statements.due import DUE_NAMESPACES
 
 LOST = Refusal("lost")
 Answers = tuple[list[list[StepResult]], list[Promise[Reserved]]]
@@ -83,7 +83,7 @@ class SqlServing(SqlInspect):
 
     def due_places(self) -> set[str]:
         namespaces: set[str] = set()
-        for kind in PLACES:
+        for kind in DUE_NAMESPACES:
             with suppress(ConfigError):  # an older database without this table
                 namespaces.update(
                     self._engine.read(lambda queries, kind=kind: queries.due_places(kind, self._clock.now()))  # type: ignore[misc]
@@ -184,7 +184,7 @@ def _may_log(step: Step) -> bool:
     return isinstance(step, Forfeit) or (isinstance(step, End) and not isinstance(step.outcome, Ack))
 
 
-def _reserved(task: TaskRow) -> bool:
+def _is_only_reserved(task: TaskRow) -> bool:
     """Return whether the task is only reserved, so that no start is recorded or assumed."""
     return not task.started and (task.batch or 0) < 0
 
@@ -214,7 +214,7 @@ class _Steps:
         self._session.prefetch_time()
         locations = self._session.unfinished(sorted({step.task_id for _, steps in calls for step in steps}))
         rows = self._session.tasks_by_seq(sorted(seq for seq, _ in locations.values()), lock=True)
-        leased_tasks = self._held(rows, {owner for owner, _ in calls})
+        leased_tasks = self._index_leased(rows, {owner for owner, _ in calls})
         self._now = self._session.now()
         if any(row.run_lane is not None or self._too_late(row) for row in leased_tasks):
             raise _Conflict
@@ -255,14 +255,14 @@ class _Steps:
             return [reserve(self._session, claim, queue_states, self._now, quota=quota) for claim in claims]
         shares = [(claim.worker, claim.limit) for claim in claims]
         combined = replace(claims[0], limit=sum(limit for _, limit in shares))
-        return divided(reserve(self._session, combined, queue_states, self._now, shares, quota), shares)
+        return divide_claim(reserve(self._session, combined, queue_states, self._now, shares, quota), shares)
 
     def _do(
         self, calls: Sequence[NamespaceSteps], seqs: Sequence[int], queue_states: dict[str, QueueState]
     ) -> list[list[StepResult]]:
         if not seqs:
             return [[LOST for _ in steps] for _, steps in calls]
-        leased_tasks = self._held(self._session.tasks_by_seq(seqs, lock=True), {owner for owner, _ in calls})
+        leased_tasks = self._index_leased(self._session.tasks_by_seq(seqs, lock=True), {owner for owner, _ in calls})
         endings = Endings(self._session, self._now, queue_states.values())
         endings.load(leased_tasks)
         if any(map(_may_log, (step for _, steps in calls for step in steps))):
@@ -277,7 +277,7 @@ class _Steps:
             queue_state.release_missed_slots()
         return results
 
-    def _held(self, rows: Sequence[TaskRow], owners: Collection[str]) -> list[TaskRow]:
+    def _index_leased(self, rows: Sequence[TaskRow], owners: Collection[str]) -> list[TaskRow]:
         """Return the running tasks that these sessions hold, and index them by owner."""
         leased_tasks = [row for row in rows if row.state == RUNNING and row.worker in owners]
         self._tasks = {(row.worker, row.id, row.epoch): row for row in leased_tasks}
@@ -301,7 +301,7 @@ class _Steps:
         if isinstance(step, End):
             return self._end(endings, task, step)
         if isinstance(step, HandBack):
-            return self._hand_back(endings, task) if _reserved(task) else LOST
+            return self._hand_back(endings, task) if _is_only_reserved(task) else LOST
         return self._forfeit(endings, task)
 
     def _begin(self, endings: Endings, task: TaskRow, step: Begin) -> StepResult:
@@ -343,7 +343,7 @@ class _Steps:
         return Ended(ENDED.get(task.state, TaskState.QUEUED))
 
     def _forfeit(self, endings: Endings, task: TaskRow) -> StepResult:
-        if _reserved(task):
+        if _is_only_reserved(task):
             return self._hand_back(endings, task)
         task.due_at = self._now
         leases.lose(endings, task, {task.seq}, self._now)
@@ -377,7 +377,7 @@ def _keep(session: Session, owner: str, items: Sequence[Keep], reserve: int, lon
             continue
         until = _kept_until(task, now, item, reserve, longest)
         progress = None if item.progress is None else _text(item.progress)
-        exceeded_limit = _over(task, now, item.timeout)
+        exceeded_limit = _exceeded_limit(task, now, item.timeout)
         if exceeded_limit is None:
             renewals[task.seq] = Renewal(task.seq, until, bool(task.started), progress)
         results.append(Kept(until, bool(task.started), bool(task.cancel_requested), exceeded_limit))
@@ -396,12 +396,12 @@ def _text(progress: Progress) -> str:
 
 
 def _kept_until(task: TaskRow, now: int, item: Keep, reserve: int, longest: int) -> int:
-    if _reserved(task):
+    if _is_only_reserved(task):
         return min(now + reserve, longest - (task.batch or 0))
     return _lease_end(task, now, item.lease, item.timeout)
 
 
-def _over(task: TaskRow, now: int, timeout: int | None) -> Literal["timeout", "deadline"] | None:
+def _exceeded_limit(task: TaskRow, now: int, timeout: int | None) -> Literal["timeout", "deadline"] | None:
     if not task.started:
         return None
     if task.deadline_at is not None and task.deadline_at <= now:
@@ -419,7 +419,7 @@ def _withdraw(session: Session, task_ids: Sequence[str]) -> dict[str, TaskState]
         return states
     with locked_queues(session, {queue for _, queue in locations.values()}) as queue_states:
         rows = session.tasks_by_seq([seq for seq, _ in locations.values()], lock=True)
-        reserved = [row for row in rows if row.state == RUNNING and _reserved(row)]
+        reserved = [row for row in rows if row.state == RUNNING and _is_only_reserved(row)]
         endings = Endings(session, session.now(), queue_states.values())
         endings.load(reserved)
         for row in reserved:

@@ -43,7 +43,7 @@ from taskmq.transport.sql.fast_session import Notice, Promise
 from taskmq.transport.sql.inspect import SqlInspect, task_info
 from taskmq.transport.sql.operations import control, leases, workflows
 from taskmq.transport.sql.operations.fast_path import FastPath
-from taskmq.transport.sql.operations.many_queues import ExtraQueues, opening
+from taskmq.transport.sql.operations.many_queues import ExtraQueues, select_queues_to_lock
 from taskmq.transport.sql.operations.publish import REJECTIONS, publish
 from taskmq.transport.sql.operations.publish_in_transaction import publish_in_caller_transaction
 from taskmq.transport.sql.operations.queue_state import locked_queues
@@ -66,7 +66,7 @@ class Writer(Protocol):
     def __call__(self, work: Callable[[Session], T]) -> T: ...
 
 
-def _nothing() -> Reserved:
+def _empty_claim() -> Reserved:
     return Reserved(deliveries=[])
 
 
@@ -199,7 +199,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
                 self._settle_and_claim(items, None, write)[0],
                 (),
             )  # finished steps may release tasks in any queue
-        selection = opening(self._engine, claim, _queues(items), self._clock.now(), self._spare.queues)
+        selection = select_queues_to_lock(self._engine, claim, _queues(items), self._clock.now(), self._spare.queues)
         settled, reserved = self._settle_and_claim(items, selection.claim, write, selection.unopened)
         self._spare.learn(selection, reserved)
         return results or settled, selection.reserved(reserved)
@@ -248,7 +248,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
             served = {name: state.row.served for name, state in queue_states.items()}
             opened = Opened()
             results = settle(session, items, queue_states, now, opened) if items else []
-            reserved = _nothing if claim is None else reserve(session, claim, queue_states, now, unopened=unopened)
+            reserved = _empty_claim if claim is None else reserve(session, claim, queue_states, now, unopened=unopened)
             self._rated.update(name for name, state in queue_states.items() if state.row.limited == RATED)
         if self._engine.fast:
             for name, state in queue_states.items():
@@ -290,7 +290,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
         return self._engine.read(lambda queries: queries.stages(workflow))
 
     def open_steps(self, workflow: str) -> bool:
-        opened = self._opening(partial(workflows.open_left, workflow=workflow))
+        opened = self._run_and_open(partial(workflows.open_left, workflow=workflow))
         if opened.queues:
             self._engine.signal(opened.queues)
         return bool(opened.more)
@@ -305,15 +305,17 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
         return self._engine.read(lambda queries: queries.stages_between(workflow, first, last))
 
     def unblock_stages(self, workflow: str, firsts: Sequence[int]) -> None:
-        self._release_remaining_steps(self._opening(partial(workflows.unblock, workflow=workflow, firsts=firsts)))
+        self._release_remaining_steps(self._run_and_open(partial(workflows.unblock, workflow=workflow, firsts=firsts)))
 
     def wake_root(self, workflow: str) -> None:
-        self._release_remaining_steps(self._opening(partial(workflows.open_left, workflow=workflow, wake_root=True)))
+        self._release_remaining_steps(
+            self._run_and_open(partial(workflows.open_left, workflow=workflow, wake_root=True))
+        )
 
     def check_workflow_in(self, workflow: str, delay: int) -> None:
         self._engine.write(lambda session: session.advance_review(workflow, session.now() + delay))
 
-    def _opening(self, operation: Callable[..., None]) -> Opened:
+    def _run_and_open(self, operation: Callable[..., None]) -> Opened:
         """Run an operation that opens steps in a separate transaction, and return what it has opened."""
 
         def work(session: Session) -> Opened:

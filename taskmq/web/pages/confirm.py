@@ -10,7 +10,7 @@ from taskmq.web.http import Refused
 from taskmq.web.pages.task import find
 
 
-class Question(NamedTuple):
+class Confirmation(NamedTuple):
     """A confirmation. ``button`` is the button's label, and ``happens`` lists the consequences."""
 
     title: str
@@ -29,7 +29,7 @@ def confirm(context: PageContext, action: str) -> Page:
             "Running steps are asked to stop but may finish first.",
         )
         title = f"Cancel workflow {short_id(find(context, parameters.get('task', '')).id)}"
-        confirmation, section = Question(title, "Cancel workflow", happens), "/workflows"
+        confirmation, section = Confirmation(title, "Cancel workflow", happens), "/workflows"
     elif action == "skip_head":
         confirmation, parameters["task"] = _head(context, parameters.get("queue", ""), parameters.get("code", ""))
         section = "/partitions"
@@ -43,13 +43,13 @@ def confirm(context: PageContext, action: str) -> Page:
 def confirm_cancellation(context: PageContext, task_ids: list[str], back: str) -> Page:
     """Ask for confirmation before cancelling the selected tasks."""
     happens = ("Waiting tasks will not start.", "Running tasks are asked to stop. Finished ones are not changed.")
-    confirmation = Question(f"Cancel {count(len(task_ids), 'task')}", "Cancel tasks", happens)
+    confirmation = Confirmation(f"Cancel {count(len(task_ids), 'task')}", "Cancel tasks", happens)
     fields = {"do": "cancel", "confirmed": "yes", **{f"task_{task_id}": "on" for task_id in task_ids}}
     return _page(context, confirmation, "selected", back, fields, "/tasks")
 
 
 def _page(
-    context: PageContext, confirmation: Question, action: str, back: str, on: dict[str, str], section: str
+    context: PageContext, confirmation: Confirmation, action: str, back: str, on: dict[str, str], section: str
 ) -> Page:
     variables = {
         "question": confirmation,
@@ -61,17 +61,17 @@ def _page(
     return Page("confirm.html", confirmation.title, variables, section)
 
 
-def _task(context: PageContext, action: str, task_id: str) -> Question:
+def _task(context: PageContext, action: str, task_id: str) -> Confirmation:
     task = find(context, task_id)
     subject = f"{task.handler} {short_id(task.id)}"
     if action == "delete_task":
         warning = "The arguments, result and attempts are deleted permanently."
-        return Question(f"Delete the record of {subject}", "Delete record", (warning, "Its key can be used again."))
+        return Confirmation(f"Delete the record of {subject}", "Delete record", (warning, "Its key can be used again."))
     runs = "If it is running, its handler is asked to stop but may finish first."
-    return Question(f"Cancel {subject}", "Cancel task", ("The task will not start.", runs))
+    return Confirmation(f"Cancel {subject}", "Cancel task", ("The task will not start.", runs))
 
 
-def _head(context: PageContext, queue: str, code: str) -> tuple[Question, str]:
+def _head(context: PageContext, queue: str, code: str) -> tuple[Confirmation, str]:
     partition = next(iter(context.store.partitions(context.queue(queue).name, [code])), None)
     if partition is None or partition.head is None:
         raise Refused(404, f"there is no longer a task at the head of {code or 'this partition'}")
@@ -80,15 +80,15 @@ def _head(context: PageContext, queue: str, code: str) -> tuple[Question, str]:
         "The task is listed under Failures and does not run unless it is retried.",
         f"{count(partition.waiting, 'task')} of {code} can start, the first one immediately.",
     )
-    return Question(f"Skip {head.handler} {short_id(head.id)}", "Skip task", happens), head.id
+    return Confirmation(f"Skip {head.handler} {short_id(head.id)}", "Skip task", happens), head.id
 
 
-def _queue(context: PageContext, name: str) -> Question:
+def _queue(context: PageContext, name: str) -> Confirmation:
     queue = context.queue(name)
     unfinished_count = queue.ready + queue.scheduled + queue.retrying + queue.running
     if unfinished_count:
         raise Refused(409, f"{name} has {count(unfinished_count, 'unfinished task')}: cancel them or let them finish")
-    return Question(
+    return Confirmation(
         f"Delete queue {name}",
         "Delete queue",
         (f"Its settings, its history and {count(queue.dead, 'failed task')} are deleted permanently.",),

@@ -19,7 +19,7 @@ PACE = 50
 MAX_PACE = 10_000
 FIRST = 10
 """Number of tasks that are retried before the rest."""
-SHOWN = 100
+MAX_GROUPS = 100
 """Maximum number of groups on the page."""
 WHICH = ("queue", "handler", "error", "message", "until")
 
@@ -34,14 +34,14 @@ def failures(context: PageContext) -> Page:
         times.append((f"Since {clock(since, context.zone, context.now)}", since))
     summary = context.groups.get(context.snapshot, queue, since)
     variables = {
-        "groups": summary.groups[:SHOWN],
-        "more": max(0, len(summary.groups) - SHOWN),
+        "groups": summary.groups[:MAX_GROUPS],
+        "more": max(0, len(summary.groups) - MAX_GROUPS),
         "found": summary,
         "queue": queue,
         "names": [(stats.name, stats.name) for stats in context.snapshot.queues if stats.dead or stats.name == queue],
         "since": since,
         "times": times,
-        "bars": [_bars(group, context.now) for group in summary.groups[:SHOWN]],
+        "bars": [_bars(group, context.now) for group in summary.groups[:MAX_GROUPS]],
     }
     return Page("failures.html", "Failures", variables, "/failures")
 
@@ -60,7 +60,7 @@ def preview(context: PageContext, action_name: str) -> Page:
         raise Refused(404, f"there is no action {action_name}")
     selection = Selection.of(context.asked(*WHICH), context.now)
     queue = context.queue(selection.queue)
-    examples, tasks, about = _selected(context, selection, queue, action_name)
+    examples, tasks, about = _sample_selection(context, selection, queue, action_name)
     count_text = f"{'about ' if about else ''}{count(tasks, 'task')}"
     variables = {
         "what": action_name,
@@ -82,7 +82,7 @@ def preview(context: PageContext, action_name: str) -> Page:
     )
 
 
-def _selected(
+def _sample_selection(
     context: PageContext, selection: Selection, queue: QueueStats, action_name: str
 ) -> tuple[list[TaskInfo], int, bool]:
     """Return example tasks, the number of selected tasks, and whether that number is an estimate."""
@@ -145,7 +145,7 @@ def first(context: PageContext) -> Page:
     return Page("first.html", f"{good} of {len(tried)} succeeded, {failure_text}", variables, "/failures")
 
 
-def rest(context: PageContext, action_name: str) -> Page:
+def bulk_progress(context: PageContext, action_name: str) -> Page:
     """Show a bulk action's progress and the form for its next batch, which the page's script submits."""
     parameters = context.asked(*WHICH, "after", "pace", "sofar")
     action = BULK_ACTIONS.get(action_name)

@@ -27,7 +27,7 @@ def remedies(context: PageContext, task: TaskInfo, rules: Sequence[Reason]) -> l
     partition = context.url("/partitions", queue=task.queue, code=task.partition)
     start = f"taskmq worker module:app --queues {shlex.quote(task.queue)}"
     if holding == ["turn"]:
-        return [Remedy(f"A worker for {task.queue} alone", command=start), *_outranked(context, task)]
+        return [Remedy(f"A worker for {task.queue} alone", command=start), *_suggest_aging(context, task)]
     remedies_by_rule = {
         "paused": Remedy(f"Resuming queue {task.queue}", queue),
         "max_running": Remedy(f"A higher max_running for {task.queue}", queue),
@@ -43,7 +43,7 @@ def remedies(context: PageContext, task: TaskInfo, rules: Sequence[Reason]) -> l
     return [remedies_by_rule[rule] for rule in holding if rule in remedies_by_rule]
 
 
-def _outranked(context: PageContext, task: TaskInfo) -> Iterator[Remedy]:
+def _suggest_aging(context: PageContext, task: TaskInfo) -> Iterator[Remedy]:
     """Suggest aging for the largest queue whose higher-priority tasks use the same workers."""
     workers = context.snapshot.serving(task.queue)
     for queue in sorted(context.snapshot.queues, key=lambda queue: -queue.ready):

@@ -13,12 +13,12 @@ from taskmq.web.history import HOURS, Point, Ring, Sample, series
 from taskmq.web.http import Refused
 from taskmq.web.queue_order import Served, order
 
-SHOWN = 200
+MAX_QUEUES = 200
 """Maximum number of queues in the table. If there are more, those with failures or work come first."""
 SORTS = ("turn", "failed", "waiting", "name")
 LONG = 10 * MINUTE
 QUARTER = 15 * MINUTE
-WHERE = {
+FINDING_LINKS = {
     "dead-letters": ("See the groups", "/failures"),
     "partitions": ("Show blocked partitions", "/partitions"),
     "schedules": ("See schedules", "/schedules"),
@@ -34,7 +34,7 @@ def overview(context: PageContext) -> Page:
     sort = parameters.get("sort", "turn")
     if sort not in SORTS:
         raise Refused(400, f"sort must be one of {', '.join(SORTS)}")
-    served = _sorted(order(context.snapshot), sort)
+    served = _sort_queues(order(context.snapshot), sort)
     samples = context.history.samples(HOURS)
     rates = samples[-1].queues if samples else {}
     findings = context.findings.get()
@@ -46,8 +46,8 @@ def overview(context: PageContext) -> Page:
         _title(None if findings is None else len(findings)),
         {
             "findings": findings,
-            "queues": served[:SHOWN],
-            "more": max(0, len(served) - SHOWN),
+            "queues": served[:MAX_QUEUES],
+            "more": max(0, len(served) - MAX_QUEUES),
             "ready": sum(queue.ready for queue in context.snapshot.queues),
             "lagging": any(queue.lagging for queue in context.snapshot.queues),
             "longest": _longest(context),
@@ -59,21 +59,21 @@ def overview(context: PageContext) -> Page:
             "priorities": priorities(context.snapshot.queues),
             "charts": charts(samples, context.now, None),
             "sparks": _sparks(
-                [sample for sample in samples if sample.at > context.now - HOUR], context.now, served[:SHOWN]
+                [sample for sample in samples if sample.at > context.now - HOUR], context.now, served[:MAX_QUEUES]
             ),
             "sort": sort,
             "sorts": SORTS,
-            "where": lambda finding: _where(context, finding),
+            "where": lambda finding: _finding_link(context, finding),
             "change": _change(samples, context),
             "long": LONG,
         },
     )
 
 
-def _where(context: PageContext, finding: Finding) -> tuple[str, str] | None:
+def _finding_link(context: PageContext, finding: Finding) -> tuple[str, str] | None:
     """Return the text and URL of a link with details of a finding."""
-    if finding.check in WHERE:
-        text, path = WHERE[finding.check]
+    if finding.check in FINDING_LINKS:
+        text, path = FINDING_LINKS[finding.check]
         return text, context.url(path, queue=finding.queue)
     return None if finding.queue is None else ("See the queue", context.url(queue_path(finding.queue)))
 
@@ -86,14 +86,14 @@ def _title(findings: int | None) -> str:
     return "1 problem found" if findings == 1 else f"{number(findings)} problems found"
 
 
-def _sorted(served: list[Served], sort: str) -> list[Served]:
+def _sort_queues(served: list[Served], sort: str) -> list[Served]:
     if sort == "failed":
         return sorted(served, key=lambda entry: (-entry.queue.dead, entry.queue.name))
     if sort == "waiting":
         return sorted(served, key=lambda entry: (-(entry.queue.oldest_ready_age or 0), entry.queue.name))
     if sort == "name":
         return sorted(served, key=lambda entry: entry.queue.name)
-    if len(served) > SHOWN:  # keep queues with failures or work within the limit
+    if len(served) > MAX_QUEUES:  # keep queues with failures or work within the limit
         return sorted(served, key=lambda entry: not (entry.queue.ready or entry.queue.running or entry.queue.dead))
     return served
 

@@ -9,7 +9,7 @@ from taskmq.transport.base import PartitionInfo
 from taskmq.web.context import Page, PageContext
 from taskmq.web.formatting import clock
 
-SHOWN = 50
+PAGE_SIZE = 50
 
 
 class State(NamedTuple):
@@ -43,8 +43,8 @@ def partitions(context: PageContext) -> Page:
         stopped = context.store.partitions(name, [parameters["code"]])
         turns: list[PartitionInfo] = []
     else:
-        stopped = context.store.partitions(name, stopped=True, after=parameters.get("after"), limit=SHOWN)
-        turns = context.store.partitions(name, by="turn", after=parameters.get("turn"), limit=SHOWN)
+        stopped = context.store.partitions(name, stopped=True, after=parameters.get("after"), limit=PAGE_SIZE)
+        turns = context.store.partitions(name, by="turn", after=parameters.get("turn"), limit=PAGE_SIZE)
     head_ids = list(dict.fromkeys(partition.head for partition in (*stopped, *turns) if partition.head is not None))
     heads: dict[str, TaskInfo] = {task.id: task for task in context.store.get(head_ids) if task is not None}
     variables = {
@@ -55,7 +55,7 @@ def partitions(context: PageContext) -> Page:
         "turns": turns,
         "heads": heads,
         "states": {partition.code: _state(partition, context) for partition in stopped},
-        "more_stopped": stopped[-1].code if len(stopped) == SHOWN else None,
-        "more_turns": turns[-1].turn if len(turns) == SHOWN else None,
+        "more_stopped": stopped[-1].code if len(stopped) == PAGE_SIZE else None,
+        "more_turns": turns[-1].turn if len(turns) == PAGE_SIZE else None,
     }
     return Page("partitions.html", f"Partitions of {name}", variables, "/partitions")

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from taskmq._config.queue_settings import SETTINGS, Setting
-from taskmq._diagnostics.explain import standing, why
+from taskmq._diagnostics.explain import describe_queue, why
 from taskmq.errors import ConfigError, TransportError
 from taskmq.queue import QueueConfig, Rate
 from taskmq.state import TaskState
@@ -53,10 +53,10 @@ def queue(context: PageContext, part: str) -> Page:
     try:
         page = context.store.line(line)
         if state == "ready" and stats.ready and not page.tasks and not stats.oldest and line.after is None:
-            page, blocked = _blocked(context, line), True
+            page, blocked = _blocked_tasks(context, line), True
     except (ConfigError, TransportError) as error:
         missing = str(error)
-    reason = standing(stats, context.snapshot.workers)
+    reason = describe_queue(stats, context.snapshot.workers)
     if blocked and page.tasks and not stats.config.paused:
         with context.part("what blocks it"):
             reason = f"no ready task can start. For example, {why(context.store, page.tasks[0])}"
@@ -86,7 +86,7 @@ def queue(context: PageContext, part: str) -> Page:
     )
 
 
-def _blocked(context: PageContext, line: Line) -> Found:
+def _blocked_tasks(context: PageContext, line: Line) -> Found:
     """Return some ready tasks of a queue in which limits or partitions keep all of them from starting."""
     find = Find(queue=line.queue, states=[TaskState.QUEUED], handler=line.handler, limit=PAGE, look=line.look)
     return Found(tasks=sorted(context.store.find(find).tasks, key=lambda task: task.seq))
@@ -95,13 +95,13 @@ def _blocked(context: PageContext, line: Line) -> Found:
 def _summary(config: QueueConfig) -> list[tuple[str, str]]:
     """Return the label and value of each setting that is in effect."""
     return [
-        (setting.label, _formatted(setting, getattr(config, setting.name)))
+        (setting.label, _format_setting(setting, getattr(config, setting.name)))
         for setting in SETTINGS
         if setting.name != "aging_step" or config.order == "aging"
     ]
 
 
-def _formatted(setting: Setting, value: Any) -> str:
+def _format_setting(setting: Setting, value: Any) -> str:
     if value is None:
         return setting.unset
     if setting.kind == "duration":

@@ -12,7 +12,7 @@ from taskmq.state import TaskInfo, TaskState
 from taskmq.web.context import Page, PageContext
 from taskmq.web.formatting import clock, span
 
-SHOWN = 100
+PAGE_SIZE = 100
 LAST = 10
 _DAYS = ("Sundays", "Mondays", "Tuesdays", "Wednesdays", "Thursdays", "Fridays", "Saturdays", "Sundays")
 
@@ -34,7 +34,7 @@ def schedules(context: PageContext) -> Page:
     except ConfigError as error:
         return Page("schedules.html", "Schedules", {"rows": [], "missing": str(error)}, "/schedules")
     after = parameters.get("after", "")
-    page_infos = [info for info in infos if info.name > after][:SHOWN]
+    page_infos = [info for info in infos if info.name > after][:PAGE_SIZE]
     tasks = _tasks(context, page_infos)
     variables = {
         "rows": [_row(context, info, tasks) for info in page_infos],

@@ -27,7 +27,7 @@ NARROWEST = 4.0
 WIDTH = 1000
 MAX_CHECKPOINTS = 50
 """The number of latest checkpoints that the page shows."""
-GONE = "there is no such task: it was never enqueued, or its retention has ended"
+NO_SUCH_TASK = "there is no such task: it was never enqueued, or its retention has ended"
 
 
 class Stretch(NamedTuple):
@@ -68,7 +68,7 @@ def task(context: PageContext, task_id: str) -> Page:
             "remedies": remedies(context, info, rules),
             "alike": _alike(context, info) if info.state is TaskState.FAILED else None,
             "holding": holding,
-            "sentence": _ended(info, context) if holding is None else sentence(holding.text),
+            "sentence": _describe_end(info, context) if holding is None else sentence(holding.text),
             "stretches": parts,
             "kinds": {part.kind for part in parts},
             "end": info.finished_at or context.now,
@@ -113,7 +113,7 @@ _ENDS = {
 }
 
 
-def _ended(info: TaskInfo, context: PageContext) -> str:
+def _describe_end(info: TaskInfo, context: PageContext) -> str:
     if not info.state.terminal:  # its rules could not be read
         return f"It is {info.state.lower()}."
     tries = f", after {count(info.attempt, 'attempt')}" if info.state is TaskState.FAILED else ""
@@ -126,7 +126,7 @@ def find(context: PageContext, task_id: str) -> TaskInfo:
     """Return the task with this id. Raise Refused if it does not exist."""
     info = context.store.get([check_id(task_id)])[0]
     if info is None:
-        raise Refused(404, GONE)
+        raise Refused(404, NO_SUCH_TASK)
     return info
 
 

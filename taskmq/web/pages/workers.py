@@ -5,7 +5,7 @@ from __future__ import annotations
 from taskmq.web.context import Page, PageContext
 from taskmq.web.queue_order import order
 
-LATE = 15_000_000
+SILENT_AFTER = 15_000_000
 """Microseconds without a heartbeat after which a worker is marked as silent."""
 
 
@@ -18,7 +18,7 @@ def workers(context: PageContext) -> Page:
         "slots": sum(worker.concurrency for worker in snapshot.workers),
         "running": sum(worker.running for worker in snapshot.workers),
         "paces": context.history.paces,
-        "late": LATE,
+        "late": SILENT_AFTER,
         "queues": [entry for entry in order(snapshot) if entry.queue.running or entry.queue.ready],
     }
     return Page("workers.html", "Workers", variables, "/workers")

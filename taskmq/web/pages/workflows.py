@@ -20,7 +20,7 @@ from taskmq.web.context import Page, PageContext
 from taskmq.web.http import Refused
 from taskmq.web.pages.task import find
 
-SHOWN = 50
+PAGE_SIZE = 50
 MAX_LISTINGS = 40
 """Maximum number of listings per page: one per queue with unfinished workflows, and one per queue with failures."""
 SCAN_SECONDS = 0.1
@@ -63,7 +63,7 @@ def workflows(context: PageContext) -> Page:
     listings = [(queue.name, TaskState.WAITING) for queue in context.snapshot.queues if ROOT in queue.by_handler]
     listings += [(queue.name, TaskState.FAILED) for queue in context.snapshot.queues if queue.dead]
     pages = [
-        context.store.line(Line(queue=queue, state=state, handler=ROOT, limit=SHOWN, look=COUNTED, brief=True))
+        context.store.line(Line(queue=queue, state=state, handler=ROOT, limit=PAGE_SIZE, look=COUNTED, brief=True))
         for queue, state in listings[:MAX_LISTINGS]
     ]
     tasks = {task.id: task for page in pages for task in page.tasks}
@@ -75,9 +75,9 @@ def workflows(context: PageContext) -> Page:
         has_more |= returned.cursor is not None
     roots = sorted(tasks.values(), key=lambda task: task.created_at, reverse=True)
     variables = {
-        "roots": roots[:SHOWN],
-        "names": names_of(context.store, roots[:SHOWN]),
-        "more": has_more or len(roots) > SHOWN,
+        "roots": roots[:PAGE_SIZE],
+        "names": names_of(context.store, roots[:PAGE_SIZE]),
+        "more": has_more or len(roots) > PAGE_SIZE,
     }
     return Page("workflows.html", "Workflows", variables, "/workflows")
 
@@ -96,7 +96,7 @@ def workflow(context: PageContext, task_id: str) -> Page:
         failed = list(islice((step for step in steps if step.state is TaskState.FAILED), MAX_FAILED + 1))
     except (TaskNotFound, ConfigError) as error:
         raise Refused(404, str(error)) from None
-    variables: dict[str, object] = {"root": root, "graph": arranged(boxes), "more": max(0, len(stages) - MAX_STAGES)}
+    variables: dict[str, object] = {"root": root, "graph": lay_out(boxes), "more": max(0, len(stages) - MAX_STAGES)}
     variables |= {"failed": failed[:MAX_FAILED], "more_failed": len(failed) > MAX_FAILED or last > MAX_SEARCHED}
     variables |= {"arguments": {step.id: context.arguments(step) for step in failed}, "number_of": number_of}
     return Page("workflow.html", f"Workflow {names_of(context.store, [root])[root.id]}", variables, "/workflows")
@@ -130,7 +130,7 @@ _WORST = (
 )
 
 
-def arranged(boxes: Sequence[Box]) -> Graph:
+def lay_out(boxes: Sequence[Box]) -> Graph:
     """Lay out the stages, each to the right of its dependencies."""
     columns = _columns({box.stage.first: [first for _, first in box.stage.opens] for box in boxes})
     rows: Counter[int] = Counter()

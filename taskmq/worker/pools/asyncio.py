@@ -43,7 +43,7 @@ log = logging.getLogger("taskmq.worker")
 TIME_SLICE = 0.002
 """Seconds that jobs which never wait may run before the runner yields to the loop."""
 
-Found = tuple[int, Job]
+Assignment = tuple[int, Job]
 """A worker slot and its job."""
 
 
@@ -122,7 +122,7 @@ class AsyncioPool(Pool):
                 until = monotonic() + TIME_SLICE
         return None
 
-    def _next(self) -> Found | None:
+    def _next(self) -> Assignment | None:
         """Return the next slot and job, or None if there is no job or no free slot."""
         messages = self._mail.messages
         while messages:
@@ -183,7 +183,7 @@ class _SyncThreads:
     def __init__(self, services: ThreadSupervisor, target: Callable[[int, Job], None]) -> None:
         self._services = services
         self._target = target
-        self._jobs: SimpleQueue[Found | None] = SimpleQueue()
+        self._jobs: SimpleQueue[Assignment | None] = SimpleQueue()
         self._idle = Semaphore(0)
         self._count = 0
 

@@ -13,7 +13,7 @@ from taskmq.worker.local_queue import LocalQueue
 from taskmq.worker.problems import Problem
 
 if TYPE_CHECKING:
-    from taskmq._handlers.hooks import Rest
+    from taskmq._handlers.hooks import RemainingHooks
     from taskmq.worker.executor import Executor, RunnableApp
     from taskmq.worker.threads import ThreadSupervisor
 
@@ -89,7 +89,7 @@ class Pool:
     def abandon(self) -> None:
         """Kill the running jobs if possible. Called after the grace period, just before they are handed back."""
 
-    def report_abandoned(self, jobs: list[Job], run: Callable[[Rest], object]) -> None:
+    def report_abandoned(self, jobs: list[Job], run: Callable[[RemainingHooks], object]) -> None:
         """Call the ``dead`` hooks of the abandoned jobs that will not run again. ``run`` runs async hooks."""
         for job in jobs:
             if isinstance(job.outcome, Dead):

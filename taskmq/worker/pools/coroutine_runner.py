@@ -27,7 +27,7 @@ from taskmq.message import Delivery
 from taskmq.outcome import Outcome
 from taskmq.worker.attempt import Pause
 from taskmq.worker.executor import Executor
-from taskmq.worker.failure import interrupted, timed_out
+from taskmq.worker.failure import interruption_error, timed_out
 
 
 class Drive:
@@ -65,7 +65,7 @@ class Drive:
             if self._pause.handler and self._pause.attempt is not None:
                 self._pause.attempt.context._handler_task = self._task
             timer = self._schedule_timeout(self._pause)
-            value, error = await _Rest(self._context, self._coroutine, self._future)
+            value, error = await _RemainingSteps(self._context, self._coroutine, self._future)
             if timer is not None:
                 timer.cancel()
             ended = self._advance(self._after(self._pause, value, error))
@@ -87,7 +87,7 @@ class Drive:
                 if step.handler:
                     self._make_cancellable(step)
                 awaitable = run(step.begin)
-                self._coroutine = awaitable if type(awaitable) is CoroutineType else _awaited(awaitable)
+                self._coroutine = awaitable if type(awaitable) is CoroutineType else _await_value(awaitable)
                 self._future = run(self._coroutine.send, None)
             except StopIteration as stop:
                 step = self._after(step, stop.value, None)
@@ -147,10 +147,10 @@ class Drive:
         assert pause.attempt is not None
         if self._expired and pause.attempt.timeout is not None:
             return timed_out(pause.attempt.timeout).with_traceback(error.__traceback__)
-        return interrupted().with_traceback(error.__traceback__) if self._cancelled else error
+        return interruption_error().with_traceback(error.__traceback__) if self._cancelled else error
 
 
-class _Rest:
+class _RemainingSteps:
     """The remaining steps of a coroutine that has already yielded ``future``, each run in its context.
 
     Awaiting it returns the coroutine's result and its exception, at least one of which is None.
@@ -182,5 +182,5 @@ class _Rest:
                 return None, error
 
 
-async def _awaited(awaitable: Awaitable[Any]) -> Any:
+async def _await_value(awaitable: Awaitable[Any]) -> Any:
     return await awaitable

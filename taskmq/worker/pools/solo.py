@@ -37,7 +37,7 @@ class SoloPool(Pool):
         self._served = 0
         self._busy = False
         self._asleep = False
-        self._over = False
+        self._is_finished = False
         self._event = AutoResetEvent()
 
     def start(self, services: ThreadSupervisor, fetch: FetchLoop, ended: Callable[[], None]) -> None:
@@ -51,7 +51,7 @@ class SoloPool(Pool):
                 if not fetch.over:
                     fetch.step(self._queue.waiting)
             self._work()
-        self._over = True
+        self._is_finished = True
         self._event.signal()
 
     def _work(self) -> None:
@@ -88,7 +88,7 @@ class SoloPool(Pool):
 
     def _run_standby(self, fetch: FetchLoop, ended: Callable[[], None]) -> None:
         quiet = served = 0
-        while not self._over:
+        while not self._is_finished:
             if quiet >= QUIET_POLLS:
                 self._sleep()
                 quiet = 0
@@ -105,7 +105,7 @@ class SoloPool(Pool):
     def _sleep(self) -> None:
         """Block until there is work. This sets ``_asleep`` before reading ``_busy``, and ``_work`` does the reverse."""
         self._asleep = True
-        if not self._busy and not self._over:
+        if not self._busy and not self._is_finished:
             self._event.wait()
         self._asleep = False
 

@@ -15,7 +15,7 @@ import pytest
 
 from taskmq import App
 from taskmq.errors import OutcomeUnknown, TransportError
-from taskmq.transport.amqp.rpc import getting
+from taskmq.transport.amqp.rpc import get_requests
 from taskmq.transport.amqp.transport import AmqpTransport
 from tests.support.rabbitmq_server import GROUP, rabbitmq_server
 from tests.support.waiting import until
@@ -79,7 +79,7 @@ def test_a_queue_that_does_not_answer_stops_no_other(kit: RealTime, monkeypatch:
     store._claims.subscribe(["q"])
 
     def without_answer(*arguments):
-        get = getting(*arguments)
+        get = get_requests(*arguments)
         return lambda name: (lambda callback: None) if name.endswith("9") else get(name)
 
     monkeypatch.setattr("taskmq.transport.amqp.channels.getting", without_answer)

@@ -14,7 +14,7 @@ from taskmq.errors import ConfigError, StoreFull, TaskMQError
 from taskmq.state import TaskState
 from taskmq.transport.amqp import delay_queues
 from taskmq.transport.amqp.migrate import AmqpMigrator
-from taskmq.transport.amqp.rpc import getting
+from taskmq.transport.amqp.rpc import get_requests
 from taskmq.transport.base import Find
 from taskmq.transport.registry import open_store
 from tests.stores import rabbitmq, remembering
@@ -88,7 +88,7 @@ def test_task_removed_by_a_policy_becomes_a_dead_letter_that_can_be_replayed(und
     store = kit.store
 
     def reject_until_removed(channel):
-        get = getting(channel)
+        get = get_requests(channel)
         while (found := (yield get(f"{store._names.prefix}.q.q.0"))) is not None:
             channel.basic_reject(found[0].delivery_tag, requeue=True)
 

@@ -734,7 +734,7 @@ def test_moved_slot_is_recorded_only_if_table_exists() -> None:
     cluster._loaded_at = time.monotonic()
     step = Step(1, ("GET", "a"))
     step.reply = MovedError("1 127.0.0.1:2")
-    assert cluster._redirected(step) is False
+    assert cluster._follow_redirection(step) is False
     cluster.close()
 
 

@@ -13,7 +13,7 @@ from taskmq.transport.redis.client import scripts
 from taskmq.transport.redis.client.local_lua import READS
 from taskmq.transport.redis.client.permission import STAGING_WRITES, WRITES
 from taskmq.transport.redis.client.scripts import library, script
-from taskmq.transport.redis.keys import ALONE, NAMED, Keys, namespaced
+from taskmq.transport.redis.keys import ALONE, NAMED_STRUCTURES, Keys, namespace_prefix
 
 names = st.text(alphabet="a1:/{}.@-", min_size=1, max_size=8)
 texts = st.text(alphabet="ab1: {}é!", min_size=1, max_size=8)
@@ -53,7 +53,7 @@ def test_keys_are_injective(a: str, queue_a: str, text_a: str, b: str, queue_b: 
 @given(names, names)
 def test_namespaces_have_distinct_prefixes(a: str, b: str) -> None:
     """No two namespaces have one prefix."""
-    assert (namespaced("taskmq:", a) == namespaced("taskmq:", b)) == (a == b)
+    assert (namespace_prefix("taskmq:", a) == namespace_prefix("taskmq:", b)) == (a == b)
 
 
 def test_library_registers_every_script() -> None:
@@ -137,7 +137,7 @@ def test_flush_recognizes_every_script_key() -> None:
     named |= set(re.findall(r"'(\w+)'", re.search(r"local own = \{(.*?)\}", text, re.DOTALL)[1]))  # type: ignore[index]
     named |= set(re.findall(r"'(\w+)'", re.search(r"DUE = \{(.*?)\}", text)[1]))  # type: ignore[index]
     assert {"t", "turns", "queues", "owing", "leases"} < named
-    assert named <= set(ALONE) | set(NAMED)
+    assert named <= set(ALONE) | set(NAMED_STRUCTURES)
 
 
 def test_cluster_flush_matches_only_taskmq_keys() -> None:

@@ -70,7 +70,7 @@ def test_a_packed_publish_is_what_the_driver_would_send(fields: dict[str, Any]) 
     """The command of a lone plain message has the bytes that the usual way gives it."""
     one = Message(**{"id": new_id(), "queue": "q", "handler": "h", "body": '{"args":["ä"]}'.encode(), **fields})
     usual = packed_ahead([("FCALL", PUBLISH.function, 0, "p:", 0, *records.batch([one]))])
-    assert records.packed(one, PUBLISH.function, "p:", 0) == usual
+    assert records.pack_enqueue(one, PUBLISH.function, "p:", 0) == usual
 
 
 @pytest.mark.parametrize("store", ["off"], indirect=True)
@@ -85,4 +85,4 @@ def test_a_publish_without_lua_reads_once(store: RedisTransport, count: int) -> 
 
 def test_only_fast_path_messages_are_prepacked() -> None:
     """One with an idempotency key goes the usual way."""
-    assert records.packed(message(key="k"), PUBLISH.function, "p:", 0) is None
+    assert records.pack_enqueue(message(key="k"), PUBLISH.function, "p:", 0) is None

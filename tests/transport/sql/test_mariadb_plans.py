@@ -23,7 +23,7 @@ from taskmq.transport.base import Store
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.mysql import statements
 from taskmq.transport.sql.mysql.connection import connect
-from taskmq.transport.sql.mysql.dialect import COUNTS, DIALECT, NEXT_DUE, listed, records
+from taskmq.transport.sql.mysql.dialect import COUNTS, DIALECT, NEXT_DUE, records, seq_table
 from taskmq.transport.sql.mysql.drivers import MysqlCursor
 from taskmq.transport.sql.mysql.settings import Settings
 from taskmq.transport.sql.statements.due import RECORDS
@@ -93,7 +93,7 @@ def test_operations_read_bounded_rows_in_large_table(filled: tuple[MariadbServer
         assert sum(read.values()) > rounds * batch, "nothing was counted"
 
 
-SEQS, KEYS = listed((1001, 1002)), records(("seq", "position", "run"), [(1001, 0, 0), (1002, 1, 0)])
+SEQS, KEYS = seq_table((1001, 1002)), records(("seq", "position", "run"), [(1001, 0, 0), (1002, 1, 0)])
 NAMES = {"namespace": "default", "names": ["plain"], "now": 0}
 ONE_HEAD = statements.HEADS.strip()
 

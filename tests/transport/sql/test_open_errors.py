@@ -14,7 +14,7 @@ from taskmq.errors import ConfigError, TransportError, TransportUnavailable
 from taskmq.queue import Partition
 from taskmq.transport.base import Publish
 from taskmq.transport.registry import open_schema, open_store
-from taskmq.transport.sql.postgresql.errors import refused
+from taskmq.transport.sql.postgresql.errors import connection_error
 from tests.transport.sql.helpers import message, publish, work_off, work_off_by_all
 from tests.transport.sql.server_faults import Mariadb, Postgres, Side, own, shared
 
@@ -79,7 +79,9 @@ def test_missing_file_in_url_option_is_reported(url: str, option: str, tmp_path:
 )
 def test_certificate_error_is_not_an_outage(said: str) -> None:
     """A wrong certificate or CA fails immediately instead of being retried."""
-    error = refused(psycopg.OperationalError(f'connection to server at "db", port 5432 failed: {said}'), "here")
+    error = connection_error(
+        psycopg.OperationalError(f'connection to server at "db", port 5432 failed: {said}'), "here"
+    )
     assert isinstance(error, ConfigError)
 
 

@@ -17,7 +17,7 @@ from taskmq import App, Config
 from taskmq.errors import ConfigError
 from taskmq.transport.base import Wait
 from taskmq.transport.registry import open_schema, open_store
-from taskmq.transport.sql.postgresql.errors import refused
+from taskmq.transport.sql.postgresql.errors import connection_error
 from tests.support.pgbouncer import POOL, Pgbouncer, pgbouncer
 from tests.support.sql_servers import PostgresServer
 from tests.support.waiting import until
@@ -138,7 +138,7 @@ def test_undeclared_pooler_is_reported(pooler: Pgbouncer, place: str, deaf: Pgbo
 def test_proxy_rejecting_options_is_reported() -> None:
     """The words of Amazon's RDS Proxy, which cannot be had here, get the same advice."""
     said = "FATAL:  Feature not supported: RDS Proxy currently doesn't support command-line options."
-    assert "add ?prepared=off to the URL" in str(refused(psycopg.OperationalError(said), "here"))
+    assert "add ?prepared=off to the URL" in str(connection_error(psycopg.OperationalError(said), "here"))
 
 
 def test_migration_requires_direct_connection(pooler: Pgbouncer, place: str) -> None:

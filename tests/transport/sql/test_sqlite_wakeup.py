@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from taskmq.transport.sql.sqlite import wakeup
-from taskmq.transport.sql.sqlite.wakeup import FOUND, NEVER, InotifySleeper, PollingSleeper, Wakeup
+from taskmq.transport.sql.sqlite.wakeup import HAS_WORK, NEVER, InotifySleeper, PollingSleeper, Wakeup
 from tests.support.signals import TIMEOUT
 
 LINUX = pytest.mark.skipif(sys.platform != "linux", reason="inotify is Linux's")
@@ -39,7 +39,7 @@ class File:
 
     def look(self, connection: sqlite3.Connection) -> float:
         self.looks += 1
-        return FOUND if connection.execute("SELECT 1 FROM flag").fetchone() else NEVER
+        return HAS_WORK if connection.execute("SELECT 1 FROM flag").fetchone() else NEVER
 
     def wait(self, waiter: Wakeup, timeout: float = TIMEOUT) -> bool:
         return waiter._until(self.look, self.connection, nullcontext(), timeout, lambda: 0)

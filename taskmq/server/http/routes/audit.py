@@ -7,7 +7,7 @@ from typing import Any
 from taskmq._protocol.times import format_time
 from taskmq.server.database import tenants
 from taskmq.server.http.endpoint import Call, Reply
-from taskmq.server.http.routes.environments import gone, reaches
+from taskmq.server.http.routes.environments import no_such_environment, reaches
 
 
 async def list_notes(call: Call) -> Reply:
@@ -19,14 +19,14 @@ async def list_notes(call: Call) -> Reply:
     def work() -> list[dict[str, Any]]:
         with call.node.database.read() as connection:
             if not reaches(connection, call, call.identity.grants, environment):
-                raise gone()
+                raise no_such_environment()
             return tenants.list_notes(connection, limit + 1, environment, after)
 
     rows = await call.on_thread(work)
     last = rows[limit - 1]["audit_id"] if len(rows) > limit else None
-    return call.page([_shown(row) for row in rows[:limit]], last, filters)
+    return call.page([_serialize(row) for row in rows[:limit]], last, filters)
 
 
-def _shown(row: dict[str, Any]) -> dict[str, Any]:
+def _serialize(row: dict[str, Any]) -> dict[str, Any]:
     fields = {name: row[name] for name in ("audit_id", "actor", "action", "subject", "detail") if row[name] is not None}
     return fields | {"at": format_time(row["at"])}

@@ -61,12 +61,12 @@ async def list_checkpoints(call: Call) -> Reply:
 
     def work() -> Reply:
         checkpoints = checkpoint_listing.list_checkpoints(call.node.store_of(call.identity), info)
-        return Reply({"items": [_shown(checkpoint) for checkpoint in checkpoints]}).encoded()
+        return Reply({"items": [_serialize(checkpoint) for checkpoint in checkpoints]}).encoded()
 
     return await call.on_thread(work)
 
 
-def _shown(checkpoint: Checkpoint) -> dict[str, Any]:
+def _serialize(checkpoint: Checkpoint) -> dict[str, Any]:
     fields = {
         "name": checkpoint.name,
         "kind": checkpoint.kind,

@@ -10,7 +10,7 @@ from sqlalchemy import Connection
 from taskmq._protocol.times import format_time
 from taskmq.server import environments
 from taskmq.server.database import tenants
-from taskmq.server.database.tenants import Taken
+from taskmq.server.database.tenants import NameTaken
 from taskmq.server.environments import NotEmpty
 from taskmq.server.errors import ApiError, not_found
 from taskmq.server.http.endpoint import Call, Reply
@@ -29,12 +29,12 @@ def reaches(connection: Connection, call: Call, grants: Collection[Grant], envir
     return beyond(MANAGE, grants) is None and bool(tenants.list_environments(connection, application, environment_id))
 
 
-def gone() -> ApiError:
+def no_such_environment() -> ApiError:
     """Return the 404 error for an environment."""
     return not_found("there is no such environment")
 
 
-def _taken() -> ApiError:
+def _name_taken_error() -> ApiError:
     return ApiError("ALREADY_EXISTS", "the namespace belongs to another application", field="namespace")
 
 
@@ -47,7 +47,7 @@ def _page(call: Call, rows: list[dict[str, Any]], key: str, after: str | None, f
     limit = call.query["limit"]
     rows = [row for row in reversed(rows) if after is None or row[key] < after]
     last = rows[limit - 1][key] if len(rows) > limit else None
-    return call.page([_shown(row) for row in rows[:limit]], last, filters)
+    return call.page([_serialize(row) for row in rows[:limit]], last, filters)
 
 
 # ── environments ──
@@ -63,20 +63,20 @@ async def create(call: Call) -> Reply:
             existing_scope = tenants.find_scope(connection, *names)
             try:
                 scope = tenants.make_scope(connection, *names)
-            except Taken:
-                raise _taken() from None
+            except NameTaken:
+                raise _name_taken_error() from None
             if scope != existing_scope:
                 detail = {"namespace": body.namespace, "environment": body.environment}
                 call.note(connection, "environment.create", scope.environment_id, detail, scope.environment_id)
             (row,) = tenants.list_environments(connection, scope.application_id, scope.environment_id)
         return row, scope != existing_scope
 
-    return _made(*await call.make(work), "environment")
+    return _creation_reply(*await call.make(work), "environment")
 
 
-def _made(row: dict[str, Any], new: bool, kind: str) -> Reply:
+def _creation_reply(row: dict[str, Any], new: bool, kind: str) -> Reply:
     headers = {"Location": f"/v1/{kind}s/{row[f'{kind}_id']}"} if new else {}
-    return Reply(_shown(row), 201 if new else 200, headers)
+    return Reply(_serialize(row), 201 if new else 200, headers)
 
 
 async def list_environments(call: Call) -> Reply:
@@ -93,13 +93,13 @@ async def list_environments(call: Call) -> Reply:
 
 async def get(call: Call) -> Reply:
     """Return one environment."""
-    return Reply(_shown(await _find(call)))
+    return Reply(_serialize(await _find(call)))
 
 
 async def _find(call: Call) -> dict[str, Any]:
     environment_id = call.path["environment_id"]
     if not ID.match(environment_id):
-        raise gone()
+        raise no_such_environment()
 
     def work() -> list[dict[str, Any]]:
         with call.node.database.read() as connection:
@@ -107,7 +107,7 @@ async def _find(call: Call) -> dict[str, Any]:
 
     rows = await call.on_thread(work)
     if not rows:
-        raise gone()
+        raise no_such_environment()
     return rows[0]
 
 
@@ -130,7 +130,7 @@ async def delete(call: Call) -> Reply:
             raise _not_empty(error) from None
 
     if not await call.on_thread(work):
-        raise gone()
+        raise no_such_environment()
     return Reply({"environment_id": environment_id, "deleted": True})
 
 
@@ -148,12 +148,12 @@ async def create_namespace(call: Call) -> Reply:
             namespace_id = existing_id or tenants.make_namespace(connection, body.namespace, application_id)
             rows = tenants.list_namespaces(connection, application_id, namespace_id)
             if not rows:
-                raise _taken()
+                raise _name_taken_error()
             if existing_id is None:
                 call.note(connection, "namespace.create", namespace_id, {"name": body.namespace})
         return rows[0], existing_id is None
 
-    return _made(*await call.make(work), "namespace")
+    return _creation_reply(*await call.make(work), "namespace")
 
 
 async def list_namespaces(call: Call) -> Reply:
@@ -175,7 +175,7 @@ async def get_namespace(call: Call) -> Reply:
         with call.node.database.read() as connection:
             return _namespace(connection, call)
 
-    return Reply(_shown(await call.on_thread(work)))
+    return Reply(_serialize(await call.on_thread(work)))
 
 
 def _namespace(connection: Connection, call: Call) -> dict[str, Any]:
@@ -205,5 +205,5 @@ async def delete_namespace(call: Call) -> Reply:
     return Reply({"namespace_id": await call.on_thread(work), "deleted": True})
 
 
-def _shown(row: dict[str, Any]) -> dict[str, Any]:
+def _serialize(row: dict[str, Any]) -> dict[str, Any]:
     return row | {"created_at": format_time(row["created_at"])}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from taskmq._protocol.metrics_auth import may_scrape
-from taskmq.server.auth import unauthenticated
+from taskmq.server.auth import unauthenticated_error
 from taskmq.server.errors import invalid
 from taskmq.server.http.endpoint import Call, Reply
 from taskmq.server.metrics import CONTENT_TYPE
@@ -25,7 +25,7 @@ async def metrics(call: Call) -> Reply:
     client = call.query.get("client")
     host = None if client is None else client[0]
     if not may_scrape(host, lambda name: call.header(name.encode()), call.node.settings.metrics_token):
-        raise unauthenticated()
+        raise unauthenticated_error()
     return Reply(raw=call.node.metrics.text(), content_type=CONTENT_TYPE)
 
 

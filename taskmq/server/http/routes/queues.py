@@ -14,7 +14,7 @@ from sqlalchemy import Connection
 from taskmq._protocol.queues import QueueRate, QueueSettings
 from taskmq._utils.validation import check_code
 from taskmq._workflows import purge as purging
-from taskmq.server.auth import unauthenticated
+from taskmq.server.auth import unauthenticated_error
 from taskmq.server.authorization import CANCEL, MANAGE_QUEUE, READ, Scopes
 from taskmq.server.database import queues as queue_rows
 from taskmq.server.database import tenants
@@ -75,7 +75,7 @@ async def create(call: Call) -> Reply:
         environment = call.identity.environment_id
         with call.node.database.write() as connection:
             if not tenants.hold_environment(connection, environment):
-                raise unauthenticated()  # the environment was just deleted, together with the token
+                raise unauthenticated_error()  # the environment was just deleted, together with the token
             existing_record = queue_rows.by_name(connection, environment, body.name)
             record = existing_record or queue_rows.create(connection, environment, body.name, settings)
             if existing_record is None:
@@ -125,7 +125,7 @@ async def get(call: Call) -> Reply:
 
 async def change(call: Call) -> Reply:
     """Apply a merge patch to a queue's settings."""
-    return await _change(call, lambda old: _patched(old, call.body), "queue.change")
+    return await _change(call, lambda old: _apply_patch(old, call.body), "queue.change")
 
 
 async def pause(call: Call) -> Reply:
@@ -138,7 +138,7 @@ async def resume(call: Call) -> Reply:
     return await _change(call, lambda old: msgspec.structs.replace(old, paused=False), "queue.resume")
 
 
-def _patched(old: QueueSettings, patch: Any) -> QueueSettings:
+def _apply_patch(old: QueueSettings, patch: Any) -> QueueSettings:
     changes = {}
     for name in QueueSettings.__struct_fields__:
         value = getattr(patch, name)
@@ -170,13 +170,13 @@ async def _change(call: Call, new: Callable[[QueueSettings], QueueSettings], act
 
     def work() -> QueueRecord:
         with call.node.database.write() as connection:
-            current = _locked(connection, call, record)
+            current = _lock_queue(connection, call, record)
             settings = new(current.settings)
             if settings == current.settings:
                 return current
             old = current.settings
             reordered = (settings.order, settings.aging_step_ms) != (old.order, old.aging_step_ms)
-            if reordered and _unfinished(store, current):
+            if reordered and _count_unfinished(store, current):
                 raise ApiError(
                     "FAILED_PRECONDITION", "the order can change only while the queue has no unfinished tasks",
                     details={"state": "not_empty"},
@@ -193,7 +193,7 @@ async def _change(call: Call, new: Callable[[QueueSettings], QueueSettings], act
     return Reply(queue_object(changed), headers=_etag(changed))
 
 
-def _locked(connection: Connection, call: Call, record: QueueRecord) -> QueueRecord:
+def _lock_queue(connection: Connection, call: Call, record: QueueRecord) -> QueueRecord:
     """Lock a queue for the transaction and return its current record. Raise NOT_FOUND or PRECONDITION_FAILED."""
     current = queue_rows.by_id(connection, record.environment_id, record.queue_id, lock=True)
     if current is None or current.deleted_at is not None:
@@ -202,7 +202,7 @@ def _locked(connection: Connection, call: Call, record: QueueRecord) -> QueueRec
     return current
 
 
-def _unfinished(store: Any, record: QueueRecord) -> int:
+def _count_unfinished(store: Any, record: QueueRecord) -> int:
     return sum(s.scheduled + s.ready + s.running + s.retrying for s in store.stats([record.queue_id]))
 
 
@@ -218,14 +218,14 @@ async def delete(call: Call) -> Reply:
 
     def work() -> None:
         with call.node.database.write() as connection:
-            if _unfinished(store, _locked(connection, call, record)):
+            if _count_unfinished(store, _lock_queue(connection, call, record)):
                 raise not_empty
             queue_rows.delete(connection, record.queue_id)
             call.note(connection, "queue.delete", record.queue_id, {"name": record.name})
 
     def close() -> None:
         store.close_queue(record.queue_id)
-        if _unfinished(store, record):
+        if _count_unfinished(store, record):
             with call.node.database.write() as connection:
                 queue_rows.restore(connection, record)
                 call.note(connection, "queue.restore", record.queue_id, {"name": record.name})

@@ -20,7 +20,7 @@ from taskmq.server.http.endpoint import Call, Reply
 from taskmq.server.http.params import ID
 from taskmq.server.http.requests import ScheduleDefinition
 from taskmq.server.http.routes.queues import check_revision
-from taskmq.server.http.routes.submit import accepted, queue_of
+from taskmq.server.http.routes.submit import queue_of, submission_reply
 from taskmq.server.http.schedules import (
     firing_object,
     read_definition,
@@ -53,12 +53,12 @@ async def find(call: Call, *scopes: str) -> Stored:
 
     matches = await call.on_thread(read_schedule)
     if not matches:
-        raise gone()
+        raise no_such_schedule()
     _check_scopes(call, scopes, matches[0].schedule.queue)
     return matches[0]
 
 
-def gone() -> ApiError:
+def no_such_schedule() -> ApiError:
     """Return the 404 error for a schedule."""
     return not_found("there is no such schedule")
 
@@ -92,7 +92,7 @@ async def _definition(call: Call) -> Definition:
 # ── reading ──
 
 
-def _shown(call: Call, stored_schedules: Sequence[Stored], *, sent: bool = False) -> list[dict[str, Any]]:
+def _serialize(call: Call, stored_schedules: Sequence[Stored], *, sent: bool = False) -> list[dict[str, Any]]:
     """Serialize schedules with the data that the caller may read or has just ``sent``. Blocking."""
     store, environment = call.node.store_of(call.identity), call.identity.environment_id
     infos, queues = schedules.infos_of(store, stored_schedules), _queue_names(call, stored_schedules)
@@ -120,8 +120,8 @@ async def _reply(call: Call, name: str, status: int = 200, *, sent: bool = False
     def serialize() -> dict[str, Any]:
         matches = _scheduler.read_all(store, [name])
         if not matches:
-            raise gone()
-        return _shown(call, matches, sent=sent)[0]
+            raise no_such_schedule()
+        return _serialize(call, matches, sent=sent)[0]
 
     fields = await call.on_thread(serialize)
     headers = {"ETag": f'"{fields["revision"]}"'}
@@ -154,10 +154,10 @@ async def list_schedules(call: Call) -> Reply:
         size = 0
         for stored in readable():
             if len(page) == limit or size > MAX_PAGE_BYTES:
-                return call.page(_shown(call, page), page[-1].schedule.name, filters)
+                return call.page(_serialize(call, page), page[-1].schedule.name, filters)
             page.append(stored)
             size += len(stored.schedule.versions[-1].definition.task.body)
-        return call.page(_shown(call, page), None, filters)
+        return call.page(_serialize(call, page), None, filters)
 
     return await call.on_thread(work)
 
@@ -230,10 +230,10 @@ async def firings(call: Call) -> Reply:
 # ── changing ──
 
 
-def _defined(schedule: Schedule | None, name: str, definition: Definition, now: int) -> Schedule | None:
+def _apply_definition(schedule: Schedule | None, name: str, definition: Definition, now: int) -> Schedule | None:
     """Apply a definition; raise ApiError if it would never fire."""
     try:
-        return schedules.defined(schedule, name, definition, now)
+        return schedules.with_definition(schedule, name, definition, now)
     except InvalidArgument as error:
         raise invalid(str(error), "definition.trigger") from None
 
@@ -248,7 +248,7 @@ async def create(call: Call) -> Reply:
         nonlocal is_new
         is_new = existing is None
         if existing is None:
-            new = _defined(None, name, definition, now)
+            new = _apply_definition(None, name, definition, now)
             return new and (policy.pause(new, now, True) if call.body.paused else new)
         if existing.state.declared or existing.versions[-1].digest != definition.digest():
             details = {"schedule_id": schedule_id(call.identity.environment_id, name)}
@@ -272,7 +272,7 @@ async def add_version(call: Call) -> Reply:
         if schedule.state.declared:
             details = {"state": "declared"}
             raise ApiError("FAILED_PRECONDITION", "the schedule is declared in a worker's code", details=details)
-        changed = _defined(schedule, name, definition, now)
+        changed = _apply_definition(schedule, name, definition, now)
         is_new = changed is not None
         return changed
 
@@ -297,7 +297,7 @@ async def _change(call: Call, name: str, change: Callable[[Schedule, int], Sched
     def checked_change(schedule: Schedule | None, now: int) -> Schedule | None:
         nonlocal differs
         if schedule is None:
-            raise gone()
+            raise no_such_schedule()
         _check_scopes(call, MANAGE_SCHEDULE, schedule.queue)  # a new version may have moved it since ``find``
         check_revision(call, schedule.state.revision)
         new = change(schedule, now)
@@ -312,7 +312,7 @@ async def _change(call: Call, name: str, change: Callable[[Schedule, int], Sched
     if differs:
         await _note(call, action, name)
     if not changed:
-        raise gone()
+        raise no_such_schedule()
     return changed[0]
 
 
@@ -344,7 +344,7 @@ async def delete(call: Call) -> Reply:
         check_revision(call, schedule.state.revision)
 
     if not await call.on_thread(_scheduler.delete, store, name, check):
-        raise gone()
+        raise no_such_schedule()
     await _note(call, "schedule.delete", name)
     return Reply({"schedule_id": call.path["schedule_id"], "deleted": True})
 
@@ -365,12 +365,12 @@ async def run(call: Call) -> Reply:
         _check_scopes(call, (*MANAGE_SCHEDULE, *SUBMIT), message.queue)
         existing_task_id = None if at is None else _scheduler.task_of(stored.schedule, at)
         if existing_task_id is not None:
-            return accepted(call, message.queue, existing_task_id, duplicate=True, sent=False)
+            return submission_reply(call, message.queue, existing_task_id, duplicate=True, sent=False)
         if at is None:
             message = replace(message, key=key, content=f"schedule:{name}")
         (receipt,) = store.publish(Publish(messages=[message]))
         if not receipt.duplicate:
             _scheduler.note_run(store, message)
-        return accepted(call, message.queue, receipt.id, receipt.duplicate, sent=False)
+        return submission_reply(call, message.queue, receipt.id, receipt.duplicate, sent=False)
 
     return await call.on_thread(work)

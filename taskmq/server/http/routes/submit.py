@@ -13,7 +13,7 @@ from taskmq.server.authorization import SUBMIT, Scopes
 from taskmq.server.database.queues import QueueRecord
 from taskmq.server.errors import ApiError
 from taskmq.server.http.endpoint import Call, Reply
-from taskmq.server.http.publishing import Submission, pending, publish
+from taskmq.server.http.publishing import Submission, pending_submissions, publish
 from taskmq.server.http.submissions import check_header_key, check_submission
 from taskmq.server.node import Node
 
@@ -39,8 +39,10 @@ async def submit(call: Call) -> Reply:
     if submission.error is not None:
         raise submission.error
     if submission.created_at is None:
-        return await call.on_thread(accepted, call, submission.queue.queue_id, submission.task_id, duplicate=True)
-    return await call.by_size(_created, submission.new_task(full=True))
+        return await call.on_thread(
+            submission_reply, call, submission.queue.queue_id, submission.task_id, duplicate=True
+        )
+    return await call.by_size(_creation_reply, submission.new_task(full=True))
 
 
 async def _store(call: Call, key: str) -> Submission:
@@ -58,10 +60,10 @@ def _store_group(node: Node, environment_id: str, group: Sequence[Submission]) -
     except Exception as error:  # each submission's error is raised in its own request
         affects_all = len(group) == 1 or isinstance(error, (TransportUnavailable, OutcomeUnknown, ConfigError))
         if affects_all:
-            for submission in pending(group):
+            for submission in pending_submissions(group):
                 submission.error = error
             return
-        for part in _split(pending(group), error):
+        for part in _split(pending_submissions(group), error):
             _store_group(node, environment_id, part)
 
 
@@ -75,7 +77,7 @@ def _split(group: Sequence[Submission], error: Exception) -> list[list[Submissio
     return [unaffected, *suspects] if unaffected else suspects
 
 
-def accepted(call: Call, queue_id: str, task_id: str, duplicate: bool, *, sent: bool = True) -> Reply:
+def submission_reply(call: Call, queue_id: str, task_id: str, duplicate: bool, *, sent: bool = True) -> Reply:
     """Read a task that was enqueued, or whose key was known, and return the response. Blocking.
 
     ``sent`` is False if the task's content does not come from this request.
@@ -92,8 +94,8 @@ def accepted(call: Call, queue_id: str, task_id: str, duplicate: bool, *, sent: 
     if duplicate:
         return Reply(data, 200, {"Idempotency-Replayed": "true"}).encoded()
     node.metrics.submitted.inc()
-    return _created(data)
+    return _creation_reply(data)
 
 
-def _created(task: dict[str, Any]) -> Reply:
+def _creation_reply(task: dict[str, Any]) -> Reply:
     return Reply(task, 201, {"Location": f"/v1/tasks/{task['task_id']}"}).encoded()

@@ -11,7 +11,7 @@ from taskmq.server.authorization import SUBMIT
 from taskmq.server.database.queues import QueueRecord
 from taskmq.server.errors import ApiError, as_api_error, too_large
 from taskmq.server.http.endpoint import Call, Reply
-from taskmq.server.http.publishing import Submission, pending, publish
+from taskmq.server.http.publishing import Submission, pending_submissions, publish
 from taskmq.server.http.requests import BatchItem, convert
 from taskmq.server.http.routes.submit import queue_of
 from taskmq.server.http.submissions import check_batch_key, check_submission
@@ -79,14 +79,14 @@ def _submit(call: Call, submissions: Mapping[int, Submission], answers: Answers)
 
 def _store(call: Call, submissions: Sequence[Submission]) -> None:
     """Store the items in one transaction, except those of queues that are full or deleted. Blocking."""
-    while pending(submissions):
+    while pending_submissions(submissions):
         try:
             publish(call.node, call.identity.environment_id, submissions)
         except TaskMQError as error:
             # fail the whole batch, so that the client resends it
             if as_api_error(error).status >= 500 or isinstance(error, QuotaReached):
                 raise
-            for submission in pending(submissions):
+            for submission in pending_submissions(submissions):
                 if not isinstance(error, QueueFull) or error.queue == submission.queue.queue_id:
                     submission.error = error
 

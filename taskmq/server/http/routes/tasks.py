@@ -23,7 +23,7 @@ from taskmq.server.http.endpoint import Call, Reply
 from taskmq.server.http.explain import holds
 from taskmq.server.http.params import ID
 from taskmq.server.http.routes.submit import queue_of
-from taskmq.server.http.serializers import reserved, state_of, stored_states
+from taskmq.server.http.serializers import is_reserved, state_of, stored_states
 from taskmq.server.task_waiters import MAX_POLL_INTERVAL, MIN_POLL_INTERVAL, wait_for
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Found
@@ -34,14 +34,14 @@ SCAN_LIMIT, SCAN_TIMEOUT = 5000, 2.0
 SEARCH_SIZE = 100_000
 """Number of tasks that one request searches for text."""
 REPLAYABLE = (TaskState.FAILED, TaskState.EXPIRED, TaskState.CANCELLED)
-Look = Callable[[ServingStore, str], TaskInfo | None]
+TaskReader = Callable[[ServingStore, str], TaskInfo | None]
 
 
 def _itself(store: ServingStore, task_id: str) -> TaskInfo | None:
     return store.get([task_id])[0]
 
 
-async def find(call: Call, scopes: Scopes, read_task: Look = _itself) -> TaskInfo:
+async def find(call: Call, scopes: Scopes, read_task: TaskReader = _itself) -> TaskInfo:
     """Return the task that ``read_task`` derives from the id in the path. Raise NOT_FOUND or PERMISSION_DENIED."""
     task_id = call.path["task_id"]
 
@@ -66,11 +66,11 @@ async def get(call: Call) -> Reply:
     info = await find(call, READ)
     wait = call.query["wait_ms"] / 1000
     if wait and not info.state.terminal:
-        info = await _ended(call, info, wait)
+        info = await _wait_for_end(call, info, wait)
     return await _reply(call, info)
 
 
-async def _ended(call: Call, info: TaskInfo, seconds: float) -> TaskInfo:
+async def _wait_for_end(call: Call, info: TaskInfo, seconds: float) -> TaskInfo:
     """Wait until the task has finished or the time is over; raise ApiError as soon as the caller loses access."""
     node, store = call.node, call.node.store_of(call.identity)
     until = time.monotonic() + seconds
@@ -189,7 +189,7 @@ async def cancel(call: Call) -> Reply:
         return await _reply(call, info)
     if info.state.terminal:
         raise ApiError("FAILED_PRECONDITION", "the task has already finished", details={"state": info.state.value})
-    if reason or (info.state is TaskState.RUNNING and not reserved(info)):
+    if reason or (info.state is TaskState.RUNNING and not is_reserved(info)):
         await call.on_thread(note_cancel, call, info.id, reason or None)
     (state,) = await call.on_thread(cancel_tasks, store, [info.id], store.withdraw)
     if info.returned is not None or is_step(info.id):
@@ -263,7 +263,7 @@ async def replay_many(call: Call) -> Reply:
     queue = await queue_of(call, call.body, REPLAY)
     store = call.node.store_of(call.identity)
 
-    def permitted(search: Search) -> Iterator[TaskInfo]:
+    def read_permitted(search: Search) -> Iterator[TaskInfo]:
         """Read the failed tasks, except workflows with steps in queues that the token does not cover."""
         while True:
             page = store.search(search)
@@ -276,7 +276,7 @@ async def replay_many(call: Call) -> Reply:
         search = Search(queues=[queue.queue_id], states=[TaskState.FAILED], oldest_first=True, limit=call.body.limit)
         replayed = sum(
             store.revive(Revival(task_id=info.id, expected=info.replays)) is not None
-            for info in islice(permitted(search), call.body.limit)
+            for info in islice(read_permitted(search), call.body.limit)
         )
         stats = store.stats([queue.queue_id])
         return {"replayed": replayed, "remaining": stats[0].dead if stats else 0}

@@ -15,11 +15,11 @@ from sqlalchemy import Connection
 from taskmq._protocol.fields import DAY_MS
 from taskmq._protocol.times import format_time
 from taskmq._utils.clock import SystemClock
-from taskmq.server.auth import unauthenticated
+from taskmq.server.auth import unauthenticated_error
 from taskmq.server.database import queues as queue_rows
 from taskmq.server.database import tenants
 from taskmq.server.database.tenants import Ended, NewToken, Token, Wider
-from taskmq.server.errors import ApiError, denied, invalid, not_found
+from taskmq.server.errors import ApiError, invalid, not_found, permission_denied
 from taskmq.server.http import requests
 from taskmq.server.http.endpoint import Call, Reply
 from taskmq.server.http.params import TOKEN_ID
@@ -59,33 +59,33 @@ async def list_tokens(call: Call) -> Reply:
     def work() -> tuple[list[dict[str, Any]], str | None]:
         with call.node.database.read() as connection:
             if not reaches(connection, call, call.identity.grants, environment):
-                raise environments.gone()
+                raise environments.no_such_environment()
             rows = tenants.list_tokens(connection, environment)[::-1]
-        rows = [row for row in rows if after is None or _place(row) < after]
-        return [_shown(row) for row in rows[:limit]], _place(rows[limit - 1]) if len(rows) > limit else None
+        rows = [row for row in rows if after is None or _position(row) < after]
+        return [_serialize(row) for row in rows[:limit]], _position(rows[limit - 1]) if len(rows) > limit else None
 
     return call.page(*await call.on_thread(work), filters)
 
 
-def _place(row: dict[str, Any]) -> str:
+def _position(row: dict[str, Any]) -> str:
     return f"{row['created_at']:020}{row['token_id']}"
 
 
 async def get(call: Call) -> Reply:
     """Return a token without its secret."""
-    token_id = _named(call)
+    token_id = _path_token_id(call)
 
     def work() -> Reply:
         with call.node.database.read() as connection:
             rows = tenants.list_tokens(connection, token_id=token_id)
             if not rows or not reaches(connection, call, call.identity.grants, rows[0]["environment_id"]):
-                raise _gone()
-        return Reply(_shown(rows[0]))
+                raise _no_such_token()
+        return Reply(_serialize(rows[0]))
 
     return await call.on_thread(work)
 
 
-def _shown(row: dict[str, Any]) -> dict[str, Any]:
+def _serialize(row: dict[str, Any]) -> dict[str, Any]:
     fields = {name: row[name] for name in ("token_id", "environment_id", "name", "scopes")}
     return fields | _times({name: row[name] for name in ("created_at", "expires_at", "revoked_at")})
 
@@ -105,31 +105,31 @@ async def create(call: Call) -> Reply:
 
     def work() -> Reply:
         with call.node.database.write() as connection:
-            caller, _ = _locked(connection, call, call.identity.token_id)
+            caller, _ = _lock_tokens(connection, call, call.identity.token_id)
             if not reaches(connection, call, caller.grants, environment):
-                raise environments.gone()
+                raise environments.no_such_environment()
             _check_queues(connection, environment, grants)
             for grant in grants:
                 if grant.scope in ADMIN:
-                    raise denied(f"only taskmq admin grants {grant.scope}")
+                    raise permission_denied(f"only taskmq admin grants {grant.scope}")
             _check_held(grants, caller)
             ends = _end(expires_at, caller)
             new_token = tenants.make_token(connection, environment, body.name, grants, ends)
             detail = {"name": body.name, "scopes": grants}
             call.note(connection, "token.create", new_token.token_id, detail, environment)
-            return _made(connection, new_token)
+            return _creation_reply(connection, new_token)
 
     return await call.on_thread(work)
 
 
 async def rotate(call: Call) -> Reply:
     """Replace a token with one that has the same scopes and expires no later."""
-    token_id, body = _named(call), call.body
+    token_id, body = _path_token_id(call), call.body
     expires_at = _read_end(body.expires_at)
 
     def work() -> Reply:
         with call.node.database.write() as connection:
-            caller, old = _locked(connection, call, token_id)
+            caller, old = _lock_tokens(connection, call, token_id)
             _check_held(old.grants, caller)
             old.check_lives(SystemClock().now())
             if body.overlap_ms > MAX_ADMIN_OVERLAP_MS and any(grant.scope in ADMIN for grant in old.grants):
@@ -141,37 +141,37 @@ async def rotate(call: Call) -> Reply:
             new_token = tenants.replace_token(connection, old, _end(expires_at, caller, old), body.overlap_ms * 1000)
             subject = f"{token_id} {new_token.token_id}"
             call.note(connection, "token.rotate", subject, {"name": old.name}, old.environment_id)
-            return _made(connection, new_token)
+            return _creation_reply(connection, new_token)
 
     return await _unless_ended(call, work)
 
 
 async def narrow(call: Call) -> Reply:
     """Reduce a token's scopes."""
-    token_id, grants = _named(call), _grants(call.body.scopes)
+    token_id, grants = _path_token_id(call), _grants(call.body.scopes)
 
     def work() -> Reply:
         with call.node.database.write() as connection:
-            _, token = _locked(connection, call, token_id)
+            _, token = _lock_tokens(connection, call, token_id)
             _check_queues(connection, token.environment_id, grants)
             try:
                 tenants.narrow_token(connection, token, grants)
             except Wider as error:
-                raise denied(str(error)) from None
+                raise permission_denied(str(error)) from None
             detail = {"name": token.name, "scopes": grants}
             call.note(connection, "token.narrow", token_id, detail, token.environment_id)
-            return Reply(_shown(tenants.list_tokens(connection, token_id=token_id)[0]))
+            return Reply(_serialize(tenants.list_tokens(connection, token_id=token_id)[0]))
 
     return await _unless_ended(call, work)
 
 
 async def revoke(call: Call) -> Reply:
     """Revoke a token, which also closes its open connections. This is idempotent."""
-    token_id = _named(call)
+    token_id = _path_token_id(call)
 
     def work() -> Reply:
         with call.node.database.write() as connection:
-            _, token = _locked(connection, call, token_id)
+            _, token = _lock_tokens(connection, call, token_id)
             if token.revoked_at is None:
                 tenants.revoke_token(connection, token_id)
                 call.note(connection, "token.revoke", token_id, {"name": token.name}, token.environment_id)
@@ -183,19 +183,19 @@ async def revoke(call: Call) -> Reply:
 # ── helpers ──
 
 
-def _gone() -> ApiError:
+def _no_such_token() -> ApiError:
     return not_found("there is no such token")
 
 
-def _named(call: Call) -> str:
+def _path_token_id(call: Call) -> str:
     """Return the token id in the path. Raise NOT_FOUND if it is malformed."""
     token_id = call.path["token_id"]
     if not TOKEN_ID.match(token_id):
-        raise _gone()
+        raise _no_such_token()
     return token_id
 
 
-def _locked(connection: Connection, call: Call, token_id: str) -> tuple[Token, Token]:
+def _lock_tokens(connection: Connection, call: Call, token_id: str) -> tuple[Token, Token]:
     """Lock the caller's token and the named one for the transaction, and return both. May raise ApiError.
 
     The caller's token is read again because it may have been revoked or narrowed since the request was authenticated,
@@ -205,10 +205,10 @@ def _locked(connection: Connection, call: Call, token_id: str) -> tuple[Token, T
     tokens = {locked_id: tenants.find_token(connection, locked_id) for locked_id in sorted({caller_id, token_id})}
     caller, token = tokens[caller_id], tokens[token_id]
     if caller is None or caller.ended(SystemClock().now()):
-        raise unauthenticated()
+        raise unauthenticated_error()
     _check_held(MANAGE, caller)
     if token is None or not reaches(connection, call, caller.grants, token.environment_id):
-        raise _gone()
+        raise _no_such_token()
     return caller, token
 
 
@@ -229,7 +229,7 @@ def _check_queues(connection: Connection, environment_id: str, grants: Sequence[
 def _check_held(grants: Iterable[Grant], caller: Token) -> None:
     missing_scope = beyond(grants, caller.grants)
     if missing_scope is not None:
-        raise denied(f"the caller's token does not have {missing_scope} for all of these queues")
+        raise permission_denied(f"the caller's token does not have {missing_scope} for all of these queues")
 
 
 def _read_end(text: str | msgspec.UnsetType) -> int | None:
@@ -244,17 +244,17 @@ def _end(requested_end: int | None, *bounds: Token) -> int | None:
     """Return when a new token expires: as wanted, but no later than any of these tokens; raise PERMISSION_DENIED."""
     latest = min((token.expires_at for token in bounds if token.expires_at is not None), default=None)
     if requested_end is not None and latest is not None and requested_end > latest:
-        raise denied(
+        raise permission_denied(
             f"expires_at is after {format_time(latest)}: a new token expires no later than the token that creates it "
             "or that it replaces"
         )
     return requested_end or latest
 
 
-def _made(connection: Connection, new_token: NewToken) -> Reply:
+def _creation_reply(connection: Connection, new_token: NewToken) -> Reply:
     """Return the response for a new token, the only one that contains its secret."""
     (row,) = tenants.list_tokens(connection, token_id=new_token.token_id)
-    return Reply({**_shown(row), "token": new_token.token}, 201, {"Location": f"/v1/tokens/{new_token.token_id}"})
+    return Reply({**_serialize(row), "token": new_token.token}, 201, {"Location": f"/v1/tokens/{new_token.token_id}"})
 
 
 async def _unless_ended(call: Call, work: Callable[[], Reply]) -> Reply:

@@ -10,7 +10,7 @@ from taskmq.errors import ConfigError, TaskNotFound
 from taskmq.server.authorization import READ, SUBMIT
 from taskmq.server.errors import ApiError, not_found
 from taskmq.server.http.endpoint import Call, Reply
-from taskmq.server.http.routes.submit import accepted, queue_of
+from taskmq.server.http.routes.submit import queue_of, submission_reply
 from taskmq.server.http.routes.tasks import find
 from taskmq.server.http.submissions import check_fields, check_header_key
 from taskmq.server.http.workflows import read_workflow
@@ -18,7 +18,7 @@ from taskmq.state import TaskInfo
 from taskmq.transport.base import Workflows
 from taskmq.transport.server_store import ServingStore
 
-KEPT = TaskFields(handler="h").retention_ms / 1000
+RETENTION = TaskFields(handler="h").retention_ms / 1000
 """Retention of a workflow in seconds, the same as the default for tasks."""
 
 
@@ -36,11 +36,11 @@ async def start(call: Call) -> Reply:
     def work() -> Reply:
         plan = read_workflow(call.body, queues, call.node.settings.max_payload)
         store = call.node.store_of(call.identity)
-        receipt, queue = plan.start(store, {"key": key, "retention": KEPT}, Hooks())
+        receipt, queue = plan.start(store, {"key": key, "retention": RETENTION}, Hooks())
         if not receipt.duplicate:
             for name in plan.queues:
                 call.node.claims.arrived(call.identity.environment_id, name)
-        return accepted(call, queue, receipt.id, receipt.duplicate)
+        return submission_reply(call, queue, receipt.id, receipt.duplicate)
 
     try:
         return await call.on_thread(work)

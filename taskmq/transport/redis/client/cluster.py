@@ -104,7 +104,7 @@ class Backoff:
 class Step:
     """A command, script or bundle, and its reply once received."""
 
-    __slots__ = ("asked", "bundle", "call", "command", "lost", "reply", "slot", "trace", "way")
+    __slots__ = ("ask_address", "bundle", "call", "command", "lost", "mode", "reply", "slot", "trace")
 
     def __init__(
         self,
@@ -120,8 +120,8 @@ class Step:
         self.call = call
         self.bundle = bundle
         self.trace = trace
-        self.asked: Address | None = None
-        self.way: ScriptMode = "library"
+        self.ask_address: Address | None = None
+        self.mode: ScriptMode = "library"
         self.reply: Any = None
         self.lost = False
         """Whether a reply was lost, so that the command may have taken effect."""
@@ -129,11 +129,11 @@ class Step:
     def send_into(self, pieces: list[Piece], server: Server) -> int:
         """Append this step's commands for the server, and return the number of replies to expect."""
         if self.bundle is None:
-            command = self.command if self.call is None else server.script_command(self.call, self.way)
-            pieces += [command] if self.asked is None else [("ASKING",), command]
-            return 1 + (self.asked is not None)
+            command = self.command if self.call is None else server.script_command(self.call, self.mode)
+            pieces += [command] if self.ask_address is None else [("ASKING",), command]
+            return 1 + (self.ask_address is not None)
         _, commands, packed = self.bundle
-        if self.asked is not None:
+        if self.ask_address is not None:
             pieces += [piece for command in commands for piece in (("ASKING",), command)]
             return 2 * len(commands)
         pieces += commands if packed is None else [packed]
@@ -141,11 +141,11 @@ class Step:
 
     def hear(self, replies: Iterator[Any]) -> None:
         """Consume this step's replies. An error in any reply of a bundle becomes the bundle's reply."""
-        if self.asked is None and self.bundle is None:
+        if self.ask_address is None and self.bundle is None:
             self.reply = next(replies)
             return
-        step = 1 + (self.asked is not None)
-        self.asked = None
+        step = 1 + (self.ask_address is not None)
+        self.ask_address = None
         step_replies = list(islice(replies, step * (1 if self.bundle is None else len(self.bundle.commands))))[
             step - 1 :: step
         ]
@@ -217,7 +217,7 @@ class Cluster:
             self._forget_table(doubted=True)
             raise
         if isinstance(step.reply, REDIRECTIONS):
-            self._redirected(step)
+            self._follow_redirection(step)
         elif isinstance(step.reply, Exception) and not is_woken(step.reply):
             raise self._error(step)
         return None if isinstance(step.reply, Exception) else step.reply
@@ -246,7 +246,7 @@ class Cluster:
     def _run(self, steps: Sequence[Step], idempotent: bool, optional: Sequence[Step] = ()) -> list[Any]:
         pauses, waiting = Backoff(), list(steps)
         while waiting:
-            self._answer(waiting, idempotent)
+            self._fetch_replies(waiting, idempotent)
             wait, retried_steps = False, []
             for step in waiting:
                 if (
@@ -263,7 +263,7 @@ class Cluster:
                 pauses.next(wait=wait)
         return [self._error(step) if isinstance(step.reply, Exception) else step.reply for step in steps]
 
-    def _answer(self, steps: Sequence[Step], idempotent: bool) -> None:
+    def _fetch_replies(self, steps: Sequence[Step], idempotent: bool) -> None:
         """Get a reply for each step."""
         self._round(steps)
 
@@ -271,7 +271,7 @@ class Cluster:
         """After an error, return True to retry with backoff, False to retry immediately, or None to give up."""
         reply = step.reply
         if isinstance(reply, REDIRECTIONS):
-            return self._redirected(step)
+            return self._follow_redirection(step)
         step.lost = step.lost or isinstance(reply, OutcomeUnknown)
         if isinstance(reply, TransportUnavailable) or (isinstance(reply, OutcomeUnknown) and idempotent):
             if not isinstance(reply, UnconfirmedError):
@@ -280,17 +280,17 @@ class Cluster:
         mode = None if step.call is None else self._server_of(step).next_way(reply)
         if mode is None:
             return None
-        step.way = mode
+        step.mode = mode
         return False
 
-    def _redirected(self, step: Step) -> bool:
+    def _follow_redirection(self, step: Step) -> bool:
         """Follow a redirection. Returns whether to wait first."""
-        reply, step.asked = step.reply, None
+        reply, step.ask_address = step.reply, None
         self.redirections[type(reply).__name__.removesuffix("Error").upper()] += 1
         if isinstance(reply, AskError):
             address = (reply.host or self._asked_host(step), reply.port)
             if not isinstance(reply, MovedError):
-                step.asked = address
+                step.ask_address = address
                 return False
             if time.monotonic() - self._loaded_at > TABLE_MAX_AGE:
                 self._forget_table()
@@ -315,7 +315,7 @@ class Cluster:
         masters, servers = [] if self._closed else self._masters, self._servers
         for step in steps:
             try:
-                address = masters[step.slot] if masters and step.slot is not None and step.asked is None else None
+                address = masters[step.slot] if masters and step.slot is not None and step.ask_address is None else None
                 server = servers.get(address) if address else None
                 groups.setdefault(server or self._server_of(step), []).append(step)
             except TransportUnavailable as error:
@@ -347,7 +347,7 @@ class Cluster:
             count += len(confirmations)
         connection = server.take()
         try:
-            send(server.settings.shown, connection, pieces)
+            send(server.settings.redacted_url, connection, pieces)
         except BaseException as error:
             server.drop(connection, error)
             raise
@@ -355,7 +355,7 @@ class Cluster:
 
     def _receive(self, server: Server, connection: Any, group: Sequence[Step], count: int) -> None:
         try:
-            replies = receive(server.settings.shown, connection, count)
+            replies = receive(server.settings.redacted_url, connection, count)
         except BaseException as error:
             server.drop(connection, error)
             raise
@@ -387,7 +387,8 @@ class Cluster:
     def _error_of(self, step: Step) -> Exception:
         if isinstance(step.reply, AskError):
             return TransportUnavailable(
-                f"{self.settings.shown}: the nodes disagree about the owner of slot {step.slot}; nothing was done, "
+                f"{self.settings.redacted_url}: the nodes disagree about the owner of slot {step.slot}; "
+                "nothing was done, "
                 f"try again soon ({type(step.reply).__name__.removesuffix('Error').upper()} {step.reply})"
             )
         return self._server_of(step).error(step.reply)
@@ -395,7 +396,7 @@ class Cluster:
     # ── masters and slots ──
 
     def _server_of(self, step: Step) -> Server:
-        return self.server(step.asked) if step.asked is not None else self.server_at(step.slot)
+        return self.server(step.ask_address) if step.ask_address is not None else self.server_at(step.slot)
 
     def server_at(self, slot: int | None) -> Server:
         """Return the master of a slot. Raise TransportUnavailable if there is none."""
@@ -403,7 +404,7 @@ class Cluster:
         address = table[slot] if slot is not None else next(filter(None, table), None)
         if address is None:
             raise TransportUnavailable(
-                f"{self.settings.shown}: no master has slot {slot}; the cluster covers "
+                f"{self.settings.redacted_url}: no master has slot {slot}; the cluster covers "
                 f"{sum(map(bool, table))} of {SLOTS} slots"
             )
         return self.server(address)
@@ -447,7 +448,7 @@ class Cluster:
             if tables[-1][0] == SLOTS:
                 break
         if not tables:
-            raise TransportUnavailable(f"{self.settings.shown}: none of its nodes answers: {'; '.join(errors)}")
+            raise TransportUnavailable(f"{self.settings.redacted_url}: none of its nodes answers: {'; '.join(errors)}")
         _, self._table_source, table = max(tables, key=itemgetter(0))
         self._masters, self._loaded_at, self._doubted = table, time.monotonic(), False
         return table

@@ -184,7 +184,7 @@ class Server:
         """Check once that the scripts may run all their write commands. Raise ConfigError if not."""
         if self._permitted:
             return
-        redacted_url = self.settings.shown
+        redacted_url = self.settings.redacted_url
         with self.connection() as connection:
             (begun,) = exchange(redacted_url, connection, [("MULTI",)])
             if not isinstance(begun, Exception):  # without MULTI there is no check, and the scripts fail later
@@ -220,7 +220,7 @@ class Server:
         try:
             return bool(connection.can_read(seconds))
         except (RedisError, OSError) as error:
-            raise OutcomeUnknown(f"{self.settings.shown}: the connection was lost: {error}") from error
+            raise OutcomeUnknown(f"{self.settings.redacted_url}: the connection was lost: {error}") from error
 
     def block(self, command: Command, seconds: float) -> Any:
         """Run a blocking command and return its reply. Return None early if the server has become a replica."""
@@ -237,7 +237,7 @@ class Server:
         with self.connection() as connection:
             timeout = connection._sock.gettimeout()
             connection._sock.settimeout(timeout and timeout + seconds)
-            (reply,) = exchange(self.settings.shown, connection, [command])
+            (reply,) = exchange(self.settings.redacted_url, connection, [command])
             connection._sock.settimeout(timeout)
         return reply
 
@@ -273,7 +273,7 @@ class Server:
         if confirmed := writes and settings.min_replicas:
             all_commands = [*commands, trace(settings.prefix.encode()), wait_command(settings)]
         try:
-            replies = exchange(settings.shown, connection, all_commands)
+            replies = exchange(settings.redacted_url, connection, all_commands)
         except BaseException as error:
             self.drop(connection, error)
             raise
@@ -299,14 +299,14 @@ class Server:
         if now - connection.created_at < MAX_CONNECTION_AGE:
             if now - used < IDLE_BEFORE_CHECK:
                 return connection
-            if not self._gone(connection):
+            if not self._is_closed_by_server(connection):
                 connection._sock.settimeout(self.settings.kwargs["socket_timeout"])  # replace the connect timeout
                 return connection
         connection.disconnect()
         return self._connect()
 
     @staticmethod
-    def _gone(connection: Any) -> bool:
+    def _is_closed_by_server(connection: Any) -> bool:
         """Return whether the server has closed the connection, which shows as end of file or an error."""
         try:
             return bool(connection.can_read(0))
@@ -315,7 +315,7 @@ class Server:
 
     def _connect(self, protocol: int = 2) -> Any:
         settings, now = self.settings, monotonic()
-        options, redacted_url = {**settings.kwargs, **settings.password(), "protocol": protocol}, settings.shown
+        options, redacted_url = {**settings.kwargs, **settings.password(), "protocol": protocol}, settings.redacted_url
         timeout = options["socket_timeout"]
         options["socket_timeout"] = min(timeout, options["socket_connect_timeout"])
         if self.sentinels:
@@ -382,7 +382,7 @@ class Server:
         if connection is None:
             text = self.command("INFO")
         else:
-            (text,) = exchange(self.settings.shown, connection, [("INFO",)])
+            (text,) = exchange(self.settings.redacted_url, connection, [("INFO",)])
         if isinstance(text, Exception):
             raise text
         lines = (line.partition(":") for line in text.decode(errors="replace").splitlines())
@@ -440,11 +440,11 @@ class Server:
         if "sentinel" not in (info.get("redis_mode"), info.get("server_mode")):
             return
         names = [text.partition(",")[0].removeprefix("name=") for key, text in info.items() if key[6:].isdigit()]
-        scheme = "rediss" if self.settings.shown.startswith("rediss") else "redis"
+        scheme = "rediss" if self.settings.redacted_url.startswith("rediss") else "redis"
         hosts = ",".join(f"{host}:{port}" for host, port in self.settings.nodes)
         urls = " or ".join(f"{scheme}+sentinel://{hosts}/{name}" for name in sorted(names) or ["NAME"])
         raise ConfigError(
-            f"{self.settings.shown} is a sentinel, which only knows where the server is: write {urls}, "
+            f"{self.settings.redacted_url} is a sentinel, which only knows where the server is: write {urls}, "
             "with the user and password of the server"
         )
 
@@ -454,7 +454,7 @@ class Server:
         An operator may fix a rejected login or permission in several steps. After a rejection, the next call therefore
         logs in and checks permissions again.
         """
-        mapped = error_for(redacted_url or self.settings.shown, error)
+        mapped = error_for(redacted_url or self.settings.redacted_url, error)
         if isinstance(mapped, ConfigError):
             self._discard_connections()
         return mapped

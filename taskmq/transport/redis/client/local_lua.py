@@ -100,7 +100,7 @@ class Engine:
     def _check_permissions(self, server: Server) -> None:
         """Check that transactions work. If only MULTI were rejected, the following commands would run one by one."""
         with server.connection() as connection:
-            for reply in exchange(server.settings.shown, connection, [("MULTI",), ("EXEC",)]):
+            for reply in exchange(server.settings.redacted_url, connection, [("MULTI",), ("EXEC",)]):
                 if isinstance(reply, Exception):
                     raise server.error(reply)
         self._permitted.add(server)
@@ -123,7 +123,7 @@ class Engine:
             transaction = Transaction(server, trace_of(server.settings, call))
             try:
                 with server.connection() as connection:
-                    transaction.begin(connection, [*self._ahead.get(topic, ()), *_given(name, args, start)])
+                    transaction.begin(connection, [*self._ahead.get(topic, ()), *_implied_reads(name, args, start)])
                     try:
                         reply = interpreter.run(call._replace(args=args), transaction)
                         done = transaction.commit()
@@ -153,7 +153,7 @@ class Engine:
                 return [b"1", *reply[1:]] if reduced else reply  # a reduced claim must report ``more``
             time.sleep(random.random() * exponential(attempt + 1, FIRST_PAUSE, LONGEST_PAUSE))
         raise TransportUnavailable(
-            f"{server.settings.shown}: a transaction conflicted {TRIES} times in a row; nothing was changed"
+            f"{server.settings.redacted_url}: a transaction conflicted {TRIES} times in a row; nothing was changed"
         )
 
 
@@ -176,7 +176,7 @@ class ClusterInProcess(Cluster):
         super().__init__(settings)
         self._engine = Engine()
 
-    def _answer(self, steps: Sequence[Step], idempotent: bool) -> None:
+    def _fetch_replies(self, steps: Sequence[Step], idempotent: bool) -> None:
         """Run scripts one after another, each on its node; then the commands, which may read what the scripts wrote."""
         for step in steps:
             if step.call is None:
@@ -187,14 +187,14 @@ class ClusterInProcess(Cluster):
                 step.reply = redirected.reply
             except TaskMQError as error:
                 step.reply = error
-        super()._answer([step for step in steps if step.call is None], idempotent)
+        super()._fetch_replies([step for step in steps if step.call is None], idempotent)
 
-    def _redirected(self, step: Step) -> bool:
+    def _follow_redirection(self, step: Step) -> bool:
         """Follow a redirection. A script reads many keys, so it waits until its slot has finished migrating."""
-        backs_off = super()._redirected(step)
-        if step.call is None or step.asked is None:
+        backs_off = super()._follow_redirection(step)
+        if step.call is None or step.ask_address is None:
             return backs_off
-        step.asked = None
+        step.ask_address = None
         return True
 
 
@@ -322,7 +322,7 @@ class Transaction:
         return ((b"MGET", *strings), *other_reads) if strings else other_reads
 
     def _exchange(self, commands: Sequence[Command]) -> list[Any]:
-        replies = exchange(self._server.settings.shown, self._connection, commands)
+        replies = exchange(self._server.settings.redacted_url, self._connection, commands)
         for reply in replies:
             if isinstance(reply, REDIRECTIONS) and self._server.settings.cluster:
                 raise Redirected(reply)
@@ -345,7 +345,7 @@ def _topic(name: str, args: Sequence[bytes]) -> Any:
     return (args[2], *args[7:9], *args[11:]) if name == "reserve" else None
 
 
-def _given(name: str, args: Sequence[bytes], start: bytes) -> list[Read]:
+def _implied_reads(name: str, args: Sequence[bytes], start: bytes) -> list[Read]:
     """Return the reads that follow from the arguments: the clock, and the records to enqueue or settle."""
     clock: list[Read] = [(b"TIME",)] if args[1] == b"0" else []
     at = 3 + int(args[2]) if name in ("publish", "settle") else 0

@@ -61,6 +61,6 @@ def doubt(settings: Settings, replies: Sequence[Any]) -> UnconfirmedError | None
     if not isinstance(confirmed, Exception) and confirmed >= settings.min_replicas:
         return None
     return UnconfirmedError(
-        f"{settings.shown} has stored it, but of the {settings.min_replicas} replicas that "
+        f"{settings.redacted_url} has stored it, but of the {settings.min_replicas} replicas that "
         f"min_replicas asks for only {confirmed} confirmed it within {_confirm_timeout(settings):g} s"
     )

@@ -49,7 +49,7 @@ class Sentinels:
             if primary_address is not None:
                 self._addresses = [address, *(other for other in self._addresses if other != address)]
                 return primary_address
-        redacted_url = self._settings.shown
+        redacted_url = self._settings.redacted_url
         if other_names is not None:
             name_list = ", ".join(map(repr, other_names)) or "none at all"
             raise RecoverableConfigError(

@@ -66,17 +66,17 @@ class Settings:
             if name not in _IGNORED
         ]
         options = dict(query)
-        self.shown = without_secrets(url)
+        self.redacted_url = without_secrets(url)
         scheme, sentinels, _ = parts.scheme.partition(_SENTINEL)
         taskmq_options = (*_OWN_OPTIONS, *(_OF_SENTINELS if sentinels else ()))
         unknown = sorted(set(options) - set(taskmq_options) - _DRIVER_OPTIONS)
         if unknown:
             option_list = ", ".join((*taskmq_options, *sorted(_DRIVER_OPTIONS)))
-            raise ConfigError(f"{self.shown}: unknown option {unknown[0]!r}; there are {option_list}")
-        check_files(self.shown, options, _FILES)
-        self.password = password_source(self.shown, options, bool(parts.password), user_argument="username")
+            raise ConfigError(f"{self.redacted_url}: unknown option {unknown[0]!r}; there are {option_list}")
+        check_files(self.redacted_url, options, _FILES)
+        self.password = password_source(self.redacted_url, options, bool(parts.password), user_argument="username")
         if scheme != "rediss" and (tls_option := next((name for name in options if name.startswith("ssl_")), None)):
-            raise ConfigError(f"{self.shown}: {tls_option} needs TLS: write rediss:// instead of {scheme}://")
+            raise ConfigError(f"{self.redacted_url}: {tls_option} needs TLS: write rediss:// instead of {scheme}://")
         self.prefix = options.get("prefix", DEFAULT_PREFIX)
         self.lua = self._switch(options, "lua", {"on": True, "off": False}, True)
         self.cluster = self._switch(options, "cluster", {"1": True, "0": False}, False)
@@ -84,7 +84,9 @@ class Settings:
         self._switch(options, "ssl_cert_reqs", dict.fromkeys(("required", "optional", "none"), True), True)
         self.min_replicas = self._min_replicas(options.get("min_replicas", "0"))
         if not self.prefix:
-            raise ConfigError(f"{self.shown}: the prefix is empty; set one to separate taskmq's keys from other keys")
+            raise ConfigError(
+                f"{self.redacted_url}: the prefix is empty; set one to separate taskmq's keys from other keys"
+            )
         path = parts.path.strip("/")
         self.primary = ""
         if sentinels:
@@ -100,7 +102,7 @@ class Settings:
                 for host in hosts.split(",")
             )
         except ValueError as error:
-            raise ConfigError(f"{self.shown}: {error}") from error
+            raise ConfigError(f"{self.redacted_url}: {error}") from error
         kwargs = first
         port = 26379 if sentinels else 6379
         self.nodes: list[Address] = [
@@ -108,17 +110,19 @@ class Settings:
         ]
         if other_nodes and not (self.cluster or sentinels):
             raise ConfigError(
-                f"{self.shown}: several hosts are the nodes of a cluster: add cluster=1 to the URL; "
+                f"{self.redacted_url}: several hosts are the nodes of a cluster: add cluster=1 to the URL; "
                 "or they are sentinels: redis+sentinel://host1,host2/NAME"
             )
         if scheme == "unix":
             system.UNIX_SOCKETS.require()
         if scheme == "unix" and not kwargs.get("path"):
-            raise ConfigError(f"{self.shown}: a unix:// URL needs the path of a socket, unix:///run/redis.sock?db=0")
+            raise ConfigError(
+                f"{self.redacted_url}: a unix:// URL needs the path of a socket, unix:///run/redis.sock?db=0"
+            )
         if any(kwargs.get(name, 1) <= 0 for name in ("socket_timeout", "socket_connect_timeout")):
-            raise ConfigError(f"{self.shown}: a timeout must be more than 0 seconds")
+            raise ConfigError(f"{self.redacted_url}: a timeout must be more than 0 seconds")
         if scheme != "unix" and path and not path.isdigit():
-            raise ConfigError(f"{self.shown}: the path must be the number of a database, not {path!r}")
+            raise ConfigError(f"{self.redacted_url}: the path must be the number of a database, not {path!r}")
         if self.cluster:
             self._check_cluster(scheme, kwargs)
         self.connection_class = kwargs.pop("connection_class", redis.Connection)
@@ -140,49 +144,51 @@ class Settings:
     def _check_sentinels(self) -> None:
         if not self.primary:
             raise ConfigError(
-                f"{self.shown}: a sentinel URL must end with the name of the master, "
+                f"{self.redacted_url}: a sentinel URL must end with the name of the master, "
                 "redis+sentinel://host1,host2/mymaster"
             )
         if self.cluster:
             raise ConfigError(
-                f"{self.shown}: a cluster has no sentinels: give the nodes, redis://host1,host2?cluster=1"
+                f"{self.redacted_url}: a cluster has no sentinels: give the nodes, redis://host1,host2?cluster=1"
             )
 
     def _min_replicas(self, text: str) -> int:
         if not text.isdigit():
-            raise ConfigError(f"{self.shown}: min_replicas={text} is not a number of replicas")
+            raise ConfigError(f"{self.redacted_url}: min_replicas={text} is not a number of replicas")
         return int(text)
 
     def _check_cluster(self, scheme: str, kwargs: dict[str, Any]) -> None:
         if scheme == "unix":
-            raise ConfigError(f"{self.shown}: a cluster is reached by host and port, not by a socket's path")
+            raise ConfigError(f"{self.redacted_url}: a cluster is reached by host and port, not by a socket's path")
         if kwargs.get("db", 0) != 0:
-            raise ConfigError(f"{self.shown}: a cluster has only database 0, not {kwargs['db']}")
+            raise ConfigError(f"{self.redacted_url}: a cluster has only database 0, not {kwargs['db']}")
         self.reject_braces("prefix", self.prefix)
 
     def reject_braces(self, kind: str, name: str) -> None:
         """Raise ConfigError if a name that is part of a cluster's key prefix contains a brace."""
         if self.cluster and ("{" in name or "}" in name):
-            raise ConfigError(f"{self.shown}: the {kind} {name!r} has a brace, which Redis Cluster reads as a hash tag")
+            raise ConfigError(
+                f"{self.redacted_url}: the {kind} {name!r} has a brace, which Redis Cluster reads as a hash tag"
+            )
 
     def at(self, host: str, port: int) -> Settings:
         """Return a copy of these settings for one cluster node."""
         settings = copy.copy(self)
         settings.kwargs = {**self.kwargs, "host": host, "port": port}
-        settings.shown = f"node {host}:{port} of {self.shown}"
+        settings.redacted_url = f"node {host}:{port} of {self.redacted_url}"
         return settings
 
     def reject_wrong_server(self) -> None:
         """Raise ConfigError if the unreachable server is of another type, or if only one side uses TLS."""
         addresses = [(self.kwargs["host"], self.kwargs["port"])] if "host" in self.kwargs else self.nodes
         kind = TLS if issubclass(self.connection_class, redis.SSLConnection) else REDIS
-        reject_wrong_server(self.shown, kind, [] if "path" in self.kwargs else addresses)
+        reject_wrong_server(self.redacted_url, kind, [] if "path" in self.kwargs else addresses)
 
     def _switch(self, options: dict[str, str], name: str, values: dict[str, bool], default: bool) -> bool:
         if name not in options:
             return default
         if options[name] not in values:
-            raise ConfigError(f"{self.shown}: {name}={options[name]} must be one of {', '.join(values)}")
+            raise ConfigError(f"{self.redacted_url}: {name}={options[name]} must be one of {', '.join(values)}")
         return values[options[name]]
 
 

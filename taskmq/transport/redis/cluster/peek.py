@@ -52,7 +52,7 @@ class Peeks:
         self._at = at
         self._clock = clock
         self._lines: dict[str, int] = {}
-        self._known: dict[tuple[str, int, int, bool], Peek] = {}
+        self._cached_peeks: dict[tuple[str, int, int, bool], Peek] = {}
         self._ahead: dict[str, tuple[int, int]] = {}
         """For each queue, how far its server's clock is ahead of the local one, and when that was measured."""
 
@@ -62,11 +62,11 @@ class Peeks:
         if not lines:
             return None
         is_clock_stale = self._clock is None and _now() - self._ahead.get(queue, _NEVER)[1] > CLOCK_MAX_AGE
-        peek = self._known.get((queue, n, lines, is_clock_stale))
+        peek = self._cached_peeks.get((queue, n, lines, is_clock_stale))
         if peek is None:
-            if len(self._known) >= MAX_CACHED_PEEKS:
-                self._known.clear()
-            peek = self._known[queue, n, lines, is_clock_stale] = self._peek_ready_lists(
+            if len(self._cached_peeks) >= MAX_CACHED_PEEKS:
+                self._cached_peeks.clear()
+            peek = self._cached_peeks[queue, n, lines, is_clock_stale] = self._peek_ready_lists(
                 queue, n, lines, with_clock=is_clock_stale
             )
         return peek

@@ -81,7 +81,7 @@ from taskmq.transport.redis.cluster.workflows import ClusterWorkflows
 from taskmq.transport.redis.inspect import REPLAY
 from taskmq.transport.redis.keys import Keys
 from taskmq.transport.redis.receipts import receipts
-from taskmq.transport.redis.schedules import Found, schedule_args
+from taskmq.transport.redis.schedules import LocatedSchedule, schedule_args
 from taskmq.transport.redis.transport import (
     EXTEND,
     HAS_WORK,
@@ -89,11 +89,11 @@ from taskmq.transport.redis.transport import (
     RESERVE,
     SCHEDULE,
     SETTLE,
-    accepted,
+    decode_claim,
+    decode_renewal,
+    decode_settle,
     left_out,
     renewal,
-    renewed,
-    reserved,
 )
 from taskmq.transport.scheduling import ScheduleRow, WriteSchedule
 from taskmq.transport.transfer import BATCH
@@ -220,9 +220,9 @@ class RedisClusterTransport(ClusterWorkflows):
     # ── scripts ──
 
     def _replies(self, calls: Sequence[ScriptCall], *, idempotent: bool = False) -> list[Any]:
-        return list(all_or_error(self._each(calls, idempotent=idempotent)))
+        return list(all_or_error(self._run_each(calls, idempotent=idempotent)))
 
-    def _each(self, requests: Sequence[Asked], *, idempotent: bool = False, optional: int = 0) -> list[Any]:
+    def _run_each(self, requests: Sequence[Asked], *, idempotent: bool = False, optional: int = 0) -> list[Any]:
         """Return the replies, with errors in place of those that failed (cluster.py)."""
         makes = {
             request.home
@@ -273,7 +273,7 @@ class RedisClusterTransport(ClusterWorkflows):
             self._call(PUBLISH, *records.batch([call.request[i] for i in part]), home=self._home(queue))
             for call, queue, part in parts
         ]
-        replies = iter(self._each(scripts, idempotent=True))
+        replies = iter(self._run_each(scripts, idempotent=True))
 
         def read_reply(messages: Sequence[Message]) -> list[Receipt]:
             return receipts(messages, *all_or_error([next(replies)]))
@@ -323,8 +323,8 @@ class RedisClusterTransport(ClusterWorkflows):
         """Settle deliveries in order."""
         parts = _by_queue([item.delivery for item in params.items])
         calls, looks = self._settle_calls(params, parts), self._note_commands(params.items)
-        replies = self._each([*calls, *looks.values()])
-        answers = _spread(parts, map(accepted, all_or_error(replies[: len(calls)])))
+        replies = self._run_each([*calls, *looks.values()])
+        answers = _spread(parts, map(decode_settle, all_or_error(replies[: len(calls)])))
         self._deliver_read_notes(looks, replies[len(calls) :])
         return answers
 
@@ -338,12 +338,16 @@ class RedisClusterTransport(ClusterWorkflows):
         looks = [self._first_step(reserve, queue, reserve.limit, alone=len(queues) == 1) for queue in queues]
         peek_requests = _requests(looks)
         replies = iter(
-            self._each([*calls, *notes.values(), *peek_requests], optional=len(peek_requests) if len(queues) > 1 else 0)
+            self._run_each(
+                [*calls, *notes.values(), *peek_requests], optional=len(peek_requests) if len(queues) > 1 else 0
+            )
         )
-        answers = _spread(parts, map(accepted, all_or_error([*islice(replies, len(calls))])))
+        answers = _spread(parts, map(decode_settle, all_or_error([*islice(replies, len(calls))])))
         self._deliver_read_notes(notes, [*islice(replies, len(notes))])
         try:
-            return answers, self._bounded(original_claim, self._claimed(self._claim(reserve, looks, [*replies])))
+            return answers, self._adapt_claim_limit(
+                original_claim, self._remember_claim(self._claim(reserve, looks, [*replies]))
+            )
         except (OutcomeUnknown, TransportUnavailable):
             if not calls:
                 raise
@@ -369,7 +373,7 @@ class RedisClusterTransport(ClusterWorkflows):
 
     def _claim(self, params: Reserve, looks: Sequence[Peek], replies: Sequence[Any]) -> Reserved:
         if len(looks) == 1:
-            return reserved(all_or_error(replies)[0])
+            return decode_claim(all_or_error(replies)[0])
         deliveries: list[Any] = []
         followers: list[Any] = []  # those of batch handlers, which the scripts add to the chosen tasks
         errors: list[Exception] = []
@@ -382,16 +386,16 @@ class RedisClusterTransport(ClusterWorkflows):
             if not queue_plans and (any(peek.lines for peek in looks) or (errors and optional)):
                 optional = False  # nothing is ready: check the timers, and wait for nodes that did not reply
                 looks = [self._first_step(params, peek.queue, remaining, simple=False) for peek in looks]
-                replies = self._each(_requests(looks))
+                replies = self._run_each(_requests(looks))
                 continue
             if not queue_plans:
                 break
-            claims = self._each(
+            claims = self._run_each(
                 [self._claim_call(params, name, remaining, plan, batch) for name, plan in queue_plans.items()]
             )
             errors += [claim for claim in claims if isinstance(claim, Exception)]
             answers = {
-                name: reserved(claim) for name, claim in zip(queue_plans, claims, strict=True) if _is_answer(claim)
+                name: decode_claim(claim) for name, claim in zip(queue_plans, claims, strict=True) if _is_answer(claim)
             }
             has_more = has_more or any(reply.more for reply in answers.values())
             deliveries_by_queue = {
@@ -407,7 +411,7 @@ class RedisClusterTransport(ClusterWorkflows):
                 break
             looks = [self._first_step(params, peek.queue, remaining) for peek in looks]
             peek_requests = _requests(looks)
-            replies = self._each(peek_requests, optional=len(peek_requests) if optional else 0)
+            replies = self._run_each(peek_requests, optional=len(peek_requests) if optional else 0)
         else:
             has_more = True
         if not deliveries:  # raising after a partial claim would strand those tasks until their leases expire
@@ -438,7 +442,9 @@ class RedisClusterTransport(ClusterWorkflows):
         if repeated_peeks:
             peek_requests = _requests(repeated_peeks)
             for peek, reply in zip(
-                repeated_peeks, self._each(peek_requests, optional=len(peek_requests) if optional else 0), strict=True
+                repeated_peeks,
+                self._run_each(peek_requests, optional=len(peek_requests) if optional else 0),
+                strict=True,
             ):
                 if isinstance(reply, Exception):
                     errors.append(reply)
@@ -449,7 +455,7 @@ class RedisClusterTransport(ClusterWorkflows):
         has_more = any(reply[0] == b"1" for reply in script_replies)
         return peeked, has_more, min(dues, default=None), errors
 
-    def _claimed(self, reserved_tasks: Reserved) -> Reserved:
+    def _remember_claim(self, reserved_tasks: Reserved) -> Reserved:
         for delivery in reserved_tasks.deliveries:
             self._remember(delivery.queue, (delivery.id,))
         return reserved_tasks
@@ -461,7 +467,7 @@ class RedisClusterTransport(ClusterWorkflows):
             self._call(EXTEND, *(arg for i in part for arg in renewal(params.items[i])), home=self._home(queue))
             for queue, part in parts.items()
         ]
-        return _spread(parts, (map(renewed, reply) for reply in self._replies(calls, idempotent=True)))
+        return _spread(parts, (map(decode_renewal, reply) for reply in self._replies(calls, idempotent=True)))
 
     # ── schedules ──
 
@@ -490,7 +496,7 @@ class RedisClusterTransport(ClusterWorkflows):
         self._run(SCHEDULE, *schedule_args(name, leaving.revision, None), home=home)
         return moved
 
-    def _locate_schedules(self, located_rows: list[Found]) -> list[ScheduleRow]:
+    def _locate_schedules(self, located_rows: list[LocatedSchedule]) -> list[ScheduleRow]:
         """Return the schedules found. A moving schedule is reported at its source until it has arrived."""
         rows: list[ScheduleRow] = []
         for home, row in located_rows:

@@ -10,11 +10,11 @@ from taskmq.policy.checkpoints import COMPLETED, is_write_once
 from taskmq.transport.sql.mysql.statements import UNCOMMITTED
 from taskmq.transport.sql.networked.session import NetworkedSession
 from taskmq.transport.sql.session import OwnTransactions, Session
-from taskmq.transport.sql.statements.checkpoints import HELD, INSERT, INSERT_IF_HELD
+from taskmq.transport.sql.statements.checkpoints import INSERT, INSERT_IF_HELD, LEASED_TASK
 
 _REPLACE = " ON DUPLICATE KEY UPDATE data=VALUES(data)"
 _KEEP = " ON DUPLICATE KEY UPDATE data=data"
-LOCK_IF_HELD = f"SELECT 1 {HELD} FOR UPDATE"
+LOCK_IF_HELD = f"SELECT 1 {LEASED_TASK} FOR UPDATE"
 
 
 class MysqlCheckpoints(NetworkedSession):
@@ -35,7 +35,7 @@ class MysqlCheckpoints(NetworkedSession):
         """Look for the row with a dirty read on another connection. A locking read would wait for the transaction."""
 
         def read(session: Session) -> bool:
-            cast(MysqlCheckpoints, session)._later(UNCOMMITTED)
+            cast(MysqlCheckpoints, session)._defer(UNCOMMITTED)
             return bool(session.read_values(task_id, [COMPLETED]))
 
         return self.own.read_committed(read)

@@ -18,12 +18,12 @@ from taskmq.transport.sql.mysql.dialect import DIALECT, NEXT_DUE
 from taskmq.transport.sql.mysql.drivers import MysqlConnection
 from taskmq.transport.sql.mysql.errors import (
     READ_ONLY,
+    connection_error,
     from_server,
     is_retryable,
     lost,
     map_errors,
     number,
-    refused,
     translate,
     translate_for_caller,
 )
@@ -77,10 +77,12 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
         self.driver = settings.driver
         self.error = self.driver.error
         self._failover_detector = FailoverDetector(self._is_silent)
-        super().__init__(settings.where, namespace, settings.pool, settings.pool_timeout, settings.answer, clock)
+        super().__init__(
+            settings.server_name, namespace, settings.pool, settings.pool_timeout, settings.read_timeout, clock
+        )
 
     def _connect(self) -> MysqlConnection:
-        connection = connect(self.settings, self.settings.answer)
+        connection = connect(self.settings, self.settings.read_timeout)
         self.driver.watch(connection, self._failover_detector)
         return connection
 
@@ -96,12 +98,12 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
         return False
 
     def _transaction(self, connection: MysqlConnection) -> MysqlSession:
-        session = MysqlSession(self.driver.cursor(connection), self.namespace, [BEGIN], self._held())
+        session = MysqlSession(self.driver.cursor(connection), self.namespace, [BEGIN], self._test_time())
         session.own = self
         return session
 
     def _autocommit_session(self, connection: MysqlConnection) -> MysqlSession:
-        return MysqlSession(self.driver.cursor(connection), self.namespace, (), self._held())
+        return MysqlSession(self.driver.cursor(connection), self.namespace, (), self._test_time())
 
     def _rows(self, connection: MysqlConnection, statement: str, parameters: dict[str, Any]) -> Sequence[Sequence[Any]]:
         with self.driver.cursor(connection) as cursor:
@@ -179,11 +181,14 @@ def connect(settings: Settings, read_timeout: float | None = None) -> MysqlConne
             return driver.connect(settings.parameters | settings.password(), settings.tls, read_timeout)
         except driver.error as error:
             settings.probe.known |= from_server(error)
-            raise refused(error, settings.where) from error
+            raise connection_error(error, settings.server_name) from error
 
     connection = settings.probe.enter(enter)
     with map_errors(driver.error), driver.cursor(connection) as cursor:
-        limits = {"waits": lock_timeout_seconds(settings.answer), "still": idle_transaction_timeout(settings.answer)}
+        limits = {
+            "waits": lock_timeout_seconds(settings.read_timeout),
+            "still": idle_transaction_timeout(settings.read_timeout),
+        }
         for statement in (*SETUP, MARIADB if is_mariadb(connection) else MYSQL):
             cursor.execute(statement.format(**limits))
     return connection

@@ -48,6 +48,6 @@ def records(names: Sequence[str], rows: Sequence[Sequence[Any]]) -> tuple[str, l
     return f"({text}) r", [value for row in rows for value in row]
 
 
-def listed(values: Iterable[int]) -> str:
+def seq_table(values: Iterable[int]) -> str:
     """Return SQL for the numbers as a table ``r`` with the column ``seq``."""
     return f"({' UNION ALL '.join(f'SELECT {value} AS seq' for value in values)}) r"

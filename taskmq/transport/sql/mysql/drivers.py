@@ -197,11 +197,11 @@ class PyMysql:
 
             def _create_ssl_ctx(self, sslp: Any) -> Any:
                 """Share one context among unverified connections, because loading system certificates is slow."""
-                return super()._create_ssl_ctx(sslp) if sslp else self._unverified()  # type: ignore[misc]
+                return super()._create_ssl_ctx(sslp) if sslp else self._unverified_context()  # type: ignore[misc]
 
             @classmethod
             @cache
-            def _unverified(cls) -> Any:
+            def _unverified_context(cls) -> Any:
                 return super()._create_ssl_ctx(cls, {})  # type: ignore[misc]
 
         self.error: type[Exception] = pymysql.Error
@@ -310,7 +310,7 @@ class MysqlClient:
         if ssl:
             arguments["ssl"] = ssl
         if tls.ca is not None:
-            arguments |= self._verifying(tls.identity)
+            arguments |= self._verification_arguments(tls.identity)
         elif tls.required:
             arguments |= {"ssl_mode": "REQUIRED"} if self._modern else {"ssl": ssl or {"cipher": "DEFAULT"}}
         if read_timeout is not None:
@@ -327,7 +327,7 @@ class MysqlClient:
                 raise self.error(NO_TLS, NO_TLS_TEXT)
         return created
 
-    def _verifying(self, identity: bool) -> dict[str, Any]:
+    def _verification_arguments(self, identity: bool) -> dict[str, Any]:
         """Return the arguments that make the driver verify the certificate, which a CA alone does not."""
         if self._modern:
             return {"ssl_mode": "VERIFY_IDENTITY" if identity else "VERIFY_CA"}

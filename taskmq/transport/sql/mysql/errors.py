@@ -12,7 +12,7 @@ CONFLICTS = frozenset({1213, 1205, 1020})
 """Deadlock, lock timeout and changed record. The transaction is rolled back and can be retried."""
 _OF_CONNECTIONS = ("OperationalError", "InterfaceError")
 """DB-API class names, because each driver defines its own classes."""
-_GONE = frozenset({0, 1053, 1079, 1152, 1158, 1159, 1160, 1161, 1317, 1927, 2006, 2013, 2014, 2055, 4031})
+_CONNECTION_LOST = frozenset({0, 1053, 1079, 1152, 1158, 1159, 1160, 1161, 1317, 1927, 2006, 2013, 2014, 2055, 4031})
 _UNREACHABLE = frozenset({2002, 2003, 2005, 1040, 1203})
 READ_ONLY = frozenset({1290, 1792, 1836})
 _FULL = frozenset({1021, 1114, 1041, 3019})
@@ -34,7 +34,7 @@ def from_server(error: BaseException) -> bool:
 
 def lost(error: BaseException) -> bool:
     """Return whether the error means that the connection was lost."""
-    return type(error).__name__ in _OF_CONNECTIONS and number(error) in _GONE
+    return type(error).__name__ in _OF_CONNECTIONS and number(error) in _CONNECTION_LOST
 
 
 def is_retryable(error: BaseException) -> bool:
@@ -100,7 +100,7 @@ def translate(error: Exception) -> TaskMQError:
     return TransportError(f"MySQL: {detail}")
 
 
-def refused(error: Exception, server_name: str) -> TaskMQError:
+def connection_error(error: Exception, server_name: str) -> TaskMQError:
     """Return the taskmq error for a failed connection attempt. ``server_name`` describes the server without secrets."""
     code, detail = number(error), _server_message(error)
     if code in (1045, 1698):

@@ -28,7 +28,7 @@ from taskmq.transport.limit_encoding import part
 from taskmq.transport.sql.fast_session import FastSession, PlainPublish, Promise, Unlocked
 from taskmq.transport.sql.mysql import statements
 from taskmq.transport.sql.mysql.checkpoints import MysqlCheckpoints
-from taskmq.transport.sql.mysql.dialect import DIALECT, NEXT_DUE, listed, numbers, records
+from taskmq.transport.sql.mysql.dialect import DIALECT, NEXT_DUE, numbers, records, seq_table
 from taskmq.transport.sql.mysql.drivers import MysqlCursor, Parameters
 from taskmq.transport.sql.mysql.packet import Sent
 from taskmq.transport.sql.networked.session import Statements
@@ -88,7 +88,7 @@ class MysqlSession(MysqlCheckpoints):
     def _text(self, statement: str, parameters: Parameters) -> str:
         return self._cursor.mogrify(statement, parameters) if parameters else statement
 
-    def _later(self, statement: str, parameters: Parameters = ()) -> Sent:
+    def _defer(self, statement: str, parameters: Parameters = ()) -> Sent:
         """Defer a statement until the next query. Its result is available after that."""
         sent = Sent(self._text(statement, parameters))
         self._pending.append(sent)
@@ -96,7 +96,7 @@ class MysqlSession(MysqlCheckpoints):
 
     def _now(self, statement: str, parameters: Parameters = ()) -> Sent:
         """Send the deferred statements and this one."""
-        sent = self._later(statement, parameters)
+        sent = self._defer(statement, parameters)
         self.send()
         return sent
 
@@ -109,13 +109,13 @@ class MysqlSession(MysqlCheckpoints):
 
     def commit(self) -> None:
         """Send the deferred statements and commit."""
-        self._later("COMMIT")
+        self._defer("COMMIT")
         self.committing = True
         self.send()
         self.committing = False
 
     def _execute(self, statement: str, /, **parameters: Any) -> None:
-        self._later(DIALECT.text(statement), DIALECT.values(parameters))
+        self._defer(DIALECT.text(statement), DIALECT.values(parameters))
 
     def _count(self, statement: str, /, **parameters: Any) -> int:
         return self._now(DIALECT.text(statement), DIALECT.values(parameters)).rowcount
@@ -135,14 +135,14 @@ class MysqlSession(MysqlCheckpoints):
             self.add_guards([NEW_QUEUES_GUARD, *(name for name in sorted_names if name not in existing_names)])
             for name in sorted_names:
                 if name not in existing_names:
-                    self._later(statements.NEW_QUEUE, (self.namespace, name))
+                    self._defer(statements.NEW_QUEUE, (self.namespace, name))
             rows = self._read_queues(parameters, seqs)
         return rows
 
     def _read_queues(self, parameters: Mapping[str, Any], seqs: Sequence[int]) -> list[QueueRow]:
-        locked = self._later(statements.LOCK, parameters)
-        tasks = self._later(statements.BY_SEQ.format(numbers(seqs)), (self.namespace,)) if seqs else None
-        queues, handlers = self._later(statements.QUEUES, parameters), self._now(statements.HANDLERS, parameters)
+        locked = self._defer(statements.LOCK, parameters)
+        tasks = self._defer(statements.BY_SEQ.format(numbers(seqs)), (self.namespace,)) if seqs else None
+        queues, handlers = self._defer(statements.QUEUES, parameters), self._now(statements.HANDLERS, parameters)
         self._prefetched = None if tasks is None else (list(seqs), tasks)
         if len(locked.rows) < len(queues.rows):  # a queue was created concurrently and is not locked yet
             return self._read_queues(parameters, seqs)
@@ -155,7 +155,7 @@ class MysqlSession(MysqlCheckpoints):
 
     def add_counts(self, rows: Sequence[CountRow]) -> None:
         if rows:
-            self._later(statements.ADD_COUNTS.format(", ".join(str(tuple(row)) for row in rows)))
+            self._defer(statements.ADD_COUNTS.format(", ".join(str(tuple(row)) for row in rows)))
 
     def pause(self, queue: str, paused: bool) -> None:
         self.lock_queues([queue])
@@ -164,11 +164,14 @@ class MysqlSession(MysqlCheckpoints):
     # ── without the lock ──
 
     def keep_queues(self, names: Sequence[str]) -> None:
-        self._later(statements.GUARD_SHARED, (self.namespace, sorted(set(names))))
+        self._defer(statements.GUARD_SHARED, (self.namespace, sorted(set(names))))
 
     def read_queues_unlocked(self, names: Sequence[str], ids: Sequence[str]) -> tuple[list[QueueRow], set[str]]:
         parameters = {"namespace": self.namespace, "names": sorted(set(names)), "ids": tuple(ids) or (None,)}
-        queues, handlers = self._later(statements.LOOK, parameters), self._later(statements.HANDLERS, parameters)
+        queues, handlers = (
+            self._defer(statements.QUEUES_UNLOCKED, parameters),
+            self._defer(statements.HANDLERS, parameters),
+        )
         id_rows = self._rows(statements.KNOWN_IDS, parameters)
         rows = _queue_rows(queues.rows, handlers.rows)
         self._read_clock(rows)
@@ -186,17 +189,17 @@ class MysqlSession(MysqlCheckpoints):
     def add_deltas(self, rows: Sequence[CountRow]) -> None:
         if rows:
             slot = random.choice(self.slots)
-            self._later(statements.ADD_DELTAS.format(", ".join(str((*row, slot)) for row in rows)))
+            self._defer(statements.ADD_DELTAS.format(", ".join(str((*row, slot)) for row in rows)))
 
     def fold_deltas(self, limit: int) -> None:
         totals: dict[tuple[int, int, int], int] = {}
         for handler, kind, priority, slot, n in self._rows(statements.DELTAS, (limit,)):
-            self._later(statements.DELETE_DELTA, (handler, kind, priority, slot))
+            self._defer(statements.DELETE_DELTA, (handler, kind, priority, slot))
             totals[handler, kind, priority] = totals.get((handler, kind, priority), 0) + n
         self.add_deltas([CountRow(*at, n) for at, n in sorted(totals.items())])
 
     def guard_names(self, names: Sequence[str]) -> None:
-        self._later(statements.GUARD, (self.namespace, sorted({*names, NEW_QUEUES_GUARD})))
+        self._defer(statements.GUARD, (self.namespace, sorted({*names, NEW_QUEUES_GUARD})))
 
     def guards(self, names: Iterable[str]) -> set[str]:
         """Return those of these names that have a guard row."""
@@ -205,7 +208,7 @@ class MysqlSession(MysqlCheckpoints):
     def add_guards(self, names: Iterable[str]) -> None:
         """Create a guard row for each of these names."""
         for name in sorted(names):
-            self._later(statements.NEW_SHARED_GUARD, (self.namespace, name))
+            self._defer(statements.NEW_SHARED_GUARD, (self.namespace, name))
 
     # ── partitions ──
 
@@ -235,7 +238,7 @@ class MysqlSession(MysqlCheckpoints):
             if partition.new and not partition.gone
         ]
         if deleted_ids:  # delete first, because a partition may have been recreated with the same code
-            self._later(statements.DELETE_PARTITIONS.format(listed(deleted_ids)))
+            self._defer(statements.DELETE_PARTITIONS.format(seq_table(deleted_ids)))
         if old:
             self._join(statements.UPDATE_PARTITIONS, statements.PARTITION_NAMES, old)
         if new:
@@ -244,15 +247,15 @@ class MysqlSession(MysqlCheckpoints):
     def _join(self, statement: str, names: Sequence[str], rows: Sequence[Sequence[Any]], *before: Any) -> None:
         """Defer a statement that joins the rows as a table. ``before`` are the parameters that precede the table."""
         table, values = records(names, rows)
-        self._later(statement.format(table), [*before, *values])
+        self._defer(statement.format(table), [*before, *values])
 
     def _insert(self, statement: str, rows: Sequence[Sequence[Any]]) -> Sent:
         """Defer an INSERT of the rows. Values other than strings are inlined, because the driver escapes slowly."""
         placeholders, string_values = [], []
         for row in rows:
             string_values += [value for value in row if isinstance(value, str)]
-            placeholders.append(", ".join([_place(value) for value in row]))
-        return self._later(statement.format(f"({'), ('.join(placeholders)})"), string_values)
+            placeholders.append(", ".join([_placeholder(value) for value in row]))
+        return self._defer(statement.format(f"({'), ('.join(placeholders)})"), string_values)
 
     # ── ready lists ──
 
@@ -276,13 +279,13 @@ class MysqlSession(MysqlCheckpoints):
     def next_seqs(self, count: int) -> Sequence[int]:
         if not count:
             return ()
-        new, step = self._later(statements.NEW_SEQS.format(", ".join(["()"] * count))), 1
+        new, step = self._defer(statements.NEW_SEQS.format(", ".join(["()"] * count))), 1
         if count == 1:
             self.send()
         else:  # in a multi-primary setup, the increment may be greater than 1
             step = self._rows(statements.SEQ_STEP)[0][0]
         seqs = range(new.first_id, new.first_id + count * step, step)
-        self._later(statements.OLD_SEQS.format(listed(seqs)))
+        self._defer(statements.OLD_SEQS.format(seq_table(seqs)))
         return seqs
 
     def insert_tasks(self, rows: Sequence[NewTask]) -> None:
@@ -305,8 +308,8 @@ class MysqlSession(MysqlCheckpoints):
     ) -> Promise[list[ClaimedTask]]:
         positions = [(seq, position, int(run is not None)) for position, (seq, run) in enumerate(picks)]
         table, values = records(("seq", "position", "run"), positions)
-        self._later(statements.CLAIM.format(table), [*values, until, worker, batch])
-        claimed = self._later(statements.CLAIMED.format(numbers(seq for seq, _ in picks)))
+        self._defer(statements.CLAIM.format(table), [*values, until, worker, batch])
+        claimed = self._defer(statements.CLAIMED.format(numbers(seq for seq, _ in picks)))
         return lambda: [ClaimedTask(*row) for row in claimed.rows]
 
     def tasks_by_seq(self, seqs: Sequence[int], *, lock: bool = False) -> list[TaskRow]:
@@ -340,8 +343,8 @@ class MysqlSession(MysqlCheckpoints):
     def renew(self, rows: Sequence[Renewal], now: int) -> None:
         started = [row.seq for row in rows if row.started]
         if started:
-            self._later(statements.RENEW[0].format(listed(started)), (now,))
-            self._later(statements.RENEW[1].format(listed(started)))
+            self._defer(statements.RENEW[0].format(seq_table(started)), (now,))
+            self._defer(statements.RENEW[1].format(seq_table(started)))
         if rows:
             values = [(row.seq, row.due_at, row.progress) for row in rows]
             self._join(statements.RENEW[2], ("seq", "due_at", "progress"), values)
@@ -349,12 +352,12 @@ class MysqlSession(MysqlCheckpoints):
     def succeed(self, rows: Sequence[Success], now: int, keep: int) -> None:
         if rows:
             self._join(statements.SUCCEED, Success.__struct_fields__, [astuple(row) for row in rows], now, now, keep)
-            self._later(statements.DELETE_TASKS.format(listed(row.seq for row in rows)))
+            self._defer(statements.DELETE_TASKS.format(seq_table(row.seq for row in rows)))
 
     def finish(self, rows: Sequence[Ending], now: int) -> None:
         if rows:
             self._join(statements.FINISH, Ending.__struct_fields__, [astuple(row) for row in rows], now)
-            self._later(statements.DELETE_TASKS.format(listed(row.seq for row in rows)))
+            self._defer(statements.DELETE_TASKS.format(seq_table(row.seq for row in rows)))
 
     # ── concurrency limits ──
 
@@ -365,11 +368,11 @@ class MysqlSession(MysqlCheckpoints):
     def load_limits(self, keys: Sequence[str]) -> tuple[dict[str, int], list[ParkedRow]]:
         if not self._limits_locked:
             self._limits_locked = True
-            self._later(statements.NEW_GUARD, (self.namespace, LIMITS))
-            self._later(statements.GUARD, (self.namespace, [LIMITS]))
+            self._defer(statements.NEW_GUARD, (self.namespace, LIMITS))
+            self._defer(statements.GUARD, (self.namespace, [LIMITS]))
         parameters = (self.namespace, list(keys))
         running, lines = (
-            self._later(statements.LIMITS_RUNNING, parameters),
+            self._defer(statements.LIMITS_RUNNING, parameters),
             self._now(statements.LIMITS_PARKED, parameters),
         )
         return {row[0]: row[1] for row in running.rows}, [ParkedRow(*row) for row in lines.rows]
@@ -380,7 +383,7 @@ class MysqlSession(MysqlCheckpoints):
 
     def move(self, seqs: Sequence[int], state: int) -> None:
         if seqs:
-            self._later(statements.MOVE.format(listed(seqs)), (state,))
+            self._defer(statements.MOVE.format(seq_table(seqs)), (state,))
 
     # ── idempotency keys, named leases ──
 
@@ -399,11 +402,11 @@ class MysqlSession(MysqlCheckpoints):
 
     def take_lock(self, name: str, owner: str, now: int, ttl: int) -> bool:
         scope = self._scope(name)
-        self._later(statements.TAKE_LOCK, {"name": scope, "owner": owner, "until": now + ttl, "now": now})
+        self._defer(statements.TAKE_LOCK, {"name": scope, "owner": owner, "until": now + ttl, "now": now})
         return self._rows(statements.HOLDER, (scope,)) == [(owner,)]
 
 
-def _place(value: Any) -> str:
+def _placeholder(value: Any) -> str:
     return "%s" if isinstance(value, str) else "NULL" if value is None else str(value)
 
 

@@ -15,7 +15,7 @@ from taskmq.transport.sql.mysql.drivers import driver_of
 from taskmq.transport.sql.networked.timeouts import CONNECT_TIMEOUT, OPTIONS, READ_TIMEOUT
 
 POOL, POOL_TIMEOUT = 4, 30.0
-_KNOWN = (
+_OPTION_NAMES = (
     "pool",
     "timeout",
     "read_timeout",
@@ -47,9 +47,9 @@ class Settings:
         self.driver = driver_of(parts.scheme)
         query = parse_qsl(parts.query, keep_blank_values=True)
         options = dict(tls.translate_option(name, value) for name, value in query if name not in _IGNORED)
-        unknown = sorted(options.keys() - set(_KNOWN))
+        unknown = sorted(options.keys() - set(_OPTION_NAMES))
         if unknown:
-            raise ConfigError(f"{redacted_url!r}: unknown option {unknown[0]!r}; known: {', '.join(_KNOWN)}")
+            raise ConfigError(f"{redacted_url!r}: unknown option {unknown[0]!r}; known: {', '.join(_OPTION_NAMES)}")
         check_files(repr(redacted_url), options, tls.FILES)
         self.password = password_source(repr(redacted_url), options, bool(parts.password))
         if options.get("unix_socket"):
@@ -60,12 +60,12 @@ class Settings:
         try:
             self.pool = int(options.pop("pool", POOL))
             self.pool_timeout = float(options.pop("timeout", POOL_TIMEOUT))
-            self.answer = float(options.pop("read_timeout", READ_TIMEOUT))
+            self.read_timeout = float(options.pop("read_timeout", READ_TIMEOUT))
             wait = int(options.pop("connect_timeout", CONNECT_TIMEOUT))
         except ValueError:
             self.pool = wait = 0
-            self.pool_timeout = self.answer = 0.0
-        if not 1 <= self.pool <= 1000 or not 0 < self.pool_timeout < 1e6 or not 0 < self.answer < 1e6 or wait < 1:
+            self.pool_timeout = self.read_timeout = 0.0
+        if not 1 <= self.pool <= 1000 or not 0 < self.pool_timeout < 1e6 or not 0 < self.read_timeout < 1e6 or wait < 1:
             raise ConfigError(f"{redacted_url!r}: {OPTIONS}")
         self.tls = tls.parse_tls(repr(redacted_url), options)
         self.parameters: dict[str, Any] = {
@@ -78,6 +78,6 @@ class Settings:
             **{name: value for name, value in options.items() if name not in (*PASSWORD_OPTIONS, *tls.OPTIONS)},
         }
         place = options.get("unix_socket") or f"{self.parameters['host']}:{self.parameters['port']}"
-        self.where = f"database {self.database} on {place}"
+        self.server_name = f"database {self.database} on {place}"
         address = (self.parameters["host"], self.parameters["port"])
-        self.probe = ServerProbe(self.where, MYSQL, [] if "unix_socket" in options else [address])
+        self.probe = ServerProbe(self.server_name, MYSQL, [] if "unix_socket" in options else [address])

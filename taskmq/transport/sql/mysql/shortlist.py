@@ -8,11 +8,11 @@ from taskmq.transport.sql.constants import SHORTLIST_INDEXES
 from taskmq.transport.sql.mysql.dialect import DIALECT
 from taskmq.transport.sql.networked.shortlist import Guess, Rank, ShortlistRanker
 from taskmq.transport.sql.statements.fragments import NEVER
-from taskmq.transport.sql.statements.queue_ranking import SURE, Query, SubscriptionIds
+from taskmq.transport.sql.statements.queue_ranking import IS_UNLIMITED, Query, SubscriptionIds
 from taskmq.transport.sql.statements.shortlist import BETWEEN, IN_BAND, NOT_SUBSCRIBED, QUEUE, Statements
 
 
-def _having(parameter: str, table: str, condition: str) -> str:
+def _ids_with_rows(parameter: str, table: str, condition: str) -> str:
     """Use a join with DISTINCT, which stops at a ready list's first task and is faster than a subquery."""
     return f"SELECT DISTINCT n FROM {DIALECT.given(parameter)} STRAIGHT_JOIN {table} WHERE {condition}"
 
@@ -28,13 +28,13 @@ STATEMENTS = Statements(
     ),
     in_line="s2=0 AND due_at IS NULL",
     order="due_at, s1, queue_id",
-    having=_having,
+    having=_ids_with_rows,
 )
 FRONT = f"""SELECT {QUEUE} FROM taskmq_queues ALONG PRIMARY
 WHERE {BETWEEN} AND CASE ascii(substr(_binary :marks, queue_id-:queue_id_above, 1))
   WHEN {ord(NOT_SUBSCRIBED)} THEN false
-  WHEN {ord(IN_BAND)} THEN paused=0 OR NOT ({SURE}) ELSE NOT ({SURE}) END
-ORDER BY CASE WHEN NOT ({SURE}) THEN -{NEVER} WHEN served/weight>:top THEN -served/weight
+  WHEN {ord(IN_BAND)} THEN paused=0 OR NOT ({IS_UNLIMITED}) ELSE NOT ({IS_UNLIMITED}) END
+ORDER BY CASE WHEN NOT ({IS_UNLIMITED}) THEN -{NEVER} WHEN served/weight>:top THEN -served/weight
   ELSE greatest(served/weight, :top-{CATCH_UP}) END, name LIMIT :most"""
 
 

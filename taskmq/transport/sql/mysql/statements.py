@@ -15,7 +15,7 @@ import msgspec
 from taskmq.transport.sql.constants import COUNT_QUEUED, COUNT_RUNNING, DUE, READY, RUNNING, SUCCEEDED
 from taskmq.transport.sql.mysql.dialect import COUNTS
 from taskmq.transport.sql.rows import RARELY_SET, ClaimedTask, DueTask, NewTask, PartitionValues, TaskUpdate
-from taskmq.transport.sql.statements.fragments import BLOCK, EXPIRY, LEASE, TASK, TASK_ROW, counted, first
+from taskmq.transport.sql.statements.fragments import BLOCK, EXPIRY, LEASE, TASK, TASK_ROW, count_expression, first
 
 
 def _columns(*names: str, prefix: str = "") -> str:
@@ -34,30 +34,31 @@ CLOCK = "timestampdiff(MICROSECOND, '1970-01-01', utc_timestamp(6))"
 
 It avoids local time, because UNIX_TIMESTAMP(NOW()) is wrong by an hour when daylight saving time ends.
 """
-_WANTED = "namespace=%(namespace)s AND name IN %(names)s"
+_NAMED_QUEUES = "namespace=%(namespace)s AND name IN %(names)s"
 LOCK = f"""
-SELECT queue_id FROM taskmq_queues FORCE INDEX (uq_taskmq_queues_name) WHERE {_WANTED} ORDER BY name FOR UPDATE
+SELECT queue_id FROM taskmq_queues FORCE INDEX (uq_taskmq_queues_name) WHERE {_NAMED_QUEUES} ORDER BY name FOR UPDATE
 """
 """All transactions lock queues in the order of this index."""
 QUEUES = f"""
 SELECT queue_id, name, aging_us, weight, served, v, j, utag, ulive, flows, paused, max_running,
-  CAST(CASE WHEN max_running IS NULL THEN 0 ELSE {counted(COUNT_RUNNING, tables=COUNTS)} END AS SIGNED), max_queued,
-  CAST(CASE WHEN max_queued IS NULL THEN 0 ELSE {counted(*COUNT_QUEUED, tables=COUNTS)} END AS SIGNED),
+  CAST(CASE WHEN max_running IS NULL THEN 0 ELSE {count_expression(COUNT_RUNNING, tables=COUNTS)} END AS SIGNED),
+  max_queued,
+  CAST(CASE WHEN max_queued IS NULL THEN 0 ELSE {count_expression(*COUNT_QUEUED, tables=COUNTS)} END AS SIGNED),
   rate, level, level_at, limited, '[]',
   hold, lease_us, {first(TASK)}, {first(BLOCK)}, {first(LEASE)}, {first(EXPIRY)}, open_at,
   {CLOCK}
-FROM taskmq_queues q WHERE {_WANTED} ORDER BY queue_id
+FROM taskmq_queues q WHERE {_NAMED_QUEUES} ORDER BY queue_id
 """
-LOOK = f"""
+QUEUES_UNLOCKED = f"""
 SELECT queue_id, name, aging_us, weight, served, v, j, utag, ulive, flows, paused, max_running, 0, max_queued, 0,
   rate, level, level_at, limited, '[]', hold, lease_us, {first(TASK)}, {first(BLOCK)}, NULL, NULL, open_at,
   {CLOCK}
-FROM taskmq_queues q WHERE {_WANTED} ORDER BY queue_id
+FROM taskmq_queues q WHERE {_NAMED_QUEUES} ORDER BY queue_id
 """
 """QUEUES for enqueueing without the lock. Unused columns are omitted, because every execution is planned again."""
 HANDLERS = f"""
 SELECT h.queue_id, h.handler_id, h.name, h.version, h.keyed FROM taskmq_handlers h JOIN taskmq_queues q USING (queue_id)
-WHERE q.{_WANTED.replace("AND name", "AND q.name")} ORDER BY h.handler_id
+WHERE q.{_NAMED_QUEUES.replace("AND name", "AND q.name")} ORDER BY h.handler_id
 """
 NEW_QUEUE = "INSERT INTO taskmq_queues(namespace, name) VALUES (%s, %s) ON DUPLICATE KEY UPDATE name=name"
 NEW_GUARD = "INSERT INTO taskmq_guards(namespace, name) VALUES (%s, %s) ON DUPLICATE KEY UPDATE name=name"
@@ -187,15 +188,16 @@ RENEW = (
     """UPDATE {} STRAIGHT_JOIN taskmq_tasks t FORCE INDEX (PRIMARY) ON t.seq=r.seq
     SET t.due_at=r.due_at, t.progress=coalesce(r.progress, t.progress)""",
 )
-_KEPT = (
+_HISTORY_COLUMNS = (
     *("id", "queue_id", "seq", "priority", "aging_us", "available_at", "code", "pweight", "epoch", "max_attempts"),
     *("replays", "created_at", "retention", "handler", "handler_id", "version", "limit_key", "limit_n", "pmax"),
     *("progress", "idem_key", "key_mode", "digest", "tags", "body", "worker"),
 )
 _INTO_HISTORY = f"""
-INSERT INTO taskmq_history({_columns(*_KEPT)}, finished_at, started_at, state, attempts, attempt_log, delete_at,
+INSERT INTO taskmq_history({_columns(*_HISTORY_COLUMNS)}, finished_at, started_at, state, attempts, attempt_log,
+  delete_at,
   reason, error, traceback, result)
-SELECT {_columns(*_KEPT, prefix="t.")}, %s, coalesce(r.started_at, t.started_at), """
+SELECT {_columns(*_HISTORY_COLUMNS, prefix="t.")}, %s, coalesce(r.started_at, t.started_at), """
 _FROM = " FROM {} STRAIGHT_JOIN taskmq_tasks t FORCE INDEX (PRIMARY) ON t.seq=r.seq WHERE "
 SUCCEED = (
     f"{_INTO_HISTORY}{SUCCEEDED}, t.attempts+1, t.attempt_log, %s+coalesce(t.retention, %s), NULL, NULL, NULL, r.result"

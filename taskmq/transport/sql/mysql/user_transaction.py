@@ -38,7 +38,7 @@ def within(cursor: MysqlCursor, settings: Settings) -> Iterator[None]:
         cursor.execute("SELECT DATABASE(), @@sql_mode")
         database, mode = cursor.fetchone() or ("", "")
         if database != settings.database:
-            raise InvalidArgument(f"the connection is to {database}, and the tasks are in {settings.where}")
+            raise InvalidArgument(f"the connection is to {database}, and the tasks are in {settings.server_name}")
         incompatible = "STRICT_" not in mode or not _HARMLESS.issuperset(mode.split(","))
         cursor.execute("SAVEPOINT taskmq")
         try:
@@ -100,7 +100,7 @@ class CallerSession(MysqlSession):
 
         def count(session: Session) -> int:
             ours = _ours(session)
-            ours._later(statements.UNCOMMITTED)
+            ours._defer(statements.UNCOMMITTED)
             return sum(row[0] for row in ours._rows(query))
 
         return self.own.read_committed(count)

@@ -29,18 +29,18 @@ class ServerClock:
     def __init__(self, query: Callable[[], ClockReading]) -> None:
         self._query = query
         self._offset = 0
-        self._asked = float("-inf")
+        self._time_result = float("-inf")
 
     def now(self) -> int:
         """Return microseconds since the epoch. If the last reading is old, this queries the server and may raise."""
-        if time.monotonic() - self._asked > SYNC_INTERVAL:
+        if time.monotonic() - self._time_result > SYNC_INTERVAL:
             reading, before, after = self._query()
             for _ in range(TRIES - 1):
                 if after - before <= FAST_ROUND_TRIP:
                     break
                 reading, before, after = min((reading, before, after), self._query(), key=_length)
             self._offset = reading - (before + after) // 2000
-            self._asked = time.monotonic()
+            self._time_result = time.monotonic()
         return time.monotonic_ns() // 1000 + self._offset
 
 
@@ -48,7 +48,7 @@ def _length(reading: ClockReading) -> int:
     return reading[2] - reading[1]
 
 
-class Answer(Protocol):
+class DeferredResult(Protocol):
     """A deferred statement, whose rows are available once it has been sent."""
 
     rows: list[tuple[Any, ...]]
@@ -61,10 +61,10 @@ class ServerTime:
     """The query for the server's time."""
     held: int | None
     _reported: int | None
-    _asked: Answer | None = None
+    _time_result: DeferredResult | None = None
     _pending: list[Any]
 
-    def _later(self, statement: str) -> Answer:
+    def _defer(self, statement: str) -> DeferredResult:
         raise NotImplementedError
 
     def send(self) -> None:
@@ -80,15 +80,15 @@ class ServerTime:
             self._reported = rows[0].read_at
 
     def prefetch_time(self) -> None:
-        if self._reported is None and self._asked is None:
-            self._asked = self._later(self.clock_text)
+        if self._reported is None and self._time_result is None:
+            self._time_result = self._defer(self.clock_text)
 
     def now(self) -> int:
         """Return the time of this transaction."""
         if self._reported is None:
             self.prefetch_time()
-            assert self._asked is not None
-            if self._asked in self._pending:
+            assert self._time_result is not None
+            if self._time_result in self._pending:
                 self.send()
-            self._reported = int(self._asked.rows[0][0])
+            self._reported = int(self._time_result.rows[0][0])
         return self._reported

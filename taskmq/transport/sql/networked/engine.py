@@ -31,8 +31,8 @@ from taskmq.transport.sql.networked.clock import ClockReading, ServerClock
 from taskmq.transport.sql.networked.pool import Closable, Pool
 from taskmq.transport.sql.networked.shortlist import ShortlistRanker
 from taskmq.transport.sql.networked.timeouts import IDLE_BEFORE_PING, LONG_TIMEOUT_FACTOR, PING_TIMEOUT
-from taskmq.transport.sql.networked.wakeup import FOUND, Waiters
-from taskmq.transport.sql.rows import Found
+from taskmq.transport.sql.networked.wakeup import HAS_WORK, Waiters
+from taskmq.transport.sql.rows import QueueRanking
 from taskmq.transport.sql.schema.version import is_older
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.dialect import Dialect
@@ -89,10 +89,10 @@ class ServerEngine(ABC, Generic[C]):
         self.namespace = namespace
         self._test_clock = clock
         self.clock: Clock = clock or ServerClock(self._read_server_clock)
-        self._where = server_name
+        self._server_name = server_name
         self._size = max(2, size)
         self._pool_timeout = pool_timeout
-        self._answer = read_timeout
+        self._read_timeout = read_timeout
         self.restart = min(pool_timeout, RESTART_TIMEOUT)
         self._closed = False
         self._reading = threading.local()
@@ -210,7 +210,7 @@ class ServerEngine(ABC, Generic[C]):
             self._start_listening()
 
     @contextmanager
-    def _mapped(self) -> Iterator[None]:
+    def _translate_errors(self) -> Iterator[None]:
         try:
             yield
         except self.error as error:
@@ -221,7 +221,7 @@ class ServerEngine(ABC, Generic[C]):
         if idle_seconds < IDLE_BEFORE_PING:
             return True
         try:
-            self._allow(connection, min(PING_TIMEOUT, self._answer))
+            self._allow(connection, min(PING_TIMEOUT, self._read_timeout))
             return bool(self._rows(connection, "SELECT 1", {}))
         except self.error:
             return False
@@ -229,8 +229,8 @@ class ServerEngine(ABC, Generic[C]):
     @contextmanager
     def _reader(self) -> Iterator[C]:
         """Yield a connection for diagnostic queries about the server."""
-        with self._readers.connection() as connection, self._mapped():
-            self._allow(connection, self._answer * LONG_TIMEOUT_FACTOR)
+        with self._readers.connection() as connection, self._translate_errors():
+            self._allow(connection, self._read_timeout * LONG_TIMEOUT_FACTOR)
             try:
                 yield connection
             except self.error:
@@ -245,7 +245,7 @@ class ServerEngine(ABC, Generic[C]):
 
         return self._on_reader(query)
 
-    def _held(self) -> int | None:
+    def _test_time(self) -> int | None:
         """Return the test clock's time for a new transaction, or None if there is no test clock."""
         return None if self._test_clock is None else self._test_clock.now()
 
@@ -266,7 +266,7 @@ class ServerEngine(ABC, Generic[C]):
 
     def _attempt(self, pool: Pool[C], work: Callable[[Session], T], long: bool) -> T:
         with pool.connection() as connection:
-            self._allow(connection, self._answer * (LONG_TIMEOUT_FACTOR if long else 1))
+            self._allow(connection, self._read_timeout * (LONG_TIMEOUT_FACTOR if long else 1))
             session = self._transaction(connection)
             try:
                 result = work(session)
@@ -280,7 +280,8 @@ class ServerEngine(ABC, Generic[C]):
                     self._discard()
                     if session.committing:
                         raise OutcomeUnknown(
-                            f"{self._where}: the connection was lost during COMMIT; it may or may not have taken effect"
+                            f"{self._server_name}: the connection was lost during COMMIT; "
+                            "it may or may not have taken effect"
                         ) from error
                     raise _RetryableError(error) from error
                 if self._may_run_again(error):
@@ -313,7 +314,7 @@ class ServerEngine(ABC, Generic[C]):
             return query(outer)  # a read that asks for the time must not wait for a second connection
         for last in (False, True):
             with self._readers.connection() as connection:
-                self._allow(connection, self._answer * (LONG_TIMEOUT_FACTOR if long else 1))
+                self._allow(connection, self._read_timeout * (LONG_TIMEOUT_FACTOR if long else 1))
                 try:
                     self._reading.connection = connection
                     return query(connection)
@@ -348,9 +349,9 @@ class ServerEngine(ABC, Generic[C]):
         """Wake this process's waiters."""
         self._waiters.signal(queues)
 
-    def rank_queues(self, queues: Sequence[str], maximum: int, now: int, *, accepts_all_tasks: bool) -> Found:
+    def rank_queues(self, queues: Sequence[str], maximum: int, now: int, *, accepts_all_tasks: bool) -> QueueRanking:
 
-        def read(connection: C) -> Found:
+        def read(connection: C) -> QueueRanking:
             query = partial(self._rows, connection)
             if accepts_all_tasks:
                 return self._ranker.first(query, queues, maximum, now)
@@ -361,7 +362,7 @@ class ServerEngine(ABC, Generic[C]):
     def _poll_statement(self, *, without: bool) -> str:
         """Return a query for FOUND if the queues have something to claim, and otherwise for their next due time."""
         has_work = self.dialect.text(claimable(self.dialect.counts, without=without))
-        return f"SELECT CASE WHEN ({has_work}) IS NOT NULL THEN {FOUND} ELSE ({self.next_due}) END"
+        return f"SELECT CASE WHEN ({has_work}) IS NOT NULL THEN {HAS_WORK} ELSE ({self.next_due}) END"
 
     def _is_notified(self) -> bool:
         """Return whether notifications from other processes are arriving."""
@@ -388,11 +389,11 @@ class ServerEngine(ABC, Generic[C]):
     def watch(self, task_id: str, timeout: float) -> bool:
         parameters = {"id": task_id, "namespace": self.namespace}
 
-        def ended(connection: C) -> bool:
+        def has_ended(connection: C) -> bool:
             return not self._rows(connection, self._unfinished, parameters)
 
         return self._waiters.watch(
-            lambda: retry_while_unreachable(partial(self._on_reader, ended), self.restart), timeout
+            lambda: retry_while_unreachable(partial(self._on_reader, has_ended), self.restart), timeout
         )
 
     def wake(self) -> None:

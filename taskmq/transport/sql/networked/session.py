@@ -7,7 +7,7 @@ from typing import Any, ClassVar, Protocol
 
 from taskmq.transport.sql.constants import SHARED_BATCH
 from taskmq.transport.sql.fast_session import Promise
-from taskmq.transport.sql.networked.clock import Answer, ServerTime
+from taskmq.transport.sql.networked.clock import DeferredResult, ServerTime
 from taskmq.transport.sql.rows import DueTask, PartitionRow, QueueRow, TaskRow
 from taskmq.transport.sql.session import CallerTransaction
 from taskmq.transport.sql.statements.fragments import NEVER
@@ -51,11 +51,11 @@ class NetworkedSession(ServerTime, SharedStatements):
         self.slots: Sequence[int] = range(SLOTS)
         """The slots for count deltas."""
         self._pending = begin
-        self._prefetched: tuple[list[int], Answer] | None = None
+        self._prefetched: tuple[list[int], DeferredResult] | None = None
         """The tasks that were prefetched with the lock."""
         self._limits_locked = False
 
-    def _later(self, statement: str, parameters: Any = ()) -> Answer:
+    def _defer(self, statement: str, parameters: Any = ()) -> DeferredResult:
         """Defer a statement until the next query. Its result is available after that."""
         raise NotImplementedError
 
@@ -65,7 +65,7 @@ class NetworkedSession(ServerTime, SharedStatements):
 
     def _rows(self, statement: str, parameters: Any = ()) -> list[tuple[Any, ...]]:
         """Send the deferred statements and this query, and return the query's rows."""
-        sent = self._later(statement, parameters)
+        sent = self._defer(statement, parameters)
         self.send()
         return sent.rows
 
@@ -79,16 +79,16 @@ class NetworkedSession(ServerTime, SharedStatements):
         return self._rows(self.dialect.text(statement), self.dialect.values(parameters))
 
     def _query_later(self, statement: str, /, **parameters: Any) -> Promise[Sequence[Sequence[Any]]]:
-        sent = self._later(self.dialect.text(statement), self.dialect.values(parameters))
+        sent = self._defer(self.dialect.text(statement), self.dialect.values(parameters))
         return lambda: sent.rows
 
     def lock_later(self, names: Sequence[str]) -> None:
-        self._later(self.statements.LOCK, {"namespace": self.namespace, "names": list(names)})
+        self._defer(self.statements.LOCK, {"namespace": self.namespace, "names": list(names)})
 
     def write_queues(self, rows: Sequence[QueueRow]) -> None:
         for row in rows:
             turns = (row.served, row.v, row.j, row.utag, row.ulive, row.flows)
-            self._later(
+            self._defer(
                 self.statements.WRITE_QUEUE, (*turns, row.level, row.level_at, row.open_at, row.limited, row.queue_id)
             )
 
@@ -108,7 +108,7 @@ class NetworkedSession(ServerTime, SharedStatements):
         return [DueTask(*row) for row in self._rows(self.statements.DUE_TASKS, (queue_id, now, limit))]
 
     def next_due(self, names: Sequence[str], now: int) -> Promise[int | None]:
-        due = self._later(self.next_due_text, {"namespace": self.namespace, "names": list(names), "now": now})
+        due = self._defer(self.next_due_text, {"namespace": self.namespace, "names": list(names), "now": now})
 
         def result() -> int | None:
             due_at = int(due.rows[0][0])

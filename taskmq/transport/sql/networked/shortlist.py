@@ -23,20 +23,20 @@ from taskmq._utils.validation import MAX_PRIORITY
 from taskmq.policy.claim import CATCH_UP
 from taskmq.policy.queue_ranking import QueueRank, in_turn
 from taskmq.transport.sql.constants import SHORTLIST_INDEXES
-from taskmq.transport.sql.rows import Found
+from taskmq.transport.sql.rows import QueueRanking
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.queue_ranking import (
     PAGE,
     RANKINGS_WITHOUT_SCAN,
     Query,
     QueueRanker,
-    Row,
+    RankingRow,
     SubscriptionIds,
-    found,
+    build_ranking,
     given_lines,
     newest_of,
     only_heads,
-    standing,
+    ranking_query,
 )
 from taskmq.transport.sql.statements.shortlist import (
     IN_BAND,
@@ -94,7 +94,7 @@ class ShortlistRanker(QueueRanker, ABC):
     def __init__(self, dialect: Dialect, namespace: str, statements: Statements) -> None:
         super().__init__(dialect, namespace)
         self._statements = statements
-        self._listed = standing(dialect, given_lines(dialect), first_only=False)
+        self._listed = ranking_query(dialect, given_lines(dialect), first_only=False)
         self._heads = only_heads(dialect, given_lines(dialect))
         self._unsure = count_restricted(dialect)
         self._guesses: WeakKeyDictionary[SubscriptionIds, Guess] = WeakKeyDictionary()
@@ -109,7 +109,7 @@ class ShortlistRanker(QueueRanker, ABC):
         descending service, and then the others in serving order under that top.
         """
 
-    def first(self, query: Query, names: Sequence[str], maximum: int, now: int) -> Found:
+    def first(self, query: Query, names: Sequence[str], maximum: int, now: int) -> QueueRanking:
         """Like ``rank``, but if ``maximum`` queues have work, timers that are not due at ``now`` may be omitted."""
         subscription = self._numbers(query, names)
         guess = self._guesses.get(subscription)
@@ -144,7 +144,7 @@ class ShortlistRanker(QueueRanker, ABC):
 
     def _shortlist(
         self, query: Query, subscription: SubscriptionIds, guess: Guess, maximum: int, now: int
-    ) -> Found | None:
+    ) -> QueueRanking | None:
         """Return the ranking of the relevant queues, or None if all queues must be examined."""
         above = range(MAX_PRIORITY - guess.band.priority)
         changes = self._query(query, self._statements.changes, **subscription.bounds, now=now, heads=above)
@@ -205,7 +205,7 @@ class ShortlistRanker(QueueRanker, ABC):
 
     def _try(
         self, query: Query, subscription: SubscriptionIds, guess: Guess, urgent: set[int], due: set[int], maximum: int
-    ) -> tuple[Found | None, Guess]:
+    ) -> tuple[QueueRanking | None, Guess]:
         """Return the ranking at and above the level, or None if the guess was too far off, and a better guess."""
         band, row_limit = guess.band, maximum + guess.spare
         read = self._front(query, subscription, guess, row_limit)
@@ -213,21 +213,21 @@ class ShortlistRanker(QueueRanker, ABC):
         listed = urgent.union(due, guess.leader, (queue.number for queue in front.values()))
         parameters = self._pack(subscription.handlers, {"queues": listed, "lines": subscription.lines_of(listed)})
         statement = self._listed if due or not all(queue.sure for queue in read) else self._heads
-        rows = [*map(Row._make, self._query(query, statement, **parameters, sure=1))]
+        rows = [*map(RankingRow._make, self._query(query, statement, **parameters, sure=1))]
         ranks = in_turn(  # use the service counts that selected the rows, even if others have claimed since
             (row.band, front.get(row.name, row).service, row.name)
             for row in rows
             if row.is_line and row.band >= band.priority
         )
-        ranking = found(ranks, [row for row in rows if not row.is_line], maximum)
-        better = self._corrected(subscription, guess, read, ranks)
+        ranking = build_ranking(ranks, [row for row in rows if not row.is_line], maximum)
+        better = self._correct_guess(subscription, guess, read, ranks)
         if len(read) < row_limit or (
             len(ranking.first) == maximum and _is_conclusive(ranking.first[-1], read[-1], guess)
         ):
             return ranking, better
         return None, replace(better, spare=GROWTH * better.spare)
 
-    def _corrected(
+    def _correct_guess(
         self, subscription: SubscriptionIds, guess: Guess, read: Sequence[Rank], ranks: Sequence[QueueRank]
     ) -> Guess:
         """Return an updated guess, given the rows read and the ready lists found."""

@@ -68,14 +68,14 @@ def driver_connection(
     if isinstance(user_connection, Bridge):
         connection, run = user_connection.connection, user_connection.run
         if hasattr(connection, "run_sync"):
-            connection, _ = run(lambda wrapper: wrapper.run_sync(_unwrapped))
+            connection, _ = run(lambda wrapper: wrapper.run_sync(_unwrap))
         if _driver_of(connection) not in _INTERRUPTIBLE:
             user_connection.shield()
-        return _awaited(Awaited, connection, run, async_drivers)
+        return _wrap_async(Awaited, connection, run, async_drivers)
     with _outside_of_greenlet_rejected():
-        connection, adapted = _unwrapped(user_connection)
+        connection, adapted = _unwrap(user_connection)
     if adapted is not None:
-        return _awaited(_Greenlet, connection, adapted.run_async, async_drivers)
+        return _wrap_async(_Greenlet, connection, adapted.run_async, async_drivers)
     if not accepts(connection):
         raise InvalidArgument(
             f"connection is a {_name(connection)}: this store takes {expected_type}, directly or from SQLAlchemy"
@@ -88,7 +88,7 @@ def driver_of(connection: object) -> str:
     return _driver_of(connection._own if isinstance(connection, Awaited) else connection)
 
 
-def _awaited(kind: type[Awaited], connection: Any, run: Run, async_drivers: Collection[str]) -> Awaited:
+def _wrap_async(kind: type[Awaited], connection: Any, run: Run, async_drivers: Collection[str]) -> Awaited:
     if driver_of(connection) not in async_drivers:
         advice = f"use {' or '.join(async_drivers)}" if async_drivers else "use a synchronous connection"
         raise InvalidArgument(f"this store cannot join the transaction of an {_name(connection)}: {advice}")
@@ -99,7 +99,7 @@ def _name(value: object) -> str:
     return f"{type(value).__module__}.{type(value).__qualname__}"
 
 
-def _unwrapped(connection: Any) -> tuple[Any, Any]:
+def _unwrap(connection: Any) -> tuple[Any, Any]:
     """Return the driver's connection and, for an async driver, SQLAlchemy's adapter around it."""
     inner, adapted = connection, None
     if hasattr(inner, "ensure_connection"):  # Django's

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from taskmq.transport.sql.statements.fragments import NEVER
 
-FOUND = -1
+HAS_WORK = -1
 """The result of a poll that found work."""
 MIN_WATCH_INTERVAL, MAX_WATCH_INTERVAL = 0.010, 0.250
 """The first and the longest interval, in seconds, between polls of an awaited task (defaults.md)."""
@@ -109,7 +109,7 @@ class Waiters:
             if claim is None:
                 return poll()
             if self.stamp(queues) != claim.stamp:
-                return FOUND if claim.won and self._wakes == wakes else poll()
+                return HAS_WORK if claim.won and self._wakes == wakes else poll()
             is_recent = was_first and time.monotonic() < claim.ended + CLAIM_VALIDITY
             return claim.next_due if is_recent and now() < claim.next_due else poll()
 
@@ -127,7 +127,7 @@ class Waiters:
             step = min(MAX_WATCH_INTERVAL, 2 * step)
             return step
 
-        return self._until(lambda: FOUND if poll() else NEVER, None, timeout, seconds)
+        return self._until(lambda: HAS_WORK if poll() else NEVER, None, timeout, seconds)
 
     def _until(
         self,
@@ -143,7 +143,7 @@ class Waiters:
         try:
             while True:
                 due = poll()
-                if due == FOUND:
+                if due == HAS_WORK:
                     return True
                 remaining_seconds = end - time.monotonic()
                 if self._wakes != wakes or remaining_seconds <= 0:

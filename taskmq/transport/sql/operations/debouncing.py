@@ -9,7 +9,7 @@ from taskmq.transport.debouncing import UNTIL_STARTED, Collapsed, Holder
 from taskmq.transport.sql.constants import CANCELLED, KEY_UNTIL_END
 from taskmq.transport.sql.operations.idempotency import At
 from taskmq.transport.sql.operations.queue_state import QueueState
-from taskmq.transport.sql.operations.removal import removing
+from taskmq.transport.sql.operations.removal import remove_from_queue
 from taskmq.transport.sql.rows import Ending, KeyRow, TaskRow
 from taskmq.transport.sql.session import Session
 
@@ -56,5 +56,5 @@ class KeyHolders:
         replaced = [self._tasks[message.id] for message in collapsed.messages if message.id in collapsed.replaced]
         for queue_state in self._queues.values():
             if queue_tasks := [task for task in replaced if task.queue_id == queue_state.row.queue_id]:
-                with removing(queue_state, queue_tasks):  # an ending without a deletion time leaves no record
+                with remove_from_queue(queue_state, queue_tasks):  # an ending without a deletion time leaves no record
                     self._session.finish([Ending(task.seq, CANCELLED, 0, *(None,) * 6) for task in queue_tasks], now)

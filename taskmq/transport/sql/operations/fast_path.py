@@ -102,11 +102,11 @@ class FastPath:
                 return unlocked
             locked = session.fast.publish_locked(messages[0])
 
-            def stored() -> bool:
+            def store() -> bool:
                 self._partitioned[queue] = PREPARED_ENQUEUES if locked() else self._partitioned.get(queue, 0) - 1
                 return locked() or unlocked()
 
-            return stored
+            return store
 
         return write(send)()
 
@@ -146,10 +146,10 @@ class FastPath:
         claimed = None if claim is None else fast.claim_plain(claim, random.getrandbits(62))
 
         def done() -> Done:
-            ended = _ended(items, acked())
+            ended = _applied_flags(items, acked())
             if claim is None or claimed is None:
                 return ended, Reserved(deliveries=[])
-            reserved = self._reserved(claim, claimed())
+            reserved = self._to_reserved(claim, claimed())
             if steps and not all(ended) and reserved is not None and not reserved.deliveries:
                 return ended, None  # settling the remaining steps may make their dependents claimable
             return ended, reserved
@@ -167,7 +167,7 @@ class FastPath:
             noted[key] = now + FALLBACK_PERIOD if key in noted else now
         self._skip_until = noted
 
-    def _reserved(self, claim: Reserve, claimed: PlainClaim | None) -> Reserved | None:
+    def _to_reserved(self, claim: Reserve, claimed: PlainClaim | None) -> Reserved | None:
         name = claim.queues[0]
         if claimed is None:
             return None
@@ -193,7 +193,7 @@ def _is_plain(item: Settlement) -> bool:
     )
 
 
-def _ended(items: Sequence[Settlement], deleted_seqs: set[int]) -> list[bool]:
+def _applied_flags(items: Sequence[Settlement], deleted_seqs: set[int]) -> list[bool]:
     """Return which items were applied. Of several deliveries of one task, only the latest counts, and only once."""
     if len(deleted_seqs) == len(items):
         return [True] * len(items)

@@ -18,7 +18,7 @@ from taskmq.transport.sql.constants import (
 )
 from taskmq.transport.sql.operations.completion import RECHECK_DELAY, Undecided, completion_of
 from taskmq.transport.sql.operations.queue_state import QueueState, locked_queues
-from taskmq.transport.sql.operations.removal import removing
+from taskmq.transport.sql.operations.removal import remove_from_queue
 from taskmq.transport.sql.operations.settle import Endings, held_tasks
 from taskmq.transport.sql.rows import Renewal, TaskRow
 from taskmq.transport.sql.session import Session
@@ -142,7 +142,7 @@ def drop(
 ) -> None:
     """Finish waiting tasks of one queue without running them."""
     endings = Endings(session, now, [queue_state])
-    with removing(queue_state, tasks):
+    with remove_from_queue(queue_state, tasks):
         for task in tasks:
             endings.finish(task, state, reason=reason, error=error)
         endings.flush()

@@ -57,7 +57,9 @@ class ExtraQueues:
         self._claims_left = CLAIMS_WITH_EXTRA_QUEUES if short else max(0, self._claims_left - 1)
 
 
-def opening(engine: Engine, claim: Reserve, settled: Collection[str], now: int, spare: int) -> QueueSelection:
+def select_queues_to_lock(
+    engine: Engine, claim: Reserve, settled: Collection[str], now: int, spare: int
+) -> QueueSelection:
     """Choose the queues to open. ``settled`` are the queues with tasks being settled in the same transaction."""
     maximum = claim.limit + spare
     ranking = engine.rank_queues(claim.queues, maximum + 1, now, accepts_all_tasks=claim.takes_all)

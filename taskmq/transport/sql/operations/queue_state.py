@@ -240,7 +240,7 @@ class QueueState:
             and partition.head is not None
             and key < partition.head
         ):
-            self._displaced(partition.head)
+            self._release_displaced(partition.head)
         self.make_ready(partition, key)
         self.update_eligibility(partition)
         return READY
@@ -250,7 +250,7 @@ class QueueState:
         if self.row.limited < seen:
             self.row.limited, self.row.dirty = seen, True
 
-    def _displaced(self, head: Key) -> None:
+    def _release_displaced(self, head: Key) -> None:
         """Give up the limit slot of an ordered partition's head that a more urgent task has displaced."""
         if head[3] in self.keyed():
             for limit in self.session.limits_of([head[2]]).values():
@@ -376,7 +376,7 @@ class QueueState:
 
     def _reorder_partition(self, partition: PartitionRow, head: Key | None) -> None:
         if partition.ordered and partition.live and partition.head and head and partition.head[2] != head[2]:
-            self._displaced(partition.head)
+            self._release_displaced(partition.head)
         partition.head = None if partition.ordered and partition.n_run else head
         if partition.parked is not None:
             partition.parked = self.session.first_parked(partition.flow_id)

@@ -63,15 +63,17 @@ class Quota:
 
 def of_submits(session: Session, enforced: Collection[str]) -> Quota | None:
     """Lock and return the submit quotas, or None if there are none."""
-    return _locked(session, enforced, SUBMITS, COUNT_QUEUED)
+    return _lock_quota(session, enforced, SUBMITS, COUNT_QUEUED)
 
 
 def of_starts(session: Session, enforced: Collection[str]) -> Quota | None:
     """Lock and return the start quotas, or None if there are none."""
-    return _locked(session, enforced, STARTS, (COUNT_RUNNING,))
+    return _lock_quota(session, enforced, STARTS, (COUNT_RUNNING,))
 
 
-def _locked(session: Session, enforced: Collection[str], names: Sequence[str], kinds: Sequence[int]) -> Quota | None:
+def _lock_quota(
+    session: Session, enforced: Collection[str], names: Sequence[str], kinds: Sequence[int]
+) -> Quota | None:
     enforced_names = [name for name in names if name in enforced]
     rows = session.lock_quotas(enforced_names) if enforced_names else ()
     return Quota(session, rows, kinds) if rows else None

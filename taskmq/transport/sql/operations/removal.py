@@ -11,7 +11,7 @@ from taskmq.transport.sql.rows import PartitionRow, TaskRow
 
 
 @contextmanager
-def removing(queue_state: QueueState, tasks: Sequence[TaskRow]) -> Iterator[None]:
+def remove_from_queue(queue_state: QueueState, tasks: Sequence[TaskRow]) -> Iterator[None]:
     """Update a queue for the removal of these waiting tasks, whose rows the block must delete."""
     queue_state.load_ids(sorted({task.lane for task in tasks}))
     queue_state.limits.load(task.limit for task in tasks)

@@ -113,7 +113,7 @@ def _free(quota: Quota, queue_states: Sequence[QueueState], now: int) -> int:
     return quota.free(now)
 
 
-def divided(combined: Promise[Reserved], shares: Shares) -> list[Promise[Reserved]]:
+def divide_claim(combined: Promise[Reserved], shares: Shares) -> list[Promise[Reserved]]:
     """Split the result of a combined claim among the workers."""
     ends = list(accumulate(limit for _, limit in shares))
 

@@ -364,7 +364,7 @@ class Endings:
             if task.seq in tagged:
                 if ending.delete_at is None and task.state == FAILED:
                     self.queue_states[task.queue_id].count(task.handler_id, task.priority, into=COUNT_DEAD)
-                ending.delete_at = aborted.HELD + (ending.delete_at or self.now) - self.now
+                ending.delete_at = aborted.UNREPORTED + (ending.delete_at or self.now) - self.now
         self._aborted = []
 
     def flush(self) -> None:

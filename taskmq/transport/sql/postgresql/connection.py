@@ -27,10 +27,10 @@ from taskmq.transport.sql.postgresql.commit_watcher import CommitWatcher
 from taskmq.transport.sql.postgresql.dialect import DIALECT, NEXT_DUE
 from taskmq.transport.sql.postgresql.errors import (
     READ_ONLY,
+    connection_error,
     is_retryable,
     lost,
     map_errors,
-    refused,
     translate,
     translate_for_caller,
 )
@@ -92,7 +92,9 @@ class PgEngine(ServerEngine[PipelineConnection]):
         self._notifier: Notifier | None = None
         self._listener: Listener | None = None
         self._commit_watcher: CommitWatcher | None = None
-        super().__init__(settings.where, namespace, settings.pool, settings.pool_timeout, settings.answer, clock)
+        super().__init__(
+            settings.server_name, namespace, settings.pool, settings.pool_timeout, settings.read_timeout, clock
+        )
         self._start_listening()
 
     # ── the driver ──
@@ -110,10 +112,10 @@ class PgEngine(ServerEngine[PipelineConnection]):
         if self.settings.prepared:
             connection.prepare_threshold = 0
         connection.exchanger = Exchanger(connection, self.settings.prepared)
-        connection.exchanger.limit = self.settings.answer
+        connection.exchanger.limit = self.settings.read_timeout
         host, port, address = connection.info.host, connection.info.port, connection.info.hostaddr
         if self.settings.several and address:
-            connection.exchanger.gone = lambda _: self._gone((host, port), (address, port))
+            connection.exchanger.gone = lambda _: self._is_unresponsive((host, port), (address, port))
         elif address:  # probe by name, which may resolve elsewhere after a failover
             self._failover_detector = self._failover_detector or FailoverDetector(
                 partial(is_silent, (host, port), PROBE_TIMEOUT)
@@ -121,7 +123,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
             connection.exchanger.gone = self._failover_detector.gone
         return connection
 
-    def _gone(self, host: tuple[str, int], address: tuple[str, int]) -> bool:
+    def _is_unresponsive(self, host: tuple[str, int], address: tuple[str, int]) -> bool:
         """Return whether a host is unresponsive. If so, new connections try the other hosts first."""
         is_unresponsive = is_silent(address, PROBE_TIMEOUT)
         if is_unresponsive:
@@ -129,10 +131,10 @@ class PgEngine(ServerEngine[PipelineConnection]):
         return is_unresponsive
 
     def _transaction(self, connection: PipelineConnection) -> PgSession:
-        return PgSession(connection, self.namespace, self._begin, self._held(), self._hints)
+        return PgSession(connection, self.namespace, self._begin, self._test_time(), self._hints)
 
     def _autocommit_session(self, connection: PipelineConnection) -> PgSession:
-        return PgSession(connection, self.namespace, (), self._held())
+        return PgSession(connection, self.namespace, (), self._test_time())
 
     def _rows(
         self, connection: PipelineConnection, statement: str, parameters: dict[str, Any]
@@ -236,7 +238,9 @@ class PgEngine(ServerEngine[PipelineConnection]):
         self._check()
         with map_errors(translate_for_caller), caller_connection(connection) as caller:
             own_transactions = separate_transactions(caller.connection, self)
-            session = CallerSession(caller, self.namespace, own_transactions, self._schema, queues, self.settings.where)
+            session = CallerSession(
+                caller, self.namespace, own_transactions, self._schema, queues, self.settings.server_name
+            )
             try:
                 result = work(session)
                 transaction_id = session.release()
@@ -256,7 +260,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
 
 def plain_connection(settings: Settings, kind: type[K], options: Mapping[str, str] | None = None) -> K:
     """Open an autocommit connection for the URL, with ``options`` as session settings."""
-    silence = {"tcp_user_timeout": round(min(settings.answer, DEAD_HOST_TIMEOUT) * 1000)}
+    silence = {"tcp_user_timeout": round(min(settings.read_timeout, DEAD_HOST_TIMEOUT) * 1000)}
     parameters: dict[str, Any] = {"application_name": "taskmq", **ALIVE, **silence, **settings.parameters}
     parameters["client_encoding"] = "UTF8"
     if options:
@@ -270,7 +274,7 @@ def plain_connection(settings: Settings, kind: type[K], options: Mapping[str, st
             return kind.connect(**(parameters | settings.password()), autocommit=True)
         except psycopg.Error as error:
             settings.probe.known |= "FATAL: " in str(error)  # only a PostgreSQL server reports this
-            raise refused(error, settings.where) from error
+            raise connection_error(error, settings.server_name) from error
 
     connection = settings.probe.enter(connect)
     settings.prefer(connection.info.host, connection.info.port)

@@ -19,7 +19,7 @@ OLD_TRANSACTION = 300
 """Seconds after which an open transaction is reported. It prevents vacuum from removing deleted rows."""
 COSTLY_TRANSACTION, COSTLY_DEAD_ROWS = 5, 10_000
 """A transaction is reported after this many seconds if the tasks have this many dead rows. Each task leaves two."""
-LATE = 10
+MAX_CLEANUP_DELAY = 10
 
 OLDEST = f"""
 SELECT pid, coalesce(usename, ''), coalesce(application_name, ''), state, extract(epoch FROM now()-xact_start)::bigint
@@ -42,7 +42,8 @@ LATE_TASKS = f"""
 SELECT count(*), coalesce(max(late), 0)::float8 FROM (
   SELECT extract(epoch FROM clock_timestamp()) - due_at/1e6 AS late
   FROM taskmq_tasks t JOIN taskmq_queues q USING (queue_id)
-  WHERE q.namespace=%s AND state={DUE} AND due_at<(extract(epoch FROM clock_timestamp())-{LATE})*1000000 LIMIT 1000) l
+  WHERE q.namespace=%s AND state={DUE}
+    AND due_at<(extract(epoch FROM clock_timestamp())-{MAX_CLEANUP_DELAY})*1000000 LIMIT 1000) l
 WHERE EXISTS (SELECT 1 FROM taskmq_workers
   WHERE namespace=%s AND expires_at>extract(epoch FROM clock_timestamp())*1000000)
 """
@@ -67,7 +68,7 @@ def checkup(connection: Connection, settings: Settings, namespace: str) -> list[
         *replica(connection),
         *rights(connection),
         *durability(connection),
-        *encoding(connection),
+        *check_encoding(connection),
         *pooler(connection, settings),
         *old_transactions(connection),
         *vacuum(connection),
@@ -75,7 +76,7 @@ def checkup(connection: Connection, settings: Settings, namespace: str) -> list[
     ]
 
 
-def _setting(connection: Connection, name: str) -> str:
+def _read_setting(connection: Connection, name: str) -> str:
     row = connection.execute("SELECT current_setting(%s)", (name,)).fetchone()
     return str(row[0]) if row else ""
 
@@ -106,14 +107,14 @@ def rights(connection: Connection) -> Iterator[Finding]:
 def durability(connection: Connection) -> Iterator[Finding]:
     """Report settings under which commits do not wait for the disk."""
     for name in ("fsync", "full_page_writes"):
-        if _setting(connection, name) == "off":
+        if _read_setting(connection, name) == "off":
             yield Finding(
                 check="durability",
                 level="error",
                 text=f"{name}=off: a power cut may leave a damaged database",
                 fix=f"set {name}=on in postgresql.conf",
             )
-    if _setting(connection, "synchronous_commit") == "off":
+    if _read_setting(connection, "synchronous_commit") == "off":
         yield Finding(
             check="durability",
             level="warning",
@@ -122,9 +123,9 @@ def durability(connection: Connection) -> Iterator[Finding]:
         )
 
 
-def encoding(connection: Connection) -> Iterator[Finding]:
+def check_encoding(connection: Connection) -> Iterator[Finding]:
     """Report a database that cannot store every character."""
-    name = _setting(connection, "server_encoding")
+    name = _read_setting(connection, "server_encoding")
     if name not in ("UTF8", "SQL_ASCII"):
         yield Finding(
             check="encoding",
@@ -164,7 +165,7 @@ def old_transactions(connection: Connection) -> Iterator[Finding]:
 def vacuum(connection: Connection) -> Iterator[Finding]:
     """Report disabled autovacuum and bloated tables."""
     off = [row[0] for row in connection.execute(NO_VACUUM).fetchall()]
-    if _setting(connection, "autovacuum") == "off":
+    if _read_setting(connection, "autovacuum") == "off":
         off = ["all tables"]
     if off:
         yield Finding(

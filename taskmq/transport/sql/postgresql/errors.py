@@ -30,7 +30,7 @@ They are violated when a task is resent while its first insert is in progress, o
 taken a key.
 """
 
-_GONE = frozenset({"57P01", "57P02", "57P03", "08000", "08003", "08006", "25P03", "57P05"})
+_CONNECTION_LOST = frozenset({"57P01", "57P02", "57P03", "08000", "08003", "08006", "25P03", "57P05"})
 """The session was terminated by an administrator, a crash, a restart or an idle timeout."""
 _POOLER = "08P01"
 """A protocol violation, which is also the SQLSTATE of all of PgBouncer's own errors."""
@@ -58,7 +58,7 @@ def _pooler_lost_server(error: psycopg.Error) -> bool:
 def lost(error: psycopg.Error) -> bool:
     """Return whether the error means that the connection was lost."""
     if error.sqlstate is not None:
-        return error.sqlstate in _GONE or (error.sqlstate == _POOLER and _pooler_lost_server(error))
+        return error.sqlstate in _CONNECTION_LOST or (error.sqlstate == _POOLER and _pooler_lost_server(error))
     return isinstance(error, (psycopg.OperationalError, psycopg.InterfaceError))
 
 
@@ -131,7 +131,7 @@ def translate(error: psycopg.Error) -> TaskMQError:
     return TransportError(f"PostgreSQL: {detail}")
 
 
-def refused(error: psycopg.Error, server_name: str) -> TaskMQError:
+def connection_error(error: psycopg.Error, server_name: str) -> TaskMQError:
     """Return the taskmq error for a failed connection attempt. ``server_name`` describes the server without secrets."""
     detail = _server_message(error)
     low = detail.lower()

@@ -24,11 +24,11 @@ from taskmq.transport.sql.postgresql.pipeline import Parameters, Sent
 from taskmq.transport.sql.postgresql.plain_enqueue import plain_enqueue
 from taskmq.transport.sql.postgresql.statements import (
     CLAIMED,
+    DELETED_COLUMNS,
     FAST_PATH_NOW,
-    GONE,
     GUARD_ONE_SHARED,
     GUARD_SHARED,
-    KEPT,
+    HISTORY_COLUMNS,
     columns,
     given_tasks,
     record_columns,
@@ -36,10 +36,10 @@ from taskmq.transport.sql.postgresql.statements import (
 )
 from taskmq.transport.sql.postgresql.turn_statements import LOCK_FOR_TURN
 from taskmq.transport.sql.rows import ClaimedTask, LeaseRequest, PlainClaim, PlainSuccess, StageCount
-from taskmq.transport.sql.statements.fragments import EXPIRY, LEASE, TASK, counted, first
+from taskmq.transport.sql.statements.fragments import EXPIRY, LEASE, TASK, count_expression, first
 
 _RUNS = f"state+0={RUNNING}"
-_MINE = (
+_LEASE_HOLDS = (
     f" AND g.id||''=r.id AND g.epoch=r.epoch AND g.{_RUNS} AND g.code IS NULL AND g.limit_key IS NULL"
     f" AND (g.idem_key IS NULL OR g.key_mode={KEY_WITH_TTL}"
     f" OR g.key_mode={KEY_WITH_RECORD} AND coalesce(g.retention, 1)>0)"
@@ -51,15 +51,16 @@ _MINE = (
 def _succeed(condition: str = "", extra_ctes: str = "") -> str:
     """Return the statement that records successes. ``extra_ctes`` adds CTEs that use the deleted tasks in ``gone``."""
     return f"""
-{given_tasks(records(PlainSuccess, "%(rows)s"), _MINE + condition)},
+{given_tasks(records(PlainSuccess, "%(rows)s"), _LEASE_HOLDS + condition)},
   gone AS (DELETE FROM taskmq_tasks t USING r WHERE t.ctid=r.place AND t.epoch=r.epoch AND t.{_RUNS}
-    RETURNING {columns(*GONE, prefix="t.")}, r.started_ago, r.result AS r_result),
+    RETURNING {columns(*DELETED_COLUMNS, prefix="t.")}, r.started_ago, r.result AS r_result),
   counted AS (INSERT INTO taskmq_count_deltas AS c(handler_id, kind, priority, n, slot)
     SELECT handler_id, {COUNT_RUNNING}, priority, -count(*), %(slot)s FROM gone GROUP BY handler_id, priority
     ON CONFLICT (handler_id, kind, priority, slot) DO UPDATE SET n=c.n+excluded.n),
-  kept AS (INSERT INTO taskmq_history({columns(*KEPT)},
+  kept AS (INSERT INTO taskmq_history({columns(*HISTORY_COLUMNS)},
       finished_at, started_at, state, attempts, attempt_log, delete_at, result)
-    SELECT {columns(*KEPT)}, now, coalesce(now-started_ago, started_at), {SUCCEEDED}, attempts+1, attempt_log,
+    SELECT {columns(*HISTORY_COLUMNS)},
+      now, coalesce(now-started_ago, started_at), {SUCCEEDED}, attempts+1, attempt_log,
       now+coalesce(retention, %(keep)s), r_result
     FROM gone, (SELECT {FAST_PATH_NOW} AS now) c WHERE coalesce(retention, 1)>0)
   {extra_ctes}
@@ -85,7 +86,7 @@ WITH
   -- the queue, if it is plain; room: how many tasks max_running leaves
   queue AS MATERIALIZED (SELECT queue_id, aging_us, lease_us, {first(TASK)} AS due_at, {first(LEASE)} AS lease_end,
     {first(EXPIRY)} AS expire_at, {FAST_PATH_NOW} AS now, CASE WHEN max_running IS NULL THEN %(limit)s
-      ELSE least(%(limit)s, greatest(0, max_running-{counted(COUNT_RUNNING, tables=COUNTS)})) END AS room
+      ELSE least(%(limit)s, greatest(0, max_running-{count_expression(COUNT_RUNNING, tables=COUNTS)})) END AS room
   FROM taskmq_queues q WHERE namespace=%(namespace)s AND name=%(name)s
     AND paused=0 AND flows=0 AND limited=0 AND rate IS NULL),
   -- the same if nothing is due in it
@@ -130,25 +131,25 @@ class PlainStatements:
     held: int | None
     """Replaces the server's time in tests."""
 
-    def _later(self, statement: str, parameters: Parameters = ()) -> Sent:
+    def _defer(self, statement: str, parameters: Parameters = ()) -> Sent:
         raise NotImplementedError
 
     def keep_queues(self, names: Sequence[str]) -> None:
         guards = [f"{self.namespace}:{name}" for name in sorted(set(names))]
-        self._later(*((GUARD_ONE_SHARED, guards) if len(guards) == 1 else (GUARD_SHARED, (guards,))))
+        self._defer(*((GUARD_ONE_SHARED, guards) if len(guards) == 1 else (GUARD_SHARED, (guards,))))
 
     def publish_plain(self, messages: Sequence[Message]) -> Promise[bool]:
         self.keep_queues([message.queue for message in messages])
         statement, parameters = plain_enqueue(messages)
         parameters.update(namespace=self.namespace, now=self.held, slot=random.choice(self.slots))
-        stored = self._later(statement, parameters)
+        stored = self._defer(statement, parameters)
         return lambda: stored.count > 0
 
     def publish_locked(self, message: Message) -> Promise[bool]:
-        self._later(LOCK_FOR_TURN, {"namespace": self.namespace, "name": message.queue, "id": message.id})
+        self._defer(LOCK_FOR_TURN, {"namespace": self.namespace, "name": message.queue, "id": message.id})
         statement, parameters = plain_enqueue([message], locked=True)
         parameters.update(namespace=self.namespace, now=self.held, slot=random.choice(self.slots))
-        stored = self._later(statement, parameters)
+        stored = self._defer(statement, parameters)
         return lambda: stored.count > 0
 
     def extend_distinct(self, items: Sequence[Renewal]) -> Promise[list[Renewed]]:
@@ -163,9 +164,9 @@ class PlainStatements:
             )
             for item in items
         ]
-        self._later(LOCK_TASKS, (integers(request.seq for request in requests),))
+        self._defer(LOCK_TASKS, (integers(request.seq for request in requests),))
         parameters = {"rows": msgspec.json.encode(requests).decode(), "namespace": self.namespace, "now": self.held}
-        sent = self._later(EXTEND, parameters)
+        sent = self._defer(EXTEND, parameters)
 
         def results() -> list[Renewed]:
             renewed = {seq: Renewed(until, bool(cancel)) for seq, until, cancel in sent.rows}
@@ -188,8 +189,8 @@ class PlainStatements:
         }
         if counts:
             parameters["counts"] = msgspec.json.encode(counts).decode()
-            self._later(LOCK_STAGES, {"namespace": self.namespace, "counts": parameters["counts"]})
-        deleted = self._later(SUCCEED_STEPS if counts else SUCCEED_PLAIN, parameters)
+            self._defer(LOCK_STAGES, {"namespace": self.namespace, "counts": parameters["counts"]})
+        deleted = self._defer(SUCCEED_STEPS if counts else SUCCEED_PLAIN, parameters)
         return lambda: {row[0] for row in deleted.rows}
 
     def claim_plain(self, claim: Reserve, batch: int) -> Promise[PlainClaim | None]:
@@ -202,7 +203,7 @@ class PlainStatements:
             "batch": batch,
             "now": self.held,
         }
-        sent = self._later(CLAIM_PLAIN, parameters)
+        sent = self._defer(CLAIM_PLAIN, parameters)
 
         def read_result() -> PlainClaim | None:
             rows = sent.rows

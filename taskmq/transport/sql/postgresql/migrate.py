@@ -27,13 +27,13 @@ class PgBackend:
 
     def __init__(self, connection: psycopg.Connection[tuple[Any, ...]], server_name: str) -> None:
         self._connection = connection
-        self._where = server_name
+        self._server_name = server_name
 
     def lock(self) -> None:
         """Poll for the migration lock. CREATE INDEX CONCURRENTLY would wait for a statement that blocked on it."""
         if is_pooled(self._connection):
             raise ConfigError(
-                f"{self._where} is a pooler: connect directly, because a migration keeps a lock and settings in "
+                f"{self._server_name} is a pooler: connect directly, because a migration keeps a lock and settings in "
                 "its session"
             )
         while not self.query(_ONE_AT_A_TIME):
@@ -98,6 +98,6 @@ def open_migrator(url: str, make_plan: MakePlan = store_plan) -> Migrator:
     @contextmanager
     def backend() -> Iterator[PgBackend]:
         with plain_connection(settings, psycopg.Connection) as connection, map_errors():
-            yield PgBackend(connection, settings.where)
+            yield PgBackend(connection, settings.server_name)
 
     return Migrator(backend, make_plan("postgresql"))

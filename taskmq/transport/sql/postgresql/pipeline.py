@@ -55,7 +55,7 @@ class Sent:
 
 
 @lru_cache(1024)
-def _compiled(statement: str) -> tuple[bytes, tuple[str, ...]]:
+def _compile(statement: str) -> tuple[bytes, tuple[str, ...]]:
     """Return the statement with ``$n`` placeholders, and its parameter names in order (empty if positional)."""
     names: list[str] = []
     count = 0
@@ -112,7 +112,7 @@ class Exchanger:
         self._names: dict[_Prepared, bytes] = {}
         self._fresh: dict[_Prepared, bytes] = {}
         """The statements whose preparation has been sent but not confirmed."""
-        self._made = 0
+        self._prepared_count = 0
         self.limit = READ_TIMEOUT
         """The read timeout in seconds."""
         self.gone: Callable[[float], bool] | None = None
@@ -159,15 +159,15 @@ class Exchanger:
         expected: list[_Expected] = []
         fresh: dict[_Prepared, bytes] = {}
         for sent in statements:
-            text, order = _compiled(sent.statement)
+            text, order = _compile(sent.statement)
             parameters = sent.parameters
             values = [parameters[name] for name in order] if isinstance(parameters, dict) else parameters
             types, encoded_values = zip(*map(_bound, values), strict=True) if values else ((), ())
             key = (text, types)
             name = names.get(key) or fresh.get(key)
-            if name is None and self._prepared and self._made < MAX_PREPARED:
-                self._made += 1
-                name = fresh[key] = b"taskmq_%d" % self._made
+            if name is None and self._prepared and self._prepared_count < MAX_PREPARED:
+                self._prepared_count += 1
+                name = fresh[key] = b"taskmq_%d" % self._prepared_count
                 pgconn.send_prepare(name, text, types)
                 expected.append((sent, key))
             if name is None:

@@ -29,8 +29,8 @@ _TASK = ("id", "body")
 _KEY = ("idem_key", "digest", "key_digest", "key_mode", "key_ttl")
 _REQUIRED = ("queue", "handler", "version", "priority", "max_attempts")
 _OPTIONAL = ("run_after", "expires", "deadline", "retention", "tags", "code", "pweight", "pmax")
-_TEXTS = {"id", "body", "idem_key", "digest", "key_digest", "queue", "handler", "version", "tags", "code"}
-_TYPES = {name: "text" if name in _TEXTS else "bigint" for name in (*_TASK, *_KEY, *_REQUIRED, *_OPTIONAL)}
+_TEXT_COLUMNS = {"id", "body", "idem_key", "digest", "key_digest", "queue", "handler", "version", "tags", "code"}
+_TYPES = {name: "text" if name in _TEXT_COLUMNS else "bigint" for name in (*_TASK, *_KEY, *_REQUIRED, *_OPTIONAL)}
 _STORED_AS_GIVEN = (*_TASK, "idem_key", "digest", "handler", "priority", "max_attempts", *_OPTIONAL[3:])
 
 _options_of = attrgetter(*_REQUIRED, "run_after", "expires", "deadline", "retention", "tags", "partition")
@@ -63,9 +63,9 @@ def plain_enqueue(messages: Sequence[Message], *, locked: bool = False) -> tuple
     parameters: dict[str, Any] = {"count": len(messages)}
     for name, values in zip(names, columns, strict=True):
         if name in arrays:
-            parameters[name] = values if name in _TEXTS else integers(values)
+            parameters[name] = values if name in _TEXT_COLUMNS else integers(values)
         else:  # a string has the same parameter type as NULL, so that both use one prepared statement
-            parameters[name] = values[0] if name in _TEXTS or values[0] is None else f"{values[0]:d}"
+            parameters[name] = values[0] if name in _TEXT_COLUMNS or values[0] is None else f"{values[0]:d}"
     return statement, parameters
 
 

@@ -67,9 +67,9 @@ class Prefetch:
     def __init__(
         self, defer: Callable[[str, Parameters], Sent], common: Mapping[str, Any], expected: Expected, hints: QueueHints
     ) -> None:
-        self._later, self._expected, self._hints = defer, expected, hints
+        self._defer, self._expected, self._hints = defer, expected, hints
         self._sent: dict[str, Sent] = {}
-        names, self._look = common["names"], common["look"]
+        names, self._read_ahead = common["names"], common["look"]
         self._limited = max((hints.limited.get(name, 1) for name in names), default=0)
         deliveries = (item.delivery for item in expected.settlements if item.delivery.partition is not None)
         self._partitioned = [*{(delivery.queue, delivery.partition): delivery for delivery in deliveries}.values()]
@@ -79,16 +79,16 @@ class Prefetch:
             "batch": SHARED_BATCH,
             "runs": int(expected.runs),
             "limited": min(self._limited, 1),
-            "depth": min(self._look + 1, max(3, KEYS_PER_READ // max(1, len(self._partitioned)))),
-            "keys": self._look + 1,
-            "partitions": self._look + len(self._partitioned) + SPARE_PARTITIONS,
+            "depth": min(self._read_ahead + 1, max(3, KEYS_PER_READ // max(1, len(self._partitioned)))),
+            "keys": self._read_ahead + 1,
+            "partitions": self._read_ahead + len(self._partitioned) + SPARE_PARTITIONS,
             "lists": MAX_PARKED,
         }
         self._fronts: list[ParkedList] = []
         self._lanes: list[ParkedLane] = []
 
     def _ask(self, statement: str, **parameters: Any) -> None:
-        self._sent[statement] = self._later(statement, self._parameters | parameters)
+        self._sent[statement] = self._defer(statement, self._parameters | parameters)
 
     def rows(self, statement: str) -> list[Row] | None:
         """Return the result of one of the queries, or None if it was not sent."""
@@ -101,9 +101,9 @@ class Prefetch:
         messages, clock = self._expected.messages, time.monotonic()
         partitioned = [(message.queue, message.partition.code) for message in messages if message.partition]
         timers = any(self._hints.timers_at.get(name, 0.0) <= clock for name in self._parameters["names"])
-        if self._look or partitioned or timers:
+        if self._read_ahead or partitioned or timers:
             self._ask(queries.READY_LISTS)
-        if self._look:
+        if self._read_ahead:
             self._ask(queries.PARTITIONS_IN_TURN)
             if self._limited:
                 self._ask(queries.OWING)
@@ -119,7 +119,7 @@ class Prefetch:
                 self._ask(queries.RUN_MATES, seqs=seqs)
         settlements = self._expected.settlements
         if failed := [item.delivery.token or 0 for item in settlements if isinstance(item.outcome, (Retry, Dead))]:
-            self._sent[statements.ATTEMPT_LOGS] = self._later(statements.ATTEMPT_LOGS, (integers(failed),))
+            self._sent[statements.ATTEMPT_LOGS] = self._defer(statements.ATTEMPT_LOGS, (integers(failed),))
         if partitioned:
             self._ask(queries.PARTITIONS_BY_CODE, **_pairs(list(dict.fromkeys(partitioned))))
         if messages:
@@ -146,11 +146,11 @@ class Prefetch:
         cache.run_mates = self.rows(queries.RUN_MATES)
         if (rows := self.rows(queries.READY_LISTS)) is not None:
             lanes = [-number for queue in queues for number in known_handlers(queue.handlers).values()]
-            for lane, keys in _grouped(lanes, rows).items():
+            for lane, keys in _group_rows(lanes, rows).items():
                 cache.add_keys(lane, [row[1:] for row in keys], self._parameters["keys"])
         queue_ids = [queue.queue_id for queue in queues]
         if (rows := self.rows(queries.PARTITIONS_IN_TURN)) is not None:
-            for queue_id, group in _grouped(queue_ids, rows).items():
+            for queue_id, group in _group_rows(queue_ids, rows).items():
                 partitions = [*filter(None, map(cache.add_partition, group))]
                 cache.in_turn[queue_id] = partitions, len(partitions) < self._parameters["partitions"]
         for row in self.rows(queries.PARTITIONS_OF_TASKS) or ():
@@ -158,7 +158,7 @@ class Prefetch:
         for row in self.rows(queries.PARTITIONS_BY_CODE) or ():
             cache.by_code[row[:2]] = None if row[2] is None else row[2:]
         if (rows := self.rows(queries.DUE_PARTITIONS)) is not None:
-            for queue_id, group in _grouped(queue_ids, rows).items():
+            for queue_id, group in _group_rows(queue_ids, rows).items():
                 cache.blocked[queue_id] = [*filter(None, map(cache.add_partition, group))]
             self._fill_due(cache, queue_ids)
 
@@ -178,7 +178,7 @@ class Prefetch:
     def limit_keys(self, cache: ReadAhead) -> tuple[set[str], set[str]]:
         """Return the limit keys that the operation may use, and those among them that have a rate."""
         changing = [*cache.running, *(task.seq for tasks in cache.due.values() for task in tasks)]
-        stored = cache.limits.values() if self._look else filter(None, map(cache.limits.get, changing))
+        stored = cache.limits.values() if self._read_ahead else filter(None, map(cache.limits.get, changing))
         limits = [part(*limit) for limit in set(stored)]
         limits += [message.limit for message in self._expected.messages if message.limit is not None]
         owing = self.rows(queries.OWING) or ()
@@ -188,7 +188,9 @@ class Prefetch:
 
     def ask_for_parked(self, cache: ReadAhead, queues: Sequence[QueueRow]) -> None:
         """Defer the queries for the tasks that may be unparked, and for the tags of those that may be parked."""
-        counts = Counter((task.handler_id, task.limit) for task in cache.running.values() if task.limit and self._look)
+        counts = Counter(
+            (task.handler_id, task.limit) for task in cache.running.values() if task.limit and self._read_ahead
+        )
         for _, handler_id, key, n, owed in self.rows(queries.OWING) or ():
             if n > 0:
                 counts[handler_id, Limit(key, n)] += owed
@@ -249,7 +251,7 @@ def _lists(lists: Sequence[tuple[int, int, Limit]]) -> dict[str, Any]:
     return {"numbers": integers(numbers), "handlers": integers(handler_ids), "keys": keys, "ns": integers(ns)}
 
 
-def _grouped(ids: Sequence[int], rows: Sequence[Row]) -> dict[int, list[Row]]:
+def _group_rows(ids: Sequence[int], rows: Sequence[Row]) -> dict[int, list[Row]]:
     """Group rows by their first column, and drop those in which it is not among ``ids``."""
     groups: dict[int, list[Row]] = {id_: [] for id_ in ids}
     for row in rows:

@@ -12,7 +12,7 @@ from taskmq.transport.sql.postgresql.statements import FAST_PATH_NOW, PARTITION_
 from taskmq.transport.sql.rows import DueTask
 from taskmq.transport.sql.statements.fragments import JOIN_HANDLERS, TASK_ROW
 
-_WANTED = "q.namespace=%(namespace)s AND q.name = ANY(%(names)s)"
+_NAMED_QUEUES = "q.namespace=%(namespace)s AND q.name = ANY(%(names)s)"
 _KEY = "s1, s2, seq, handler_id, limit_key, limit_n"
 _PARTITION = columns(*PARTITION_ROW.split(", "), prefix="f.")
 _OF_QUEUE_NAMES = """unnest(%(queues)s::text[], %(values)s::text[]) r(name, value) CROSS JOIN LATERAL (
@@ -41,13 +41,13 @@ READY_LISTS = f"""
 SELECT y.* FROM taskmq_queues q {DIALECT.text(JOIN_HANDLERS)}
 CROSS JOIN LATERAL (SELECT lane, {_KEY} FROM taskmq_tasks t
   WHERE t.lane=-h.handler_id AND t.state={READY} ORDER BY s1, s2, seq LIMIT %(keys)s) y
-WHERE {_WANTED}
+WHERE {_NAMED_QUEUES}
 """
 PARTITIONS_IN_TURN = f"""
 SELECT {_with_keys("q.queue_id", _IN_TURN)}
 FROM taskmq_queues q CROSS JOIN LATERAL (SELECT *, count(*) OVER () AS total FROM (SELECT {PARTITION_ROW}
   FROM taskmq_flows WHERE queue_id=q.queue_id AND elig=1 ORDER BY h1, k2, k3, code LIMIT %(partitions)s) f) f
-WHERE {_WANTED} AND q.flows>0
+WHERE {_NAMED_QUEUES} AND q.flows>0
 """
 PARTITIONS_OF_TASKS = f"""
 SELECT {_with_keys("f.queue_id", _JOINING)} FROM unnest(%(seqs)s::bigint[]) r(seq) CROSS JOIN LATERAL (
@@ -63,13 +63,13 @@ SELECT d.*, {_with_keys("q.queue_id", _JOINING)}
 FROM taskmq_queues q CROSS JOIN LATERAL (SELECT {columns(*DueTask._fields)} FROM taskmq_tasks
   WHERE queue_id=q.queue_id AND state={DUE} AND due_at<={FAST_PATH_NOW} ORDER BY due_at, seq LIMIT %(batch)s) d
 LEFT JOIN LATERAL (SELECT * FROM taskmq_flows WHERE queue_id=q.queue_id AND code=d.code LIMIT 1) f ON true
-WHERE {_WANTED}
+WHERE {_NAMED_QUEUES}
 """
 DUE_PARTITIONS = f"""
 SELECT {_with_keys("q.queue_id", _JOINING)} FROM taskmq_queues q CROSS JOIN LATERAL (SELECT * FROM taskmq_flows
   WHERE queue_id=q.queue_id AND blocked_until IS NOT NULL AND blocked_until<={FAST_PATH_NOW}
   ORDER BY blocked_until, blocked_seq LIMIT %(batch)s) f
-WHERE {_WANTED}
+WHERE {_NAMED_QUEUES}
 """
 
 # ── enqueueing ──
@@ -88,7 +88,7 @@ NEXT_SEQS = f"""
 SELECT nextval('taskmq_seq') FROM generate_series(1, %(count)s)
 WHERE NOT EXISTS (SELECT FROM taskmq_tasks WHERE id = ANY(%(ids)s))
   AND NOT EXISTS (SELECT FROM taskmq_history WHERE id = ANY(%(ids)s))
-  AND (SELECT count(*) FROM taskmq_queues q WHERE {_WANTED} AND max_queued IS NULL)=cardinality(%(names)s)
+  AND (SELECT count(*) FROM taskmq_queues q WHERE {_NAMED_QUEUES} AND max_queued IS NULL)=cardinality(%(names)s)
   AND NOT EXISTS (SELECT FROM {_OF_QUEUE_NAMES}
     CROSS JOIN LATERAL (SELECT FROM taskmq_keys WHERE queue_id=q.queue_id AND idem_key=r.value LIMIT 1) k)
 """
@@ -99,13 +99,13 @@ WHERE NOT EXISTS (SELECT FROM taskmq_tasks WHERE id = ANY(%(ids)s))
 OWING = f"""
 SELECT q.queue_id, h.handler_id, p.* FROM taskmq_queues q {DIALECT.text(JOIN_HANDLERS)} CROSS JOIN LATERAL (
   SELECT limit_key, n, owed FROM taskmq_parked WHERE handler_id=h.handler_id AND owed>0 OFFSET 0) p
-WHERE {_WANTED} AND q.limited>0
+WHERE {_NAMED_QUEUES} AND q.limited>0
 """
 OPENING = f"""
 SELECT q.queue_id, h.handler_id, r.* FROM taskmq_queues q {DIALECT.text(JOIN_HANDLERS)} CROSS JOIN LATERAL (
   SELECT limit_key, terms FROM taskmq_rates WHERE handler_id=h.handler_id AND opens_at<={FAST_PATH_NOW}
   ORDER BY opens_at LIMIT %(lists)s) r
-WHERE {_WANTED}
+WHERE {_NAMED_QUEUES}
 """
 _LISTS = """unnest(%(handlers)s::bigint[], %(keys)s::text[], %(ns)s::bigint[], %(numbers)s::bigint[])
   WITH ORDINALITY r(handler, key, n, number, position)"""

@@ -120,7 +120,7 @@ class PgSession(PlainStatements, PgCheckpoints):
 
     # ── round trips ──
 
-    def _later(self, statement: str, parameters: Parameters = ()) -> Sent:
+    def _defer(self, statement: str, parameters: Parameters = ()) -> Sent:
         """Defer a statement until the next query. Its result is available after that."""
         sent = Sent(statement, parameters)
         self._pending.append(sent)
@@ -137,9 +137,9 @@ class PgSession(PlainStatements, PgCheckpoints):
         earlier statement was rejected.
         """
         before = self._pending[:]
-        commit = self._later("COMMIT")
+        commit = self._defer("COMMIT")
         if self._notice is not None:
-            self._later(statements.NOTIFY, self._notice)
+            self._defer(statements.NOTIFY, self._notice)
         self.committing = True
         try:
             self.send()
@@ -159,7 +159,7 @@ class PgSession(PlainStatements, PgCheckpoints):
         """Defer a portable statement. The cache cannot follow its changes to tasks or partitions."""
         if "taskmq_tasks" in statement or "taskmq_flows" in statement:
             self._ahead.clear()
-        return self._later(DIALECT.text(statement), DIALECT.values(parameters))
+        return self._defer(DIALECT.text(statement), DIALECT.values(parameters))
 
     def _count(self, statement: str, /, **parameters: Any) -> int:
         sent = self._write(statement, parameters)
@@ -181,7 +181,7 @@ class PgSession(PlainStatements, PgCheckpoints):
         locked, rows = self._lock(parameters, seqs)
         if locked < (len(sorted_names) if new else len(rows)):
             if new:
-                self._later(statements.NEW_QUEUES, parameters)
+                self._defer(statements.NEW_QUEUES, parameters)
             locked, rows = self._lock(parameters, seqs)
         self._prefetch_limits(rows)
         self._expected, self._locked_names = _NOTHING, sorted_names
@@ -189,9 +189,9 @@ class PgSession(PlainStatements, PgCheckpoints):
 
     def _lock(self, parameters: dict[str, Any], seqs: Sequence[int]) -> tuple[int, list[QueueRow]]:
         """Return the number of locked rows, and the rows. A queue created concurrently is returned but not locked."""
-        locked, queues = self._later(statements.LOCK, parameters), self._later(statements.QUEUES, parameters)
-        tasks = self._later(statements.BY_SEQ_LOCKED, (integers(seqs), self.namespace)) if seqs else None
-        prefetch = self._prefetch = Prefetch(self._later, parameters, self._expected, self.hints)
+        locked, queues = self._defer(statements.LOCK, parameters), self._defer(statements.QUEUES, parameters)
+        tasks = self._defer(statements.BY_SEQ_LOCKED, (integers(seqs), self.namespace)) if seqs else None
+        prefetch = self._prefetch = Prefetch(self._defer, parameters, self._expected, self.hints)
         prefetch.ask_with_lock()
         self.send()
         self._prefetched = None if tasks is None else (list(seqs), tasks)
@@ -210,17 +210,17 @@ class PgSession(PlainStatements, PgCheckpoints):
 
     def add_counts(self, rows: Sequence[CountRow]) -> None:
         if rows:
-            self._later(statements.ADD_COUNTS, [integers(column) for column in zip(*rows, strict=True)])
+            self._defer(statements.ADD_COUNTS, [integers(column) for column in zip(*rows, strict=True)])
 
     # ── without the lock ──
 
     def read_queues_unlocked(self, names: Sequence[str], ids: Sequence[str]) -> tuple[list[QueueRow], set[str]]:
         parameters = {"namespace": self.namespace, "names": sorted(set(names))}
         queue_result, id_result = (
-            self._later(statements.QUEUES, parameters),
-            self._later(statements.KNOWN_IDS, {"ids": list(ids)}),
+            self._defer(statements.QUEUES, parameters),
+            self._defer(statements.KNOWN_IDS, {"ids": list(ids)}),
         )
-        prefetch = Prefetch(self._later, parameters | {"look": 0}, self._expected, self.hints)
+        prefetch = Prefetch(self._defer, parameters | {"look": 0}, self._expected, self.hints)
         prefetch.ask_for_keys()
         self.send()
         self._enqueue_rows = {prefetch_statements.KEYS: prefetch.rows(prefetch_statements.KEYS)}
@@ -230,21 +230,21 @@ class PgSession(PlainStatements, PgCheckpoints):
 
     def append_tasks(self, rows: Sequence[NewTask]) -> None:
         if rows:
-            self._later(statements.APPEND_TASKS, (_json(rows),))
+            self._defer(statements.APPEND_TASKS, (_json(rows),))
 
     def add_deltas(self, rows: Sequence[CountRow]) -> None:
         if rows:
-            self._later(
+            self._defer(
                 statements.ADD_DELTAS,
                 [random.choice(self.slots), *(integers(column) for column in zip(*rows, strict=True))],
             )
 
     def fold_deltas(self, limit: int) -> None:
         """Merge the deltas of callers' transactions into the regular slots."""
-        self._later(statements.FOLD_DELTAS, (limit, random.randrange(SLOTS)))
+        self._defer(statements.FOLD_DELTAS, (limit, random.randrange(SLOTS)))
 
     def guard_names(self, names: Sequence[str]) -> None:
-        self._later(statements.GUARD, ([f"{self.namespace}:{name}" for name in sorted(set(names))],))
+        self._defer(statements.GUARD, ([f"{self.namespace}:{name}" for name in sorted(set(names))],))
 
     # ── partitions ──
 
@@ -297,11 +297,11 @@ class PgSession(PlainStatements, PgCheckpoints):
             if partition.new and not partition.gone
         ]
         if deleted_ids:  # delete first, because a partition may have been recreated with the same code
-            self._later(statements.DELETE_PARTITIONS, (integers(deleted_ids),))
+            self._defer(statements.DELETE_PARTITIONS, (integers(deleted_ids),))
         if old:
-            self._later(statements.UPDATE_PARTITIONS, (_json(old),))
+            self._defer(statements.UPDATE_PARTITIONS, (_json(old),))
         if new:
-            self._later(statements.INSERT_PARTITIONS, (_json(new),))
+            self._defer(statements.INSERT_PARTITIONS, (_json(new),))
 
     # ── ready lists ──
 
@@ -351,13 +351,13 @@ class PgSession(PlainStatements, PgCheckpoints):
     def insert_tasks(self, rows: Sequence[NewTask]) -> None:
         if rows:
             self._ahead.clear()
-            self._later(statements.INSERT_TASKS, (_json(rows),))
+            self._defer(statements.INSERT_TASKS, (_json(rows),))
 
     def make_ready(self, rows: Sequence[Entry]) -> None:
         if rows:
             for entry in rows:
                 self._ahead.enter(*entry)
-            self._later(statements.MAKE_READY, [integers(column) for column in zip(*rows, strict=True)])
+            self._defer(statements.MAKE_READY, [integers(column) for column in zip(*rows, strict=True)])
 
     def claim(
         self, picks: Sequence[tuple[int, int | None]], worker: str, until: int, batch: int
@@ -366,7 +366,7 @@ class PgSession(PlainStatements, PgCheckpoints):
         self.hints.runs |= any(run is not None for _, run in picks)
         seqs = integers(seq for seq, _ in picks)
         runs = "{" + ",".join("f" if run is None else "t" for _, run in picks) + "}"
-        claimed = self._later(statements.CLAIM, (seqs, runs, until, worker, batch))
+        claimed = self._defer(statements.CLAIM, (seqs, runs, until, worker, batch))
         return lambda: [ClaimedTask(*row) for row in claimed.rows]
 
     def tasks_by_seq(self, seqs: Sequence[int], *, lock: bool = False) -> list[TaskRow]:
@@ -402,20 +402,20 @@ class PgSession(PlainStatements, PgCheckpoints):
             self._ahead.release(rows)
             if any(row.state == DUE for row in rows):
                 self.hints.expect_timers(self._locked_names)
-            self._later(statements.UPDATE_TASKS, (_json(rows),))
+            self._defer(statements.UPDATE_TASKS, (_json(rows),))
 
     def renew(self, rows: Sequence[Renewal], now: int) -> None:
         if rows:
-            self._later(statements.RENEW, (_json(rows), now))
+            self._defer(statements.RENEW, (_json(rows), now))
 
     def succeed(self, rows: Sequence[Success], now: int, keep: int) -> None:
         if rows:  # none is in a ready list, so the read-ahead cache stays valid
-            self._later(statements.SUCCEED, (_json(rows), now, now, keep))
+            self._defer(statements.SUCCEED, (_json(rows), now, now, keep))
 
     def finish(self, rows: Sequence[Ending], now: int) -> None:
         if rows:
             self._ahead.remove(row.seq for row in rows)
-            self._later(statements.FINISH, (_json(rows), now))
+            self._defer(statements.FINISH, (_json(rows), now))
 
     # ── concurrency limits ──
 
@@ -427,7 +427,7 @@ class PgSession(PlainStatements, PgCheckpoints):
         if not keys:
             return
         running, parked = self._ask_for_limits(sorted(keys))
-        rates = self._later(statements.LIMITS_RATES, (sorted(rated), self.namespace)) if rated else None
+        rates = self._defer(statements.LIMITS_RATES, (sorted(rated), self.namespace)) if rated else None
         prefetch.ask_for_parked(cache, queues)
         self.send()
         prefetch.fill_parked(cache)
@@ -442,9 +442,9 @@ class PgSession(PlainStatements, PgCheckpoints):
     def _ask_for_limits(self, keys: Collection[str]) -> tuple[Sent, Sent]:
         if not self._limits_locked:
             self._limits_locked = True
-            self._later(statements.LOCK_LIMITS, (self.namespace,))
+            self._defer(statements.LOCK_LIMITS, (self.namespace,))
         parameters = (list(keys), self.namespace)
-        return self._later(statements.LIMITS_RUNNING, parameters), self._later(statements.LIMITS_PARKED, parameters)
+        return self._defer(statements.LIMITS_RUNNING, parameters), self._defer(statements.LIMITS_PARKED, parameters)
 
     def limits_of(self, seqs: Sequence[int]) -> dict[int, Limit]:
         cached = self._ahead.limits
@@ -464,14 +464,14 @@ class PgSession(PlainStatements, PgCheckpoints):
         for key in running:
             self._limit_rows.pop(key, None)
         for statement in (statements.DELETE_LIMITS, statements.DELETE_PARKED):
-            self._later(statement, (list(running), self.namespace))
+            self._defer(statement, (list(running), self.namespace))
         waiting = {row.limit_key for row in rows}
         if active_counts := {key: count for key, count in running.items() if count or key in waiting}:
-            self._later(
+            self._defer(
                 statements.INSERT_LIMITS, (self.namespace, list(active_counts), integers(active_counts.values()))
             )
         if rows:
-            self._later(statements.INSERT_PARKED, (self.namespace, _json([row._asdict() for row in rows])))
+            self._defer(statements.INSERT_PARKED, (self.namespace, _json([row._asdict() for row in rows])))
 
     def load_rates(self, keys: Sequence[str]) -> list[RateRow]:
         if keys and all(key in self._rate_rows for key in keys):
@@ -481,9 +481,9 @@ class PgSession(PlainStatements, PgCheckpoints):
     def write_rates(self, keys: Sequence[str], rows: Sequence[RateRow]) -> None:
         for key in keys:
             self._rate_rows.pop(key, None)
-        self._later(statements.DELETE_RATES, (list(keys), self.namespace))
+        self._defer(statements.DELETE_RATES, (list(keys), self.namespace))
         if rows:
-            self._later(statements.INSERT_RATES, (self.namespace, _json([row._asdict() for row in rows])))
+            self._defer(statements.INSERT_RATES, (self.namespace, _json([row._asdict() for row in rows])))
 
     def owing(self, queue_id: int) -> list[tuple[int, str, int]]:
         rows = self._prefetch.rows(prefetch_statements.OWING) if self._prefetch else None
@@ -505,7 +505,7 @@ class PgSession(PlainStatements, PgCheckpoints):
 
     def write_turns(self, rows: Sequence[tuple[int, int]]) -> None:
         if rows:
-            self._later(statements.WRITE_TURNS, [integers(column) for column in zip(*rows, strict=True)])
+            self._defer(statements.WRITE_TURNS, [integers(column) for column in zip(*rows, strict=True)])
 
     def move(self, seqs: Sequence[int], state: int) -> None:
         if seqs:
@@ -517,7 +517,7 @@ class PgSession(PlainStatements, PgCheckpoints):
                     cache.enter(seq, cache.parked_lanes.pop(seq), READY)
             else:
                 cache.clear()
-            self._later(statements.MOVE, (state, integers(seqs)))
+            self._defer(statements.MOVE, (state, integers(seqs)))
 
     # ── idempotency keys ──
 
@@ -532,4 +532,4 @@ class PgSession(PlainStatements, PgCheckpoints):
 
     def write_keys(self, rows: Sequence[KeyRow]) -> None:
         if rows:
-            self._later(statements.WRITE_KEYS, key_columns(rows))
+            self._defer(statements.WRITE_KEYS, key_columns(rows))

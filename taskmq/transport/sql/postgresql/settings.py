@@ -70,7 +70,7 @@ class Settings:
         redacted_url = without_secrets(url)
         parts = urlsplit(url)
         options = parse_qsl(parts.query.replace("+", "%2B"), keep_blank_values=True)  # for libpq, + is not a space
-        options = [_translated(name, value) for name, value in options if not _is_ignored(name, value)]
+        options = [_translate_option(name, value) for name, value in options if not _is_ignored(name, value)]
         options = _with_host_lists(options)
         taskmq_options = {name: value for name, value in options if name in _OWN_OPTIONS}
         # libpq splits at the first @ and quotes what it cannot decode, so the credentials bypass its URL parser.
@@ -89,12 +89,12 @@ class Settings:
         try:
             self.pool = int(taskmq_options.get("pool", POOL))
             self.pool_timeout = float(taskmq_options.get("timeout", POOL_TIMEOUT))
-            self.answer = float(
+            self.read_timeout = float(
                 taskmq_options.get("read_timeout", FAILOVER_READ_TIMEOUT if self.several else READ_TIMEOUT)
             )
         except ValueError:
-            self.pool, self.pool_timeout, self.answer = 0, 0.0, 0.0
-        if not 1 <= self.pool <= 1000 or not 0 < self.pool_timeout < 1e6 or not 0 < self.answer < 1e6:
+            self.pool, self.pool_timeout, self.read_timeout = 0, 0.0, 0.0
+        if not 1 <= self.pool <= 1000 or not 0 < self.pool_timeout < 1e6 or not 0 < self.read_timeout < 1e6:
             raise ConfigError(f"{redacted_url!r}: {OPTIONS}")
         try:
             self.parameters = {
@@ -108,14 +108,14 @@ class Settings:
         host, port = str(self.parameters.get("host") or ""), str(self.parameters.get("port") or "")
         if not all(port.isdigit() and 0 < int(port) < 65536 for port in filter(None, port.split(","))):
             raise ConfigError(f"{redacted_url!r}: port {port} is not a number from 1 to 65535")
-        self.where = " ".join(
+        self.server_name = " ".join(
             f"PostgreSQL {self.parameters.get('dbname') or ''} on {host or 'the default host'}".split()
         )
         if port and not host.startswith("/"):
-            self.where += f":{port}"
-        self._places = _places(host.split(","), port.split(","))
+            self.server_name += f":{port}"
+        self._places = _addresses(host.split(","), port.split(","))
         self.probe = ServerProbe(
-            self.where, POSTGRESQL, [address for address in self._places if not address[0].startswith(("/", "@"))]
+            self.server_name, POSTGRESQL, [address for address in self._places if not address[0].startswith(("/", "@"))]
         )
 
     def prefer(self, host: str, port: int) -> None:
@@ -134,11 +134,11 @@ class Settings:
 
     def limits(self) -> dict[str, str]:
         """Return session timeouts that stop a suspended process from holding queue locks indefinitely."""
-        idle, wait = idle_transaction_timeout(self.answer), lock_timeout_seconds(self.answer)
+        idle, wait = idle_transaction_timeout(self.read_timeout), lock_timeout_seconds(self.read_timeout)
         return {"idle_in_transaction_session_timeout": f"{idle}s", "lock_timeout": f"{wait}s"}
 
 
-def _places(hosts: list[str], ports: list[str]) -> list[tuple[str, int]]:
+def _addresses(hosts: list[str], ports: list[str]) -> list[tuple[str, int]]:
     """Pair each host with its port. A single port applies to all hosts."""
     pairs = zip(hosts, ports if len(ports) == len(hosts) else ports[:1] * len(hosts), strict=True)
     return [(host, int(port or 5432)) for host, port in pairs if host]
@@ -164,7 +164,7 @@ def _with_host_lists(options: list[tuple[str, str]]) -> list[tuple[str, str]]:
     return [*(option for option in options if option[0] not in ("host", "port")), ("host", hosts), ("port", ports)]
 
 
-def _translated(name: str, value: str) -> tuple[str, str]:
+def _translate_option(name: str, value: str) -> tuple[str, str]:
     """Return the equivalent of an option of asyncpg or of a hosting service, and any other option unchanged."""
     if name == "ssl":
         return "sslmode", {"true": "require", "false": "disable"}.get(value.lower(), value)

@@ -15,7 +15,7 @@ from operator import attrgetter
 from weakref import WeakKeyDictionary
 
 from taskmq.policy.claim import CATCH_UP
-from taskmq.transport.sql.constants import BLOCK_END, MOMENT, RUNNING, SHORTLIST_INDEXES, URGENT
+from taskmq.transport.sql.constants import BLOCK_END, NEXT_TIMER, RUNNING, SHORTLIST_INDEXES, URGENT
 from taskmq.transport.sql.networked.shortlist import Guess, Rank, ShortlistRanker
 from taskmq.transport.sql.postgresql.dialect import DIALECT
 from taskmq.transport.sql.statements.fragments import exists
@@ -23,7 +23,7 @@ from taskmq.transport.sql.statements.queue_ranking import Query, SubscriptionIds
 from taskmq.transport.sql.statements.shortlist import BETWEEN, NOT_SUBSCRIBED, QUEUE, Statements
 
 
-def _having(parameter: str, table: str, condition: str) -> str:
+def _ids_with_rows(parameter: str, table: str, condition: str) -> str:
     return f"SELECT n FROM {DIALECT.given(parameter)} WHERE {exists(f'{table} WHERE {condition}')}"
 
 
@@ -31,13 +31,13 @@ STATEMENTS = Statements(
     indexed=f"""SELECT count(*) FROM pg_index
 WHERE indisvalid AND indexrelid IN ({", ".join(f"to_regclass('{name}')" for name in SHORTLIST_INDEXES)})""",
     due=(
-        f"taskmq_tasks WHERE state<>{RUNNING} AND {MOMENT}<=:now ORDER BY {MOMENT}",
+        f"taskmq_tasks WHERE state<>{RUNNING} AND {NEXT_TIMER}<=:now ORDER BY {NEXT_TIMER}",
         f"taskmq_tasks WHERE state={RUNNING} AND {BETWEEN} AND due_at<=:now ORDER BY queue_id, due_at",
         f"taskmq_flows WHERE {BLOCK_END}<=:now ORDER BY {BLOCK_END}",
     ),
     in_line=URGENT,
     order="s1, queue_id",
-    having=_having,
+    having=_ids_with_rows,
 )
 """Leases are few and have no cross-queue index, so a plain task of priority 0 is in none of these indexes."""
 
@@ -101,19 +101,19 @@ class PgRanker(ShortlistRanker):
         free, mirror = self._mirrors.setdefault(subscription, []), None
         with suppress(IndexError):
             mirror = free.pop()
-        mirror = self._refreshed(query, subscription, guess.band.marks, mirror)
+        mirror = self._refresh(query, subscription, guess.band.marks, mirror)
         front = mirror.front(guess, maximum)
         free.append(mirror)
         return front
 
-    def _refreshed(self, query: Query, subscription: SubscriptionIds, marks: str, mirror: _Mirror | None) -> _Mirror:
+    def _refresh(self, query: Query, subscription: SubscriptionIds, marks: str, mirror: _Mirror | None) -> _Mirror:
         if mirror is None:
             rows = self._query(query, ALL_ROWS, **subscription.bounds, marks=marks)
         else:
             rows = self._query(query, CHANGED_ROWS, **subscription.bounds, marks=marks, horizon=mirror.horizon)
         server, horizon = next(row[1:3] for row in rows if row[4] is None)
         if mirror is not None and mirror.server != server:  # after a failover, the latest transactions may be missing
-            return self._refreshed(query, subscription, marks, None)
+            return self._refresh(query, subscription, marks, None)
         changed = ((Rank(*row[:4]), row[4]) for row in rows if row[4] is not None)
         mirror = mirror or _Mirror(server)
         mirror.update(horizon, changed)

@@ -11,7 +11,7 @@ The statements are written to prevent these bad plans:
 * ``code = ANY`` may become a filter over all codes of a queue, reading 50,000 rows to find ten. ``LATERAL … LIMIT 1``
   forces one lookup for each code.
 * A join with the given rows may be reversed if the table was analyzed while empty, and then scans the whole table. The
-  given rows therefore look up the ``ctid`` of their targets first (``_given``), and the join uses the ``ctid``.
+  given rows therefore look up the ``ctid`` of their targets first (``_with_rows``), and the join uses the ``ctid``.
 
 A row that another transaction updates gets a new ``ctid`` and is silently skipped. Every row joined by ``ctid`` must
 therefore be locked by an earlier statement or protected by its queue's lock.
@@ -41,7 +41,7 @@ from taskmq.transport.sql.statements.fragments import (
     LEASE,
     TASK,
     TASK_ROW,
-    counted,
+    count_expression,
     first,
 )
 
@@ -66,7 +66,7 @@ def record_columns(struct: type[msgspec.Struct]) -> str:
     return ", ".join(fields)
 
 
-def _given(rows: str, table: str, key: str, condition: str = "") -> str:
+def _with_rows(rows: str, table: str, key: str, condition: str = "") -> str:
     """Return a CTE ``r`` of the given rows, which a statement can join to ``table`` with ``ctid=r.place``.
 
     ``key`` is a unique column of both. ``condition`` further restricts the table's row ``g``.
@@ -76,8 +76,8 @@ def _given(rows: str, table: str, key: str, condition: str = "") -> str:
 
 
 def given_tasks(rows: str, condition: str = "") -> str:
-    """Like ``_given``, for rows that identify tasks by ``seq``."""
-    return _given(rows, "taskmq_tasks", "seq", condition)
+    """Like ``_with_rows``, for rows that identify tasks by ``seq``."""
+    return _with_rows(rows, "taskmq_tasks", "seq", condition)
 
 
 PARTITION_ROW = (
@@ -91,20 +91,20 @@ CLOCK = "(extract(epoch FROM statement_timestamp()) * 1000000)::bigint"
 """The server's time at the start of the statement, which is after any lock wait earlier in the pipeline."""
 FAST_PATH_NOW = f"coalesce(%(now)s::bigint, {CLOCK})"
 """The same time, unless a test overrides it with the parameter ``now``."""
-_WANTED = "namespace=%(namespace)s AND name = ANY(%(names)s)"
+_NAMED_QUEUES = "namespace=%(namespace)s AND name = ANY(%(names)s)"
 _IN_ORDER = "ORDER BY queue_id+0"
 """Without the +0, the planner would scan the whole primary key index to avoid sorting a few queues."""
-LOCK = f"SELECT queue_id FROM taskmq_queues WHERE {_WANTED} {_IN_ORDER} FOR UPDATE"
+LOCK = f"SELECT queue_id FROM taskmq_queues WHERE {_NAMED_QUEUES} {_IN_ORDER} FOR UPDATE"
 QUEUES = f"""
 SELECT queue_id, name, aging_us, weight, served, v, j, utag, ulive, flows, paused, max_running,
-  CASE WHEN max_running IS NULL THEN 0 ELSE {counted(COUNT_RUNNING, tables=COUNTS)}::bigint END, max_queued,
-  CASE WHEN max_queued IS NULL THEN 0 ELSE {counted(*COUNT_QUEUED, tables=COUNTS)}::bigint END,
+  CASE WHEN max_running IS NULL THEN 0 ELSE {count_expression(COUNT_RUNNING, tables=COUNTS)}::bigint END, max_queued,
+  CASE WHEN max_queued IS NULL THEN 0 ELSE {count_expression(*COUNT_QUEUED, tables=COUNTS)}::bigint END,
   rate, level, level_at, limited,
   (SELECT coalesce(json_agg(json_build_array(handler_id, h.name, version, keyed) ORDER BY handler_id), '[]')::text
     FROM taskmq_handlers h WHERE h.queue_id=q.queue_id),
   hold, lease_us, {first(TASK)}, {first(BLOCK)}, {first(LEASE)}, {first(EXPIRY)}, open_at,
   {CLOCK}
-FROM taskmq_queues q WHERE {_WANTED} {_IN_ORDER}
+FROM taskmq_queues q WHERE {_NAMED_QUEUES} {_IN_ORDER}
 """
 NEW_QUEUES = """
 INSERT INTO taskmq_queues(namespace, name) SELECT %(namespace)s, n FROM unnest(%(names)s::text[]) n ORDER BY n
@@ -164,7 +164,7 @@ INSERT_PARTITIONS = f"""
 INSERT INTO taskmq_flows({_PARTITION_COLUMNS}) SELECT {_PARTITION_COLUMNS} FROM {records(PartitionValues)}
 """
 UPDATE_PARTITIONS = f"""
-{_given(records(PartitionValues), "taskmq_flows", "flow_id")}
+{_with_rows(records(PartitionValues), "taskmq_flows", "flow_id")}
 UPDATE taskmq_flows f SET {", ".join(f"{name}=r.{name}" for name in _PARTITION_FIELDS[3:])} FROM r WHERE f.ctid=r.place
 """
 DELETE_PARTITIONS = "DELETE FROM taskmq_flows WHERE flow_id = ANY(%s::bigint[])"
@@ -245,24 +245,27 @@ UPDATE taskmq_tasks t SET due_at=r.due_at,
   started=greatest(t.started, r.started::int), progress=coalesce(r.progress, t.progress)
 FROM r WHERE t.ctid=r.place
 """
-KEPT = (
+HISTORY_COLUMNS = (
     *("id", "queue_id", "seq", "priority", "aging_us", "available_at", "code", "pweight", "epoch", "max_attempts"),
     *("replays", "created_at", "retention", "handler", "handler_id", "version", "limit_key", "limit_n", "pmax"),
     *("progress", "idem_key", "key_mode", "digest", "tags", "body", "worker"),
 )
-GONE = (*KEPT, "started_at", "attempts", "attempt_log")
+DELETED_COLUMNS = (*HISTORY_COLUMNS, "started_at", "attempts", "attempt_log")
 
 
 def _into_history(struct: type[msgspec.Struct], values: str, retention_condition: str) -> str:
     """Return a statement that moves tasks to the history."""
     updated = struct.__struct_fields__[1:]
-    returned_columns = f"{columns(*GONE, prefix='t.')}, {', '.join(f'r.{name} AS r_{name}' for name in updated)}"
+    returned_columns = (
+        f"{columns(*DELETED_COLUMNS, prefix='t.')}, {', '.join(f'r.{name} AS r_{name}' for name in updated)}"
+    )
     return f"""
 {given_tasks(records(struct))},
   d AS (DELETE FROM taskmq_tasks t USING r WHERE t.ctid=r.place RETURNING {returned_columns})
-INSERT INTO taskmq_history({columns(*KEPT)}, finished_at, started_at, state, attempts, attempt_log, delete_at,
+INSERT INTO taskmq_history({columns(*HISTORY_COLUMNS)},
+  finished_at, started_at, state, attempts, attempt_log, delete_at,
   reason, error, traceback, result)
-SELECT {columns(*KEPT)}, %s, coalesce(r_started_at, started_at), {values} FROM d WHERE {retention_condition}
+SELECT {columns(*HISTORY_COLUMNS)}, %s, coalesce(r_started_at, started_at), {values} FROM d WHERE {retention_condition}
 """
 
 

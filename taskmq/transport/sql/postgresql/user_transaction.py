@@ -93,7 +93,7 @@ class CallerSession(PgSession):
         self._schema = schema
         self._quoted_schema = '"' + schema.replace('"', '""') + '"'
         self._guards = [f"{namespace}:{name}" for name in sorted(queues)]
-        self._where = server_name
+        self._server_name = server_name
         self._in_savepoint = False
         self._caller_path: str | None = None
         """The search path to restore, if it was changed."""
@@ -113,7 +113,9 @@ class CallerSession(PgSession):
         ((path, visible_schema, has_schema),), _ = execute(FIND, (self._schema,))
         if visible_schema != self._schema:
             if not has_schema:
-                raise InvalidArgument(f"the connection is to another database than the tasks are in: {self._where}")
+                raise InvalidArgument(
+                    f"the connection is to another database than the tasks are in: {self._server_name}"
+                )
             execute(SET_PATH, (self._quoted_schema,))
             self._caller_path = path
         if self._guards:
@@ -197,6 +199,6 @@ class CallerSession(PgSession):
 
     def add_keys(self, rows: Sequence[KeyRow]) -> int:
         """Take the free keys and return how many."""
-        added = self._later(statements.ADD_KEYS, key_columns(rows))
+        added = self._defer(statements.ADD_KEYS, key_columns(rows))
         self.send()
         return added.count

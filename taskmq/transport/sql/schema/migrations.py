@@ -35,7 +35,7 @@ from taskmq.transport.sql.schema.scripts import drops
 LOCK = 1.0
 """Seconds that a schema change waits for a table lock, while other sessions queue behind it."""
 TRIES = 60
-OTHERS = (("taskmq_messages", "taskmq_jobs"), ("messages", "jobs", "idempotency", "leases", "workers"))
+FOREIGN_TABLES = (("taskmq_messages", "taskmq_jobs"), ("messages", "jobs", "idempotency", "leases", "workers"))
 """The tables of taskmq-py, on a database server and in a SQLite file."""
 PAGE = 1000
 """Rows that one backfill transaction updates. They stay locked for a few hundredths of a second."""
@@ -160,7 +160,7 @@ class MigrationBackend(Protocol):
 
 def reject_foreign_tables(backend: MigrationBackend) -> None:
     """Raise ConfigError if the database has another task queue's tables, whose names could clash with ours."""
-    for tables in OTHERS:
+    for tables in FOREIGN_TABLES:
         if not backend.lacks(tables):
             raise others_tasks(tables)
 

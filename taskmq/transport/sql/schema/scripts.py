@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable
 from pathlib import Path
 
-_MADE = re.compile(r"^CREATE (TABLE|SEQUENCE) IF NOT EXISTS (\w+)", re.MULTILINE)
+_CREATED_OBJECT = re.compile(r"^CREATE (TABLE|SEQUENCE) IF NOT EXISTS (\w+)", re.MULTILINE)
 
 
 def read_script(folder: Path, engine: str, collation: str) -> dict[str, tuple[str, ...]]:
@@ -14,9 +14,11 @@ def read_script(folder: Path, engine: str, collation: str) -> dict[str, tuple[st
     text = (folder / f"{engine}.sql").read_text(encoding="utf-8").replace("{collation}", collation)
     _, *paragraphs = text.rstrip().split("\n\n")
     statement_groups = (tuple(paragraph.removesuffix(";").split(";\n")) for paragraph in paragraphs)
-    return {_MADE.findall(statements[0])[0][1]: statements for statements in statement_groups}
+    return {_CREATED_OBJECT.findall(statements[0])[0][1]: statements for statements in statement_groups}
 
 
 def drops(statements: Iterable[str]) -> list[str]:
     """Return statements that drop everything that these statements create, in reverse order."""
-    return [f"DROP {kind} IF EXISTS {name}" for text in statements for kind, name in _MADE.findall(text)][::-1]
+    return [f"DROP {kind} IF EXISTS {name}" for text in statements for kind, name in _CREATED_OBJECT.findall(text)][
+        ::-1
+    ]

@@ -63,7 +63,7 @@ from sqlalchemy import (
 )
 from sqlalchemy.types import TypeEngine
 
-from taskmq.transport.sql.constants import ADDED_TABLES, BLOCK_END, MOMENT, STOPPED, URGENT
+from taskmq.transport.sql.constants import ADDED_TABLES, BLOCK_END, NEXT_TIMER, STOPPED, URGENT
 
 SERVERS = ("postgresql", "mysql")
 ENGINES = ("sqlite", *SERVERS)
@@ -409,9 +409,9 @@ _index("ix_taskmq_tasks_lease", tasks.c.queue_id, tasks.c.due_at, condition="sta
 _index("ix_taskmq_tasks_urgent", tasks.c.s1, tasks.c.queue_id, condition=URGENT, engines=("postgresql",))
 _index(
     "ix_taskmq_tasks_moment",
-    literal_column(MOMENT),
+    literal_column(NEXT_TIMER),
     tasks.c.queue_id,
-    condition=f"state<>2 AND {MOMENT} IS NOT NULL",
+    condition=f"state<>2 AND {NEXT_TIMER} IS NOT NULL",
     engines=("postgresql",),
 )
 _index("ix_taskmq_tasks_run", tasks.c.run_lane, condition="run_lane IS NOT NULL")

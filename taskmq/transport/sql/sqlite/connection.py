@@ -24,7 +24,7 @@ from taskmq.transport.base import Capabilities, Finding, Reserve, Reserved, Wait
 from taskmq.transport.sql.constants import ADDED_INDEXES, ADDED_TABLES, ADDED_TO_FILES, BATCH, SCHEMA_VERSION
 from taskmq.transport.sql.fast_session import Notice
 from taskmq.transport.sql.networked.user_connection import Awaited, connection_lock, driver_connection, no_transaction
-from taskmq.transport.sql.rows import Found
+from taskmq.transport.sql.rows import QueueRanking
 from taskmq.transport.sql.schema.version import is_older
 from taskmq.transport.sql.sqlite.dialect import DIALECT, query_runner
 from taskmq.transport.sql.sqlite.errors import map_errors, translate
@@ -117,7 +117,7 @@ class SqliteEngine:
     def _open(self) -> None:
         self._idle: deque[sqlite3.Connection] = deque()
         path = self.settings.path
-        with explained(path), self._gate:
+        with explain_errors(path), self._gate:
             self._connection = connect(self.settings)
             self._turnstile = Turnstile(path, self.settings.lock_timeout)
             prepare_schema(self._connection, self._turnstile, path)
@@ -237,7 +237,7 @@ class SqliteEngine:
     def wake(self) -> None:
         self._wakeup.wake()
 
-    def rank_queues(self, queues: Sequence[str], maximum: int, now: int, *, accepts_all_tasks: bool) -> Found:
+    def rank_queues(self, queues: Sequence[str], maximum: int, now: int, *, accepts_all_tasks: bool) -> QueueRanking:
         if accepts_all_tasks:
             self._ranker.watch(queues, lambda work: self.write(lambda _: work(self._connection)))
         with self.reader() as connection, self._gate:
@@ -280,7 +280,7 @@ class SqliteEngine:
 
 
 @contextmanager
-def explained(path: str) -> Iterator[None]:
+def explain_errors(path: str) -> Iterator[None]:
     """Convert errors raised while opening the database, adding the file's path."""
     try:
         yield

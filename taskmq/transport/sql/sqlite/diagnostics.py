@@ -33,7 +33,7 @@ BIG_WAL = 256 * MIB
 """A log of this size is abnormal, because each successful checkpoint truncates it to 64 MiB."""
 SCAN_TIMEOUT = 5.0
 """Seconds allowed for each scan of all pages or all tasks. A scan that takes longer is abandoned."""
-LATE = 10_000_000
+MAX_CLEANUP_DELAY = 10_000_000
 
 _OCTAL = re.compile(r"\\([0-7]{3})")
 
@@ -227,7 +227,7 @@ def _in_time(connection: sqlite3.Connection, statement: str) -> Any:
 def promotion(connection: sqlite3.Connection, namespace: str) -> Iterator[Finding]:
     """Report due tasks that were not promoted although workers are running."""
     now = time.time_ns() // 1000
-    parameters = {"namespace": namespace, "now": now, "before": now - LATE}
+    parameters = {"namespace": namespace, "now": now, "before": now - MAX_CLEANUP_DELAY}
     count, first = connection.execute(LATE_TASKS, parameters).fetchone()
     if count:
         yield Finding(

@@ -8,7 +8,7 @@ from contextlib import closing, contextmanager
 
 from taskmq.transport.sql.schema.migrations import MakePlan, Migrator
 from taskmq.transport.sql.schema.plan import store_plan
-from taskmq.transport.sql.sqlite.connection import Settings, connect, explained
+from taskmq.transport.sql.sqlite.connection import Settings, connect, explain_errors
 from taskmq.transport.sql.sqlite.schema import SqliteBackend
 from taskmq.transport.sql.sqlite.writer import Turnstile
 
@@ -23,7 +23,7 @@ def open_migrator(url: str, make_plan: MakePlan = store_plan) -> Migrator:
 
     @contextmanager
     def backend() -> Iterator[SqliteBackend]:
-        with explained(settings.path), closing(connect(settings)) as connection, connection:
+        with explain_errors(settings.path), closing(connect(settings)) as connection, connection:
             yield SqliteBackend(connection, begin)
 
     return Migrator(backend, make_plan("sqlite"))

@@ -17,9 +17,16 @@ from operator import itemgetter
 from taskmq._utils.fork_safety import renew_in_forks
 from taskmq.policy.claim import CATCH_UP
 from taskmq.policy.queue_ranking import in_turn
-from taskmq.transport.sql.rows import Found
+from taskmq.transport.sql.rows import QueueRanking
 from taskmq.transport.sql.sqlite.dialect import DIALECT, as_json_list
-from taskmq.transport.sql.statements.queue_ranking import MAX_SUBSCRIPTIONS, Query, QueueRanker, Row, found, standing
+from taskmq.transport.sql.statements.queue_ranking import (
+    MAX_SUBSCRIPTIONS,
+    Query,
+    QueueRanker,
+    RankingRow,
+    build_ranking,
+    ranking_query,
+)
 
 _TICK = "(SELECT coalesce(max(tick), 0)+1 FROM taskmq_changes)"
 _STAMP = f"UPDATE taskmq_changes SET tick={_TICK} WHERE queue_id={{}}.queue_id AND watched=1"
@@ -43,7 +50,7 @@ LEFT JOIN taskmq_queues q ON q.queue_id=c.queue_id AND namespace=:namespace WHER
 SCHEMA = "PRAGMA schema_version"
 """The schema version changes when tables are recreated or restored, which invalidates the triggers and ticks."""
 _READY_LISTS = "(SELECT handler_id AS n, x FROM rare CROSS JOIN taskmq_handlers h WHERE h.queue_id=x) g"
-STANDING = DIALECT.text(standing(DIALECT, _READY_LISTS, first_only=False))
+STANDING = DIALECT.text(ranking_query(DIALECT, _READY_LISTS, first_only=False))
 
 
 class _Ranking:
@@ -53,13 +60,13 @@ class _Ranking:
         self.subscribed = list(names)
         self.schema = schema
         self.unwatched: dict[int, str] = {}
-        self._wanted = frozenset(names)
+        self._name_set = frozenset(names)
         self._tick = 0
         self._names: dict[int, str] = {}
         self._lines: dict[str, dict[int, float]] = {}
         """Each queue's service count, for each priority level at which it has ready tasks."""
         self._bands: dict[int, list[tuple[float, str]]] = {}
-        self._others: dict[str, list[Row]] = {}
+        self._timer_rows: dict[str, list[RankingRow]] = {}
 
     def refresh(self, query: Query, namespace: str) -> None:
         """Reread the queues that changed. Concurrent changes get a later tick and are seen next time."""
@@ -67,7 +74,7 @@ class _Ranking:
         for queue, _, watched, name in changed:
             self._drop(self._names.pop(queue, ""))
             self.unwatched.pop(queue, None)
-            if name in self._wanted:
+            if name in self._name_set:
                 self._names[queue] = name
                 if not watched:
                     self.unwatched[queue] = name
@@ -75,27 +82,29 @@ class _Ranking:
             self._drop(name)
         if stale := {row[0] for row in changed if row[0] in self._names}.union(self.unwatched):
             names = {self._names[queue] for queue in stale}
-            for row in map(Row._make, query(STANDING, {"queues": as_json_list(stale), "sure": 1})):
+            for row in map(RankingRow._make, query(STANDING, {"queues": as_json_list(stale), "sure": 1})):
                 if row.name in names:  # otherwise its id has just been reused by another queue
                     self._add(row)
         if changed:
             self._tick = changed[-1][1]
 
     def _drop(self, name: str) -> None:
-        self._others.pop(name, None)
+        self._timer_rows.pop(name, None)
         for band, service in self._lines.pop(name, {}).items():
             del self._bands[band][bisect_left(self._bands[band], (service, name))]
 
-    def _add(self, row: Row) -> None:
+    def _add(self, row: RankingRow) -> None:
         if not row.is_line:
-            self._others.setdefault(row.name, []).append(row)
+            self._timer_rows.setdefault(row.name, []).append(row)
         elif row.band not in self._lines.setdefault(row.name, {}):
             self._lines[row.name][row.band] = row.service
             insort(self._bands.setdefault(row.band, []), (row.service, row.name))
 
-    def found(self, maximum: int) -> Found:
+    def found(self, maximum: int) -> QueueRanking:
         """Return the ranking with the first ``maximum`` queues in serving order."""
-        return found(in_turn(self._ends(maximum)), [row for rows in self._others.values() for row in rows], maximum)
+        return build_ranking(
+            in_turn(self._ends(maximum)), [row for rows in self._timer_rows.values() for row in rows], maximum
+        )
 
     def _ends(self, maximum: int) -> Iterator[tuple[int, float, str]]:
         """Yield each level's possible first queues and its leader. Queues far behind the leader sort by name."""
@@ -117,7 +126,7 @@ class WatchingRanker(QueueRanker):
         self._mutex = threading.Lock()
         self._rankings: list[_Ranking] = []
 
-    def _ranking(self, names: Sequence[str]) -> _Ranking | None:
+    def _find_ranking(self, names: Sequence[str]) -> _Ranking | None:
         """Find a subscription's ranking by comparison, which is several times faster than hashing its names."""
         name_list = names if isinstance(names, list) else list(names)
         return next((ranking for ranking in reversed(self._rankings) if ranking.subscribed == name_list), None)
@@ -125,7 +134,7 @@ class WatchingRanker(QueueRanker):
     def watch(self, names: Sequence[str], write: Callable[[Callable[[sqlite3.Connection], int]], int]) -> None:
         """Start tracking changes to these queues if necessary. ``write`` runs its argument in a transaction."""
         with self._mutex:
-            ranking = self._ranking(names)
+            ranking = self._find_ranking(names)
             new = names if ranking is None else [*ranking.unwatched.values()]
 
         def begin(connection: sqlite3.Connection) -> int:
@@ -137,12 +146,12 @@ class WatchingRanker(QueueRanker):
         if new:
             schema = write(begin)
             with self._mutex:
-                if self._ranking(names) is None:
+                if self._find_ranking(names) is None:
                     self._rankings = [*self._rankings[1 - MAX_SUBSCRIPTIONS :], _Ranking(names, schema)]
 
-    def rank(self, query: Query, names: Sequence[str], maximum: int, *, accepts_all_tasks: bool) -> Found:
+    def rank(self, query: Query, names: Sequence[str], maximum: int, *, accepts_all_tasks: bool) -> QueueRanking:
         with self._mutex:
-            if accepts_all_tasks and (ranking := self._ranking(names)):
+            if accepts_all_tasks and (ranking := self._find_ranking(names)):
                 if ranking.schema == query(SCHEMA, {})[0][0]:
                     ranking.refresh(query, self._namespace)
                     return ranking.found(maximum)

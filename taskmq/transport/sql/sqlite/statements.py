@@ -6,7 +6,16 @@ from collections.abc import Sequence
 
 from taskmq.transport.sql.constants import COUNT_QUEUED, COUNT_RUNNING, DUE, READY, RUNNING, SUCCEEDED
 from taskmq.transport.sql.rows import RARELY_SET, ClaimedTask, DueTask, NewTask, TaskRow, TaskUpdate
-from taskmq.transport.sql.statements.fragments import BLOCK, EXPIRY, LEASE, TASK, TASK_ROW, any_due, counted, first
+from taskmq.transport.sql.statements.fragments import (
+    BLOCK,
+    EXPIRY,
+    LEASE,
+    TASK,
+    TASK_ROW,
+    any_due,
+    count_expression,
+    first,
+)
 
 
 def _columns(*names: str, prefix: str = "") -> str:
@@ -32,8 +41,8 @@ _CLAIMED_T = _columns(*ClaimedTask.__struct_fields__, prefix="t.")
 
 LOCK_QUEUES = f"""
 SELECT queue_id, name, aging_us, weight, served, v, j, utag, ulive, flows, paused, max_running,
-  CASE WHEN max_running IS NULL THEN 0 ELSE {counted(COUNT_RUNNING)} END, max_queued,
-  CASE WHEN max_queued IS NULL THEN 0 ELSE {counted(*COUNT_QUEUED)} END, rate, level, level_at, limited,
+  CASE WHEN max_running IS NULL THEN 0 ELSE {count_expression(COUNT_RUNNING)} END, max_queued,
+  CASE WHEN max_queued IS NULL THEN 0 ELSE {count_expression(*COUNT_QUEUED)} END, rate, level, level_at, limited,
   (SELECT json_group_array(json_array(handler_id, h.name, version, keyed)) FROM taskmq_handlers h
     WHERE h.queue_id=q.queue_id),
   hold, lease_us,
@@ -190,15 +199,15 @@ UPDATE taskmq_tasks SET due_at=json_extract(j.value, '$[1]'),
   started=max(started, json_extract(j.value, '$[2]')), progress=coalesce(json_extract(j.value, '$[3]'), progress)
 FROM json_each(:rows) j WHERE seq=json_extract(j.value, '$[0]')
 """
-_KEPT = (
+_HISTORY_COLUMNS = (
     *("id", "queue_id", "seq", "priority", "aging_us", "available_at", "code", "pweight", "epoch", "max_attempts"),
     *("replays", "created_at", "retention", "handler", "handler_id", "version", "limit_key", "limit_n", "pmax"),
     *("progress", "idem_key", "key_mode", "digest", "tags", "body", "worker"),
 )
 _INTO_HISTORY = f"""
-INSERT INTO taskmq_history({_columns(*_KEPT)}, finished_at, state, attempts, attempt_log, delete_at,
+INSERT INTO taskmq_history({_columns(*_HISTORY_COLUMNS)}, finished_at, state, attempts, attempt_log, delete_at,
   reason, error, traceback, started_at, result)
-SELECT {_columns(*_KEPT, prefix="t.")}, :now"""
+SELECT {_columns(*_HISTORY_COLUMNS, prefix="t.")}, :now"""
 FINISH = f"""{_INTO_HISTORY}, json_extract(j.value, '$[1]'), json_extract(j.value, '$[2]'),
   coalesce(json_extract(j.value, '$[3]'), t.attempt_log), {_fields(4, 4)},
   coalesce(json_extract(j.value, '$[8]'), t.started_at), NULL

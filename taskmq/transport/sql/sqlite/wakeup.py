@@ -49,7 +49,7 @@ Reader = Callable[[], AbstractContextManager[sqlite3.Connection]]
 CLAIMABLE = DIALECT.text(claimable(DIALECT.counts))
 CLAIMABLE_WITHOUT = DIALECT.text(claimable(DIALECT.counts, without=True))
 UNFINISHED_TASK = DIALECT.text(UNFINISHED)
-FOUND = -1.0
+HAS_WORK = -1.0
 
 
 class Sleeper(Protocol):
@@ -183,7 +183,7 @@ class Wakeup:
                 return NEVER
             parameters = {"namespace": namespace, "names": DIALECT.pack(names)}
             if connection.execute(statement, {**parameters, **exclusions, "now": now()}).fetchone():
-                return FOUND
+                return HAS_WORK
             due: int = connection.execute(NEXT_DUE, {**parameters, "now": now()}).fetchone()[0]
             return due
 
@@ -198,7 +198,7 @@ class Wakeup:
             return (
                 NEVER
                 if connection.execute(UNFINISHED_TASK, {"id": task_id, "namespace": namespace}).fetchone()
-                else FOUND
+                else HAS_WORK
             )
 
         return self._until(poll, reader, gate, timeout, lambda: 0)
@@ -227,7 +227,7 @@ class Wakeup:
                         seen = _data_version(connection)
                         if woken or seen != version or now() >= due:
                             version, due = seen, poll(connection)
-                            if due == FOUND:
+                            if due == HAS_WORK:
                                 return True
                     monotonic_now = time.monotonic()
                     if self._wakes != wakes or monotonic_now >= end:

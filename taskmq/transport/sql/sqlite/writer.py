@@ -131,7 +131,7 @@ class Turnstile:
         Raises TransportUnavailable on timeout, and sqlite3.Error for any failure other than a busy database.
         """
         wait = None
-        while not self._entered():
+        while not self._try_enter():
             wait = wait or _Wait(self._database, self._timeout)
             wait.pause()
         try:
@@ -141,7 +141,7 @@ class Turnstile:
         finally:
             self._leave()
 
-    def _entered(self) -> bool:
+    def _try_enter(self) -> bool:
         if self._file is not None:
             try:
                 system.lock_file(self._file)

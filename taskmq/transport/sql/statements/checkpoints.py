@@ -15,8 +15,8 @@ Rows = Sequence[Sequence[Any]]
 
 _INTO = "INTO taskmq_checkpoints(task_id, name, namespace, data, keep_until)"
 # The +0 stops planners from scanning the index of running tasks.
-HELD = f"FROM taskmq_tasks t WHERE t.seq=:seq AND t.id=:id AND t.epoch=:epoch AND t.state+0={RUNNING}"
-INSERT_IF_HELD = f"INSERT {_INTO} SELECT t.id, :name, :namespace, :data, NULL {HELD}"
+LEASED_TASK = f"FROM taskmq_tasks t WHERE t.seq=:seq AND t.id=:id AND t.epoch=:epoch AND t.state+0={RUNNING}"
+INSERT_IF_HELD = f"INSERT {_INTO} SELECT t.id, :name, :namespace, :data, NULL {LEASED_TASK}"
 INSERT = f"INSERT {_INTO} VALUES (:id, :name, :namespace, :data, :keep_until)"
 _REPLACE = " ON CONFLICT(task_id, name) DO UPDATE SET data=excluded.data"
 _KEEP = " ON CONFLICT(task_id, name) DO UPDATE SET data=taskmq_checkpoints.data"

@@ -61,16 +61,16 @@ class Dialect:
     along: Callable[[str], str] = lambda name: ""
     lookup: str = r"\1 \2 \3 ON \4"
     rows: bool = True
-    _known: dict[str, str] = field(default_factory=dict)
+    _translations: dict[str, str] = field(default_factory=dict)
 
     def text(self, statement: str) -> str:
         """Return the statement in the engine's syntax."""
-        translated = self._known.get(statement)
+        translated = self._translations.get(statement)
         if translated is None:
             along = _INDEX.sub(lambda match: self.along(match[1]), _LOOKUP.sub(self.lookup, statement))
             numbers = _NUMBERS.sub(lambda match: (self.numbers or self.among)(match[1]), along)
             lists = _LIST.sub(lambda match: self.among(match[1]), numbers)
-            translated = self._known[statement] = _VALUE.sub(lambda match: self.value(match[1]), lists)
+            translated = self._translations[statement] = _VALUE.sub(lambda match: self.value(match[1]), lists)
         return translated
 
     def behind(self, columns: Sequence[str], names: Sequence[str], backwards: bool) -> str:

@@ -20,7 +20,7 @@ SOME_QUEUES = "SELECT queue_id FROM taskmq_queues WHERE namespace=:namespace LIM
 _WAITING = ("later", "leased", "blocked", "late")
 _STEPS = f"WITH RECURSIVE {', '.join(map(steps, _WAITING))}".replace(":steps", str(NEVER))
 _WAITING_QUEUES = " UNION ".join(f"SELECT x FROM {name}" for name in _WAITING)
-_FOUND = f"({_WAITING_QUEUES}) s CROSS JOIN taskmq_queues q LOOKUP q.queue_id=s.x"
+_MATCHED_QUEUES = f"({_WAITING_QUEUES}) s CROSS JOIN taskmq_queues q LOOKUP q.queue_id=s.x"
 # Avoid EXISTS, for which PostgreSQL might read everything that is due in any queue.
 _HAS_ENDED = " OR ".join(f"{first(kind)}<=:now" for kind in (TASK, LEASE, BLOCK))
 _IS_DUE = f"({_HAS_ENDED} OR {first_expiry(partial=True)}<=:now)"
@@ -30,19 +30,19 @@ _NEXT = "FROM taskmq_queues ALONG uq_taskmq_queues_name WHERE namespace=:namespa
 QUEUES = f"SELECT queue_id, name FROM taskmq_queues q WHERE namespace=:namespace AND {_IS_DUE}"
 QUEUES_OF_ROUND = f"SELECT * FROM (SELECT queue_id, name {_NEXT} LIMIT :round) q WHERE {_IS_DUE_WITHOUT_STEPS}"
 QUEUES_BY_STEPS = f"""
-{_STEPS} SELECT q.queue_id, name FROM {_FOUND} WHERE {in_namespace("q")} AND {_IS_DUE}
+{_STEPS} SELECT q.queue_id, name FROM {_MATCHED_QUEUES} WHERE {in_namespace("q")} AND {_IS_DUE}
 """
 """Select the queues with an expired lease, delay or block, or a task that did not start in time."""
 END_OF_ROUND = f"SELECT name {_NEXT} LIMIT 1 OFFSET :others"
 
-PLACES = (
+DUE_NAMESPACES = (
     f"SELECT DISTINCT namespace FROM taskmq_queues q WHERE {_IS_DUE_WITHOUT_STEPS}",
     "SELECT DISTINCT namespace FROM taskmq_schedules WHERE due_at IS NOT NULL",
     "SELECT DISTINCT namespace FROM taskmq_stages WHERE look_at IS NOT NULL",
 )
 """Select the namespaces that have such queues, schedules, or workflows."""
-BY_STEPS = {PLACES[0]: f"{_STEPS} SELECT DISTINCT namespace FROM {_FOUND} WHERE {_IS_DUE}"}
-"""Replacements for ``PLACES`` queries on engines that can skip-scan."""
+BY_STEPS = {DUE_NAMESPACES[0]: f"{_STEPS} SELECT DISTINCT namespace FROM {_MATCHED_QUEUES} WHERE {_IS_DUE}"}
+"""Replacements for ``DUE_NAMESPACES`` queries on engines that can skip-scan."""
 
 RECORDS = """
 SELECT EXISTS (SELECT 1 FROM taskmq_history WHERE delete_at<=:now)

@@ -66,7 +66,7 @@ def any_due(*kinds: Kind) -> str:
     )
 
 
-def counted(*kinds: int, tables: tuple[str, ...] = ("taskmq_counts",)) -> str:
+def count_expression(*kinds: int, tables: tuple[str, ...] = ("taskmq_counts",)) -> str:
     """Return an expression for the queue's number of tasks of these kinds. ``tables`` are the count tables."""
     kind_list = ", ".join(map(str, kinds))
     sums = [
@@ -85,7 +85,7 @@ def claimable(counts: tuple[str, ...], *, without: bool = False) -> str:
     line, partition = ("AND NOT h.handler_id IN #without", "AND NOT hhandler IN #without") if without else ("", "")
     return f"""
 SELECT 1 FROM taskmq_queues q WHERE namespace=:namespace AND name IN @names
-  AND paused=0 AND (max_running IS NULL OR {counted(COUNT_RUNNING, tables=counts)}<max_running)
+  AND paused=0 AND (max_running IS NULL OR {count_expression(COUNT_RUNNING, tables=counts)}<max_running)
   AND ((open_at IS NULL OR open_at<=:now) AND (
       {exists(f"taskmq_handlers h WHERE h.queue_id=q.queue_id {line} AND {IN_LINE}")}
       OR {exists(f"taskmq_flows f WHERE f.queue_id=q.queue_id AND elig=1 {partition}")}

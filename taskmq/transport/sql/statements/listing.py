@@ -46,7 +46,7 @@ _IN_LINE_TO_RETRY = f"""SELECT retry_at, {_ENTRY} FROM taskmq_tasks
 WHERE queue_id=:queue_id AND retry_at IS NOT NULL AND state={READY} AND retry_at>:low AND retry_at<:high"""
 _DUE = f"""SELECT due_at, {_ENTRY} FROM taskmq_tasks
 WHERE queue_id=:queue_id AND state={DUE} AND due_at>:low AND due_at<:high"""
-_AGAIN = f"""SELECT retry_at, {_ENTRY} FROM taskmq_tasks
+_RETRYING_ENTRIES = f"""SELECT retry_at, {_ENTRY} FROM taskmq_tasks
 WHERE queue_id=:queue_id AND retry_at IS NOT NULL AND state={DUE} AND retry_at>:low AND retry_at<:high"""
 _RUNNING = f"SELECT due_at, {_ENTRY} FROM taskmq_tasks WHERE queue_id=:queue_id AND state={RUNNING}"
 _DEAD = f"SELECT finished_at, id, handler, code FROM taskmq_history WHERE queue_id=:queue_id AND state={FAILED}"
@@ -201,7 +201,7 @@ class Listings:
             if params.state is not TaskState.RETRYING:
                 walks.append(self._walk(_DUE, ("due_at", "seq"), behind, **times))
             else:
-                walks.append(self._walk(_AGAIN, ("retry_at", "seq"), behind, **times))
+                walks.append(self._walk(_RETRYING_ENTRIES, ("retry_at", "seq"), behind, **times))
             if params.state is not TaskState.SCHEDULED:
                 walks.append(self._walk(_IN_LINE_TO_RETRY, ("retry_at", "seq"), behind, **times))
         for at, *entry in merge(*walks, key=itemgetter(0, 1), reverse=backwards):

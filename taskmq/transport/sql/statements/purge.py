@@ -26,7 +26,7 @@ _PARTITION = f"SELECT code, flow_id FROM taskmq_flows WHERE {_QUEUE} AND code=:c
 _PARTITIONS = f"SELECT code, flow_id FROM taskmq_flows WHERE {_QUEUE} AND code>:after ORDER BY code LIMIT :lines"
 # The +0 stops planners from scanning the index on seq.
 _OLD = "seq+0<=:until LIMIT :most"
-_LATER = f"SELECT seq FROM taskmq_tasks WHERE {_QUEUE} AND state={DUE} AND {{}}{_OLD}"
+_DELAYED = f"SELECT seq FROM taskmq_tasks WHERE {_QUEUE} AND state={DUE} AND {{}}{_OLD}"
 _IN_LINE = tuple(
     f"SELECT seq FROM taskmq_tasks WHERE lane IN #lanes AND state={state} AND {_OLD}" for state in (READY, PARKED)
 )
@@ -34,7 +34,7 @@ _IN_LINE = tuple(
 Query = Callable[..., Sequence[Sequence[Any]]]
 
 
-def waiting(query: Query, queue: str, code: str | None, until: int) -> list[int]:
+def waiting_seqs(query: Query, queue: str, code: str | None, until: int) -> list[int]:
     """Return some seqs, up to ``until``, of a queue's or partition's waiting tasks. Empty means none are left."""
     seqs: list[int] = []
     for lanes in _lanes(query, queue, code):
@@ -44,7 +44,7 @@ def waiting(query: Query, queue: str, code: str | None, until: int) -> list[int]
             return seqs
     values = {} if code is None else {"code": code}
     delayed_rows = query(
-        _LATER.format("" if code is None else "code=:code AND "), queue=queue, until=until, most=MAX_TASKS, **values
+        _DELAYED.format("" if code is None else "code=:code AND "), queue=queue, until=until, most=MAX_TASKS, **values
     )
     return seqs + [row[0] for row in delayed_rows]
 

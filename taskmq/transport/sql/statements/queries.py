@@ -62,14 +62,14 @@ _IN_LINE_TO_RETRY = f"""taskmq_tasks t ALONG ix_taskmq_tasks_retry
 WHERE t.retry_at IS NOT NULL AND t.state={READY} AND t.retry_at>:now"""
 
 
-def _misplaced(queue_filter: str) -> str:
+def _misplaced_queues(queue_filter: str) -> str:
     """Return a query for the queues that have such tasks."""
     has = exists("{} AND t.queue_id=q.queue_id")
     condition = f"({has.format(_OVERDUE)} OR {has.format(_IN_LINE_TO_RETRY)})"
     return f"SELECT q.queue_id FROM taskmq_queues q WHERE q.namespace=:namespace{queue_filter} AND {condition}"
 
 
-def _counted(kind: str, which: str, index: int) -> str:
+def _count_query(kind: str, which: str, index: int) -> str:
     sample = f"SELECT queue_id, lane, priority FROM {which} AND t.queue_id=:queue{index} LIMIT :most"
     return f"SELECT queue_id, {kind} AS kind, priority, count(*) AS n FROM ({sample}) s GROUP BY 1, 2, 3"
 
@@ -77,7 +77,7 @@ def _counted(kind: str, which: str, index: int) -> str:
 QUEUES_PER_COUNT = 10
 """Number of queues whose misplaced tasks one statement counts."""
 COUNT_MISPLACED = " UNION ALL ".join(
-    _counted(kind, which, index)
+    _count_query(kind, which, index)
     for index in range(QUEUES_PER_COUNT)
     for kind, which in (
         (f"CASE WHEN lane IS NULL THEN {OVERDUE} ELSE {RETRY_OVERDUE} END", _OVERDUE),
@@ -204,7 +204,7 @@ class Queries:
 
     def unreported(self, queues: Sequence[str], limit: int) -> list[str]:
         """Return the ids of aborted tasks that have not been reported."""
-        return [row[0] for row in self._query(aborted.UNREPORTED, queues=queues, limit=limit)] if queues else []
+        return [row[0] for row in self._query(aborted.UNREPORTED_IDS, queues=queues, limit=limit)] if queues else []
 
     def find(self, params: Find, now: int) -> tuple[list[Row], str | None]:
         return find(self._query, self._dialect, params, now)
@@ -218,7 +218,7 @@ class Queries:
         return newest
 
     def in_wait(self, queue: str, partition: str | None, until: int) -> list[int]:
-        return purge.waiting(self._query, queue, partition, until)
+        return purge.waiting_seqs(self._query, queue, partition, until)
 
     def held_by(self, worker: str) -> list[Row]:
         return self._dicts(
@@ -249,7 +249,7 @@ class Queries:
                 _add(counts.setdefault(queue_id, {}), (kind, priority), count)
             for queue_id, name, count in self._query(_by_handler(table, queue_filter), **names):
                 _add(handlers.setdefault(queue_id, {}), name, count)
-        misplaced = [row[0] for row in self._query(_misplaced(queue_filter), now=now, **names)]
+        misplaced = [row[0] for row in self._query(_misplaced_queues(queue_filter), now=now, **names)]
         for at in range(0, len(misplaced), QUEUES_PER_COUNT):
             chunk = misplaced[at : at + QUEUES_PER_COUNT]
             chunk += [0] * (
@@ -329,7 +329,7 @@ class Queries:
         return [row[0] for row in self._query(SPENT, now=now, limit=limit)]
 
     def schedules(self, names: Sequence[str]) -> list[ScheduleRow]:
-        return _schedules(self._query(schedules.NAMED, names=names) if names else self._query(schedules.ALL))
+        return _schedules(self._query(schedules.BY_NAMES, names=names) if names else self._query(schedules.ALL))
 
     def schedule_names(self) -> list[str]:
         return [row[0] for row in self._query(schedules.NAMES)]

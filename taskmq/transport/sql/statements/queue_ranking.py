@@ -29,7 +29,7 @@ from taskmq._utils.validation import MAX_PRIORITY
 from taskmq.policy.claim import CATCH_UP
 from taskmq.policy.queue_ranking import QueueRank, in_turn
 from taskmq.transport.sql.constants import PARKED, READY
-from taskmq.transport.sql.rows import Found
+from taskmq.transport.sql.rows import QueueRanking
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import (
     ANY_EXPIRY,
@@ -56,7 +56,7 @@ RANKINGS_WITHOUT_SCAN = 20
 """Number of rankings that omit the skip scan of ready lists after it found too many."""
 
 
-class Row(NamedTuple):
+class RankingRow(NamedTuple):
     """A queue's entry at priority level ``band``, or, if ``band`` is -1, its first due time and first expiry.
 
     ``moment`` is 0 if only a claim can determine what may start.
@@ -126,7 +126,7 @@ _HEAD = f"(SELECT t.s1 FROM taskmq_tasks t WHERE t.lane=-n AND t.state={READY} O
 _TURN = "(SELECT f.h1 FROM taskmq_flows f WHERE f.queue_id=q.queue_id AND elig=1 ORDER BY h1, k2, k3, code LIMIT 1)"
 _PARKED = f"""limited>0 AND EXISTS (SELECT 1 FROM taskmq_handlers h JOIN taskmq_tasks t
     ON t.handler_id=h.handler_id AND t.state={PARKED} WHERE h.queue_id=q.queue_id)"""
-SURE = "limited=0 AND rate IS NULL AND max_running IS NULL"
+IS_UNLIMITED = "limited=0 AND rate IS NULL AND max_running IS NULL"
 """The condition that a queue has no limits, so that the head of any ready list may start."""
 _ITS_QUEUE = "CROSS JOIN taskmq_queues q LOOKUP q.queue_id=x"
 _FLOOR = f"top-{CATCH_UP}"
@@ -147,14 +147,14 @@ _BITS = 32
 
 
 def given_lines(dialect: Dialect) -> str:
-    """Return the parameter ``:lines`` as a table for ``standing``."""
+    """Return the parameter ``:lines`` as a table for ``ranking_query``."""
     return f"(SELECT n-(n>>{_BITS}<<{_BITS}) AS n, n>>{_BITS} AS x FROM {dialect.given('lines')}) g"
 
 
-def _competing(heads: str) -> str:
+def _competitor_query(heads: str) -> str:
     """Return a query that ranks the queues with a ``head``. ``sure`` means that the head is certain to start."""
     return f"""SELECT q.name, CASE WHEN aging_us>0 OR head>{MAX_PRIORITY} THEN 0 ELSE {MAX_PRIORITY}-head END AS band,
-    served/weight AS service, CASE WHEN {SURE} THEN 1 ELSE 0 END AS sure
+    served/weight AS service, CASE WHEN {IS_UNLIMITED} THEN 1 ELSE 0 END AS sure
   FROM ({heads} {_ONCE}) l {_ITS_QUEUE} WHERE head IS NOT NULL AND paused=0"""
 
 
@@ -168,7 +168,7 @@ _ALL = f"SELECT name, CASE WHEN sure=0 OR :sure=0 THEN 0 ELSE {NEVER} END, {NEVE
 _STATE = "(SELECT state FROM taskmq_tasks t ALONG ix_taskmq_tasks_due WHERE t.queue_id=n ORDER BY state {} LIMIT 1)"
 
 
-def _occupied(dialect: Dialect) -> str:
+def _occupancy_query(dialect: Dialect) -> str:
     """Return a query for the ``:queues`` that have tasks, and whether each has rare state."""
     least = f"SELECT n, {_STATE.format('ASC')} AS least_state FROM {dialect.given('queues')} {_ONCE}"
     return f"""SELECT n, least_state<{READY} OR {_STATE.format("DESC")}>{READY} OR flows>0 OR {ANY_EXPIRY}
@@ -178,16 +178,16 @@ def _occupied(dialect: Dialect) -> str:
 def _with_heads(dialect: Dialect, lines: str) -> str:
     turns = f"SELECT x, {_TURN} AS head FROM rare {_ITS_QUEUE} WHERE flows>0"
     return f"""WITH rare(x) AS (SELECT n FROM {dialect.given("queues")}),
-competing AS ({_competing(f"SELECT x, {_HEAD} AS head FROM {lines}")} UNION ALL {_competing(turns)})"""
+competing AS ({_competitor_query(f"SELECT x, {_HEAD} AS head FROM {lines}")} UNION ALL {_competitor_query(turns)})"""
 
 
 def only_heads(dialect: Dialect, lines: str) -> str:
-    """Like ``standing``, for queues that have nothing due or parked."""
+    """Like ``ranking_query``, for queues that have nothing due or parked."""
     return f"{_with_heads(dialect, lines)} {_ALL}"
 
 
-def standing(dialect: Dialect, lines: str, *, first_only: bool) -> str:
-    """Return a query for the ``Row`` values of ``lines`` (handlers ``n``, queues ``x``) and of ``:queues``."""
+def ranking_query(dialect: Dialect, lines: str, *, first_only: bool) -> str:
+    """Return a query for the ``RankingRow`` values of ``lines`` (handlers ``n``, queues ``x``) and of ``:queues``."""
     earliest_timer = (
         f"{dialect.least}({', '.join(f'coalesce({first(kind)}, {NEVER})' for kind in (TASK, LEASE, BLOCK))})"
     )
@@ -199,7 +199,7 @@ UNION ALL {_FIRST if first_only else _ALL}
 """
 
 
-def found(first: Iterable[QueueRank], timer_rows: Sequence[Row], maximum: int) -> Found:
+def build_ranking(first: Iterable[QueueRank], timer_rows: Sequence[RankingRow], maximum: int) -> QueueRanking:
     """Combine ready lists in serving order with the other rows."""
     lines: dict[str, QueueRank] = {}
     for line in first:
@@ -208,7 +208,7 @@ def found(first: Iterable[QueueRank], timer_rows: Sequence[Row], maximum: int) -
     for row in timer_rows:
         if row.moment == 0:
             leaders[row.band] = max(row.service, leaders.get(row.band, 0.0))
-    return Found([*lines.values()][:maximum], leaders, [row[:3] for row in timer_rows])
+    return QueueRanking([*lines.values()][:maximum], leaders, [row[:3] for row in timer_rows])
 
 
 def newest_of(rows: Sequence[Sequence[Any]]) -> _Newest:
@@ -230,8 +230,8 @@ class QueueRanker:
     def __init__(self, dialect: Dialect, namespace: str) -> None:
         self._dialect = dialect
         self._namespace = namespace
-        self._known: dict[tuple[str, ...], SubscriptionIds] = {}
-        self._standing = standing(dialect, given_lines(dialect), first_only=dialect.steps)
+        self._subscriptions: dict[tuple[str, ...], SubscriptionIds] = {}
+        self._standing = ranking_query(dialect, given_lines(dialect), first_only=dialect.steps)
 
     def names(self, query: Query, names: Sequence[str], *, accepts_all_tasks: bool) -> Sequence[str]:
         """Return the queues that determine whether and when there is work, or all of them if there are few."""
@@ -240,12 +240,12 @@ class QueueRanker:
         ranking = self.rank(query, names, 1, accepts_all_tasks=accepts_all_tasks)
         return [*{line.name for line in ranking.first}.union(name for name, _, _ in ranking.others)]
 
-    def rank(self, query: Query, names: Sequence[str], maximum: int, *, accepts_all_tasks: bool) -> Found:
+    def rank(self, query: Query, names: Sequence[str], maximum: int, *, accepts_all_tasks: bool) -> QueueRanking:
         """Rank these queues and return the first ``maximum``. ``accepts_all_tasks`` describes the claim."""
         subscription = self._numbers(query, names)
         while True:
             newest, candidates = (
-                self._step(query, subscription) if self._dialect.steps else self._leaf(query, subscription)
+                self._step(query, subscription) if self._dialect.steps else self._scan_pages(query, subscription)
             )
             if (newer := self._caught_up(query, subscription, newest)) is subscription:
                 break
@@ -253,11 +253,11 @@ class QueueRanker:
         to_examine = max(len(candidates.get(kind, subscription.queues)) for kind in ("queues", "lines"))
         subscription.examined_many = subscription.rest > 0 or to_examine >= subscription.few
         if candidates == {"queues": set(), "lines": set()}:
-            return Found([], {}, [])
+            return QueueRanking([], {}, [])
         parameters = subscription.given | self._pack(subscription.handlers, candidates)
         rows = [
             *map(
-                Row._make,
+                RankingRow._make,
                 self._query(
                     query,
                     self._standing,
@@ -270,18 +270,18 @@ class QueueRanker:
         first = [QueueRank(row.band, row.service, row.name, row.top) for row in rows if row.is_line]
         if not self._dialect.steps:
             first = in_turn(line[:3] for line in first)
-        return found(first, [row for row in rows if not row.is_line], maximum)
+        return build_ranking(first, [row for row in rows if not row.is_line], maximum)
 
     def _numbers(self, query: Query, names: Sequence[str]) -> SubscriptionIds:
         key = tuple(names)
-        subscription = self._known.get(key)
-        return self._learn(query, key) if subscription is None or subscription.end < monotonic() else subscription
+        subscription = self._subscriptions.get(key)
+        return self._load_ids(query, key) if subscription is None or subscription.end < monotonic() else subscription
 
     def _caught_up(self, query: Query, subscription: SubscriptionIds, newest: _Newest) -> SubscriptionIds:
         """Return the ids, updated for this newest handler. The same object is returned if it is still valid."""
         if newest == subscription.newest:
             return subscription
-        return self._learn(
+        return self._load_ids(
             query, subscription.subscribed, subscription if newest.handler > subscription.newest.handler else None
         )
 
@@ -303,7 +303,7 @@ class QueueRanker:
         subscription.rest = RANKINGS_WITHOUT_SCAN if "lined" in truncated else max(0, subscription.rest - 1)
         return newest_of(rows), candidates
 
-    def _leaf(self, query: Query, subscription: SubscriptionIds) -> tuple[_Newest, dict[str, set[int]]]:
+    def _scan_pages(self, query: Query, subscription: SubscriptionIds) -> tuple[_Newest, dict[str, set[int]]]:
         """Like ``_step``, by pages, which show only that a queue has tasks. With too many pages, check each queue."""
         bounds, seen = dict(subscription.bounds), set[int]()
         for _ in range(1 if subscription.rest else 1 + len(subscription.queues) // (2 * PAGE)):
@@ -316,7 +316,7 @@ class QueueRanker:
             bounds["queue_id_above"] = max(page)
         else:
             subscription.rest = max(0, subscription.rest - 1) if subscription.rest else RANKINGS_WITHOUT_SCAN
-            occupied = self._query(query, _occupied(self._dialect), queues=subscription.given["queues"])
+            occupied = self._query(query, _occupancy_query(self._dialect), queues=subscription.given["queues"])
             seen, rare = {row[0] for row in occupied}, {row[0] for row in occupied if row[1]}
         return newest_of(rows), {"queues": rare, "lines": subscription.lines_of(seen)}
 
@@ -329,7 +329,7 @@ class QueueRanker:
             for kind, numbers in candidates.items()
         }
 
-    def _learn(
+    def _load_ids(
         self, query: Query, key: tuple[str, ...], subscription: SubscriptionIds | None = None
     ) -> SubscriptionIds:
         """Read the ids of these queues, or only the newer ids if some are ``subscription``."""
@@ -359,8 +359,8 @@ class QueueRanker:
             bounds=between(queue_id=queues, handler_id=handlers, lane=[-handler for handler in handlers]),
             end=end,
         )
-        other_subscriptions = [(other, numbers) for other, numbers in self._known.items() if other != key]
-        self._known = dict([*other_subscriptions[1 - MAX_SUBSCRIPTIONS :], (key, subscription)])
+        other_subscriptions = [(other, numbers) for other, numbers in self._subscriptions.items() if other != key]
+        self._subscriptions = dict([*other_subscriptions[1 - MAX_SUBSCRIPTIONS :], (key, subscription)])
         return subscription
 
     def _query(self, query: Query, statement: str, /, **parameters: Any) -> Sequence[Sequence[Any]]:

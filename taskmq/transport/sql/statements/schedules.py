@@ -25,7 +25,7 @@ FLUSH = "DELETE FROM taskmq_schedules WHERE namespace=:namespace"
 
 ALL = f"SELECT {COLUMNS} FROM taskmq_schedules WHERE namespace=:namespace ORDER BY name"
 NAMES = "SELECT name FROM taskmq_schedules WHERE namespace=:namespace ORDER BY name"
-NAMED = f"SELECT {COLUMNS} FROM taskmq_schedules {_OF} IN @names ORDER BY name"
+BY_NAMES = f"SELECT {COLUMNS} FROM taskmq_schedules {_OF} IN @names ORDER BY name"
 _DUE = "taskmq_schedules WHERE namespace=:namespace AND due_at"
 ENDS = f"SELECT (SELECT min(due_at) FROM {_DUE} IS NOT NULL), (SELECT max(due_at) FROM {_DUE} IS NOT NULL)"
 NEXT = f"SELECT min(due_at) FROM {_DUE}>:now"

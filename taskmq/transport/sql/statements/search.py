@@ -49,13 +49,13 @@ def as_rows(rows: Iterable[Sequence[Any]]) -> list[Row]:
 
 
 # A waiting task's visible state depends only on the time (inspect.py).
-_LATER = f"(t.state<>{RUNNING} AND t.retry_at IS NOT NULL AND t.retry_at>:now)"
-_SCHEDULED = f"(t.state<>{RUNNING} AND t.available_at>:now AND NOT {_LATER})"
+_AWAITS_RETRY = f"(t.state<>{RUNNING} AND t.retry_at IS NOT NULL AND t.retry_at>:now)"
+_SCHEDULED = f"(t.state<>{RUNNING} AND t.available_at>:now AND NOT {_AWAITS_RETRY})"
 _STATES = {
-    TaskState.WAITING: f"({_LATER} AND t.retry_at>={UNKNOWN} OR {_SCHEDULED} AND t.available_at>={UNKNOWN})",
+    TaskState.WAITING: f"({_AWAITS_RETRY} AND t.retry_at>={UNKNOWN} OR {_SCHEDULED} AND t.available_at>={UNKNOWN})",
     TaskState.SCHEDULED: f"({_SCHEDULED} AND t.available_at<{UNKNOWN})",
-    TaskState.RETRYING: f"({_LATER} AND t.retry_at<{UNKNOWN})",
-    TaskState.QUEUED: f"(t.state<>{RUNNING} AND NOT {_SCHEDULED} AND NOT {_LATER})",
+    TaskState.RETRYING: f"({_AWAITS_RETRY} AND t.retry_at<{UNKNOWN})",
+    TaskState.QUEUED: f"(t.state<>{RUNNING} AND NOT {_SCHEDULED} AND NOT {_AWAITS_RETRY})",
     TaskState.RUNNING: f"t.state={RUNNING}",
 }
 _SEARCH = {
@@ -66,11 +66,11 @@ _SEARCH = {
     "created_to": "t.created_at<:created_to",
 }
 """The SQL condition for each field of Search, some of which Find has too."""
-_TEXTS = ("t.id", "t.handler", "t.code", "t.body", "t.attempt_log", "t.idem_key")
-_TEXTS_OF_HISTORY = (*_TEXTS, "t.error", "t.reason")
+_TEXT_COLUMNS = ("t.id", "t.handler", "t.code", "t.body", "t.attempt_log", "t.idem_key")
+_TEXTS_OF_HISTORY = (*_TEXT_COLUMNS, "t.error", "t.reason")
 """The columns in which ``Find.text`` is searched."""
 BY_ID = f" WHERE t.id IN @ids AND {in_namespace('t')}"
-_ASKED = (
+_FILTER_COLUMNS = (
     *("t.id", "t.queue_id", "t.state", "t.handler", "t.code", "t.priority", "t.created_at", "t.available_at"),
     *("t.limit_key", "t.tags"),
 )
@@ -152,8 +152,8 @@ def _parts(params: Find) -> list[_Part]:
                 TASKS,
                 f"({' OR '.join(waiting)})" if waiting else "",
                 "taskmq_tasks t WHERE 1=1",
-                (*_ASKED, "t.retry_at"),
-                _TEXTS,
+                (*_FILTER_COLUMNS, "t.retry_at"),
+                _TEXT_COLUMNS,
             )
         )
     if ended or not params.states:
@@ -163,7 +163,7 @@ def _parts(params: Find) -> list[_Part]:
         elif params.tag is not None:
             ids = f"taskmq_history t WHERE {_TAGGED}"
         parts.append(
-            _Part(HISTORY, f"t.state IN ({', '.join(ended)})" if ended else "", ids, _ASKED, _TEXTS_OF_HISTORY)
+            _Part(HISTORY, f"t.state IN ({', '.join(ended)})" if ended else "", ids, _FILTER_COLUMNS, _TEXTS_OF_HISTORY)
         )
     return parts
 

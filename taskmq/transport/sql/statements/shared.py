@@ -97,7 +97,7 @@ SELECT :seq, id, :queue, :state, :lane, priority, :aging, :available_at, code, p
   replays+1, created_at, retention, handler, :handler, version, limit_key, limit_n, idem_key, key_mode, digest,
   tags, attempt_log, body FROM taskmq_history WHERE id=:id
 """
-HELD = f"""
+HELD_PARTITIONS = f"""
 SELECT held_by, q.name, f.code FROM taskmq_history h JOIN taskmq_flows f ON f.queue_id=h.queue_id AND f.code=h.code
 JOIN taskmq_queues q ON q.queue_id=h.queue_id WHERE h.id IN @ids AND held_by=h.id AND {in_namespace("h")}
 """
@@ -272,7 +272,7 @@ class SharedStatements(StageStatements, ScheduleStatements, QuotaStatements, Che
         self._execute(DELETE_RECORDS, ids=[task_id])
 
     def held_queues(self, task_ids: Sequence[str]) -> dict[str, tuple[str, str]]:
-        rows = self._query(HELD, namespace=self.namespace, ids=task_ids)
+        rows = self._query(HELD_PARTITIONS, namespace=self.namespace, ids=task_ids)
         return {task_id: (queue, code) for task_id, queue, code in rows}
 
     def guard_names(self, names: Sequence[str]) -> None:

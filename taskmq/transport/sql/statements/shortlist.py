@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from taskmq.transport.sql.constants import READY
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import exists
-from taskmq.transport.sql.statements.queue_ranking import NEWEST, PAGE, SURE
+from taskmq.transport.sql.statements.queue_ranking import IS_UNLIMITED, NEWEST, PAGE
 
 NOT_SUBSCRIBED, NOT_IN_BAND, IN_BAND = "012"
 """``:marks`` has one of these characters for each queue id from a subscription's first to its last."""
@@ -20,7 +20,7 @@ MAX_DUE = 1000
 """No shortlist is built while at least this many timers are due in the whole database."""
 
 BETWEEN = "queue_id>:queue_id_above AND queue_id<=:queue_id_last"
-QUEUE = f"served/weight, name, queue_id, {SURE}"
+QUEUE = f"served/weight, name, queue_id, {IS_UNLIMITED}"
 
 
 Having = Callable[[str, str, str], str]
@@ -52,7 +52,7 @@ UNION ALL (SELECT 'urgent', queue_id, 1, NULL {urgent} LIMIT 1) UNION ALL {NEWES
 def count_restricted(dialect: Dialect) -> str:
     """Return a query that counts the ``:queues`` that have a limit or a rate."""
     queues = f"{dialect.given('queues')} CROSS JOIN taskmq_queues q LOOKUP q.queue_id=n"
-    return f"SELECT count(*) FROM {queues} WHERE NOT ({SURE})"
+    return f"SELECT count(*) FROM {queues} WHERE NOT ({IS_UNLIMITED})"
 
 
 def _arrivals(having: Having, line: str, turn: str) -> str:

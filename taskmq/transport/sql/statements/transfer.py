@@ -38,8 +38,8 @@ def message(row: Mapping[str, Any], now: int) -> Message:
         priority=row["priority"],
         run_after=Moment(row["available_at"], relative=False),
         partition=None if row["code"] is None else Partition(row["code"], row["pweight"], row["pmax"]),
-        expires=_moment(row["expires_at"]),
-        deadline=_moment(row["deadline_at"]),
+        expires=_absolute_moment(row["expires_at"]),
+        deadline=_absolute_moment(row["deadline_at"]),
         max_attempts=row["max_attempts"],
         limit=None if row["limit_key"] is None else part(row["limit_key"], row["limit_n"]),
         retention=row["retention"],
@@ -49,5 +49,5 @@ def message(row: Mapping[str, Any], now: int) -> Message:
     )
 
 
-def _moment(us: int | None) -> Moment | None:
+def _absolute_moment(us: int | None) -> Moment | None:
     return None if us is None else Moment(us, relative=False)

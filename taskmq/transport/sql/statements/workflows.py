@@ -28,14 +28,14 @@ STAGES_BETWEEN = f"""
 SELECT {COLUMNS} FROM taskmq_stages WHERE {_OF} AND first=0 UNION ALL
 SELECT {COLUMNS} FROM taskmq_stages WHERE {_OF} AND first>=:first AND first<=:last AND last<=:last
 """
-LEFT = f"SELECT first, last FROM taskmq_stages WHERE {_OF} AND first<0 ORDER BY first DESC LIMIT 1"
+STEPS_TO_OPEN = f"SELECT first, last FROM taskmq_stages WHERE {_OF} AND first<0 ORDER BY first DESC LIMIT 1"
 ADD = f"""
 INSERT INTO taskmq_stages(namespace, workflow, {COLUMNS}, look_at)
 VALUES (:namespace, :workflow, :first, :last, :size, :waits, :opens, :root, :look_at)
 """
 WRITE = f"UPDATE taskmq_stages SET size=:size, waits=:waits WHERE {_OF} AND first=:first"
-LOOK = f"UPDATE taskmq_stages SET look_at=:look_at WHERE {_OF} AND first=0"
-ADVANCE_REVIEW = f"{LOOK} AND look_at>:look_at"
+SET_CHECK_TIME = f"UPDATE taskmq_stages SET look_at=:look_at WHERE {_OF} AND first=0"
+ADVANCE_REVIEW = f"{SET_CHECK_TIME} AND look_at>:look_at"
 STALE = """
 SELECT workflow FROM taskmq_stages WHERE namespace=:namespace AND look_at IS NOT NULL AND look_at<=:now AND first=0
 ORDER BY look_at LIMIT :limit
@@ -107,7 +107,7 @@ class StageStatements(ParkedStatements):
 
     def schedule_review(self, workflow: str, when: int) -> None:
         """Set the time of a workflow's next check."""
-        self._execute(LOOK, namespace=self.namespace, workflow=workflow, look_at=when)
+        self._execute(SET_CHECK_TIME, namespace=self.namespace, workflow=workflow, look_at=when)
 
     def advance_review(self, workflow: str, when: int) -> None:
         """Move the next check of a workflow forward to this time, unless it is earlier already."""
@@ -124,7 +124,7 @@ class StageStatements(ParkedStatements):
 
     def left_to_open(self, workflow: str) -> tuple[int, int] | None:
         """Return a range of steps that are runnable but not yet opened."""
-        rows = self._query(LEFT, namespace=self.namespace, workflow=workflow)
+        rows = self._query(STEPS_TO_OPEN, namespace=self.namespace, workflow=workflow)
         return (-rows[0][0], rows[0][1]) if rows else None
 
     def leave_to_open(self, workflow: str, first: int, last: int) -> None:

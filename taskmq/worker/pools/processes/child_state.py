@@ -66,7 +66,7 @@ class Slot:
     """A worker slot: its active child, and the replacement that is starting or on standby."""
 
     def __init__(self, index: int) -> None:
-        self.place = index
+        self.index = index
         self.child: ChildState | None = None
         self.next: ChildState | None = None
         self.previous: ChildState | None = None

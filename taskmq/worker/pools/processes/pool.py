@@ -83,7 +83,7 @@ from taskmq.worker.problems import Problem
 if TYPE_CHECKING:
     from threading import Thread
 
-    from taskmq._handlers.hooks import Rest
+    from taskmq._handlers.hooks import RemainingHooks
     from taskmq.worker.executor import Executor, RunnableApp
     from taskmq.worker.progress import ProgressBuffer
     from taskmq.worker.threads import ThreadSupervisor
@@ -127,7 +127,7 @@ class ProcessesPool(Pool):
         self._awaited: set[ChildState] = set()
         self._await_until = 0.0
         self._returned: dict[int, Job] = {}
-        self._over = False
+        self._is_finished = False
         self._thread: Thread | None = None
         self._end_at = 0.0
 
@@ -201,13 +201,13 @@ class ProcessesPool(Pool):
             if slot.child is not None and slot.child.in_flight:
                 slot.child.process.kill()
 
-    def report_abandoned(self, jobs: list[Job], run: Callable[[Rest], object]) -> None:
+    def report_abandoned(self, jobs: list[Job], run: Callable[[RemainingHooks], object]) -> None:
         """Do nothing: the hooks were called when the killed children exited."""
 
     def stop(self) -> None:
         """Ask the children to exit, and kill those that do not exit in time."""
         self._end_at = monotonic() + EXIT_TIMEOUT
-        self._over = True
+        self._is_finished = True
         self._mail.signal()
         if self._thread is not None:
             self._thread.join(EXIT_TIMEOUT + 1.0)
@@ -220,7 +220,7 @@ class ProcessesPool(Pool):
 
     def _serve(self) -> None:
         try:
-            while not self._over:
+            while not self._is_finished:
                 self._turn(monotonic())
                 self._select(self._select_timeout())
             self._stop_children()
@@ -301,7 +301,7 @@ class ProcessesPool(Pool):
         job = child.in_flight[number].job
         child.running = number
         job.started = at
-        self._queue.running[slot.place] = job
+        self._queue.running[slot.index] = job
         self._enforcement.begun(child, job, at)
         if job.usable_until == NEVER:  # cancelled, or its lease was lost, while it was in flight
             self._enforcement.cancel(child)
@@ -345,7 +345,7 @@ class ProcessesPool(Pool):
         count, time = 0, 0.0
         for message in messages:
             if type(message) is protocol.Ended:
-                ran = self._ended(slot, child, message)
+                ran = self._record_outcome(slot, child, message)
                 if ran is not None:
                     count += 1
                     time += ran
@@ -359,7 +359,7 @@ class ProcessesPool(Pool):
         if count:
             self._dispatch.learn(time / count, count)
 
-    def _ended(self, slot: Slot, child: ChildState, message: protocol.Ended) -> float | None:
+    def _record_outcome(self, slot: Slot, child: ChildState, message: protocol.Ended) -> float | None:
         """Record a job's outcome. Return its run time, or None if it never started or was already recorded."""
         flight = child.in_flight.pop(message.number, None)
         if flight is None:
@@ -368,7 +368,7 @@ class ProcessesPool(Pool):
         child.recently_revoked = False
         if message.number == child.running:
             child.deadline = child.verdict = None
-            self._queue.running[slot.place] = None
+            self._queue.running[slot.index] = None
         job.ended = message.ended
         ran = None
         if message.started:
@@ -431,7 +431,7 @@ class ProcessesPool(Pool):
     def _settle_dead_child(self, slot: Slot, child: ChildState, number: int, at: float, exit_description: str) -> None:
         """Fail the job that a dead child was running, and return its other jobs without consuming an attempt."""
         crashed = child.in_flight.pop(number, None)
-        self._queue.running[slot.place] = None
+        self._queue.running[slot.index] = None
         remaining_jobs = {key: flight.job for key, flight in child.in_flight.items()}
         child.in_flight.clear()
         self._awaited.discard(child)

@@ -159,11 +159,11 @@ class Frames:
     """A parser that splits a byte stream into frames."""
 
     def __init__(self) -> None:
-        self._rest = b""
+        self._partial_message = b""
 
     def feed(self, data: bytes) -> Iterator[memoryview]:
         """Add received data and yield the encoded messages that are now complete."""
-        buffer = self._rest + data if self._rest else data
+        buffer = self._partial_message + data if self._partial_message else data
         view, at, end = memoryview(buffer), 0, len(buffer)
         while end - at >= 4:
             (length,) = LENGTH.unpack_from(buffer, at)
@@ -171,7 +171,7 @@ class Frames:
                 break
             yield view[at + 4 : at + 4 + length]
             at += 4 + length
-        self._rest = buffer[at:]
+        self._partial_message = buffer[at:]
 
 
 def work(number: int, usable_until: float, delivery: Delivery) -> Work:

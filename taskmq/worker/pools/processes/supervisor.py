@@ -83,7 +83,7 @@ class Supervisor:
     def open(self) -> None:
         """Encode the first message for the children of each slot."""
         hello = self._make_hello()
-        self._hellos = [protocol.frame(replace(hello, index=slot.place)) for slot in self.slots]
+        self._hellos = [protocol.frame(replace(hello, index=slot.index)) for slot in self.slots]
 
     def all(self) -> list[tuple[Slot, ChildState]]:
         """Return every child that has not exited."""
@@ -105,7 +105,7 @@ class Supervisor:
 
     def _spawn(self, slot: Slot) -> None:
         try:
-            child = ChildState(Process(self._hellos[slot.place], self.fork_server))
+            child = ChildState(Process(self._hellos[slot.index], self.fork_server))
         except OSError as error:  # out of processes or file descriptors
             self._start_failed(slot, f"cannot be started ({error})")
             return

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from taskmq._utils.clock import monotonic
 from taskmq.outcome import Outcome
 from taskmq.worker.attempt import Stop
-from taskmq.worker.failure import interrupted, timed_out
+from taskmq.worker.failure import interruption_error, timed_out
 from taskmq.worker.jobs import Job
 from taskmq.worker.pools.processes import protocol
 from taskmq.worker.pools.processes.child_state import ChildState, KillReason, ProcessDied
@@ -55,7 +55,7 @@ class Enforcement:
         if child.verdict is None or child.verdict.stop is Stop.TIMEOUT:
             child.process.send(protocol.frame(protocol.Cancel(child.running, stop)))
             child.deadline = monotonic() + STOP_DELAY
-            child.verdict = KillReason(child.running, interrupted("its process was ended"), stop)
+            child.verdict = KillReason(child.running, interruption_error("its process was ended"), stop)
 
     def end(self, child: ChildState) -> list[Any]:
         """Kill the process if it is still running the job whose deadline has passed. Return the messages received."""
@@ -88,7 +88,7 @@ class Enforcement:
         verdict = child.verdict if child.verdict is not None and child.verdict.number == number else None
         if self.abandoned:
             if verdict is None or verdict.stop is not Stop.CANCEL:
-                verdict = KillReason(number, interrupted("its process was ended"), Stop.SHUTDOWN)
+                verdict = KillReason(number, interruption_error("its process was ended"), Stop.SHUTDOWN)
         elif verdict is None or not child.killed or not child.process.was_killed:
             verdict = KillReason(number, ProcessDied(f"the process that ran it {exit_description}"), None)
         if verdict.stop is not Stop.SHUTDOWN:
