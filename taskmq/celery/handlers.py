@@ -23,6 +23,7 @@ from msgspec.structs import replace
 from taskmq._handlers.context import Context, current
 from taskmq._handlers.control_flow import Dead, Defer, RetryLater
 from taskmq._utils import envelope as codec
+from taskmq._utils.django_connections import close_django_connections
 from taskmq.app import App
 from taskmq.celery import broker, control, transactions
 from taskmq.celery.apps import reports_aborted
@@ -258,7 +259,10 @@ class Handlers:
             error = exceptions.TimeLimitExceeded(time_limit)
         elif not isinstance(error, Exception) or isinstance(error, ProcessDied | Interrupted):
             error = exceptions.WorkerLostError(outcome.error)
-        self._announce_failure(task, request, error)
+        try:
+            self._announce_failure(task, request, error)
+        finally:
+            close_django_connections()  # the result backend or a receiver may have opened one
 
     def _on_aborted(self, info: TaskInfo) -> None:
         """Report a task that was cancelled, has expired, or was lost with its worker."""

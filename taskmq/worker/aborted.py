@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from threading import Event
 
+from taskmq._utils.django_connections import close_django_connections
 from taskmq.errors import ConfigError
 from taskmq.state import TaskInfo
 from taskmq.transport.aborted import ReportsAborted
@@ -74,5 +75,6 @@ class AbortedReporter:
                 self._store.mark_reported([task.id for task in tasks])
                 count += len(tasks)
             finally:
+                close_django_connections()
                 self._store.unlock(lock, self._owner)
         return count

@@ -1,0 +1,20 @@
+"""Close Django's database connections in programs that use Django, without importing it in others."""
+
+from __future__ import annotations
+
+import sys
+
+
+def close_django_connections(*, with_pools: bool = False) -> None:
+    """Close this thread's connections, except those in a transaction. ``with_pools`` also closes all pools.
+
+    Django replaces a broken connection only between requests. A thread that keeps one fails forever once the database
+    has restarted.
+    """
+    if "django.db" not in sys.modules or not sys.modules["django.conf"].settings.configured:
+        return
+    for connection in sys.modules["django.db"].connections.all(initialized_only=True):
+        if not connection.in_atomic_block:
+            connection.close()
+            if with_pools and connection.alias in getattr(connection, "_connection_pools", ()):
+                connection.close_pool()
