@@ -201,3 +201,12 @@ def test_rabbitmq_rejects_the_call(app: App, options: dict[str, Any], tmp_path: 
     app._store = rabbitmq(FakeClock(), tmp_path)
     with pytest.raises(InvalidArgument, match="does not support"):
         app.ref("h", **options).enqueue()
+
+
+def test_shorter_max_wait_makes_the_waiting_task_due(app):
+    with Sandbox(app) as sandbox:
+        app.task(name="index")(lambda version: None)
+        app.ref("index", debounce=Debounce("k", wait=60)).enqueue(1)
+        assert sandbox.run("10s") == 0
+        app.ref("index", debounce=Debounce("k", wait=1, max_wait=5)).enqueue(2)
+        assert sandbox.run() == 1

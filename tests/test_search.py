@@ -107,3 +107,11 @@ def test_short_id_is_resolved_unless_it_is_ambiguous(app: App) -> None:
         _search.full_id(app.store, "abcdef99")
     with pytest.raises(InvalidArgument, match="6 to 32"):
         _search.full_id(app.store, "ef03")
+
+
+def test_search_finds_the_error_of_an_earlier_attempt(app):
+    task_id = app.ref("send").enqueue().id
+    for error in ("greylisted", "mailbox is full"):
+        (delivery,) = app.store.reserve(Reserve(queues=["default"], limit=1, worker="w")).deliveries
+        app.store.settle(Settle(items=[Settlement(delivery, Retry(0, error), 0)]))
+    assert [task.id for task in app.tasks(search="greylisted")] == [task_id]

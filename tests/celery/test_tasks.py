@@ -336,3 +336,17 @@ def test_celerys_test_worker_runs_tasks(app, add):
 
     with start_worker(app, perform_ping_check=False):
         assert get(add.delay(1, 2)) == 3
+
+
+def test_retry_can_change_the_priority(app):
+    app.conf.taskmq_priorities = "rabbitmq"
+
+    @app.task(bind=True, name="job")
+    def job(self):
+        if not self.request.retries:
+            raise self.retry(priority=7, countdown=0)
+
+    result = job.delay()
+    with load(app).worker():
+        get(result)
+    assert stored(app, result).priority == 7

@@ -1,4 +1,4 @@
-"""Cursors, dashboard sessions and worker sessions that release a19ad39 created stay valid after an upgrade."""
+"""Cursors, dashboard sessions and worker sessions that version 0.1.0 created stay valid after an upgrade."""
 
 from __future__ import annotations
 

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from collections.abc import Callable
 
 
-def until(done: Callable[[], object], what: str = "it does not happen", timeout: float = 20.0) -> None:
-    """Look until it is so; raises AssertionError if it never is."""
-    end = time.monotonic() + timeout
-    while not done():
-        assert time.monotonic() < end, what
+def until(condition: Callable[[], object], message: str = "", timeout: float = 20.0) -> None:
+    """Poll until the condition is true. Raise AssertionError, which names the caller's line, after the timeout."""
+    caller, deadline = sys._getframe(1), time.monotonic() + timeout
+    while not condition():
+        assert time.monotonic() < deadline, (
+            message or f"the condition at {caller.f_code.co_filename}:{caller.f_lineno} is false after {timeout:g} s"
+        )
         time.sleep(0.01)

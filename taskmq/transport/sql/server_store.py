@@ -205,7 +205,7 @@ class _Steps:
     def start(self, calls: Sequence[NamespaceSteps], claims: Sequence[Reserve]) -> Answers:
         """Like ``run``, but skip the queue locks if all steps are simple starts.
 
-        Raises _Moved if a start turns out not to be simple, because task rows must not be locked before their queues.
+        Raises _Conflict if a start is not simple after all, because task rows must not be locked before their queues.
         """
         rows_lock = not self._session.shared or self._session.fast is not None
         only_starts = all(isinstance(step, Begin) for _, steps in calls for step in steps)

@@ -136,7 +136,7 @@ def test_undeclared_pooler_is_reported(pooler: Pgbouncer, place: str, deaf: Pgbo
 
 
 def test_proxy_rejecting_options_is_reported() -> None:
-    """The words of Amazon's RDS Proxy, which cannot be had here, get the same advice."""
+    """The error text of Amazon's RDS Proxy gets the same advice."""
     said = "FATAL:  Feature not supported: RDS Proxy currently doesn't support command-line options."
     assert "add ?prepared=off to the URL" in str(connection_error(psycopg.OperationalError(said), "here"))
 
