@@ -60,13 +60,14 @@ class Dispatched(DispatchedOptions, kw_only=True):
 class Execution:
     """The argument of a handler. A long handler should check ``cancelled`` or ``lease_lost`` regularly.
 
-    A handler that reads either as True and then returns has not succeeded, and its return value is discarded.
+    A handler that reads either as True and then returns has not succeeded, and its return value is discarded, unless it
+    calls ``keep_result``.
     """
 
     def __init__(self, task: Dispatched, say: Callable[[dict[str, Any]], object]) -> None:
         self.task = task
         self._lost = False
-        self._stop_seen = False
+        self._stop_seen = self._keeps_result = False
         self._cancelled = threading.Event()
         self._send = say
         self._progress_sent_at = 0.0
@@ -101,9 +102,13 @@ class Execution:
         self._stop_seen = self._stop_seen or stop
         return stop
 
+    def keep_result(self) -> None:
+        """Declare the work complete, so that a return counts as success even after a request to stop."""
+        self._keeps_result = True
+
     def raise_if_stopped_early(self) -> None:
         """Raise the error of an attempt whose handler returned after reading that it should stop."""
-        if not self._stop_seen:
+        if self._keeps_result or not self._stop_seen:
             return
         if self.task.timeout_ms is not None and monotonic() > self.ends:
             raise timed_out(self.task.timeout_ms / 1000, "the handler stopped early")

@@ -96,6 +96,6 @@ async def _within(attempt: Execution, pause: Pause) -> Any:
         if bound is not None and scope.expired():
             raise timed_out(bound) from error
         raise
-    if bound is not None and scope.expired():
+    if bound is not None and scope.expired() and not attempt.context._keeps_result:
         raise timed_out(bound, "the handler stopped early")
     return result

@@ -253,6 +253,23 @@ def test_certificate_options_are_accepted_without_tls(own: Running) -> None:
         assert ended(api, "a").result == 1
 
 
+def test_remote_handler_that_finishes_despite_a_cancel_can_keep_its_result(own: Running) -> None:
+    started = threading.Event()
+
+    def newsletter(execution: Execution) -> int:
+        started.set()
+        while not execution.cancelled:
+            threading.Event().wait(0.002)
+        execution.keep_result()
+        return 50
+
+    with working(own, newsletter=newsletter) as (api, _):
+        task_id = api.submit_task("one", queue="initial", handler="newsletter").task_id
+        assert started.wait(30)
+        api.cancel_task(task_id)
+        assert api.get_task(task_id, wait=15).result == 50
+
+
 def test_remote_handler_that_stops_early_has_not_succeeded(own: Running) -> None:
     """After a cancel the task is CANCELLED. After the worker's shutdown it runs again, as the same attempt."""
     started = threading.Semaphore(0)

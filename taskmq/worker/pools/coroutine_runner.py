@@ -106,7 +106,8 @@ class Drive:
             pause.attempt.coroutine = None
             if isinstance(error, asyncio.CancelledError):
                 error = self._translate_cancel(pause, error)
-            elif error is None and self._expired:  # the handler caught our CancelledError and returned
+            elif error is None and self._expired and not pause.attempt.context._keeps_result:
+                # The handler has caught the CancelledError of its timeout and returned.
                 value, error = None, timed_out(pause.attempt.timeout or 0.0, "the handler stopped early")
             elif error is None and self._cancelled:
                 pause.attempt.context._cancel_seen = True

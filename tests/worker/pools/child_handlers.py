@@ -214,10 +214,12 @@ def newsletter() -> int:
 
 
 @app.task
-async def anewsletter() -> int:
+async def anewsletter(keep_result: bool = False) -> int:
     say("newsletter")
     with suppress(asyncio.CancelledError):
         await asyncio.Event().wait()
+    if keep_result:
+        current().keep_result()
     return 50
 
 

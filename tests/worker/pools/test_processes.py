@@ -760,3 +760,11 @@ def test_coroutine_that_catches_its_timeout_has_not_succeeded(crew: MakeCrew, po
     handle = one.tasks.anewsletter.using(timeout=0.01, retry=Retry(max_attempts=1)).enqueue()
     with one.app.worker(pool=pool, concurrency=1), pytest.raises(TaskFailed, match="TimeoutError"):
         handle.result(timeout=LONG)
+
+
+@pytest.mark.parametrize("pool", ["threads", "asyncio"])
+def test_coroutine_that_catches_its_timeout_can_keep_its_result(crew: MakeCrew, pool: str) -> None:
+    project = crew()
+    handle = project.tasks.anewsletter.using(timeout=0.01, retry=Retry(max_attempts=1)).enqueue(keep_result=True)
+    with project.app.worker(pool=pool, concurrency=1):
+        assert handle.result(timeout=LONG) == 50
