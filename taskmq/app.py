@@ -783,9 +783,6 @@ class App:
 
         return apply(self, message, caller)
 
-    def _close_connections_before_fork(self) -> None:
-        """Close the connections that forked children must not share. A store opens new ones in a fork by itself."""
-
     def _open_store(self) -> Store:
         return self.store
 

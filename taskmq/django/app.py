@@ -298,12 +298,6 @@ class DjangoApp(App):
         """Return Django's connection if an enqueue would now join its transaction, and otherwise None."""
         return None if self._driver_connection() is None else connections[self._database]
 
-    def _close_connections_before_fork(self) -> None:
-        for connection in connections.all(initialized_only=True):
-            connection.close()
-            if connection.alias in getattr(connection, "_connection_pools", ()):  # its threads would be missing
-                connection.close_pool()
-
     def _sqlite_connection(self) -> Any:
         """Return Django's connection if the store is in its SQLite file."""
         connection = connections[self._database]

@@ -1,5 +1,9 @@
 """Django's connections in the worker's own threads and in forked children."""
 
+import sys
+
+import pytest
+
 from tests.celery.project import Project
 from tests.celery.test_transactions import SETTINGS, database_settings
 
@@ -44,6 +48,22 @@ for count, is_revoked in enumerate([False, False, False, True, True], 1):
         "WHERE datname = current_database() AND pid <> pg_backend_pid()"
     )
 """
+NATIVE_PROJECT = """
+import django
+django.setup()
+from django.db import connection
+from taskmq import App
+
+def backend_pid():
+    return connection.cursor().execute("SELECT pg_backend_pid()").fetchone()[0]
+
+app = App()
+PID_ON_IMPORT = backend_pid()
+
+@app.task
+def shares_connection():
+    return backend_pid() == PID_ON_IMPORT
+"""
 
 
 def create_project(folder, code):
@@ -58,3 +78,10 @@ def test_crashes_and_revocations_are_reported_after_the_database_has_restarted(t
     with project.process("-m", "taskmq", "worker", "proj:app", "--concurrency", "1"):
         project.script(CALLER)
     assert project.lines() == ["connected"] * 5
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="preload needs Linux")
+def test_forked_child_of_a_plain_app_opens_its_own_connection(tmp_path):
+    project = create_project(tmp_path, NATIVE_PROJECT)
+    with project.process("-m", "taskmq", "worker", "proj:app", "--pool=processes", "--preload", "--concurrency=1"):
+        assert project.script("import proj; print(proj.shares_connection.enqueue().result(60))") == "False"
