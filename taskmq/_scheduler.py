@@ -203,12 +203,14 @@ class PollResult(NamedTuple):
     """The result of one poll for due schedules.
 
     ``more`` says that further schedules may be due, and ``fired`` is the number of tasks enqueued. ``pause`` is the
-    microseconds until the next schedule is due, or None if none will be.
+    microseconds until the next schedule is due, or None if none will be. It ignores the schedules that were due in this
+    poll, and ``had_due_schedules`` says whether there were any.
     """
 
     more: bool
     fired: int
     pause: int | None
+    had_due_schedules: bool = False
 
 
 def decide_due(store: Store, min_lateness: int = 0) -> PollResult:
@@ -218,7 +220,7 @@ def decide_due(store: Store, min_lateness: int = 0) -> PollResult:
     writes = _decide_rows(store, due.rows, due.now) if due.rows else []
     fired = _write_each(store, writes, due.now) if writes else 0
     has_more = len(due.rows) >= BATCH and bool(writes)
-    return PollResult(has_more, fired, None if due.next_at is None else due.next_at - due.now)
+    return PollResult(has_more, fired, None if due.next_at is None else due.next_at - due.now, bool(due.rows))
 
 
 def _decide_rows(

@@ -19,6 +19,8 @@ class IdleTimer:
         self.interval = interval
         self._active = Event()
         self._active.set()
+        self._active_at = -inf
+        """The monotonic time at which the worker last left the idle state."""
 
     @property
     def is_idle(self) -> bool:
@@ -30,6 +32,7 @@ class IdleTimer:
         if is_idle and self.interval is not None:
             self._active.clear()
         elif self.is_idle:
+            self._active_at = monotonic()
             self._active.set()
 
     def prolong(self, longest: float = inf) -> None:
@@ -40,9 +43,10 @@ class IdleTimer:
     def wait(self, stopped: Event, pause: float, longest: float = inf) -> bool:
         """Pause a thread and return whether it was stopped. An idle worker pauses for up to ``longest`` seconds.
 
-        A pause of 0 is not prolonged, because the thread has more to do.
+        A pause of 0 is not prolonged, because the thread has more to do. Neither is a pause during which a task ran,
+        because that task may have added a schedule or left other work for the thread.
         """
-        began = monotonic()
-        if not stopped.wait(pause) and pause:
+        began, was_idle = monotonic(), self.is_idle
+        if not stopped.wait(pause) and pause and was_idle and self._active_at < began:
             self.prolong(began + longest - monotonic())
         return stopped.is_set()

@@ -97,6 +97,8 @@ class SchedulerThread:
                 self._declare_if_due()
                 result = self._poller.poll()
                 next_tick = inf if result.pause is None else max(0.0, result.pause / 1e6)
+                if result.had_due_schedules:  # only the next poll tells when they are due again
+                    next_tick = min(next_tick, POLL_INTERVAL)
                 pause = 0.0 if result.more else min(POLL_INTERVAL, next_tick)
                 self._outage.over()
                 self._missing.over()

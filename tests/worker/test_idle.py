@@ -55,3 +55,25 @@ def test_idle_worker_makes_no_calls_and_starts_the_next_task(store, tmp_path):
         with app.worker(idle_poll="8s" if store == "mariadb" else "10m"):
             until(lambda: is_quiet(read_activity), timeout=60)
             assert producer.ref("echo", delay=0.5).enqueue("delayed").result(timeout=30) == "delayed"
+
+
+def test_idle_worker_fires_every_tick(tmp_path):
+    with App(f"sqlite:///{tmp_path}/q.db") as app:
+        app.schedule("report", app.ref("report", queue="elsewhere").message(), every="2s", overlap="allow")
+        with app.worker(queues=["default"], idle_poll="10m"):
+            until(lambda: len(list(app.tasks())) >= 3)
+
+
+def test_idle_worker_notices_the_schedule_that_its_last_task_added(tmp_path):
+    with App(f"sqlite:///{tmp_path}/q.db") as app:
+        ticks = []
+        tick = app.task(name="tick")(lambda: ticks.append("tick"))
+
+        @app.task
+        def subscribe():
+            time.sleep(0.2)
+            app.schedule("report", tick.message(), every="1s")
+
+        with app.worker(idle_poll="10m"):
+            subscribe.enqueue().result(timeout=30)
+            until(lambda: ticks)
