@@ -779,7 +779,7 @@ class App:
     # ── internals ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _apply(self, message: Message, caller: AsyncCaller | None = None) -> Any:
-        from taskmq.worker.eager import apply  # imported lazily to keep startup fast
+        from taskmq.worker.execution.eager import apply  # imported lazily to keep startup fast
 
         return apply(self, message, caller)
 
@@ -798,7 +798,7 @@ class App:
             if self._store is not None:
                 return self._store
             if self.config.eager:
-                from taskmq.worker.eager import EagerStore  # imported lazily to keep startup fast
+                from taskmq.worker.execution.eager import EagerStore  # imported lazily to keep startup fast
 
                 self._store = EagerStore(self)
                 return self._store

@@ -22,7 +22,7 @@ from taskmq._utils.extras import how_to_install
 from taskmq.errors import ConfigError
 from taskmq.message import Message
 from taskmq.transport.base import Finding, QueueStats, WorkerInfo
-from taskmq.worker.counters import BOUNDS, ENDS
+from taskmq.worker.core.counters import BOUNDS, ENDS
 
 try:
     from prometheus_client import (

@@ -28,7 +28,7 @@ from taskmq import (
 )
 from taskmq.outcome import Ack
 from taskmq.transport.base import Reserve, Settle, Settlement
-from taskmq.worker.failure import MAX_TRACEBACK
+from taskmq.worker.core.failure import MAX_TRACEBACK
 
 HUGE = 10**5000
 """More digits than Python turns into text."""

@@ -45,7 +45,7 @@ from taskmq.policy.retry import MAX_ATTEMPTS, Retry
 from taskmq.queue import Partition
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.external_ids import slot_id
-from taskmq.worker.failure import Interrupted
+from taskmq.worker.core.failure import Interrupted
 from taskmq.worker.pools.processes.child_state import ProcessDied
 
 _received_log = logging.getLogger("celery.worker.strategy")

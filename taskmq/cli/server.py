@@ -102,8 +102,8 @@ def command(
 
 def _is_ready(url: str) -> bool:
     """Wait until the database is reachable and check its schema. Return False if a signal arrives first."""
-    from taskmq.worker.os_signals import SignalWaiter
-    from taskmq.worker.startup import wait_for
+    from taskmq.worker.lifecycle.os_signals import SignalWaiter
+    from taskmq.worker.lifecycle.startup import wait_for
 
     def ready() -> bool:
         check_migrated(url)

@@ -75,7 +75,7 @@ def command(
         from taskmq.web.auth_middleware import AuthMiddleware
         from taskmq.web.dashboard import Dashboard
         from taskmq.web.server import serve
-        from taskmq.worker.logs import log_to_stderr
+        from taskmq.worker.lifecycle.logs import log_to_stderr
 
         def access(request: Request) -> Access | None:
             granted = sign_in.access(request)

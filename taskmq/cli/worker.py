@@ -97,8 +97,8 @@ def command(
     """
     if module_app and app:
         raise click.UsageError("the app is given twice, as the argument and as --app")
-    from taskmq.worker.logs import log_to_stderr
-    from taskmq.worker.process_exit import leave_by  # imported lazily to keep --help fast
+    from taskmq.worker.lifecycle.logs import log_to_stderr
+    from taskmq.worker.lifecycle.process_exit import leave_by  # imported lazily to keep --help fast
 
     fork_init()  # before the app is imported, which may start threads
     system.accept_stop_requests()

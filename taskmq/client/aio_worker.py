@@ -12,7 +12,7 @@ from taskmq.client.aio import AsyncClient
 from taskmq.client.client import Client
 from taskmq.client.execution import Execution
 from taskmq.client.worker import SIGNALS, H, Handler, Worker
-from taskmq.worker.os_signals import signals_of_this_process
+from taskmq.worker.lifecycle.os_signals import signals_of_this_process
 
 
 class _LoopWorker(Worker):

@@ -15,7 +15,7 @@ from taskmq._protocol.tasks import DispatchedOptions
 from taskmq._utils.clock import monotonic
 from taskmq.outcome import storable
 from taskmq.policy.lease import shutdown_is_free
-from taskmq.worker.failure import STOPPED, Interrupted, interruption_error, timed_out, trace
+from taskmq.worker.core.failure import STOPPED, Interrupted, interruption_error, timed_out, trace
 
 MAX_RESULT = 900 * 1024
 """Maximum result size in bytes that fits in a message. A server may be configured with a lower limit."""

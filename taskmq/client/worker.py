@@ -36,7 +36,7 @@ from taskmq.client.execution import Execution, finish
 from taskmq.client.in_flight import InFlightTasks
 from taskmq.errors import ConfigError
 from taskmq.logs import sanitize_own_records
-from taskmq.worker.os_signals import signals_of_this_process
+from taskmq.worker.lifecycle.os_signals import signals_of_this_process
 
 log = logging.getLogger("taskmq.client")
 sanitize_own_records()

@@ -18,11 +18,11 @@ expiries that consumed an attempt, or after a hundred expiries of any kind. A ta
 reported as started therefore cannot loop forever.
 
 Isolation. The tasks that were running in a crash return together, and would crash together again. A worker therefore
-runs a task alone if one more crash would make it fail (worker/isolation.py).
+runs a task alone if one more crash would make it fail (worker/claiming/isolation.py).
 
 Outages. No worker can renew a lease while the store is down. Claims and maintenance therefore name the latest expiry
 that they may reap, which stays at the start of an outage until live workers have had time to renew
-(worker/outage_grace.py).
+(worker/services/outage_grace.py).
 """
 
 from __future__ import annotations

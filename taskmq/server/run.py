@@ -30,7 +30,7 @@ from taskmq._utils import system
 from taskmq.server.app import Application
 from taskmq.server.http.protocols import HttpProtocol, SocketProtocol
 from taskmq.server.settings import Settings
-from taskmq.worker.os_signals import shutdown_signals
+from taskmq.worker.lifecycle.os_signals import shutdown_signals
 
 log = logging.getLogger("taskmq.server")
 

@@ -13,8 +13,8 @@ from taskmq.errors import ConfigError
 from taskmq.server.stores import Stores
 from taskmq.transport.base import Store
 from taskmq.transport.scheduling import scheduling
-from taskmq.worker.maintenance import MaintenanceLease
-from taskmq.worker.scheduler import MIGRATION_POLL_INTERVAL, POLL_INTERVAL, SchedulePoller
+from taskmq.worker.services.maintenance import MaintenanceLease
+from taskmq.worker.services.scheduler import MIGRATION_POLL_INTERVAL, POLL_INTERVAL, SchedulePoller
 
 
 def schedule_id(environment_id: str, name: str) -> str:

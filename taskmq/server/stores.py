@@ -14,7 +14,7 @@ from taskmq.server.database.engine import Database
 from taskmq.server.database.queues import QueueRecord
 from taskmq.transport.registry import open_store
 from taskmq.transport.server_store import ServingStore
-from taskmq.worker.outage_grace import OutageGrace
+from taskmq.worker.services.outage_grace import OutageGrace
 
 DEFAULT_LEASE = 30.0
 """The lease in seconds from which the grace period after an outage is derived. Each worker chooses its own lease."""

@@ -22,10 +22,10 @@ from taskmq.outcome import Dead, Defer, Outcome
 from taskmq.server.stores import Stores
 from taskmq.transport.base import Reserve, Settle, Settlement
 from taskmq.transport.server_store import ServingStore
-from taskmq.worker.blocked_queues import BlockedQueueLog
-from taskmq.worker.failure import describe
-from taskmq.worker.maintenance import WORKFLOW_CHECK_INTERVAL
-from taskmq.worker.workflows import Arguments, resolve_step
+from taskmq.worker.core.failure import describe
+from taskmq.worker.execution.workflows import Arguments, resolve_step
+from taskmq.worker.services.blocked_queues import BlockedQueueLog
+from taskmq.worker.services.maintenance import WORKFLOW_CHECK_INTERVAL
 
 log = logging.getLogger("taskmq.server")
 

@@ -20,7 +20,7 @@ from taskmq.task import BoundTask
 from taskmq.testing.enqueued import check_task
 from taskmq.testing.sandbox_store import SandboxStore
 from taskmq.transport.base import Publish, Reserve
-from taskmq.worker.long_tasks import AppSpawner
+from taskmq.worker.execution.long_tasks import AppSpawner
 
 
 @contextmanager

@@ -22,7 +22,7 @@ import msgspec
 from taskmq.errors import TaskMQError
 from taskmq.transport.base import Store, Totals, WorkerInfo
 from taskmq.web.snapshot import Shared, Snapshot
-from taskmq.worker.counters import OVERFLOW_NAME
+from taskmq.worker.core.counters import OVERFLOW_NAME
 
 LEASE = 40_000_000
 MAX_QUEUES = 200

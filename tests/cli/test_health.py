@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from taskmq import App
-from taskmq.worker import health
+from taskmq.worker.services import health
 from tests.cli.project import Taskmq
 from tests.support.guarded import freeze
 from tests.transport.redis.helpers import own_server
@@ -73,5 +73,5 @@ def test_a_probe_loads_no_app(project: Path) -> None:
     )
     ran = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     loaded = set(ran.stdout.split())
-    assert "taskmq.worker.health" in loaded
+    assert "taskmq.worker.services.health" in loaded
     assert not loaded & {"taskmq.app", "taskmq.transport.base", "taskmq.worker.worker"}

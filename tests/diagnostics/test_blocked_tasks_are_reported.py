@@ -39,8 +39,8 @@ from taskmq.policy.workflow import parents_of
 from taskmq.testing.conformance.places import LEASE, Factory, Places, us
 from taskmq.testing.graphs import random_edges
 from taskmq.transport.base import Extend, Finding, Renewal, Reserve, Settle, Settlement, Wait, WorkerInfo
-from taskmq.worker.executor import Executor
-from taskmq.worker.loop import LoopThread
+from taskmq.worker.execution.executor import Executor
+from taskmq.worker.execution.loop import LoopThread
 from tests.sizes import size
 from tests.stores import STORES, remembering
 from tests.support.rabbitmq_server import GROUP

@@ -603,7 +603,7 @@ def test_sqlite_commit_renews_the_lease_or_is_rejected(
     from django.db import connections, transaction
 
     from taskmq.transport.base import Reserve
-    from taskmq.worker.executor import Executor
+    from taskmq.worker.execution.executor import Executor
 
     alias = f"slow{lost}"
     connection = place(alias, sqlite(tmp_path))

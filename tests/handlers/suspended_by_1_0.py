@@ -14,8 +14,8 @@ from taskmq import App, current
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Maintain, Reserve, Settle, Settlement
 from taskmq.transport.registry import open_store
-from taskmq.worker.executor import Executor
-from taskmq.worker.loop import LoopThread
+from taskmq.worker.execution.executor import Executor
+from taskmq.worker.execution.loop import LoopThread
 
 
 @dataclass

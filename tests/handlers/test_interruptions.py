@@ -23,9 +23,9 @@ from taskmq._handlers import concurrency
 from taskmq.outcome import Dead
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Extend, Maintain, Renewal, Reserve, Settle, Settlement
-from taskmq.worker.attempt import Stop
-from taskmq.worker.executor import Executor
-from taskmq.worker.loop import LoopThread
+from taskmq.worker.core.attempt import Stop
+from taskmq.worker.execution.executor import Executor
+from taskmq.worker.execution.loop import LoopThread
 from tests.sizes import size
 from tests.stores import STORES
 from tests.support.sql_servers import postgres_server

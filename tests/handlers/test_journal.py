@@ -10,7 +10,7 @@ from taskmq._handlers.journal import Journal, Pending
 from taskmq._handlers.long_task_runtime import Runtime
 from taskmq.errors import InvalidArgument
 from taskmq.transport.base import Reserve
-from taskmq.worker.long_tasks import _suspension
+from taskmq.worker.execution.long_tasks import _suspension
 
 
 @pytest.fixture

@@ -28,7 +28,7 @@ from taskmq import (
 )
 from taskmq._handlers import journal
 from taskmq.testing import Sandbox
-from taskmq.worker import eager
+from taskmq.worker.execution import eager
 from tests.support.signals import TIMEOUT
 from tests.support.waiting import until
 

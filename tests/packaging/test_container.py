@@ -29,7 +29,7 @@ CONTAINERFILE = (ROOT / "Containerfile").read_text()
 COMPOSE = yaml.safe_load((ROOT / "compose.yaml").read_text())
 ALONE = """
 import sys
-from taskmq.worker import health
+from taskmq.worker.services import health
 find, worker = health.find_workers, int(sys.argv.pop())
 health.find_workers = lambda: [pid for pid in find() if pid == worker]
 from taskmq.cli.main import main

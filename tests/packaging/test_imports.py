@@ -11,7 +11,9 @@ def test_modules_have_no_import_cycles() -> None:
     """Imports inside functions and under TYPE_CHECKING count too."""
     graph = grimp.build_graph("taskmq", cache_dir=None)
     graph.remove_import(importer="taskmq.app", imported="taskmq.worker.worker")  # App.worker() creates Worker(app)
-    graph.remove_import(importer="taskmq.app", imported="taskmq.worker.eager")  # an eager app runs tasks itself
+    graph.remove_import(
+        importer="taskmq.app", imported="taskmq.worker.execution.eager"
+    )  # an eager app runs tasks itself
     imports = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
     imports["taskmq"] = set()  # it only re-exports names, on first use
     assert len([*TopologicalSorter(imports).static_order()]) == len(imports)  # CycleError names the modules

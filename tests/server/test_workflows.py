@@ -20,7 +20,7 @@ from taskmq.message import Delivery
 from taskmq.outcome import Ack, Outcome
 from taskmq.server.permissions import Grant
 from taskmq.transport.base import Reserve, Settle, Settlement
-from taskmq.worker.workflows import publish
+from taskmq.worker.execution.workflows import publish
 from tests.docs.test_manual import blocks
 from tests.server.kit import Running
 from tests.server.test_http import error

@@ -16,8 +16,8 @@ from taskmq.state import TaskInfo
 from taskmq.testing.clock import FakeClock
 from taskmq.transport import external_ids
 from taskmq.transport.base import Extend, Maintain, Renewal, Reserve, Settle, Settlement
-from taskmq.worker.aborted import AbortedReporter
-from taskmq.worker.failure import after_shutdown
+from taskmq.worker.core.failure import after_shutdown
+from taskmq.worker.services.aborted import AbortedReporter
 from tests.stores import STORES, remembering
 from tests.support.waiting import until
 

@@ -7,7 +7,7 @@ import logging
 import pytest
 
 from taskmq.errors import ConfigError, TransportUnavailable
-from taskmq.worker.backoff import Outage, SharedFailures, pause
+from taskmq.worker.core.backoff import Outage, SharedFailures, pause
 
 
 def test_delay_doubles_up_to_maximum_with_jitter() -> None:

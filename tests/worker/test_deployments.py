@@ -12,7 +12,7 @@ import pytest
 
 from taskmq import App, Handle, TaskState
 from taskmq.transport.base import Reserve, Reserved, Store
-from taskmq.worker import unhandled
+from taskmq.worker.core import unhandled
 from tests.stores import STORES
 from tests.support.waiting import until
 

@@ -15,8 +15,8 @@ import pytest
 from taskmq import App, Config, Context, Dead, Defer, Retry, RetryLater, Task, current, outcome
 from taskmq._utils.envelope import decode
 from taskmq.message import Delivery, Message
-from taskmq.worker.blocking_guard import BlockingGuard
-from taskmq.worker.executor import Executor
+from taskmq.worker.execution.blocking_guard import BlockingGuard
+from taskmq.worker.execution.executor import Executor
 
 NOW = 1_800_000_000_000_000
 LEASE = 30_000_000
@@ -692,7 +692,7 @@ def test_internal_error_becomes_outcome(
     @app.task
     def handler() -> None: ...
 
-    monkeypatch.setattr("taskmq.worker.executor.Executor._run", lambda *_: 1 / 0)
+    monkeypatch.setattr("taskmq.worker.execution.executor.Executor._run", lambda *_: 1 / 0)
     ended = run(executor, handler)
     assert isinstance(ended, outcome.Retry)
     assert ended.error == "ZeroDivisionError: division by zero"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from taskmq.worker.failure import MAX_TRACEBACK, trace
+from taskmq.worker.core.failure import MAX_TRACEBACK, trace
 
 PAGE = "<p>ü</p>\n" * 2000
 

@@ -11,8 +11,8 @@ import pytest
 
 from taskmq.message import Delivery
 from taskmq.outcome import Ack, Defer, Outcome, Retry
-from taskmq.worker.jobs import Job, jobs_of
-from taskmq.worker.local_queue import LocalQueue
+from taskmq.worker.core.jobs import Job, jobs_of
+from taskmq.worker.core.local_queue import LocalQueue
 from tests.support.signals import Record
 
 _ids = count()

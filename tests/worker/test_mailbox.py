@@ -10,11 +10,11 @@ from typing import cast
 import pytest
 
 from taskmq._utils.system import Waker
-from taskmq.worker.executor import Executor
-from taskmq.worker.local_queue import LocalQueue
+from taskmq.worker.core.local_queue import LocalQueue
+from taskmq.worker.core.progress import ProgressBuffer
+from taskmq.worker.execution.executor import Executor
 from taskmq.worker.pools.processes.pool import ProcessesPool
 from taskmq.worker.pools.processes.protocol import Hello
-from taskmq.worker.progress import ProgressBuffer
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ import pytest
 
 from taskmq import App
 from taskmq.transport.base import Maintain, Maintained
-from taskmq.worker import maintenance
+from taskmq.worker.services import maintenance
 from tests.support.waiting import until
 
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from taskmq import App, InvalidArgument, QueueConfig
-from taskmq.worker.options import unenforced_timeouts
+from taskmq.worker.core.options import unenforced_timeouts
 
 MakeSite = Callable[..., Any]
 

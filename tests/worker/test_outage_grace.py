@@ -9,8 +9,8 @@ import pytest
 from taskmq import App
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Extend, Maintain, Renewal, Reserve
-from taskmq.worker import outage_grace
-from taskmq.worker.outage_grace import CLOCK_MARGIN, OutageGrace
+from taskmq.worker.services import outage_grace
+from taskmq.worker.services.outage_grace import CLOCK_MARGIN, OutageGrace
 from tests.stores import STORES
 
 SECOND = 1_000_000

@@ -10,14 +10,14 @@ import pytest
 from taskmq.message import Delivery
 from taskmq.outcome import Ack, Dead, Defer, Outcome, Retry, Yield
 from taskmq.transport.base import WAITS, Totals
-from taskmq.worker.batcher import Batcher
-from taskmq.worker.counters import DEAD, FAILED, SUCCEEDED, Meter
-from taskmq.worker.failure import STOPPED, after_shutdown
-from taskmq.worker.jobs import NEVER, Job, jobs_of
-from taskmq.worker.local_queue import LocalQueue
-from taskmq.worker.outcome_buffer import YIELD, OutcomeBuffer
-from taskmq.worker.stats import Stats
-from taskmq.worker.unhandled import UnhandledTasks
+from taskmq.worker.claiming.batcher import Batcher
+from taskmq.worker.claiming.outcome_buffer import OutcomeBuffer
+from taskmq.worker.core.counters import DEAD, FAILED, SUCCEEDED, Meter
+from taskmq.worker.core.failure import STOPPED, after_shutdown
+from taskmq.worker.core.jobs import NEVER, YIELD, Job, jobs_of
+from taskmq.worker.core.local_queue import LocalQueue
+from taskmq.worker.core.stats import Stats
+from taskmq.worker.core.unhandled import UnhandledTasks
 
 _ids = count()
 SENT, RECEIVED = 100.0, 100.5

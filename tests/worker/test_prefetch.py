@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from taskmq.worker import prefetch
+from taskmq.worker.core import prefetch
 
 
 def test_nothing_is_prefetched_before_a_run_time_is_known() -> None:

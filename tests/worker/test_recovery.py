@@ -16,7 +16,10 @@ from taskmq.outcome import Ack, Dead
 from taskmq.outcome import Retry as RetryOutcome
 from taskmq.schedules import list_schedules
 from taskmq.transport.base import Extend, Renewal, Reserve
-from taskmq.worker import declarations, isolation, loop, problems
+from taskmq.worker.claiming import isolation
+from taskmq.worker.core import problems
+from taskmq.worker.execution import loop
+from taskmq.worker.services import declarations
 from tests.support.waiting import until
 
 

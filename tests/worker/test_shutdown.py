@@ -223,7 +223,7 @@ def test_a_store_that_hangs_does_not_hold_up_the_process(
         worker.ask_to_stop(grace=0)
 
     work.enqueue()
-    monkeypatch.setattr("taskmq.worker.shutdown.SETTLE_TIMEOUT", 0.05)
+    monkeypatch.setattr("taskmq.worker.claiming.shutdown.SETTLE_TIMEOUT", 0.05)
     monkeypatch.setattr("taskmq.worker.worker.HANG_TIMEOUT", 0.05)
     worker = app.worker(concurrency=1)
     assert worker.run() == 1

@@ -12,7 +12,7 @@ import pytest
 from taskmq import App, QueueConfig, TaskState, current
 from taskmq._utils.validation import check_queues, covers
 from taskmq.transport.queue_config import queue_names
-from taskmq.worker import subscription
+from taskmq.worker.claiming import subscription
 from tests.stores import STORES
 
 KINDS = ("memory", "sqlite", "postgresql", "mariadb", "redis", "redis-nolua", "redis-cluster")

@@ -11,8 +11,8 @@ import pytest
 from taskmq import App
 from taskmq.errors import TransportUnavailable
 from taskmq.transport.base import Transport, Wait
-from taskmq.worker.backoff import SharedFailures
-from taskmq.worker.waiter import Waiter, pause_before
+from taskmq.worker.claiming.waiter import Waiter, pause_before
+from taskmq.worker.core.backoff import SharedFailures
 from tests.support.signals import Record
 
 

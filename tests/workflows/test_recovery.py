@@ -17,7 +17,7 @@ from taskmq._utils.ids import workflow_of
 from taskmq.cli.workflow import _rows
 from taskmq.testing.conformance.kit import Kit
 from taskmq.testing.conformance.steps import _Shop
-from taskmq.worker.blocked_queues import BlockedQueueLog
+from taskmq.worker.services.blocked_queues import BlockedQueueLog
 from tests.stores import STORES
 
 DEPTH = 120

@@ -321,7 +321,7 @@ def test_mismatched_result_fails_next_step(shop: Shop) -> None:
 
 def test_oversized_input_results_fail_step(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     """More bytes of results than a step may take make it dead, and the reason says how many there are."""
-    monkeypatch.setattr("taskmq.worker.workflows.MAX_ARGUMENTS", 1000)
+    monkeypatch.setattr("taskmq.worker.execution.workflows.MAX_ARGUMENTS", 1000)
     with shop.app.worker(concurrency=4):
         run = shop.app.start(shop.add_up.step([shop.resize.step("a") for _ in range(600)]))
         with pytest.raises(

@@ -20,8 +20,8 @@ from taskmq.outcome import Ack
 from taskmq.state import TaskState
 from taskmq.testing.conformance.kit import Kit
 from taskmq.transport.base import PUBLISH_BATCH, Maintain, Reserve, Settle, Settlement, Workflows
-from taskmq.worker.executor import Executor
-from taskmq.worker.loop import LoopThread
+from taskmq.worker.execution.executor import Executor
+from taskmq.worker.execution.loop import LoopThread
 
 _loop = LoopThread()
 

@@ -25,18 +25,17 @@ from typing import TYPE_CHECKING
 
 from taskmq._utils.clock import monotonic
 from taskmq.outcome import Outcome
-from taskmq.worker.executor import Executor
-from taskmq.worker.jobs import Job
-from taskmq.worker.local_queue import LocalQueue
-from taskmq.worker.mailbox import Mailbox
-from taskmq.worker.outcome_buffer import YIELD
+from taskmq.worker.core.jobs import YIELD, Job
+from taskmq.worker.core.local_queue import LocalQueue
+from taskmq.worker.core.mailbox import Mailbox
+from taskmq.worker.execution.executor import Executor
 from taskmq.worker.pools.base import FetchLoop, Pool
 from taskmq.worker.pools.coroutine_runner import Drive
 from taskmq.worker.pools.threads import run
 
 if TYPE_CHECKING:
-    from taskmq.worker.loop import LoopThread
-    from taskmq.worker.threads import ThreadSupervisor
+    from taskmq.worker.core.threads import ThreadSupervisor
+    from taskmq.worker.execution.loop import LoopThread
 
 log = logging.getLogger("taskmq.worker")
 

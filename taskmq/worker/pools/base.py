@@ -7,15 +7,18 @@ from threading import Lock
 from typing import TYPE_CHECKING, Protocol
 
 from taskmq.outcome import Dead
-from taskmq.worker.attempt import Stop
-from taskmq.worker.jobs import Job
-from taskmq.worker.local_queue import LocalQueue
-from taskmq.worker.problems import Problem
+from taskmq.worker.core.attempt import Stop
+from taskmq.worker.core.jobs import Job
+from taskmq.worker.core.local_queue import LocalQueue
+from taskmq.worker.core.problems import Problem
 
 if TYPE_CHECKING:
     from taskmq._handlers.hooks import RemainingHooks
-    from taskmq.worker.executor import Executor, RunnableApp
-    from taskmq.worker.threads import ThreadSupervisor
+    from taskmq.worker.core.threads import ThreadSupervisor
+    from taskmq.worker.execution.executor import Executor, RunnableApp
+
+STOP_DELAY = 0.2
+"""Seconds between asking a handler to stop and abandoning it or killing its process."""
 
 
 class FetchLoop(Protocol):

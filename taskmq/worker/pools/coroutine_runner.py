@@ -25,9 +25,9 @@ from typing import Any
 from taskmq._utils.clock import monotonic
 from taskmq.message import Delivery
 from taskmq.outcome import Outcome
-from taskmq.worker.attempt import Pause
-from taskmq.worker.executor import Executor
-from taskmq.worker.failure import interruption_error, timed_out
+from taskmq.worker.core.attempt import Pause
+from taskmq.worker.core.failure import interruption_error, timed_out
+from taskmq.worker.execution.executor import Executor
 
 
 class Drive:

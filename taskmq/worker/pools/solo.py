@@ -12,16 +12,16 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from taskmq._utils.clock import monotonic
-from taskmq.worker.auto_reset_event import AutoResetEvent
-from taskmq.worker.jobs import Job
-from taskmq.worker.local_queue import LocalQueue
+from taskmq.worker.core.auto_reset_event import AutoResetEvent
+from taskmq.worker.core.jobs import Job
+from taskmq.worker.core.local_queue import LocalQueue
+from taskmq.worker.core.prefetch import BATCH_WINDOW
 from taskmq.worker.pools.base import FetchLoop, Pool
 from taskmq.worker.pools.threads import run
-from taskmq.worker.prefetch import BATCH_WINDOW
 
 if TYPE_CHECKING:
-    from taskmq.worker.executor import Executor
-    from taskmq.worker.threads import ThreadSupervisor
+    from taskmq.worker.core.threads import ThreadSupervisor
+    from taskmq.worker.execution.executor import Executor
 
 LONG_RUN = 0.010
 """Seconds after which a running handler counts as long. This is also the deputy's poll interval."""

@@ -8,14 +8,13 @@ from threading import Lock
 from typing import TYPE_CHECKING
 
 from taskmq._utils.clock import monotonic
-from taskmq.worker.jobs import Job
-from taskmq.worker.local_queue import LocalQueue
-from taskmq.worker.outcome_buffer import YIELD
+from taskmq.worker.core.jobs import YIELD, Job
+from taskmq.worker.core.local_queue import LocalQueue
 from taskmq.worker.pools.base import FetchLoop, Pool
 
 if TYPE_CHECKING:
-    from taskmq.worker.executor import Executor
-    from taskmq.worker.threads import ThreadSupervisor
+    from taskmq.worker.core.threads import ThreadSupervisor
+    from taskmq.worker.execution.executor import Executor
 
 
 class ThreadsPool(Pool):

@@ -120,7 +120,7 @@ def test_an_ordered_partition_keeps_its_order_over_retries(url: str) -> None:
 def test_an_idle_worker_is_woken_by_an_event(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """A worker that waits starts a new task although it would not look by itself for a long time."""
     monkeypatch.setattr("taskmq.transport.redis.wakeup.POLL_INTERVAL", 10 * TIMEOUT)
-    monkeypatch.setattr("taskmq.worker.waiter.MAX_WAIT", 10 * TIMEOUT)
+    monkeypatch.setattr("taskmq.worker.claiming.waiter.MAX_WAIT", 10 * TIMEOUT)
     started = threading.Event()
     with App(url) as app:
 

@@ -26,8 +26,8 @@ from taskmq.outcome import Ack, Yield, blocked_by
 from taskmq.state import Progress
 from taskmq.transport.base import Maintain, Reserve
 from taskmq.transport.registry import open_store
-from taskmq.worker import prefetch
-from taskmq.worker.fetch import Fetch
+from taskmq.worker.claiming.fetch import Fetch
+from taskmq.worker.core import prefetch
 from taskmq.worker.pools.processes import protocol
 from taskmq.worker.pools.processes.app_loader import AppLocation
 from taskmq.worker.pools.processes.child_process import Process

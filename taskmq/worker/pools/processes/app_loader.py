@@ -25,7 +25,7 @@ from taskmq.task import script_name
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from taskmq.worker.executor import RunnableApp
+    from taskmq.worker.execution.executor import RunnableApp
 
 _inside = False
 

@@ -30,18 +30,18 @@ from taskmq.logs import mark_records
 from taskmq.message import Delivery
 from taskmq.outcome import Yield, blocked_by
 from taskmq.state import Progress
-from taskmq.worker.auto_reset_event import AutoResetEvent
-from taskmq.worker.blocking_guard import BlockingGuard
-from taskmq.worker.executor import Executor
-from taskmq.worker.failure import describe, trace
-from taskmq.worker.interpreter import SWITCH_INTERVAL, print_by_line
-from taskmq.worker.logs import log_to_stderr
-from taskmq.worker.loop import LoopThread
-from taskmq.worker.os_signals import ignore_signals
+from taskmq.worker.core.auto_reset_event import AutoResetEvent
+from taskmq.worker.core.failure import describe, trace
+from taskmq.worker.core.prefetch import BATCH_WINDOW
+from taskmq.worker.execution.blocking_guard import BlockingGuard
+from taskmq.worker.execution.executor import Executor
+from taskmq.worker.execution.loop import LoopThread
+from taskmq.worker.lifecycle.interpreter import SWITCH_INTERVAL, print_by_line
+from taskmq.worker.lifecycle.logs import log_to_stderr
+from taskmq.worker.lifecycle.os_signals import ignore_signals
 from taskmq.worker.pools.processes import protocol
 from taskmq.worker.pools.processes.app_loader import import_app, mark_as_child
 from taskmq.worker.pools.processes.shared_status import SharedStatus
-from taskmq.worker.prefetch import BATCH_WINDOW
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from taskmq._utils.clock import monotonic
-from taskmq.worker.attempt import Stop
-from taskmq.worker.jobs import Job
+from taskmq.worker.core.attempt import Stop
+from taskmq.worker.core.jobs import Job
 from taskmq.worker.pools.processes.child_process import Process
 from taskmq.worker.pools.processes.shared_status import ProgressReport
 

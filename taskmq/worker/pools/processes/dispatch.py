@@ -10,14 +10,13 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from taskmq._utils.clock import monotonic
-from taskmq.worker.jobs import Job
-from taskmq.worker.local_queue import LocalQueue
-from taskmq.worker.mailbox import Mailbox
-from taskmq.worker.outcome_buffer import YIELD
+from taskmq.worker.core.jobs import YIELD, Job
+from taskmq.worker.core.local_queue import LocalQueue
+from taskmq.worker.core.mailbox import Mailbox
+from taskmq.worker.core.prefetch import FILL, MIN_RUN_TIME, smooth
 from taskmq.worker.pools.processes import protocol
 from taskmq.worker.pools.processes.child_state import ChildState, Flight, Slot
 from taskmq.worker.pools.processes.supervisor import Supervisor
-from taskmq.worker.prefetch import FILL, MIN_RUN_TIME, smooth
 
 BATCH = 64
 """The maximum number of jobs in one batch."""

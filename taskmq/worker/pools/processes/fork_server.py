@@ -27,7 +27,7 @@ from typing import Any, NoReturn
 
 from taskmq._utils import system
 from taskmq._utils.clock import monotonic
-from taskmq.worker.os_signals import ignore_signals
+from taskmq.worker.lifecycle.os_signals import ignore_signals
 
 log = logging.getLogger("taskmq.worker")
 

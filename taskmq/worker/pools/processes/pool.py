@@ -64,11 +64,12 @@ from typing import TYPE_CHECKING, Any
 from taskmq._utils import system
 from taskmq._utils.clock import monotonic
 from taskmq.outcome import blocked_by
-from taskmq.worker.attempt import Stop
-from taskmq.worker.jobs import NEVER, Job
-from taskmq.worker.local_queue import LocalQueue
-from taskmq.worker.mailbox import Mailbox
-from taskmq.worker.outcome_buffer import YIELD
+from taskmq.worker.core.attempt import Stop
+from taskmq.worker.core.jobs import NEVER, YIELD, Job
+from taskmq.worker.core.local_queue import LocalQueue
+from taskmq.worker.core.mailbox import Mailbox
+from taskmq.worker.core.prefetch import BATCH_WINDOW, MAX_HOLD
+from taskmq.worker.core.problems import Problem
 from taskmq.worker.pools.base import FetchLoop, Pool
 from taskmq.worker.pools.processes import protocol
 from taskmq.worker.pools.processes.child_state import ChildState, Slot
@@ -77,16 +78,14 @@ from taskmq.worker.pools.processes.fork_server import ForkServer
 from taskmq.worker.pools.processes.shared_status import ProgressReport
 from taskmq.worker.pools.processes.supervisor import EXIT_TIMEOUT, Supervisor
 from taskmq.worker.pools.processes.termination import Enforcement
-from taskmq.worker.prefetch import BATCH_WINDOW, MAX_HOLD
-from taskmq.worker.problems import Problem
 
 if TYPE_CHECKING:
     from threading import Thread
 
     from taskmq._handlers.hooks import RemainingHooks
-    from taskmq.worker.executor import Executor, RunnableApp
-    from taskmq.worker.progress import ProgressBuffer
-    from taskmq.worker.threads import ThreadSupervisor
+    from taskmq.worker.core.progress import ProgressBuffer
+    from taskmq.worker.core.threads import ThreadSupervisor
+    from taskmq.worker.execution.executor import Executor, RunnableApp
 
 log = logging.getLogger("taskmq.worker")
 

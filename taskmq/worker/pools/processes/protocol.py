@@ -14,7 +14,7 @@ import msgspec
 from taskmq.message import BatchDelivery, Delivery
 from taskmq.outcome import Outcome
 from taskmq.state import Progress
-from taskmq.worker.attempt import Stop
+from taskmq.worker.core.attempt import Stop
 from taskmq.worker.pools.processes.app_loader import AppLocation
 
 LENGTH = Layout("<I")

@@ -17,16 +17,16 @@ from msgspec.structs import replace
 
 from taskmq._utils.clock import monotonic
 from taskmq.errors import ConfigError
-from taskmq.worker.backoff import pause
-from taskmq.worker.local_queue import LocalQueue
+from taskmq.worker.core.backoff import pause
+from taskmq.worker.core.local_queue import LocalQueue
+from taskmq.worker.core.problems import Problem
 from taskmq.worker.pools.processes import protocol
 from taskmq.worker.pools.processes.child_process import Process
 from taskmq.worker.pools.processes.child_state import ChildState, Slot
 from taskmq.worker.pools.processes.fork_server import ForkServer
-from taskmq.worker.problems import Problem
 
 if TYPE_CHECKING:
-    from taskmq.worker.executor import Executor
+    from taskmq.worker.execution.executor import Executor
 
 log = logging.getLogger("taskmq.worker")
 

@@ -11,15 +11,15 @@ from typing import TYPE_CHECKING, Any
 
 from taskmq._utils.clock import monotonic
 from taskmq.outcome import Outcome
-from taskmq.worker.attempt import Stop
-from taskmq.worker.failure import interruption_error, timed_out
-from taskmq.worker.jobs import Job
+from taskmq.worker.core.attempt import Stop
+from taskmq.worker.core.failure import interruption_error, timed_out
+from taskmq.worker.core.jobs import Job
+from taskmq.worker.pools.base import STOP_DELAY
 from taskmq.worker.pools.processes import protocol
 from taskmq.worker.pools.processes.child_state import ChildState, KillReason, ProcessDied
-from taskmq.worker.shutdown import STOP_DELAY
 
 if TYPE_CHECKING:
-    from taskmq.worker.executor import Executor
+    from taskmq.worker.execution.executor import Executor
 
 log = logging.getLogger("taskmq.worker")
 

@@ -1,0 +1,1 @@
+"""Claim tasks, renew their leases and settle their outcomes."""

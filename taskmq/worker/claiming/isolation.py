@@ -1,0 +1,81 @@
+"""Run a task alone if it has been in a crash and one more would make it fail (model.md §2).
+
+The tasks that were running when a worker died return together. If one of them caused the crash, the others would fail
+with it. Such a task therefore waits until the worker's other tasks have finished, and the worker claims nothing until
+it has finished itself. Only the fetch loop calls this module.
+
+Both waits end after ``QUIET_PERIOD``, so that one long task cannot keep the other worker slots empty. Isolated tasks
+never run beside each other, however long they take.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Iterable
+
+from taskmq.policy.lease import must_run_alone
+from taskmq.worker.core.jobs import Job
+
+log = logging.getLogger("taskmq.worker")
+
+QUIET_PERIOD = 30.0
+"""Seconds after which a task that is still running is no longer expected to crash its worker."""
+
+
+class Isolation:
+    """The jobs that must run alone. ``is_active`` is false if there are none, and no method has anything to do."""
+
+    def __init__(self) -> None:
+        self.is_active = False
+        self.waiting: deque[Job] = deque()
+        self._current: Job | None = None
+        self._quiet_until = 0.0
+
+    def take(self, jobs: list[Job], now: float) -> list[Job]:
+        """Keep the jobs that must run alone, and return the others."""
+        ordinary_jobs = []
+        for job in jobs:
+            task = job.delivery
+            if must_run_alone(crashes=task.crashes, attempt=task.attempt, max_attempts=task.max_attempts):
+                log.warning("task %s (%s) was running when a worker died; it runs alone now", task.id, task.handler)
+                if not self.is_active:
+                    self.is_active, self._quiet_until = True, now + QUIET_PERIOD
+                self.waiting.append(job)
+            else:
+                ordinary_jobs.append(job)
+        return ordinary_jobs
+
+    def blocks_claims(self, now: float) -> bool:
+        """Return whether the worker must not claim tasks now."""
+        return now < self._quiet_until
+
+    def next_time(self, now: float) -> float | None:
+        """Return the monotonic time at which the current wait ends, if that is in the future."""
+        return self._quiet_until if now < self._quiet_until else None
+
+    def release_next(self, ledger: Iterable[Job], now: float) -> Job | None:
+        """Return the next job if it may start now. ``ledger`` has all unsettled jobs of the worker."""
+        if self._current is not None:
+            if self._current in ledger:
+                return None
+            self._current, self._quiet_until = None, now + QUIET_PERIOD
+        if not self.waiting:
+            self.is_active, self._quiet_until = False, 0.0
+            return None
+        isolated = set(self.waiting)
+        if now < self._quiet_until and not all(job in isolated or _has_run_long(job, now) for job in ledger):
+            return None
+        self._current, self._quiet_until = self.waiting.popleft(), now + QUIET_PERIOD
+        self._current.claimed = now  # waiting for other tasks does not count as being held too long
+        return self._current
+
+    def release_all(self) -> list[Job]:
+        """Return the jobs that have not been released, last first, to be handed back."""
+        jobs = list(reversed(self.waiting))
+        self.waiting.clear()
+        return jobs
+
+
+def _has_run_long(job: Job, now: float) -> bool:
+    return 0.0 < job.started < now - QUIET_PERIOD

@@ -1,0 +1,131 @@
+"""The fetch loop's part of a shutdown: hand back, wait, cancel, abandon. ``worker.py`` describes the sequence."""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING
+
+from taskmq._utils.clock import monotonic
+from taskmq._utils.containers import kill_subprocesses
+from taskmq._utils.text import counted
+from taskmq.outcome import Dead, Retry
+from taskmq.worker.claiming.outcome_buffer import OutcomeBuffer
+from taskmq.worker.core.attempt import Stop
+from taskmq.worker.core.jobs import NEVER, Job
+from taskmq.worker.core.local_queue import LocalQueue
+from taskmq.worker.execution.long_tasks import shutdown_outcome
+from taskmq.worker.pools.base import STOP_DELAY
+
+if TYPE_CHECKING:
+    from taskmq._handlers.long_task_runtime import Runtime
+    from taskmq.worker.pools import Pool
+
+log = logging.getLogger("taskmq.worker")
+
+SETTLE_TIMEOUT = 2.0
+"""Seconds that an unresponsive store may delay the exit after all jobs have been abandoned."""
+
+
+class Shutdown:
+    """The state of a shutdown. After ``ask``, each ``step`` does what is due, until ``over`` returns True."""
+
+    def __init__(
+        self, queue: LocalQueue, outcome_buffer: OutcomeBuffer, pool: Pool, grace: float, runtime: Runtime
+    ) -> None:
+        self._runtime = runtime
+        runtime.grace = grace
+        self.requested = False
+        self.owns_process = False
+        """Whether the process is only a worker, so that its subprocesses belong to the handlers."""
+        self.abandoned: list[Job] = []
+        """The jobs that were still running after the grace period."""
+        self._queue = queue
+        self._outcome_buffer = outcome_buffer
+        self._pool = pool
+        self._grace = grace
+        self._grace_end = float("inf")
+        self._begun = False
+
+    def ask(self, grace: float | None = None) -> None:
+        """Start the shutdown, or shorten its grace period. Safe to call from any thread or a signal handler."""
+        self._grace_end = min(self._grace_end, monotonic() + (self._grace if grace is None else grace))
+        self._queue.closed = True  # nothing starts from now on, even the results of a claim in progress
+        self.requested = self._runtime.draining = True
+        self._queue.wake()
+
+    @property
+    def latest_end(self) -> float:
+        """The monotonic time by which the shutdown ends, unless a store call hangs."""
+        return self._grace_end + STOP_DELAY + SETTLE_TIMEOUT
+
+    def step(self, now: float) -> None:
+        """Hand back unstarted jobs. After the grace period, cancel running jobs, and shortly after abandon them."""
+        if not self._begun:
+            self._begun = True
+            log.info(
+                "stopping: %d running, %d prefetched are handed back", self._count_running(), self._queue.offered()
+            )
+            self._queue.close()
+            self._pool.withdraw()
+        self._outcome_buffer.give_back(self._queue.take_back_all())
+        self._outcome_buffer.give_back(self._outcome_buffer.batcher.release())
+        self._outcome_buffer.give_back(self._outcome_buffer.isolation.release_all())
+        self._reject_unmarked()
+        if now >= self._grace_end:
+            self._cancel()
+        if now >= self._grace_end + STOP_DELAY:
+            self._give_up()
+
+    def over(self, now: float, store_failed: bool) -> bool:
+        """Return whether the loop may end: all jobs are settled, or none is running and the store rejects the rest.
+
+        ``store_failed`` means that the store has failed permanently, for example because it is closed.
+        """
+        if not self._outcome_buffer.ledger:
+            return True
+        if self._outcome_buffer.in_flight or not (store_failed or now >= self.latest_end):
+            return False
+        log.warning(
+            "%d outcomes could not be settled because the store is failing. Their leases will expire",
+            len(self._outcome_buffer.ledger),
+        )
+        return True
+
+    def next_time(self, now: float) -> float:
+        """Return the next time at which ``step`` or ``over`` may act without any other event."""
+        times = (self._grace_end, self._grace_end + STOP_DELAY, self.latest_end)
+        return min((time for time in times if time > now), default=now + SETTLE_TIMEOUT)
+
+    def _count_running(self) -> int:
+        return sum(job is not None for job in self._queue.running)
+
+    def _reject_unmarked(self) -> None:
+        """Prevent last attempts that wait for their mark from starting. Their threads hand them back."""
+        while self._queue.marks:
+            job = self._queue.marks.popleft()
+            job.usable_until = NEVER
+            self._queue.release_mark(job)
+
+    def _cancel(self) -> None:
+        for job in self._queue.running:
+            if job is not None:
+                self._pool.cancel(job, Stop.SHUTDOWN)
+
+    def _give_up(self) -> None:
+        running = [job for job in self._outcome_buffer.ledger if job.started and job.outcome is None]
+        self._pool.abandon()
+        self._outcome_buffer.give_up(running)
+        self.abandoned += running
+        if running and self.owns_process and self._pool.runs_in_process:
+            # The subprocesses would otherwise keep running beside the next attempts.
+            count = kill_subprocesses(started_after=min(job.started for job in running))
+            if count:
+                log.warning("killed %s of unfinished tasks", counted(count, "subprocess", "subprocesses"))
+        for job in running:
+            if isinstance(job.outcome, Retry | Dead):  # a long task's stored values may excuse the attempt
+                job.outcome = shutdown_outcome(self._runtime, job.delivery)
+            task = job.delivery.id, job.delivery.handler
+            if isinstance(job.outcome, Dead):
+                log.error("task %s (%s) failed permanently (max_attempts): its last attempt is still running", *task)
+            else:
+                log.warning("task %s (%s) is still running and was handed back", *task)

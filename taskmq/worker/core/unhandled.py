@@ -1,0 +1,132 @@
+"""Track the tasks that a worker cannot run, so that it leaves them to other workers and stops claiming them.
+
+A worker claims without any filter until it receives a task that it cannot run, which keeps the common case fast. That
+task returns to its position without consuming an attempt. The next claim, which is sent in the same store call,
+excludes its handler.
+
+A signature mismatch concerns one task and not its whole handler. The task is therefore assigned a new handler version,
+named after the signatures that it did not match, and only that version is excluded. A worker with a different signature
+finds it immediately, in its original position.
+
+Once a minute the worker checks whether the last task that it left is still waiting, and drops the exclusion if not. A
+mismatched task whose wait has expired is claimed once more, by any worker, and fails.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Collection, Sequence
+from datetime import UTC, datetime
+from typing import NamedTuple
+
+from taskmq._utils.clock import SECOND, monotonic
+from taskmq._utils.envelope import Misfit
+from taskmq.outcome import Defer, Leave, Yield
+from taskmq.state import TaskInfo, TaskState
+from taskmq.worker.core.jobs import FOREVER, Job
+
+log = logging.getLogger("taskmq.worker")
+
+REVIEW_INTERVAL = 60.0
+"""Seconds between checks of whether the excluded tasks are still waiting."""
+MAX_MARKS = 9
+"""The number of signature marks that fit in a version name of 64 characters."""
+
+
+class _Exclusion(NamedTuple):
+    """The most recent task that was left for one (handler, version) pair.
+
+    * ``since``: The monotonic time at which the first task of the pair was left.
+    * ``until``: When the earliest mismatch of the pair expires.
+    * ``known``: Whether the handler was registered at the time. It may be registered later, while the worker runs.
+    """
+
+    task_id: str
+    since: float
+    until: float
+    known: bool
+    misfit: Misfit | None
+
+
+class UnhandledTasks:
+    """The handlers and versions that one worker leaves to others.
+
+    * ``pairs``: The (handler, version) pairs to exclude from claims.
+    * ``misfits``: The mismatch error for each affected handler, for the worker's record in the store.
+    """
+
+    def __init__(self, worker: str, handlers: Collection[str]) -> None:
+        self.pairs: tuple[tuple[str, str], ...] = ()
+        self.misfits: dict[str, str] = {}
+        self._worker = worker
+        self._handlers = handlers
+        self._exclusions: dict[tuple[str, str], _Exclusion] = {}
+        self._review_at = 0.0
+
+    def add(self, job: Job) -> None:
+        """Record a job whose outcome is ``Leave``."""
+        delivery, leave = job.delivery, job.outcome
+        assert isinstance(leave, Leave)
+        pair, misfit, until = (delivery.handler, leave.version), leave.misfit, FOREVER
+        if misfit is None:
+            job.outcome = Yield()
+        else:
+            until = job.claimed + (misfit.until - job.at) / 1e6
+        exclusion = self._exclusions.get((delivery.handler, delivery.version))
+        if (
+            exclusion is not None and job.claimed > exclusion.since
+        ):  # claimed despite the exclusion, as with a damaged record
+            job.outcome = Defer(round(REVIEW_INTERVAL * SECOND))
+        before = self._exclusions.get(pair)
+        if before is None:
+            self._log_first(job, misfit)
+        since, until = (before.since, min(until, before.until)) if before else (monotonic(), until)
+        self._exclusions[pair] = _Exclusion(delivery.id, since, until, delivery.handler in self._handlers, misfit)
+        self._update_pairs()
+
+    def _log_first(self, job: Job, misfit: Misfit | None) -> None:
+        """Log the first task of a pair. There may be thousands more."""
+        delivery = job.delivery
+        if misfit is None:
+            handler_names = ", ".join(sorted(self._handlers)) or "none"
+            log.warning(
+                "worker %s does not know the handler %s of task %s and leaves such tasks to others; it knows %s",
+                *(self._worker, delivery.handler, delivery.id, handler_names),
+            )
+        else:
+            log.warning(
+                "worker %s cannot call %s with the arguments of task %s and leaves such tasks to others; if none can "
+                "by %s, the task fails: %s",
+                *(self._worker, delivery.handler, delivery.id),
+                datetime.fromtimestamp(misfit.until / 1e6, UTC).isoformat(timespec="seconds"),
+                misfit.error,
+            )
+
+    def _update_pairs(self) -> None:
+        self.pairs = tuple(self._exclusions)
+        self.misfits = {pair[0]: met.misfit.error for pair, met in self._exclusions.items() if met.misfit is not None}
+        self._review_at = min([monotonic() + REVIEW_INTERVAL, *(met.until for met in self._exclusions.values())])
+
+    def review(self, get_tasks: Callable[[Sequence[str]], list[TaskInfo | None]]) -> None:
+        """Drop the exclusions whose tasks are no longer waiting or whose wait has expired."""
+        now = monotonic()
+        if now < self._review_at:
+            return
+        tasks = get_tasks([met.task_id for met in self._exclusions.values()])
+        for (pair, met), task in zip(list(self._exclusions.items()), tasks, strict=True):
+            waits = task is not None and not task.state.terminal and task.state is not TaskState.RUNNING
+            learned = not met.known and pair[0] in self._handlers
+            if not waits or learned or now >= met.until:
+                del self._exclusions[pair]
+        self._update_pairs()
+
+
+def version_for_others(version: str, mark: str) -> str | None:
+    """Return the version for a task whose arguments also fail to match the signature with this mark.
+
+    Return None if the task has a user-defined version, for which the user runs dedicated workers.
+    """
+    if version and not version.startswith("!"):
+        return None
+    marks = sorted({*version[1:].split(","), mark} - {""})
+    return "!" + ",".join(marks[:MAX_MARKS])

@@ -1,0 +1,1 @@
+"""Run one attempt of a handler, and turn its result into an outcome."""

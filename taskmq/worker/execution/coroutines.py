@@ -1,0 +1,101 @@
+"""Await the results of handlers and hooks on the worker's event loop, while a handler thread waits.
+
+Because the thread waits, a coroutine occupies a worker slot like any other task, and leases, prefetch and shutdown
+apply to it in the same way. Unlike a function in a thread, it can be stopped: a timeout or a cancel request raises
+``CancelledError`` at its next ``await``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextvars import Context
+from threading import Lock
+from typing import Any
+
+from taskmq._utils.clock import monotonic
+from taskmq.worker.core.attempt import Execution, Pause
+from taskmq.worker.core.failure import interruption_error, timed_out
+
+AwaitResult = tuple[Any, BaseException | None]
+"""A coroutine's return value, and its exception or None."""
+
+
+class CoroutineRun:
+    """One suspension of an attempt, awaited on the loop on behalf of a waiting thread."""
+
+    __slots__ = ("_cancelled", "_ended", "_loop", "_pause", "_result", "_task")
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, pause: Pause) -> None:
+        self._loop = loop
+        self._pause = pause
+        self._task: asyncio.Task[AwaitResult] | None = None
+        self._cancelled = False
+        self._ended = Lock()
+        self._ended.acquire()
+
+    def result(self, context: Context) -> AwaitResult:
+        """Run the awaitable to completion in ``context``, which no other thread may have entered."""
+        attempt = self._pause.attempt if self._pause.handler else None
+        if attempt is not None:
+            attempt.coroutine = self
+        self._loop.call_soon_threadsafe(self._begin, context)
+        self._ended.acquire()
+        if attempt is not None:
+            attempt.coroutine = None
+        return self._result
+
+    def cancel(self) -> None:
+        """Cancel the awaitable from any thread. If it has not started, it never starts."""
+        self._cancelled = True
+        if self._task is not None and not self._loop.is_closed():
+            self._loop.call_soon_threadsafe(self._task.cancel)
+
+    # ── on the loop ──
+
+    def _begin(self, context: Context) -> None:
+        self._task = self._loop.create_task(self.answer(), context=context)
+        self._task.add_done_callback(self._end)
+
+    def _end(self, task: asyncio.Task[AwaitResult]) -> None:
+        """Release the waiting thread. This must be a done callback, because until then the loop is in the context."""
+        self._result = (None, interruption_error()) if task.cancelled() else task.result()
+        self._ended.release()
+
+    async def answer(self) -> AwaitResult:
+        """Await the pause and return its result and exception. Run this as a task, in the attempt's context."""
+        # Return exceptions as values: a SystemExit that escapes an asyncio task would stop the loop and all its tasks.
+        pause = self._pause
+        try:
+            if not pause.handler:
+                return await pause.begin(), None
+            assert pause.attempt is not None
+            pause.attempt.context._handler_task = asyncio.current_task()
+            if self._cancelled or pause.attempt.must_not_begin:
+                self._cancelled = True
+                pause.drop()
+                raise asyncio.CancelledError
+            result = await _within(pause.attempt, pause)
+            task = asyncio.current_task()
+            if self._cancelled and task is not None and task.cancelling():  # the handler caught our CancelledError
+                pause.attempt.context._cancel_seen = True
+            return result, None
+        except asyncio.CancelledError as error:  # from cancel(), or from something that the handler awaited
+            return None, interruption_error().with_traceback(error.__traceback__) if self._cancelled else error
+        except BaseException as error:
+            return None, error
+
+
+async def _within(attempt: Execution, pause: Pause) -> Any:
+    """Await the handler within its timeout."""
+    bound = attempt.timeout
+    scope = asyncio.timeout(None if bound is None else attempt.ends_at - monotonic())
+    try:
+        async with scope:
+            result = await pause.begin()
+    except TimeoutError as error:
+        if bound is not None and scope.expired():
+            raise timed_out(bound) from error
+        raise
+    if bound is not None and scope.expired() and not attempt.context._keeps_result:
+        raise timed_out(bound, "the handler stopped early")
+    return result

@@ -1,0 +1,258 @@
+"""Run tasks in the caller instead of a worker, for ``task.apply()`` and ``App(eager=True)``.
+
+The tasks are kept in a memory store, so attempts, keys, ordered partitions and workflows follow the usual rules. Each
+change to the store and the claim after it happen under one lock. A caller therefore runs exactly the tasks that its own
+change has made ready, and concurrent callers do not run each other's tasks.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar, cast
+
+from msgspec.structs import replace
+
+from taskmq import outcome
+from taskmq._handlers.context import IN_CALLER
+from taskmq._handlers.control_flow import Dead, Defer, RetryLater
+from taskmq._utils.clock import SECOND
+from taskmq._utils.durations import TEN_YEARS
+from taskmq._utils.fork_safety import renew_in_forks
+from taskmq._workflows.runtime import ROOT
+from taskmq.errors import ConfigError, TaskFailed
+from taskmq.handle import Handle, typed_by
+from taskmq.message import Delivery, Message
+from taskmq.outcome import Outcome
+from taskmq.state import Progress
+from taskmq.task import AsyncCaller
+from taskmq.transport.base import Extend, Maintain, Publish, Receipt, Renewal, Reserve, Settle, Settlement, Start
+from taskmq.transport.checkpoints import Sent
+from taskmq.transport.memory.transport import MemoryTransport
+from taskmq.worker.core.attempt import Execution
+from taskmq.worker.execution.blocking_guard import BlockingGuard
+from taskmq.worker.execution.executor import Executor, RunnableApp
+from taskmq.worker.execution.loop import LoopThread
+
+if TYPE_CHECKING:
+    from asyncio import AbstractEventLoop
+
+T = TypeVar("T")
+
+POLL_INTERVAL = 0.05
+"""Seconds between claims while a caller waits for a task that has deferred itself."""
+_LEASE = round(TEN_YEARS * SECOND)
+_CLAIM_SIZE = 100
+
+MAX_DEPTH = 16
+"""The number of tasks that may run inside each other. A deeper one runs when the task that enqueued it has ended."""
+MAX_CHAIN = 10_000
+"""The number of such tasks in a row after which the chain counts as endless."""
+
+_depth: ContextVar[int] = ContextVar("taskmq.eager.depth", default=0)
+_idle_loops: list[LoopThread] = []
+"""Event loops for coroutine handlers. They are reused, because clients that a handler keeps are bound to a loop."""
+renew_in_forks(LoopThread, lambda _: _idle_loops.clear())
+
+
+class EndlessChain(ConfigError):
+    """Tasks keep enqueueing each other. The error ends every enclosing task, and reaches the first caller."""
+
+
+class EagerStore(MemoryTransport):
+    """A memory store that runs each task before the call that made it ready returns.
+
+    Delays, sleeps, limits and the backoff of retries are ignored. The loop of ``caller`` runs coroutine handlers
+    instead of a separate loop.
+    """
+
+    assumes_commit = skips_sleep = True
+    has_senders = True
+    """Whether other code can reach the tasks to send them messages."""
+
+    def __init__(self, app: RunnableApp, caller: AsyncCaller | None = None) -> None:
+        super().__init__()
+        self._app = cast(RunnableApp, _WithStore(app, self))
+        self._caller = caller
+        self._claiming = threading.RLock()
+        self._changing = False
+        self._postponed = 0
+        self.on_error: Callable[[str, BaseException], object] = lambda task_id, error: None
+        """Receives each exception that a handler raises."""
+
+    def publish(self, params: Publish) -> list[Receipt]:
+        """Store the tasks and run them. Raise ConfigError if the app has no handler for one."""
+        return self._run_after(partial(super().publish, replace(params, messages=self._immediate(params.messages))))
+
+    def publish_within(self, params: Publish, connection: Any) -> list[Receipt]:
+        """Run the tasks now, because this store cannot know whether the caller's transaction commits."""
+        return self.publish(params)
+
+    def start_steps(self, params: Start, connection: Any = None) -> list[Receipt]:
+        """Store steps, and run those that are ready."""
+        return self._run_after(partial(super().start_steps, replace(params, messages=self._immediate(params.messages))))
+
+    def open_steps(self, *args: Any, **kwargs: Any) -> Any:
+        """Release the steps of a workflow that was stored in pieces, and run them."""
+        return self._run_after(partial(super().open_steps, *args, **kwargs))
+
+    def replay(self, task_ids: Sequence[str], queue: str | None = None) -> list[bool]:
+        """Run failed tasks again."""
+        return self._run_after(partial(super().replay, task_ids, queue))
+
+    def end_delays(self, task_ids: Sequence[str]) -> list[bool]:
+        """Run delayed tasks now."""
+        return self._run_after(partial(super().end_delays, task_ids))
+
+    def send_message(self, task_id: str, key: str, data: str) -> Sent:
+        """Store a message, and run its task if that was waiting for it."""
+        return self._run_after(partial(super().send_message, task_id, key, data))
+
+    def watch(self, task_id: str, timeout: float) -> bool:
+        """Run the tasks that have become due, then wait briefly for this one to finish."""
+        self._run_after(lambda: None, is_awaited=True)
+        return super().watch(task_id, min(timeout, POLL_INTERVAL))
+
+    def _immediate(self, messages: Sequence[Message]) -> list[Message]:
+        for message in messages:
+            if message.handler != ROOT and message.handler not in self._app.handlers:
+                raise ConfigError(
+                    f"task {message.handler} cannot run without a worker, because this app has no such handler: "
+                    "import the module that defines it"
+                )
+        return [
+            message if message.handler == ROOT else replace(message, run_after=None, limit=None) for message in messages
+        ]
+
+    def _run_after(self, change: Callable[[], T], *, is_awaited: bool = False) -> T:
+        """Make a change, then run the tasks that it has made ready, and those that follow from them."""
+        with self._claiming:
+            if self._changing:  # one operation of the memory store is calling another
+                return change()
+            self._changing = True
+            try:
+                result = change()
+            finally:
+                self._changing = False
+            if _depth.get() >= MAX_DEPTH and not is_awaited:
+                self._postponed += 1
+                return result
+            self.maintain(Maintain())
+            ready = deque(self._claim_all())
+        interrupt: BaseException | None = None
+        postponed_before = self._postponed
+        while ready:
+            delivery = ready.popleft()
+            if self._postponed - postponed_before >= MAX_CHAIN:
+                interrupt = EndlessChain(
+                    f"{MAX_CHAIN:,} tasks have enqueued each other in a row, the last being {delivery.handler}. An "
+                    "eager app ignores delays, so a task that repeats itself needs a worker or a schedule"
+                )
+            if interrupt is None:
+                ended, interrupt = self._attempt(delivery)
+            if interrupt is not None:
+                ended = outcome.Dead("interrupted", type(interrupt).__name__)
+            elif isinstance(ended, outcome.Retry):
+                ended = replace(ended, delay=0)
+            with self._claiming:
+                self.settle(Settle(items=[Settlement(delivery, ended, started_ago=0)]))
+                ready += self._claim_all()
+        if interrupt is not None:
+            raise interrupt
+        return result
+
+    def _claim_all(self) -> Iterator[Delivery]:
+        while queues := self.queue_names():
+            reserved = self.reserve(
+                Reserve(queues=queues, limit=_CLAIM_SIZE, worker=IN_CALLER, lease=_LEASE, runs=False)
+            )
+            yield from reserved.deliveries
+            if not (reserved.deliveries or reserved.more):
+                return
+
+    def _attempt(self, delivery: Delivery) -> tuple[Outcome, BaseException | None]:
+        """Run one attempt. Return its outcome, and the exception that must reach the caller, if any."""
+        self.extend(Extend(items=[Renewal(delivery, started=True)]))
+        with self._event_loop() as loop:
+            executor = _Executor(self._app, loop, self._report)
+            if self._caller is not None:
+                self._caller.on_cancel = partial(executor.cancel, delivery)
+                if self._caller.is_cancelled:
+                    return outcome.Dead("interrupted", "the caller of aapply() was cancelled"), None
+            token = _depth.set(_depth.get() + 1)
+            try:
+                ended = executor.run(delivery)
+            finally:
+                _depth.reset(token)
+        if executor.error is not None:
+            self.on_error(delivery.id, executor.error)
+        return ended, executor.error if isinstance(executor.error, KeyboardInterrupt | EndlessChain) else None
+
+    def _report(self, delivery: Delivery, progress: Progress) -> None:
+        self.extend(Extend(items=[Renewal(delivery, started=True, progress=progress)]))
+
+    @contextmanager
+    def _event_loop(self) -> Iterator[Callable[[], AbstractEventLoop]]:
+        """Lend a loop to one attempt. A coroutine that enqueues a task blocks its loop, so that task needs another."""
+        if (caller := self._caller) is not None:
+            yield lambda: caller.loop
+            return
+        try:
+            loop = _idle_loops.pop()
+        except IndexError:
+            loop = LoopThread()
+        try:
+            yield loop
+        finally:
+            _idle_loops.append(loop)
+
+
+class _WithStore:
+    """A view of an app that has another store."""
+
+    def __init__(self, app: RunnableApp, store: EagerStore) -> None:
+        self._app = app
+        self.store = store
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._app, name)
+
+
+class _Executor(Executor):
+    """An executor for one attempt. It keeps the handler's exception, and has no other worker to leave a task to."""
+
+    def __init__(
+        self, app: RunnableApp, loop: Callable[[], AbstractEventLoop], report: Callable[[Delivery, Progress], None]
+    ) -> None:
+        super().__init__(app, loop, None, report, BlockingGuard(IN_CALLER, (), loop))
+        self.runtime.store = lambda: app.store  # even if the real app follows a framework's transactions
+        self.runtime.transaction = lambda: None
+        if not cast(EagerStore, app.store).has_senders:  # the children of an applied task run in its temporary store
+            self.runtime.spawner.enqueue = lambda message: app.store.publish(Publish(messages=[message]))[0].id
+        self._misfit_wait = 0
+        self.error: BaseException | None = None
+
+    def _error_outcome(self, attempt: Execution, error: BaseException) -> Outcome:
+        self.error = error
+        return super()._error_outcome(attempt, error)
+
+
+def apply(app: RunnableApp, message: Message, caller: AsyncCaller | None = None) -> Any:
+    """Run a task to its end in a temporary store. Return its result, or raise the exception of its last attempt."""
+    errors: dict[str, BaseException] = {}
+    store = EagerStore(app, caller)
+    store.on_error, store.has_senders = errors.__setitem__, False
+    try:
+        store.publish(Publish(messages=[replace(message, retention=None)]))
+        return Handle(store, message.id, message.queue, False, typed_by(app.handlers)).result()
+    except TaskFailed as failure:
+        error = errors.get(message.id)
+        if error is None or isinstance(error, (Dead, Defer, RetryLater)):
+            raise failure from error
+    finally:
+        store.close()
+    raise error

@@ -1,0 +1,55 @@
+"""Build the outcome of an attempt that is to be retried, possibly with new arguments."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec.structs import replace
+
+from taskmq._handlers.control_flow import RetryLater
+from taskmq._utils import envelope as codec
+from taskmq.errors import InvalidArgument
+from taskmq.message import Delivery
+from taskmq.outcome import Dead, Outcome, Rerun, Retry
+from taskmq.policy.retry import MAX_ATTEMPTS
+from taskmq.worker.core.attempt import Execution
+from taskmq.worker.core.failure import describe, trace
+
+
+def retry_or_dead(delivery: Delivery, delay: int, error: str, traceback: str, *, partition: bool = False) -> Outcome:
+    """Return a retry, or a dead letter if no attempts are left."""
+    if delivery.attempt >= delivery.max_attempts:
+        return Dead("max_attempts", error, traceback)
+    return Retry(delay, error, traceback, partition=partition)
+
+
+def retry_later(attempt: Execution, signal: RetryLater, max_payload: int) -> Outcome:
+    """Return the outcome of a handler that raised ``RetryLater``."""
+    delivery, cause = attempt.delivery, signal.__cause__ or signal
+    error, traceback = describe(cause), trace(cause)
+    extra = int(signal.extra_attempt and delivery.max_attempts < MAX_ATTEMPTS)
+    unchanged = signal.call is None and signal.attachment is None and not extra
+    if unchanged or delivery.attempt >= delivery.max_attempts + extra:
+        return retry_or_dead(delivery, signal.delay, error, traceback, partition=signal.partition)
+    try:
+        body = _new_body(attempt, signal, extra, max_payload)
+    except InvalidArgument as invalid:
+        return Dead("arguments", f"RetryLater: {invalid}", trace(signal))
+    return Rerun(signal.delay, error, traceback, signal.partition, body, delivery.max_attempts + extra)
+
+
+def _new_body(attempt: Execution, signal: RetryLater, extra: int, max_payload: int) -> bytes:
+    old = attempt.envelope
+    changes: dict[str, Any] = {"extra_attempts": old.extra_attempts + extra, "misfit": None}
+    if signal.call is not None:
+        args, kwargs = attempt.task.signature.encode(*signal.call)
+        changes.update(args=args, kwargs=kwargs, places=[], optional=())
+    if signal.attachment is not None:
+        changes["attachment"] = signal.attachment
+    body = codec.encode(replace(old, **changes))
+    if len(body) > max_payload and (signal.call is not None or signal.attachment is not None):
+        raise InvalidArgument(
+            f"the new arguments are {len(body):,} bytes; {max_payload:,} are allowed (max_payload): store the data "
+            "elsewhere and pass a reference to it"
+        )
+    return body

@@ -1,0 +1,264 @@
+"""The worker's part of workflows: fill in step results, store the steps that handlers return, and finish roots.
+
+All of this calls the store, so it runs in a thread and not on the worker's event loop.
+
+A root and a task whose handler returned steps finish in the same way. The store makes them due when no step of their
+workflow can run any more, and this module checks whether all steps of their value have succeeded.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any, Literal, NamedTuple, Protocol, TypeVar
+
+import msgspec
+
+from taskmq._diagnostics.blockers import (
+    Blocker,
+    WorkflowView,
+    awaits_turn,
+    describe_deadlock,
+    find_deadlock,
+    ready_near,
+)
+from taskmq._utils import envelope as codec
+from taskmq._utils.clock import SECOND, monotonic
+from taskmq._utils.envelope import Envelope, Returned
+from taskmq._utils.ids import new_workflow, step_id, workflow_of
+from taskmq._utils.text import counted
+from taskmq._workflows.builder import Plan, reject_old_workers
+from taskmq._workflows.runtime import (
+    DEADLOCK,
+    PAGE,
+    ROOT,
+    START,
+    STEPS,
+    cancel_waiting,
+    culprit,
+    fill,
+    withdraw,
+    workflows_in,
+)
+from taskmq.errors import InvalidArgument, QueueFull, TaskNotFound, TransportError
+from taskmq.message import Delivery
+from taskmq.outcome import Ack, Await, Dead, Defer
+from taskmq.policy.workflow import recheck_delay
+from taskmq.state import UNKNOWN, TaskState
+from taskmq.transport.base import Store, Unblocking
+from taskmq.worker.core.backoff import Outage
+
+T = TypeVar("T")
+log = logging.getLogger("taskmq.worker")
+
+MAX_ARGUMENTS = 64 * 1024 * 1024
+"""The size limit of a step's arguments, in bytes, after the results have been filled in."""
+MIN_RETRY_DELAY, MAX_RETRY_DELAY = 0.05, 2.0
+"""The minimum and maximum seconds between attempts to store the steps that a handler returned."""
+MAX_GUARDS = 8
+"""Deadlines of enclosing tasks that a step checks: the outermost and the innermost. Maintenance enforces the rest."""
+
+
+class Arguments(NamedTuple):
+    """A handler's arguments, as JSON."""
+
+    args: msgspec.Raw
+    kwargs: msgspec.Raw
+
+
+def root() -> None:
+    """The handler of a workflow root. It runs no user code."""
+
+
+class HasStore(Protocol):
+    """The part of App that workflows use."""
+
+    @property
+    def store(self) -> Store: ...
+
+
+def in_thread(work: Callable[..., T], app: HasStore, *args: Any) -> Coroutine[Any, Any, T]:
+    """Return a coroutine that calls ``work`` with the app's store in a thread."""
+    import asyncio  # imported lazily: it takes 35 ms
+
+    return asyncio.to_thread(lambda: work(app.store, *args))
+
+
+def resolve_step(store: Store, delivery: Delivery, envelope: Envelope) -> Arguments | Ack | Await | Dead | Defer:
+    """Return the arguments of a step, or the outcome of a task whose handler is not to be called."""
+    if envelope.guards and _has_expired(store, envelope.guards):
+        store.cancel([delivery.id])
+        if isinstance(store, Unblocking):
+            store.check_workflow_in(workflow_of(delivery.id), 0)
+        return Defer(0)  # with the cancel request, the store ends it as CANCELLED
+    if envelope.returned is not None:
+        return conclude(store, delivery, envelope, envelope.returned)
+    return arguments(store, delivery, envelope)
+
+
+def _has_expired(store: Store, task_ids: Sequence[str]) -> bool:
+    """Return whether one of a step's enclosing tasks has expired, was cancelled or is gone."""
+    return any(task is None or task.state in (TaskState.EXPIRED, TaskState.CANCELLED) for task in store.get(task_ids))
+
+
+def arguments(store: Store, delivery: Delivery, envelope: Envelope) -> Arguments:
+    """Return a step's arguments with other steps' results filled in. Raise InvalidArgument if that is impossible."""
+    if not envelope.places:
+        return Arguments(envelope.args, envelope.kwargs)
+    placeholders, workflow, optional = envelope.places, workflow_of(delivery.id), set(envelope.optional)
+    wire = []
+    for kind, values in ((int, envelope.args), (str, envelope.kwargs)):
+        positions = [at for at, placeholder in enumerate(placeholders) if isinstance(placeholder.path[0], kind)]
+        own_optional = [position for position, at in enumerate(positions) if at in optional]
+        try:
+            value = fill(
+                msgspec.json.decode(values), [placeholders[at] for at in positions], store, workflow, own_optional
+            )
+            wire.append(msgspec.Raw(msgspec.json.encode(value)))
+        except TaskNotFound as error:
+            raise InvalidArgument(str(error)) from error
+        except RecursionError as error:
+            raise InvalidArgument("the results that it takes are nested too deeply: return flat lists") from error
+    size = len(wire[0]) + len(wire[1])
+    if size > MAX_ARGUMENTS:
+        raise InvalidArgument(f"the results that it takes are {size:,} bytes; {MAX_ARGUMENTS:,} are allowed")
+    return Arguments(*wire)
+
+
+async def keep_publishing(app: HasStore, delivery: Delivery, envelope: Envelope, value: Any) -> Await:
+    """Retry ``publish`` for up to one lease while the store fails, to avoid running the handler again."""
+    import asyncio
+
+    workflow, until = new_workflow(), monotonic() + delivery.lease / SECOND
+    outage = Outage(f"storing the steps of task {delivery.id}", MIN_RETRY_DELAY, MAX_RETRY_DELAY)
+    while True:
+        try:
+            return await in_thread(publish, app, delivery, envelope, value, workflow)
+        except TransportError as error:
+            remaining_seconds = until - monotonic()
+            if remaining_seconds <= 0 or not error.retryable:
+                raise
+            await asyncio.sleep(outage.failed(error, at_most=remaining_seconds))
+
+
+def publish(store: Store, delivery: Delivery, envelope: Envelope, value: Any, workflow: str) -> Await:
+    """Store the steps that a handler returned as ``workflow``, and return the outcome of its task.
+
+    This raises the same errors as ``app.start``, and is safe to repeat.
+    """
+    workflows_in(store)
+    plan = Plan(value)
+    _reject_own_partition(plan, delivery)
+    reject_old_workers(store)
+    guards = envelope.guards if delivery.deadline_at is None else (*envelope.guards, delivery.id)
+    try:
+        for piece in plan.pieces(workflow, delivery.id, gated=True, guards=guards[:1] + guards[1:][1 - MAX_GUARDS :]):
+            workflows_in(store).start_steps(piece)
+    except QueueFull:
+        withdraw(store, workflow, with_root=False)
+        raise
+    if delivery.ordered and isinstance(store, Unblocking):  # its partition waits with it, which can deadlock
+        store.check_workflow_in(workflow, recheck_delay(workflow, store.now(), len(plan.calls)))
+    return _await(delivery, envelope, plan.returned(workflow, _replays(store, delivery)))
+
+
+def _reject_own_partition(plan: Plan, delivery: Delivery) -> None:
+    for call in plan.calls:
+        partition = call.fields.message.get("partition")
+        same = partition is not None and partition.code == delivery.partition
+        if same and delivery.ordered and call.fields.message["queue"] == delivery.queue:
+            raise InvalidArgument(
+                f"partition {delivery.partition} waits for {delivery.handler}, which would wait for this step of "
+                f"{call.name}"
+            )
+
+
+def _await(delivery: Delivery, envelope: Envelope, returned: Returned) -> Await:
+    body = codec.encode(msgspec.structs.replace(envelope, returned=returned))
+    return Await(UNKNOWN, workflow=returned.workflow, body=body)
+
+
+def _replays(store: Store, delivery: Delivery) -> int:
+    task = store.get([delivery.id])[0]
+    return 0 if task is None else task.replays
+
+
+def conclude(store: Store, delivery: Delivery, envelope: Envelope, returned: Returned) -> Ack | Await | Dead:
+    """Return the outcome of a task that has waited for steps.
+
+    The task waits again if it was replayed and steps have failed, if steps behind blocked ones may run now, or if steps
+    are still active. Otherwise it succeeds if all required steps of its value have succeeded.
+    """
+    workflow = returned.workflow
+    ready = [] if returned.unblocked is None else ready_near(store, workflow, *returned.unblocked)
+    if ready and _replays(store, delivery) == returned.replays:
+        return _unblock(store, delivery, envelope, returned, ready)
+    view = WorkflowView(store, workflow, workflows_in(store).stages(workflow))
+    early = _woken_early(store, delivery, view) if view.live_count else None
+    ready = view.review(everything=view.live_count > 0).ready if early is None and isinstance(store, Unblocking) else []
+    failure = None if early or ready else _failure(view, returned)
+    if (early or ready or failure) and (replays := _replays(store, delivery)) > returned.replays:
+        _replay_failed(store, workflow)
+        return _await(delivery, envelope, msgspec.structs.replace(returned, replays=replays))
+    if isinstance(early, Dead):
+        log.error("task %s (%s) failed permanently (%s): %s", delivery.id, delivery.handler, early.reason, early.error)
+        return early
+    if ready:
+        return _unblock(store, delivery, envelope, returned, ready)
+    if early:
+        return _await(delivery, envelope, returned)
+    if failure is None:
+        cancel_waiting(store, workflow, view.stages)
+        return Ack()
+    if blocked := sum(stage.size for stage in view.stages[1:] if stage.waits):
+        log.warning(
+            "workflow %s has failed, and %s: %s; see taskmq workflow show %s",
+            *(delivery.id, counted(blocked, "step stays WAITING", "steps stay WAITING"), failure, delivery.id),
+        )
+    return Dead(STEPS, failure)
+
+
+def _unblock(store: Store, delivery: Delivery, envelope: Envelope, returned: Returned, ready: Sequence[int]) -> Await:
+    """Start the stages behind blocked or skipped steps, and wait for them."""
+    assert isinstance(store, Unblocking)
+    store.unblock_stages(returned.workflow, ready)
+    return _await(delivery, envelope, msgspec.structs.replace(returned, unblocked=(ready[0], ready[-1])))
+
+
+def _woken_early(store: Store, delivery: Delivery, view: WorkflowView) -> Dead | Literal["wait"] | None:
+    """Decide about a task whose workflow still counts live steps. None means that the count is wrong."""
+    if next(view.active_steps(), None) is not None:
+        task = store.get([delivery.id])[0] if delivery.ordered else None
+        cycle = [] if task is None else find_deadlock(store, task)
+        if not cycle:
+            return "wait"
+        return Dead(DEADLOCK, f"{describe_deadlock(cycle)}. Its steps still run: retry it to collect their results")
+    if view.is_started():
+        return None
+    if delivery.handler == ROOT:
+        return Dead(START, "app.start was interrupted before it had stored all steps: start the workflow again")
+    first_steps = view.read(range(1, view.stages[0].size + 1))  # waiting again releases those that still exist
+    return "wait" if any(task is not None and awaits_turn(task) for _, task in first_steps) else None
+
+
+def _failure(view: WorkflowView, returned: Returned) -> str | None:
+    """Describe the step that caused the failure, if a required step of the value has not succeeded."""
+    for number, task in view.read(returned.required()):
+        if task is not None and task.state is TaskState.SUCCEEDED:
+            continue
+        cause = Blocker(number, task) if task is None or not view.stages else culprit(view, task)
+        if cause.task is None:
+            return f"the record of step {cause.number} is gone"
+        if cause.task.state is TaskState.SUCCEEDED:
+            return f"step {number} of its value was skipped, because {cause.task.handler} succeeded: use optional()"
+        if cause.task.reason == STEPS and cause.task.returned is not None and cause.task.error:
+            return cause.task.error  # the same at every depth of returned steps
+        detail = ": ".join(text for text in (cause.task.reason, cause.task.error) if text)
+        return f"{cause.task.handler} ended {cause.task.state}" + (f": {detail}" if detail else "")
+    return None
+
+
+def _replay_failed(store: Store, workflow: str) -> None:
+    last = max((stage.last for stage in workflows_in(store).stages(workflow)), default=0)
+    for start in range(1, last + 1, PAGE):
+        store.replay([step_id(workflow, number) for number in range(start, min(start + PAGE, last + 1))])

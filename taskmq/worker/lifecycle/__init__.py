@@ -1,0 +1,1 @@
+"""Set up and end a worker's process."""

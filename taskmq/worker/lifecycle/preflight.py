@@ -1,0 +1,93 @@
+"""Before a worker claims tasks: apply its queue settings, and warn about configurations that cannot work."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import replace
+from typing import Any
+
+from taskmq._utils.validation import covers
+from taskmq.errors import ConfigError, TransportError
+from taskmq.queue import QueueConfig
+from taskmq.task import Task
+from taskmq.transport.base import Store
+from taskmq.transport.queue_config import set_queues
+from taskmq.transport.reordering import ORDER_KEPT, ORDER_SETTINGS
+from taskmq.worker.core.options import Options, unenforced_timeouts
+from taskmq.worker.execution import soft_timeout
+
+log = logging.getLogger("taskmq.worker")
+
+
+def configure_queues(
+    store: Store, names: Collection[str], configured: Mapping[str, QueueConfig], options: Options, *, force: bool
+) -> dict[str, QueueConfig]:
+    """Apply the app's settings and the worker's weights to these queues, and return the resulting settings.
+
+    Settings that an operator has changed are only logged, so that they survive a deployment, unless ``force`` is set.
+    """
+    queues = {name: config for name, config in configured.items() if name in names}
+    try:
+        for name in names:
+            weight = options.weight(name)
+            if weight is not None:
+                queues[name] = replace(queues.get(name) or _config_in(store, name), weight=weight)
+        differences = set_queues(store, queues, force=force)
+    except TransportError as error:
+        log.warning("cannot compare the queues' settings with the app's, because the store fails (%s)", error)
+        return queues
+    for queue, setting, stored, declared, is_unchanged in differences:
+        if is_unchanged and setting in ORDER_SETTINGS:
+            log.warning("queue %s: %s stays %r, the app has %r: %s", queue, setting, stored, declared, ORDER_KEPT)
+        elif is_unchanged:
+            text = "queue %s: %s is %r in the store, set by an operator, and %r in the app; --apply-config sets it"
+            log.warning(text, queue, setting, stored, declared)
+        else:
+            log.info("queue %s: %s was %r and is %r now, as in the app", queue, setting, stored, declared)
+    return queues
+
+
+def _config_in(store: Store, queue: str) -> QueueConfig:
+    """Return the queue's stored settings, so that setting a weight leaves the others unchanged."""
+    stats = store.stats([queue])
+    return stats[0].config if stats else QueueConfig()
+
+
+def reject_soft_timeouts(registered: Iterable[Task[..., Any]], options: Options) -> None:
+    """Raise ConfigError if the pool cannot enforce the soft timeout of a handler whose queue the worker serves."""
+    problem = soft_timeout.problem_with(options.pool)
+    names = {
+        task.name
+        for task in registered
+        if "soft_timeout" in task.attempt_limits and not task.can_be_cancelled and covers(options.queues, task.queue)
+    }
+    if problem and names:
+        raise ConfigError(f"soft_timeout is set for {', '.join(sorted(names))}, but {problem}")
+
+
+def warn_about_mismatches(store: Store, safe_url: str, registered: Iterable[Task[..., Any]], options: Options) -> None:
+    """Warn about queues, handlers, the pool and the store that do not work together."""
+    pool = options.pool
+    tasks = dict.fromkeys(registered)
+    queues = sorted({task.queue for task in tasks})
+    if queues and not any(covers(options.queues, queue) for queue in queues):
+        text = "no handler has a queue that this worker serves (%s); they use %s. Tasks arrive only by using(queue=…)"
+        log.warning(text, ",".join(options.queues), ",".join(queues))
+    for task in tasks:
+        if task.pool is not None and task.pool != pool:
+            log.warning("handler %s asks for pool %s; this worker runs %s", task.name, task.pool, pool)
+    handlers = [(task.name, task.timeout is not None, task.can_be_cancelled) for task in tasks]
+    unenforced = unenforced_timeouts(handlers, pool)
+    if unenforced:
+        log.warning(
+            "pool %s cannot stop a function that exceeds its timeout, and only sets current().cancelled: %s. Use "
+            "pool processes, or an async def, which any pool can stop",
+            pool,
+            ", ".join(unenforced),
+        )
+    if pool == "processes" and not store.capabilities.shared:
+        log.warning(
+            "the store %s exists only in this process: tasks that a handler enqueues in a child process are lost",
+            safe_url,
+        )

@@ -1,0 +1,87 @@
+"""Set up a worker's process before it starts threads or opens its store, and tell the app's extensions how it goes."""
+
+from __future__ import annotations
+
+import gc
+import logging
+import threading
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from taskmq._utils.containers import fork_init, is_process_one
+from taskmq._utils.validation import check_queues
+from taskmq.worker.core.options import Options
+from taskmq.worker.lifecycle.interpreter import print_by_line
+from taskmq.worker.lifecycle.logs import keep_loggers_enabled
+
+if TYPE_CHECKING:
+    from taskmq._handlers.extension import Extension
+
+log = logging.getLogger("taskmq.worker")
+
+POLL_INTERVAL = 0.005
+
+
+def take_over_process() -> None:
+    """Prepare a process that is only a worker."""
+    fork_init()
+    if is_process_one():
+        log.warning("the worker is process 1 and cannot reap orphans, as it already has threads: use docker run --init")
+    print_by_line()
+    keep_loggers_enabled()
+
+
+def can_fork(*, owns_process: bool) -> bool:
+    """Return whether ``preload`` can fork this process, and log the threads that children will lack."""
+    names = ", ".join(
+        sorted(thread.name for thread in threading.enumerate() if thread is not threading.current_thread())
+    )
+    if names and not owns_process:
+        log.info("preload is not used, because this program has other threads (%s): each child imports the app", names)
+        return False
+    if names:
+        log.info("forked children do not have the threads that were started on import (%s)", names)
+    if owns_process:
+        gc.freeze()  # a garbage collection in the worker would otherwise copy the pages that it shares
+    return True
+
+
+class Extensions:
+    """The extensions of a worker's app. Each event reaches them once."""
+
+    def __init__(self, extensions: Sequence[Extension]) -> None:
+        self._extensions = extensions
+        self._is_ready = False
+        self._announcing = threading.RLock()
+
+    def prepare_process(self, options: Options, *, owns_process: bool) -> Options:
+        """Let each extension set up the process, and return the options with the queues that they have chosen."""
+        queues: Sequence[str] = options.queues
+        for extension in self._extensions:
+            queues = extension.prepare_process(
+                options.name, options.pool, options.concurrency, queues, owns_process=owns_process
+            )
+        return replace(options, queues=tuple(map(check_queues, queues)))
+
+    def before_fork(self) -> None:
+        """Announce that a child is about to be forked."""
+        for extension in self._extensions:
+            extension.before_fork()
+
+    def announce_ready(self, has_all_slots: Callable[[], bool], is_stopping: Callable[[], bool]) -> None:
+        """Wait until the pool has started its children, and announce that."""
+        while self._extensions and not has_all_slots() and not is_stopping():
+            time.sleep(POLL_INTERVAL)
+        if not is_stopping():
+            for extension in self._extensions:
+                extension.on_ready()
+        self._is_ready = True
+
+    def announce_shutdown(self, signal_name: str) -> None:
+        """Announce the shutdown, unless that has been done. Return only when the extensions have reacted."""
+        with self._announcing:
+            was_ready, self._is_ready = self._is_ready, False
+            for extension in self._extensions if was_ready else ():
+                extension.on_shutdown_request(signal_name)

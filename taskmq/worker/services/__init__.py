@@ -1,0 +1,1 @@
+"""A worker's background duties: its record, maintenance, schedules and probes."""

@@ -1,0 +1,47 @@
+"""Add a worker's attempt counts to the store's handler statistics, for the dashboard's Handlers page."""
+
+from __future__ import annotations
+
+from taskmq._diagnostics import handler_stats
+from taskmq._diagnostics.handler_stats import DAY, HOUR, Attempts, Period
+from taskmq._utils.clock import monotonic
+from taskmq.transport.base import Store
+from taskmq.worker.core.counters import Meter
+
+INTERVAL = 15.0
+"""Seconds between reports. A worker that has finished no attempt since the last one writes nothing."""
+LOCK = "handler-stats"
+LEASE = 10_000_000
+
+
+class HandlerStatsReporter:
+    """Reports the increase of a meter's counts. If another worker holds the lock, the next call reports it."""
+
+    def __init__(self, store: Store, owner: str, meter: Meter) -> None:
+        self._store = store
+        self._owner = owner
+        self._meter = meter
+        self._reported: dict[Period, dict[str, Attempts]] = {HOUR: {}, DAY: {}}
+        self._reported_at = monotonic()
+
+    def report_if_due(self) -> None:
+        """Report, unless the last report was recent."""
+        if monotonic() - self._reported_at >= INTERVAL and self.report():
+            self._reported_at = monotonic()
+
+    def report(self) -> bool:
+        """Report now. Return False if another worker is reporting."""
+        current = self._meter.attempts()
+        if current == self._reported[DAY] or not handler_stats.is_supported(self._store):
+            return True
+        if not self._store.lock(LOCK, self._owner, LEASE):
+            return False
+        now = self._store.now()
+        for period, reported in self._reported.items():
+            new = {name: attempts - reported.get(name, Attempts()) for name, attempts in current.items()}
+            handler_stats.add(
+                self._store, period, {name: attempts for name, attempts in new.items() if attempts.total}, now
+            )
+            self._reported[period] = current
+        self._store.unlock(LOCK, self._owner)
+        return True
