@@ -1,6 +1,6 @@
 """Count the instructions that metrics cost a worker for each task that does nothing.
 
-A worker always counts how its attempts end (``taskmq/worker/core/counters.py``); ``--metrics`` only reads these counts when
+A worker always counts how its attempts end (``worker/core/counters.py``); ``--metrics`` only reads these counts when
 Prometheus asks. So this compares the worker of ``bench.instructions`` with one of a copy of taskmq that does not count.
 The ratio in the row ``work client`` is the worker's. The other rows are the rest of a task; their ratios are noise.
 
