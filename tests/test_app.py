@@ -43,7 +43,6 @@ def publish(app: App, count: int, **options: Any) -> list[str]:
 
 
 def test_public_names_are_those_that_type_checkers_see() -> None:
-    """Each is loaded from where the package's own imports, which never run, say that it is."""
     tree = ast.parse(Path(taskmq.__file__).read_text())
     imports = [node for node in ast.walk(tree) if isinstance(node, ast.ImportFrom) and "taskmq." in str(node.module)]
     named = {name.name: import_module(str(node.module)) for node in imports for name in node.names}
@@ -52,14 +51,12 @@ def test_public_names_are_those_that_type_checkers_see() -> None:
 
 
 def test_app_accepts_url_and_settings_instead_of_config() -> None:
-    """App(url, …) is App(Config(url=url, …))."""
     short = App("memory://", lease=5, queues={"mail": QueueConfig(weight=3)}).config
     assert (short.url, short.lease_s, short.queues["mail"].weight) == ("memory://", 5.0, 3)
     assert App(url="memory://", namespace="n").config.namespace == "n"
 
 
 def test_url_defaults_to_environment_variable(monkeypatch: pytest.MonkeyPatch) -> None:
-    """App() takes TASKMQ_URL."""
     monkeypatch.setenv("TASKMQ_URL", "memory://")
     assert App().config.url == "memory://"
 
@@ -76,20 +73,17 @@ def test_url_defaults_to_environment_variable(monkeypatch: pytest.MonkeyPatch) -
     ],
 )
 def test_invalid_settings_raise_config_error(make: Any, match: str) -> None:
-    """Every fault is a ConfigError that names it."""
     with pytest.raises(ConfigError, match=match):
         make()
 
 
 def test_unknown_scheme_error_lists_known_schemes() -> None:
-    """A URL no store knows is refused at first use, without its password."""
     with pytest.raises(ConfigError, match="memory://") as caught:
         App("mongodb://me:hunter2@h").ref("x").enqueue()
     assert "hunter2" not in str(caught.value)
 
 
 def test_store_is_opened_lazily_and_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nothing is opened before the first use, and many threads open one store, with its queues seeded once."""
     opened: list[str] = []
 
     def counting(url: str, **options: Any) -> Any:
@@ -117,7 +111,6 @@ def test_store_is_opened_lazily_and_once(monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 def test_a_closed_app_stays_closed() -> None:
-    """After close every use of the store raises; closing again does nothing."""
     with App("memory://") as app:
         app.ref("x").enqueue()
     app.close()
@@ -129,7 +122,6 @@ def test_a_closed_app_stays_closed() -> None:
 
 
 def test_duplicate_handler_name_is_rejected(app: App) -> None:
-    """The second one is refused, and the message names both."""
 
     @app.task(name="send")
     def one() -> None: ...
@@ -143,7 +135,6 @@ def test_duplicate_handler_name_is_rejected(app: App) -> None:
 
 
 def test_second_unnamed_partial_is_rejected(app: App) -> None:
-    """A callable without a name is named after its type, and a second one gets the usual duplicate error."""
     app.task(partial(print, 1))
     with pytest.raises(ConfigError, match=r"two handlers are named 'functools\.partial'"):
         app.task(partial(print, 2))
@@ -151,19 +142,16 @@ def test_second_unnamed_partial_is_rejected(app: App) -> None:
 
 @pytest.mark.parametrize("thing", ["send", 7, None.__class__.__name__])
 def test_only_functions_can_be_handlers(app: App, thing: Any) -> None:
-    """A name where the function belongs is told where names go."""
     with pytest.raises(InvalidArgument, match="name="):
         app.task(thing)
 
 
 def test_unknown_hook_event_is_rejected(app: App) -> None:
-    """A hook for an event that never happens would be a silent mistake."""
     with pytest.raises(InvalidArgument, match="no event"):
         app.on("before_enqeue")(lambda: None)  # type: ignore[arg-type]
 
 
 def test_before_enqueue_sees_each_message(app: App, caplog: pytest.LogCaptureFixture) -> None:
-    """The hook gets the message; what it raises is logged and the task is published."""
     seen: list[Message] = []
 
     @app.on("before_enqueue")
@@ -181,7 +169,6 @@ def test_before_enqueue_sees_each_message(app: App, caplog: pytest.LogCaptureFix
 
 
 def test_enqueue_many_preserves_order(app: App) -> None:
-    """Handles come in the order of the messages."""
     messages = [app.ref("x", queue=queue).message() for queue in ("a", "b", "a")]
     handles = app.enqueue_many(messages)
     assert [handle.id for handle in handles] == [message.id for message in messages]
@@ -190,7 +177,6 @@ def test_enqueue_many_preserves_order(app: App) -> None:
 
 
 def test_one_conflict_rejects_whole_batch(app: App) -> None:
-    """Up to 1,000 messages are stored all or none."""
     app.ref("x", key="k").enqueue(1)
     with pytest.raises(IdempotencyConflict):
         app.enqueue_many([app.ref("x").message(), app.ref("x", key="k").message(2)])
@@ -198,7 +184,6 @@ def test_one_conflict_rejects_whole_batch(app: App) -> None:
 
 
 def test_large_batch_is_enqueued_in_chunks(app: App) -> None:
-    """2,001 messages are three chunks; a fault in the third leaves the first two stored."""
     app.ref("x", key="k").enqueue(1)
     messages = [app.ref("x").message() for _ in range(2000)]
     with pytest.raises(IdempotencyConflict):
@@ -207,14 +192,12 @@ def test_large_batch_is_enqueued_in_chunks(app: App) -> None:
 
 
 def test_only_messages_can_be_published(app: App) -> None:
-    """Something else is refused before anything is stored."""
     with pytest.raises(InvalidArgument, match=r"task\.message"):
         app.enqueue_many([app.ref("x").message(), "x"])  # type: ignore[list-item]
     assert list(app.tasks()) == []
 
 
 def test_aenqueue_many_matches_enqueue_many(app: App) -> None:
-    """The async variant returns the same handles."""
     handles = asyncio.run(app.aenqueue_many([app.ref("x").message()]))
     assert app.get(handles[0].id).handler == "x"
 
@@ -223,20 +206,17 @@ def test_aenqueue_many_matches_enqueue_many(app: App) -> None:
 
 
 def test_get_raises_for_unknown_task(app: App) -> None:
-    """An id without a record is TaskNotFound."""
     with pytest.raises(TaskNotFound):
         app.get("0" * 32)
 
 
 def test_tasks_reads_page_by_page(app: App) -> None:
-    """All tasks come, newest first, however many pages they are."""
     ids = publish(app, 250)
     assert [task.id for task in app.tasks(queue="mail")] == ids[::-1]
     assert len(next(iter(app.tasks(queue="mail").pages()))) == 100
 
 
 def test_tasks_can_be_filtered(app: App) -> None:
-    """Queue, state, handler, partition and tag narrow the list."""
     one = app.ref("a", queue="q", partition="p", tags=["t"]).enqueue()
     app.ref("b").enqueue().cancel()
     for condition in ({"queue": "q"}, {"state": "QUEUED"}, {"handler": "a"}, {"partition": "p"}, {"tag": "t"}):
@@ -248,13 +228,11 @@ def test_tasks_can_be_filtered(app: App) -> None:
     "wrong", [{"state": "DONE"}, {"queue": "a b"}, {"handler": ""}, {"partition": ""}, {"tag": 1}], ids=str
 )
 def test_invalid_task_filters_are_rejected(app: App, wrong: Any) -> None:
-    """A condition that no task can fulfil by its form is refused."""
     with pytest.raises(InvalidArgument):
         app.tasks(**wrong)
 
 
 def test_cancel_all_cancels_unfinished_tasks(app: App) -> None:
-    """It returns how many there were, over all pages, and leaves ended ones alone."""
     publish(app, 150)
     kill(app, 3)
     assert app.tasks(queue="mail").cancel_all() == 147
@@ -262,7 +240,6 @@ def test_cancel_all_cancels_unfinished_tasks(app: App) -> None:
 
 
 def test_a_queue_can_be_paused_and_resumed(app: App) -> None:
-    """A paused queue gives nothing to claims; stats say so."""
     publish(app, 1)
     app.queue("mail").pause()
     assert app.queue("mail").stats().config.paused
@@ -272,7 +249,6 @@ def test_a_queue_can_be_paused_and_resumed(app: App) -> None:
 
 
 def test_configure_changes_only_what_is_given(app: App) -> None:
-    """The other settings stay, and a paused queue stays paused."""
     app.queue("mail").configure(weight=5)
     app.queue("mail").pause()
     assert app.queue("mail").configure(max_running=7).weight == 5
@@ -282,19 +258,16 @@ def test_configure_changes_only_what_is_given(app: App) -> None:
 
 @pytest.mark.parametrize(("change", "match"), [({"wieght": 1}, "did you mean 'weight'"), ({"weight": 0}, "weight")])
 def test_configure_rejects_invalid_settings(app: App, change: Any, match: str) -> None:
-    """Unknown and wrong settings are refused."""
     with pytest.raises(InvalidArgument, match=match):
         app.queue("mail").configure(**change)
 
 
 def test_unused_queue_has_empty_stats(app: App) -> None:
-    """An empty queue is empty, with the default settings."""
     stats = app.queue("never").stats()
     assert (stats.name, stats.ready, stats.config) == ("never", 0, QueueConfig())
 
 
 def test_dead_letters_are_listed_newest_first(app: App) -> None:
-    """The list has the newest ones, as many as are asked for."""
     ids = publish(app, 150)
     kill(app, 150)
     letters = app.dead_letters("mail")
@@ -304,7 +277,6 @@ def test_dead_letters_are_listed_newest_first(app: App) -> None:
 
 
 def test_dead_letters_can_be_replayed_one_by_one(app: App) -> None:
-    """A replayed one is queued again, in its queue or another; what is not dead is False."""
     ids = publish(app, 3)
     kill(app, 2)
     letters = app.dead_letters("mail")
@@ -315,7 +287,6 @@ def test_dead_letters_can_be_replayed_one_by_one(app: App) -> None:
 
 
 def test_dead_letters_can_be_replayed_and_purged_all(app: App) -> None:
-    """Both tell how many there were, over all pages."""
     publish(app, 150)
     kill(app, 150)
     letters = app.dead_letters("mail")
@@ -330,7 +301,6 @@ def test_dead_letters_can_be_replayed_and_purged_all(app: App) -> None:
 
 
 def test_public_names_are_sorted_and_importable() -> None:
-    """Everything in __all__ can be had, and nothing else is meant to be used."""
     assert list(taskmq.__all__) == sorted(taskmq.__all__)
     assert all(getattr(taskmq, name) is not None for name in taskmq.__all__)
     with pytest.raises(AttributeError, match="nothing"):

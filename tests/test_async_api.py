@@ -51,14 +51,12 @@ def app() -> Iterator[App]:
     "kind", [App, BoundTask, Handle, TaskQuery, QueueControl, PartitionControl, DeadLetters, Schedule]
 )
 def test_every_blocking_call_has_async_variant(kind: Any) -> None:
-    """Whatever asks the store can be awaited under the same name with an ``a`` before it."""
     calls = {name for name, _ in inspect.getmembers(kind, inspect.isfunction) if not name.startswith("_")}
     async_names = {name for name in calls if name[1:] in calls and name.startswith("a")}
     assert async_names == {f"a{name}" for name in calls - async_names - ASKS_NOTHING.get(kind, set()) - RUNS_A_WORKER}
 
 
 def test_async_variants_match_and_run_in_thread(app: App) -> None:
-    """They give the same values and errors, and the event loop's thread never asks the store."""
     seen: set[threading.Thread] = set()
     app.on("before_enqueue")(lambda message: seen.add(threading.current_thread()))
 
@@ -79,7 +77,6 @@ def test_async_variants_match_and_run_in_thread(app: App) -> None:
 
 
 def test_a_handle_can_be_made_of_an_id(app: App) -> None:
-    """It is as good as the one that enqueue returned: its result has the type that the handler is annotated with."""
 
     @app.task(queue="days")
     def day() -> date:
@@ -93,7 +90,6 @@ def test_a_handle_can_be_made_of_an_id(app: App) -> None:
 
 
 def test_handle_validates_id_without_opening_store() -> None:
-    """An invalid id is rejected immediately. The store is opened only when the handle is used."""
     app = App("sqlite:////nowhere/at/all/q.db")
     assert repr(app.handle("0" * 32)) == f"<Handle of task {'0' * 32}>"
     for wrong in ("17", "0" * 31 + "G", 17, None):
@@ -102,7 +98,6 @@ def test_handle_validates_id_without_opening_store() -> None:
 
 
 def test_states_may_be_written_in_any_case(app: App) -> None:
-    """``queued`` is QUEUED wherever a state is asked for, and what is none is still refused."""
     message: Message = app.ref("x").message()
     app.enqueue_many([message])
     assert [task.id for task in app.tasks(state=["queued", "Failed"])] == [message.id]

@@ -234,7 +234,6 @@ REFUSED = [
 
 @pytest.mark.parametrize("row", REFUSED, ids=lambda row: row.name)
 def test_invalid_input_is_rejected_immediately(app: App, row: Refused) -> None:
-    """The error is of the right type, names the value without repeating a huge one, and nothing is stored."""
     before = len(list(app.tasks()))
     with pytest.raises(row.error, match=row.told) as caught:
         row.call(app)
@@ -247,13 +246,11 @@ def test_invalid_input_is_rejected_immediately(app: App, row: Refused) -> None:
     "value", [2**53 + 1, 2**63, -(2**63) - 1, 2**64, 10**100, 10**4000], ids=lambda n: f"{n.bit_length()} bits"
 )
 def test_a_large_number_stays_exact(app: App, value: int) -> None:
-    """An argument beyond what other languages count to arrives digit by digit."""
     assert app.get(app.ref("h").enqueue(value, n=[value]).id).args == [value]
 
 
 @pytest.mark.parametrize("text", ["a\0b", "\u202e", "\u200b", "\r\n", "\x1b[31m", "😀", "\uffff"], ids=ascii)
 def test_arguments_accept_any_string(app: App, text: str) -> None:
-    """What no name may have in it is allowed in arguments, and comes back."""
     assert app.get(app.ref("h").enqueue(text).id).args == [text]
 
 
@@ -261,7 +258,6 @@ def test_arguments_accept_any_string(app: App, text: str) -> None:
     ("one", "other"), [("A", "a"), ("a", "a "), ("é", "e\u0301"), ("ß", "ss"), ("a%", "ab"), ("a_", "ab"), ("*", "a")]
 )
 def test_keys_and_codes_are_compared_as_bytes(app: App, one: str, other: str) -> None:
-    """What only looks alike, or would be a pattern, is another key, another partition and another tag."""
     first, second = (app.ref("h").using(key=text, partition=text, tags=[text]).enqueue().id for text in (one, other))
     assert first != second
     for text, found in ((one, first), (other, second)):
@@ -279,7 +275,6 @@ def test_keys_and_codes_are_compared_as_bytes(app: App, one: str, other: str) ->
     ids=["2000", "year 1", "year 1 of an eastern zone"],
 )
 def test_past_due_time_is_ready_immediately(app: App, moment: datetime) -> None:
-    """A task that was due long ago is ready immediately."""
     assert app.ref("h").using(run_after=moment).enqueue().state() == "QUEUED"
 
 
@@ -296,14 +291,12 @@ def worked(app: App, name: str, *args: Any) -> TaskInfo:
 
 @pytest.mark.parametrize("name", ["os.system", "__class__", "builtins.exec"])
 def test_handler_name_never_triggers_import(app: App, name: str, tmp_path: Path) -> None:
-    """A handler's name that is one of Python's is unknown like any other: it waits, nothing is called."""
     task = worked(app, name, f"touch {tmp_path}/here")
     assert (task.state, task.attempt) == ("QUEUED", 0)
     assert not (tmp_path / "here").exists()
 
 
 def test_mismatched_arguments_never_reach_handler(app: App) -> None:
-    """What was published by name with wrong arguments waits for a worker that takes them, and names the field."""
     typed(app)
     task = worked(app, "typed", "a", "1")
     assert (task.state, task.attempt) == ("QUEUED", 0)
@@ -337,7 +330,6 @@ def long_winded() -> None:
     ids=["no JSON", "NaN", "surrogate", "300 kB", "5,000 digits", "__str__ raises", "100 kB of text"],
 )
 def test_unstorable_result_or_error_fails_attempt(app: App, function: Callable[[], object], told: str) -> None:
-    """A result that cannot be kept, or an exception that cannot be shown, ends that attempt with a typed error."""
     app.task(name="h")(function)
     task = worked(app, "h")
     assert task.state == "FAILED"
@@ -348,7 +340,6 @@ def test_unstorable_result_or_error_fails_attempt(app: App, function: Callable[[
 
 @pytest.mark.parametrize("backoff", ["exponential", "linear", "fixed"])
 def test_retry_delay_does_not_overflow(backoff: Any) -> None:
-    """After a thousand attempts the delay is the cap, not an overflow."""
     policy = Retry(max_attempts=1000, backoff=backoff, base=86400.0, cap=86400.0, jitter=False)
     assert policy.delay(10_000, Random(0)) == 86400 * 1_000_000
 
@@ -357,7 +348,6 @@ def test_retry_delay_does_not_overflow(backoff: Any) -> None:
 
 
 def test_settle_with_wrong_epoch_is_ignored(app: App) -> None:
-    """A settle with an epoch that is not the task's, older or invented, changes nothing."""
     handle = app.ref("h").enqueue()
     (delivery,) = app.store.reserve(Reserve(queues=["default"], limit=1, worker="w")).deliveries
     for epoch in (0, 2, -1, 2**62):
@@ -369,7 +359,6 @@ def test_settle_with_wrong_epoch_is_ignored(app: App) -> None:
 
 
 def test_namespaces_are_isolated(tmp_path: Path) -> None:
-    """A task's id is, in another namespace of the same store, the id of nothing."""
     url = f"sqlite:///{tmp_path}/q.db"
     with App(url) as mine, App(url, namespace="other") as other:
         handle = mine.ref("h").enqueue()
@@ -381,7 +370,6 @@ def test_namespaces_are_isolated(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("name", ["TASKMQ_URI", "TASKMQ_ULR", "TASKMQ_UR", "TASKMQURL"])
 def test_misspelled_variable_is_reported(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A variable that was surely meant to be TASKMQ_URL is told, before another store is used instead."""
     monkeypatch.delenv("TASKMQ_URL", raising=False)
     monkeypatch.setenv(name, "redis://:hunter2@h/0")
     with pytest.raises(ConfigError, match=f"{name} is not a setting: did you mean TASKMQ_URL") as caught:
@@ -392,7 +380,6 @@ def test_misspelled_variable_is_reported(name: str, monkeypatch: pytest.MonkeyPa
 
 
 def test_unrelated_variables_are_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A variable that merely shares the prefix is not an error."""
     monkeypatch.delenv("TASKMQ_URL", raising=False)
     monkeypatch.setenv("TASKMQ_TOKEN", "x")
     monkeypatch.setenv("TASKMQ_EXAMPLES", "x")

@@ -13,18 +13,15 @@ def tree() -> dict[str, type[Exception]]:
 
 
 def test_every_error_is_a_taskmq_error() -> None:
-    """One ``except TaskMQError`` catches them all."""
     assert all(issubclass(error, taskmq.TaskMQError) for error in tree().values())
 
 
 def test_documented_hierarchy_matches_classes() -> None:
-    """The tree at the top of the module names every error, and nothing else."""
     drawn = set(re.findall(r"^[│ ]*(?:[├└]── )?([A-Z]\w+)", errors.__doc__ or "", re.MULTILINE)) - {"Every"}
     assert drawn == set(tree())
 
 
 def test_every_error_is_public() -> None:
-    """Whatever may be raised can be named in an except clause."""
     assert set(tree()) <= set(taskmq.__all__)
 
 
@@ -41,18 +38,15 @@ def test_every_error_is_public() -> None:
     ],
 )
 def test_errors_subclass_matching_builtins(error: type[Exception], base: type[Exception]) -> None:
-    """A caller who knows only Python's errors, or only the family, catches them as well."""
     assert issubclass(error, base)
 
 
 def test_only_transient_errors_are_retryable() -> None:
-    """Only what may go away by itself is retryable."""
     retryable = {name for name, error in tree().items() if getattr(error, "retryable", False)}
     assert retryable == {"QueueFull", "ResultTimeout", "TransportUnavailable", "OutcomeUnknown", "StoreFull"}
 
 
 def test_errors_expose_details_as_attributes() -> None:
-    """Callers do not need to parse the message."""
     assert taskmq.PayloadTooLarge("x", size=3, limit=2).size == 3
     assert taskmq.IdempotencyConflict("x", key="k", task_id="t").task_id == "t"
     failed = taskmq.TaskFailed("x", task_id="t", state="FAILED", reason="failed", error="ValueError: x")

@@ -92,12 +92,10 @@ def test_result_without_timeout_waits_until_finished(clock: FakeTime) -> None:
 
 
 def test_finished_result_returns_immediately(clock: FakeTime) -> None:
-    """A finished task's result is returned on the first read, even with a zero timeout."""
     assert scripted(TaskState.SUCCEEDED, result=7).result(timeout=0) == 7
 
 
 def test_result_raises_after_timeout(clock: FakeTime) -> None:
-    """When the time is over ResultTimeout is raised, and the store is never asked to watch beyond it."""
     script = Script(TaskState.RUNNING)
     script.clock = clock
     with pytest.raises(ResultTimeout, match="within 7s"):
@@ -129,7 +127,6 @@ def test_store_wakes_result_waiter(scheme: str, tmp_path: Path) -> None:
 
 
 def test_an_interrupt_ends_the_waiting(tmp_path: Path) -> None:
-    """Ctrl-C immediately ends a process that waits for a result."""
     code = (  # a job in the background begins with SIGINT ignored
         "import signal\nsignal.signal(signal.SIGINT, signal.default_int_handler)\n"
         f"from taskmq import App\napp = App('sqlite:///{tmp_path}/q.db')\nh = app.ref('x').enqueue()\n"
@@ -147,14 +144,12 @@ def test_an_interrupt_ends_the_waiting(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("timeout", [-1, "soon", True], ids=repr)
 def test_invalid_timeout_is_rejected(clock: FakeTime, timeout: Any) -> None:
-    """An invalid duration is rejected."""
     with pytest.raises(InvalidArgument, match="timeout"):
         scripted(TaskState.RUNNING).result(timeout=timeout)
 
 
 @pytest.mark.parametrize("state", [TaskState.FAILED, TaskState.CANCELLED, TaskState.EXPIRED])
 def test_unsuccessful_task_raises_task_failed(state: TaskState) -> None:
-    """TaskFailed carries state, reason and error."""
     with pytest.raises(TaskFailed, match=f"ended {state}: max_attempts: ValueError: x") as caught:
         scripted(state, reason="max_attempts", error="ValueError: x").result()
     failed = caught.value
@@ -162,7 +157,6 @@ def test_unsuccessful_task_raises_task_failed(state: TaskState) -> None:
 
 
 def test_aresult_waits_without_a_thread() -> None:
-    """The async variant gives the same results and errors."""
     assert asyncio.run(scripted(TaskState.RUNNING, TaskState.SUCCEEDED, result=7).aresult()) == 7
     with pytest.raises(ResultTimeout):
         asyncio.run(scripted(TaskState.RUNNING).aresult(timeout=0))
@@ -170,7 +164,6 @@ def test_aresult_waits_without_a_thread() -> None:
 
 @pytest.mark.parametrize("awaited", [False, True])
 def test_result_waits_through_outage(clock: FakeTime, caplog: pytest.LogCaptureFixture, awaited: bool) -> None:
-    """A store that loses an answer, is away and comes back gives the result, after one warning."""
     waited = scripted(OutcomeUnknown("lost"), TransportUnavailable("away"), TaskState.SUCCEEDED, result=7)
     assert (asyncio.run(waited.aresult()) if awaited else waited.result()) == 7
     assert caplog.text.count("its store is unreachable") == 1
@@ -178,14 +171,12 @@ def test_result_waits_through_outage(clock: FakeTime, caplog: pytest.LogCaptureF
 
 @pytest.mark.parametrize(("error", "waited"), [(TransportUnavailable("away"), 10), (TransportError("closed"), 0)])
 def test_prolonged_outage_raises_store_error(clock: FakeTime, error: Exception, waited: int) -> None:
-    """An outage is raised after ten seconds, and any other store error immediately."""
     with pytest.raises(type(error)):
         scripted(error).result()
     assert clock.now == pytest.approx(waited, abs=handle.MAX_POLL_INTERVAL)
 
 
 def test_outage_timeout_resets_after_recovery(clock: FakeTime) -> None:
-    """Two outages of some seconds each are waited through, though together they last longer than one may."""
     away = [TransportUnavailable("away")] * 30
     store: Any = Script(*away, TaskState.RUNNING, *away, TaskState.SUCCEEDED, result=7)
     store.clock = clock
@@ -193,7 +184,6 @@ def test_outage_timeout_resets_after_recovery(clock: FakeTime) -> None:
 
 
 def test_the_result_is_of_the_annotated_type(app: App) -> None:
-    """The handler's return annotation says what comes out."""
 
     @app.task
     def day() -> date:
@@ -205,14 +195,12 @@ def test_the_result_is_of_the_annotated_type(app: App) -> None:
 
 
 def test_the_result_of_an_unknown_handler_is_plain_json(app: App) -> None:
-    """Where the handler is not known here, the result is what JSON says."""
     handle = app.ref("elsewhere").enqueue()
     settle(app, Ack(b'["2026-03-01"]'))
     assert handle.result() == ["2026-03-01"]
 
 
 def test_state_follows_the_task(app: App) -> None:
-    """A handle looks into the store each time."""
     handle = app.ref("elsewhere").enqueue()
     assert handle.state() is TaskState.QUEUED
     settle(app, Dead("failed", "ValueError: x"))
@@ -221,7 +209,6 @@ def test_state_follows_the_task(app: App) -> None:
 
 
 def test_cancel_returns_state(app: App) -> None:
-    """A waiting task is cancelled immediately and stays cancelled."""
     handle = app.ref("elsewhere").enqueue()
     assert handle.cancel() is TaskState.CANCELLED
     with pytest.raises(TaskFailed, match="ended CANCELLED"):
@@ -229,7 +216,6 @@ def test_cancel_returns_state(app: App) -> None:
 
 
 def test_missing_task_raises_task_not_found(app: App) -> None:
-    """Every question about a task without a record raises TaskNotFound."""
     gone: Handle[Any] = Handle(app.store, ID, "q", duplicate=False)
     for question in (gone.info, gone.state, gone.cancel, gone.result):
         with pytest.raises(TaskNotFound, match=ID):
@@ -237,7 +223,6 @@ def test_missing_task_raises_task_not_found(app: App) -> None:
 
 
 def test_duplicate_returns_handle_of_original(app: App) -> None:
-    """The same key and content give a handle of the same task, marked as a duplicate."""
     first = app.ref("elsewhere", key="k").enqueue(1)
     second = app.ref("elsewhere", key="k").enqueue(1)
     assert (first.duplicate, second.duplicate) == (False, True)

@@ -68,7 +68,6 @@ def test_worker_runs_declared_schedule(tmp_path: Path) -> None:
 
 
 def test_unscheduled_tasks_have_no_tick() -> None:
-    """What no schedule has made stands for no time; @app.every alone registers the handler."""
     app, seen = App("memory://"), []
 
     @app.every("1h")
@@ -82,7 +81,6 @@ def test_unscheduled_tasks_have_no_tick() -> None:
 
 
 def test_one_off_schedule_is_created_idempotently(app: App, clock: FakeClock) -> None:
-    """``app.schedule`` with a message creates the schedule immediately, and repeating the call changes nothing."""
     task = app.task(name="open")(bill)
     for _ in range(2):
         app.schedule("open-pl", task.using(priority=7).message(5), at=NOON + timedelta(hours=1))
@@ -95,7 +93,6 @@ def test_one_off_schedule_is_created_idempotently(app: App, clock: FakeClock) ->
 
 
 def test_schedule_can_be_paused_and_resumed(app: App, clock: FakeClock) -> None:
-    """A paused schedule creates no tasks until it is resumed. ``next`` uses the schedule's time zone."""
     job = app.schedule("bill", app.task(name="bill")(bill).message(5), cron="0 15 * * *", tz="Europe/Warsaw")
     warsaw = ZoneInfo("Europe/Warsaw")
     assert job.next(2) == [datetime(2027, 3, day, 15, tzinfo=warsaw) for day in (15, 16)]
@@ -116,7 +113,6 @@ def test_schedule_can_be_paused_and_resumed(app: App, clock: FakeClock) -> None:
 
 
 def test_manual_run_ignores_pause_and_overlap(app: App) -> None:
-    """It publishes now, whatever pause and overlap say; a past tick that is made up twice is one task."""
     job = app.schedule("bill", app.task(name="bill")(bill).message(5), every="1h", overlap="skip")
     job.pause()
     assert len({job.run().id, job.run().id}) == 2
@@ -133,7 +129,6 @@ def test_manual_run_ignores_pause_and_overlap(app: App) -> None:
 
 
 def test_declared_schedule_is_manageable_before_worker_starts(app: App) -> None:
-    """It is added then, and rests until a worker declares it."""
 
     @app.cron("@daily", name="nightly")
     def nightly() -> None: ...
@@ -200,7 +195,6 @@ def refused(app: App, call: Callable[[Any], object]) -> str:
     ],
 )
 def test_invalid_schedule_is_rejected(app: App, call: Callable[[Any], object], text: str) -> None:
-    """The message says what to write instead, and nothing is stored."""
     assert text in refused(app, call)
 
 
@@ -209,14 +203,12 @@ def ready(app: App, **options: Any) -> Any:
 
 
 def test_late_argument_error_names_the_schedule(app: App) -> None:
-    """Arguments other than scalars are checked when the definition is built."""
     app.every("1h", name="monthly", args=([1],))(bill)
     with pytest.raises(InvalidArgument, match=r"^schedule 'monthly': argument 'amount: int'"):
         app.declared["monthly"]()
 
 
 def test_duplicate_schedule_name_is_rejected(app: App) -> None:
-    """The second declaration is refused where it is made."""
     poll = app.every("1h")(app.task(name="poll")(lambda: None))
     with pytest.raises(ConfigError, match="two schedules are named"):
         app.every("2h")(poll)
@@ -226,7 +218,6 @@ def test_duplicate_schedule_name_is_rejected(app: App) -> None:
 
 
 def test_store_without_schedule_support_rejects_schedules(monkeypatch: pytest.MonkeyPatch) -> None:
-    """One that is older than schedules works for all else; a schedule on it is refused with the reason."""
     for operation in ("write_schedules", "schedules", "due_schedules"):
         monkeypatch.delattr(MemoryTransport, operation)
     app = App("memory://")
@@ -248,7 +239,6 @@ def damage(app: App, name: str) -> None:
 
 
 def test_a_damaged_schedule_stops_no_others(app: App, clock: FakeClock, caplog: pytest.LogCaptureFixture) -> None:
-    """It is named in the log, and not looked at each second again."""
     for name in ("bad", "good"):
         app.schedule(name, ready(app), every="1m")
     damage(app, "bad")
@@ -261,7 +251,6 @@ def test_a_damaged_schedule_stops_no_others(app: App, clock: FakeClock, caplog: 
 
 
 def test_concurrent_schedule_changes_are_not_lost(app: App) -> None:
-    """Each change is made on what the others have left: nothing is lost."""
     job = app.schedule("x", ready(app), every="1h")
 
     def run() -> None:
@@ -277,7 +266,6 @@ def test_concurrent_schedule_changes_are_not_lost(app: App) -> None:
 
 
 def test_info_reports_late_tick(app: App, clock: FakeClock) -> None:
-    """``info`` reports that no worker runs the schedule, and ``next`` lists the coming ticks."""
     job = app.schedule("x", ready(app), every="1m")
     clock.advance(90)
     assert "overdue" in job.info().why
@@ -285,7 +273,6 @@ def test_info_reports_late_tick(app: App, clock: FakeClock) -> None:
 
 
 def test_idle_poll_writes_nothing(app: App) -> None:
-    """Schedules that are not due stay as they are."""
     app.schedule("x", ready(app), every="1h")
     decide_due(app.store)
     store = cast(MemoryTransport, app.store)
@@ -297,7 +284,6 @@ def test_idle_poll_writes_nothing(app: App) -> None:
 def test_missing_time_zone_does_not_block_other_schedules(
     app: App, clock: FakeClock, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Its schedule is left for a machine that knows the zone, is told once, and can be listed and changed."""
     app.schedule("good", ready(app), every="1m")
     lost = Definition(task=replace(ready(app), id=""), trigger=Cron("* * * * *", "Mars/Phobos"))
     change(app.store, "lost", lambda schedule, now: define(schedule, "lost", lost, now))
@@ -314,7 +300,6 @@ def test_missing_time_zone_does_not_block_other_schedules(
 
 
 def test_a_damaged_schedule_lets_a_worker_declare_its_others(app: App, caplog: pytest.LogCaptureFixture) -> None:
-    """It is named in the log; who would change it is told what to do."""
     definition = Definition(task=replace(ready(app), id=""), trigger=Cron("* * * * *"))
     declare(app.store, {"bad": definition})
     damage(app, "bad")
@@ -327,7 +312,6 @@ def test_a_damaged_schedule_lets_a_worker_declare_its_others(app: App, caplog: p
 
 
 def test_a_past_tick_that_has_fired_is_not_made_again(app: App, clock: FakeClock) -> None:
-    """``run(at=…)`` returns the task that the schedule made for it."""
     job = app.schedule("x", ready(app), every="1h")
     clock.advance(3600)
     decide_due(app.store)
@@ -340,7 +324,6 @@ def test_a_past_tick_that_has_fired_is_not_made_again(app: App, clock: FakeClock
 def test_manual_run_succeeds_when_history_write_fails(
     app: App, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Its task is published, so its handle is returned; the log says what the history lacks."""
     job = app.schedule("x", ready(app), every="1h")
     monkeypatch.setattr(MemoryTransport, "write_schedules", lambda self, writes: [False])
     assert job.run().info().state is TaskState.QUEUED

@@ -38,12 +38,10 @@ def send(app: App) -> Task[..., Any]:
 
 
 def test_a_plain_call_runs_the_function(send: Task[..., Any]) -> None:
-    """Calling a task is calling its function: nothing is published."""
     assert send("ab", n=2) == "abab"
 
 
 def test_a_plain_call_of_a_coroutine_function_gives_its_coroutine(app: App) -> None:
-    """The task of an async def can be awaited here and now."""
 
     @app.task
     async def double(n: int) -> int:
@@ -53,7 +51,6 @@ def test_a_plain_call_of_a_coroutine_function_gives_its_coroutine(app: App) -> N
 
 
 def test_the_default_name_is_module_and_function(send: Task[..., Any]) -> None:
-    """A handler is named after where it is defined."""
     assert send.name == f"{__name__}.send"
     assert send.__name__ == "send"
 
@@ -71,7 +68,6 @@ def test_a_script_is_named_as_when_it_is_imported(monkeypatch: pytest.MonkeyPatc
 
 
 def test_program_from_stdin_is_named_main(monkeypatch: pytest.MonkeyPatch, app: App) -> None:
-    """What ``python -`` reads from a pipe may have handlers, as an interactive session may."""
     program = ModuleType("__main__")
     program.__file__ = "<stdin>"
     monkeypatch.setitem(sys.modules, "__main__", program)
@@ -83,7 +79,6 @@ def test_program_from_stdin_is_named_main(monkeypatch: pytest.MonkeyPatch, app: 
 
 
 def test_a_script_in_a_package_is_named_with_it(monkeypatch: pytest.MonkeyPatch, app: App, tmp_path: Path) -> None:
-    """As far up as there are packages, or to the folder where workers are started; its old name still leads to it."""
     package = tmp_path / "shop" / "jobs"
     package.mkdir(parents=True)
     (tmp_path / "shop" / "__init__.py").touch()
@@ -101,7 +96,6 @@ def test_a_script_in_a_package_is_named_with_it(monkeypatch: pytest.MonkeyPatch,
 
 
 def test_default_options_match_design(send: Task[..., Any]) -> None:
-    """Without options: queue default, priority 0, three attempts, nothing else."""
     message = send.message("a")
     assert (message.queue, message.priority, message.max_attempts) == ("default", 0, 3)
     assert message == Message(id=message.id, queue="default", handler=send.name, body=message.body)
@@ -109,7 +103,6 @@ def test_default_options_match_design(send: Task[..., Any]) -> None:
 
 
 def test_options_of_the_handler_go_into_every_message(app: App) -> None:
-    """What @app.task says holds for each task that is published."""
 
     @app.task(
         name="fetch", queue="mail", priority=3, retry=Retry(max_attempts=5, on=(OSError,)), expires="1h", retention=0
@@ -123,7 +116,6 @@ def test_options_of_the_handler_go_into_every_message(app: App) -> None:
 
 
 def test_worker_side_options_are_not_enqueued(app: App) -> None:
-    """Timeout and retry classes stay in code, so a new deployment changes them for waiting tasks, too."""
 
     @app.task(name="f", timeout="30s", pool="threads", retry=Retry(never=(ValueError,)))
     def handler() -> None: ...
@@ -150,13 +142,11 @@ def test_worker_side_options_are_not_enqueued(app: App) -> None:
     ids=str,
 )
 def test_invalid_handler_options_are_rejected(app: App, wrong: Any) -> None:
-    """Every option of @app.task is checked where it is written."""
     with pytest.raises(InvalidArgument):
         app.task(**wrong)(lambda: None)
 
 
 def test_unknown_option_suggests_closest_name(app: App) -> None:
-    """A typing error is refused with the name that was probably meant."""
     with pytest.raises(InvalidArgument, match="no option 'priorty': did you mean 'priority'"):
         app.task(priorty=3)(lambda: None)  # type: ignore[call-overload]
     with pytest.raises(InvalidArgument, match="did you mean 'partition'"):
@@ -191,12 +181,10 @@ def test_unknown_option_suggests_closest_name(app: App) -> None:
     ids=str,
 )
 def test_each_option_becomes_its_field(send: Task[..., Any], options: Any, field: str, value: Any) -> None:
-    """An option of using is a field of the message."""
     assert getattr(send.using(**options).message("a"), field) == value
 
 
 def test_envelope_carries_timeout_retry_headers_and_tags(send: Task[..., Any]) -> None:
-    """Timeout, retry numbers, headers and tags are in the body."""
     options: Any = {"timeout": 5, "headers": {"trace": "1"}, "tags": ["a"]}
     message = send.using(retry=Retry(base="2s", backoff="fixed"), **options).message("a")
     envelope = codec.decode(message.body)
@@ -205,7 +193,6 @@ def test_envelope_carries_timeout_retry_headers_and_tags(send: Task[..., Any]) -
 
 
 def test_later_options_win_over_earlier_ones(send: Task[..., Any]) -> None:
-    """Options can be given in steps; the task itself stays as it was."""
     bound = send.using(priority=3, key="k").using(priority=4)
     message = bound.message("a")
     assert (message.priority, message.key) == (4, "k")
@@ -214,7 +201,6 @@ def test_later_options_win_over_earlier_ones(send: Task[..., Any]) -> None:
 
 @pytest.mark.parametrize("priority", [-1, 10, 3.0, "3", True, None, 10**30], ids=repr)
 def test_invalid_priorities_are_rejected(send: Task[..., Any], priority: Any) -> None:
-    """A priority is an int from 0 to 9 and nothing that looks like one."""
     with pytest.raises(ValueError, match="priority"):
         send.using(priority=priority)
 
@@ -260,13 +246,11 @@ def test_invalid_priorities_are_rejected(send: Task[..., Any], priority: Any) ->
     ids=ascii,
 )
 def test_options_outside_their_range_are_refused(send: Task[..., Any], wrong: Any, match: str) -> None:
-    """Every option is checked before anything is published, and the message names it."""
     with pytest.raises(InvalidArgument, match=match):
         send.using(**wrong)
 
 
 def test_headers_and_tags_have_4_kib_together(send: Task[..., Any]) -> None:
-    """What fills the limit passes; one byte more is refused with size and limit."""
     send.using(headers={"h": "x" * 4000}, tags=["y" * 95])
     with pytest.raises(PayloadTooLarge) as caught:
         send.using(headers={"h": "x" * 4000}, tags=["y" * 96])
@@ -282,14 +266,12 @@ def test_headers_and_tags_have_4_kib_together(send: Task[..., Any]) -> None:
     ids=str,
 )
 def test_mismatched_arguments_enqueue_nothing(app: App, send: Task[..., Any], args: Any, kwargs: Any) -> None:
-    """They are refused at the enqueue, and the store stays empty."""
     with pytest.raises(InvalidArgument, match=r"test_task\.send"):
         send.enqueue(*args, **kwargs)
     assert list(app.tasks()) == []
 
 
 def test_oversized_payload_error_states_size_and_limit() -> None:
-    """The default limit is 256 KiB of the whole body; the error has size and limit."""
     with App("memory://") as app:
         ref = app.ref("x")
         size = 256 * 1024
@@ -300,7 +282,6 @@ def test_oversized_payload_error_states_size_and_limit() -> None:
 
 
 def test_max_payload_is_configurable() -> None:
-    """Config.max_payload is the limit."""
     with App(Config(url="memory://", max_payload=20)) as app, pytest.raises(PayloadTooLarge):
         app.ref("x").message("a" * 20)
 
@@ -309,7 +290,6 @@ def test_max_payload_is_configurable() -> None:
 
 
 def test_a_ref_publishes_by_name(app: App) -> None:
-    """A handler that is not known here can be enqueued, with any JSON data and any option."""
     message = app.ref("mail.send", queue="mail").using(priority=2).message("a", n=[1, None])
     assert (message.handler, message.queue, message.priority) == ("mail.send", "mail", 2)
     assert message.body == b'{"args":["a"],"kwargs":{"n":[1,null]}}'
@@ -317,13 +297,11 @@ def test_a_ref_publishes_by_name(app: App) -> None:
 
 @pytest.mark.parametrize("name", ["", "two words", "x" * 129, None], ids=repr)
 def test_a_ref_needs_a_name(app: App, name: Any) -> None:
-    """A name that no handler can have is refused."""
     with pytest.raises(InvalidArgument, match="handler"):
         app.ref(name)
 
 
 def test_a_ref_takes_json_data_only(app: App) -> None:
-    """Where no annotation says what comes out, only what arrives as it is goes in."""
     with pytest.raises(InvalidArgument, match="annotate"):
         app.ref("x").enqueue(datetime(2026, 3, 1, tzinfo=UTC))
 
@@ -332,21 +310,18 @@ def test_a_ref_takes_json_data_only(app: App) -> None:
 
 
 def test_enqueue_stores_the_task(app: App, send: Task[..., Any]) -> None:
-    """When enqueue returns, the task is in the store."""
     handle = send.using(priority=2).enqueue("a", n=2)
     info = app.get(handle.id)
     assert (info.handler, info.priority, info.args, info.kwargs) == (send.name, 2, ["a"], {"n": 2})
 
 
 def test_aenqueue_matches_enqueue(app: App, send: Task[..., Any]) -> None:
-    """The async variant gives the same handle and errors."""
     assert asyncio.run(send.aenqueue("a")).queue == "default"
     with pytest.raises(InvalidArgument):
         asyncio.run(send.aenqueue(3))
 
 
 def test_ids_increase_monotonically(send: Task[..., Any]) -> None:
-    """An id is 32 lower-case hex digits, and later ones are greater."""
     first, second = send.message("a").id, send.message("a").id
     assert first < second
     assert (len(first), first) == (32, f"{int(first, 16):032x}")

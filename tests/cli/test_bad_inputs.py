@@ -107,7 +107,6 @@ ROWS = [
 
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: row.name)
 def test_invalid_input_prints_one_line_error(taskmq: Taskmq, shop: Path, row: Refused) -> None:
-    """A bad input is one line that a terminal can take, with the right exit code; nothing is stored or shown."""
     ran = taskmq(*row.words)
     assert (ran.code, ran.out) == (row.code, "")
     assert row.told in ran.err
@@ -119,7 +118,6 @@ def test_invalid_input_prints_one_line_error(taskmq: Taskmq, shop: Path, row: Re
 
 
 def test_deeply_nested_json_line_is_reported(taskmq: Taskmq, shop: Path) -> None:
-    """A line of JSON Lines that is nested too deeply is named, and nothing is published."""
     Path("rows.jsonl").write_text('{"text": "a"}\n{"text": ' + "[" * 100_000 + "\n")
     ran = taskmq("enqueue", "shop.note", "--app", "shop", "--from", "rows.jsonl")
     assert (ran.code, ran.err.count("\n")) == (2, 1)
@@ -129,14 +127,12 @@ def test_deeply_nested_json_line_is_reported(taskmq: Taskmq, shop: Path) -> None
 
 @pytest.mark.parametrize("number", [str(2**53 + 1), str(-(2**63) - 1), "9" * 100])
 def test_a_large_number_stays_exact(taskmq: Taskmq, shop: Path, number: str) -> None:
-    """A number beyond what other languages count to is kept and shown digit by digit."""
     task_id = taskmq(*sent("--args", f"[{number}]")).out.strip()
     assert f"[{number}]" in taskmq("task", "show", task_id, *AT).out
 
 
 @pytest.mark.parametrize(("one", "other"), [("A", "a"), ("a", "a "), ("é", "e\u0301"), ("a%", "ab"), ("*", "a")])
 def test_keys_and_codes_are_compared_as_bytes(taskmq: Taskmq, shop: Path, one: str, other: str) -> None:
-    """What only looks alike, or would be a pattern, is another task, and is found alone."""
     ids = [taskmq(*sent("--key", text, "--partition", text)).out.strip() for text in (one, other)]
     assert len(set(ids)) == 2
     found = taskmq("task", "list", *AT, "--partition", one, "--json").json
@@ -144,7 +140,6 @@ def test_keys_and_codes_are_compared_as_bytes(taskmq: Taskmq, shop: Path, one: s
 
 
 def test_the_same_key_with_other_content_is_a_conflict(taskmq: Taskmq, shop: Path) -> None:
-    """A key that is taken by another task is told, with that task's id, as a failure."""
     first = taskmq(*sent("--key", "k", "--args", "[1]")).out.strip()
     ran = taskmq(*sent("--key", "k", "--args", "[2]"))
     assert (ran.code, ran.out) == (1, "")
@@ -184,7 +179,6 @@ def test_incompatible_database_is_not_modified(taskmq: Taskmq, shop: Path, make:
 def test_misspelled_variable_is_reported(
     taskmq: Taskmq, project: Path, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
-    """A misspelled variable is told before another store is used, or made, instead."""
     monkeypatch.setenv(name, "sqlite:///secret-hunter2.db")
     ran = taskmq("enqueue", "h")
     assert (ran.code, ran.out) == (2, "")
@@ -194,7 +188,6 @@ def test_misspelled_variable_is_reported(
 
 
 def test_misspelled_setting_is_reported(taskmq: Taskmq, project: Path) -> None:
-    """An unknown name in [tool.taskmq] is told, not passed over."""
     (project / "pyproject.toml").write_text('[tool.taskmq]\nulr = "sqlite:///x.db"\n')
     ran = taskmq("enqueue", "h")
     assert (ran.code, ran.out) == (2, "")

@@ -35,7 +35,6 @@ def test_bench_reports_all_metrics_and_cleans_up(taskmq: Taskmq, shop: Path) -> 
 
 
 def test_bench_prints_table(taskmq: Taskmq, project: Path) -> None:
-    """Without --json the figures are a table with their units."""
     ran = taskmq("bench", "--url", "memory://", "--tasks", "5")
     assert (ran.code, ran.err) == (0, "")
     assert [row[2] for row in ran.table] == ["tasks/s"] * 4 + ["ms"] * 2
@@ -56,7 +55,6 @@ def test_interrupted_bench_cleans_up(taskmq: Taskmq, shop: Path, monkeypatch: py
 
 
 def test_bench_reports_stalled_worker(taskmq: Taskmq, project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Where a published task is never started, bench says so instead of hanging."""
     monkeypatch.setattr(bench_runner, "START_TIMEOUT", 0.0)
     ran = taskmq("bench", "--url", "memory://", "--tasks", "1")
     assert (ran.code, ran.err) == (1, "taskmq: a task was not started within 0 s; see taskmq doctor\n")
@@ -72,7 +70,6 @@ def test_bench_reports_stalled_worker(taskmq: Taskmq, project: Path, monkeypatch
     ],
 )
 def test_invalid_arguments_are_usage_errors(taskmq: Taskmq, project: Path, words: tuple[str, ...], told: str) -> None:
-    """A number outside its range, or no store, is one line and exit code 2."""
     ran = taskmq("bench", *words)
     assert (ran.code, ran.out, ran.err.count("\n")) == (2, "", 1)
     assert told in ran.err

@@ -44,7 +44,6 @@ def test_status_does_not_import_worker(taskmq: Taskmq, shop: Path) -> None:
 
 
 def test_worker_runs_tasks_and_exits_cleanly_on_sigterm(taskmq: Taskmq, shop: Path) -> None:
-    """``taskmq worker`` runs what is published, and SIGTERM ends it with exit code 0."""
     (shop / "shop.py").write_text(
         "import pathlib\nfrom taskmq import App\napp = App('sqlite:///shop.db')\n"
         "@app.task\ndef touch(name: str) -> str:\n    open(name, 'w').close()\n    return name\n"
@@ -76,7 +75,6 @@ def test_worker_runs_tasks_and_exits_cleanly_on_sigterm(taskmq: Taskmq, shop: Pa
     ],
 )
 def test_invalid_worker_option_prints_one_line_error(shop: Path, words: tuple[str, ...], told: str) -> None:
-    """A worker that cannot be what it is asked to be does not start: one line after its log, and exit code 2."""
     (shop / "bare.py").write_text("from taskmq import App\napp = App('memory://')\n")
     ran = subprocess.run([*RUN, "worker", *words], capture_output=True, text=True, timeout=60, check=False)
     assert ran.returncode == 2
@@ -85,7 +83,6 @@ def test_invalid_worker_option_prints_one_line_error(shop: Path, words: tuple[st
 
 
 def test_root_help_lists_commands_and_exit_codes(taskmq: Taskmq) -> None:
-    """``taskmq`` alone and ``taskmq --help`` print the commands and what each exit code means."""
     bare, told = taskmq(), taskmq("--help")
     assert (bare.code, told.code) == (0, 0)
     assert bare.out == told.out
@@ -94,7 +91,6 @@ def test_root_help_lists_commands_and_exit_codes(taskmq: Taskmq) -> None:
 
 
 def test_unknown_command_prints_one_line_error(taskmq: Taskmq) -> None:
-    """A command that does not exist is one line with a hint, and exit code 2."""
     ran = taskmq("stats")
     assert ran.code == 2
     assert ran.err.startswith("taskmq: No such command 'stats'")
@@ -102,7 +98,6 @@ def test_unknown_command_prints_one_line_error(taskmq: Taskmq) -> None:
 
 
 def test_a_closed_pipe_is_no_error(taskmq: Taskmq, shop: Path) -> None:
-    """A listing ends silently when its reader, such as head, closes the pipe."""
     Path("n.csv").write_text("text\n" + "".join(f"{n}\n" for n in range(3000)))
     taskmq("enqueue", "shop.note", "--app", "shop", "--from", "n.csv")
     listing = [*RUN, "task", "list", "--url", "sqlite:///shop.db", "--limit", "3000", "--json"]

@@ -29,26 +29,22 @@ def proposed(*words: str) -> list[str]:
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
 def test_each_shell_gets_its_script(taskmq: Taskmq, project: Path, shell: str) -> None:
-    """The script of a shell asks the command itself."""
     ran = taskmq("completion", shell)
     assert (ran.code, ran.err) == (0, "")
     assert f"_TASKMQ_COMPLETE={shell}_complete" in ran.out
 
 
 def test_bash_script_has_valid_syntax(taskmq: Taskmq, project: Path) -> None:
-    """The printed script is one that bash accepts."""
     script = taskmq("completion", "bash").out
     subprocess.run(["bash", "-n"], input=script, text=True, check=True, capture_output=True)
 
 
 def test_an_unknown_shell_is_refused(taskmq: Taskmq, project: Path) -> None:
-    """A shell that there is no script for is one line, and exit code 2."""
     ran = taskmq("completion", "csh")
     assert (ran.code, "'csh' is not one of" in ran.err) == (2, True)
 
 
 def test_commands_queues_and_handlers_are_proposed(taskmq: Taskmq, shop: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Commands come by name, queues from the store, handlers from the app."""
     for queue in ("mail", "maps"):
         taskmq("queue", "pause", queue, "--url", URL)
     assert proposed("dea") == ["dead"]

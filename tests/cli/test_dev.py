@@ -38,7 +38,6 @@ def asked(project: Path) -> Iterator[Callable[[], str]]:
 
 
 def test_changed_code_is_run(project: Path, asked: Callable[[], str], capsys: pytest.CaptureFixture[str]) -> None:
-    """After a change the worker runs the new code, and at the end it is gone."""
     answers = []
     reloader = Reloader(WORKER, 5.0)
 
@@ -85,7 +84,6 @@ def test_code_that_cannot_be_imported_waits_for_the_next_change(
 def test_unresponsive_worker_is_killed(
     project: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A worker that cannot be stopped does not hold up the next one."""
     monkeypatch.setattr("taskmq.cli.reload.KILL_DELAY", 0.0)
     reloader = Reloader([], 0.0)
     reloader._argv = [sys.executable, "-c", "import signal; signal.pause()"]
@@ -137,7 +135,6 @@ def line_with(lines: Iterator[str], words: str) -> str:
 
 
 def test_missing_watchfiles_prints_install_hint(taskmq: Taskmq, project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Where watchfiles is not installed, dev says how to install it, and starts nothing."""
     monkeypatch.setitem(sys.modules, "watchfiles", None)
     ran = taskmq("dev", "shop:app")
     assert (ran.code, ran.out) == (2, "")
@@ -156,7 +153,6 @@ def test_missing_watchfiles_prints_install_hint(taskmq: Taskmq, project: Path, m
 def test_other_options_go_to_the_worker(
     taskmq: Taskmq, project: Path, monkeypatch: pytest.MonkeyPatch, words: tuple[str, ...], passed: list[str]
 ) -> None:
-    """What dev does not know is the worker's."""
     seen: list[list[str]] = []
     monkeypatch.setitem(sys.modules, "watchfiles", type(sys)("watchfiles"))
     monkeypatch.setattr("taskmq.cli.reload.Reloader.run", lambda self, changes: seen.append(self._argv[2:]))
@@ -174,7 +170,6 @@ def test_other_options_go_to_the_worker(
     ],
 )
 def test_invalid_arguments_start_no_worker(taskmq: Taskmq, project: Path, words: tuple[str, ...], told: str) -> None:
-    """A line that cannot be understood is one line of error and exit code 2."""
     ran = taskmq("dev", *words)
     assert (ran.code, ran.err.count("\n")) == (2, 1)
     assert told in ran.err

@@ -520,7 +520,6 @@ def in_library(words: tuple[str, ...]) -> list[Finding]:
 
 
 def test_healthy_store_has_no_findings(taskmq: Taskmq, place: Place) -> None:
-    """A store with a live worker and a task or two is well: a line that says so, no JSON, exit code 0."""
     Path("shop.py").write_text(SHOP)
     store = place.store()
     place.work(store)
@@ -531,7 +530,6 @@ def test_healthy_store_has_no_findings(taskmq: Taskmq, place: Place) -> None:
 
 
 def test_errors_come_first(place: Place, taskmq: Taskmq) -> None:
-    """The listing has what loses tasks, or keeps them from running, before what is only doubtful."""
     place.publish(place.store(), count=1)
     ran = taskmq("doctor", "--url", f"{URL}?synchronous=normal")
     assert [row[:2] for row in ran.table] == [["error", "workers"], ["warning", "durability"]]
@@ -539,7 +537,6 @@ def test_errors_come_first(place: Place, taskmq: Taskmq) -> None:
 
 
 def test_doctor_does_not_modify_store(place: Place, taskmq: Taskmq) -> None:
-    """Examining a store changes nothing in it."""
     place.store()
     taskmq("doctor", "--url", URL)
     with closing(sqlite3.connect("shop.db")) as connection:
@@ -556,19 +553,16 @@ def test_doctor_does_not_create_store(taskmq: Taskmq, project: Path) -> None:
 
 
 def test_the_app_may_be_given_once(taskmq: Taskmq, project: Path) -> None:
-    """An app as argument and as --app is a usage error."""
     ran = taskmq("doctor", "shop", "--app", "shop")
     assert (ran.code, "given twice" in ran.err) == (2, True)
 
 
 def test_a_short_lease_of_the_app_is_found() -> None:
-    """An app whose own lease is shorter than a pause that is to be expected is warned."""
     with App(Config(url="memory://", lease=1.0)) as app:
         assert [(one.check, one.level) for one in examine(app)][1:] == [("lease", "warning")]
 
 
 def test_delayed_task_is_not_clock_skew(place: Place) -> None:
-    """A delayed task is no sign of a wrong clock."""
     store = place.store()
     place.work(store)
     message = Message(

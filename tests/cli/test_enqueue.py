@@ -11,7 +11,6 @@ from tests.cli.project import URL, Taskmq, tasks
 
 
 def test_enqueue_prints_task_id(taskmq: Taskmq, shop: Path) -> None:
-    """The only word on stdout is the new task's id, so that a script can keep it."""
     ran = taskmq("enqueue", "shop.send", "--app", "shop:app", "--args", '["a@example.org"]', "--kwargs", '{"n": 2}')
     (task,) = tasks()
     assert (ran.code, ran.out, ran.err) == (0, f"{task.id}\n", "")
@@ -19,7 +18,6 @@ def test_enqueue_prints_task_id(taskmq: Taskmq, shop: Path) -> None:
 
 
 def test_options_reach_the_task(taskmq: Taskmq, shop: Path) -> None:
-    """Queue, priority, partition, delay and key are what the options say."""
     options = ("--queue", "other", "--priority", "7", "--partition", "!x", "--delay", "5m", "--key", "k")
     ran = taskmq("enqueue", "shop.note", "--app", "shop", "--args", '["t"]', *options)
     (task,) = tasks()
@@ -29,14 +27,12 @@ def test_options_reach_the_task(taskmq: Taskmq, shop: Path) -> None:
 
 
 def test_the_handlers_options_are_the_default(taskmq: Taskmq, shop: Path) -> None:
-    """Without options a task goes where its handler's decorator says."""
     taskmq("enqueue", "shop.record", "--app", "shop", "--args", '["c", "opened"]')
     (task,) = tasks()
     assert (task.queue, task.priority) == ("cases", 2)
 
 
 def test_a_key_published_twice_is_one_task(taskmq: Taskmq, shop: Path) -> None:
-    """A second publish of a key prints the first task's id and says so on stderr."""
     words = ("enqueue", "shop.note", "--app", "shop", "--args", '["t"]', "--key", "k")
     first, second = taskmq(*words), taskmq(*words)
     assert (second.code, second.out) == (0, first.out)
@@ -45,7 +41,6 @@ def test_a_key_published_twice_is_one_task(taskmq: Taskmq, shop: Path) -> None:
 
 
 def test_json_output_has_id_queue_and_duplicate(taskmq: Taskmq, shop: Path) -> None:
-    """--json prints one object with the id, the queue, and whether the key had been published before."""
     words = ("enqueue", "shop.note", "--app", "shop", "--args", '["t"]', "--key", "k", "--json")
     (first,), (second,) = taskmq(*words).json, taskmq(*words).json
     assert first == {"id": second["id"], "queue": "default", "duplicate": False}
@@ -53,7 +48,6 @@ def test_json_output_has_id_queue_and_duplicate(taskmq: Taskmq, shop: Path) -> N
 
 
 def test_url_without_app_accepts_any_handler_name(taskmq: Taskmq, project: Path) -> None:
-    """--url enqueues by handler name, without validating the arguments."""
     ran = taskmq("enqueue", "else.where", "--url", URL, "--args", "[1, null]", "--queue", "q")
     (task,) = tasks()
     assert ran.code == 0
@@ -61,7 +55,6 @@ def test_url_without_app_accepts_any_handler_name(taskmq: Taskmq, project: Path)
 
 
 def test_without_app_and_url_the_default_store_is_made(taskmq: Taskmq, project: Path) -> None:
-    """Publishing needs no set-up at all: it makes taskmq.db in the working directory."""
     assert taskmq("enqueue", "h").code == 0
     assert taskmq("task", "list", "--json").json[0]["handler"] == "h"
     assert (project / "taskmq.db").exists()
@@ -89,7 +82,6 @@ def test_without_app_and_url_the_default_store_is_made(taskmq: Taskmq, project: 
 def test_invalid_argument_enqueues_nothing(
     taskmq: Taskmq, shop: Path, code: int, words: tuple[str, ...], told: str
 ) -> None:
-    """Whatever is wrong with the words, nothing is published and one line on stderr says what."""
     ran = taskmq("enqueue", "--app", "shop", *words)
     assert (ran.code, ran.out) == (code, "")
     assert told in ran.err
@@ -98,7 +90,6 @@ def test_invalid_argument_enqueues_nothing(
 
 
 def test_key_conflict_exits_with_1(taskmq: Taskmq, shop: Path) -> None:
-    """The same key with other arguments is refused with exit code 1."""
     words = ("enqueue", "shop.note", "--app", "shop", "--key", "k", "--args")
     taskmq(*words, '["one"]')
     ran = taskmq(*words, '["two"]')

@@ -33,14 +33,12 @@ def kwargs() -> list[dict[str, Any]]:
 
 
 def test_each_row_is_a_task_in_the_files_order(taskmq: Taskmq, shop: Path) -> None:
-    """A row's columns are the task's named arguments, read as the handler's annotations say, in the file's order."""
     ran = taskmq("enqueue", "shop.send", "--app", "shop", "--from", write("p.csv", PEOPLE))
     assert (ran.code, ran.out, ran.err) == (0, "published 2, duplicates 0\n", "")
     assert kwargs() == [{"to": "a", "n": 1}, {"to": "b", "n": 2}]
 
 
 def test_cells_are_converted_to_annotated_types(taskmq: Taskmq, shop: Path) -> None:
-    """Text stays text; other types are read from their usual spelling, and an empty cell counts as not given."""
     table = "case,activity,at,cost\n007,x,2026-03-01,1.5\n8,y,,\n"
     assert taskmq("enqueue", "shop.record", "--app", "shop", "--from", write("c.csv", table)).code == 0
     assert kwargs() == [
@@ -82,7 +80,6 @@ def test_a_header_is_found_by_the_handlers_parameters(
 def test_localized_dates_and_numbers_are_parsed(
     taskmq: Taskmq, shop: Path, at: str, cost: str, words: tuple[str, ...], expected: tuple[str, float]
 ) -> None:
-    """What has one meaning is read; for what has two, an option says which."""
     write("c.csv", f"case;activity;at;cost\n1;x;{at};{cost}\n")
     assert taskmq("enqueue", "shop.record", "--app", "shop", "--from", "c.csv", *words).code == 0
     assert [(task["at"], task["cost"]) for task in kwargs()] == [expected]
@@ -99,7 +96,6 @@ def test_localized_dates_and_numbers_are_parsed(
     ],
 )
 def test_ambiguous_cell_is_rejected(taskmq: Taskmq, shop: Path, at: str, cost: str, told: str) -> None:
-    """An ambiguous cell publishes nothing; one line names it and the option, or the right form."""
     write("c.csv", f"case;activity;at;cost\n1;x;{at};{cost}\n")
     ran = taskmq("enqueue", "shop.record", "--app", "shop", "--from", "c.csv")
     assert (ran.code, ran.err.count("\n")) == (2, 1)
@@ -109,7 +105,6 @@ def test_ambiguous_cell_is_rejected(taskmq: Taskmq, shop: Path, at: str, cost: s
 
 @pytest.mark.parametrize(("text", "count"), [("to,n\na,1\nb,2\nTotal,3\n", 3), ("to;n;\n;1;\nSumme:;;\nb;2;\n", 3)])
 def test_totals_row_requires_totals_option(taskmq: Taskmq, shop: Path, text: str, count: int) -> None:
-    """A sum of the rows is left out or published as --totals says; without it nothing is published."""
     words = ("enqueue", "shop.send", "--app", "shop", "--from", write("p.csv", text))
     assert "may be a sum of the rows above; pass --totals skip or --totals publish" in taskmq(*words).err
     assert taskmq(*words, "--totals=skip").out == f"published {count - 1}, duplicates 0\n"
@@ -118,7 +113,6 @@ def test_totals_row_requires_totals_option(taskmq: Taskmq, shop: Path, text: str
 
 
 def test_a_dry_run_shows_the_rows_as_understood(taskmq: Taskmq, shop: Path) -> None:
-    """--dry-run prints each argument with its type and its value in the first three rows, and publishes nothing."""
     write("c.csv", "Case;Activity;At;urgency\n1;x;4.3.2026;7\n2;y;;\n3;z;;\n4;z;;\n")
     words = ("enqueue", "shop.record", "--app", "shop", "--from", "c.csv", "--priority-column", "urgency", "--dry-run")
     ran = taskmq(*words)
@@ -136,13 +130,11 @@ def test_a_dry_run_shows_the_rows_as_understood(taskmq: Taskmq, shop: Path) -> N
 
 
 def test_without_an_app_cells_are_text(taskmq: Taskmq, project: Path) -> None:
-    """Without the app the parameter types are unknown, so every cell is a string."""
     assert taskmq("enqueue", "h", "--url", URL, "--from", write("p.csv", PEOPLE)).code == 0
     assert kwargs() == [{"to": "a", "n": "1"}, {"to": "b", "n": "2"}]
 
 
 def test_a_json_line_is_passed_as_it_is(taskmq: Taskmq, shop: Path) -> None:
-    """The values of a JSON object are the arguments, with the types that JSON gave them."""
     write("p.jsonl", '{"to": "a"}\n\n{"to": "b", "n": 3}\n')
     assert taskmq("enqueue", "shop.send", "--app", "shop", "--from", "p.jsonl").code == 0
     assert kwargs() == [{"to": "a"}, {"to": "b", "n": 3}]
@@ -156,7 +148,6 @@ def test_numbers_as_text_in_json_are_numbers(taskmq: Taskmq, shop: Path) -> None
 
 
 def test_standard_input_is_a_source(taskmq: Taskmq, shop: Path) -> None:
-    """``--from -`` reads standard input, whose format has to be said."""
     ran = taskmq("enqueue", "shop.send", "--app", "shop", "--from", "-", "--format", "csv", stdin=PEOPLE)
     assert ran.out == "published 2, duplicates 0\n"
     assert len(tasks()) == 2
@@ -166,14 +157,12 @@ def test_standard_input_is_a_source(taskmq: Taskmq, shop: Path) -> None:
     ("option", "codes"), [("--partition-column", ["c1", "c2"]), ("--ordered-by-column", ["!c1", "!c2"])]
 )
 def test_partition_column_sets_partition(taskmq: Taskmq, shop: Path, option: str, codes: list[str]) -> None:
-    """--partition-column takes the code as it is, --ordered-by-column makes it ordered; both remain arguments."""
     write("e.csv", "case,activity\nc1,x\nc2,y\n")
     taskmq("enqueue", "shop.record", "--app", "shop", "--from", "e.csv", option, "case")
     assert [(task.partition, task.kwargs["case"]) for task in tasks()] == list(zip(codes, ["c1", "c2"], strict=True))
 
 
 def test_a_code_with_an_exclamation_mark_is_ordered(taskmq: Taskmq, shop: Path) -> None:
-    """A value of the partition column that starts with ``!`` is an ordered partition."""
     taskmq(
         "enqueue", "shop.note", "--app", "shop", "--from", write("n.csv", "text,p\nx,!c\n"), "--partition-column", "p"
     )
@@ -181,7 +170,6 @@ def test_a_code_with_an_exclamation_mark_is_ordered(taskmq: Taskmq, shop: Path) 
 
 
 def test_priority_column_is_not_passed_as_argument(taskmq: Taskmq, shop: Path) -> None:
-    """The priority column only steers; an empty cell leaves the handler's own priority."""
     write("e.csv", EVENTS)
     taskmq("enqueue", "shop.record", "--app", "shop", "--from", "e.csv", "--priority-column", "urgency")
     assert [task.priority for task in tasks()] == [9, 2, 0]
@@ -189,7 +177,6 @@ def test_priority_column_is_not_passed_as_argument(taskmq: Taskmq, shop: Path) -
 
 
 def test_a_key_column_is_the_key(taskmq: Taskmq, shop: Path) -> None:
-    """With --key-column two rows of the same key and content are one task."""
     write("n.csv", "text,id\nx,1\nx,1\ny,2\n")
     ran = taskmq("enqueue", "shop.note", "--app", "shop", "--from", "n.csv", "--key-column", "id")
     assert ran.out == "published 2, duplicates 1\n"
@@ -197,14 +184,12 @@ def test_a_key_column_is_the_key(taskmq: Taskmq, shop: Path) -> None:
 
 
 def test_column_args_choose_and_rename(taskmq: Taskmq, shop: Path) -> None:
-    """--column-arg passes exactly the named columns, under the parameter's name if one is given."""
     write("n.csv", "body,a,b\nx,1,2\n")
     taskmq("enqueue", "shop.note", "--app", "shop", "--from", "n.csv", "--column-arg", "body=text")
     assert kwargs() == [{"text": "x"}]
 
 
 def test_options_apply_to_every_row(taskmq: Taskmq, shop: Path) -> None:
-    """Queue and priority given as options are those of all rows."""
     words = ("enqueue", "shop.send", "--app", "shop", "--from", write("p.csv", PEOPLE))
     taskmq(*words, "--queue", "bulk", "--priority", "1")
     assert {(task.queue, task.priority) for task in tasks()} == {("bulk", 1)}
@@ -214,7 +199,6 @@ def test_options_apply_to_every_row(taskmq: Taskmq, shop: Path) -> None:
 
 
 def test_the_same_file_again_publishes_nothing(taskmq: Taskmq, shop: Path) -> None:
-    """A second run finds every row published, equal rows included."""
     words = ("enqueue", "shop.send", "--app", "shop", "--from", write("p.csv", PEOPLE + "a,1\n"))
     assert taskmq(*words).out == "published 3, duplicates 0\n"
     assert taskmq(*words).out == "published 0, duplicates 3\n"
@@ -256,14 +240,12 @@ def test_an_edited_row_is_a_new_row(taskmq: Taskmq, shop: Path) -> None:
     ("extra", "out"), [((), "published 2, duplicates 0"), (("--source-id", "p.csv"), "published 0, duplicates 2")]
 )
 def test_a_renamed_file_is_another_source(taskmq: Taskmq, shop: Path, extra: tuple[str, ...], out: str) -> None:
-    """A file of another name is published again, unless --source-id names the old one."""
     taskmq("enqueue", "shop.send", "--app", "shop", "--from", write("p.csv", PEOPLE))
     ran = taskmq("enqueue", "shop.send", "--app", "shop", "--from", write("q.csv", PEOPLE), *extra)
     assert ran.out.strip() == out
 
 
 def test_more_than_a_batch_is_published_once(taskmq: Taskmq, shop: Path) -> None:
-    """A file of several batches is published as a whole, and again not at all."""
     words = ("enqueue", "shop.note", "--app", "shop", "--json", "--from")
     write("n.csv", "text\n" + "".join(f"{n % 700}\n" for n in range(2500)))
     assert taskmq(*words, "n.csv").json == [{"published": 2500, "duplicates": 0}]
@@ -294,7 +276,6 @@ def test_interrupted_import_reports_progress_and_resumes(
 
 
 def test_spooled_tasks_keep_options_and_order() -> None:
-    """What the temporary file gives back has all options of what went in, in its order."""
     task = App("memory://").ref("shop.send", queue="bulk", priority=3, key="k", key_ttl="30d", delay="5m", tags=["x"])
     limits = [Limit("user:7", 2), Limit("stripe", rate="100/m")]
     partitions = [Partition("!a", weight=2), Partition("b", max_running=3)]
@@ -367,7 +348,6 @@ P = "--priority-column=p"
 def test_a_faulty_file_publishes_nothing(
     taskmq: Taskmq, shop: Path, name: str, text: str | bytes, words: tuple[str, ...], told: str
 ) -> None:
-    """A fault anywhere in a file is found before anything is published, and told in one line that names the place."""
     ran = taskmq("enqueue", "shop.send", "--app", "shop", "--from", write(name, text), *words)
     assert (ran.code, ran.out) == (2, "")
     assert told in ran.err
@@ -390,7 +370,6 @@ def test_counted_errors_are_not_kept_in_memory(taskmq: Taskmq, shop: Path, monke
 
 
 def test_a_missing_file_is_a_usage_error(taskmq: Taskmq, shop: Path) -> None:
-    """A file that is not there is one line and exit code 2."""
     ran = taskmq("enqueue", "shop.send", "--app", "shop", "--from", "nothing.csv")
     assert ran.code == 2
     assert "'nothing.csv' does not exist" in ran.err
@@ -408,7 +387,6 @@ def test_invalid_stream_reports_progress_and_resumes(taskmq: Taskmq, shop: Path)
 
 
 def test_a_file_with_other_options_is_a_conflict(taskmq: Taskmq, shop: Path) -> None:
-    """Rows published before are not published again with another priority; the error says how that is done."""
     words = ("enqueue", "shop.send", "--app", "shop", "--from", write("p.csv", PEOPLE))
     taskmq(*words)
     ran = taskmq(*words, "--priority", "9")
@@ -419,7 +397,6 @@ def test_a_file_with_other_options_is_a_conflict(taskmq: Taskmq, shop: Path) -> 
 
 
 def test_skip_conflicts_leaves_published_rows_as_they_are(taskmq: Taskmq, shop: Path) -> None:
-    """--skip-conflicts publishes the new rows of a file whose old ones went out with other options."""
     words = ("enqueue", "shop.send", "--app", "shop", "--from", "p.csv")
     write("p.csv", PEOPLE)
     taskmq(*words)
@@ -429,7 +406,6 @@ def test_skip_conflicts_leaves_published_rows_as_they_are(taskmq: Taskmq, shop: 
 
 
 def test_duplicate_key_error_names_both_lines(taskmq: Taskmq, shop: Path) -> None:
-    """Two different rows with one key are refused, and both lines are named."""
     write("n.csv", "text,id\nx,1\ny,1\n")
     ran = taskmq("enqueue", "shop.note", "--app", "shop", "--from", "n.csv", "--key-column", "id")
     assert ran.code == 1

@@ -27,12 +27,10 @@ def info(**fields: Any) -> TaskInfo:
     ],
 )
 def test_progress_is_formatted_for_display(progress: Progress, text: str) -> None:
-    """What is known of done, total and note is shown, with the share where there is one."""
     assert progress_text(progress) == text
 
 
 def test_task_show_has_progress_limit_and_version(capsys: pytest.CaptureFixture[str]) -> None:
-    """``task show`` prints progress, limit, parked and version where a task has them, and as JSON as they are."""
     task = info(progress=Progress(3, 4, "rows"), limit=Limit("user:7", 2), parked=True, version="v2")
     echo_task(task)
     shown = dict(line.split(None, 1) for line in capsys.readouterr().out.splitlines())

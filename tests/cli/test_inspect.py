@@ -36,7 +36,6 @@ def run_one(queue: str = "default") -> str:
 
 
 def test_status_counts_by_state(taskmq: Taskmq, publish: Any) -> None:
-    """``status`` shows for each queue how many tasks are ready, scheduled, running, retrying and dead."""
     publish()
     kill()
     for options in ((), (), ("--delay", "1h"), ("--queue", "other")):
@@ -62,7 +61,6 @@ def test_status_counts_by_state(taskmq: Taskmq, publish: Any) -> None:
 
 
 def test_status_by_priority(taskmq: Taskmq, publish: Any) -> None:
-    """--by-priority shows the ready tasks of each priority, most urgent first."""
     for priority in ("9", "9", "3"):
         publish("t", "--priority", priority)
     ran = taskmq("status", *IN_SHOP, "--by-priority")
@@ -71,7 +69,6 @@ def test_status_by_priority(taskmq: Taskmq, publish: Any) -> None:
 
 
 def test_status_shows_workers(taskmq: Taskmq, shop: Path) -> None:
-    """A live worker is listed with where it runs, what it serves and how busy it is."""
     worker = WorkerInfo(
         id="w1", host="h", pid=7, queues=("a", "b"), pool="threads", concurrency=4, version="0", started_at=0, running=2
     )
@@ -83,7 +80,6 @@ def test_status_shows_workers(taskmq: Taskmq, shop: Path) -> None:
 
 
 def test_status_as_json(taskmq: Taskmq, publish: Any) -> None:
-    """--json prints queues and workers as one object."""
     publish("t", "--priority", "4")
     (status,) = taskmq("status", *IN_SHOP, "--json").json
     (queue,) = status["queues"]
@@ -93,7 +89,6 @@ def test_status_as_json(taskmq: Taskmq, publish: Any) -> None:
 
 
 def test_status_watch_refreshes_until_interrupted(taskmq: Taskmq, shop: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """--watch shows it every --interval seconds until Ctrl-C, which is exit code 130."""
     pauses: list[float] = []
 
     def pause(seconds: float) -> None:
@@ -114,14 +109,12 @@ def test_status_watch_refreshes_until_interrupted(taskmq: Taskmq, shop: Path, mo
 
 
 def test_task_list_is_newest_first(taskmq: Taskmq, publish: Any) -> None:
-    """``task list`` shows the newest tasks first, at most --limit of them."""
     ids = [publish(text) for text in "abc"]
     assert [row[0] for row in taskmq("task", "list", *IN_SHOP).table] == ids[::-1]
     assert [row[0] for row in taskmq("task", "list", *IN_SHOP, "--limit", "2").table] == [ids[2], ids[1]]
 
 
 def test_task_list_reads_several_pages(taskmq: Taskmq, shop: Path) -> None:
-    """A limit above one page of the store is honoured."""
     Path("n.csv").write_text("text\n" + "".join(f"{n}\n" for n in range(250)))
     taskmq("enqueue", "shop.note", "--app", "shop", "--from", "n.csv")
     assert len(taskmq("task", "list", *IN_SHOP, "--limit", "230").table) == 230
@@ -143,7 +136,6 @@ def test_task_list_reads_several_pages(taskmq: Taskmq, shop: Path) -> None:
 def test_task_list_takes_conditions(
     taskmq: Taskmq, publish: Any, conditions: tuple[str, ...], found: list[str]
 ) -> None:
-    """Every condition given to task list must hold for a task to be listed."""
     published = {"a": (), "b": ("--queue", "other"), "c": ("--delay", "1h"), "d": ("--partition", "!p")}
     for text, options in published.items():
         publish(text, *options)
@@ -152,7 +144,6 @@ def test_task_list_takes_conditions(
 
 
 def test_task_show_prints_details_and_attempts(taskmq: Taskmq, publish: Any) -> None:
-    """``task show`` prints what the task is, when it happened, and each attempt with its error."""
     task_id = publish("hello", "--priority", "5", "--key", "k")
     kill()
     ran = taskmq("task", "show", task_id, *IN_SHOP)
@@ -165,7 +156,6 @@ def test_task_show_prints_details_and_attempts(taskmq: Taskmq, publish: Any) -> 
 
 
 def test_task_show_as_json(taskmq: Taskmq, publish: Any) -> None:
-    """``task show`` --json prints one object, with times as UTC text and null for what has not happened."""
     task_id = publish()
     (task,) = taskmq("task", "show", task_id, *IN_SHOP, "--json").json
     assert (task["id"], task["state"], task["args"], task["finished_at"]) == (task_id, "QUEUED", ["t"], None)
@@ -173,7 +163,6 @@ def test_task_show_as_json(taskmq: Taskmq, publish: Any) -> None:
 
 
 def test_task_cancel(taskmq: Taskmq, publish: Any) -> None:
-    """``task cancel`` ends what waits, asks what runs, and says for each task what became of it."""
     running, waiting = publish("a"), publish("b")
     run_one()
     ran = taskmq("task", "cancel", waiting, running, *IN_SHOP)
@@ -183,7 +172,6 @@ def test_task_cancel(taskmq: Taskmq, publish: Any) -> None:
 
 
 def test_cancel_fails_for_missing_or_finished_task(taskmq: Taskmq, publish: Any) -> None:
-    """The exit code is the worst of the tasks': 3 for one that is not there, 1 for one that has ended."""
     done = publish()
     with opened() as store:
         (delivery,) = store.reserve(Reserve(queues=["default"], limit=1, worker="w1")).deliveries
@@ -194,7 +182,6 @@ def test_cancel_fails_for_missing_or_finished_task(taskmq: Taskmq, publish: Any)
 
 
 def test_task_retry_queues_a_failed_task_again(taskmq: Taskmq, publish: Any) -> None:
-    """``task retry`` gives a failed task a new budget; of any other it says why not."""
     failed, waiting = publish("a"), publish("b", "--queue", "other")
     kill()
     ran = taskmq("task", "retry", failed, waiting, MISSING_ID, *IN_SHOP)
@@ -206,7 +193,6 @@ def test_task_retry_queues_a_failed_task_again(taskmq: Taskmq, publish: Any) -> 
 
 
 def test_outcomes_as_json(taskmq: Taskmq, publish: Any) -> None:
-    """With --json each named task is one object that says whether it went well."""
     task_id = publish()
     ran = taskmq("task", "cancel", task_id, MISSING_ID, *IN_SHOP, "--json")
     assert [(row["id"], row["ok"]) for row in ran.json] == [(task_id, True), (MISSING_ID, False)]
@@ -217,7 +203,6 @@ def test_outcomes_as_json(taskmq: Taskmq, publish: Any) -> None:
 
 
 def test_dead_list_shows_only_the_dead_and_why(taskmq: Taskmq, publish: Any) -> None:
-    """``dead list`` shows permanently failed tasks with their reason and error."""
     dead = publish("a")
     kill(reason="max_attempts")
     publish("b")
@@ -228,7 +213,6 @@ def test_dead_list_shows_only_the_dead_and_why(taskmq: Taskmq, publish: Any) -> 
 
 
 def test_dead_show_accepts_only_dead_letters(taskmq: Taskmq, publish: Any) -> None:
-    """``dead show`` tells everything about a dead letter, and of another task that it is none."""
     dead = publish("a")
     kill()
     waiting = publish("b")
@@ -240,7 +224,6 @@ def test_dead_show_accepts_only_dead_letters(taskmq: Taskmq, publish: Any) -> No
 
 
 def test_dead_replay_of_ids_may_name_another_queue(taskmq: Taskmq, publish: Any) -> None:
-    """``dead replay`` --to queues the named dead letters in another queue."""
     one, two = publish("a"), publish("b")
     kill()
     ran = taskmq("dead", "replay", one, "--to", "other", *IN_SHOP)
@@ -253,7 +236,6 @@ def test_dead_replay_of_ids_may_name_another_queue(taskmq: Taskmq, publish: Any)
 
 @pytest.mark.parametrize(("command", "counted"), [("replay", "replayed"), ("purge", "purged")])
 def test_dead_all_takes_filters(taskmq: Taskmq, publish: Any, command: str, counted: str) -> None:
-    """--all means every dead letter that --queue and --handler leave, over several pages."""
     Path("n.csv").write_text("text\n" + "".join(f"{n}\n" for n in range(130)))
     taskmq("enqueue", "shop.note", "--app", "shop", "--from", "n.csv")
     publish("t", "--queue", "other")
@@ -268,7 +250,6 @@ def test_dead_all_takes_filters(taskmq: Taskmq, publish: Any, command: str, coun
 
 
 def test_dead_purge_rejects_tasks_in_other_states(taskmq: Taskmq, publish: Any) -> None:
-    """``dead purge`` deletes the named dead letters and refuses tasks in any other state."""
     dead = publish("a")
     kill()
     waiting = publish("b")
@@ -279,7 +260,6 @@ def test_dead_purge_rejects_tasks_in_other_states(taskmq: Taskmq, publish: Any) 
 
 @pytest.mark.parametrize(("answer", "code", "left"), [("y\n", 0, 0), ("n\n", 1, 1), ("", 1, 1)])
 def test_dead_purge_all_requires_confirmation(taskmq: Taskmq, publish: Any, answer: str, code: int, left: int) -> None:
-    """``dead purge`` --all without --yes asks first, and no answer is a no."""
     publish()
     kill()
     assert taskmq("dead", "purge", "--all", *IN_SHOP, stdin=answer).code == code
@@ -308,7 +288,6 @@ def test_dead_purge_all_requires_confirmation(taskmq: Taskmq, publish: Any, answ
 def test_invalid_argument_prints_one_line_error(
     taskmq: Taskmq, shop: Path, code: int, words: tuple[str, ...], told: str
 ) -> None:
-    """Whatever is wrong is one line on stderr, with the documented exit code."""
     ran = taskmq(*words)
     assert (ran.code, ran.out) == (code, "")
     assert told in ran.err

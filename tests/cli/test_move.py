@@ -75,7 +75,6 @@ def test_move_to_memory_is_rejected(taskmq: Taskmq, old: App) -> None:
 
 
 def test_partition_stays_while_a_task_of_it_runs(taskmq: Taskmq, old: App, new: App) -> None:
-    """What stands behind a running task waits for its end, and for the next move."""
     ids = [send(old, n, partition="!a") for n in range(3)]
     held = claim(old)
     other = send(old)
@@ -89,7 +88,6 @@ def test_partition_stays_while_a_task_of_it_runs(taskmq: Taskmq, old: App, new: 
 
 
 def test_dead_tasks_move_when_they_are_replayed(taskmq: Taskmq, old: App, new: App) -> None:
-    """A dead letter is named and stays; once it waits again, it moves with its id."""
     task_id = send(old)
     (held,) = claim(old)
     old.store.settle(Settle(items=[Settlement(held.delivery, Dead("failed", "no luck"), 0)]))
@@ -129,7 +127,6 @@ def test_workflows_finish_in_source_store(taskmq: Taskmq, old: App, new: App) ->
 
 
 def test_queue_that_was_paused_stays_paused(taskmq: Taskmq, old: App, new: App) -> None:
-    """An operator's pause moves with the queue, and a queue that is active at the new store stays active."""
     send(old, queue="stopped")
     old.queue("stopped").pause()
     send(old, queue="busy")
@@ -140,7 +137,6 @@ def test_queue_that_was_paused_stays_paused(taskmq: Taskmq, old: App, new: App) 
 
 
 def test_tasks_can_move_back(taskmq: Taskmq, old: App, new: App) -> None:
-    """A store takes back what it has let go, also where the key has outlived the record."""
     ids = [send(old, key="k", key_ttl="30d"), send(old, key="r"), send(old)]
     taskmq(*MOVE)
     assert taskmq("move", "--from", NEW, "--to", OLD).out == "moved 3, schedules 0\n"
@@ -149,7 +145,6 @@ def test_tasks_can_move_back(taskmq: Taskmq, old: App, new: App) -> None:
 
 
 def test_task_that_was_claimed_meanwhile_stays(old: App, new: App, monkeypatch: pytest.MonkeyPatch) -> None:
-    """If a queue is resumed during a move, tasks claimed at the old store do not also run at the new one."""
     ids = [send(old, n) for n in range(2)]
     publish = new.store.publish
 
@@ -180,7 +175,6 @@ def test_task_that_was_claimed_meanwhile_stays(old: App, new: App, monkeypatch: 
 def test_invalid_move_prints_one_line_error(
     taskmq: Taskmq, old: App, new: App, words: tuple[str, ...], code: int, told: str
 ) -> None:
-    """Each bad input has its own error, and nothing has moved."""
     send(old, queue="full")
     send(old, queue="small")
     old.queue("small").configure(max_queued=1)

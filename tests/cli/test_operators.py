@@ -36,7 +36,6 @@ def shell(tmp_path: Path) -> Shell:
 
 
 def test_why_says_what_holds_a_task_back(shell: Shell) -> None:
-    """``why`` prints the reason, with --json as an object; an unknown id is exit code 3."""
     task = shell.put()
     shell("queue", "pause", "q")
     assert "queue q is paused" in shell("why", task).output
@@ -45,7 +44,6 @@ def test_why_says_what_holds_a_task_back(shell: Shell) -> None:
 
 
 def test_queue_settings_change_and_stay(shell: Shell) -> None:
-    """``queue configure`` changes what is named, nothing else; wrong values and nothing to change are exit code 2."""
     assert shell("queue", "configure", "q", "--weight", "5", "--max-running", "2").exit_code == 0
     shell("queue", "configure", "q", "--max-running", "0")
     config = shell.app.queue("q").stats().config
@@ -66,7 +64,6 @@ def test_unknown_queue_warning_suggests_closest_name(shell: Shell) -> None:
 
 @pytest.mark.parametrize(("option", "value"), [("--rate", "100/s"), ("--max-queued", "5")])
 def test_unsupported_setting_is_rejected(shell: Shell, option: str, value: str) -> None:
-    """A store that does not enforce a setting refuses it in one line; lifting one that is not there changes nothing."""
     ran = shell("queue", "configure", "q", option, value)
     setting = option.removeprefix("--").replace("-", "_")
     assert ran.exit_code == 0 or f"{setting} is not enforced by the sqlite store yet" in ran.output
@@ -76,7 +73,6 @@ def test_unsupported_setting_is_rejected(shell: Shell, option: str, value: str) 
 
 
 def test_only_stopped_partitions_are_listed(shell: Shell) -> None:
-    """--stopped omits active partitions."""
     shell.put(partition="a")
     shell.put(partition="b")
     shell("partition", "pause", "q", "b")
@@ -85,7 +81,6 @@ def test_only_stopped_partitions_are_listed(shell: Shell) -> None:
 
 
 def test_partitions_are_listed_up_to_a_limit(shell: Shell) -> None:
-    """--limit shows the first partitions by code, also where a page of the store has fewer than that."""
     for code in ("c", "a", "b"):
         shell.put(partition=code)
     for limit, codes in ((2, "ab"), (1000, "abc")):
@@ -94,7 +89,6 @@ def test_partitions_are_listed_up_to_a_limit(shell: Shell) -> None:
 
 
 def test_queue_purge_and_delete(shell: Shell) -> None:
-    """A queue with tasks is not deleted; purged, it is."""
     shell.put()
     assert shell("queue", "delete", "q", "--yes").exit_code == 2
     assert "cancelled 1 task" in shell("queue", "purge", "q", "--yes").output
@@ -103,7 +97,6 @@ def test_queue_purge_and_delete(shell: Shell) -> None:
 
 
 def test_partition_is_held_shown_and_released(shell: Shell) -> None:
-    """A held partition is listed as held; released it is open; nothing held is exit code 1, nothing there 3."""
     shell("queue", "configure", "q", "--on-dead", "hold")
     shell.put(partition="!x")
     shell.put(partition="!x")
@@ -118,7 +111,6 @@ def test_partition_is_held_shown_and_released(shell: Shell) -> None:
 
 
 def test_partition_pause_and_resume(shell: Shell) -> None:
-    """A paused partition says so; resumed and empty it is gone."""
     shell("partition", "pause", "q", "p")
     assert "paused" in shell("partition", "info", "q", "p").output
     shell("partition", "resume", "q", "p")

@@ -39,5 +39,4 @@ def test_the_page_has_the_exit_codes() -> None:
 
 
 def test_the_page_has_every_command() -> None:
-    """Each command is mentioned."""
     assert [name for name in main._COMMANDS if f"taskmq {name}" not in PAGE] == []

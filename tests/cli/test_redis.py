@@ -78,7 +78,6 @@ def rows(ran: Ran) -> dict[str, list[str]]:
 
 
 def test_status_counts_by_state_and_priority(shop: Shop) -> None:
-    """``status`` shows what is ready, due later, running and dead; --by-priority splits what is ready."""
     for options in ((), ("--priority", "9"), ("--priority", "3", "--partition", "!a b:c"), ("--delay", "1h")):
         shop.put("shop.send", '["a"]', *options)
     shop.put("shop.record", "[1]")
@@ -92,7 +91,6 @@ def test_status_counts_by_state_and_priority(shop: Shop) -> None:
 
 
 def test_a_queue_is_paused_configured_purged_and_deleted(shop: Shop) -> None:
-    """``queue`` steers the store, and ``why`` names the gate that holds a task back."""
     first, second = (shop.put("shop.send", args) for args in ('["a"]', '["b"]'))
     shop("queue", "pause", "mail")
     assert "queue mail is paused" in shop("why", first).out
@@ -111,7 +109,6 @@ def test_a_queue_is_paused_configured_purged_and_deleted(shop: Shop) -> None:
 
 
 def test_a_held_partition_is_listed_explained_and_released(shop: Shop) -> None:
-    """``partition`` and ``doctor`` show a partition that a dead task holds, and releasing it resumes the partition."""
     dead, behind = (shop.put("shop.record", args, "--partition", "!acct 1:{x}") for args in ("[1]", "[2]"))
     shop.end("cases", Dead("failed", error="ValueError: no case 1"))
     (listed,) = shop("partition", "list", "cases", "--stopped", "--json").json
@@ -128,7 +125,6 @@ def test_a_held_partition_is_listed_explained_and_released(shop: Shop) -> None:
 
 
 def test_dead_letters_are_listed_shown_replayed_and_purged(shop: Shop) -> None:
-    """``dead`` pages through failed tasks. A replay resets the attempts, also in another queue."""
     ids = [shop.put("shop.send", f'["{name}"]') for name in "abc"]
     for _ in ids:
         shop.end("mail", Dead("failed", error="ValueError: no such address", traceback="Traceback: …"))
@@ -144,7 +140,6 @@ def test_dead_letters_are_listed_shown_replayed_and_purged(shop: Shop) -> None:
 
 
 def test_a_worker_runs_what_is_enqueued_and_shows_in_status(shop: Shop) -> None:
-    """``taskmq worker`` on Redis: results are there, it is listed while it lives, and SIGTERM ends it with code 0."""
     ids = [shop.put("shop.send", f'["{name}", 2]') for name in "ab"]
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
     command = [sys.executable, "-m", "taskmq", "worker", "shop:app", "--concurrency", "2", "--name", "mine"]
@@ -162,7 +157,6 @@ def test_a_worker_runs_what_is_enqueued_and_shows_in_status(shop: Shop) -> None:
 
 
 def test_rows_are_enqueued_in_batches_and_only_once(shop: Shop) -> None:
-    """``enqueue --from`` sends a file's rows; sent again, each row is there once."""
     Path("rows.csv").write_text("to,n\n" + "".join(f"a{number},2\n" for number in range(30)))
     for _ in range(2):
         assert shop("enqueue", "shop.send", "--from", "rows.csv").code == 0
@@ -170,7 +164,6 @@ def test_rows_are_enqueued_in_batches_and_only_once(shop: Shop) -> None:
 
 
 def test_a_damaged_body_is_flagged(shop: Shop, project: Path) -> None:
-    """A dead task whose body is no longer JSON can still be read, and says that it is damaged."""
     task_id = shop.put("shop.record", "[1]")
     shop.end("cases", Dead("failed", error="ValueError"))
     with redis.Redis.from_url(redis_server().url(f"{project.name}:").partition("?")[0]) as client:

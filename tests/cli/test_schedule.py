@@ -31,7 +31,6 @@ def nightly(project: Path) -> Path:
 
 
 def test_schedules_are_listed_and_shown(nightly: Path, taskmq: Taskmq) -> None:
-    """Each with when it runs and whether it does; as JSON with its versions and decisions."""
     assert taskmq("schedule", "next", "shop.nightly", *IN_SHOP, "--count", "2").out.count("T03:0") == 2
     rows = {row[0]: row[1:5] for row in taskmq("schedule", "list", *IN_SHOP).table}
     assert rows == {
@@ -49,7 +48,6 @@ def test_schedules_are_listed_and_shown(nightly: Path, taskmq: Taskmq) -> None:
 
 
 def test_schedules_can_be_paused_resumed_run_and_deleted(nightly: Path, taskmq: Taskmq) -> None:
-    """Paused, resumed, run, run for a past tick, deleted; with a URL alone, too."""
     by_url = ("--url", URL)
     assert taskmq("schedule", "pause", "minutely", *by_url).out == "schedule minutely is paused\n"
     assert (
@@ -81,7 +79,6 @@ def test_schedules_can_be_paused_resumed_run_and_deleted(nightly: Path, taskmq: 
 def test_invalid_argument_prints_one_line_error(
     nightly: Path, taskmq: Taskmq, words: tuple[str, ...], code: int, text: str
 ) -> None:
-    """With the exit code that says what kind of fault it is."""
     ran = taskmq("schedule", *words, *IN_SHOP)
     assert (ran.code, ran.out) == (code, "")
     assert text in ran.err

@@ -57,14 +57,12 @@ def test_arguments_override_environment_and_pyproject(
 
 
 def test_a_namespace_is_a_separate_store(taskmq: Taskmq, project: Path) -> None:
-    """--namespace chooses among the namespaces in the store of a URL."""
     taskmq("enqueue", "h", "--namespace", "a")
     assert len(taskmq("task", "list", "--namespace", "a", "--json").json) == 1
     assert taskmq("task", "list", "--json").json == []
 
 
 def test_the_working_directory_is_on_the_path(taskmq: Taskmq, project: Path) -> None:
-    """An app in the working directory can import neighbouring modules and packages."""
     (project / "pkg").mkdir()
     (project / "pkg" / "__init__.py").write_text("")
     (project / "pkg" / "tasks.py").write_text(
@@ -74,7 +72,6 @@ def test_the_working_directory_is_on_the_path(taskmq: Taskmq, project: Path) -> 
 
 
 def test_read_only_command_does_not_create_database(taskmq: Taskmq, project: Path) -> None:
-    """Where nothing names a store and there is no taskmq.db, a command that looks says so and makes no database."""
     ran = taskmq("status")
     assert (ran.code, ran.out) == (2, "")
     assert "there is no taskmq.db in" in ran.err
@@ -106,7 +103,6 @@ BROKEN = {
     ],
 )
 def test_unusable_app_prints_one_line_error(taskmq: Taskmq, project: Path, app: str, told: str) -> None:
-    """What is wrong with the named app is one line and exit code 2, for every command that needs it."""
     for name, source in BROKEN.items():
         (project / name).write_text(source)
     for words in (("status",), ("enqueue", "h"), ("worker",)):
@@ -117,7 +113,6 @@ def test_unusable_app_prints_one_line_error(taskmq: Taskmq, project: Path, app: 
 
 
 def test_debug_shows_the_traceback(taskmq: Taskmq, project: Path) -> None:
-    """--debug, before or after the command's name, puts the traceback before the line."""
     (project / "raises.py").write_text("1 / 0")
     for words in (("--debug", "status"), ("status", "--debug")):
         ran = taskmq(*words, "--app", "raises")
@@ -134,7 +129,6 @@ def test_debug_shows_the_traceback(taskmq: Taskmq, project: Path) -> None:
     ],
 )
 def test_invalid_pyproject_is_reported(taskmq: Taskmq, project: Path, text: str, told: str) -> None:
-    """A pyproject.toml that cannot be understood is named, not passed over."""
     (project / "pyproject.toml").write_text(text)
     ran = taskmq("status")
     assert ran.code == 2
@@ -151,7 +145,6 @@ def test_invalid_pyproject_is_reported(taskmq: Taskmq, project: Path, text: str,
     ],
 )
 def test_unusable_url_prints_one_line_error(taskmq: Taskmq, project: Path, code: int, url: str, told: str) -> None:
-    """A wrong URL, a file that is no database and a path that cannot be written are one line each."""
     (project / "notes.txt").write_text("Dear diary, " * 100)
     for words in (("status",), ("enqueue", "h")):
         ran = taskmq(*words, "--url", url)
@@ -161,7 +154,6 @@ def test_unusable_url_prints_one_line_error(taskmq: Taskmq, project: Path, code:
 
 
 def test_new_database_path_is_reported(taskmq: Taskmq, project: Path) -> None:
-    """Who looks into a file that was not there learns its full path: another folder's may have been meant."""
     first, again = (taskmq("status", "--url", "sqlite:///typo.db") for _ in range(2))
     assert (first.code, first.err) == (0, f"taskmq: {project / 'typo.db'} is new: there was no such file\n")
     assert (again.code, again.err) == (0, "")

@@ -35,7 +35,6 @@ FILE = "sqlite:///shop.db"
 def test_unsafe_or_invalid_auth_options_are_rejected(
     taskmq: Taskmq, project: Path, words: list[str], said: str
 ) -> None:
-    """Where it is not clear who may come in, or a word is wrong, it ends with exit code 2 and says what to give."""
     (project / "team").write_text("kim:scrypt:x:y\n")
     ran = taskmq("web", "--url", FILE, *words, stdin="secret\nsecret\n")
     assert (ran.code, ran.out.startswith("http")) == (2, False)
@@ -43,7 +42,6 @@ def test_unsafe_or_invalid_auth_options_are_rejected(
 
 
 def test_port_in_use_is_reported(taskmq: Taskmq) -> None:
-    """A port at which something listens is named."""
     with socket.create_server(("127.0.0.1", 0)) as other:
         port = other.getsockname()[1]
         ran = taskmq("web", "--url", FILE, "--listen", f"127.0.0.1:{port}")
@@ -52,7 +50,6 @@ def test_port_in_use_is_reported(taskmq: Taskmq) -> None:
 
 
 def test_passwords_are_asked_for_twice(taskmq: Taskmq, project: Path) -> None:
-    """Adding a user neither prints the password nor stores it in plain text."""
     ran = taskmq("web", "--password-file", "team", "--add-user", "kim", stdin="secret\nsecret\n")
     assert "kim has full access: team" in ran.out
     assert "secret" not in (project / "team").read_text() + ran.out

@@ -81,7 +81,6 @@ def test_log_lines_of_a_handler_name_its_task(project: Path, pool: str) -> None:
 
 @pytest.mark.parametrize("pool", ["threads", "processes"])
 def test_app_logging_config_is_respected(project: Path, pool: str) -> None:
-    """Where the app's module sets up logging, all lines go there, in its format, those of the worker too."""
     setup = 'logging.basicConfig(filename="shop.log", level="INFO", format="MINE %(name)s %(message)s")'
     with working(project, "--pool", pool, setup=setup) as (app, _):
         app.ref("shop.pack").enqueue(7).result(timeout=60)

@@ -65,13 +65,11 @@ def test_show_says_what_each_step_waits_for(shell: Shell) -> None:
 
 
 def test_task_show_says_which_results_a_step_takes(shell: Shell) -> None:
-    """Where a step's arguments are results of others, these are named, not null."""
     ship = next(step for step in shell.run.steps() if step.handler == "ship")
     assert '[{"$result":"step 14"},{"$result":"steps 2-13"}]' in shell("task", "show", ship.id).output
 
 
 def test_step_id_resolves_to_workflow(shell: Shell) -> None:
-    """The id of any step shows the whole; with --json each step is an object."""
     step = next(shell.run.steps())
     assert shell("workflow", "show", step.id).output.startswith(shell.run.id)
     shown = [json.loads(line) for line in shell("workflow", "show", step.id, "--json").output.splitlines()]
@@ -80,7 +78,6 @@ def test_step_id_resolves_to_workflow(shell: Shell) -> None:
 
 
 def test_retry_resumes_workflow(shell: Shell) -> None:
-    """``workflow retry`` queues what failed again, and ``list`` shows how the workflow stands."""
     shell.work()
     header, row = (line.split("\t") for line in shell("workflow", "list").output.splitlines())
     assert header == ["id", "state", "queue", "handler", "priority", "partition", "attempt", "created", "name", "key"]
@@ -92,13 +89,11 @@ def test_retry_resumes_workflow(shell: Shell) -> None:
 
 
 def test_cancel_ends_every_step(shell: Shell) -> None:
-    """``workflow cancel`` cancels the workflow and all of its steps."""
     assert shell("workflow", "cancel", shell.run.id).exit_code == 0
     assert {str(step.state) for step in shell.run.steps()} == {"CANCELLED"}
 
 
 def test_a_task_without_steps_is_no_workflow(shell: Shell) -> None:
-    """``workflow show`` of a plain task says so, and where to look."""
     task = shell.app.ref("fetch").enqueue(1)
     shown = shell("workflow", "show", task.id)
     assert shown.exit_code == 2
@@ -106,7 +101,6 @@ def test_a_task_without_steps_is_no_workflow(shell: Shell) -> None:
 
 
 def test_returned_step_id_resolves_to_parent_task(shell: Shell) -> None:
-    """The id of such a step shows the task whose handler has returned it, and a retry names that task."""
 
     @shell.app.task(name="several", retry=Retry(max_attempts=1))
     def several() -> list[str]:

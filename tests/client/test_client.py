@@ -64,7 +64,6 @@ def test_a_client_that_is_closed_while_it_connects_leaves_nothing_open(
 
 
 def test_a_task_is_submitted_found_and_cancelled(own: Running) -> None:
-    """Each call returns the task as it is then, and a conflict or a missing task raises its own exception."""
     with client(own) as api:
         task = api.submit_task("k", queue="initial", handler="h", payload={"n": 2**70}, priority=3, delay=60)
         assert (task.state, task.priority, task.duplicate) == ("SCHEDULED", 3, False)
@@ -83,7 +82,6 @@ def test_a_task_is_submitted_found_and_cancelled(own: Running) -> None:
 
 
 def test_many_tasks_are_submitted_in_batches(own: Running) -> None:
-    """An item that the server refuses is an exception in the list; one that cannot be sent stops the whole call."""
     items = [{"key": f"k{i}", "queue": "initial", "handler": "h", "priority": 10 * (i == 3)} for i in range(5)]
     with client(own) as api:
         with pytest.raises(InvalidArgument):
@@ -95,7 +93,6 @@ def test_many_tasks_are_submitted_in_batches(own: Running) -> None:
 
 
 def test_queues_are_managed(own: Running) -> None:
-    """A queue is created, changed, paused, purged and deleted; a stale revision raises RevisionConflict."""
     with client(own) as api:
         queue = api.create_queue("mail", weight=3)
         assert api.create_queue("mail", weight=3).queue_id == queue.queue_id
@@ -112,7 +109,6 @@ def test_queues_are_managed(own: Running) -> None:
 
 
 def test_schedules_are_created_and_managed(own: Running) -> None:
-    """Durations are seconds or timedelta, times datetimes; a definition that was shown may be sent again."""
     noon = datetime(2029, 1, 1, 12, tzinfo=UTC)
     task = {"queue": "initial", "handler": "h", "timeout": 5, "deadline": timedelta(minutes=1)}
     definition = {"task": task, "trigger": {"type": "interval", "every": 3600}, "jitter": 60, "start_at": noon}
@@ -146,7 +142,6 @@ def test_schedules_are_created_and_managed(own: Running) -> None:
 
 @pytest.mark.parametrize("priority", [True, 1.0, "1", 10, -1, None])
 def test_wrong_types_fail_before_anything_is_sent(priority: Any) -> None:
-    """A priority that is no integer from 0 to 9 raises InvalidArgument, though no server is there."""
     token = "tmq_" + "0" * 16 + "_" + "a" * 43
     with Client(f"http://{LOOPBACK}:9", Credentials(token=token)) as api, pytest.raises(InvalidArgument):
         api.submit_task("k", queue="q", handler="h", priority=priority)
@@ -163,13 +158,11 @@ def test_wrong_types_fail_before_anything_is_sent(priority: Any) -> None:
     ids=str,
 )  # fmt: skip
 def test_invalid_input_is_not_sent(wrong: dict[str, Any]) -> None:
-    """Wrong types, payloads that are no JSON and bad keys raise InvalidArgument, though no server is there."""
     with Client(f"http://{LOOPBACK}:9", UNKNOWN_TOKEN) as api, pytest.raises(InvalidArgument):
         api.submit_task(**{"key": "k", "queue": "q", "handler": "h", **wrong})
 
 
 def test_default_options_are_omitted() -> None:
-    """Options at their defaults are left out of new tasks and queues, but not out of a change."""
     retry = {"backoff": "exponential", "base": 1, "cap": 300, "jitter": True}
     task = {"priority": 0, "payload": None, "max_attempts": 3, "handler_version": "v1", "payload_version": "v1"}
     call = calls.submit_task("k", "h", {"queue": "q", **task, "delay": 0, "retention": 604_800, "retry": retry})
@@ -180,7 +173,6 @@ def test_default_options_are_omitted() -> None:
 
 
 def test_naive_datetime_and_non_json_payload_are_rejected() -> None:
-    """A time without a zone and a set as payload raise InvalidArgument; the same call with a zone is sent."""
     token = "tmq_" + "0" * 16 + "_" + "a" * 43
     with Client(f"http://{LOOPBACK}:9", Credentials(token=token)) as api:
         with pytest.raises(InvalidArgument):
@@ -252,7 +244,6 @@ def test_configuration_is_checked_before_anything_is_sent(tmp_path: Path, monkey
 
 
 def test_a_worker_runs_retries_and_gives_up(own: Running) -> None:
-    """A handler's result is stored, RetryLater leads to a second attempt, and Dead fails the task."""
     calls: list[int] = []
     with client(own) as api:
         worker = Worker(api, ["initial"], capacity=3)
@@ -278,7 +269,6 @@ def test_a_worker_runs_retries_and_gives_up(own: Running) -> None:
 
 
 def test_final_progress_is_stored(own: Running) -> None:
-    """What a handler says within a second of its last report is in the store with its end."""
     with client(own) as api:
         worker = Worker(api, ["initial"])
 
@@ -296,7 +286,6 @@ def test_final_progress_is_stored(own: Running) -> None:
 
 
 def test_tokens_are_created_listed_and_revoked(own: Running) -> None:
-    """A new token grants its scopes, is listed as revoked after revocation, and never shows its secret again."""
     secret, _ = own.grant(Grant("tokens:manage"), Grant("tasks:read"), environment=own.environment)
     with Client(own.url, own.credentials(secret)) as api:
         who = api.whoami()
@@ -315,7 +304,6 @@ def test_tokens_are_created_listed_and_revoked(own: Running) -> None:
 
 
 def test_worker_keeps_session_after_disconnect(own: Running) -> None:
-    """A task whose worker loses its connection succeeds in its first attempt."""
     running, proceed = threading.Event(), threading.Event()
     with client(own) as api:
         worker = Worker(api, ["initial"])
@@ -338,7 +326,6 @@ def test_worker_keeps_session_after_disconnect(own: Running) -> None:
 
 
 def test_a_worker_with_a_wrong_token_stops(own: Running) -> None:
-    """It stops by itself, with Unauthenticated as its failure."""
     token = "tmq_" + "0" * 16 + "_" + "a" * 43
     with Client(own.url, Credentials(token=token)) as api:
         worker = Worker(api, ["initial"], handlers={"h": lambda e: None})
@@ -351,7 +338,6 @@ def test_a_worker_with_a_wrong_token_stops(own: Running) -> None:
 
 
 def test_async_client_and_worker_run_task(own: Running) -> None:
-    """AsyncClient and AsyncWorker submit, run and list a task."""
 
     async def scenario() -> None:
         async with AsyncClient(own.url, own.credentials()) as api:

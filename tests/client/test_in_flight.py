@@ -30,7 +30,6 @@ def held_tasks(said: list[dict[str, Any]]) -> InFlightTasks:
 
 
 def test_task_runs_only_after_start_is_confirmed(held_tasks: InFlightTasks, said: list[dict[str, Any]]) -> None:
-    """A dispatched task is offered to the slots only when the server has confirmed its start."""
     assert said == [{"type": "start", **TOKEN}]
     assert held_tasks.queue.empty()
     held_tasks.handle_message({"type": "started", **TOKEN, "attempt": 1, "lease_ms": 30_000}, time.monotonic())
@@ -49,7 +48,6 @@ def test_lease_counts_from_request_time(held_tasks: InFlightTasks) -> None:
 
 
 def test_task_with_expired_lease_does_not_start(held_tasks: InFlightTasks, said: list[dict[str, Any]]) -> None:
-    """A start that is confirmed too late is abandoned, because another worker may be running the task."""
     held_tasks.handle_message({"type": "started", **TOKEN, "attempt": 1, "lease_ms": 30_000}, time.monotonic() - 31)
     held = held_tasks.queue.get_nowait()
     assert held is not None
@@ -60,7 +58,6 @@ def test_task_with_expired_lease_does_not_start(held_tasks: InFlightTasks, said:
 
 
 def test_duplicate_started_updates_lease_and_runs_once(held_tasks: InFlightTasks) -> None:
-    """The same confirmation twice leads to one run."""
     for _ in range(2):
         held_tasks.handle_message({"type": "started", **TOKEN, "attempt": 1, "lease_ms": 30_000}, time.monotonic())
     assert held_tasks.queue.get_nowait() is not None
@@ -68,7 +65,6 @@ def test_duplicate_started_updates_lease_and_runs_once(held_tasks: InFlightTasks
 
 
 def test_lost_lease_notifies_handler_and_drops_result(held_tasks: InFlightTasks, said: list[dict[str, Any]]) -> None:
-    """After a lost lease the handler is told, and nothing is sent about its end."""
     held_tasks.handle_message({"type": "started", **TOKEN, "attempt": 1, "lease_ms": 30_000}, time.monotonic())
     held = held_tasks.queue.get_nowait()
     assert held is not None
@@ -82,7 +78,6 @@ def test_lost_lease_notifies_handler_and_drops_result(held_tasks: InFlightTasks,
 def test_renewal_racing_finish_loses_nothing(
     held_tasks: InFlightTasks, said: list[dict[str, Any]], caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The server had stored the end before it looked: the answer to it comes, and the next task of the run starts."""
     held_tasks.handle_message({"type": "error", "ref": 1, "code": "LEASE_LOST", "message": "", **TOKEN}, 0.0)
     first, second = (
         {**TASK, "task_id": letter * 32, "run": {"id": "r", "pos": pos, "len": 2}} for pos, letter in enumerate("ab")
@@ -102,7 +97,6 @@ def test_renewal_racing_finish_loses_nothing(
 
 
 def test_unconfirmed_result_is_resent_on_resume(held_tasks: InFlightTasks, said: list[dict[str, Any]]) -> None:
-    """A result is sent again after a reconnect, until the server has answered it."""
     held_tasks.handle_message({"type": "started", **TOKEN, "attempt": 1, "lease_ms": 30_000}, time.monotonic())
     held = held_tasks.queue.get_nowait()
     assert held is not None

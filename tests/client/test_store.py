@@ -101,7 +101,6 @@ def test_the_same_handlers_run_behind_a_server(app: App, own: Running) -> None:
 
 
 def test_a_worker_of_the_library_runs_what_others_submit(app: App, own: Running) -> None:
-    """The payload of a task that came over HTTP is its handler's one argument."""
 
     @app.task(name="greet", queue="initial")
     def greet(name: str) -> str:
@@ -132,7 +131,6 @@ class Lossy(httpx2.HTTPTransport):
 
 
 def test_publish_with_lost_response_creates_one_task(own: Running, opened: Opener) -> None:
-    """It is sent again, and the task that is there is the publisher's own, no duplicate."""
     lossy = Lossy(b'"messages"', times=2)
     (receipt,) = opened(own, transport=lossy).publish(Publish(messages=[message()]))
     assert (lossy.left, receipt.duplicate) == (0, False)
@@ -140,7 +138,6 @@ def test_publish_with_lost_response_creates_one_task(own: Running, opened: Opene
 
 
 def test_settle_with_lost_response_is_resent(app: App, own: Running) -> None:
-    """The worker says it once more, and the task has run once."""
 
     @app.task(name="h", queue="initial")
     def count() -> int:
@@ -185,7 +182,6 @@ def test_idle_tls_connection_does_not_delay_shutdown(
 
 
 def test_delivery_token_cannot_be_forged_or_misused(own: Running, opened: Opener) -> None:
-    """Its token cannot be made up, and is worth nothing in another environment or without the right to its queue."""
     store = opened(own)
     store.publish(Publish(messages=[message()]))
     (delivery,) = store.reserve(CLAIM).deliveries
@@ -205,7 +201,6 @@ def test_delivery_token_cannot_be_forged_or_misused(own: Running, opened: Opener
 
 
 def test_token_sees_only_permitted_tasks(own: Running, opened: Opener) -> None:
-    """Nothing of another application's tasks, and of its own environment's only those in queues that it may read."""
     store = opened(own)
     store.publish(Publish(messages=[message(id=(task_id := new_id()), partition=Partition("x"), limit=Limit("k", 1))]))
     assert store.reserve(CLAIM).deliveries
@@ -257,13 +252,11 @@ def own_name(own: Running) -> str:
     ids=lambda wrong: "-".join(wrong),
 )
 def test_server_validates_messages(server: Running, wrong: dict[str, Any], opened: Opener) -> None:
-    """A server looks at messages itself: others than the library may send them."""
     with pytest.raises(InvalidArgument):
         opened(server).publish(Publish(messages=[message(**wrong)]))
 
 
 def test_a_missing_scope_is_named(own: Running) -> None:
-    """A worker whose token may not work ends at its start, and says what is missing."""
     reader, _ = own.grant(Grant("tasks:read"), environment=own_name(own))
     with App(own.url, credentials=own.credentials(reader)) as app:
         app.task(name="h")(print)
@@ -274,7 +267,6 @@ def test_a_missing_scope_is_named(own: Running) -> None:
 
 
 def test_a_key_with_other_content_is_refused_as_everywhere(app: App) -> None:
-    """The conflict names what differs, the task, and the queue by its name."""
     first = app.ref("h").using(key="k").enqueue(1)
     assert app.ref("h").using(key="k", tags=["other"]).enqueue(1).duplicate
     with pytest.raises(IdempotencyConflict, match=r"of queue 'default' .*\(arguments\)") as caught:
@@ -311,7 +303,6 @@ def test_missing_credentials_or_tls_fail_before_sending(
 
 
 def test_invalid_token_fails_on_first_use(own: Running) -> None:
-    """The first use says that the server does not accept it, unknown or revoked, without showing it."""
     revoked, _ = own.grant(environment=own_name(own))
     with own.database.write() as connection:
         assert tenants.revoke_token(connection, revoked[4:20])
@@ -324,7 +315,6 @@ def test_invalid_token_fails_on_first_use(own: Running) -> None:
 
 
 def test_custom_ca_is_configured_in_url(tmp_path: Path, certificate: tuple[str, str]) -> None:
-    """Without it the error says what is missing, and nothing is tried for long."""
     with running(tmp_path, tls_cert=certificate[0], tls_key=certificate[1]) as secure:
         with App(f"{secure.url}?verify={certificate[0]}", credentials=secure.credentials()) as app:
             assert app.ref("h").enqueue().info().queue == "default"
@@ -333,7 +323,6 @@ def test_custom_ca_is_configured_in_url(tmp_path: Path, certificate: tuple[str, 
 
 
 def test_wrong_url_path_error_shows_expected_format(server: Running) -> None:
-    """Where the path leads to no server, the error says what a URL looks like."""
     with pytest.raises(ConfigError, match="has no path"):
         App(f"{server.url}/v1", credentials=server.credentials()).store  # noqa: B018
 
@@ -354,7 +343,6 @@ class Old(BaseHTTPRequestHandler):
 
 
 def test_a_server_that_is_too_old_is_named() -> None:
-    """So is one that is no taskmq server; and one that is not there may come."""
     with HTTPServer((LOOPBACK, 0), Old) as old:
         Thread(target=old.serve_forever, daemon=True).start()
         url = f"http://{LOOPBACK}:{old.server_port}"
@@ -379,7 +367,6 @@ def double(n: int) -> int:
 
 
 def test_commands_take_a_server_s_url(own: Running, tmp_path: Path) -> None:
-    """``taskmq worker`` runs an app's tasks behind a server, and other commands look at them."""
     (tmp_path / "shop.py").write_text(TASKS)
     file = tmp_path / "credentials.json"
     file.write_text(json.dumps({"format": 1, "token": own.token}))

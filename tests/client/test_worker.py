@@ -43,7 +43,6 @@ def ended(api: Client, handler: str, **fields: Any) -> Any:
 def test_a_worker_continues_after_a_graceful_restart_of_its_server(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It connects to the new server at the same address and runs the next task."""
     monkeypatch.setattr(links, "INITIAL_BACKOFF", 0.1)
     monkeypatch.setattr(links, "MAX_BACKOFF", 0.1)
     with running(tmp_path) as first, working(first, a=lambda _: 1, b=lambda _: 2) as (api, worker):
@@ -58,7 +57,6 @@ def test_a_worker_continues_after_a_graceful_restart_of_its_server(
 
 
 def test_short_task_finish_does_not_wait_for_slow_task(own: Running) -> None:
-    """A short task succeeds while the last one of the same claim is still running."""
     go = threading.Event()
     with Client(own.url, own.credentials()) as api:
         quick, _ = (api.submit_task(name, queue="initial", handler=name) for name in ("quick", "slow"))
@@ -105,7 +103,6 @@ def test_signal_to_forked_child_does_not_affect_worker(own: Running, kind: Any) 
 
 
 def test_a_lease_shorter_than_the_heartbeat_is_renewed_in_time(own: Running) -> None:
-    """With a lease of five seconds a task is renewed within three, and succeeds in its first attempt."""
     own.http.post("/v1/queues", json={"name": "short", "lease_ms": 5000})
     renewed, running_now = threading.Event(), threading.Event()
 
@@ -141,7 +138,6 @@ def nested(levels: int) -> list[Any]:
     ids=["256 KiB", "1 MiB", "65 levels", "100 levels", "twice the same key"],
 )
 def test_invalid_result_fails_task(own: Running, result: Any) -> None:
-    """Too large, too deep or ambiguous as JSON, it fails the task with InvalidResult in the first attempt."""
     with working(own, bad=lambda _: result, good=lambda _: nested(64)) as (api, _):
         task = ended(api, "bad")
         assert (task.state, task.attempt, task.error.type) == ("FAILED", 1, "InvalidResult")
@@ -159,7 +155,6 @@ class Speechless(Exception):
     ids=lambda error: type(error).__name__,
 )
 def test_handler_exception_does_not_kill_slot(own: Running, error: BaseException) -> None:
-    """After SystemExit or an error that cannot be printed the worker runs the next task."""
 
     def bad(_: Execution) -> None:
         raise error
@@ -190,7 +185,6 @@ def test_a_coroutine_that_exits_ends_its_task_and_not_the_loop(own: Running) -> 
 
 
 def test_finish_is_resent_after_store_error(own: Running, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The task succeeds, and its handler has run once."""
     do, failed = own.store.exchange, threading.Event()
 
     def exchange(calls: Any, claims: Any) -> Any:
@@ -206,7 +200,6 @@ def test_finish_is_resent_after_store_error(own: Running, monkeypatch: pytest.Mo
 
 
 def test_invalid_handler_name_raises_from_run(own: Running) -> None:
-    """run() raises InvalidArgument when the name of a handler is none."""
     with Client(own.url, own.credentials()) as api, pytest.raises(InvalidArgument):
         Worker(api, ["initial"], handlers={"not a name": lambda _: 1}).run()
 
@@ -231,7 +224,6 @@ def test_a_worker_without_permission_drains_immediately(own: Running) -> None:
 
 
 def test_no_log_has_a_token_or_a_payload(own: Running, caplog: pytest.LogCaptureFixture) -> None:
-    """Not at level DEBUG, neither the worker's nor the server's, whichever way the token came."""
     caplog.set_level(logging.DEBUG)
     with working(own, a=lambda execution: execution.payload) as (api, _):
         assert ended(api, "a", payload="private").result == "private"
@@ -245,7 +237,6 @@ def test_no_log_has_a_token_or_a_payload(own: Running, caplog: pytest.LogCapture
 
 
 def test_certificate_options_are_accepted_without_tls(own: Running) -> None:
-    """The same program runs against a server on this machine."""
     with (
         Client(own.url, own.credentials(), verify=ssl.create_default_context()) as api,
         Worker(api, ["initial"], handlers={"a": lambda _: 1}),

@@ -9,7 +9,6 @@ from taskmq import Config, ConfigError, QueueConfig
 
 
 def test_default_store_is_local_sqlite_file(monkeypatch: pytest.MonkeyPatch) -> None:
-    """No URL and no TASKMQ_URL is SQLite in the working directory."""
     monkeypatch.delenv("TASKMQ_URL", raising=False)
     config = Config()
     assert (config.url, config.namespace) == ("sqlite:///taskmq.db", "default")
@@ -19,14 +18,12 @@ def test_default_store_is_local_sqlite_file(monkeypatch: pytest.MonkeyPatch) -> 
 
 @pytest.mark.parametrize(("value", "url"), [("redis://h/0", "redis://h/0"), ("", "sqlite:///taskmq.db")])
 def test_url_defaults_to_environment_variable(monkeypatch: pytest.MonkeyPatch, value: str, url: str) -> None:
-    """TASKMQ_URL is the default; an empty one is none."""
     monkeypatch.setenv("TASKMQ_URL", value)
     assert Config().url == url
     assert Config(url="memory://").url == "memory://"
 
 
 def test_durations_accept_seconds_string_and_timedelta() -> None:
-    """Lease and grace take seconds, text and timedelta."""
     config = Config(lease="1m", grace=timedelta(minutes=2))
     assert (config.lease_s, config.grace_s) == (60.0, 120.0)
 
@@ -55,13 +52,11 @@ def test_durations_accept_seconds_string_and_timedelta() -> None:
     ids=str,
 )
 def test_values_outside_their_range_are_refused(wrong: dict[str, Any]) -> None:
-    """Every field is checked when the config is built, and the message names it."""
     with pytest.raises(ConfigError, match=next(iter(wrong)).removesuffix("s")):
         Config(**wrong)
 
 
 def test_all_errors_are_reported_together() -> None:
-    """All configuration errors are reported together."""
     with pytest.raises(ConfigError) as caught:
         Config(url="nothing", namespace="a b", lease=0, max_payload=0)
     assert all(name in str(caught.value) for name in ("url", "namespace", "lease", "max_payload"))
@@ -84,21 +79,18 @@ def test_all_errors_are_reported_together() -> None:
     ],
 )
 def test_secrets_are_masked_in_repr_and_url(url: str, shown: str) -> None:
-    """Passwords and tokens of the URL are in neither the repr nor the URL for messages."""
     config = Config(url=url)
     assert config.safe_url == shown
     assert "hunter2" not in repr(config)
 
 
 def test_invalid_url_error_hides_password() -> None:
-    """The error for an invalid URL contains no secret either."""
     with pytest.raises(ConfigError) as caught:
         Config(url="//me:hunter2@h")
     assert "hunter2" not in str(caught.value)
 
 
 def test_config_is_immutable() -> None:
-    """Nothing of a config can change, and later changes of the mapping it was given do not reach it."""
     queues = {"mail": QueueConfig(weight=3)}
     config = Config(queues=queues)
     queues["other"] = QueueConfig()

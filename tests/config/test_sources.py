@@ -74,7 +74,6 @@ def in_effect(name: str) -> Any:
 
 @pytest.mark.parametrize("name", SETTINGS)
 def test_environment_overrides_pyproject(name: str, project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each setting can be named by TASKMQ_…, else in [tool.taskmq] of ./pyproject.toml; a nearer place wins."""
     variable, toml, value = VALUES[name]
     project.write_text(f"[tool.taskmq]\n{name} = {toml}\n")
     assert in_effect(name) == value
@@ -84,7 +83,6 @@ def test_environment_overrides_pyproject(name: str, project: Path, monkeypatch: 
 
 
 def test_arguments_override_all_other_sources(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What code or the command line says holds, whatever is around."""
     monkeypatch.setenv("TASKMQ_LEASE", "5")
     monkeypatch.setenv("TASKMQ_CONCURRENCY", "5")
     app = App("memory://", lease=7)
@@ -107,7 +105,6 @@ def test_arguments_override_all_other_sources(project: Path, monkeypatch: pytest
     ],
 )
 def test_invalid_keys_and_values_are_rejected(project: Path, section: str, told: str) -> None:
-    """A wrong key is told with the nearest right one, a wrong value with its place."""
     project.write_text(f"[tool.taskmq]\n{section}\n")
     with pytest.raises(ConfigError, match=told):
         find(section.split()[0] if section.split()[0] in SETTINGS else "url")

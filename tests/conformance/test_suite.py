@@ -43,7 +43,6 @@ def limited(limitations: Mapping[str, str]) -> Callable[[FakeClock, Path], Memor
 
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_faulty_store_is_caught(name: str, tmp_path: Path) -> None:
-    """For each fault there is a scenario that fails with it, by its own words or the store's, and passes without it."""
     families, plant = MUTANTS[name]
     for scenario in scenarios(families).values():
         with pytest.MonkeyPatch.context() as patch:
@@ -65,7 +64,6 @@ def test_a_faulty_store_is_caught(name: str, tmp_path: Path) -> None:
 
 
 def test_a_limitation_is_skipped_with_its_reason(tmp_path: Path) -> None:
-    """A scenario that the store says it cannot do is skipped, and the reason is the store's own."""
     factory = limited({"reserve_waits_for_the_due_time": "no delays over 2^31 ms"})
     test = conformance(factory)["test_reserve_waits_for_the_due_time"]
     with pytest.raises(pytest.skip.Exception, match=re.escape("no delays over 2^31 ms")):
@@ -74,14 +72,12 @@ def test_a_limitation_is_skipped_with_its_reason(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("limitations", [{"reserve_is_fast": "never was"}, {"reserve_waits_for_the_due_time": " "}])
 def test_a_limitation_must_name_a_scenario_and_a_reason(limitations: Mapping[str, str], tmp_path: Path) -> None:
-    """A name that is no scenario, or a reason that says nothing, fails."""
     test = conformance(limited(limitations))["test_limitations_name_scenarios_that_exist"]
     with pytest.raises(AssertionError):
         test(tmp_path)
 
 
 def test_a_store_that_is_not_shared_is_not_opened_twice(tmp_path: Path) -> None:
-    """Scenarios for several processes are skipped where the store says that it is not shared."""
     opened: list[Path] = []
 
     def factory(clock: FakeClock, place: Path) -> MemoryTransport:
@@ -94,7 +90,6 @@ def test_a_store_that_is_not_shared_is_not_opened_twice(tmp_path: Path) -> None:
 
 
 def test_each_test_gets_own_directory(tmp_path: Path) -> None:
-    """Each place is a new, empty directory whose name can serve as a namespace."""
     places: list[Path] = []
 
     def factory(clock: FakeClock, place: Path) -> MemoryTransport:
@@ -109,7 +104,6 @@ def test_each_test_gets_own_directory(tmp_path: Path) -> None:
 
 
 def test_supports_chooses_families() -> None:
-    """A store that is being written can be asked family by family; a typing error is told."""
     tests = conformance(memory, supports=["order", "locks"])
     wanted = {f"test_{name}" for name in scenarios(["order", "locks"])}
     assert set(tests) == wanted | {"test_limitations_name_scenarios_that_exist", "test_capabilities_are_as_declared"}
@@ -118,7 +112,6 @@ def test_supports_chooses_families() -> None:
 
 
 def test_every_scenario_family_is_collected() -> None:
-    """No module of the package is forgotten, and each has scenarios."""
     modules = {module.name for module in pkgutil.iter_modules(package.__path__)} - {
         "claimers",
         "kit",
@@ -141,7 +134,6 @@ def test_conformance_page_names_existing_scenarios() -> None:
 
 
 def test_every_scenario_states_its_promise() -> None:
-    """Each scenario says in one sentence what is promised, and where."""
     for name, scenario in scenarios().items():
         doc = inspect.getdoc(scenario) or ""
         assert "\n" not in doc, name
@@ -150,6 +142,5 @@ def test_every_scenario_states_its_promise() -> None:
 
 
 def test_suite_never_checks_store_name() -> None:
-    """Capabilities and limitations are asked, never the name."""
     sources = [path.read_text() for path in Path(package.__path__[0]).glob("*.py")]
     assert not any("store.name" in source or ".name ==" in source for source in sources)

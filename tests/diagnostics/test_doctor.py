@@ -92,26 +92,22 @@ def task(**fields: Any) -> TaskInfo:
     ids=lambda facts: "",
 )
 def test_healthy_values_are_not_reported(facts: Facts) -> None:
-    """Values that are within their bounds or unknown produce no finding."""
     assert [finding for check in checks.CHECKS for finding in check(facts)] == []
 
 
 def test_empty_held_partition_is_only_a_warning() -> None:
-    """A held partition in which nothing waits keeps nothing from running yet."""
     (finding,) = checks.partitions(seen(stopped=stopped(held_by="0" * 32, waiting=0)))
     assert finding.level == "warning"
 
 
 @pytest.mark.parametrize("scheme", ["memory", "sqlite"])
 def test_new_store_is_healthy(scheme: str, tmp_path: Path) -> None:
-    """A new store has no fault, but that the memory store is what it is."""
     with App("memory://" if scheme == "memory" else f"sqlite:///{tmp_path}/q.db") as app:
         assert [finding.check for finding in app.doctor()] == (["durability"] if scheme == "memory" else [])
 
 
 @pytest.mark.parametrize("scheme", ["memory", "sqlite"])
 def test_tasks_without_a_worker_are_found_on_every_store(scheme: str, tmp_path: Path) -> None:
-    """What is read through the seam is found on every store alike."""
     with App("memory://" if scheme == "memory" else f"sqlite:///{tmp_path}/q.db") as app:
         app.ref("h", queue="q").enqueue()
         app.queue("p").pause()
@@ -131,7 +127,6 @@ class Refusing(MemoryTransport):
 
 
 def test_read_only_store_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A store that can be read and not written is an error; a check that fails does not stop the others."""
     monkeypatch.setattr("taskmq.app.open_store", lambda *_, **__: Refusing())
     with App("memory://") as app:
         found = [(one.check, one.text, one.fix[:13]) for one in examine(app) if one.level == "error"]
@@ -151,7 +146,6 @@ def connection(tmp_path: Path) -> Iterator[sqlite3.Connection]:
 
 
 def test_non_wal_journal_is_reported(connection: sqlite3.Connection) -> None:
-    """A database whose file system cannot do WAL stays in another mode; that is an error."""
     (finding,) = checkup.journal(connection)
     assert finding.text.startswith("the database is in journal mode delete instead of WAL")
 
@@ -176,7 +170,6 @@ def test_integrity_check_is_time_limited(
 def test_longest_mount_point_determines_file_system(
     path: str, kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The longest mount point above a path counts, whole names only, with its escapes undone; the last one on top."""
     (tmp_path / "mounts").write_text(
         "overlay / overlay rw 0 0\n/dev/a /data ext3 rw 0 0\n/dev/b /data ext4 rw 0 0\n"
         "//s/x /data/my\\040share cifs rw 0 0\ns:/y /data/nfs nfs4 rw 0 0\n"
@@ -186,18 +179,15 @@ def test_longest_mount_point_determines_file_system(
 
 
 def test_missing_mount_table_reports_nothing(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    """On an operating system without a mount table the kind of file system is unknown, not wrong."""
     monkeypatch.setattr(checkup, "MOUNTS", tmp_path / "none")
     assert list(checkup.filesystem(str(tmp_path))) == []
 
 
 def test_missing_wal_file_counts_as_small(tmp_path: Path) -> None:
-    """A database that no process has open has no write-ahead log."""
     assert list(checkup.log_size(str(tmp_path / "q.db"))) == []
 
 
 def test_slow_response_is_not_clock_skew(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The two clocks are compared at the same moment: a slow answer is no wrong clock."""
     times = iter([NOW, NOW + 20 * SECOND])
     monkeypatch.setattr(facts, "_clock", lambda: next(times))
     with App("memory://") as app:

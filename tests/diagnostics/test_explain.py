@@ -177,7 +177,6 @@ def behind_others(app: App) -> str:
 )
 @pytest.mark.parametrize("scheme", ["memory", "sqlite"])
 def test_why_names_the_rule(scheme: str, situation: Situation, words: str, tmp_path: object) -> None:
-    """Each situation gets the reason that holds, on every store."""
     url = "memory://" if scheme == "memory" else f"sqlite:///{tmp_path}/q.db"
     with App(url, queues={"q": QueueConfig()}) as app:
         task = situation(app)
@@ -261,13 +260,11 @@ RATED = QueueConfig(rate=Rate(count=100, per=60.0))
     ],
 )
 def test_why_names_limit_and_its_values(task: TaskInfo, gates: Gates, words: str) -> None:
-    """A task at a limit, at max_running or at a rate is told which one, with its numbers; an open gate is not told."""
     text = why(gates, task)  # type: ignore[arg-type]
     assert re.search(words, text), text
 
 
 def test_reasons_go_through_all_rules_in_order() -> None:
-    """Each rule says how it stands, and ``why`` is the first that holds the task back."""
     with App("memory://", queues={"q": QueueConfig(max_running=2)}) as app:
         subscribe(app, "h")
         put(app, partition="!x")
@@ -301,7 +298,6 @@ def test_reasons_go_through_all_rules_in_order() -> None:
     ids=["paused", "full", "rate", "empty", "nobody", "free", "busy"],
 )
 def test_queue_status_explains_what_blocks_it(queue: QueueStats, words: str) -> None:
-    """A blocked queue gets the reason, and an active queue gets its workers' utilization."""
     common = {"host": "h", "pid": 1, "pool": "threads", "concurrency": 4, "version": "1", "started_at": 0}
     workers = [
         WorkerInfo(id="w1", queues=["q"], running=1, **common),  # type: ignore[arg-type]

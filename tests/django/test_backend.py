@@ -163,7 +163,6 @@ def test_a_task_is_a_part_of_the_transaction(
 def test_complete_uses_the_current_transaction(
     backend: Settings, tmp_path: Path, database: Callable[[Path], dict[str, Any]]
 ) -> None:
-    """A checkpoint inside the block must not wait for the block's own SQLite lock."""
     from django.contrib.auth.models import User
     from django.core.management import call_command
     from django.db import transaction
@@ -293,7 +292,6 @@ def test_thread_of_an_async_checkpoint_keeps_no_connection(backend: Settings, tm
 
 
 def test_unsupported_database_is_rejected(site: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Where the address or the driver is not to be had, the error says which database it is and what to do."""
     from django.core.exceptions import ImproperlyConfigured
 
     from taskmq.django.database import store_url
@@ -312,7 +310,6 @@ def test_unsupported_database_is_rejected(site: Any, monkeypatch: pytest.MonkeyP
 
 
 def test_another_store_gets_a_task_after_the_commit(tasks: Any, backend: Settings) -> None:
-    """What is enqueued in a transaction waits for its commit; what is enqueued outside of one does not."""
     from django.db import transaction
 
     with backend(url="memory://") as app:
@@ -350,7 +347,6 @@ def test_a_test_run_leaves_the_database_alone(tasks: Any, backend: Settings) -> 
 
 
 def test_results_follow_django_task_api(tasks: Any, backend: Settings) -> None:
-    """A result has what Django promises of it, and a decorator may have options of taskmq's, before those of TASKS."""
     from asgiref.sync import async_to_sync
 
     from taskmq.django.framework import TaskResultDoesNotExist, TaskResultStatus
@@ -391,7 +387,6 @@ def test_results_follow_django_task_api(tasks: Any, backend: Settings) -> None:
 
 
 def test_signals_fire_and_stale_connections_close(tasks: Any, backend: Settings) -> None:
-    """Each task is announced three times, the last time when it has ended; its thread keeps no stale connection."""
     from django.db import connection
 
     from taskmq.django.framework import task_enqueued, task_finished, task_started
@@ -415,7 +410,6 @@ def test_signals_fire_and_stale_connections_close(tasks: Any, backend: Settings)
 
 
 def test_django_priority_order_is_preserved(site: Any) -> None:
-    """Django's priorities keep their order, 0 has a separate level, and each level converts back to itself."""
     from taskmq.django.mapping import from_priority, to_priority
 
     levels = [to_priority(priority) for priority in range(-100, 101)]
@@ -432,7 +426,6 @@ def test_django_priority_order_is_preserved(site: Any) -> None:
 def test_system_check_reports_invalid_options(
     tasks: Any, backend: Settings, options: dict[str, Any], said: str
 ) -> None:
-    """``manage.py check`` says what is wrong in OPTIONS."""
     from django.core.checks import run_checks
     from django.test import override_settings
 

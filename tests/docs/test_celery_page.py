@@ -14,7 +14,6 @@ PAGE = Path(__file__).parents[2] / "docs" / "celery.md"
 
 
 def test_documented_handler_runs(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What the page shows works when it is pasted: now, later, and again after RetryLater."""
     monkeypatch.setenv("TASKMQ_URL", "memory://")
     page: dict[str, Any] = {"__name__": "page"}
     (code,) = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)

@@ -55,7 +55,6 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.mark.xdist_group("site")
 def test_manual_is_self_contained(site: Path) -> None:
-    """No link of a page leads nowhere, each page is in the contents, and none loads anything from elsewhere."""
     for page in site.rglob("*.html"):
         loaded = re.findall(r"<(?:script|img|link)\b[^>]*(?:src|href)=\"([^\"]+)", page.read_text())
         assert [place for place in loaded if "//" in place] == []
@@ -63,7 +62,6 @@ def test_manual_is_self_contained(site: Path) -> None:
 
 @pytest.mark.xdist_group("site")
 def test_the_reference_has_every_name(site: Path) -> None:
-    """The reference has every exported class and function, and every public method of the documented classes."""
     pages = "".join(page.read_text() for page in (site / "api").glob("*.html"))
     documented = set(re.findall(r'id="(taskmq\.[\w.]+)"', pages))
     assert [name for name in taskmq.__all__ if f"taskmq.{name}" not in documented] == ["__version__"]
@@ -95,7 +93,6 @@ def test_the_reference_has_every_command_and_setting(site: Path) -> None:
 
 @pytest.mark.xdist_group("site")
 def test_the_page_of_stores_has_every_key_and_table(site: Path) -> None:
-    """A key or a table that a store makes is on the page, with what it is for."""
     page = (site / "store.html").read_text()
     keys = {key.partition(":")[0] for key in re.findall(r"<td><p><code[^>]*><span class=\"pre\">([^<&]+)", page)}
     assert {*ALONE, *NAMED_STRUCTURES} - keys == set()
@@ -110,7 +107,6 @@ PAGES_WITH_OUTPUT = sorted(page.stem for page in (ROOT / "docs").glob("*.md") if
 def test_the_examples_print_what_they_say(
     name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The code of a page, pasted in one piece, prints what the comments behind its print() say."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("TASKMQ_URL", "memory://")
     code = "\n".join(blocks(name, "python"))
@@ -189,13 +185,11 @@ def run_as_shop(folder: Path, *parts: str) -> None:
 
 @pytest.mark.parametrize("name", AROUND)
 def test_the_fragments_of_a_page_work(name: str, tmp_path: Path) -> None:
-    """Code that a page shows without its surroundings works in a program that has them."""
     before, after = AROUND[name]
     run_as_shop(tmp_path, SHOP, before, *blocks(name, "python"), after)
 
 
 def test_the_django_settings_of_the_page_work(tmp_path: Path) -> None:
-    """With the settings of the Django page, its task is enqueued once for each order."""
     settings, tasks = blocks("django", "python")
     setup = """
         import django.conf
@@ -229,7 +223,6 @@ def test_orders_of_the_page_are_stored_with_their_tasks(tmp_path: Path, monkeypa
 
 
 def test_the_tutorial_works(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Following the tutorial completes an order, finds and fixes a failed one, and closes a day."""
     first, second = blocks("tutorial", "python")
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend(tmp_path)
@@ -275,7 +268,6 @@ def test_the_tutorial_works(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def test_documented_server_commands_work(tmp_path: Path) -> None:
-    """The commands of the page on the server, pasted in their order, print what it shows."""
     start, *others = blocks("server", "sh")
     ready = "until curl -sf http://127.0.0.1:8080/readyz; do sleep 0.1; done >/dev/null"
     others.insert(0, "unset TASKMQ_DATABASE_URL")  # "in another terminal"
@@ -316,7 +308,6 @@ def test_the_deployments_of_the_page_start_workers() -> None:
 
 
 def test_the_project_layout_of_the_page_works(tmp_path: Path) -> None:
-    """With the files of the page, a command finds the app and its handler without any option."""
     (tmp_path / "shop").mkdir()
     for name, code in zip(("queue", "mail", "worker"), blocks("project-layout", "python"), strict=True):
         (tmp_path / "shop" / f"{name}.py").write_text(code)

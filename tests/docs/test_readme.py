@@ -30,7 +30,6 @@ def run(folder: Path, *words: str) -> subprocess.CompletedProcess[str]:
 
 
 def test_the_code_works_when_pasted(shop: Path) -> None:
-    """The README's Python, saved as a file and run in an empty folder, prints what the README says."""
     ran = run(shop, "shop.py")
     lines = ran.stdout.splitlines()
     assert ran.returncode == 0, ran.stderr
@@ -39,7 +38,6 @@ def test_the_code_works_when_pasted(shop: Path) -> None:
 
 
 def test_shell_commands_work(shop: Path) -> None:
-    """The README's commands that publish and look work in the folder of its Python."""
     (writes,) = re.findall(r"^    (printf .*)$", README, re.MULTILINE)
     subprocess.run(writes, shell=True, cwd=shop, check=True)
     lines = re.findall(r"^    \.venv/bin/taskmq ((?!worker).*)$", README, re.MULTILINE)
@@ -51,7 +49,6 @@ def test_shell_commands_work(shop: Path) -> None:
 
 
 def test_the_make_targets_exist() -> None:
-    """Every make target that the README shows is there."""
     targets = re.findall(r"^    make (\w+)", README, re.MULTILINE)
     makefile = (ROOT / "Makefile").read_text()
     assert targets == ["demo", "test"]
@@ -59,7 +56,6 @@ def test_the_make_targets_exist() -> None:
 
 
 def test_links_resolve() -> None:
-    """Whatever the README links to is in the repository."""
     links = re.findall(r"\]\(([^)#]+)", README)
     assert len(links) > 30
     assert [link for link in links if not (ROOT / link).exists()] == []

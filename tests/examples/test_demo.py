@@ -40,7 +40,6 @@ def orders(order: str, lane: int, begin: float) -> list[Bar]:
 
 
 def test_demo_and_suggested_commands_run(tmp_path: Path) -> None:
-    """The demo ends well, and the commands that it recommends work on what it has left behind."""
     command = [sys.executable, "-m", "examples.demo.demo", "--out", str(tmp_path)]
     ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=60, check=False)
     assert ran.returncode == 0, ran.stdout + ran.stderr
@@ -81,7 +80,6 @@ def check_picture(picture: str, bars: int) -> None:
 
 
 def test_correct_run_reports_no_errors() -> None:
-    """What went as promised is not blamed, and is drawn."""
     good = story()
     assert good.faults == []
     assert (good.overtaken, round(1000 * good.alert_wait)) == (2, 10)
@@ -89,7 +87,6 @@ def test_correct_run_reports_no_errors() -> None:
 
 
 def test_incorrect_run_reports_errors() -> None:
-    """The demo reports steps that are out of order or overlap, and a card that was not given up."""
     good = story()
     swapped = [
         replace(bar, label={"A pack": "A label", "A label": "A pack"}.get(bar.label, bar.label)) for bar in good.bars

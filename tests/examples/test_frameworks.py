@@ -52,7 +52,6 @@ def worker(*command: str) -> Iterator[None]:
 
 
 def test_fastapi_example_runs_task(load: Load) -> None:
-    """A route enqueues a task, the status route reports its outcome, and an unknown id is not found."""
     example = load("examples.with_fastapi")
     with TestClient(example.api) as client:
         with worker("taskmq", "worker", "examples.with_fastapi:tasks"):
@@ -67,7 +66,6 @@ def test_fastapi_example_runs_task(load: Load) -> None:
 
 
 def test_fastapi_with_its_worker_inside(load: Load, monkeypatch: pytest.MonkeyPatch) -> None:
-    """While developing, the server's lifespan has a worker."""
     monkeypatch.setenv("EMBEDDED", "1")
     example = load("examples.with_fastapi")
     with TestClient(example.api) as client:
@@ -76,7 +74,6 @@ def test_fastapi_with_its_worker_inside(load: Load, monkeypatch: pytest.MonkeyPa
 
 
 def test_flask_example_runs_task(load: Load, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A handler finds the settings of the application, and Flask's command line has the worker."""
     monkeypatch.setenv("FLASK_SHOP", "Ada's shop")
     example = load("examples.with_flask")
     client = example.create_app().test_client()

@@ -98,7 +98,6 @@ def check_page(page: str) -> None:
 
 
 def test_invalid_file_prints_one_line_error(tmp_path: Path) -> None:
-    """A file without the columns is refused before anything is started."""
     wrong = tmp_path / "wrong.csv"
     wrong.write_text("a,b\n1,2\n")
     command = [sys.executable, "-m", "examples.permits", str(wrong), "--out", str(tmp_path)]
@@ -128,7 +127,6 @@ def test_the_sample_is_what_the_example_says() -> None:
 
 
 def test_a_good_run_has_no_faults() -> None:
-    """Cases may interleave as they like."""
     assert judged(GOOD) == ""
 
 
@@ -207,12 +205,10 @@ def replace_task(old: TaskInfo, **changes: object) -> TaskInfo:
     ],
 )
 def test_the_verifier_names_what_is_wrong(bad: Callable[[], tuple[Entries, Tasks]], told: str) -> None:
-    """Each way in which a queue can break its promise is found, and told with the event or case it is about."""
     assert told in judged(*bad()).splitlines()
 
 
 def test_the_fingerprint_tells_orders_apart() -> None:
-    """It depends on the order within cases, and not on how cases interleave."""
     case_of = {event.event: event.case for event in EVENTS}
     activity_of = {event.event: event.activity for event in EVENTS}
 
@@ -229,7 +225,6 @@ def test_the_fingerprint_tells_orders_apart() -> None:
 
 
 def test_the_journal_is_read_as_it_grows(tmp_path: Path) -> None:
-    """A reader gets every line once, and a line that is still being written not before it is whole."""
     journal, reader = Journal(tmp_path / "j"), Reader(tmp_path / "j")
     assert reader.read_on() == []
     journal.write("start", 1, "t1", 1)
@@ -243,7 +238,6 @@ def test_the_journal_is_read_as_it_grows(tmp_path: Path) -> None:
 
 
 def test_codes_are_short_and_different() -> None:
-    """An activity's own code is kept, others get their initials, and no two are equal."""
     codes = short_codes(["T07-1 Draft advice", "T07-2 Draft advice", "Check report", "Close request"])
     assert codes["T07-1 Draft advice"] == "T07-1"
     assert codes["Check report"] == "CR"

@@ -11,7 +11,6 @@ ROOT = Path(__file__).parents[2]
 
 
 def test_the_import_makes_its_report(tmp_path: Path) -> None:
-    """It prints the report, rows that failed were tried again, and the command that it names shows every step."""
     environment = {**os.environ, "TASKMQ_URL": f"sqlite:///{tmp_path}/q.db"}
 
     def run(*words: str) -> str:

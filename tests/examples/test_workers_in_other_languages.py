@@ -84,7 +84,6 @@ def begun(server: Running, key: str, ms: int) -> str:
 
 
 def test_handlers_return_and_fail(server: Running) -> None:
-    """A result comes back as it was returned; an error, and a result that is too large, are told."""
     long = "ü" * 131_070
     made = [server.submit(f"greet{i}", handler="greet", payload=payload) for i, payload in enumerate(["Ada 🦉", long])]
     made.append(server.submit("fail", handler="fail", max_attempts=1))
@@ -95,7 +94,6 @@ def test_handlers_return_and_fail(server: Running) -> None:
 
 
 def test_an_ordered_partition_stays_in_order_when_one_fails(server: Running) -> None:
-    """Its tasks run one after the other, and those behind a retry wait for it."""
     retry = {"max_attempts": 2, "retry": {"base_ms": 0}}
     handlers = [("greet", {}), ("fail", retry), ("greet", {}), ("greet", {})]
     made = [server.submit(f"run{i}", handler=h, partition="!p", **more) for i, (h, more) in enumerate(handlers)]
@@ -107,14 +105,12 @@ def test_an_ordered_partition_stays_in_order_when_one_fails(server: Running) -> 
 
 
 def test_a_running_task_is_cancelled(server: Running) -> None:
-    """Its handler is told to stop, and the task ends long before its time."""
     task_id = begun(server, "cancel", 60_000)
     server.http.post(f"/v1/tasks/{task_id}/cancel")
     assert server.task(task_id, 20_000)["state"] == "CANCELLED"
 
 
 def test_a_task_outlives_its_connection(server: Running) -> None:
-    """The worker reconnects, continues the same attempt, and sends enough heartbeats to stay connected."""
 
     def connected() -> set[Connection]:
         return set(server.application.hub.connections)
@@ -130,7 +126,6 @@ def test_a_task_outlives_its_connection(server: Running) -> None:
 
 
 def test_a_worker_leaves_when_its_tasks_have_ended(command: list[str], tmp_path: Path) -> None:
-    """After SIGTERM it finishes what runs, takes nothing more, and ends with 0."""
     with running(tmp_path) as alone, started(command, alone, tmp_path) as process:
         task_id = begun(alone, "last", 500)
         process.send_signal(signal.SIGTERM)

@@ -23,7 +23,6 @@ def bill(account: int, day: date = date(2026, 3, 1), *, copies: int = 1) -> int:
 
 
 def test_options_are_derived_from_handler_arguments(app: App) -> None:
-    """By place or by name, defaults included, and in the types of the annotations."""
     task = app.task(
         name="bill",
         limit=lambda account, **_: Limit(f"account:{account}", 2),
@@ -39,14 +38,12 @@ def test_options_are_derived_from_handler_arguments(app: App) -> None:
 
 
 def test_using_overrides_decorator_options(app: App) -> None:
-    """An option that is given for a task is not made, None included."""
     task = app.task(limit=lambda account: Limit("a", 1), partition=lambda account: "p", key=lambda account: "k")(bill)
     message = task.using(limit=None, ordered_by="x").using(key_ttl=60).message(7)
     assert (message.limit, message.partition, message.key, message.key_ttl) == (None, Partition("!x"), "k", 60_000_000)
 
 
 def test_derived_options_accept_constants(app: App) -> None:
-    """What is the same for all tasks of a handler needs no function."""
     message = app.task(limit=Limit("api", 5), partition="!all", key="one", key_ttl="1m")(bill).message(7)
     assert (message.limit, message.partition, message.key) == (Limit("api", 5), Partition("!all"), "one")
 
@@ -65,13 +62,11 @@ def test_derived_options_accept_constants(app: App) -> None:
     ],
 )
 def test_invalid_option_function_fails_at_registration(app: App, options: Any, match: str) -> None:
-    """What is wrong with an option is said where the handler is registered."""
     with pytest.raises(InvalidArgument, match=match):
         app.task(name="bill", **options)(bill)
 
 
 def test_derived_values_are_validated(app: App) -> None:
-    """The error names option and handler, and nothing is published."""
     wrong = app.task(name="wrong", limit=lambda account: account)(bill)
     with pytest.raises(InvalidArgument, match="limit of wrong: limit 7 is not a Limit"):
         wrong.enqueue(7)
@@ -82,7 +77,6 @@ def test_derived_values_are_validated(app: App) -> None:
 
 
 def test_steps_derive_options_from_known_arguments(app: App) -> None:
-    """A step has limit and partition, but no key; what needs the result of another step is refused."""
     task = app.task(name="bill", limit=lambda account: Limit(f"a{account}", 1), key=lambda account: "k")(bill)
     first = task.step(7)
     app.start(task.step(8, copies=first))

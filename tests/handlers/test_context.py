@@ -33,13 +33,11 @@ def delivery(**changes: Any) -> Delivery:
 
 
 def test_current_raises_outside_handler() -> None:
-    """current() raises where no worker runs a handler, and says so."""
     with pytest.raises(TaskMQError, match="only inside a handler"):
         current()
 
 
 def test_current_returns_entered_context() -> None:
-    """It is that of the contextvars context in which it was entered, and of no other."""
     inside, task = copy_context(), Context(delivery(), Envelope())
     inside.run(enter, task)
     assert inside.run(current) is task
@@ -48,7 +46,6 @@ def test_current_returns_entered_context() -> None:
 
 
 def test_context_exposes_task_properties() -> None:
-    """Every property is that of the delivery and its envelope."""
     context = Context(
         delivery(partition="!acct-42", deadline_at=1_800_000_060_000_000),
         Envelope(headers={"trace": "1"}, tags=["night"]),
@@ -62,12 +59,10 @@ def test_context_exposes_task_properties() -> None:
 
 
 def test_deadline_is_none_when_unset() -> None:
-    """No deadline is None, not the beginning of time."""
     assert Context(delivery(), Envelope()).deadline is None
 
 
 def test_context_reflects_renewed_lease() -> None:
-    """What the heartbeat writes into the delivery is what the handler sees."""
     held = delivery()
     context = Context(held, Envelope())
     held.lease_until += 10_000_000
@@ -75,7 +70,6 @@ def test_context_reflects_renewed_lease() -> None:
 
 
 def test_log_records_carry_the_task(caplog: pytest.LogCaptureFixture) -> None:
-    """Records of context.log have task id, handler, queue and attempt as attributes."""
     context = Context(delivery(), Envelope())
     with caplog.at_level(logging.INFO, logger="taskmq.task"):
         context.log.info("half of %s", "it")
@@ -96,7 +90,6 @@ class Label(str):
 
 @pytest.mark.parametrize("pool", ["threads", "solo"])
 def test_progress_note_must_be_valid_unicode(tmp_path: Path, pool: str) -> None:
-    """No note can end the worker: one without a UTF-8 form is the handler's own error."""
     app = App(f"sqlite:///{tmp_path}/q.db", lease=0.3)
 
     @app.task(retry=Retry(max_attempts=1))
@@ -116,7 +109,6 @@ def test_progress_note_must_be_valid_unicode(tmp_path: Path, pool: str) -> None:
 
 @pytest.mark.parametrize("pool", ["threads", "solo"])
 def test_context_variables_are_isolated_per_task(pool: str) -> None:
-    """What one task sets, the next one of the same thread does not see."""
     tenant: ContextVar[str | None] = ContextVar("tenant", default=None)
     seen: list[str | None] = []
     app = App("memory://")
@@ -134,7 +126,6 @@ def test_context_variables_are_isolated_per_task(pool: str) -> None:
 
 
 def test_forked_child_does_not_report_outcome(tmp_path: Path) -> None:
-    """Only the worker's own process tells how the task ended; the other one ends when the handler returns."""
     app = App(f"sqlite:///{tmp_path}/q.db")
 
     @app.task
@@ -155,7 +146,6 @@ def test_forked_child_does_not_report_outcome(tmp_path: Path) -> None:
 @pytest.mark.parametrize("pool", ["threads", "asyncio"])
 @pytest.mark.parametrize("waits", [False, True])
 def test_child_forked_by_coroutine_exits_on_return_or_await(tmp_path: Path, pool: str, waits: bool) -> None:
-    """A forked process does not continue the worker's event loop and its coroutines."""
     app = App(f"sqlite:///{tmp_path}/q.db")
 
     @app.task
@@ -176,7 +166,6 @@ def test_child_forked_by_coroutine_exits_on_return_or_await(tmp_path: Path, pool
 
 @pytest.mark.parametrize("error", [SystemExit(3), GeneratorExit(), ValueError("x")], ids=repr)
 def test_hook_exception_does_not_change_outcome(error: BaseException) -> None:
-    """Whatever it raises is logged, and the task ends as its handler has ended."""
     app = App("memory://")
 
     @app.on("after_run")

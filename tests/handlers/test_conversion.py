@@ -146,7 +146,6 @@ def handler_of(annotation: Any) -> Signature:
     ],
 )
 def test_values_round_trip_with_their_types(annotation: Any, value: Any) -> None:
-    """Models, paths and the members of any union are equal and of the same type, as arguments and as results."""
     signature = handler_of(annotation)
     (arrived,), _ = signature.decode(*signature.encode((value,), {}))
     result = signature.encode_result(value)
@@ -180,7 +179,6 @@ def test_values_round_trip_with_their_types(annotation: Any, value: Any) -> None
     ids=str,
 )
 def test_mismatch_error_names_invalid_part(annotation: Any, value: Any, why: str) -> None:
-    """The error tells which part is wrong, in one line, and never asks for an annotation that is there."""
     with pytest.raises(InvalidArgument, match=why) as caught:
         handler_of(annotation).encode((value,), {})
     assert "\n" not in str(caught.value)
@@ -188,7 +186,6 @@ def test_mismatch_error_names_invalid_part(annotation: Any, value: Any, why: str
 
 
 def test_changed_model_changes_signature() -> None:
-    """Workers tell versions of a handler apart by all that its models say, as they do for dataclasses."""
     more = create_model("Line", __module__=__name__, price=Decimal, on=date, tax=int)
     assert inspect.formatannotation(more) == inspect.formatannotation(Line)
     assert len({handler_of(kind).mark for kind in (Line, more, list[Line], list[more])}) == 4
@@ -196,7 +193,6 @@ def test_changed_model_changes_signature() -> None:
 
 
 def test_subclasses_of_basic_types_are_sent_as_their_base_type() -> None:
-    """An annotation that names the subclass gets it back."""
 
     class Count(int): ...
 

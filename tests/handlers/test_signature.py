@@ -89,7 +89,6 @@ def send(to: str, n: int = 1) -> str:
 
 
 def test_the_wire_keeps_arguments_as_they_were_given() -> None:
-    """Positional ones are an array, named ones an object, defaults are not sent."""
     args, kwargs = Signature("m.f", send).encode(("a",), {"n": 2})
     assert (bytes(args), bytes(kwargs)) == (b'["a"]', b'{"n":2}')
 
@@ -105,12 +104,10 @@ def test_the_wire_keeps_arguments_as_they_were_given() -> None:
     ],
 )
 def test_invalid_python_call_is_rejected(args: Any, kwargs: Any, match: str) -> None:
-    """A call that Python could not make is refused in one line with the handler and the mismatch."""
     refuse(match, send, *args, **kwargs)
 
 
 def test_keyword_only_and_positional_only_parameters() -> None:
-    """The marks / and * mean what they mean in Python."""
 
     def handler(a: int, /, b: int, *, c: int, d: int = 4) -> None: ...
 
@@ -122,7 +119,6 @@ def test_keyword_only_and_positional_only_parameters() -> None:
 
 
 def test_variadic_handlers_check_every_argument() -> None:
-    """Surplus arguments are of the type that *args and **kwargs are annotated with."""
 
     def handler(first: str, *rest: int, **named: datetime) -> None: ...
 
@@ -135,7 +131,6 @@ def test_variadic_handlers_check_every_argument() -> None:
 
 
 def test_a_keyword_may_be_named_like_a_positional_only_parameter() -> None:
-    """What Python puts into **kwargs goes there here, too."""
 
     def handler(a: int, /, **named: str) -> None: ...
 
@@ -143,7 +138,6 @@ def test_a_keyword_may_be_named_like_a_positional_only_parameter() -> None:
 
 
 def test_unknown_handler_accepts_any_json() -> None:
-    """Without a function every name and number of arguments goes, but only JSON data."""
     signature = Signature("elsewhere", None)
     assert signature.decode(*signature.encode((1, "a"), {"x": [None]})) == ([1, "a"], {"x": [None]})
     with pytest.raises(InvalidArgument, match="elsewhere"):
@@ -191,7 +185,6 @@ def test_unknown_handler_accepts_any_json() -> None:
     ids=str,
 )
 def test_an_annotated_value_comes_back_as_it_was(annotation: Any, value: Any) -> None:
-    """A value that fits its annotation arrives equal and of the annotated type."""
 
     def handler(x: Any) -> None: ...
 
@@ -236,7 +229,6 @@ def test_an_annotated_value_comes_back_as_it_was(annotation: Any, value: Any) ->
     ids=str,
 )
 def test_a_value_that_does_not_fit_is_refused_immediately(annotation: Any, value: Any) -> None:
-    """It is refused with the parameter, the expected type and the handler in one line."""
 
     def handler(x: Any) -> None: ...
 
@@ -245,7 +237,6 @@ def test_a_value_that_does_not_fit_is_refused_immediately(annotation: Any, value
 
 
 def test_error_states_expected_type() -> None:
-    """Parameter, annotation, handler, and what came instead are all there."""
     assert refuse("n", send, "a", "2") == "argument 'n: int' of m.f: expected `int`, got `str`"
 
 
@@ -255,7 +246,6 @@ def test_error_states_expected_type() -> None:
     ids=repr,
 )
 def test_without_an_annotation_only_json_data_goes(value: Any) -> None:
-    """What would arrive as something else is refused, and the message says how to allow it."""
 
     def handler(x) -> None: ...  # type: ignore[no-untyped-def]
 
@@ -263,7 +253,6 @@ def test_without_an_annotation_only_json_data_goes(value: Any) -> None:
 
 
 def test_json_data_needs_no_annotation() -> None:
-    """None, booleans, numbers, text, lists, tuples and dicts with text keys go; a tuple arrives as a list."""
 
     def handler(x) -> None: ...  # type: ignore[no-untyped-def]
 
@@ -273,7 +262,6 @@ def test_json_data_needs_no_annotation() -> None:
 
 @pytest.mark.parametrize("value", ["\ud800", ["a\udfff"], {"\ud800": 1}, object(), send, {(1, 2): 3}], ids=kind)
 def test_non_json_argument_is_rejected(value: Any) -> None:
-    """Lone surrogates and objects without a JSON form are refused with the parameter's name."""
 
     def handler(x: Any) -> None: ...
 
@@ -281,7 +269,6 @@ def test_non_json_argument_is_rejected(value: Any) -> None:
 
 
 def test_data_nested_too_deeply_is_refused() -> None:
-    """However deep the data, the error is the same as for any other misfit."""
     deep: list[Any] = []
     for _ in range(100_000):
         deep = [deep]
@@ -290,14 +277,12 @@ def test_data_nested_too_deeply_is_refused() -> None:
 
 
 def test_a_list_that_contains_itself_is_refused() -> None:
-    """Endless data is refused and does not end the process."""
     endless: list[Any] = []
     endless.append(endless)
     refuse("cannot be sent as JSON", lambda x: None, endless)
 
 
 def test_unresolvable_annotation_is_ignored() -> None:
-    """A name imported for type checkers only leaves that parameter unchecked, and the others checked."""
 
     def handler(x: Unknown, n: int) -> None: ...
 
@@ -307,7 +292,6 @@ def test_unresolvable_annotation_is_ignored() -> None:
 
 
 def test_annotation_without_decoder_is_ignored() -> None:
-    """A union that JSON cannot tell apart checks no more than that it is JSON data."""
 
     def handler(x: Order | Item | Checked) -> None: ...
 
@@ -319,7 +303,6 @@ class Speaks(Protocol):
 
 
 def test_annotations_of_any_kind_compile() -> None:
-    """An annotation that nothing can be asked about does no harm to the other parameters."""
 
     def handler(n: int, speaker: Speaks | None = None, m: Annotated[int, {"unhashable": 1}] = 1) -> None: ...
 
@@ -328,7 +311,6 @@ def test_annotations_of_any_kind_compile() -> None:
 
 
 def test_dataclass_validation_error_is_signature_mismatch() -> None:
-    """An error of a dataclass's own check is reported as any other misfit."""
 
     def handler(x: Checked) -> None: ...
 
@@ -338,7 +320,6 @@ def test_dataclass_validation_error_is_signature_mismatch() -> None:
 
 
 def test_builtins_without_a_signature_take_anything() -> None:
-    """A callable in C that tells nothing about itself is treated as unknown."""
     assert there_and_back(max, 1, 2) == ([1, 2], {})
 
 
@@ -358,7 +339,6 @@ def test_builtins_without_a_signature_take_anything() -> None:
     ],
 )
 def test_stored_arguments_that_no_longer_fit_are_reported(args: bytes, kwargs: bytes, match: str) -> None:
-    """A task from before a change of the handler names what does not fit."""
     with pytest.raises(InvalidArgument, match=match):
         Signature("m.f", send).decode(msgspec.Raw(args), msgspec.Raw(kwargs))
 
@@ -374,7 +354,6 @@ def result_of(annotation: Any) -> Signature:
 
 
 def test_a_result_comes_back_in_the_annotated_type() -> None:
-    """A datetime is stored as text and read as a datetime."""
     signature = result_of(datetime)
     stored = signature.encode_result(NAIVE)
     assert stored == b'"2026-03-01T12:00:00"'
@@ -382,12 +361,10 @@ def test_a_result_comes_back_in_the_annotated_type() -> None:
 
 
 def test_none_result_is_not_stored() -> None:
-    """None is stored as no result at all."""
     assert result_of(int).encode_result(None) is None
 
 
 def test_a_result_of_another_type_is_kept_as_it_is() -> None:
-    """A wrong return annotation does not lose the result."""
     signature = result_of(int)
     assert signature.encode_result("text") == b'"text"'
     assert signature.decode_result("text") == "text"
@@ -395,7 +372,6 @@ def test_a_result_of_another_type_is_kept_as_it_is() -> None:
 
 @pytest.mark.parametrize("value", [math.nan, {"a": [math.inf]}, Order(1, math.nan), object(), "\ud800"], ids=kind)
 def test_non_json_result_is_rejected(value: Any) -> None:
-    """NaN, Infinity and objects without a JSON form are no results."""
     with pytest.raises(InvalidArgument, match=r"the result of m\.f cannot be sent as JSON"):
         result_of(Any).encode_result(value)
 
@@ -408,7 +384,6 @@ def two(x: int | str, y: bool = False) -> None: ...
 
 @pytest.mark.parametrize("args", [(1,), ("ä", True), (2**70,)], ids=["int", "text", "long"])
 def test_fast_path_encoding_matches_checked_encoding(args: tuple[Any, ...]) -> None:
-    """Plain values that match their annotations are encoded directly, to the same bytes."""
     signature = Signature("m.f", two)
     wire_args, wire_kwargs = signature.encode(args, {})
     assert signature.body(args) == envelope.encode(envelope.Envelope(args=wire_args, kwargs=wire_kwargs))
@@ -416,5 +391,4 @@ def test_fast_path_encoding_matches_checked_encoding(args: tuple[Any, ...]) -> N
 
 @pytest.mark.parametrize("args", [(), (1.5,), (None,), (1, 2), (1, True, 3), ("\ud800",)], ids=repr)
 def test_uncertain_arguments_use_checked_encoding(args: tuple[Any, ...]) -> None:
-    """Missing, superfluous and other values are left to ``encode``, which has the words for them."""
     assert Signature("m.f", two).body(args) is None

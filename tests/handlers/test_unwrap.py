@@ -127,14 +127,12 @@ DAY = date(2026, 3, 1)
     ],
 )
 def test_injected_arguments_can_be_omitted(function: Any, args: Any, kwargs: Any) -> None:
-    """The call that works here works in a worker, with arguments of the annotated types."""
     signature = Signature("m.save", function)
     there_args, there_kwargs = signature.decode(*signature.encode(args, kwargs))
     assert function(*there_args, **there_kwargs) == function(*args, **kwargs) == (DAY, "s")
 
 
 def test_only_json_data_can_shift_position() -> None:
-    """Behind a decorator's first argument data arrives as it is, and anything else is to be given by name."""
     signature = Signature("m.save", with_first(save_first))
     assert signature.decode(*signature.encode((7,), {})) == ([7], {})
     with pytest.raises(InvalidArgument, match="puts its own arguments first, pass it by name"):
@@ -147,7 +145,6 @@ def test_only_json_data_can_shift_position() -> None:
     ids=["log", "retry", "lambda", "object", "cache", "two"],
 )
 def test_passthrough_decorator_keeps_argument_checks(function: Any) -> None:
-    """What only hands on its arguments changes nothing: a call without one of them is refused."""
     signature = Signature("m.save", function)
     for args, kwargs in (((DAY,), {}), ((), {"session": "s"}), ((DAY, "s", 1), {}), ((DAY, "s"), {"x": 1})):
         with pytest.raises(InvalidArgument, match="cannot be called this way"):
@@ -155,7 +152,6 @@ def test_passthrough_decorator_keeps_argument_checks(function: Any) -> None:
 
 
 def test_schedule_can_omit_injected_arguments() -> None:
-    """An argument is missing only if neither the caller nor a decorator supplies it."""
     with App("memory://") as app:
 
         @app.every("1h")
@@ -166,7 +162,6 @@ def test_schedule_can_omit_injected_arguments() -> None:
 
 
 def test_imported_file_can_omit_injected_arguments() -> None:
-    """Columns fit a handler if a call with them does, and cells are read by all annotations that arguments may have."""
 
     @with_session
     def keep(day: date, at: Path, session: str) -> None: ...

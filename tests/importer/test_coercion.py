@@ -29,7 +29,6 @@ CELLS = Cells("book", book, order="month-first")
     ],
 )
 def test_us_date_and_time_formats_are_parsed(cell: str, meant: str) -> None:
-    """The month comes first where the user says so, between dots, too, and a clock may have twelve hours."""
     assert CELLS.convert(1, {"at": cell})["at"].isoformat() == meant
 
 
@@ -41,13 +40,11 @@ def test_us_date_and_time_formats_are_parsed(cell: str, meant: str) -> None:
     ],
 )
 def test_lossy_cell_conversion_is_rejected(name: str, cell: str, told: str) -> None:
-    """A long number that Excel has shortened is not filled with zeros, and a date is no second of 1970."""
     with pytest.raises(RowError, match=told):
         CELLS.convert(1, {name: cell})
 
 
 def test_untyped_json_value_is_unchanged() -> None:
-    """3.0 stays a number for a parameter without an annotation."""
     assert CELLS.fix_row(1, {"plain": 3.0, "other": 2.0}) == {"plain": 3.0, "other": 2.0}
 
 

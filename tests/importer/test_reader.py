@@ -28,7 +28,6 @@ def rows(data: bytes, form: Format = "csv") -> list[Row]:
     ],
 )
 def test_csv_is_read_with_the_line_each_row_starts_on(data: bytes, expected: list[tuple[int, dict[str, str]]]) -> None:
-    """A CSV row is known by the line it starts on, whatever the line ends, blank lines, quotes or byte-order mark."""
     assert rows(data) == expected
 
 
@@ -45,7 +44,6 @@ def test_csv_is_read_with_the_line_each_row_starts_on(data: bytes, expected: lis
     ],
 )
 def test_json_is_read_object_by_object(data: bytes, expected: list[tuple[int, dict[str, object]]]) -> None:
-    """Each object is one row with its values as JSON has them, whether they stand in lines or in an array."""
     assert rows(data, "jsonl") == expected
 
 
@@ -75,7 +73,6 @@ def test_json_is_read_object_by_object(data: bytes, expected: list[tuple[int, di
     ],
 )
 def test_parse_error_names_line(form: Format, data: bytes, told: str) -> None:
-    """What cannot be read is told with the line it is on."""
     with pytest.raises(RowError) as fault:
         rows(data, form)
     assert str(fault.value).startswith(told)
@@ -83,7 +80,6 @@ def test_parse_error_names_line(form: Format, data: bytes, told: str) -> None:
 
 @pytest.mark.parametrize("escaped", [True, False])
 def test_single_line_array_parses_at_any_chunk_boundary(monkeypatch: pytest.MonkeyPatch, escaped: bool) -> None:
-    """Wherever a piece of the line ends, the rows are the same, and so is what is said of a fault."""
     values = [{"a": 'a rather long "🦉" ż', "b": [False, None, -1.5e-30]}] * 2
     data = json.dumps(values, ensure_ascii=escaped).encode()
     monkeypatch.setattr("taskmq._importer.json_reader._CHUNK", 1)
@@ -97,7 +93,6 @@ def test_single_line_array_parses_at_any_chunk_boundary(monkeypatch: pytest.Monk
 
 
 def test_single_line_array_is_streamed() -> None:
-    """Its first row comes when a small part of the file has been read."""
     source = io.BytesIO(b"[" + b'{"a": 1}, ' * 200_000 + b"{}]")
     _, found = read_rows(source, Reading("json"))
     assert next(found).values == {"a": 1}
@@ -140,26 +135,21 @@ def keys(data: bytes, source: str = "a.csv", handler: str = "h") -> list[str]:
 
 
 def test_the_same_rows_have_the_same_keys() -> None:
-    """A second reading gives the same keys, and what was appended only adds to them."""
     assert keys(b"a\n1\n2\n") == keys(b"a\n1\n2\n3\n")[:2]
 
 
 def test_equal_rows_have_different_keys() -> None:
-    """Each occurrence of the same row in one file has its own key."""
     assert len(set(keys(b"a\n1\n1\n2\n1\n"))) == 4
 
 
 def test_an_inserted_row_leaves_the_keys_of_the_others() -> None:
-    """A row put in the middle changes no other row's key, not even those of equal rows below it."""
     assert set(keys(b"a\n1\n2\n1\n")) < set(keys(b"a\n1\n9\n2\n1\n"))
 
 
 @pytest.mark.parametrize(("source", "handler"), [("b.csv", "h"), ("a.csv", "i")])
 def test_another_source_or_handler_has_other_keys(source: str, handler: str) -> None:
-    """The same row from another source, or for another handler, has another key."""
     assert not set(keys(b"a\n1\n")) & set(keys(b"a\n1\n", source, handler))
 
 
 def test_the_order_of_columns_does_not_change_a_key() -> None:
-    """A row is its values by column, in whatever order the columns stand."""
     assert keys(b"a,b\n1,2\n") == keys(b"b,a\n2,1\n")

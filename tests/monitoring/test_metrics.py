@@ -76,7 +76,6 @@ def test_metrics_count_attempts_and_task_states(scraped: str) -> None:
 
 
 def test_failed_publish_is_not_counted() -> None:
-    """A publish that fails counts as none."""
     registry = CollectorRegistry()
     with App("memory://") as app:
         count_published(app, registry)
@@ -89,7 +88,6 @@ def test_failed_publish_is_not_counted() -> None:
 
 
 def test_metric_names_pass_promtool(scraped: str) -> None:
-    """``promtool check metrics`` has nothing to say."""
     assert promtool("check", "metrics", stdin=scraped.encode()) == ""
 
 
@@ -101,7 +99,6 @@ def test_alerts_go_off_when_they_should() -> None:
 
 @pytest.mark.parametrize("file", ["alerts.yaml", "grafana.json"])
 def test_metrics_used_by_alerts_and_panels_are_exported(scraped: str, file: str) -> None:
-    """Each metric that an alert or a panel names is one of ours."""
     text = (MONITORING / file).read_text(encoding="utf-8")
     named = set(re.findall(r"taskmq_[a-z_]+", text))
     exported = set(re.findall(r"^(taskmq_[a-z_]+)", scraped, re.MULTILINE))
@@ -120,7 +117,6 @@ def run(words: Sequence[str], folder: Path) -> subprocess.Popen[str]:
 
 
 def test_a_worker_serves_its_metrics(tmp_path: Path) -> None:
-    """``taskmq worker --metrics`` answers Prometheus; a port that is taken ends it with exit code 2."""
     (tmp_path / "shop.py").write_text("from taskmq import App\napp = App('sqlite:///s.db')\n@app.task\ndef f(): pass\n")
     from tests.support.servers import free_port
 
@@ -138,7 +134,6 @@ def test_a_worker_serves_its_metrics(tmp_path: Path) -> None:
 
 
 def test_a_handler_with_aliases_is_exported_once() -> None:
-    """No series is in a scrape twice."""
     with App("memory://") as app:
 
         @app.task(aliases=["old.send"])

@@ -32,7 +32,6 @@ def events() -> Iterator[list[dict[str, Any]]]:
 
 @pytest.mark.parametrize(("every", "count"), [(False, 1), (True, 2)])
 def test_a_dead_task_is_one_event(events: list[dict[str, Any]], every: bool, count: int) -> None:
-    """The last exception is sent once, with queue, handler and task; earlier attempts only if they are asked for."""
     with App("memory://") as app:
         instrument(app, every_attempt=every)
 
@@ -51,7 +50,6 @@ def test_a_dead_task_is_one_event(events: list[dict[str, Any]], every: bool, cou
 
 
 def test_dead_signal_is_reported_with_reason(events: list[dict[str, Any]]) -> None:
-    """A handler that gives up without an exception is told by its reason."""
     with App("memory://") as app:
         instrument(app)
 
@@ -67,7 +65,6 @@ def test_dead_signal_is_reported_with_reason(events: list[dict[str, Any]]) -> No
 
 @pytest.mark.parametrize("pool", ["threads", "asyncio"])
 def test_event_has_nothing_of_another_task(events: list[dict[str, Any]], pool: str) -> None:
-    """Also with logged errors as events, a dead task is one event."""
     sentry_sdk.init(
         dsn="http://key@sentry.invalid/1",
         transport=sentry_sdk.get_client().transport,

@@ -96,7 +96,6 @@ def test_a_trace_goes_from_enqueue_to_run(
 def test_trace_does_not_affect_idempotency(
     spans: tuple[list[Any], str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """The same key, published in two traces, is one task and no conflict."""
     module = traced(monkeypatch, spans[1], tmp_path)
     with module.app:
         first, second = (module.work.using(key="k").enqueue(False) for _ in range(2))
@@ -107,7 +106,6 @@ def test_trace_does_not_affect_idempotency(
 def test_log_records_name_the_span(
     spans: tuple[list[Any], str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """What a handler logs carries the ids of the span in which it runs."""
     module = traced(monkeypatch, spans[1], tmp_path)
 
     @module.app.task
@@ -124,7 +122,6 @@ def test_log_records_name_the_span(
 
 
 def test_carrier_headers_propagate_to_tasks() -> None:
-    """A carrier's headers are in every message but those that have one of them, or no room; steps have them, too."""
     app = App("memory://")
     app.carry(lambda messages: nullcontext({"user": "kim"}))
 

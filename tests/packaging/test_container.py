@@ -74,7 +74,6 @@ def environment(**more: str) -> dict[str, str]:
 
 
 def test_the_image_runs_taskmq_as_an_ordinary_user(image: Path) -> None:
-    """The last user that it names is not root, and what it starts is the command that was installed."""
     assert {service["build"]["dockerfile"] for service in SERVICES.values()} == {"Containerfile"}
     assert re.findall(r"^USER (.+)$", CONTAINERFILE, re.MULTILINE)[-1:] == ["taskmq"]
     (entry,) = re.findall(r"^ENTRYPOINT (.+)$", CONTAINERFILE, re.MULTILINE)

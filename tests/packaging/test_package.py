@@ -50,7 +50,6 @@ def built(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
 
 
 def test_the_wheel_has_every_file(built: tuple[Path, Path]) -> None:
-    """Templates, scripts, SQL files and py.typed of the repository are in the wheel, and in the sdist."""
     wheel, sdist = built
     files = set(tracked("taskmq"))
     assert {"taskmq/py.typed", "taskmq/web/static/taskmq.css"} < files
@@ -87,7 +86,6 @@ def needed(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def test_the_quick_start_runs_from_each_package(
     source: str, built: tuple[Path, Path], needed: Path, tmp_path: Path
 ) -> None:
-    """The README's program runs where only the package is installed, with what it declares to need."""
     place = {"wheel": str(built[0]), "sdist": str(built[1]), "git": f"git+file://{ROOT}"}[source]
     pip = (
         sys.executable,
@@ -108,7 +106,6 @@ def test_the_quick_start_runs_from_each_package(
 
 
 def test_install_hints_match_extras() -> None:
-    """What messages say to install is what pyproject.toml has for the extra."""
     extras = {
         name: {what for what in brings if not what.startswith(NAME)}
         for name, brings in PROJECT["optional-dependencies"].items()
@@ -117,7 +114,6 @@ def test_install_hints_match_extras() -> None:
 
 
 def test_no_file_recommends_unrelated_distribution() -> None:
-    """No file says to install a distribution called taskmq, or this one from an index."""
     wrong = re.compile(rf"pip install [^\n]*(?<![\w./-])(taskmq|{NAME})(?!\S*( @ |\.git))[\[\s`'\"]")
     told = [
         name

@@ -154,14 +154,12 @@ def test_random_expressions_agree_with_brute_force() -> None:
     ],
 )
 def test_invalid_expression_error_names_field(given_: object, text: str) -> None:
-    """The message says which part is wrong and what to write."""
     with pytest.raises(InvalidArgument, match=text):
         check_cron(given_)
 
 
 @given(st.text(alphabet="0123456789*/,-#LW @\u00b2MONJA", max_size=40))
 def test_arbitrary_string_parses_or_raises_invalid_argument(text: str) -> None:
-    """Nothing but InvalidArgument comes of text, and what is taken fires."""
     try:
         expression = check_cron(text)
     except InvalidArgument:
@@ -171,12 +169,10 @@ def test_arbitrary_string_parses_or_raises_invalid_argument(text: str) -> None:
 
 @pytest.mark.parametrize("name", ["CEST", "", "Europe", "../etc/passwd", "/etc/localtime", "a\0b", 7, "x" * 5000])
 def test_invalid_time_zone_is_rejected(name: object) -> None:
-    """Whatever it is: also a folder of zones, or a path that leads out of it."""
     with pytest.raises(InvalidArgument, match="there is no time zone"):
         check_zone(name)
 
 
 def test_aliases_expand_to_five_fields() -> None:
-    """@hourly to @yearly stand for five fields."""
     assert check_cron("@Daily") == "0 0 * * *"
     assert check_cron(" 0  3 * * mon ") == "0 3 * * mon"

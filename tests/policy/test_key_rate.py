@@ -44,7 +44,6 @@ def test_no_window_has_more_starts_than_the_rate_allows(rate: Rate, pauses: list
 
 @given(rates, pauses)
 def test_reported_time_is_that_of_next_token(rate: Rate, pauses: list[int]) -> None:
-    """Where no task may start, one may at the moment that is told, and none a microsecond before."""
     booked, now = 0, 5 * SECOND
     for pause in pauses:
         now += pause

@@ -40,7 +40,6 @@ def _taken(picks: Sequence[claim.Pick]) -> list[tuple[str, claim.Key, float]]:
 @settings(max_examples=size(150, 500), derandomize=True, deadline=None)
 @given(QUEUES, st.integers(1, 6))
 def test_top_ranked_queues_give_same_claims_as_all(wanted: list[Wanted], n: int) -> None:
-    """The picks, their order and the stored state are the same for any mix of idle, busy and urgent queues."""
     want = _taken(claim.choose([_queue(number, one) for number, one in enumerate(wanted)], n))
     queues = [_queue(number, one) for number, one in enumerate(wanted)]
     got: list[claim.Pick] = []

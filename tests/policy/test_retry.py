@@ -17,29 +17,24 @@ def delays(policy: Retry, attempts: int) -> list[float]:
 
 
 def test_exponential_delays_double_up_to_the_cap() -> None:
-    """The delays are base, 2·base, 4·base and so on, and never more than the cap."""
     assert delays(Retry(base=1, cap=10, jitter=False), 6) == [1, 2, 4, 8, 10, 10]
 
 
 def test_linear_delays_grow_by_the_base() -> None:
-    """The delays are base, 2·base, 3·base and so on, and never more than the cap."""
     assert delays(Retry(backoff="linear", base=2, cap=7, jitter=False), 5) == [2, 4, 6, 7, 7]
 
 
 def test_fixed_delays_stay_the_same() -> None:
-    """Every delay is the base."""
     assert delays(Retry(backoff="fixed", base=2.5, jitter=False), 3) == [2.5, 2.5, 2.5]
 
 
 @pytest.mark.parametrize("backoff", ["exponential", "linear", "fixed"])
 @pytest.mark.parametrize("base", [0, 1e-6, 1.0, 86400])
 def test_the_thousandth_attempt_overflows_nothing(backoff: Any, base: float) -> None:
-    """The longest budget and the largest numbers still give a delay within the cap."""
     assert 0 <= Retry(backoff=backoff, base=base, cap=86400).delay(1000, Random(1)) <= 86400 * SECOND
 
 
 def test_full_jitter_draws_evenly_from_nothing_to_the_delay() -> None:
-    """With jitter the delay is anywhere between 0 and the computed one, and on average half of it."""
     rng = Random(7)
     drawn = [Retry(base=10).delay(1, rng) / SECOND for _ in range(2000)]
     assert 0 <= min(drawn) < 0.1
@@ -48,19 +43,16 @@ def test_full_jitter_draws_evenly_from_nothing_to_the_delay() -> None:
 
 
 def test_a_delay_is_whole_microseconds() -> None:
-    """A delay is an int, whatever the base."""
     delay = Retry(base=1 / 3, jitter=False).delay(1, Random(1))
     assert (type(delay), delay) == (int, 333_333)
 
 
 def test_durations_may_be_written_as_text_or_timedelta() -> None:
-    """Base and cap take every form a duration has."""
     policy = Retry(base="250ms", cap=timedelta(minutes=2), jitter=False)
     assert (policy.delay(1, Random()), policy.cap_s) == (250_000, 120.0)
 
 
 def test_never_list_overrides_on_list() -> None:
-    """An exception that both lists cover is not tried again; one that neither covers is not, either."""
     policy = Retry(on=(OSError, ValueError), never=(FileNotFoundError,))
     assert policy.retries(ConnectionError())
     assert policy.retries(ValueError())
@@ -69,7 +61,6 @@ def test_never_list_overrides_on_list() -> None:
 
 
 def test_default_retries_exceptions_but_not_exits() -> None:
-    """Without lists every Exception is tried again, SystemExit and KeyboardInterrupt are not."""
     assert Retry().retries(RuntimeError())
     assert not Retry().retries(SystemExit())
     assert not Retry().retries(KeyboardInterrupt())
@@ -97,6 +88,5 @@ def test_default_retries_exceptions_but_not_exits() -> None:
     ids=str,
 )
 def test_values_outside_their_range_are_refused(wrong: dict[str, Any]) -> None:
-    """Every field is checked when the policy is built, and the message names it."""
     with pytest.raises(InvalidArgument, match=next(iter(wrong))):
         Retry(**wrong)

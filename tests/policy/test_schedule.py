@@ -98,7 +98,6 @@ def test_catch_up_is_limited_to_newest_thousand_ticks() -> None:
 
 @pytest.mark.parametrize("trigger", [EACH_MINUTE, Interval(7 * SECOND), Cron("*/7 9 * * 1"), Once(at("03:00"))])
 def test_the_newest_ticks_are_found_from_the_end(trigger: Cron | Interval | Once) -> None:
-    """As if all had been walked through."""
     definition = Definition(task=TASK, trigger=trigger)
     begin, end = at("00:00") - 3 * DAY, at("10:30")
     walked = [tick for tick in islice(ticks(definition, begin), 50_000) if tick <= end]
@@ -111,7 +110,6 @@ def test_the_newest_ticks_are_found_from_the_end(trigger: Cron | Interval | Once
     [("skip", 0, True), ("skip", 1, False), ("queue", 1, True), ("queue", 2, False), ("allow", 2, True)],
 )
 def test_overlap_policy_applies_to_unfinished_tasks(overlap: Overlap, unfinished: int, fires: bool) -> None:
-    """It is left out, or one may wait in an ordered partition, or it does not matter."""
     schedule = made(Definition(task=TASK, trigger=EACH_MINUTE, overlap=overlap), at("01:00"))
     schedule = kept(look(kept(look(schedule, at("01:01"))), at("01:02")))
     tasks = schedule.state.tasks
@@ -125,7 +123,6 @@ def test_overlap_policy_applies_to_unfinished_tasks(overlap: Overlap, unfinished
 
 
 def test_a_task_has_the_values_of_its_version() -> None:
-    """Queue, priority and tags, and a tag of its schedule; it knows its tick, in the schedule's zone."""
     trigger = Cron("0 3 * * *", "Europe/Warsaw")
     (message,) = look(made(Definition(task=TASK, trigger=trigger), at("00:00")), at("02:00:01")).messages
     assert (message.queue, message.priority, message.tags) == ("reports", 3, ("mine", "schedule:s"))
@@ -233,7 +230,6 @@ def test_dormant_schedule_is_polled_with_backoff() -> None:
 
 
 def test_manual_run_does_not_affect_overlap() -> None:
-    """Overlap counts the tasks of ticks: two runs by hand do not hide one that is unfinished."""
     schedule = kept(look(made(Definition(task=TASK, trigger=EACH_MINUTE), at("01:00")), at("01:01")))
     running = schedule.state.tasks
     by_hand = [Decision("fired", at("01:01"), at("01:01"), 1, task=task, by_hand=True) for task in ("a", "b")]
@@ -242,7 +238,6 @@ def test_manual_run_does_not_affect_overlap() -> None:
 
 
 def test_manual_schedule_persists_without_workers() -> None:
-    """No worker declares it; the same content is no new version, other content is one."""
     one, two = Definition(task=TASK, trigger=HOURLY), Definition(task=TASK, trigger=HOURLY, jitter=SECOND)
     schedule = made(one, at("00:30"))
     assert define(schedule, "s", one, at("00:40")) is None
@@ -253,7 +248,6 @@ def test_manual_schedule_persists_without_workers() -> None:
 
 
 def test_definitions_are_compared_by_value() -> None:
-    """Whether a default was left out or computed; another queue, a trigger or any option is other content."""
     plain = Definition(task=TASK, trigger=HOURLY)
     assert plain.digest() == Definition(task=TASK, trigger=HOURLY, most=int("1000"), grace=int("60000000")).digest()
     others = [
@@ -267,7 +261,6 @@ def test_definitions_are_compared_by_value() -> None:
 
 
 def test_change_or_resume_skips_earlier_ticks() -> None:
-    """What fell before is not made up, except a tick that is just being decided."""
     one, two = Definition(task=TASK, trigger=HOURLY), Definition(task=TASK, trigger=EACH_MINUTE)
     changed = define(made(one, at("00:30")), "s", two, at("01:30:00.5"))
     assert changed is not None
@@ -286,7 +279,6 @@ def test_change_or_resume_skips_earlier_ticks() -> None:
 
 
 def test_an_interval_counts_from_the_epoch() -> None:
-    """Whenever it was made, so restarts do not shift it."""
     definition = Definition(task=TASK, trigger=Interval(5 * MINUTE))
     for begin in ("01:01:07", "01:04:59.999999"):
         assert next(ticks(definition, at(begin))) == at("01:05")
@@ -303,7 +295,6 @@ def test_one_off_schedule_fires_once() -> None:
 
 
 def test_ticks_stay_between_start_and_end() -> None:
-    """No tick lies before its start or behind its end."""
     definition = Definition(task=TASK, trigger=EACH_MINUTE, start_at=at("01:10"), end_at=at("01:12"))
     assert list(ticks(definition, at("01:00"))) == [at("01:10"), at("01:11"), at("01:12")]
 

@@ -45,7 +45,6 @@ def test_counters_and_full_scan_release_same_steps(seed: int) -> None:
 
 
 def test_a_batch_with_a_callback_is_three_stages() -> None:
-    """However many steps a batch has, its callback and its root need three stages."""
     members = 10_000
     none: list[tuple[Edge, ...]] = [()] * members
     callback: tuple[Edge, ...] = tuple(("ok", number) for number in range(1, members + 1))
@@ -57,7 +56,6 @@ def test_a_batch_with_a_callback_is_three_stages() -> None:
 
 
 def test_step_id_encodes_workflow_and_number() -> None:
-    """Workflow and number come back out of a step's id, which is a UUID of version 8; a plain task's is none."""
     workflow = new_workflow()
     task_id = step_id(workflow, 1_000_000)
     assert (workflow_of(task_id), number_of(task_id)) == (workflow, 1_000_000)

@@ -19,7 +19,6 @@ def batch(own: Running, *items: dict[str, Any]) -> list[dict[str, Any]]:
 
 
 def test_batch_error_names_item_and_field(own: Running) -> None:
-    """The error of a refused item names its position in the list and the field."""
     answers = batch(
         own,
         {"idempotency_key": "a"},
@@ -34,7 +33,6 @@ def test_batch_error_names_item_and_field(own: Running) -> None:
 
 @pytest.mark.parametrize("name", ["partition", "resource_key"])
 def test_control_characters_in_key_filter_are_rejected(own: Running, name: str) -> None:
-    """A filter that has one is refused with 400, and does not reach the database."""
     for bad in ("\0", "a\x7f", "\x85"):
         assert error(own.http.get("/v1/tasks", params={name: bad})) == (400, "INVALID_ARGUMENT", f"query.{name}")
     assert own.http.get("/v1/tasks", params={name: "ż"}).status_code == 200
@@ -42,12 +40,10 @@ def test_control_characters_in_key_filter_are_rejected(own: Running, name: str) 
 
 @pytest.mark.parametrize(("limit", "status"), [("9" * 30, 200), ("0007", 200), ("0", 400), ("-1", 400), ("1.0", 400)])
 def test_limit_is_capped_at_1000(own: Running, limit: str, status: int) -> None:
-    """However long the number is, it is taken; zero, negative and fractional limits are refused."""
     assert own.http.get("/v1/tasks", params={"limit": limit}).status_code == status
 
 
 def test_the_longest_negative_integer_comes_back(own: Running, worker: Socket) -> None:
-    """All its 4,300 digits are there in the payload and in the result."""
     digits = "-" + "9" * 4300
     body = f'{{"queue":"initial","handler":"h","payload":{digits}}}'
     made = own.http.post("/v1/tasks", content=body, headers={**JSON, "Idempotency-Key": "k"})
@@ -65,7 +61,6 @@ def test_the_longest_negative_integer_comes_back(own: Running, worker: Socket) -
 
 
 def test_false_result_differs_from_no_result(own: Running, worker: Socket) -> None:
-    """A finish with the result false is not the same as one without a result."""
     own.submit("k")
     end = {**token(worker.take()), "outcome": "success"}
     assert worker.ask("finish", **end, result=False, reason="done")["state"] == "SUCCEEDED"
@@ -74,7 +69,6 @@ def test_false_result_differs_from_no_result(own: Running, worker: Socket) -> No
 
 
 def test_rejected_finish_does_not_affect_rest_of_batch(own: Running, worker: Socket) -> None:
-    """An oversized result and an invalid field each get an error, and the third task succeeds."""
     for key in ("a", "b", "c"):
         own.submit(key)
     tasks = worker.claim(3)
@@ -94,7 +88,6 @@ def test_rejected_finish_does_not_affect_rest_of_batch(own: Running, worker: Soc
 
 
 def test_the_head_of_an_ordered_partition_is_eligible(own: Running, worker: Socket) -> None:
-    """Nothing holds back the urgent task at its head, and the one behind it says so."""
     later, urgent = own.submit("a", partition="!p"), own.submit("b", partition="!p", priority=9)
 
     def rules(task: dict[str, Any]) -> list[str]:
@@ -108,7 +101,6 @@ def test_the_head_of_an_ordered_partition_is_eligible(own: Running, worker: Sock
 
 
 def test_last_32_settles_are_idempotent(own: Running, worker: Socket) -> None:
-    """After forty attempts, each of the last 32 finishes is recognised when it is repeated."""
     own.submit("k", max_attempts=100)
     ends = []
     for _ in range(40):
@@ -119,7 +111,6 @@ def test_last_32_settles_are_idempotent(own: Running, worker: Socket) -> None:
 
 
 def test_lists_omit_tracebacks_and_flag_only_real_truncation(own: Running, worker: Socket) -> None:
-    """A message that already ends in an ellipsis is not marked as truncated."""
     own.submit("k")
     failure = {"type": "a: b", "message": "c: and so on…", "traceback": "tb"}
     made = worker.take()
@@ -130,7 +121,6 @@ def test_lists_omit_tracebacks_and_flag_only_real_truncation(own: Running, worke
 
 
 def test_resource_key_without_limit_does_not_block(own: Running) -> None:
-    """Two tasks with one resource key and no maximum are claimed together."""
     own.submit("a", resource_key="r")
     own.submit("b", resource_key="r")
     with Socket(own) as worker:
@@ -156,7 +146,6 @@ def test_a_key_s_rate_holds_tasks_back_and_says_until_when(own: Running) -> None
 
 
 def test_a_merge_patch_reaches_into_the_start_rate(own: Running) -> None:
-    """A patch changes the parts that it names; null brings a part's default back, or ends the rate."""
     rate = {"count": 3, "period_ms": 2000}
     made = own.http.post("/v1/queues", json={"name": "q", "start_rate": rate}).json()["data"]
 
@@ -172,7 +161,6 @@ def test_a_merge_patch_reaches_into_the_start_rate(own: Running) -> None:
 
 
 def test_a_cancelled_task_says_why_until_it_is_replayed(own: Running, worker: Socket) -> None:
-    """That holds for one that was waiting and for one that was running."""
     tasks = [own.submit("waits"), own.submit("runs")]
     worker.take()
     for task in tasks:
@@ -192,7 +180,6 @@ def test_a_cancelled_task_says_why_until_it_is_replayed(own: Running, worker: So
 
 
 def test_a_deferred_task_is_scheduled_wherever_it_is_shown(own: Running, worker: Socket) -> None:
-    """Lists, the task itself and a purge agree, though the store calls it RETRYING."""
     own.submit("a")
     own.submit("b")
     for outcome in ("defer", "retry"):
@@ -209,7 +196,6 @@ def test_a_deferred_task_is_scheduled_wherever_it_is_shown(own: Running, worker:
 
 
 def test_purge_treats_reserved_tasks_as_queued(own: Running, worker: Socket) -> None:
-    """The purge cancels a claimed task that has not started, and leaves a started one alone."""
     made = own.submit("a")
     started = worker.take()
     own.submit("b")
@@ -224,7 +210,6 @@ def test_purge_treats_reserved_tasks_as_queued(own: Running, worker: Socket) -> 
 
 
 def test_submit_to_deleted_queue_fails_despite_cache(own: Running) -> None:
-    """A node that still remembers it answers 404, and finds a new queue of the same name."""
     node = own.application.node
     old = own.http.post("/v1/queues", json={"name": "q"}).json()["data"]
     submission = {"queue": "q", "handler": "h"}
@@ -251,7 +236,6 @@ def test_submit_to_deleted_queue_fails_despite_cache(own: Running) -> None:
 
 
 def test_concurrent_submit_aborts_queue_deletion(own: Running, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The deletion is rejected with 409, and the queue still accepts tasks."""
     made = own.http.post("/v1/queues", json={"name": "q"}).json()["data"]
     known = own.application.node.remembered(own.environment, made["queue_id"])
     assert known is not None
@@ -280,7 +264,6 @@ def test_openapi_avoids_shapes_that_client_generators_mishandle(own: Running) ->
 
 
 def test_openapi_requires_either_queue_or_queue_id(own: Running) -> None:
-    """In requests; an answer has both."""
     schemas = own.http.get("/openapi.json").json()["components"]["schemas"]
     bound = {name for name, schema in schemas.items() if "exactly one of `queue`" in schema.get("description", "")}
     assert bound >= {"BatchItem", "ReplayMany"}

@@ -50,7 +50,6 @@ HEAD = b"GET /healthz HTTP/1.1\r\nHost: x\r\n"
 
 
 def test_incomplete_request_headers_time_out(server: Running, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The connection is closed, whether it is its first request or its second."""
     monkeypatch.setattr(protocols, "HEADER_SECONDS", 0.2)
     with line(server) as made:
         made.sendall(HEAD)
@@ -64,7 +63,6 @@ def test_incomplete_request_headers_time_out(server: Running, monkeypatch: pytes
     "lines", [b"x: y\r\n" * 100, b"x: %b\r\n" % (b"y" * 8200), b"x: " + b"y" * 900_000], ids=["101", "8 KiB", "endless"]
 )
 def test_excessive_headers_are_rejected(server: Running, lines: bytes) -> None:
-    """More than 100 header lines or one above 8 KiB get 431 or a closed connection; exactly 100 lines are fine."""
     with line(server) as made:
         try:
             made.sendall(HEAD + lines + b"\r\n")
@@ -81,21 +79,18 @@ def test_excessive_headers_are_rejected(server: Running, lines: bytes) -> None:
     "bad", [b"x: a\rb\r\n", b"x: a\x00b\r\n", b"x : a\r\n", b"Content-Length: 1\r\nContent-Length: 2\r\n"]
 )
 def test_ambiguous_headers_are_rejected(server: Running, bad: bytes) -> None:
-    """Stray control characters, a space before the colon and two lengths are answered with 400."""
     with line(server) as made:
         made.sendall(HEAD + bad + b"\r\n")
         assert until_closed(made).startswith(b"HTTP/1.1 400")
 
 
 def test_request_id_cannot_inject_response_header(server: Running) -> None:
-    """A Request-Id with an encoded line break is replaced, and adds no header to the answer."""
     injected = server.http.get("/v1/tasks", headers={"Request-Id": "a%0d%0aSet-Cookie: x=1"})
     assert "set-cookie" not in injected.headers
     assert len(injected.headers["request-id"]) == 32
 
 
 def test_stalled_body_times_out(tmp_path: Path) -> None:
-    """A request whose body stops half-way is answered with 400."""
     with running(tmp_path, body_idle=0.2) as own, line(own) as made:
         made.sendall(
             b"POST /v1/tasks HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\nIdempotency-Key: k\r\n"
@@ -105,7 +100,6 @@ def test_stalled_body_times_out(tmp_path: Path) -> None:
 
 
 def test_slow_body_times_out(tmp_path: Path) -> None:
-    """A request whose body comes byte by byte is answered with 400 long before its end."""
     with running(tmp_path, body_idle=0.5) as own, line(own) as made:
         made.sendall(
             b"POST /v1/tasks HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\nIdempotency-Key: k\r\n"
@@ -119,7 +113,6 @@ def test_slow_body_times_out(tmp_path: Path) -> None:
 
 
 def test_a_flood_of_pings_ends_a_connection(server: Running) -> None:
-    """Twelve pings in a row close it with the reason PING_FLOOD."""
     with Socket(server) as worker:
         worker.hello()
         with suppress(ConnectionClosed):  # the server may be quicker than the last ones
@@ -129,7 +122,6 @@ def test_a_flood_of_pings_ends_a_connection(server: Running) -> None:
 
 
 def test_non_reading_worker_is_disconnected(tmp_path: Path) -> None:
-    """The connection is closed once responses cannot be written, and other clients are still served."""
     with running(tmp_path, write_stall=0.3, heartbeat_timeout=60.0) as own, line(own, room=4096) as made:
         uri = parse_uri(f"ws://{LOOPBACK}:{own.port}/v1/workers/connect")
         talk = ClientProtocol(uri, subprotocols=[SUBPROTOCOL])  # type: ignore[list-item]

@@ -56,7 +56,6 @@ def begins(*calls: Call) -> list[int | None]:
 
 
 def test_bulk_is_not_throttled_without_light_application() -> None:
-    """Bulk calls do not yield to each other, to their own application's small calls, or to empty claims."""
     small = [Call("idle", 0, 0, 9), Call("a", 1, 1, 9), Call("a", 1, 3, 9)]
     assert begins(*small, Call("a", 100, 2, 9), Call("b", 100, 4, 9)) == [0, 1, 3, 2, 4]
 
@@ -86,7 +85,6 @@ def test_a_light_application_is_forgotten() -> None:
 
 
 def test_cancelled_call_leaves_wait_queue() -> None:
-    """The one behind it gets its turn."""
     assert begins(Call("light", 1, 0, 7), Call("a", 100, 1, 5, cancelled=4), Call("a", 100, 2, 5)) == [0, None, 10]
 
 

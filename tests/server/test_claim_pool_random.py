@@ -238,7 +238,6 @@ def test_the_random_programs_notice_a_fault(mutant: Callable[..., ClaimPool]) ->
 
 @pytest.mark.parametrize("slots", [1, 2, 4])
 def test_waiting_application_is_not_overtaken_twice(slots: int) -> None:
-    """I4, with applications of very different size that are always ready."""
     pool = ClaimPool(slots=slots, per_conn_cycle=10**9)
     sizes = {"A": 60, "B": 1, "C": 7, "D": 30, "E": 2}
     starts: Counter[str] = Counter()

@@ -145,7 +145,6 @@ def test_task_wakes_claims_that_exclude_other_handlers() -> None:
 
 
 def test_partial_claim_marks_queue_empty() -> None:
-    """The next one waits for a task without asking, and is woken by it."""
     pool, (first,) = pool_with("c")
     pool.poll(0.0)
     assert pool.complete(0.01, first, 1, emptied=True) == [Answer(first, 1)]
@@ -268,7 +267,6 @@ def pool_with(*conns: str, app: str = "A") -> tuple[ClaimPool, list[int]]:
 
 
 def test_u13_tasks_of_closed_connection_are_released() -> None:
-    """The tasks that its statement brings are released, and its slot is free."""
     pool, (claim,) = pool_with("c1")
     assert pool.poll(0.0) == [Start(claim)]
     pool.gone(0.005, "c1")
@@ -277,7 +275,6 @@ def test_u13_tasks_of_closed_connection_are_released() -> None:
 
 
 def test_u14_claims_are_limited_per_node_and_connection() -> None:
-    """The 129th claim of a node and the second one of a connection are refused, each with its own code."""
     pool, _ = pool_with(*(f"c{i}" for i in range(128)))
     assert pool.request(0.0, "c128", "B", "ns", ["q"], ["h"], False, 1) == Rejected("NODE_CLAIMS")
     assert pool.request(0.0, "c0", "A", "ns", ["q"], ["h"], False, 1) == Rejected("CLAIM_PENDING")
@@ -308,7 +305,6 @@ def test_u16_wake_reaches_only_claims_on_its_queue() -> None:
 
 
 def test_failed_statement_frees_slot_and_is_not_cached() -> None:
-    """The next claim starts immediately, and the queue is not treated as empty."""
     pool, (first, second) = pool_with("c1", "c2")
     pool.poll(0.0)
     assert pool.fail(0.01, first, OSError()) == [Error(first, "UNAVAILABLE")]

@@ -73,7 +73,6 @@ def server(path: Path, *arguments: str, killed: bool = False) -> Iterator[tuple[
 
 
 def test_migrations_go_up_and_down(migrated: Path) -> None:
-    """Each command prints the current migration, and a server does not start while one is missing."""
     assert run_apart(migrated, "migrate", "up")[:2] == (0, "applied=0 current=000003\n")
     assert not stat.S_IMODE((migrated / "t.db").stat().st_mode) & 0o007
     assert run(migrated, "migrate", "status")[:2] == (0, "current=000003 latest=000003 pending=0\n")
@@ -87,7 +86,6 @@ def test_migrations_go_up_and_down(migrated: Path) -> None:
 
 
 def test_bootstrap_writes_a_private_file_and_never_the_token_elsewhere(migrated: Path) -> None:
-    """Only the owner can read the file, and a file or link that exists is never overwritten."""
     output = migrated / "c.json"
     code, out, err = run_apart(migrated, "admin", "bootstrap", *PLACE, "--worker-access", "--output", str(output))
     assert (code, err) == (0, "")
@@ -133,7 +131,6 @@ def test_the_documented_start_works_for_every_team(migrated: Path, monkeypatch: 
 
 
 def test_public_address_requires_tls(migrated: Path) -> None:
-    """A server does not listen on 0.0.0.0 without TLS, nor start with a bad address or database URL."""
     assert run(migrated, "server", "--http-addr", "0.0.0.0:0")[0] == 2
     assert run(migrated, "server", "--http-addr", "nonsense")[0] == 2
     assert run(migrated, "server", TASKMQ_DATABASE_URL="redis://x")[0] == 2
@@ -141,7 +138,6 @@ def test_public_address_requires_tls(migrated: Path) -> None:
 
 
 def test_limits_come_from_the_environment(migrated: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A variable with a value out of range is named in one line; a good one becomes a setting."""
     for name, value in (("MAX_BODY", "x"), ("MAX_PAYLOAD", str(900 * 1024 + 1)), ("REQUEST_RATE", "0")):
         code, _, err = run(migrated, "server", **{f"TASKMQ_{name}": value})
         assert (code, err.count("\n")) == (2, 1)
@@ -190,7 +186,6 @@ def test_server_does_not_log_the_internal_requests_of_the_dashboard(
 
 
 def test_tokens_are_created_rotated_and_revoked(migrated: Path) -> None:
-    """A token has the scopes that were named, or fewer, a rotated one an end; a revoked one cannot be rotated."""
     file, again = migrated / "c.json", migrated / "r.json"
     assert run(migrated, "admin", "bootstrap", *PLACE, "--output", str(file))[0] == 0
     scopes = ("--scope", "limits:manage", "--scope", "tasks:read:initial")
@@ -235,7 +230,6 @@ def test_rotated_token_keeps_its_expiry(migrated: Path) -> None:
 
 
 def test_applications_namespaces_and_environments_are_made_once(migrated: Path) -> None:
-    """What exists is refused, and so is what would belong to an application that does not."""
     code, out, _ = run(migrated, "admin", "application", "create", "payer")
     assert code == 0
     assert re.fullmatch(r"application=payer application_id=[0-9a-f]{32}\n", out)
@@ -252,7 +246,6 @@ def test_applications_namespaces_and_environments_are_made_once(migrated: Path) 
 
 
 def test_environments_are_deleted_before_their_namespace(migrated: Path) -> None:
-    """A namespace goes after its environments, an environment with its tokens, and what is gone is not found."""
     output = ("--output", str(migrated / "a.json"))
     assert run(migrated, "admin", "bootstrap", *PLACE, *output)[0] == 0
     environment = ("admin", "environment", "delete", "--namespace", "n", "e")
@@ -269,7 +262,6 @@ def test_environments_are_deleted_before_their_namespace(migrated: Path) -> None
 
 
 def test_quotas_are_set_and_shown_for_an_application(migrated: Path) -> None:
-    """What is named is changed, 0 lifts it, and a bad number, rate or application is refused by its name."""
     limits = ("admin", "application", "limits", "payer")
     assert run(migrated, *limits)[0] == 5
     assert run(migrated, "admin", "application", "create", "payer")[0] == 0
@@ -289,7 +281,6 @@ def test_quotas_are_set_and_shown_for_an_application(migrated: Path) -> None:
 
 
 def test_a_server_waits_for_its_database(tmp_path: Path) -> None:
-    """One that starts first says so, and listens as soon as its database is there."""
     side = own("postgresql")
     where = {"TASKMQ_DATABASE_URL": side.url(side.place())}
     assert run(tmp_path, "migrate", "up", **where)[0] == 0

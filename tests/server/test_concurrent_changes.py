@@ -66,7 +66,6 @@ def patches(server: Running, queue_id: str, **headers: str) -> list[Callable[[],
 
 
 def test_two_changes_of_a_queue_are_merged(server: Running) -> None:
-    """Each of another field: both are there afterwards, in the server and in the store."""
     queue_id = queue_of(server, "merged")["queue_id"]
     answers = meet(server, f"taskmq_server_queues WHERE queue_id='{queue_id}'", *patches(server, queue_id))
     assert [answer.status_code for answer in answers] == [200, 200]
@@ -77,7 +76,6 @@ def test_two_changes_of_a_queue_are_merged(server: Running) -> None:
 
 
 def test_concurrent_updates_of_one_revision_conflict(server: Running) -> None:
-    """The other one is told that the queue has changed."""
     queue_id = queue_of(server, "matched")["queue_id"]
     calls = patches(server, queue_id, **{"If-Match": '"1"'})
     answers = meet(server, f"taskmq_server_queues WHERE queue_id='{queue_id}'", *calls)
@@ -86,7 +84,6 @@ def test_concurrent_updates_of_one_revision_conflict(server: Running) -> None:
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_late_change_does_not_undo_a_newer_one(kind: str, tmp_path: Path) -> None:
-    """A server that comes to the store with an older revision brings the newest one, and believes it."""
     with running(tmp_path, database_url=database(kind, tmp_path)) as server:
         queue_id = queue_of(server, "late")["queue_id"]
         with server.database.read() as connection:
@@ -102,7 +99,6 @@ def test_a_late_change_does_not_undo_a_newer_one(kind: str, tmp_path: Path) -> N
 
 
 def test_concurrent_cancels_both_succeed(server: Running, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Both requests see no earlier cancellation, and the first one's reason is kept."""
     with Socket(server) as worker:
         worker.hello()
         server.submit("k")
@@ -122,7 +118,6 @@ def test_concurrent_cancels_both_succeed(server: Running, monkeypatch: pytest.Mo
 
 
 def test_concurrent_bootstraps_both_succeed(server: Running, tmp_path: Path) -> None:
-    """Neither refuses the other: what the first one makes the second one finds, and both have a token."""
     words = ["bootstrap", "--application", "crossed", "--namespace", "crossed", "--environment", "e", "--queue", "q"]
     words += ["--output", str(tmp_path / "new.json"), "--database", server.settings.database_url]
     with ThreadPoolExecutor(1) as pool:
@@ -134,7 +129,6 @@ def test_concurrent_bootstraps_both_succeed(server: Running, tmp_path: Path) -> 
 
 
 def test_token_is_not_rotated_during_revocation(server: Running, tmp_path: Path) -> None:
-    """The token's scopes do not survive in an unknown successor."""
     with server.database.write() as connection:
         made = tenants.make_token(connection, server.environment, "old", [Grant("tasks:read")], None)
     words = ["token", "rotate", made.token_id, "--output", str(tmp_path / "new.json")]

@@ -59,7 +59,6 @@ def test_first_failing_check_determines_status(tmp_path: Path) -> None:
 
 
 def test_remote_metrics_require_operator_token(tmp_path: Path) -> None:
-    """From another machine they need the operator's token; that of an application does not open them."""
     with running(tmp_path, metrics_token="m" * 20, trusted_proxies=("127.0.0.1",)) as own:
         away = {"X-Forwarded-For": "203.0.113.7"}
         with own.client(None) as http:
@@ -73,7 +72,6 @@ def test_remote_metrics_require_operator_token(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("name", ["Forwarded", "X-Forwarded-For", "X-Real-IP", "Via"])
 def test_proxied_metrics_request_is_not_local(server: Running, name: str) -> None:
-    """Also where no proxy is trusted: its own address is that of this machine."""
     with server.client(None) as http:
         assert error(http.get("/metrics", headers={name: "203.0.113.7"}))[:2] == (401, "UNAUTHENTICATED")
 
@@ -98,7 +96,6 @@ def test_a_node_that_drains_is_not_ready_and_takes_nothing(alone: Running) -> No
 
 
 def test_other_namespace_resources_return_404(server: Running) -> None:
-    """Its tasks and queues are answered with 404 to whatever is asked of them, and lists stay empty."""
     secret, _ = server.grant(namespace="another", application="app")
     made = server.submit("theirs")
     with server.client(secret) as http:
@@ -120,7 +117,6 @@ def test_other_namespace_resources_return_404(server: Running) -> None:
 
 
 def test_write_is_retried_during_store_outage(own: Running) -> None:
-    """The client's submit succeeds once the store is back, and makes one task."""
     with Client(own.url, own.credentials()) as api, faulty(own) as store:
         store.fail("publish")
         healing = threading.Thread(target=lambda: (store.faults.wait(1), store.heal()))
@@ -134,7 +130,6 @@ def test_write_is_retried_during_store_outage(own: Running) -> None:
 
 
 def test_an_attempt_beyond_its_timeout_ends_as_a_retry_would(own: Running) -> None:
-    """The next renewal tells the worker, and the task waits for its retry with the error Timeout."""
     made = own.submit("k", timeout_ms=1, retry={"backoff": "fixed", "base_ms": 60_000, "jitter": False})
     with Socket(own) as worker:
         worker.hello()
@@ -150,7 +145,6 @@ def test_an_attempt_beyond_its_timeout_ends_as_a_retry_would(own: Running) -> No
 
 
 def test_a_task_beyond_its_deadline_is_expired(own: Running) -> None:
-    """A started task ends EXPIRED, and the finish of its worker gets LEASE_LOST."""
     with Socket(own) as worker:
         worker.hello()
         made = own.submit("k", deadline_ms=1000)
@@ -161,7 +155,6 @@ def test_a_task_beyond_its_deadline_is_expired(own: Running) -> None:
 
 
 def test_progress_is_answered_like_a_renewal(own: Running, worker: Socket) -> None:
-    """Of two reports within a second, the first is stored immediately and the last when the task finishes."""
     own.submit("k")
     task = worker.take()
     for done in (1, 2):  # the second one within a second: merged, and answered all the same
@@ -199,7 +192,6 @@ def test_progress_is_answered_like_a_renewal(own: Running, worker: Socket) -> No
     ],
 )
 def test_invalid_message_error_names_field(server: Running, kind: str, fields: dict[str, Any], place: str) -> None:
-    """The error names the invalid field, and the connection stays open."""
     with Socket(server) as worker:
         worker.hello()
         reply = worker.ask(kind, **fields)
@@ -208,7 +200,6 @@ def test_invalid_message_error_names_field(server: Running, kind: str, fields: d
 
 
 def test_messages_are_as_strict_as_bodies(server: Running) -> None:
-    """Repeated keys, NaN, deep nesting and huge numbers are refused; text that is not UTF-8 ends the connection."""
     with Socket(server) as worker:
         worker.hello()
         for text in (

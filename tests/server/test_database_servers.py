@@ -68,7 +68,6 @@ def queue_lock(own: Running, queue_id: str) -> str:
 
 
 def test_renewals_do_not_wait_for_queue_lock(own: Running) -> None:
-    """What holds up every claim, start and finish of a queue holds up no renewal, not even of started tasks."""
     with Socket(own) as worker, Socket(own) as other:
         worker.hello()
         other.hello()
@@ -284,7 +283,6 @@ def test_hanging_claims_do_not_block_other_applications(own: Running, monkeypatc
 
 
 def test_the_example_prints_exactly_its_two_lines(own: Running, tmp_path: Path) -> None:
-    """It does so on PostgreSQL and on MariaDB, without a warning."""
     file = tmp_path / "c.json"
     file.touch(mode=0o600)
     file.write_text(json.dumps({"format": 1, "token": own.token}))

@@ -65,7 +65,6 @@ def value(rng: random.Random, depth: int = 0) -> Any:
 
 
 def test_fast_and_slow_encoders_agree() -> None:
-    """On random content both encoders give the same bytes."""
     rng = random.Random(7)
     exact = json.JSONEncoder(ensure_ascii=False, sort_keys=True, separators=(",", ":"))
     for _ in range(2000):
@@ -74,7 +73,6 @@ def test_fast_and_slow_encoders_agree() -> None:
 
 
 def test_a_cursor_is_good_for_a_day() -> None:
-    """It is refused later, in another environment, and with other filters."""
     cursors = Cursors(b"key")
     cursor = cursors.make("x", "env", {"a": 1}, 1000.0)
     assert cursors.read(cursor, "env", {"a": 1}, 1000.0 + CURSOR_LIFETIME) == "x"

@@ -46,7 +46,6 @@ def staging(owner: Running) -> Running:
 
 
 def test_environment_management_is_limited_to_own_application(server: Running, owner: Running) -> None:
-    """There he makes them and their tokens; those of another application are not there, nor any without the scope."""
     name = owner.http.get("/v1/tokens/self").json()["data"]["application"]
     manager = server.seen_by(*server.grant(Grant("tokens:manage"), application=name, namespace=name))
     http, body = owner.http, {"namespace": "lab", "environment": "staging"}
@@ -85,7 +84,6 @@ def test_environment_management_is_limited_to_own_application(server: Running, o
 
 
 def test_deleting_environment_removes_its_data(owner: Running) -> None:
-    """An unfinished task keeps it as it is; later its token ends, and one of the same name is another, empty one."""
     staged = staging(owner)
     path = f"/v1/environments/{staged.environment}"
     task = staged.submit("k")
@@ -113,7 +111,6 @@ def test_deleting_environment_removes_its_data(owner: Running) -> None:
 
 
 def test_token_cannot_delete_own_environment(owner: Running) -> None:
-    """The answer is 409, and the token still opens it."""
     assert error(owner.http.delete(f"/v1/environments/{owner.environment}"))[:2] == (409, "FAILED_PRECONDITION")
     assert owner.http.get(f"/v1/environments/{owner.environment}").status_code == 200
 
@@ -139,7 +136,6 @@ def test_concurrent_submit_prevents_environment_deletion(owner: Running, monkeyp
 
 
 def test_namespace_belongs_to_application_until_deleted(server: Running, owner: Running) -> None:
-    """A namespace is created once, has one owner, stays while it has environments, and then frees its name."""
     http, name = owner.http, f"lab-{owner.environment}"
     first, again = (http.post("/v1/namespaces", json={"namespace": name}) for _ in range(2))
     assert (first.status_code, again.status_code) == (201, 200)
@@ -162,7 +158,6 @@ def test_namespace_belongs_to_application_until_deleted(server: Running, owner: 
 
 
 def test_audit_entries_expire_after_retention(owner: Running, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Older lines go, a batch at a time, and younger ones stay."""
     make(owner, READ)
     now, kept = SystemClock().now(), owner.application.node.settings.audit_days
     ages = {f"{number:032x}": kept + (1 if number < 3 else -1) for number in range(4)}

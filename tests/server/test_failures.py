@@ -37,7 +37,6 @@ def locked(own: Running) -> Iterator[None]:
 
 
 def test_tasks_claimed_for_closed_socket_are_released(own: Running) -> None:
-    """The next worker gets the task, still as its first attempt."""
     own.submit("k", max_attempts=1)
     with Socket(own) as worker:
         worker.hello()
@@ -69,7 +68,6 @@ def faulty(own: Running) -> Iterator[Faulty]:
     [("start", {"type": "started", "attempt": 1}), ("finish", {"type": "finished", "state": "SUCCEEDED"})],
 )
 def test_start_or_finish_with_unknown_commit_can_be_retried(own: Running, step: str, answer: dict[str, Any]) -> None:
-    """The worker hears that the outcome is unknown, and the repeated start or finish gets the first one's answer."""
     made = own.submit("k")
     with Socket(own) as worker, faulty(own) as store:
         worker.hello()
@@ -89,7 +87,6 @@ def test_start_or_finish_with_unknown_commit_can_be_retried(own: Running, step: 
 
 
 def test_submit_with_unknown_commit_can_be_retried(own: Running) -> None:
-    """The caller hears that the outcome is unknown, and the second submit returns the task of the first."""
     with faulty(own) as store:
         store.lose_answers("publish")
         lost = own.http.post("/v1/tasks", json=TASK, headers={"Idempotency-Key": "k"})
@@ -105,7 +102,6 @@ def test_submit_with_unknown_commit_can_be_retried(own: Running) -> None:
 
 
 def test_internal_error_and_timeout_have_distinct_codes(own: Running, monkeypatch: pytest.MonkeyPatch) -> None:
-    """INTERNAL is not to be sent again, TIMEOUT is; callers and workers hear the same."""
     own.submit("k")
     with Socket(own) as worker, faulty(own) as store:
         worker.hello()
@@ -128,7 +124,6 @@ def test_internal_error_and_timeout_have_distinct_codes(own: Running, monkeypatc
 
 
 def test_database_error_on_hello_closes_with_retryable_code(alone: Running) -> None:
-    """The worker hears why, and its connection is closed with a code after which it comes back."""
     node = alone.application.node
     node.settings = replace(node.settings, store_timeout=0.1)
     with locked(alone), Socket(alone) as worker:

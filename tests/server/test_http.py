@@ -36,7 +36,6 @@ TASK = {"queue": "initial", "handler": "h"}
 
 
 def test_every_response_has_required_headers(own: Running) -> None:
-    """It repeats the caller's request id if that is valid, forbids caching and names the server's version."""
     response = post(own, TASK, **{"Request-Id": "mine-1"})
     assert response.status_code == 201
     assert response.headers["request-id"] == "mine-1"
@@ -49,7 +48,6 @@ def test_every_response_has_required_headers(own: Running) -> None:
 
 
 def test_idempotency_key_deduplicates_submits(own: Running) -> None:
-    """The same content again returns the first task; other content under its key is refused with 409."""
     first = post(own, {**TASK, "payload": {"a": 1}})
     again = post(own, {"handler": "h", "payload": {"a": 1}, "priority": 0, "retry": {}, "queue": "initial"})
     assert (first.status_code, again.status_code) == (201, 200)
@@ -62,7 +60,6 @@ def test_idempotency_key_deduplicates_submits(own: Running) -> None:
 
 @pytest.mark.parametrize("more", [{}, {"key_ttl_ms": 86_400_000 * 8}], ids=["", "key_ttl"])
 def test_timeout_and_trace_do_not_affect_idempotency(own: Running, more: dict[str, int]) -> None:
-    """A request that differs only in this is a repeat, alone or in a batch. Any other difference is named."""
     trace = {"traceparent": f"00-{'1' * 32}-{'2' * 16}-01"}
     bodies = [{**TASK, **more, **other} for other in ({"timeout_ms": 5000}, {}, {"timeout_ms": 6000, **trace})]
     first, *others = [post(own, body, "k") for body in bodies]
@@ -76,7 +73,6 @@ def test_timeout_and_trace_do_not_affect_idempotency(own: Running, more: dict[st
 
 
 def test_key_can_be_released_when_task_finishes(own: Running) -> None:
-    """Until then a submit with the key is a repeat, whatever it says of the key's end; afterwards it makes a task."""
     body = {**TASK, "key_until": "finished"}
     first, repeat, plain = (post(own, sent, "k") for sent in (body, body, TASK))
     assert [first.status_code, repeat.status_code, plain.status_code] == [201, 200, 200]
@@ -87,7 +83,6 @@ def test_key_can_be_released_when_task_finishes(own: Running) -> None:
 
 
 def test_fifty_concurrent_submits_of_one_key_create_one_task(own: Running) -> None:
-    """One of them is answered with 201, the other 49 with 200 and the same task."""
     answers: list[httpx2.Response] = []
     threads = [threading.Thread(target=lambda: answers.append(post(own, TASK, "same"))) for _ in range(50)]
     for thread in threads:
@@ -99,7 +94,6 @@ def test_fifty_concurrent_submits_of_one_key_create_one_task(own: Running) -> No
 
 
 def test_a_late_repeat_still_gets_its_task(own: Running) -> None:
-    """A submit that has expired is refused for a new key, and still answered for one that was accepted in time."""
     soon = {**TASK, "expires_ms": 1}
     assert post(own, soon, "soon").status_code == 201
     time.sleep(0.01)
@@ -141,7 +135,6 @@ def test_a_late_repeat_still_gets_its_task(own: Running) -> None:
     ],
 )  # fmt: skip
 def test_invalid_body_error_names_field(server: Running, body: Any, field: str | None) -> None:
-    """The answer is 400 with the name of the faulty field, and nothing is stored under the key."""
     status, code, where = error(post(server, body, "bad"))
     assert (status, code) == (400, "INVALID_ARGUMENT")
     assert where == field
@@ -150,7 +143,6 @@ def test_invalid_body_error_names_field(server: Running, body: Any, field: str |
 
 
 def test_sixty_four_levels_and_a_4300_digit_integer_pass(own: Running) -> None:
-    """The deepest payload and the longest integer that are allowed come back unchanged."""
     deep: Any = 0
     for _ in range(64):
         deep = [deep]
@@ -161,14 +153,12 @@ def test_sixty_four_levels_and_a_4300_digit_integer_pass(own: Running) -> None:
 
 @pytest.mark.parametrize("key", [None, "", "a" * 513, "ä"])
 def test_keys_are_printable_ascii(server: Running, key: str | None) -> None:
-    """A missing, empty, too long or non-ASCII Idempotency-Key is refused with 400."""
     sent: dict[str, Any] = dict(JSON) if key is None else {**JSON, "Idempotency-Key": key.encode("latin-1")}
     response = server.http.post("/v1/tasks", content=json.dumps(TASK), headers=sent)
     assert error(response) == (400, "INVALID_ARGUMENT", "header.Idempotency-Key")
 
 
 def test_quotes_are_part_of_idempotency_key(own: Running) -> None:
-    """A key is taken as it is sent: with quotes around it, it is another one."""
     assert own.submit("k")["task_id"] != own.submit('"k"')["task_id"]
 
 
@@ -183,7 +173,6 @@ def test_quotes_are_part_of_idempotency_key(own: Running) -> None:
 def test_a_header_given_twice_is_refused(
     own: Running, name: str, values: tuple[str, str], refused: tuple[int, str, str | None]
 ) -> None:
-    """The request is ambiguous, so it is rejected."""
     sent = {"Idempotency-Key": "k", **JSON, "Authorization": f"Bearer {own.token}"}
     lines = [(key, value) for key, value in sent.items() if key != name]
     twice = [(name, value or sent[name]) for value in values]
@@ -192,7 +181,6 @@ def test_a_header_given_twice_is_refused(
 
 
 def test_unsupported_content_type_or_encoding_returns_415(server: Running) -> None:
-    """A body that is not declared as uncompressed JSON in UTF-8 is refused with 415."""
     for headers in ({"Content-Type": "text/plain"}, {"Content-Encoding": "gzip"}, {"Content-Type": ""}):
         assert error(post(server, TASK, **headers))[:2] == (415, "UNSUPPORTED_MEDIA_TYPE")
     ok = post(server, TASK, "charset", **{"Content-Type": "application/json; charset=UTF-8"})
@@ -200,7 +188,6 @@ def test_unsupported_content_type_or_encoding_returns_415(server: Running) -> No
 
 
 def test_oversized_body_or_payload_returns_413(server: Running) -> None:
-    """A body above 1 MiB, whole or chunked, and a payload above 256 KiB are rejected with 413."""
     big = json.dumps({**TASK, "payload": "x" * 1_048_576})
     assert error(post(server, big))[:2] == (413, "PAYLOAD_TOO_LARGE")
     chunks = iter([big[:600_000].encode(), big[600_000:].encode()])
@@ -211,7 +198,6 @@ def test_oversized_body_or_payload_returns_413(server: Running) -> None:
 
 
 def test_unknown_paths_methods_and_tokens(server: Running) -> None:
-    """They are refused with 404, with 405 and the allowed methods, and with 401 whatever is wrong with the token."""
     assert error(server.http.get("/v2"))[:2] == (404, "NOT_FOUND")
     wrong = server.http.put("/v1/tasks")
     assert error(wrong)[:2] == (405, "METHOD_NOT_ALLOWED")
@@ -225,7 +211,6 @@ def test_unknown_paths_methods_and_tokens(server: Running) -> None:
 
 
 def test_task_of_other_environment_returns_404(server: Running, own: Running) -> None:
-    """Its task and queue are answered with 404, like an id that never existed."""
     made = own.submit("k")
     assert error(server.http.get(f"/v1/tasks/{made['task_id']}"))[:2] == (404, "NOT_FOUND")
     assert error(server.http.get(f"/v1/queues/{made['queue_id']}"))[:2] == (404, "NOT_FOUND")
@@ -234,7 +219,6 @@ def test_task_of_other_environment_returns_404(server: Running, own: Running) ->
 
 
 def test_batch_returns_status_per_item(own: Running) -> None:
-    """Each item has its own status, and a rejected item does not affect the others."""
     items = [
         {"idempotency_key": "a", **TASK},
         {"idempotency_key": "a", **TASK},
@@ -259,7 +243,6 @@ def test_batch_returns_status_per_item(own: Running) -> None:
 
 
 def test_a_conflict_within_a_batch_names_the_task_that_has_the_key(own: Running) -> None:
-    """Also where an earlier batch has made it; and each refusal has the request's id."""
     for status in (201, 200):
         items = [{"idempotency_key": "a", **TASK, "priority": priority} for priority in (0, 1)]
         response = own.http.post("/v1/tasks:batch", json={"items": items})
@@ -270,7 +253,6 @@ def test_a_conflict_within_a_batch_names_the_task_that_has_the_key(own: Running)
 
 
 def test_lists_page_newest_first_and_cursors_are_bound(own: Running) -> None:
-    """The pages show every task once, and a cursor is refused together with other filters."""
     ids = [own.submit(f"k{i}", priority=i % 3)["task_id"] for i in range(7)]
     seen, cursor = [], None
     while True:
@@ -293,7 +275,6 @@ def test_lists_page_newest_first_and_cursors_are_bound(own: Running) -> None:
 
 
 def test_a_task_can_be_waited_for(own: Running) -> None:
-    """A request with wait_ms returns when the task ends, or with its state when the time is over."""
     made = own.submit("k")
     began = time.monotonic()
     assert own.task(made["task_id"], 300)["state"] == "QUEUED"
@@ -311,7 +292,6 @@ def test_a_task_can_be_waited_for(own: Running) -> None:
 
 
 def test_cancel_and_replay(own: Running) -> None:
-    """A cancelled task can be queued again, and a replay that is repeated with its expected count changes nothing."""
     made = own.submit("k", delay_ms=60_000)
     path = f"/v1/tasks/{made['task_id']}"
     assert made["state"] == "SCHEDULED"
@@ -328,7 +308,6 @@ def test_cancel_and_replay(own: Running) -> None:
 
 
 def test_failed_tasks_of_a_queue_are_replayed_together(own: Running) -> None:
-    """One request replays as many failed tasks as its limit allows, and says how many are left."""
     for i in range(3):
         own.submit(f"k{i}")
     with Socket(own) as worker:
@@ -340,7 +319,6 @@ def test_failed_tasks_of_a_queue_are_replayed_together(own: Running) -> None:
 
 
 def test_why_names_the_rules(own: Running) -> None:
-    """The answer lists every rule that holds a task back, and until when if that is known."""
     made = own.submit("k", delay_ms=60_000)
     own.http.post(f"/v1/queues/{made['queue_id']}/pause")
     holds = own.http.get(f"/v1/tasks/{made['task_id']}/why").json()["data"]["holds"]
@@ -352,7 +330,6 @@ def test_why_names_the_rules(own: Running) -> None:
 
 
 def test_queues_are_made_changed_and_deleted(own: Running) -> None:
-    """A stale revision is refused, and so are a new order and a deletion while the queue has tasks."""
     body = {"name": "mail", "weight": 3, "start_rate": {"count": 5, "period_ms": 1000}}
     made = own.http.post("/v1/queues", json=body)
     assert (made.status_code, made.headers["etag"]) == (201, '"1"')
@@ -380,7 +357,6 @@ def test_queues_are_made_changed_and_deleted(own: Running) -> None:
 
 
 def test_a_paused_queue_gives_nothing(own: Running) -> None:
-    """A claim on it is answered with "paused", and gets the task after the resume."""
     made = own.submit("k")
     path = f"/v1/queues/{made['queue_id']}"
     assert own.http.post(f"{path}/pause").json()["data"]["paused"] is True
@@ -392,7 +368,6 @@ def test_a_paused_queue_gives_nothing(own: Running) -> None:
 
 
 def test_partitions_can_be_listed_paused_and_purged(own: Running) -> None:
-    """A partition is listed, paused and purged over the API; releasing one that nothing holds is refused."""
     made = own.submit("k", partition="!p")
     path = f"/v1/queues/{made['queue_id']}/partitions"
     (shown,) = own.http.get(path).json()["data"]["items"]
@@ -414,7 +389,6 @@ def test_permission_matrix_matches_routes() -> None:
 
 @pytest.mark.parametrize("scope", SCOPES)
 def test_a_scope_opens_exactly_its_routes(server: Running, scope: str) -> None:
-    """A token with a single scope gets 403 from exactly those routes whose row does not name it."""
     own = server.tenant(f"scope-{scope.replace(':', '-')}")
     made = own.submit("k")
     own.http.close()
@@ -437,7 +411,6 @@ def directory_name(own: Running) -> str:
 
 
 def test_a_scope_for_one_queue_does_not_reach_another(own: Running) -> None:
-    """Tasks and queues outside the scope are refused by id and left out of lists."""
     made = own.submit("k")
     other = own.http.post("/v1/queues", json={"name": "other"}).json()["data"]["queue_id"]
     name = directory_name(own)

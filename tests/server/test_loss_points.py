@@ -81,7 +81,6 @@ class Worker:
 
 
 def test_a_lost_claim_took_nothing(own: Running) -> None:
-    """After the resume the task is claimed in its first epoch."""
     made = own.submit("k")
     with Worker(own, "claim").back() as (socket, welcome):
         assert (welcome["resumed"], welcome["lost"]) == ([], [])
@@ -90,7 +89,6 @@ def test_a_lost_claim_took_nothing(own: Running) -> None:
 
 
 def test_a_lost_dispatch_costs_no_attempt_and_comes_back_at_resume(own: Running) -> None:
-    """The task is claimed again in its second epoch, still as its first attempt."""
     made = own.submit("k")
     with Worker(own, "dispatch").back() as (socket, welcome):
         assert welcome["resumed"] == []
@@ -100,7 +98,6 @@ def test_a_lost_dispatch_costs_no_attempt_and_comes_back_at_resume(own: Running)
 
 
 def test_a_lost_start_is_sent_again(own: Running) -> None:
-    """After the resume the task is still reserved, and the start is no repetition."""
     own.submit("k")
     worker = Worker(own, "start")
     with worker.back() as (socket, welcome):
@@ -110,7 +107,6 @@ def test_a_lost_start_is_sent_again(own: Running) -> None:
 
 
 def test_lost_started_is_recovered_on_resume(own: Running) -> None:
-    """The welcome says that the task runs, and the worker may finish it."""
     own.submit("k")
     worker = Worker(own, "started")
     with worker.back() as (socket, welcome):
@@ -121,7 +117,6 @@ def test_lost_started_is_recovered_on_resume(own: Running) -> None:
 
 
 def test_a_lost_finish_is_sent_again(own: Running) -> None:
-    """After the resume the task still runs, and the finish is no repetition."""
     made = own.submit("k")
     worker = Worker(own, "finish")
     with worker.back() as (socket, welcome):
@@ -132,7 +127,6 @@ def test_a_lost_finish_is_sent_again(own: Running) -> None:
 
 
 def test_lost_finished_response_is_repeated(own: Running) -> None:
-    """The repeated finish gets the stored outcome, and one with another result is refused."""
     made = own.submit("k")
     worker = Worker(own, "finished")
     with worker.back() as (socket, welcome):
@@ -144,7 +138,6 @@ def test_lost_finished_response_is_repeated(own: Running) -> None:
 
 
 def test_handler_continues_across_reconnect(own: Running) -> None:
-    """A task that was started on one connection is renewed and finished on the next one."""
     made = own.submit("k")
     with Socket(own) as socket:
         session = socket.hello()["session_id"]
@@ -157,7 +150,6 @@ def test_handler_continues_across_reconnect(own: Running) -> None:
 
 
 def test_finish_after_lease_expiry_is_rejected(own: Running) -> None:
-    """The task is queued again, and its history says that the lease expired."""
     made = own.submit("k")
     with Socket(own) as socket:
         socket.hello()
@@ -170,7 +162,6 @@ def test_finish_after_lease_expiry_is_rejected(own: Running) -> None:
 
 
 def test_expired_reservation_costs_no_attempt(own: Running) -> None:
-    """A task with a single attempt that was claimed and not started in time is claimed again."""
     made = own.submit("k", max_attempts=1)
     with Socket(own) as socket:
         socket.hello()

@@ -22,7 +22,6 @@ def url(request: pytest.FixtureRequest, tmp_path: Path) -> str:
 
 
 def test_every_way_up_and_down_leads_to_the_same_tables(url: str) -> None:
-    """Stopping at a step or returning to it, and then continuing, gives the schema of a new database."""
     assert migrations.up(url) == migrations.LATEST
     new = shape(url)
     for step in range(migrations.LATEST):
@@ -39,7 +38,6 @@ def test_every_way_up_and_down_leads_to_the_same_tables(url: str) -> None:
 
 
 def test_unversioned_table_is_added(url: str) -> None:
-    """A database from before it serves; ``up`` counts all of them as one step and makes them."""
     migrations.up(url)
     new = shape(url)
     run_by_hand(url, [f"DROP TABLE {name}" for name in migrations.ADDED])
@@ -64,7 +62,6 @@ def new_step(monkeypatch: pytest.MonkeyPatch) -> int:
 
 
 def test_new_migration_is_applied_and_reverted(url: str, new_step: int) -> None:
-    """It is taken and undone; a column that is there already, as in tables of the new version, is no error."""
     migrations.up(url, new_step - 1)
     old = shape(url)
     assert migrations.status(url).pending == 1
@@ -78,7 +75,6 @@ def test_new_migration_is_applied_and_reverted(url: str, new_step: int) -> None:
 
 
 def test_concurrent_migrations_run_once(url: str) -> None:
-    """One of them does it all, the other waits and finds it done."""
     with ThreadPoolExecutor(4) as pool:
         list(pool.map(migrations.up, [url] * 4))
     with closing(Database(url)) as made, made.read() as connection:
@@ -93,14 +89,12 @@ def run_by_hand(url: str, statements: list[str]) -> None:
 
 
 def test_the_statements_can_be_run_by_hand(url: str) -> None:
-    """What ``taskmq migrate sql`` prints makes a database with which nothing is to be done."""
     run_by_hand(url, migrations.statements(url))
     assert migrations.status(url).pending == 0
     open_store(url).close()
 
 
 def test_interrupted_migration_is_completed(url: str) -> None:
-    """An interruption leaves such a state on MariaDB, which commits each table immediately."""
     statements = migrations.statements(url)
     run_by_hand(url, statements[: len(statements) // 3])
     assert migrations.up(url) == migrations.LATEST
@@ -108,7 +102,6 @@ def test_interrupted_migration_is_completed(url: str) -> None:
 
 
 def test_a_newer_database_is_left_alone(url: str) -> None:
-    """A step that this program does not know: it neither migrates the database nor undoes anything."""
     migrations.up(url)
     run_by_hand(url, [f"UPDATE taskmq_migrations SET version={migrations.LATEST + 1} WHERE version=1"])
     before = shape(url)

@@ -28,7 +28,6 @@ from tests.support.waiting import until
 
 
 def test_a_locked_database_delays_no_heartbeat(own: Running, monkeypatch: pytest.MonkeyPatch) -> None:
-    """While a claim hangs in the lock, renewals and /healthz are answered, and a finish is told to try again."""
     node = own.application.node
     with Socket(own) as worker, Socket(own) as other:
         worker.hello()
@@ -50,7 +49,6 @@ def test_a_locked_database_delays_no_heartbeat(own: Running, monkeypatch: pytest
 
 
 def test_two_nodes_share_one_database(tmp_path: Path) -> None:
-    """A worker of one node gets a task that was submitted to the other, and finishes it there."""
     with running(tmp_path, node="n1") as one, running(tmp_path, node="n2") as two:
         with Socket(two, one.token) as worker:
             session = worker.hello()["session_id"]
@@ -87,7 +85,6 @@ def test_work_of_one_node_wakes_the_workers_of_another(
 
 
 def test_a_revoked_token_acts_within_five_seconds(own: Running) -> None:
-    """By then its worker is disconnected, and its requests get 401."""
     manager, _ = own.grant(Grant("tokens:manage"), environment=directory_name(own))
     with Socket(own) as worker, own.client(manager) as http:
         worker.hello()
@@ -101,7 +98,6 @@ def test_a_revoked_token_acts_within_five_seconds(own: Running) -> None:
 
 
 def test_node_limits_connections(tmp_path: Path) -> None:
-    """One more is refused with 429 and the time to try again."""
     with running(tmp_path, max_connections=2, max_anonymous=1) as own, Socket(own) as first, Socket(own, None):
         first.hello()
         with pytest.raises(InvalidStatus) as caught:
@@ -113,7 +109,6 @@ def test_node_limits_connections(tmp_path: Path) -> None:
 
 
 def test_node_limits_claims(tmp_path: Path) -> None:
-    """One more is refused with the time to try again, and its worker stays connected."""
     with running(tmp_path, max_claims=1, claim_cycle_ms=60_000) as own, Socket(own) as first, Socket(own) as second:
         first.hello()
         second.hello()

@@ -61,7 +61,6 @@ def due_ago(own: Running, task: dict[str, Any], seconds: float, other: dict[str,
 
 @pytest.mark.parametrize(("ago", "first"), [(5, "B"), (269, "B"), (271, "A")])
 def test_waiting_is_worth_a_priority_level_each_thirty_seconds(own: Running, ago: int, first: str) -> None:
-    """Priority 0 goes before priority 9 only if it has been due for more than 270 seconds longer."""
     a, b = own.submit("A"), own.submit("B", priority=9)
     due_ago(own, a, ago, b)
     with Socket(own) as worker:
@@ -72,7 +71,6 @@ def test_waiting_is_worth_a_priority_level_each_thirty_seconds(own: Running, ago
 
 
 def test_future_task_is_ineligible_at_any_priority(own: Running) -> None:
-    """A claim for five tasks leaves out the one with priority 9 that is due in an hour."""
     a, _ = own.submit("A"), own.submit("B", priority=9, delay_ms=3_600_000)
     with Socket(own) as worker:
         worker.hello()
@@ -80,7 +78,6 @@ def test_future_task_is_ineligible_at_any_priority(own: Running) -> None:
 
 
 def test_equal_priorities_go_by_due_time_then_by_acceptance(own: Running) -> None:
-    """The task that was due first is claimed first, and of two due at the same time the one accepted first."""
     made = [own.submit(f"k{i}") for i in range(3)]
     due_ago(own, made[2], 1, made[0])
     due_ago(own, made[1], 0, made[0])
@@ -90,7 +87,6 @@ def test_equal_priorities_go_by_due_time_then_by_acceptance(own: Running) -> Non
 
 
 def test_retry_keeps_priority_and_recomputes_position(own: Running) -> None:
-    """Its place in line follows from its new due time."""
     made = own.submit("k", priority=4)
     with Socket(own) as worker:
         worker.hello()
@@ -107,7 +103,6 @@ VALUES = "1000000000000000, 'x', 999999, 1, 5, 1, 0, 'h', 1, '{}'"
 
 
 def test_row_without_priority_defaults_to_0(server: Running) -> None:
-    """The table computes both columns for an insert that omits them."""
     with server.database.write() as connection:
         connection.execute(text(f"INSERT INTO taskmq_tasks({COLUMNS}) VALUES ({VALUES})"))
         row = connection.execute(text("SELECT priority, dispatch_at FROM taskmq_tasks WHERE id='x'")).one()
@@ -117,13 +112,11 @@ def test_row_without_priority_defaults_to_0(server: Running) -> None:
 
 @pytest.mark.parametrize("priority", [-1, 10])
 def test_the_database_itself_refuses_a_priority_out_of_range(server: Running, priority: int) -> None:
-    """The database rejects an insert with priority -1 or 10."""
     with pytest.raises(DBAPIError), server.database.engine.begin() as connection:
         connection.execute(text(f"INSERT INTO taskmq_tasks({COLUMNS}, priority) VALUES ({VALUES}, {priority})"))
 
 
 def test_dispatch_times_are_generated_and_read_only(server: Running) -> None:
-    """The database computes and stores the column, and refuses an insert that names it."""
     columns = {column["name"]: column for column in inspect(server.database.engine).get_columns("taskmq_tasks")}
     assert columns["dispatch_at"]["computed"]["persisted"]
     with pytest.raises(DBAPIError), server.database.engine.begin() as connection:

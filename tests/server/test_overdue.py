@@ -15,7 +15,6 @@ RETRY = {"backoff": "fixed", "base_ms": 60_000, "jitter": False}
 
 
 def test_timeout_retries_attempt_and_notifies_worker(own: Running, worker: Socket) -> None:
-    """The worker need not say anything for it, and its later finish is refused."""
     own.submit("k", timeout_ms=100, retry=RETRY)
     task = worker.take()
     assert worker.hear() == {"type": "cancel", **token(task), "reason": "timeout"}
@@ -27,7 +26,6 @@ def test_timeout_retries_attempt_and_notifies_worker(own: Running, worker: Socke
 
 
 def test_deadline_expires_task_and_notifies_worker(own: Running, worker: Socket) -> None:
-    """The worker need not say anything for it, and the task is EXPIRED without an error."""
     own.submit("k", deadline_ms=300, timeout_ms=60_000)
     task = worker.take()
     assert worker.hear() == {"type": "cancel", **token(task), "reason": "deadline"}
@@ -39,7 +37,6 @@ def test_deadline_expires_task_and_notifies_worker(own: Running, worker: Socket)
 
 @pytest.mark.parametrize(("fields", "state"), [({"timeout_ms": 800}, "RETRYING"), ({"deadline_ms": 800}, "EXPIRED")])
 def test_resumed_session_keeps_timeouts_on_other_node(tmp_path: Path, fields: dict[str, Any], state: str) -> None:
-    """The worker that came back to it is told when the timeout or deadline of its task is over."""
     with (
         running(tmp_path) as one,
         running(tmp_path, node="n2") as two,

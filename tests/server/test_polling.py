@@ -51,7 +51,6 @@ def test_a_task_goes_from_claim_to_finish_by_requests(own: Running) -> None:
 
 
 def test_batched_steps_get_individual_results(own: Running) -> None:
-    """Another worker's start is rejected, and a released reservation is available to the next claim."""
     for key in "abc":
         own.submit(key)
     data = say(own, "claim", **WORKER, n=3)[1]
@@ -65,7 +64,6 @@ def test_batched_steps_get_individual_results(own: Running) -> None:
 
 
 def test_an_empty_claim_ends_when_its_time_is_over(own: Running) -> None:
-    """It is answered without a task, not with an error."""
     began = time.monotonic()
     assert say(own, "claim", **WORKER, wait_ms=1500)[1]["tasks"] == []
     assert time.monotonic() - began >= 1.5
@@ -83,13 +81,11 @@ def test_an_empty_claim_ends_when_its_time_is_over(own: Running) -> None:
     ],
 )
 def test_a_wrong_field_is_named(server: Running, step: str, fields: dict[str, Any], wrong: str) -> None:
-    """The answer is 400 with the field."""
     status, error = say(server, step, **fields)
     assert (status, error["field"]) == (400, wrong)
 
 
 def test_other_environment_cannot_use_session(own: Running, server: Running) -> None:
-    """A token of another environment hears LEASE_LOST, as if there were no such session; the task stays."""
     own.submit("k")
     session, task = claimed(own)
     other = server.tenant("stranger")
@@ -101,7 +97,6 @@ def test_other_environment_cannot_use_session(own: Running, server: Running) -> 
 
 
 def test_claim_is_cancelled_when_caller_disconnects(own: Running) -> None:
-    """While it waits a second one is refused. When the caller has left, a task that arrives goes to who is there."""
 
     def call() -> None:
         with pytest.raises(httpx2.ReadTimeout):
@@ -121,7 +116,6 @@ def test_claim_is_cancelled_when_caller_disconnects(own: Running) -> None:
 
 
 def test_renewing_worker_counts_as_alive(own: Running) -> None:
-    """While its handler runs it has no claim open, and the server still notes that it was heard of."""
     own.submit("k")
     session, task = claimed(own)
     say(own, "start", **session, **token(task))

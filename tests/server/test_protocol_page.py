@@ -44,7 +44,6 @@ def test_documented_exchange_matches_server(own: Running) -> None:
 
 
 def test_the_page_names_every_message_field_code_and_reason() -> None:
-    """What the schema of worker messages has, the page has, too."""
     names = {str(close.code) for close in CLOSES} | {close.reason for close in CLOSES if close.reason}
     names |= CODES.keys() - OF_HTTP
     for kind in WORKER["$defs"].keys() - {"Limits", "Deadlines", "ServerMessage"}:

@@ -77,7 +77,6 @@ def test_the_signature_is_that_of_the_specification() -> None:
 
 
 def test_a_task_is_delivered_and_its_answer_is_the_result(own: Running) -> None:
-    """The receiver gets an event with the task's fields; every digit goes through, both ways."""
     with receiving(lambda request: say({"doubled": 2 * request.event["data"]["n"]})) as receiver:
         push(own, receiver.url + "/tasks?a=1")
         task = own.submit("k", handler="order.paid", payload={"n": 9007199254740993}, priority=3)
@@ -93,7 +92,6 @@ def test_a_task_is_delivered_and_its_answer_is_the_result(own: Running) -> None:
 
 
 def test_response_status_determines_outcome(own: Running) -> None:
-    """2xx ends a task well, whatever the body; all else is tried again, and no redirect is followed."""
     with receiving() as elsewhere:
         answers: dict[str, Answer] = {
             "text": (200, {"Content-Type": "text/plain"}, b"5"),
@@ -114,7 +112,6 @@ def test_response_status_determines_outcome(own: Running) -> None:
 
 
 def test_retry_after_pauses_delivery(own: Running) -> None:
-    """Nothing is sent for as long as Retry-After says, and neither task loses an attempt."""
     busy = [True]
     times = []
 
@@ -185,7 +182,6 @@ def test_429_without_retry_after_slows_down_and_costs_no_attempt(own: Running) -
 
 
 def test_unreachable_target_costs_no_attempt(own: Running) -> None:
-    """Its tasks wait in their places until it is; meanwhile the queue says what is wrong."""
     port = free_port()
     push(own, f"http://127.0.0.1:{port}", concurrency=1)  # concurrent requests can arrive in any order
     tasks = [own.submit(key, max_attempts=1)["task_id"] for key in "abc"]
@@ -199,7 +195,6 @@ def test_unreachable_target_costs_no_attempt(own: Running) -> None:
 
 
 def test_response_timeout_fails_attempt(own: Running) -> None:
-    """By the task's own timeout, and by the target's."""
     over = threading.Event()
 
     def decide(request: Request) -> Answer:
@@ -271,7 +266,6 @@ def test_a_connection_to_the_former_url_is_not_used_again() -> None:
 
 
 def test_invalid_retry_after_date_is_ignored() -> None:
-    """It is as if there were no ``Retry-After``."""
     assert retry_after("Fri, 31 Dec 99999999999 23:59:59 GMT") is None
 
 
@@ -299,20 +293,17 @@ def test_invalid_retry_after_date_is_ignored() -> None:
 def test_allowlist_permits_private_addresses_only_if_listed(
     listed: str, url: str, address: str, permitted: bool
 ) -> None:
-    """A name alone only public addresses, however they are written; private ones where they are listed."""
     hosts = Allowlist([listed])
     assert hosts.permits(hosts.place(url), ip_address(address)) is permitted
 
 
 @pytest.mark.parametrize("listed", ["hooks.test/path", "hooks.test:99999", "ftp://hooks.test", "10.0.0.0/8", "a=b"])
 def test_invalid_allowlist_entry_is_rejected(listed: str) -> None:
-    """The server does not start with it, and the message names it and shows what entries look like."""
     with pytest.raises(ConfigError, match=re.escape(f"{SETTING}: '{listed}' is not a host like hooks.example.com")):
         Allowlist([listed])
 
 
 def test_no_host_is_listed_by_default(alone: Running) -> None:
-    """A server whose operator has said nothing takes no target."""
     answer = alone.http.put(path_of(alone), json={"url": "http://127.0.0.1:9/"})
     assert answer.status_code == 400
     assert answer.json()["error"]["message"].startswith("http://127.0.0.1:9 is not listed")
@@ -330,7 +321,6 @@ REFUSED = {
 
 
 def test_a_url_that_is_not_permitted_is_refused(own: Running) -> None:
-    """When it is set, with the reason."""
     path = path_of(own)
     for url, told in REFUSED.items():
         error = own.http.put(path, json={"url": url}).json()["error"]
@@ -377,7 +367,6 @@ def test_certificates_are_verified(own: Running, monkeypatch: pytest.MonkeyPatch
 
 
 def test_missing_targets_table_is_reported(alone: Running) -> None:
-    """Without the table for targets a server works for all else, and says what makes it."""
     with alone.database.write() as connection:
         connection.execute(text("DROP TABLE taskmq_push_targets"))
     answer = alone.http.get(path_of(alone))
@@ -391,7 +380,6 @@ def test_missing_targets_table_is_reported(alone: Running) -> None:
 
 @pytest.mark.parametrize("kind", ["postgresql", "mariadb"])
 def test_other_node_takes_over_delivery(kind: str, tmp_path: Path) -> None:
-    """What was sent before ends well, what comes then is sent by the other one, and nothing is sent twice."""
     over = threading.Event()
 
     def decide(request: Request) -> Answer:

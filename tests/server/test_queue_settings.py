@@ -51,7 +51,6 @@ def test_every_setting_of_a_queue_can_be_set_over_http(own: Running) -> None:
 
 
 def test_a_full_queue_refuses_a_task_until_there_is_room(own: Running) -> None:
-    """The answer is 429 with the limit and when to come back; a bad bound is refused by its name."""
     for bad in (0, -1, 1_000_001, "4", 1.0, True):
         assert error(own.http.post("/v1/queues", json={"name": "small", "max_queued": bad})) == (
             400, "INVALID_ARGUMENT", "max_queued",

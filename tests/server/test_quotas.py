@@ -40,7 +40,6 @@ def bound(team: Running, **quotas: Any) -> httpx2.Response:
 
 
 def test_quotas_are_set_and_shown_with_what_is_used(team: Running) -> None:
-    """A PUT sets all of them and adds a revision only where it changes something; a stale one is refused."""
     before = team.http.get("/v1/limits")
     assert (before.headers["etag"], set(before.json()["data"]["application"].values())) == ('"0"', {None, 0})
     made = bound(team, max_queued=5, submit_rate=HOURLY).json()["data"]
@@ -72,13 +71,11 @@ def test_quotas_are_set_and_shown_with_what_is_used(team: Running) -> None:
     ],
 )
 def test_a_bad_quota_is_refused_by_its_name(team: Running, body: dict[str, Any], place: str) -> None:
-    """Zero, negative numbers, text, half a rate and an unknown quota are each 400, and nothing is set."""
     assert error(team.http.put("/v1/limits/application", json=body)) == (400, "INVALID_ARGUMENT", place)
     assert team.http.get("/v1/limits").json()["data"]["application"]["revision"] == 0
 
 
 def test_the_client_sets_and_shows_quotas(team: Running) -> None:
-    """It knows every quota and all that is used; what is left out is lifted, and a stale revision refused."""
     with Client(team.url, team.credentials()) as api:
         assert api.set_application_limits(max_queued=5, submit_rate=HOURLY).application.revision == 1
         team.submit("k")
@@ -93,7 +90,6 @@ def test_the_client_sets_and_shows_quotas(team: Running) -> None:
 
 
 def test_setting_quotas_requires_limits_manage_scope(team: Running) -> None:
-    """Every token can read the quotas, but changing them requires limits:manage."""
     name = team.http.get("/v1/tokens/self").json()["data"]["application"]
     secret, _ = team.grant(Grant("tasks:read"), application=name, namespace=name)
     with team.client(secret) as http:
@@ -102,7 +98,6 @@ def test_setting_quotas_requires_limits_manage_scope(team: Running) -> None:
 
 
 def test_submit_over_max_queued_stores_nothing(team: Running) -> None:
-    """The answer is 429 with the limit, for a batch as a whole; a known key has its task all the same."""
     bound(team, max_queued=2)
     first = team.submit("first")
 
@@ -123,7 +118,6 @@ def test_submit_over_max_queued_stores_nothing(team: Running) -> None:
 
 
 def test_all_environments_share_a_rate_of_submits(team: Running) -> None:
-    """Beyond it the answer is 429 with the time of the next token; steps of workflows count, and come all or none."""
     bound(team, submit_rate={"count": 3, "period_ms": 3_600_000})
     name = team.http.get("/v1/tokens/self").json()["data"]["application"]
     other = team.seen_by(*team.grant(*SCOPES, application=name, namespace=name, environment="other"))
@@ -142,7 +136,6 @@ def test_all_environments_share_a_rate_of_submits(team: Running) -> None:
 
 
 def test_claims_are_held_back_and_why_names_the_quota(team: Running) -> None:
-    """One that ends lets one start in another environment; starts beyond their rate wait, and say until when."""
     bound(team, max_running=1, start_rate=HOURLY)
     name = team.http.get("/v1/tokens/self").json()["data"]["application"]
     other = team.seen_by(*team.grant(*SCOPES, application=name, namespace=name, environment="other"))
@@ -175,7 +168,6 @@ def test_claims_are_held_back_and_why_names_the_quota(team: Running) -> None:
 
 
 def test_sequential_tasks_do_not_use_empty_claim_budget(tmp_path: Path) -> None:
-    """At ``max_running``, each finished task wakes a waiting claim, however low the limit on empty claims is."""
     with running(tmp_path, empty_claims=8, claim_cycle_ms=60_000) as alone:
         pool = alone.application.node.claims.pool
         owner = alone.seen_by(*alone.grant(*SCOPES))
@@ -198,7 +190,6 @@ def test_sequential_tasks_do_not_use_empty_claim_budget(tmp_path: Path) -> None:
 
 
 def test_connections_are_bounded_over_all_servers(team: Running, server: Running, tmp_path: Path) -> None:
-    """A second worker is refused wherever it comes, and whichever way its token does, until the first one leaves."""
     bound(team, connections=1)
     where = server.application.node.settings.database_url
     with running(tmp_path, database_url=where, node="n2") as two, Socket(server):
@@ -219,7 +210,6 @@ def test_connections_are_bounded_over_all_servers(team: Running, server: Running
 
 
 def test_a_worker_says_why_it_waits_for_a_connection(team: Running, caplog: pytest.LogCaptureFixture) -> None:
-    """Its log has the server's words, and it works as soon as there is a place."""
     bound(team, connections=1)
     task = team.submit("k")
     with Client(team.url, team.credentials()) as api:

@@ -39,7 +39,6 @@ def when(text: str) -> datetime:
 
 
 def test_a_schedule_is_made_once(own: Running) -> None:
-    """The same content again is the same schedule, other content a conflict; what is shown may be sent again."""
     made = make(own)
     shown = data(made, 201)
     path = f"/v1/schedules/{shown['schedule_id']}"
@@ -57,7 +56,6 @@ def test_a_schedule_is_made_once(own: Running) -> None:
 
 
 def test_a_tick_is_a_task_with_the_values_of_its_version(own: Running) -> None:
-    """Priority, payload and times are the version's; the task, its dispatch and the history name the schedule."""
     shown = data(make(own, "poll", EACH_SECOND), 201)
     with Socket(own) as worker:
         worker.hello("report")
@@ -79,7 +77,6 @@ def test_a_tick_is_a_task_with_the_values_of_its_version(own: Running) -> None:
 
 
 def test_versions_never_change(own: Running) -> None:
-    """A change creates a new version if the caller has the latest revision. The old version is unchanged."""
     first = data(make(own), 201)
     path = f"/v1/schedules/{first['schedule_id']}/versions"
     changed = {"definition": {**first["definition"], "trigger": {"type": "once", "at": "2030-01-01T00:00:00+01:00"}}}
@@ -95,7 +92,6 @@ def test_versions_never_change(own: Running) -> None:
 
 
 def test_a_schedule_is_paused_previewed_and_deleted(own: Running) -> None:
-    """Paused it still says when it would run; deleted it is gone, and its name is free."""
     made = data(make(own), 201)
     path = f"/v1/schedules/{made['schedule_id']}"
     paused = own.http.post(f"{path}/pause")
@@ -113,7 +109,6 @@ def test_a_schedule_is_paused_previewed_and_deleted(own: Running) -> None:
 
 
 def test_schedule_can_be_run_manually(own: Running) -> None:
-    """Now, once for each key; and for a past tick, of which there is one task whatever the key."""
     made = data(make(own), 201)
     path = f"/v1/schedules/{made['schedule_id']}/run"
 
@@ -134,7 +129,6 @@ def test_schedule_can_be_run_manually(own: Running) -> None:
 
 
 def test_a_tick_whose_queue_is_gone_waits(own: Running) -> None:
-    """It is the first of the firings, refused, until its queue takes it or the schedule is changed."""
     queue = own.http.post("/v1/queues", json={"name": "short-lived"}).json()["data"]["queue_id"]
     definition = {"task": {"queue": "short-lived", "handler": "h"}, "trigger": EACH_SECOND}
     sent = {"name": "poll", "paused": True, "definition": definition}
@@ -150,7 +144,6 @@ def test_a_tick_whose_queue_is_gone_waits(own: Running) -> None:
 
 
 def test_schedules_are_listed_page_by_page(own: Running) -> None:
-    """In the order of their names, none twice."""
     names = [f"s{number}" for number in range(5)]
     for name in reversed(names):
         make(own, name)
@@ -189,7 +182,6 @@ def test_schedules_are_listed_page_by_page(own: Running) -> None:
 def test_invalid_definition_error_names_field(
     server: Running, change: dict[str, Any], field: str | None, text: str
 ) -> None:
-    """And nothing is stored."""
     refused = make(server, "wrong", **change)
     assert error(refused)[::2] == (413 if field == "task.payload" else 400, field and f"definition.{field}")
     assert text in refused.json()["error"]["message"]
@@ -197,7 +189,6 @@ def test_invalid_definition_error_names_field(
 
 
 def test_a_schedule_needs_both_scopes_for_its_queue(own: Running) -> None:
-    """Who makes one, or runs one, publishes; who may only read sees those of its queues."""
     made = data(make(own), 201)
     path = f"/v1/schedules/{made['schedule_id']}"
     other = own.http.post("/v1/queues", json={"name": "other"}).json()["data"]["queue_id"]

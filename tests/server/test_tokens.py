@@ -49,7 +49,6 @@ def pages(manager: Running, path: str, **query: Any) -> list[dict[str, Any]]:
 
 
 def test_token_is_created_narrowed_and_rotated(manager: Running) -> None:
-    """It opens what it was made for, less once it is narrowed, and nothing when its overlap is over."""
     made = make(manager, READ, SUBMIT)
     path = f"/v1/tokens/{made['token_id']}"
     with manager.client(made.pop("token")) as http:
@@ -76,7 +75,6 @@ def test_token_is_created_narrowed_and_rotated(manager: Running) -> None:
 
 
 def test_a_worker_whose_token_is_narrowed_claims_no_more(manager: Running) -> None:
-    """Its open connection goes by what the token has left."""
     connect, consume = ({"scope": scope} for scope in WORKER)
     made = make(manager, connect, consume)
     with Socket(manager, made["token"]) as worker:
@@ -87,7 +85,6 @@ def test_a_worker_whose_token_is_narrowed_claims_no_more(manager: Running) -> No
 
 
 def test_token_cannot_grant_more_than_it_has(own: Running) -> None:
-    """Neither a scope, a queue nor time, nor what only the command line grants; and each bad value is named."""
     queue = own.http.get("/v1/queues").json()["data"]["items"][0]["queue_id"]
     other = own.http.post("/v1/queues", json={"name": "other"}).json()["data"]["queue_id"]
     name, end = directory_name(own), SystemClock().now() + 3_600_000_000
@@ -117,7 +114,6 @@ def test_token_cannot_grant_more_than_it_has(own: Running) -> None:
 
 
 def test_tokens_of_other_environment_return_404(server: Running, manager: Running) -> None:
-    """They are answered with 404 like an id that never existed, and left out of the list, which has all others."""
     theirs = server.token[4:20]
     for token_id in (theirs, "0" * 16, "%00", "x"):
         path = f"/v1/tokens/{token_id}"
@@ -136,7 +132,6 @@ def test_tokens_of_other_environment_return_404(server: Running, manager: Runnin
 
 
 def test_revoked_token_cannot_create_tokens(manager: Running) -> None:
-    """What he asks for is refused even while the server still remembers his token."""
     assert manager.http.get("/v1/tokens").status_code == 200
     with manager.database.write() as connection:
         tenants.revoke_token(connection, manager.token[4:20])
@@ -147,7 +142,6 @@ def test_revoked_token_cannot_create_tokens(manager: Running) -> None:
 
 
 def test_audit_log_records_actor_and_change(manager: Running) -> None:
-    """Each change is there once, newest first, with the token that made it; what changed nothing is not."""
     http = manager.http
     token_id = make(manager)["token_id"]
     for _ in range(2):

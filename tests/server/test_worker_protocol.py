@@ -17,7 +17,6 @@ from tests.server.kit import Running, Socket, token
 
 
 def test_large_integers_survive_task_lifecycle(own: Running, worker: Socket) -> None:
-    """Integers beyond 2**53 pass unchanged through submit, claim, start, renewal and finish."""
     made = own.submit("k", payload={"n": 9007199254740993, "f": 1.0, "big": 10**40}, priority=9)
     (task,) = worker.claim()
     assert list(task)[:9] == [
@@ -51,7 +50,6 @@ def test_imminent_timeout_does_not_shorten_other_leases(own: Running, worker: So
 
 
 def test_repeated_start_and_finish_are_idempotent(own: Running, worker: Socket) -> None:
-    """A repeated start or finish gets its first answer again; another outcome or epoch is refused."""
     own.submit("k")
     task = worker.take()
     again = worker.ask("start", **token(task))
@@ -77,7 +75,6 @@ def test_repeated_start_and_finish_are_idempotent(own: Running, worker: Socket) 
     ],
 )
 def test_each_outcome_leads_to_its_state(server: Running, outcome: dict[str, Any], state: str) -> None:
-    """A finish leads to the state of its outcome, also when it is repeated, and only a defer costs no attempt."""
     made = server.submit(f"outcome-{state}", handler=state)
     with Socket(server) as worker:
         worker.hello(state)
@@ -90,7 +87,6 @@ def test_each_outcome_leads_to_its_state(server: Running, outcome: dict[str, Any
 
 
 def test_the_last_attempt_ends_a_task_that_retries(own: Running, worker: Socket) -> None:
-    """A retry after the last attempt fails the task, and its error is stored cut to 2 KiB and marked as such."""
     made = own.submit("k", max_attempts=1)
     task = worker.take()
     error = {"type": "OSError", "message": "x" * 5000, "traceback": "t"}
@@ -103,7 +99,6 @@ def test_the_last_attempt_ends_a_task_that_retries(own: Running, worker: Socket)
 
 
 def test_an_empty_claim_is_answered_within_about_a_second(own: Running, worker: Socket) -> None:
-    """The claim waits for a task first, and is then answered with "no_task"."""
     began = time.monotonic()
     reply = worker.ask("claim", queues=["initial"], n=1)
     assert (reply["type"], reply["reason"]) == ("empty", "no_task")
@@ -111,7 +106,6 @@ def test_an_empty_claim_is_answered_within_about_a_second(own: Running, worker: 
 
 
 def test_waiting_claim_receives_task_immediately(own: Running, worker: Socket) -> None:
-    """Not when it ends: a claim waits for many seconds. How soon is a figure of the benchmarks."""
     for i in range(3):
         submitted: list[float] = []
 
@@ -128,7 +122,6 @@ def test_waiting_claim_receives_task_immediately(own: Running, worker: Socket) -
 
 
 def test_claims_name_exact_capabilities_and_key_support(own: Running, worker: Socket) -> None:
-    """A worker gets no task of another handler or version, nor one with a resource key unless it supports them."""
     own.submit("other", handler="g")
     own.submit("version", handler_version="v2")
     own.submit("keyed", resource_key="r")
@@ -146,7 +139,6 @@ def test_claims_name_exact_capabilities_and_key_support(own: Running, worker: So
 
 
 def test_a_second_claim_and_one_beyond_capacity_are_refused(own: Running, worker: Socket) -> None:
-    """A connection has one claim at a time, for at most as many tasks as the worker can hold."""
     worker.say(type="claim", ref=1, queues=["initial"], n=1)
     worker.ref = 1
     assert worker.ask("claim", queues=["initial"], n=1)["code"] == "FAILED_PRECONDITION"
@@ -154,7 +146,6 @@ def test_a_second_claim_and_one_beyond_capacity_are_refused(own: Running, worker
 
 
 def test_a_full_worker_gets_no_more(own: Running) -> None:
-    """While it holds as many tasks as its capacity, a claim is answered with "no_capacity"."""
     own.submit("a")
     own.submit("b")
     with Socket(own) as worker:
@@ -166,7 +157,6 @@ def test_a_full_worker_gets_no_more(own: Running) -> None:
 
 
 def test_released_tasks_are_back_immediately_without_an_attempt(own: Running, worker: Socket) -> None:
-    """The next claim gets the task in a new epoch, still as its first attempt."""
     made = own.submit("k")
     (task,) = worker.claim()
     reply = worker.ask("release", items=[token(task), {"task_id": "0" * 32, "epoch": 1}])
@@ -177,7 +167,6 @@ def test_released_tasks_are_back_immediately_without_an_attempt(own: Running, wo
 
 
 def test_a_reservation_can_be_cancelled_and_its_start_is_lost(own: Running, worker: Socket) -> None:
-    """A claimed task that has not started becomes CANCELLED immediately, and its start gets LEASE_LOST."""
     made = own.submit("k")
     (task,) = worker.claim()
     reply = own.http.post(f"/v1/tasks/{made['task_id']}/cancel")
@@ -186,7 +175,6 @@ def test_a_reservation_can_be_cancelled_and_its_start_is_lost(own: Running, work
 
 
 def test_a_running_task_is_asked_to_stop(own: Running, worker: Socket) -> None:
-    """The worker hears of the cancel by a message and by its renewal, and the task ends CANCELLED."""
     made = own.submit("k")
     task = worker.take()
     data = own.http.post(f"/v1/tasks/{made['task_id']}/cancel", json={"reason": "no"}).json()["data"]
@@ -198,7 +186,6 @@ def test_a_running_task_is_asked_to_stop(own: Running, worker: Socket) -> None:
 
 
 def test_drain_releases_unstarted_tasks_and_reports_drained(own: Running, worker: Socket) -> None:
-    """Unstarted tasks are handed back immediately, and "drained" is sent when the last started one finishes."""
     own.submit("a")
     own.submit("b")
     task = worker.take()
@@ -215,7 +202,6 @@ def test_drain_releases_unstarted_tasks_and_reports_drained(own: Running, worker
 
 
 def test_an_ordered_run_starts_one_after_another(own: Running, worker: Socket) -> None:
-    """The second task cannot start before the first one has ended, and a retry of the first releases the others."""
     for i in range(3):
         own.submit(f"k{i}", partition="!p")
     tasks = worker.claim(3)
@@ -227,7 +213,6 @@ def test_an_ordered_run_starts_one_after_another(own: Running, worker: Socket) -
 
 
 def test_batched_steps_get_individual_results(own: Running, worker: Socket) -> None:
-    """A start with an unknown task among its items starts the others, and each item has its own answer."""
     for i in range(3):
         own.submit(f"k{i}")
     tasks = worker.claim(3)
@@ -243,7 +228,6 @@ def test_batched_steps_get_individual_results(own: Running, worker: Socket) -> N
 
 
 def test_resume_keeps_listed_tasks_and_releases_others(own: Running) -> None:
-    """The worker keeps the tasks that it names; the others go back, and a started one of them loses its lease."""
     for i in range(4):
         own.submit(f"k{i}")
     with Socket(own) as first:
@@ -271,7 +255,6 @@ def test_resume_keeps_listed_tasks_and_releases_others(own: Running) -> None:
 
 
 def test_an_unknown_session_loses_everything(own: Running) -> None:
-    """A worker that names it gets a new session, and its deliveries are reported as lost."""
     item = {"task_id": "1" * 32, "epoch": 1}
     with Socket(own) as worker:
         welcome = worker.hello(resume={"session_id": "2" * 32, "deliveries": [item]})
@@ -280,7 +263,6 @@ def test_an_unknown_session_loses_everything(own: Running) -> None:
 
 
 def test_another_session_may_not_touch_a_delivery(own: Running, worker: Socket) -> None:
-    """It can neither finish nor renew a task that a different session holds."""
     own.submit("k")
     task = worker.take()
     with Socket(own) as other:
@@ -302,7 +284,6 @@ def test_another_session_may_not_touch_a_delivery(own: Running, worker: Socket) 
     ],
 )
 def test_anything_before_hello_ends_the_connection(server: Running, text: str, ref: int | None) -> None:
-    """A claim, a renewal or nonsense as the first message is answered with what is missing, and closes it."""
     with Socket(server) as worker:
         worker.link.send(text)
         error = worker.hear()
@@ -311,7 +292,6 @@ def test_anything_before_hello_ends_the_connection(server: Running, text: str, r
 
 
 def test_non_increasing_ref_is_rejected(worker: Socket) -> None:
-    """The error has the ref, as every answer to a request does."""
     for ref, kind in ((5, "renewed"), (5, "error"), (4, "error"), (6, "renewed")):
         worker.say(type="renew", ref=ref, items=[])
         reply = worker.hear()
@@ -319,7 +299,6 @@ def test_non_increasing_ref_is_rejected(worker: Socket) -> None:
 
 
 def test_a_second_hello_ends_the_connection(server: Running) -> None:
-    """It is answered with an error, and the connection is closed with 1002."""
     with Socket(server) as worker:
         worker.hello()
         assert worker.hello()["type"] == "error"
@@ -327,7 +306,6 @@ def test_a_second_hello_ends_the_connection(server: Running) -> None:
 
 
 def test_binary_and_oversized_frames_end_the_connection(server: Running) -> None:
-    """A binary frame closes it with 1003, one above 1 MiB with 1009."""
     with Socket(server) as worker:
         worker.hello()
         worker.link.send(b"{}")
@@ -339,7 +317,6 @@ def test_binary_and_oversized_frames_end_the_connection(server: Running) -> None
 
 
 def test_the_tenth_unreadable_message_ends_the_connection(server: Running) -> None:
-    """Each is answered with an error; the tenth one closes the connection as well."""
     with Socket(server) as worker:
         worker.hello()
         for i in range(9):
@@ -349,7 +326,6 @@ def test_the_tenth_unreadable_message_ends_the_connection(server: Running) -> No
 
 
 def test_upgrades_are_refused_with_an_envelope(server: Running) -> None:
-    """A bad token, scope, origin or subprotocol is answered with a status and the error as JSON."""
     reader, _ = server.grant(Grant("tasks:read"))
 
     def refused(token: str | None, **headers: str) -> tuple[int, str]:
@@ -373,7 +349,6 @@ def test_upgrades_are_refused_with_an_envelope(server: Running) -> None:
 
 
 def test_a_token_may_come_with_hello(server: Running) -> None:
-    """A connection without a token in its header is accepted, and closed if the hello brings none that is good."""
     with Socket(server, None) as worker:
         assert worker.hello(token=server.token)["type"] == "welcome"
     with Socket(server, None) as worker:
@@ -386,14 +361,12 @@ def test_a_token_may_come_with_hello(server: Running) -> None:
 
 
 def test_drained_worker_is_disconnected(worker: Socket, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The connection is closed as if the worker had left."""
     monkeypatch.setattr(hub, "DRAINED_TIMEOUT", 0.1)
     assert worker.ask("drain")["type"] == "draining"
     assert worker.closed() == (1000, "DRAINED")
 
 
 def test_unknown_queues_and_foreign_ones_are_refused(server: Running) -> None:
-    """A claim gets NOT_FOUND for the one and PERMISSION_DENIED for a queue outside the token's scope."""
     queue = server.http.post("/v1/queues", json={"name": "ws-other"}).json()["data"]["queue_id"]
     limited, _ = server.grant(Grant("workers:connect"), Grant("workers:consume", [queue]))
     with Socket(server, limited) as worker:
@@ -404,7 +377,6 @@ def test_unknown_queues_and_foreign_ones_are_refused(server: Running) -> None:
 
 
 def test_shutdown_notifies_workers_and_closes_with_1012(alone: Running) -> None:
-    """A claimed task that has not started is queued again; a started one is still its worker's."""
     own, worker = alone, Socket(alone)
     worker.hello()
     own.submit("a")

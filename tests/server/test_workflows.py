@@ -99,7 +99,6 @@ def test_results_enter_the_payloads_of_later_steps(own: Running) -> None:
 
 
 def test_idempotency_key_deduplicates_workflows(own: Running) -> None:
-    """The same content again is the first one; other content is refused."""
     steps = [step("a"), step("b", payload=[{"$result": "a"}])]
     run = data(start(own, steps, "b"), 201)
     again = start(own, steps, "b")
@@ -113,7 +112,6 @@ def test_idempotency_key_deduplicates_workflows(own: Running) -> None:
 
 
 def test_failure_runs_error_branch_and_replay_resumes(own: Running) -> None:
-    """Failure handlers run, the root names the failed step, and a replay continues from that step."""
     steps = [
         step("pay", "break", max_attempts=1),
         step("refund", payload="refund", after={"failed": ["pay"]}),
@@ -135,7 +133,6 @@ def test_failure_runs_error_branch_and_replay_resumes(own: Running) -> None:
 
 
 def test_final_step_runs_behind_a_blocked_step_with_partial_results(own: Running) -> None:
-    """A step after the end of a blocked step runs, and receives null for each optional result that is missing."""
     steps = [
         step("pay", "break", max_attempts=1),
         step("pack", payload="parcel"),
@@ -149,7 +146,6 @@ def test_final_step_runs_behind_a_blocked_step_with_partial_results(own: Running
 
 @pytest.mark.parametrize("of_partition", [False, True])
 def test_purge_cancels_the_steps_that_it_would_start(own: Running, of_partition: bool) -> None:
-    """Purging a queued step does not start the step that waits for its failure."""
     run = data(start(own, [step("pay", partition="!x"), step("refund", after={"failed": ["pay"]})], "pay"), 201)
     path, body = "purge", {"states": ["QUEUED"]}
     if of_partition:
@@ -159,14 +155,12 @@ def test_purge_cancels_the_steps_that_it_would_start(own: Running, of_partition:
 
 
 def test_a_cancel_ends_all_steps(own: Running) -> None:
-    """Cancelling the root cancels every step, the waiting ones too."""
     run = data(start(own, [step("a"), step("b", payload=[{"$result": "a"}])], "b"), 201)
     assert data(own.http.post(f"/v1/tasks/{run['task_id']}/cancel"))["state"] == "CANCELLED"
     assert [one["state"] for one in steps_of(own, run)] == ["CANCELLED"] * 2
 
 
 def test_steps_are_paginated(own: Running) -> None:
-    """Each page continues where the previous one ended. A step's id works as well as the root's."""
     run = data(start(own, [step(f"s{n}") for n in range(5)], "s0"), 201)
     names, query = [], {"limit": 2}
     while True:
@@ -182,7 +176,6 @@ def test_steps_are_paginated(own: Running) -> None:
 
 
 def test_a_task_whose_handler_has_returned_steps_is_not_sent_again(own: Running) -> None:
-    """A worker of the library may return steps for a task that was submitted here; then its handler is done."""
     made = own.submit("k", handler="break")
     with App("memory://") as app:
         size = app.ref("size", queue=made["queue_id"])
@@ -236,7 +229,6 @@ REFUSED: dict[str, tuple[Steps, str, str, str]] = {
 
 @pytest.mark.parametrize("name", REFUSED)
 def test_invalid_workflow_is_rejected(own: Running, name: str) -> None:
-    """The answer names the place and what is wrong there, and nothing is stored."""
     steps, value, field, words = REFUSED[name]
     answer = start(own, steps, value)
     assert error(answer) == (400, "INVALID_ARGUMENT", field)
@@ -245,7 +237,6 @@ def test_invalid_workflow_is_rejected(own: Running, name: str) -> None:
 
 
 def test_every_queue_of_a_workflow_must_be_open_to_the_token(own: Running) -> None:
-    """Who may submit to one queue alone starts no workflow that has steps elsewhere."""
     other = data(own.http.post("/v1/queues", json={"name": "other"}), 201)["queue_id"]
     token, environment = own.grant(Grant("tasks:submit", [other]), environment=own_name(own))
     limited = own.seen_by(token, environment)

@@ -24,7 +24,6 @@ SHOP = """
 
 
 def test_documented_examples_pass(pytester: pytest.Pytester) -> None:
-    """The files of the page, as they stand there, are tests that pass."""
     shop, tests, _ = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
     (settings,) = re.findall(r"```toml\n(.*?)```", PAGE, re.DOTALL)
     for name, text in {"shop.py": shop, "test_shop.py": tests, "pyproject.toml": settings}.items():
@@ -127,7 +126,6 @@ def test_setting_isolates_tests_without_fixture(pytester: pytest.Pytester) -> No
 
 
 def test_an_app_can_be_chosen_by_a_fixture(pytester: pytest.Pytester) -> None:
-    """A fixture taskmq_app takes the place of the setting; with neither, the error says what to write."""
     pytester.makepyfile(
         shop=SHOP,
         test_chosen="""

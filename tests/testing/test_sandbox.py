@@ -46,7 +46,6 @@ def app(tmp_path: Path) -> Iterator[App]:
 
 
 def test_sandbox_swaps_in_empty_store_and_restores_original(tmp_path: Path) -> None:
-    """Each sandbox begins empty, also inside of another, and afterwards the app is on the store that it had before."""
     with App(f"sqlite:///{tmp_path}/own.db") as app:
         send = app.task(lambda to: to, name="send")
         before = send.enqueue("real")
@@ -61,7 +60,6 @@ def test_sandbox_swaps_in_empty_store_and_restores_original(tmp_path: Path) -> N
 
 
 def test_the_app_may_be_closed_by_the_code_under_test(app: App) -> None:
-    """A web server's shutdown closes the app; its tasks can be run all the same, and the next test has it open."""
     send = app.task(lambda to: to, name="send")
     for _ in range(2):
         with Sandbox(app) as tasks:
@@ -74,7 +72,6 @@ def test_the_app_may_be_closed_by_the_code_under_test(app: App) -> None:
 
 
 def test_sandbox_uses_app_queue_config(tmp_path: Path) -> None:
-    """What the app's configuration says of queues holds."""
     app = App(f"sqlite:///{tmp_path}/own.db", queues={"default": QueueConfig(max_queued=1)})
     send = app.task(lambda: None, name="send")
     with Sandbox(app):
@@ -93,7 +90,6 @@ def test_transactions_are_taken_as_committed(app: App) -> None:
 
 
 def test_a_pool_of_processes_is_refused(app: App) -> None:
-    """Its children would open the app's own store."""
     row = WorkerInfo(id="w", host="h", pid=1, queues=(), pool="processes", concurrency=1, version="0", started_at=0)
     with Sandbox(app), pytest.raises(ConfigError, match="another pool"):
         app.store.heartbeat(row, 1_000_000)
@@ -103,7 +99,6 @@ def test_a_pool_of_processes_is_refused(app: App) -> None:
 
 
 def test_due_tasks_run_in_claim_order(app: App) -> None:
-    """The more urgent task is first, tasks of tasks run as well, and each attempt is counted."""
     seen = []
 
     @app.task
@@ -121,7 +116,6 @@ def test_due_tasks_run_in_claim_order(app: App) -> None:
 
 
 def test_handler_exception_reaches_test(app: App) -> None:
-    """The original exception is raised with only the handler's frames, and the next run continues with other tasks."""
     fault = LookupError("no such customer")
 
     @app.task
@@ -143,7 +137,6 @@ def test_handler_exception_reaches_test(app: App) -> None:
 
 
 def test_retries_need_no_waiting(app: App) -> None:
-    """While time goes by, failed attempts are tried again, each after the delay of its policy."""
 
     @app.task(retry=Retry(max_attempts=4, base=60, jitter=False))
     def flaky() -> int:
@@ -161,7 +154,6 @@ def test_retries_need_no_waiting(app: App) -> None:
 
 
 def test_dead_task_without_exception_raises(app: App) -> None:
-    """An uncallable task or a non-JSON result ends the run. RetryLater ends it only on the last attempt."""
 
     @app.task
     def work(n: int) -> object:
@@ -186,7 +178,6 @@ def test_dead_task_without_exception_raises(app: App) -> None:
 
 
 def test_pytest_fail_in_handler_always_stops_run(app: App) -> None:
-    """pytest.fail in a handler fails the test, also where errors are not to be raised."""
     check = app.task(lambda: pytest.fail("wrong"), name="check")
     with Sandbox(app) as tasks:
         check.enqueue()
@@ -195,7 +186,6 @@ def test_pytest_fail_in_handler_always_stops_run(app: App) -> None:
 
 
 def test_context_variables_of_the_test_are_not_seen(app: App) -> None:
-    """A handler that relies on what a request has set fails here, as it would in a worker."""
     tenant: ContextVar[str] = ContextVar("tenant")
     work = app.task(lambda: tenant.get("none"), name="work")
     tenant.set("7")
@@ -204,7 +194,6 @@ def test_context_variables_of_the_test_are_not_seen(app: App) -> None:
 
 
 def test_endless_task_chain_raises(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A handler that always enqueues itself gives an error, and no test that never ends."""
     monkeypatch.setattr(inline, "MAX_TASKS_PER_INSTANT", 20)
 
     @app.task
@@ -218,7 +207,6 @@ def test_endless_task_chain_raises(app: App, monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_unknown_handlers_are_left_alone(app: App) -> None:
-    """What another program is to run can be asked for, and waits."""
     with Sandbox(app) as tasks:
         handle = app.ref("billing.charge").enqueue(7)
         assert tasks.run() == 0
@@ -244,7 +232,6 @@ def test_datetimes_are_relative_to_caller_clock(app: App) -> None:
 
 
 def test_schedules_fire_when_time_advances(app: App) -> None:
-    """Each tick has its task at its time, and a schedule that is paused has none."""
     ticks = []
 
     @app.every("10m")
@@ -259,7 +246,6 @@ def test_schedules_fire_when_time_advances(app: App) -> None:
 
 
 def test_time_can_advance_without_running_tasks(app: App) -> None:
-    """What expires meanwhile does not run."""
     send = app.task(lambda: None, name="send")
     with Sandbox(app) as tasks:
         handle = send.using(expires="1h").enqueue()
@@ -273,7 +259,6 @@ def test_time_can_advance_without_running_tasks(app: App) -> None:
 
 
 def test_waiting_for_a_result_runs_what_is_due(app: App) -> None:
-    """Also in a handler that waits for others, and in workflows."""
 
     @app.task
     async def double(n: int) -> int:
@@ -288,7 +273,6 @@ def test_waiting_for_a_result_runs_what_is_due(app: App) -> None:
 
 
 def test_coroutines_that_wait_for_results_run_what_is_due(app: App) -> None:
-    """Coroutines run concurrently on the test's event loop, including handlers that wait for each other."""
 
     @app.task
     async def double(n: int) -> int:
@@ -310,7 +294,6 @@ def test_coroutines_that_wait_for_results_run_what_is_due(app: App) -> None:
 
 
 def test_delayed_result_raises_timeout_immediately(app: App) -> None:
-    """result() raises ResultTimeout immediately, with the handler's exception and the reason for the wait."""
 
     @app.task
     def fail() -> None:
@@ -326,7 +309,6 @@ def test_delayed_result_raises_timeout_immediately(app: App) -> None:
 
 
 def test_real_worker_runs_in_sandbox(app: App) -> None:
-    """Who waits for results has them from a worker if there is one; turning the clock wakes that."""
 
     @app.task
     async def double(n: int) -> int:
@@ -347,7 +329,6 @@ def test_real_worker_runs_in_sandbox(app: App) -> None:
 
 
 def test_async_test_runs_handlers_on_its_loop(app: App) -> None:
-    """Coroutines run on the loop of the test, functions in a thread without one; run() is refused there."""
     loops = []
 
     @app.task
@@ -374,7 +355,6 @@ def test_async_test_runs_handlers_on_its_loop(app: App) -> None:
 
 
 def test_coroutines_share_a_loop_and_are_ended_by_their_timeout(app: App) -> None:
-    """In a plain test handlers have one event loop for all runs, as in a worker."""
     loops = set()
 
     @app.task(timeout=0.01)
@@ -391,7 +371,6 @@ def test_coroutines_share_a_loop_and_are_ended_by_their_timeout(app: App) -> Non
 
 
 def test_function_timeout_sets_cancelled_flag(app: App) -> None:
-    """current().cancelled says so, as in a worker's thread."""
 
     @app.task(timeout=0.01)
     def work() -> bool:
@@ -407,7 +386,6 @@ def test_function_timeout_sets_cancelled_flag(app: App) -> None:
 
 
 def test_hooks_are_called_as_by_a_worker(app: App, caplog: pytest.LogCaptureFixture) -> None:
-    """Those of the worker once, around all runs; log records know their task."""
     calls = []
 
     @app.on("worker_start")
@@ -431,7 +409,6 @@ def test_hooks_are_called_as_by_a_worker(app: App, caplog: pytest.LogCaptureFixt
 
 
 def test_enqueued_calls_show_bound_arguments_and_options(app: App) -> None:
-    """Arguments have their names, defaults and types, as the handler gets them; options are those of using."""
 
     @app.task(queue="mail", aliases=["old.send"])
     def send(to: str, at: datetime, n: int = 1) -> None: ...
@@ -461,7 +438,6 @@ def test_enqueued_calls_show_bound_arguments_and_options(app: App) -> None:
 
 
 def test_a_failed_assertion_shows_what_was_enqueued(app: App) -> None:
-    """The message has the wanted call and those that there were, in the same words."""
     send = app.task(lambda to, n=1: None, name="send")
     with Sandbox(app) as tasks:
         with pytest.raises(AssertionError, match="nothing was enqueued"):
@@ -477,7 +453,6 @@ def test_a_failed_assertion_shows_what_was_enqueued(app: App) -> None:
 
 
 def test_invalid_app_or_task_is_rejected(app: App) -> None:
-    """Names and plain functions would match nothing, and a sandbox that was left is over."""
     with pytest.raises(InvalidArgument, match="is not an App"):
         Sandbox("shop:app")  # type: ignore[arg-type]
     with Sandbox(app) as tasks:
@@ -493,7 +468,6 @@ def test_invalid_app_or_task_is_rejected(app: App) -> None:
 
 
 def test_running_provides_task_context(app: App) -> None:
-    """running() gives current() an answer with the task's options; outside of it there is none."""
 
     @app.task(queue="mail")
     def send() -> tuple[str, int, str, datetime | None]:

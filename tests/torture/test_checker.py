@@ -75,32 +75,27 @@ def story() -> Story:
 
 
 def test_a_run_that_the_kill_hit_may_be_repeated(story: Story) -> None:
-    """The story that the other tests spoil passes by itself."""
     assert story.verdict().passed
 
 
 def test_an_acknowledged_task_that_never_ran_is_lost(story: Story) -> None:
-    """One of two tasks of a batch never starts."""
     story.publish("a", "b")
     story.run(B, "a")
     assert [text.split()[0] for text in story.verdict().lost] == ["b"]
 
 
 def test_a_task_that_was_only_begun_is_lost(story: Story) -> None:
-    """The task's worker is killed, and no other worker runs it."""
     story.publish("a")
     story.kill(B, "a")
     assert [text.split()[0] for text in story.verdict().lost] == ["a"]
 
 
 def test_unacknowledged_publish_is_not_counted_as_lost(story: Story) -> None:
-    """No answer means unknown, and not that it is there."""
     story.publish("a", answered=False)
     assert story.verdict().passed
 
 
 def test_a_second_run_without_a_fault_is_a_repeat(story: Story) -> None:
-    """The kill of another worker is no excuse."""
     story.publish("a")
     story.run(B, "a")
     story.run(B, "a", epoch=2)
@@ -108,7 +103,6 @@ def test_a_second_run_without_a_fault_is_a_repeat(story: Story) -> None:
 
 
 def test_rerun_after_confirmed_finish_is_a_repeat(story: Story) -> None:
-    """The worker is killed after the store had said that the task was over, and the task runs again."""
     story.publish("a", "b")
     story.run(B, "a")
     story.kill(B, "b")
@@ -118,7 +112,6 @@ def test_rerun_after_confirmed_finish_is_a_repeat(story: Story) -> None:
 
 
 def test_unconfirmed_finish_may_be_repeated(story: Story) -> None:
-    """The worker is killed between telling the store and hearing from it."""
     story.publish("a", "b")
     story.start(B, "a")
     story.end(B, "a")
@@ -205,7 +198,6 @@ def test_a_start_before_its_time_is_out_of_order(story: Story) -> None:
 
 
 def test_an_empty_history_is_not_a_pass() -> None:
-    """Nothing wrong was found, for nothing was there."""
     assert judge([], LEASE).idle == "nothing was published"
 
 
@@ -222,13 +214,11 @@ def test_a_fault_without_an_effect_is_not_a_pass(story: Story, kind: str, victim
 
 
 def test_a_missing_fault_is_not_a_pass(story: Story) -> None:
-    """Two were planned and one happened."""
     assert story.verdict(faults=2).idle == "1 of 2 faults happened"
 
 
 @pytest.mark.parametrize(("order", "early"), [("ab", 0), ("ba", 1)])
 def test_step_that_starts_before_its_dependency_is_out_of_order(story: Story, order: str, early: int) -> None:
-    """A step may start only after the end of the step that it waits for was reported."""
     story.tell(P, "publish", refs=[(ref, None, 0, 0.0) for ref in "ab"], needs={"a": [], "b": ["a"]})
     story.tell(P, "published", refs=["a", "b"], workflow="root")
     for ref in order:

@@ -29,7 +29,6 @@ def tamper(path: Path, statement: str, *values: object) -> None:
     + [f"{column}=x'ff'" for column in ("body", "code", "handler", "tags")],
 )
 def test_table_rejects_wrong_value_type(tmp_path: Path, change: str) -> None:
-    """Not even the database's own shell can store it."""
     path = tmp_path / "q.db"
     with App(f"sqlite:///{path}") as app:
         task_id = app.ref("h").enqueue().id
@@ -74,7 +73,6 @@ def test_a_damaged_body_is_dead_immediately_and_listed_with_the_reason(tmp_path:
 
 
 def test_damaged_queue_settings_are_ignored(tmp_path: Path) -> None:
-    """The statistics of all others stay visible, and the queue works."""
     path = tmp_path / "q.db"
     with App(f"sqlite:///{path}") as app:
         app.queue("q").configure(weight=2, rate="5/s")
@@ -86,7 +84,6 @@ def test_damaged_queue_settings_are_ignored(tmp_path: Path) -> None:
 
 
 def test_a_damaged_worker_row_hides_no_other(tmp_path: Path) -> None:
-    """It is left out."""
     path = tmp_path / "q.db"
     with App(f"sqlite:///{path}") as app, app.worker(queues="q", name="w1"):
         tamper(path, "INSERT INTO taskmq_workers VALUES ('w0', 'default', '{x', ?)", 1 << 60)
@@ -94,7 +91,6 @@ def test_a_damaged_worker_row_hides_no_other(tmp_path: Path) -> None:
 
 
 def test_another_namespace_cannot_settle_a_delivery(tmp_path: Path) -> None:
-    """A delivery belongs to the namespace that it was claimed in."""
     url = f"sqlite:///{tmp_path}/q.db"
     mine, other = open_store(url), open_store(url, namespace="other")
     App(url).ref("h").enqueue()
@@ -105,7 +101,6 @@ def test_another_namespace_cannot_settle_a_delivery(tmp_path: Path) -> None:
 
 
 def test_a_database_from_before_the_first_release_is_refused(tmp_path: Path) -> None:
-    """Its tables are not these, and the message says what to do."""
     path = tmp_path / "q.db"
     App(f"sqlite:///{path}").store.close()
     tamper(path, "UPDATE taskmq_schema SET version=1")

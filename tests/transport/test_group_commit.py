@@ -61,7 +61,6 @@ class Desk:
 
 
 def test_leader_interrupt_does_not_reach_followers() -> None:
-    """The others of the group are not told, and get their answers from the next leader."""
     desk, answers = Desk(), {}  # type: tuple[Desk, dict[str, object]]
     first = desk.start("first", answers)
     desk.inside.wait(WAIT)
@@ -115,7 +114,6 @@ def test_members_of_an_interrupted_group_are_called_again() -> None:
 
 
 def test_interrupted_waiter_leaves_queue() -> None:
-    """Its place, and the lead if it has just got it, go to the next one."""
     desk, answers = Desk(), {}  # type: tuple[Desk, dict[str, object]]
     first = desk.start("first", answers)
     desk.inside.wait(WAIT)
@@ -143,7 +141,6 @@ def test_interrupted_waiter_leaves_queue() -> None:
 @pytest.mark.parametrize("fails", [False, True])
 @pytest.mark.parametrize("at", range(6))
 def test_interrupted_single_caller_releases_leadership(at: int, fails: bool) -> None:
-    """Whether its call succeeds or fails, it does not keep the lead."""
     entered = count()
 
     def together(calls: Sequence[GroupCall[str, str]]) -> None:
@@ -168,7 +165,6 @@ def test_interrupted_single_caller_releases_leadership(at: int, fails: bool) -> 
 
 
 def test_forked_child_starts_without_waiters() -> None:
-    """A fork while another thread leads leaves no leader in the child: it leads itself."""
     desk, answers = Desk(), {}  # type: tuple[Desk, dict[str, object]]
     first = desk.start("first", answers)
     desk.inside.wait(WAIT)

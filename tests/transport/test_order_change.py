@@ -56,7 +56,6 @@ def test_an_ordered_partition_keeps_its_order(kit: Kit, old: str, new: str) -> N
 
 @both_ways
 def test_parked_tasks_return_by_the_new_order(kit: Kit, old: str, new: str) -> None:
-    """Tasks that wait for a slot of their limit get it in the new order."""
     kit.configure(order=old)
     kit.publish("holder", limit=Limit("k", 1))
     assert kit.claim() == ["holder"]

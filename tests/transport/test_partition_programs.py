@@ -22,7 +22,6 @@ PROGRAMS = [
 
 @pytest.mark.parametrize(("name", "programs"), PROGRAMS)
 def test_partitions_are_claimed_like_the_memory_model(name: str, programs: int, tmp_path: Path) -> None:
-    """Order, runs, leases, counts and partitions are the model's, whatever way the store takes."""
     for seed in range(size(1 + programs // 8, programs)):
         clock = FakeClock()
         place = tmp_path / uuid.uuid4().hex

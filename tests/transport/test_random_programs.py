@@ -27,7 +27,6 @@ EXAMPLES = os.environ.get("TASKMQ_EXAMPLES")
 
 
 def test_sqlite_matches_memory_model() -> None:
-    """Whatever happens to a queue, SQLite and memory agree about every answer, task, queue and partition."""
     _compare_sqlite(200)
 
 
@@ -47,7 +46,6 @@ def _compare_sqlite(examples: int) -> None:
 
 @pytest.mark.parametrize(("name", "examples"), [("postgresql", 30), ("mariadb", 10)])
 def test_sql_server_matches_memory_model(name: str, examples: int) -> None:
-    """Whatever happens to a queue, the server and memory agree about every answer, task, queue and partition."""
     count = iter(range(10**9))
     _compare(lambda clock: STORES[name](clock, Path(f"program{next(count)}")), examples)
 
@@ -60,7 +58,6 @@ def test_sql_server_matches_memory_model(name: str, examples: int) -> None:
     ],
 )
 def test_redis_matches_memory_model(name: str, examples: int) -> None:
-    """Whatever happens to a queue, the scripts and memory agree about every answer, task, queue and partition."""
 
     def fresh(clock: FakeClock) -> Store:
         store = STORES[name](clock, Path("random"))

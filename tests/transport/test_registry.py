@@ -27,14 +27,12 @@ from taskmq.transport.sql.mysql.drivers import mysqldb_driver, pymysql_driver
     ],
 )
 def test_unsupported_url_is_rejected(url: str, words: str) -> None:
-    """The message names the URL, never its password, and what would do."""
     with pytest.raises(ConfigError, match=words) as caught:
         open_store(url)
     assert "secret" not in str(caught.value)
 
 
 def test_a_missing_driver_is_named(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    """A store whose driver is not installed says what to install."""
     (tmp_path / "needs_a_driver.py").write_text("import no_such_driver")
     monkeypatch.setattr(sys, "path", [str(tmp_path), *sys.path])
     monkeypatch.setitem(registry._STORES, "redis", "needs_a_driver:open_url")
@@ -52,7 +50,6 @@ def test_a_missing_driver_is_named(monkeypatch: pytest.MonkeyPatch, tmp_path: Pa
 def test_missing_mysql_driver_error_names_package(
     monkeypatch: pytest.MonkeyPatch, url: str, driver: Any, module: str, words: str
 ) -> None:
-    """Each URL says what to install for it."""
     monkeypatch.setitem(sys.modules, module, None)
     driver.cache_clear()
     with pytest.raises(ConfigError, match=words):

@@ -67,7 +67,6 @@ def ports() -> Iterator[dict[str, int]]:
 
 
 def test_wrong_server_type_is_reported(ports: dict[str, int]) -> None:
-    """Whichever is behind the port that a URL names: what it is, in the command line as in an app."""
 
     def refusal(pair: tuple[str, str]) -> str:
         found, wanted = pair

@@ -31,7 +31,6 @@ CASES = [
 
 @pytest.mark.parametrize(("name", "program"), CASES)
 def test_claims_follow_the_rule(name: str, program: dict[str, Any], tmp_path: Path) -> None:
-    """Every reserve of the program returns exactly the tasks that the claim rule says, in order."""
     _run(name, program, tmp_path)
 
 

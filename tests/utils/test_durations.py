@@ -27,7 +27,6 @@ from taskmq._utils.durations import TEN_YEARS, Moment, microseconds, seconds, to
     ],
 )
 def test_all_duration_formats_are_parsed(written: Any, meant: float) -> None:
-    """Numbers are seconds, text has a unit, a timedelta is what it is."""
     assert seconds("delay", written, 0, TEN_YEARS) == pytest.approx(meant, abs=1e-9)
 
 
@@ -37,32 +36,27 @@ def test_all_duration_formats_are_parsed(written: Any, meant: float) -> None:
     ids=repr,
 )
 def test_invalid_duration_is_rejected(wrong: Any) -> None:
-    """Negative, endless and unreadable ones are refused, and the message names the option."""
     with pytest.raises(InvalidArgument, match=r"^delay "):
         seconds("delay", wrong, 0, TEN_YEARS)
 
 
 def test_range_error_states_range() -> None:
-    """A duration outside its range is told what the range is."""
     with pytest.raises(InvalidArgument, match=r"timeout '8d' is not within 1s to 1w"):
         seconds("timeout", "8d", 1.0, 604800.0)
 
 
 def test_durations_are_integer_microseconds() -> None:
-    """Durations inside taskmq are ints."""
     number = microseconds("delay", 0.0000014, 0, 1)
     assert (type(number), number) == (int, 1)
 
 
 @pytest.mark.parametrize("zone", [UTC, timezone(timedelta(hours=5, minutes=30))], ids=str)
 def test_an_aware_datetime_is_a_point_in_time(zone: tzinfo) -> None:
-    """A datetime with a zone is absolute, to the microsecond, whatever the zone."""
     when = datetime(2026, 3, 1, 12, 0, 0, 123456, tzinfo=UTC)
     assert to_moment("run_after", when.astimezone(zone)) == Moment(1772366400123456, relative=False)
 
 
 def test_a_naive_datetime_is_refused() -> None:
-    """A datetime without a zone is refused, and the message says what to give."""
     with pytest.raises(InvalidArgument, match="no time zone"):
         to_moment("run_after", datetime(2026, 3, 1))  # noqa: DTZ001
 
@@ -78,13 +72,11 @@ class NoZone(tzinfo):
 
 
 def test_a_zone_without_an_offset_is_naive() -> None:
-    """A datetime whose zone knows no offset is refused as well."""
     with pytest.raises(InvalidArgument, match="no time zone"):
         to_moment("run_after", datetime(2026, 3, 1, tzinfo=NoZone()))
 
 
 def test_duration_stays_relative_to_store_clock() -> None:
-    """A duration stays relative until the store's clock resolves it."""
     due = to_moment("run_after", "5m")
     assert due == Moment(300_000_000, relative=True)
     assert due.at(1000) == 300_001_000
@@ -92,6 +84,5 @@ def test_duration_stays_relative_to_store_clock() -> None:
 
 
 def test_timestamp_is_at_most_ten_years_ahead() -> None:
-    """Eleven years from now are refused."""
     with pytest.raises(InvalidArgument, match="run_after"):
         to_moment("run_after", timedelta(days=4018))

@@ -19,7 +19,6 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
 
 
 def test_an_id_is_a_uuid_7_of_its_millisecond(clock: SimpleNamespace) -> None:
-    """Time, version and variant stand where RFC 9562 has them."""
     for _ in range(100):
         clock.ms += 1
         made = UUID(text := ids.new_id())
@@ -27,7 +26,6 @@ def test_an_id_is_a_uuid_7_of_its_millisecond(clock: SimpleNamespace) -> None:
 
 
 def test_ids_increase_despite_clock_changes(clock: SimpleNamespace) -> None:
-    """Ids increase even while the clock is stopped or set back, and when a millisecond's counter overflows."""
     made = [ids.new_id(), ids.new_id()]
     clock.ms -= 5000
     made.append(ids.new_id())

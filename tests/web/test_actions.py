@@ -27,7 +27,6 @@ def dead(app: App) -> int:
 
 
 def test_undo_resumes_paused_queue(app: App) -> None:
-    """A queue is paused immediately, and the next page offers to undo it."""
     with opened(app) as visitor:
         page = visitor.follow(visitor.post("/do/pause_queue", queue="mail", back="/queues/mail?state=failed"))
         assert "Queue mail is paused." in text(page)
@@ -39,7 +38,6 @@ def test_undo_resumes_paused_queue(app: App) -> None:
 
 
 def test_bulk_retry_runs_ten_then_the_rest(app: App) -> None:
-    """A bulk retry tries the ten oldest, shows what became of them, and then queues the rest batch by batch."""
     with opened(app) as visitor:
         page = visitor.get("/failures")
         assert "TimeoutError : no answer from" in text(page)
@@ -58,7 +56,6 @@ def test_bulk_retry_runs_ten_then_the_rest(app: App) -> None:
 
 
 def test_bulk_action_continues_with_next_batch(app: App) -> None:
-    """While tasks remain, a page shows the progress, and its form continues from there."""
     with opened(app) as visitor:
         page = visitor.follow(visitor.post("/do/bulk/delete", queue="mail", pace="10"))
         assert "Deleted 10 tasks so far" in text(page)
@@ -73,7 +70,6 @@ def test_bulk_action_continues_with_next_batch(app: App) -> None:
 
 
 def test_bulk_retry_ignores_later_failures(app: App) -> None:
-    """A retry covers the tasks that had failed when the page was loaded, not those that fail during the retry."""
     with opened(app) as visitor:
         ((action, fields),) = forms(visitor.get("/bulk/retry?queue=mail"))
         app.queue("mail").purge()
@@ -85,7 +81,6 @@ def test_bulk_retry_ignores_later_failures(app: App) -> None:
 
 
 def test_group_retry_leaves_other_groups(app: App) -> None:
-    """A retry of one group leaves tasks that failed otherwise where they are."""
     app.queue("mail").purge()
     app.ref("shop.send", queue="mail").enqueue("other")
     end(app, "mail", Dead("failed", "KeyError: 'vat'"), 1)
@@ -113,7 +108,6 @@ def test_errors_of_several_lines_are_retried(app: App) -> None:
 
 
 def test_bulk_cancel_affects_only_waiting_tasks(app: App) -> None:
-    """All waiting tasks of the queue are cancelled, and running tasks continue."""
     with opened(app) as visitor:
         ((action, fields),) = forms(visitor.get("/bulk/cancel?queue=mail"))
         page = visitor.follow(visitor.post(action, **fields))
@@ -123,7 +117,6 @@ def test_bulk_cancel_affects_only_waiting_tasks(app: App) -> None:
 
 
 def test_dead_partition_head_can_be_retried_or_skipped(app: App) -> None:
-    """After confirmation, a dead head is retried or the partition continues without it."""
     with opened(app) as visitor:
         (found,) = app.store.partitions("orders", stopped=True)
         on = {"queue": "orders", "code": found.code}
@@ -139,7 +132,6 @@ def test_dead_partition_head_can_be_retried_or_skipped(app: App) -> None:
 
 
 def test_concurrent_settings_change_is_detected(app: App) -> None:
-    """A setting is changed only if it still is what the form showed; else both values are told."""
     with opened(app) as visitor:
         ((action, fields),) = forms(visitor.get("/queues/mail/settings"))
         app.queue("mail").configure(max_running=60, weight=5)
@@ -155,7 +147,6 @@ def test_concurrent_settings_change_is_detected(app: App) -> None:
 
 
 def test_schedule_can_be_run_paused_and_resumed(app: App) -> None:
-    """A schedule is run now, paused and resumed."""
     with opened(app) as visitor:
         visitor.follow(visitor.post("/do/run_schedule", schedule="sync-stock"))
         assert app.queue("default").stats().ready == 1
@@ -181,21 +172,18 @@ def test_schedule_can_be_run_paused_and_resumed(app: App) -> None:
     ids=str,
 )
 def test_cross_site_forms_are_rejected(app: App, headers: dict[str, str]) -> None:
-    """A form from another site or of unknown origin is rejected."""
     with opened(app) as visitor:
         assert visitor.post("/do/pause_queue", headers, queue="mail").status == 403
     assert not app.queue("mail").stats().config.paused
 
 
 def test_origin_is_checked_over_http(app: App) -> None:
-    """Without TLS, where browsers do not say more, a form from the same host and port is ours."""
     with opened(app) as visitor:
         headers = {"origin": "http://dash.example:8787", "host": "dash.example:8787"}
         assert visitor.post("/do/pause_queue", headers, queue="mail").status == 303
 
 
 def test_read_only_user_cannot_act(app: App) -> None:
-    """Without the right to act a form is refused, wherever it comes from."""
     with opened(app, act=False) as visitor:
         assert visitor.post("/do/pause_queue", OWN, queue="mail").status == 403
     assert not app.queue("mail").stats().config.paused
@@ -205,7 +193,6 @@ def test_read_only_user_cannot_act(app: App) -> None:
     "back", ["//evil.example/x", "https://evil.example", "/\\evil.example", "//[", "\\\\evil.example"]
 )
 def test_redirect_stays_within_dashboard(app: App, back: str) -> None:
-    """Whatever a form says, the page after an action is one of the dashboard's."""
     with opened(app) as visitor:
         place = visitor.post("/do/pause_queue", queue="mail", back=back).headers["location"]
     assert place.startswith("/")
@@ -213,7 +200,6 @@ def test_redirect_stays_within_dashboard(app: App, back: str) -> None:
 
 
 def test_every_action_is_logged(app: App, caplog: pytest.LogCaptureFixture) -> None:
-    """The log says who has done what to which tasks, and to how many."""
     with opened(app) as visitor, caplog.at_level(logging.INFO, "taskmq.web"):
         visitor.post("/do/pause_queue", queue="mail")
         visitor.post("/do/bulk/retry", queue="mail", error="TimeoutError", n="first")
@@ -224,7 +210,6 @@ def test_every_action_is_logged(app: App, caplog: pytest.LogCaptureFixture) -> N
 
 
 def test_unknown_action_is_rejected(app: App) -> None:
-    """A form for something that cannot be done is refused by name."""
     with opened(app) as visitor:
         assert visitor.post("/do/burn").status == 404
         assert visitor.post("/queues/mail").status == 405
@@ -232,7 +217,6 @@ def test_unknown_action_is_rejected(app: App) -> None:
 
 
 def test_resubmitted_retry_of_ten_retries_nothing(app: App) -> None:
-    """Sent again, "Retry 10" shows the same ten and retries no task, not even one that has failed again."""
     app.queue("mail").purge()
     with opened(app) as visitor:
         ((action, fields),) = forms(visitor.get("/bulk/retry?queue=mail"))

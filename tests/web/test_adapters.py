@@ -35,7 +35,6 @@ def dashboard() -> Iterator[Dashboard]:
 
 
 def test_dashboard_mounts_in_starlette(dashboard: Dashboard) -> None:
-    """Below a path of a Starlette or FastAPI application pages, files and forms work."""
     client = TestClient(Starlette(routes=[Mount("/ops", dashboard.asgi)]), follow_redirects=False)
     page = client.get("/ops/queues/mail")
     assert page.status_code == 200
@@ -51,7 +50,6 @@ def test_dashboard_mounts_in_starlette(dashboard: Dashboard) -> None:
 
 
 def test_dashboard_runs_as_wsgi_app(dashboard: Dashboard) -> None:
-    """A WSGI server that checks every rule of PEP 3333 finds nothing, for pages and for forms."""
 
     def ask(path: str, body: bytes = b"") -> tuple[str, bytes]:
         environ: dict[str, Any] = {"SCRIPT_NAME": "/ops", "PATH_INFO": path, "QUERY_STRING": ""}
@@ -76,7 +74,6 @@ def test_dashboard_runs_as_wsgi_app(dashboard: Dashboard) -> None:
 
 
 def test_dashboard_runs_as_django_view(dashboard: Dashboard) -> None:
-    """A view of Django serves all pages below its path, and takes forms without Django's token."""
     import django
     from django.conf import settings
 
@@ -105,7 +102,6 @@ def test_dashboard_runs_as_django_view(dashboard: Dashboard) -> None:
 
 
 def test_the_key_opens_the_dashboard_once(dashboard: Dashboard) -> None:
-    """Locally, only the printed URL and the cookie that it sets grant access."""
     key = Key()
     dashboard._access = key.access
     visitor = Visitor(AuthMiddleware(dashboard, key).answer)
@@ -123,7 +119,6 @@ def test_the_key_opens_the_dashboard_once(dashboard: Dashboard) -> None:
 
 
 def test_dashboards_on_one_host_keep_separate_sessions() -> None:
-    """Who is signed in to two dashboards at two ports of a host stays so, whatever else is among the cookies."""
     keys = {"localhost:8787": Key(), "localhost:8788": Key()}
     cookies = ['theme={"dark": [1, 2]}', "x"]
     for host, key in keys.items():
@@ -149,14 +144,12 @@ def test_dashboards_on_one_host_keep_separate_sessions() -> None:
 def test_metrics_require_local_client_or_token(
     dashboard: Dashboard, client: str, headers: dict[str, str], given: bool
 ) -> None:
-    """Metrics are for programs of this machine, and for those with the token; not for whom a proxy lets through."""
     request = Request(method="GET", path="/metrics", client=client, headers=headers)
     response = AuthMiddleware(dashboard, Key(), "of-metrics-0123456").answer(request)
     assert (response.status == 200, b"taskmq_queue_tasks" in response.body) == (given, given)
 
 
 def test_people_sign_in_with_passwords(dashboard: Dashboard, tmp_path: Path) -> None:
-    """Users sign in with the passwords in a file, and removing a user revokes access immediately."""
     file = tmp_path / "team"
     add_user(file, "kim", "correct horse", read_only=False)
     add_user(file, "lee", "battery staple", read_only=True)
@@ -187,7 +180,6 @@ def test_people_sign_in_with_passwords(dashboard: Dashboard, tmp_path: Path) -> 
 
 
 def test_user_header_is_trusted_only_from_proxy(dashboard: Dashboard) -> None:
-    """The user header is trusted only in requests from the proxy."""
     sign_in = Proxy("X-Forwarded-User", ("10.0.0.0/30",))
     said = {"x-forwarded-user": "kim"}
     assert sign_in.access(Request(method="GET", path="/", headers=said, client="10.0.0.2")) == Access("kim", act=True)
@@ -202,7 +194,6 @@ def test_user_header_is_trusted_only_from_proxy(dashboard: Dashboard) -> None:
     ("text_of_file", "said"), [(None, "be read"), ("", "has no users"), ("#x:y\n", "has no users")]
 )
 def test_missing_or_empty_password_file_fails_startup(tmp_path: Path, text_of_file: str | None, said: str) -> None:
-    """A password file that is not there, or has no users, is an error at the start."""
     file = tmp_path / "team"
     if text_of_file is not None:
         file.write_text(text_of_file)
@@ -211,7 +202,6 @@ def test_missing_or_empty_password_file_fails_startup(tmp_path: Path, text_of_fi
 
 
 def test_missing_uvicorn_prints_install_hint(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Where uvicorn is missing, ``taskmq web`` ends with the command that installs it."""
     monkeypatch.delitem(sys.modules, "taskmq.web.server", raising=False)
     monkeypatch.setitem(sys.modules, "uvicorn", None)
     with pytest.raises(ConfigError, match=r"needs 'uvicorn', which is not installed: pip install .*'uvicorn>="):

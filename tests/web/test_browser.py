@@ -125,7 +125,6 @@ def test_search_and_retry_work_with_keyboard_only(browser: Browser, shop: tuple[
 
 
 def test_focus_and_selection_survive_a_refresh(browser: Browser, shop: tuple[App, str]) -> None:
-    """While a page renews itself, what has the focus keeps it, and details that were opened stay open."""
     app, address = shop
     with signed_in(browser, address) as page:
         page.goto("/queues/imports")
@@ -141,7 +140,6 @@ def test_focus_and_selection_survive_a_refresh(browser: Browser, shop: tuple[App
 
 
 def test_open_page_recovers_after_store_outage(browser: Browser, shop: tuple[App, str]) -> None:
-    """A page that could only say that the store is away shows everything again once it is back."""
     _, address = shop
     with signed_in(browser, address) as page:
         page.goto("/schedules")
@@ -157,7 +155,6 @@ def test_open_page_recovers_after_store_outage(browser: Browser, shop: tuple[App
 
 
 def test_a_double_click_acts_once(browser: Browser, shop: tuple[App, str]) -> None:
-    """Who clicks a button twice before the server has answered sends its form once."""
     _, address = shop
     sent: list[Route] = []
     with signed_in(browser, address) as page:
@@ -200,7 +197,6 @@ def test_pages_pass_accessibility_checks(browser: Browser, shop: tuple[App, str]
 
 
 def test_a_page_says_when_it_is_not_live(browser: Browser, shop: tuple[App, str]) -> None:
-    """A page whose session has ended says so, until it gets a good answer again."""
     with signed_in(browser, shop[1]) as page:
         renew = "document.dispatchEvent(new Event('visibilitychange'))"
         page.wait_for_load_state()

@@ -66,7 +66,6 @@ def test_old_samples_are_overwritten() -> None:
 
 
 def test_history_is_recorded_without_visitors(tmp_path: Path) -> None:
-    """Who opens the dashboard at night sees what happened since it was started."""
     url = f"sqlite:///{tmp_path / 'shop.db'}"
     words = ["--url", url, "--listen", "127.0.0.1:0"]
     with (
@@ -95,7 +94,6 @@ def test_a_sample_without_a_queue_is_a_gap_in_its_line() -> None:
 
 @pytest.mark.parametrize("text", ["", "{", '{"at":"x"}', '{"at":1,"queues":{"q":[1]}}'])
 def test_a_broken_sample_is_a_gap(text: str) -> None:
-    """Invalid data in one slot does not hide the other slots."""
     here = Dashboards()
     here.advance(60)
     here.store.keep_sample(HOURS.slot(here.clock.now()), text)

@@ -48,7 +48,6 @@ def every_page(visitor: Visitor, start: str = "/") -> dict[str, Response]:
 
 
 def test_every_link_leads_to_a_page(app: App) -> None:
-    """No link on any page leads to an error."""
     with opened(app) as visitor:
         pages = every_page(visitor)
     assert {link: text(page) for link, page in pages.items() if page.status != 200} == {}
@@ -101,7 +100,6 @@ def test_no_template_marks_text_as_safe() -> None:
 
 
 def test_secrets_are_redacted(app: App) -> None:
-    """Values of arguments and results that are named like a secret are on no page, and in no download."""
     with opened(app) as visitor:
         task = next(task for task in app.tasks(queue="mail") if task.kwargs.get("password"))
         done = next(task for task in app.tasks(queue="mail", state="SUCCEEDED"))
@@ -129,7 +127,6 @@ def test_secrets_are_redacted(app: App) -> None:
     ],
 )
 def test_invalid_link_shows_error(app: App, link: str, status: int, said: str) -> None:
-    """A wrong parameter, or something that is not there, is named in a sentence."""
     with opened(app) as visitor:
         page = visitor.get(link)
     assert page.status == status
@@ -137,7 +134,6 @@ def test_invalid_link_shows_error(app: App, link: str, status: int, said: str) -
 
 
 def test_unchanged_page_is_not_resent(app: App) -> None:
-    """A browser that has a page gets nothing but the time, as long as nothing else has changed."""
     with opened(app) as visitor:
         page = visitor.get("/schedules?tz=Europe/Amsterdam")
         again = visitor.get("/workflows", **{"if-none-match": visitor.get("/workflows").headers["etag"]})
@@ -148,7 +144,6 @@ def test_unchanged_page_is_not_resent(app: App) -> None:
 
 
 def test_dashboard_requires_access_rule(app: App) -> None:
-    """Who is not let in sees nothing of the store, and a dashboard cannot be made without a rule about that."""
     with pytest.raises(TypeError, match="access"):
         Dashboard(app)  # type: ignore[call-arg]
     page = Visitor(Dashboard(app, access=lambda request: None).answer).get("/")
@@ -157,7 +152,6 @@ def test_dashboard_requires_access_rule(app: App) -> None:
 
 
 def test_read_only_user_sees_no_buttons(app: App) -> None:
-    """Without the right to act no page has a form that changes something."""
     with opened(app, act=False) as visitor:
         pages = every_page(visitor)
     assert {link: text(page) for link, page in pages.items() if page.status != 200} == {}
@@ -165,7 +159,6 @@ def test_read_only_user_sees_no_buttons(app: App) -> None:
 
 
 def test_overview_shows_last_state_during_outage(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
-    """While the store is away the overview shows how it stood, with the time of that, and says so."""
     dashboard = Dashboard(app, access=lambda request: Access("kim"))
     visitor = Visitor(dashboard.answer)
     assert visitor.get("/").status == 200
@@ -196,7 +189,6 @@ def test_a_store_that_lists_no_tasks_has_pages_of_queues(app: App, monkeypatch: 
 
 
 def test_failure_groups_include_new_queues(app: App) -> None:
-    """Refreshed failures include queues that were created in the meantime."""
     groups = Groups(app.store)
     assert {group.kind.queue for group in groups.get(Snapshot.read(app.store)).groups} == {"mail", "orders"}
     app.ref("shop.bill", queue="bills", retry=Retry(max_attempts=1)).enqueue()
@@ -227,7 +219,6 @@ def test_a_workflow_is_a_graph_of_its_stages() -> None:
 
 
 def test_links_stay_where_the_dashboard_is_mounted(app: App) -> None:
-    """Below another path each link, form and file begins with that path."""
     dashboard = Dashboard(app, access=lambda request: Access("kim", act=True))
     page = dashboard.answer(Request(method="GET", path="/queues/mail", root="/ops/tasks"))
     dashboard.close()
@@ -236,7 +227,6 @@ def test_links_stay_where_the_dashboard_is_mounted(app: App) -> None:
 
 
 def test_task_links_to_its_blocker(app: App) -> None:
-    """Where a sentence about a task names another one, that is a link."""
     (stopped,) = app.store.partitions("orders", stopped=True)
     behind = next(task for task in app.tasks(queue="orders", state="QUEUED"))
     with opened(app) as visitor:
@@ -245,7 +235,6 @@ def test_task_links_to_its_blocker(app: App) -> None:
 
 
 def test_time_zone_persists_across_links(app: App) -> None:
-    """Who has chosen a time zone keeps it with each link and form."""
     with opened(app) as visitor:
         for link in ("/", "/partitions", "/failures", "/queues/mail"):
             html = visitor.get(f"{link}?tz=Europe/Amsterdam").body.decode()
@@ -257,7 +246,6 @@ def test_time_zone_persists_across_links(app: App) -> None:
 
 
 def test_the_chosen_time_is_shown(app: App) -> None:
-    """The page shows the selected start time, even if it is not one of the presets."""
     with opened(app) as visitor:
         page = visitor.get(f"/failures?since={app.store.now() - 1_200_000_000}").body.decode()
     assert re.search(r"selected>Since [^<]*\d\d:\d\d", page)
@@ -274,7 +262,6 @@ def test_search_finds_a_task_by_external_id_and_its_page_hides_the_attachment(ap
 
 
 def test_search_finds_queues_and_tasks(app: App) -> None:
-    """An id leads to its task, the beginning of a name to its queue, and what is unknown is told."""
     with opened(app) as visitor:
         task = next(iter(app.tasks(queue="mail")))
         assert visitor.get(f"/search?q={task.id.upper()}").headers["location"] == f"/tasks/{task.id}"
@@ -285,7 +272,6 @@ def test_search_finds_queues_and_tasks(app: App) -> None:
 
 @pytest.mark.parametrize("name", ["a/../b", "..", ".a//b/", "x/settings", "{a}:b"])
 def test_each_queue_has_a_page(app: App, name: str) -> None:
-    """Whatever a queue is called, its link leads to it, also after a browser has resolved the path."""
     app.ref("shop.send", queue=name).enqueue()
     with opened(app) as visitor:
         for page in (visitor.get("/"), visitor.get(f"/tasks?q={name[:-1] or name}")):
@@ -303,7 +289,6 @@ def test_an_error_of_one_huge_word_is_grouped(app: App) -> None:
 
 @pytest.mark.parametrize("decision", [False, "", True])
 def test_only_access_object_grants_access(app: App, decision: object) -> None:
-    """A rule that returns something else than an Access opens neither pages nor downloads."""
     task = next(iter(app.tasks(queue="mail")))
     visitor = Visitor(Dashboard(app, access=lambda request: decision).answer)  # type: ignore[arg-type, return-value]
     assert visitor.get(f"/tasks/{task.id}/arguments").status == 403
@@ -341,7 +326,6 @@ def test_a_store_is_asked_again_soon_after_a_timeout(monkeypatch: pytest.MonkeyP
 
 
 def test_invalid_return_url_is_handled_as_invalid_link(app: App) -> None:
-    """Whatever parameters a form's way back has, the page there says what it makes of them."""
     with opened(app) as visitor:
         page = visitor.follow(visitor.post("/do/pause_queue", queue="mail", back="/?path=1"))
     assert "Unknown parameter path" in text(page)
@@ -374,7 +358,6 @@ def test_the_rules_of_a_task_are_in_the_chosen_zone(app: App) -> None:
 
 
 def test_damaged_task_is_flagged(tmp_path: Path) -> None:
-    """A waiting task whose arguments cannot be read does not pass for one that has none."""
     with App(f"sqlite:///{tmp_path}/shop.db") as app, opened(app) as visitor:
         task = app.ref("shop.send").enqueue("Ada")
         with closing(sqlite3.connect(tmp_path / "shop.db")) as database, database:
@@ -383,7 +366,6 @@ def test_damaged_task_is_flagged(tmp_path: Path) -> None:
 
 
 def test_the_badge_counts_stopped_partitions(app: App) -> None:
-    """The navigation shows the number of partitions with a dead head until they are released."""
     (held,) = app.store.partitions("orders", stopped=True)
     with opened(app) as visitor:
         assert "Partitions 1 Schedules" in text(visitor.get("/workers"))
@@ -402,7 +384,6 @@ def test_the_badge_counts_stopped_partitions(app: App) -> None:
     ],
 )
 def test_task_page_suggests_next_action(app: App, queue: str, state: str, said: str) -> None:
-    """A waiting task says what would let it run, and a dead one how many others failed the same way."""
     task = next(iter(app.tasks(queue=queue, state=state)))
     with opened(app) as visitor:
         assert said in text(visitor.get(f"/tasks/{task.id}"))
@@ -420,7 +401,6 @@ def test_workers_page_shows_tasks_per_minute(app: App, monkeypatch: pytest.Monke
 
 
 def test_a_dead_task_with_a_damaged_body_is_flagged(tmp_path: Path) -> None:
-    """A dead task's page reports damaged arguments together with the task's error."""
     with make_app(f"sqlite:///{tmp_path / 'shop.db'}") as app, opened(app) as visitor:
         task = app.ref("shop.send", queue="mail").enqueue("kim")
         end(app, "mail", Dead("failed", "TimeoutError"), 1)

@@ -56,7 +56,6 @@ def test_worker_hooks_share_loop_with_handlers(site: MakeSite, pool: str) -> Non
 
 
 def test_a_hook_of_enqueue_is_awaited_wherever_it_is_called(site: MakeSite) -> None:
-    """before_enqueue has ended when the task is in the store, also when the caller is on an event loop."""
     app: App = site().app
     seen: list[tuple[str, int]] = []
 
@@ -79,7 +78,6 @@ def test_a_hook_of_enqueue_is_awaited_wherever_it_is_called(site: MakeSite) -> N
 def test_an_async_hook_that_fails_changes_nothing(
     site: MakeSite, caplog: pytest.LogCaptureFixture, pool: str, event: Any
 ) -> None:
-    """Its error is logged, the hooks after it are called, and the task ends as it would have."""
     app: App = site().app
     called: list[str] = []
 
@@ -104,7 +102,6 @@ def test_an_async_hook_that_fails_changes_nothing(
 
 
 def test_blocked_loop_does_not_delay_shutdown(site: MakeSite, caplog: pytest.LogCaptureFixture) -> None:
-    """A worker whose loop is permanently blocked still stops, and its hooks are awaited on another loop."""
     app: App = site().app
     blocked, over, closed = threading.Event(), threading.Event(), list[bool]()
 

@@ -54,7 +54,6 @@ def test_shared_outage_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
 
 
 def test_caller_can_cap_delay() -> None:
-    """A lease that ends soon does not wait for the pause that the failures would bring."""
     outage = Outage("the store", 1.0, 1.0)
     assert outage.failed(OSError(), at_most=0.1) == 0.1
 
@@ -81,7 +80,6 @@ def test_outage_and_recovery_are_each_logged_once(caplog: pytest.LogCaptureFixtu
     "words", ["no schema (relation {} does not exist): migrate", "the user may not do this: denied for {}; grant it"]
 )
 def test_errors_differing_in_server_detail_are_logged_once(words: str) -> None:
-    """Errors that differ only in the quoted server text are logged once."""
     shared_failures = SharedFailures()
     assert [shared_failures.begins("fetch", ConfigError(words.format(name))) for name in ("queues", "locks")] == [
         True,

@@ -36,7 +36,6 @@ def ended(handles: list[Handle[Any]]) -> list[Any]:
 
 @pytest.mark.parametrize("two", KINDS, indirect=True)
 def test_worker_runs_only_known_handlers(two: tuple[App, App]) -> None:
-    """On every store: other handlers and other signatures, in partitions and out, all run once, in order, unblamed."""
     old, new = two
     order: list[int] = []
 
@@ -67,7 +66,6 @@ def test_worker_runs_only_known_handlers(two: tuple[App, App]) -> None:
 
 
 def test_worker_does_not_reclaim_unhandled_tasks(two: tuple[App, App], monkeypatch: pytest.MonkeyPatch) -> None:
-    """It claims around it as long as it waits, and then whatever comes, as before."""
     monkeypatch.setattr(unhandled, "REVIEW_INTERVAL", 0.02)
     app, other = two
     known = app.task(name="known")(lambda: None)
@@ -110,7 +108,6 @@ def test_signature_mismatch_waits_then_fails(two: tuple[App, App], caplog: pytes
 
 @pytest.mark.parametrize("two", ["memory", "sqlite"], indirect=True)
 def test_unhandled_task_does_not_wake_idle_worker(two: tuple[App, App], monkeypatch: pytest.MonkeyPatch) -> None:
-    """It sleeps as if the task were not there, and wakes for one that it can run."""
     app, _ = two
     known = app.task(name="known")(lambda: None)
     claims = 0

@@ -90,7 +90,6 @@ def raising(app: App, error: BaseException, **options: Any) -> Task[..., Any]:
 
 
 def test_a_return_value_is_an_ack_with_json(app: App, executor: Executor) -> None:
-    """What the handler returns is the result."""
 
     @app.task
     def add(a: int, b: int) -> dict[str, int]:
@@ -100,7 +99,6 @@ def test_a_return_value_is_an_ack_with_json(app: App, executor: Executor) -> Non
 
 
 def test_none_return_stores_no_result(app: App, executor: Executor) -> None:
-    """A handler that returns nothing leaves nothing to store."""
 
     @app.task
     def nothing() -> None: ...
@@ -109,7 +107,6 @@ def test_none_return_stores_no_result(app: App, executor: Executor) -> None:
 
 
 def test_the_traceback_of_a_coroutine_begins_in_it(app: App, executor: Executor) -> None:
-    """Neither the worker's frames nor asyncio's are in it."""
 
     @app.task
     async def handler() -> None:
@@ -122,7 +119,6 @@ def test_the_traceback_of_a_coroutine_begins_in_it(app: App, executor: Executor)
 
 
 def test_a_coroutine_runs_on_the_loop(app: App, executor: Executor) -> None:
-    """An async def is awaited on the worker's loop, with its context."""
 
     @app.task
     async def where(n: int) -> list[Any]:
@@ -133,7 +129,6 @@ def test_a_coroutine_runs_on_the_loop(app: App, executor: Executor) -> None:
 
 
 def test_context_is_set_only_during_task(app: App, executor: Executor) -> None:
-    """Inside, current() is the running task; outside there is none again."""
     seen: list[Context] = []
 
     @app.task
@@ -162,7 +157,6 @@ def test_the_happy_path_writes_no_log(app: App, executor: Executor, caplog: pyte
 
 
 def test_exception_is_retried_after_policy_delay(app: App, executor: Executor) -> None:
-    """The outcome has the delay, the error in one line, and the traceback from the handler on."""
     handler = raising(app, ValueError("bad"), retry=Retry(backoff="linear", base=2, jitter=False))
     ended = run(executor, handler, attempt=2)
     assert isinstance(ended, outcome.Retry)
@@ -173,7 +167,6 @@ def test_exception_is_retried_after_policy_delay(app: App, executor: Executor) -
 
 
 def test_jitter_draws_from_the_executor_s_randomness(app: App) -> None:
-    """Two executors with the same randomness choose the same delay."""
     handler = raising(app, ValueError(), retry=Retry(base=10))
     one, other = (run(Executor(app, Loop(), Random(3)), handler) for _ in range(2))
     assert isinstance(one, outcome.Retry)
@@ -182,7 +175,6 @@ def test_jitter_draws_from_the_executor_s_randomness(app: App) -> None:
 
 
 def test_enqueue_retry_settings_override_handler(app: App, executor: Executor) -> None:
-    """The envelope's retry numbers replace the handler's; its classes stay."""
     handler = raising(app, ValueError(), retry=Retry(base=1, jitter=False, on=(ValueError,)))
     message = handler.using(retry=Retry(base=7, backoff="fixed", jitter=False)).message()
     ended = executor.run(deliver(message))
@@ -191,7 +183,6 @@ def test_enqueue_retry_settings_override_handler(app: App, executor: Executor) -
 
 
 def test_invalid_retry_settings_fall_back_to_handler(app: App, executor: Executor) -> None:
-    """Numbers this version does not understand fall back to the handler's."""
     handler = raising(app, ValueError(), retry=Retry(base=1, jitter=False))
     ended = executor.run(deliver(handler.message(), body=b'{"retry":{"backoff":"fibonacci"}}'))
     assert isinstance(ended, outcome.Retry)
@@ -209,7 +200,6 @@ def test_invalid_retry_settings_fall_back_to_handler(app: App, executor: Executo
     ids=str,
 )
 def test_non_retryable_task_is_dead(app: App, executor: Executor, policy: Retry, attempt: int, reason: str) -> None:
-    """The reason says whether the budget is used up or the exception is not one to try again."""
     ended = run(executor, raising(app, ValueError("bad"), retry=policy), attempt=attempt)
     assert isinstance(ended, outcome.Dead)
     assert (ended.reason, ended.error) == (reason, "ValueError: bad")
@@ -217,14 +207,12 @@ def test_non_retryable_task_is_dead(app: App, executor: Executor, policy: Retry,
 
 @pytest.mark.parametrize("error", [SystemExit(3), KeyboardInterrupt(), GeneratorExit()], ids=repr)
 def test_an_exit_ends_the_task_and_not_the_worker(app: App, executor: Executor, error: BaseException) -> None:
-    """What is no Exception fails its task like any other error."""
     ended = run(executor, raising(app, error))
     assert isinstance(ended, outcome.Dead)
     assert ended.reason == "failed"
 
 
 def test_an_exit_of_a_coroutine_leaves_the_loop_running(app: App, executor: Executor) -> None:
-    """A coroutine that raises SystemExit fails alone: the next one runs on the same loop."""
 
     @app.task
     async def leave(code: int) -> int:
@@ -242,14 +230,12 @@ class Unspeakable(Exception):
 
 
 def test_unprintable_exception_is_reported(app: App, executor: Executor) -> None:
-    """An exception whose text cannot be made is reported all the same."""
     ended = run(executor, raising(app, Unspeakable()))
     assert isinstance(ended, outcome.Retry)
     assert ended.error == "Unspeakable: (its text cannot be made: __str__ raised RuntimeError)"
 
 
 def test_error_strings_are_truncated_and_storable(app: App, executor: Executor) -> None:
-    """A huge message is truncated with a marker, a traceback has at most 8 KiB, and both are valid Unicode."""
     ended = run(executor, raising(app, ValueError("\ud800\0" + "x" * 100_000)))
     assert isinstance(ended, outcome.Retry)
     assert ended.error is not None
@@ -261,7 +247,6 @@ def test_error_strings_are_truncated_and_storable(app: App, executor: Executor) 
 
 
 def test_causes_are_in_the_traceback(app: App, executor: Executor) -> None:
-    """The exception behind the exception is not lost."""
 
     @app.task
     def handler() -> None:
@@ -342,14 +327,12 @@ def test_handler_failures_affect_only_their_task(app: App, executor: Executor) -
 
 
 def test_retry_later_chooses_its_own_delay(app: App, executor: Executor) -> None:
-    """RetryLater is a retry after its delay, and may block the whole partition."""
     ended = run(executor, raising(app, RetryLater("5s", partition=True)))
     assert isinstance(ended, outcome.Retry)
     assert (ended.delay, ended.partition) == (5_000_000, True)
 
 
 def test_retry_later_consumes_attempts(app: App, executor: Executor) -> None:
-    """On the last attempt it is dead, with the cause as its error."""
     error = RetryLater(5)
     error.__cause__ = TimeoutError("slow")
     ended = run(executor, raising(app, error), attempt=3)
@@ -358,20 +341,17 @@ def test_retry_later_consumes_attempts(app: App, executor: Executor) -> None:
 
 
 def test_defer_consumes_no_attempt(app: App, executor: Executor) -> None:
-    """Defer is a defer even on the last attempt."""
     handler = raising(app, Defer(2, partition=True))
     assert run(executor, handler, attempt=3) == outcome.Defer(2_000_000, partition=True)
 
 
 def test_dead_skips_remaining_attempts(app: App, executor: Executor) -> None:
-    """Dead is dead with its own reason, whatever attempts are left, and even if the policy would try it again."""
     ended = run(executor, raising(app, Dead("no such account"), retry=Retry(max_attempts=9)))
     assert isinstance(ended, outcome.Dead)
     assert ended.reason == "no such account"
 
 
 def test_signals_work_in_coroutines(app: App, executor: Executor) -> None:
-    """An async def raises the same signals."""
 
     @app.task
     async def handler() -> None:
@@ -383,14 +363,12 @@ def test_signals_work_in_coroutines(app: App, executor: Executor) -> None:
 @pytest.mark.parametrize("make", [RetryLater, Defer])
 @pytest.mark.parametrize("delay", [-1, "soon", math.nan, None], ids=repr)
 def test_a_signal_checks_its_delay(make: Any, delay: Any) -> None:
-    """A wrong delay fails where it is written."""
     with pytest.raises(ValueError, match="delay"):
         make(delay)
 
 
 @pytest.mark.parametrize("reason", ["", None, 3])
 def test_dead_needs_a_reason(reason: Any) -> None:
-    """A reason is text that says something."""
     with pytest.raises(ValueError, match="reason"):
         Dead(reason)
 
@@ -403,7 +381,6 @@ MISFITS = [b'{"args":["x"]}', b'{"args":[1,2]}', b'{"kwargs":{"m":1}}', b"{}"]
 
 @pytest.mark.parametrize("body", MISFITS)
 def test_signature_mismatch_is_left_to_another_worker(app: App, executor: Executor, body: bytes) -> None:
-    """Its handler may be of another version: no attempt is made, and the task knows who could not call it, and why."""
     called: list[int] = []
 
     @app.task(name="h")
@@ -455,7 +432,6 @@ def test_mismatch_version_lists_all_failed_signatures(app: App, executor: Execut
     "changes", [{"body": b"not JSON"}, {"body": b"\xff"}, {"body": b'{"args":[1]}', "version": "v1"}]
 )
 def test_unusable_arguments_are_dead_immediately(app: App, executor: Executor, changes: dict[str, Any]) -> None:
-    """What is damaged no worker can read, and what has a version of its user's has found the worker for it."""
     message = app.task(name="h")(lambda: None).message()
     ended = executor.run(deliver(message, **changes))
     assert isinstance(ended, outcome.Dead)
@@ -471,7 +447,6 @@ def test_zero_misfit_wait_fails_task_immediately() -> None:
 
 
 def test_an_unknown_handler_is_left_to_another_worker(app: App, executor: Executor) -> None:
-    """The task itself is left unchanged."""
     message = app.ref("not.here").message()
     assert executor.run(deliver(message, version="v2")) == outcome.Leave("v2", b"")
 
@@ -480,7 +455,6 @@ def test_an_unknown_handler_is_left_to_another_worker(app: App, executor: Execut
 
 
 def test_a_coroutine_over_its_timeout_is_stopped(app: App, executor: Executor) -> None:
-    """The timeout is a TimeoutError, classified by the policy."""
 
     @app.task(timeout=0.001)
     async def endless() -> None:
@@ -492,7 +466,6 @@ def test_a_coroutine_over_its_timeout_is_stopped(app: App, executor: Executor) -
 
 
 def test_enqueue_timeout_overrides_handler(app: App, executor: Executor) -> None:
-    """A timeout given at the enqueue replaces the handler's."""
 
     @app.task(timeout="1d")
     async def endless() -> None:
@@ -503,7 +476,6 @@ def test_enqueue_timeout_overrides_handler(app: App, executor: Executor) -> None
 
 
 def test_handler_timeout_error_keeps_its_message(app: App, executor: Executor) -> None:
-    """A TimeoutError of the handler keeps its text."""
 
     @app.task(timeout="1d")
     async def handler() -> None:
@@ -515,7 +487,6 @@ def test_handler_timeout_error_keeps_its_message(app: App, executor: Executor) -
 
 
 def test_thread_timeout_sets_cancelled_flag(app: App, executor: Executor, caplog: pytest.LogCaptureFixture) -> None:
-    """A function cannot be stopped: its context says cancelled, and a warning is logged once."""
 
     @app.task(timeout=5)
     def handler() -> list[bool]:
@@ -535,7 +506,6 @@ def test_thread_timeout_sets_cancelled_flag(app: App, executor: Executor, caplog
 
 
 def test_a_function_without_a_timeout_is_never_overdue(app: App, executor: Executor) -> None:
-    """Without a timeout, no notification is sent."""
 
     @app.task
     def handler() -> bool:
@@ -546,7 +516,6 @@ def test_a_function_without_a_timeout_is_never_overdue(app: App, executor: Execu
 
 
 def test_cancel_sets_the_flag_of_that_delivery_only(app: App, executor: Executor) -> None:
-    """A cancel reaches the running delivery's context. A cancel for another epoch is ignored."""
     deliveries: list[Delivery] = []
 
     @app.task
@@ -586,7 +555,6 @@ def test_handler_that_never_reads_cancelled_keeps_its_result(app: App, executor:
 
 @pytest.mark.parametrize("decorated", [False, True])
 def test_cancel_stops_a_coroutine(app: App, executor: Executor, decorated: bool) -> None:
-    """A running coroutine gets CancelledError; it is tried again even if the policy knows no such error."""
     running = threading.Event()
     cleaned: list[bool] = []
 
@@ -614,7 +582,6 @@ def test_cancel_stops_a_coroutine(app: App, executor: Executor, decorated: bool)
 
 
 def test_a_coroutine_cancelled_before_it_begins_does_not_begin(app: App, executor: Executor) -> None:
-    """A cancel between claim and start is not lost."""
     called: list[int] = []
 
     @app.task
@@ -633,7 +600,6 @@ def test_a_coroutine_cancelled_before_it_begins_does_not_begin(app: App, executo
 
 
 def test_hooks_run_in_order(app: App, executor: Executor) -> None:
-    """before_run, then failed and dead where they apply, then after_run, each with the task's context."""
     seen: list[tuple[Any, ...]] = []
     app.on("before_run")(lambda context: seen.append(("before_run", context.task_id)))
     app.on("failed")(lambda context, error: seen.append(("failed", context.task_id, str(error))))
@@ -673,7 +639,6 @@ def test_coroutine_returned_after_timeout_times_out(app: App, executor: Executor
 def test_a_hook_that_fails_loses_no_task(
     app: App, executor: Executor, caplog: pytest.LogCaptureFixture, event: Any
 ) -> None:
-    """Its exception is logged, and the outcome is the same."""
 
     @app.on(event)
     def broken(*_args: Any) -> None:
@@ -687,7 +652,6 @@ def test_a_hook_that_fails_loses_no_task(
 def test_internal_error_becomes_outcome(
     app: App, executor: Executor, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Run never raises, not even when taskmq is wrong."""
 
     @app.task
     def handler() -> None: ...
@@ -710,7 +674,6 @@ class Counted:
 
 @pytest.mark.parametrize("options", [{}, {"tags": ["x"]}, {"headers": {"a": "b"}}, {"timeout": 60, "tags": ["x"]}])
 def test_arguments_are_built_once(app: App, executor: Executor, options: dict[str, Any]) -> None:
-    """Whatever else a task carries, the worker builds its arguments once, and the handler sees the rest."""
     seen = []
 
     @app.task

@@ -100,7 +100,6 @@ def say_and_wait():
 
 
 def test_leftover_threads_and_processes_do_not_block_exit(tmp_path: Path) -> None:
-    """A worker that is told to stop ends after its grace, and takes a handler's threads and processes along."""
     (tmp_path / "shop.py").write_text(LEFT_BEHIND)
     command = [sys.executable, "-m", "taskmq", "worker", "shop:app", "--grace", "0"]
     environment = {**os.environ, "PYTHONWARNINGS": "ignore", "PYTHONPATH": os.pathsep.join(filter(None, sys.path))}
@@ -121,7 +120,6 @@ def test_leftover_threads_and_processes_do_not_block_exit(tmp_path: Path) -> Non
 
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_a_fork_can_use_a_store_that_was_in_use() -> None:
-    """A lock that another thread held at the moment of the fork does not stop the fork."""
     with App("memory://") as app:
         held, done = threading.Event(), threading.Event()
 

@@ -56,21 +56,18 @@ def test_every_handler_kind_runs_in_isolated_context(ran: Ran, kind: str) -> Non
 
 @pytest.mark.parametrize("handler", ["helper", "decorated_helper", "future", "own_loop"])
 def test_a_cancelled_error_that_the_worker_did_not_cause_is_a_failure(ran: Ran, handler: str) -> None:
-    """The task is retried after the policy's delay, not immediately, and records its own error."""
     for task in ran.tasks[handler]:
         assert (task.state, task.attempt) == (TaskState.RETRYING, 1)
         assert task.error == "CancelledError: something that the handler waited for was cancelled"
 
 
 def test_a_policy_can_refuse_to_try_a_cancelled_error_again(ran: Ran) -> None:
-    """``never=(CancelledError,)`` holds, and the hook of dead tasks is awaited in the attempt's context."""
     for task in ran.tasks["never"]:
         assert (task.state, task.reason) == (TaskState.FAILED, "failed")
         assert ["dead", task.id, task.id] in ran.said
 
 
 def test_blocking_result_call_in_coroutine_raises(ran: Ran) -> None:
-    """``result()`` without await raises instead of waiting, and the error says what to write."""
     for task in ran.tasks["careless"]:
         assert (task.error or "").startswith("TaskMQError: result() in a coroutine would stop the worker's event loop")
         assert (task.error or "").endswith("write await handle.aresult()")
@@ -78,6 +75,5 @@ def test_blocking_result_call_in_coroutine_raises(ran: Ran) -> None:
 
 @pytest.mark.parametrize("handler", ["endless", "decorated_endless"])
 def test_returned_awaitable_is_cancelled_at_timeout(ran: Ran, handler: str) -> None:
-    """Also a coroutine that an ordinary function has returned is ended at its next await."""
     for task in ran.tasks[handler]:
         assert task.error == "TimeoutError: the attempt took longer than its timeout of 0.02 s"

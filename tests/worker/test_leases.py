@@ -27,7 +27,6 @@ def beats(faulty: Faulty, count: int) -> None:
 
 @POOLS
 def test_a_last_attempt_is_marked_started_before_its_handler_runs(site: MakeSite, pool: str) -> None:
-    """With max_attempts=1 the store knows of the start before the handler does anything."""
     app: App = site().app
     seen: list[bool] = []
 
@@ -95,7 +94,6 @@ def test_a_last_attempt_that_is_cancelled_before_its_start_is_marked_once_at_mos
 
 
 def test_an_earlier_attempt_costs_no_extra_call(site: MakeSite) -> None:
-    """A task with attempts left starts without telling the store first."""
     one = site()
     app: App = one.app
 
@@ -111,7 +109,6 @@ def test_an_earlier_attempt_costs_no_extra_call(site: MakeSite) -> None:
 
 @POOLS
 def test_heartbeats_keep_the_lease_of_a_long_task(site: MakeSite, pool: str) -> None:
-    """A task that runs for several leases keeps its lease, held ones behind it too, and none is claimed twice."""
     one = site(lease=0.2)
     app: App = one.app
     gate = Gate()
@@ -134,7 +131,6 @@ def test_heartbeats_keep_the_lease_of_a_long_task(site: MakeSite, pool: str) -> 
 
 
 def test_a_slow_maintenance_round_delays_no_heartbeat(site: MakeSite) -> None:
-    """Leases are renewed although the store is busy with its housekeeping for long."""
     one = site(lease=0.2)
     app: App = one.app
     gate = Gate()
@@ -176,7 +172,6 @@ def test_thread_timeout_sets_cancelled_flag(site: MakeSite) -> None:
 
 
 def test_heartbeats_report_started_tasks(site: MakeSite) -> None:
-    """The store learns which deliveries are running and which only wait."""
     one = site(lease=0.2)
     app: App = one.app
     gate = Gate()
@@ -216,7 +211,6 @@ def test_shortest_lease_sets_heartbeat_interval(site: MakeSite) -> None:
 
 @POOLS
 def test_a_cancel_reaches_a_running_handler(site: MakeSite, pool: str) -> None:
-    """A handler that is cancelled while it runs sees it in its context, and the task ends CANCELLED."""
     app: App = site(lease=0.2).app
     arrivals, saw = Record[str](), Record[bool]()
 
@@ -242,7 +236,6 @@ def test_a_cancel_reaches_a_running_handler(site: MakeSite, pool: str) -> None:
 
 
 def test_a_held_task_that_is_cancelled_never_starts(site: MakeSite) -> None:
-    """A task cancelled while a worker holds it is not started, and ends CANCELLED."""
     one = site(lease=0.2)
     app: App = one.app
     gate = Gate()
@@ -266,7 +259,6 @@ def test_a_held_task_that_is_cancelled_never_starts(site: MakeSite) -> None:
 def test_a_worker_whose_lease_is_lost_is_fenced(
     site: MakeSite, clock: FakeClock, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A result that comes after the task has moved on changes nothing; it is logged as LeaseLost and counted."""
     one = site(clock)
     app: App = one.app
     gate = Gate()
@@ -316,7 +308,6 @@ def test_lost_lease_sets_cancelled_flag(site: MakeSite, clock: FakeClock) -> Non
 
 
 def test_the_worker_is_listed_while_it_lives(site: MakeSite) -> None:
-    """A worker has its row in the store from its start to its end."""
     one = site()
     app: App = one.app
 

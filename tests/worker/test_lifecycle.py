@@ -53,27 +53,23 @@ def app(site: MakeSite) -> App:
     ids=str,
 )
 def test_invalid_option_is_rejected_at_construction(app: App, options: dict[str, Any]) -> None:
-    """Options outside their range raise InvalidArgument, before anything is started."""
     with pytest.raises(InvalidArgument):
         app.worker(**options)
 
 
 def test_a_worker_serves_the_queues_of_all_handlers(app: App) -> None:
-    """Without queues named, it takes those its handlers name."""
     assert app.worker().options.queues == ("default", "mail")
     assert app.worker(queues="a, b").options.queues == ("a", "b")
     assert app.worker(queues=["b", "a", "b"]).options.queues == ("b", "a")
 
 
 def test_a_worker_without_any_queue_is_refused(site: MakeSite) -> None:
-    """A worker with no handlers and no named queues could never do anything."""
     with pytest.raises(InvalidArgument, match="no handler"):
         site().app.worker()
 
 
 @POOLS
 def test_drain_works_until_nothing_is_ready(site: MakeSite, pool: str) -> None:
-    """Drain returns True when all is done, also what handlers have published meanwhile; later tasks stay."""
     app: App = site().app
     done: list[int] = []
 
@@ -94,7 +90,6 @@ def test_drain_works_until_nothing_is_ready(site: MakeSite, pool: str) -> None:
 
 
 def test_drain_returns_false_on_timeout(site: MakeSite) -> None:
-    """Drain with a timeout returns False while a task still runs."""
     app: App = site().app
     gate = Gate()
 
@@ -111,7 +106,6 @@ def test_drain_returns_false_on_timeout(site: MakeSite) -> None:
 
 
 def test_a_worker_is_started_once(app: App) -> None:
-    """A second start and a drain before the start are refused in words."""
     worker = app.worker()
     with pytest.raises(TaskMQError, match="not been started"):
         worker.drain()
@@ -120,7 +114,6 @@ def test_a_worker_is_started_once(app: App) -> None:
 
 
 def test_a_worker_that_was_never_started_stops_immediately(app: App) -> None:
-    """Stopping is always possible, and final."""
     worker = app.worker()
     worker.stop()
     with pytest.raises(TaskMQError, match="before"):
@@ -128,7 +121,6 @@ def test_a_worker_that_was_never_started_stops_immediately(app: App) -> None:
 
 
 def test_published_work_wakes_an_idle_worker(site: MakeSite) -> None:
-    """A worker that waits is woken by a publish, again and again."""
     app: App = site().app
     ran = Record[int]()
 
@@ -144,7 +136,6 @@ def test_published_work_wakes_an_idle_worker(site: MakeSite) -> None:
 
 
 def test_delayed_task_starts_when_due(site: MakeSite) -> None:
-    """A worker looks again when the next task falls due, without any publish to wake it."""
     app: App = site().app
     ran = Record[str]()
 
@@ -160,7 +151,6 @@ def test_delayed_task_starts_when_due(site: MakeSite) -> None:
 
 @POOLS
 def test_coroutines_run_on_one_loop_thread(site: MakeSite, pool: str) -> None:
-    """``async def`` handlers run on the event loop of the worker, others in other threads; both get results."""
     app: App = site().app
 
     @app.task
@@ -182,7 +172,6 @@ def test_coroutines_run_on_one_loop_thread(site: MakeSite, pool: str) -> None:
 
 
 def test_worker_hooks_run_at_start_and_stop(app: App) -> None:
-    """worker_start comes before any task, worker_stop after everything is settled."""
     seen: list[tuple[str, Any]] = []
     app.on("worker_start")(lambda worker: seen.append(("start", worker)))
     app.on("worker_stop")(lambda worker: seen.append(("stop", worker)))
@@ -192,7 +181,6 @@ def test_worker_hooks_run_at_start_and_stop(app: App) -> None:
 
 
 def test_settings_that_an_operator_has_changed_are_reported(caplog: pytest.LogCaptureFixture) -> None:
-    """A worker whose app has a queue otherwise than an operator says so, and the operator's setting holds."""
     app = App("memory://", queues={"q": QueueConfig(weight=2)})
 
     @app.task(queue="q")

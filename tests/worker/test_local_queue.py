@@ -49,7 +49,6 @@ def taken(queue: LocalQueue) -> Iterator[str]:
 
 
 def test_next_job_is_chosen_by_priority_then_fifo() -> None:
-    """A more urgent job overtakes held ones; equal ones keep their order."""
     queue = LocalQueue(1)
     queue.put([job(0, name="a"), job(5, name="b"), job(0, name="c")], wake=0)
     queue.put([job(9, name="d"), job(5, name="e")], wake=0)
@@ -65,7 +64,6 @@ def test_jobs_of_aging_queues_keep_claim_order() -> None:
 
 
 def test_jobs_marked_started_run_first() -> None:
-    """A job that is marked as started in the store is not kept waiting."""
     queue = LocalQueue(1)
     queue.put([job(9, name="urgent")], wake=0)
     marked = job(0, name="marked")
@@ -86,7 +84,6 @@ def test_a_gate_is_forgotten_when_it_is_opened() -> None:
 
 
 def test_take_back_returns_the_last_first() -> None:
-    """What goes back goes from the tail: least urgent first, the latest first."""
     queue = LocalQueue(1)
     queue.put([job(0, name="a"), job(5, name="b"), job(0, name="c"), job(5, name="d")], wake=0)
     assert names(queue.take_back()) == ["c", "a", "d", "b"]
@@ -94,7 +91,6 @@ def test_take_back_returns_the_last_first() -> None:
 
 
 def test_take_back_keeps_higher_priorities() -> None:
-    """Handing back one band leaves more urgent jobs where they are."""
     queue = LocalQueue(1)
     queue.put([job(0, name="a"), job(5, name="b"), job(9, name="c")], wake=0)
     assert names(queue.take_back(first_band=4)) == ["a", "b"]
@@ -103,7 +99,6 @@ def test_take_back_keeps_higher_priorities() -> None:
 
 @pytest.mark.parametrize("outcome", [Retry(0, partition=True), Defer(0, partition=True)])
 def test_blocked_partition_jobs_are_released(outcome: Outcome) -> None:
-    """Once a handler has blocked its partition, nothing held of it can start, and all of it is taken back."""
     queue = LocalQueue(1)
     first, second, other = job(name="1", partition="api"), job(name="2", partition="api"), job(name="x")
     queue.put([first, second, other], wake=0)
@@ -115,7 +110,6 @@ def test_blocked_partition_jobs_are_released(outcome: Outcome) -> None:
 
 
 def test_late_jobs_of_blocked_partition_do_not_start() -> None:
-    """A reserve that was under way when a handler blocked its partition brings nothing that starts."""
     queue = LocalQueue(1)
     blocker, early, late = (job(name=name, partition="api") for name in ("blocker", "early", "late"))
     queue.done(blocker, Retry(0, partition=True))
@@ -127,7 +121,6 @@ def test_late_jobs_of_blocked_partition_do_not_start() -> None:
 
 
 def test_a_retry_alone_blocks_no_parallel_partition() -> None:
-    """Without ``partition=True``, the other tasks of a failed task's partition continue."""
     queue = LocalQueue(1)
     failed, other = job(partition="api"), job(partition="api")
     queue.put([other], wake=0)
@@ -136,7 +129,6 @@ def test_a_retry_alone_blocks_no_parallel_partition() -> None:
 
 
 def test_closed_queue_yields_no_jobs() -> None:
-    """After closing, threads return and the jobs stay."""
     queue = LocalQueue(1)
     own = threading.Lock()
     own.acquire()
@@ -148,7 +140,6 @@ def test_closed_queue_yields_no_jobs() -> None:
 
 
 def test_close_releases_parked_threads() -> None:
-    """A thread that waits for a job returns with None when the desk is closed."""
     queue = LocalQueue(2)
     answers: Record[Job | None] = Record()
 
@@ -167,14 +158,12 @@ def test_close_releases_parked_threads() -> None:
 
 
 def test_sleep_ends_immediately_when_enough_outcomes_are_pending() -> None:
-    """Outcomes that came before the sleep are not slept through."""
     queue = LocalQueue(1)
     queue.done(job(), Ack())
     assert queue.sleep(1, None)
 
 
 def test_sleep_ends_immediately_after_a_wake() -> None:
-    """A wake that came before the sleep is not lost, and ends one sleep only."""
     queue = LocalQueue(1)
     queue.wake()
     queue.wake()
@@ -183,7 +172,6 @@ def test_sleep_ends_immediately_after_a_wake() -> None:
 
 
 def test_sleep_says_when_the_time_is_over() -> None:
-    """A sleep without any event answers False."""
     assert not LocalQueue(1).sleep(1, 0.001)
 
 

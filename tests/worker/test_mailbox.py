@@ -30,7 +30,6 @@ def pool() -> Iterator[ProcessesPool]:
 def test_wakeup_during_read_does_not_suppress_later_wakeups(
     pool: ProcessesPool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A ring whose byte the reader swallows may not leave the mailbox in the belief that it still rings."""
     read, heard = os.read, []
 
     def interrupted(descriptor: int, count: int) -> bytes:

@@ -26,7 +26,6 @@ def ready(app: App) -> App:
 
 
 def test_a_weight_by_name_seeds_a_queue(site: MakeSite) -> None:
-    """``queues="a,b=3"`` sets the weight of b unless it was configured before."""
     app = ready(site().app)
     worker = app.worker(queues="a, b=3")
     assert worker.options.queues == ("a", "b")
@@ -36,7 +35,6 @@ def test_a_weight_by_name_seeds_a_queue(site: MakeSite) -> None:
 
 
 def test_an_operator_s_weight_survives_a_worker_s_start(site: MakeSite, caplog: pytest.LogCaptureFixture) -> None:
-    """A weight changed by name takes effect; what an operator has set since stays, and the log has both values."""
     app = ready(site().app)
     for weight in (2, 3):
         with app.worker(queues=f"a,b={weight}"):
@@ -50,7 +48,6 @@ def test_an_operator_s_weight_survives_a_worker_s_start(site: MakeSite, caplog: 
 
 
 def test_apply_config_overwrites(site: MakeSite) -> None:
-    """With apply_config the app's settings and the given weights are set; all else of a queue stays."""
     app = ready(site(queues={"a": QueueConfig(weight=2)}).app)
     app.store.configure_queues({"a": QueueConfig(weight=9), "b": QueueConfig(max_running=5)}, overwrite=True)
     with app.worker(queues="a,b=3", apply_config=True):
@@ -60,7 +57,6 @@ def test_apply_config_overwrites(site: MakeSite) -> None:
 
 
 def test_queue_without_handlers_logs_warning(site: MakeSite, caplog: pytest.LogCaptureFixture) -> None:
-    """The warning for a mistyped queue lists the existing ones. An extra queue alongside a handler's causes none."""
     app = ready(site().app)
     for queues in ("b", "a,b", "a*"):
         with caplog.at_level(logging.WARNING), app.worker(queues=queues):
@@ -71,7 +67,6 @@ def test_queue_without_handlers_logs_warning(site: MakeSite, caplog: pytest.LogC
 
 @pytest.mark.parametrize("queues", ["a=", "a=x", "a=0", "a=-1", "a=1.5", "a=1000001", "=3", "a=²"])
 def test_invalid_weight_is_rejected(site: MakeSite, queues: str) -> None:
-    """Weights are integers from 1 to a million."""
     with pytest.raises(InvalidArgument):
         site().app.worker(queues=queues)
 
@@ -86,7 +81,6 @@ def test_unenforced_timeouts_names_functions_with_a_timeout(pool: str, told: lis
 
 
 def test_unenforceable_timeouts_are_logged_once(site: MakeSite, caplog: pytest.LogCaptureFixture) -> None:
-    """At its start, all handlers in one line."""
     app: App = site().app
 
     @app.task(name="slow", timeout=5)

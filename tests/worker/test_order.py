@@ -87,7 +87,6 @@ def test_aging_order_holds_among_many_held_tasks(site: MakeSite, clock: FakeCloc
 
 
 def test_an_urgent_task_overtakes_held_ones(site: MakeSite) -> None:
-    """A priority 9 that arrives while the worker is busy starts before everything the worker holds."""
     one = site()
     app: App = one.app
     gate, started = Gate(), Record[str]()
@@ -138,7 +137,6 @@ def test_prefetched_tasks_behind_long_task_are_released(site: MakeSite, pool: st
 
 
 def test_a_fixed_prefetch_keeps_what_it_holds(site: MakeSite) -> None:
-    """prefetch=N hands nothing back by the clock."""
     one = site(lease=0.2)
     app: App = one.app
     gate = Gate()
@@ -160,7 +158,6 @@ def test_a_fixed_prefetch_keeps_what_it_holds(site: MakeSite) -> None:
 
 @POOLS
 def test_ordered_partitions_run_in_publish_order(site: MakeSite, pool: str) -> None:
-    """Tasks of each ordered partition start in publish order, one at a time, with many threads and prefetch."""
     app: App = site().app
     order: dict[str, list[int]] = defaultdict(list)
     running: dict[str, int] = defaultdict(int)
@@ -184,7 +181,6 @@ def test_ordered_partitions_run_in_publish_order(site: MakeSite, pool: str) -> N
 
 @POOLS
 def test_a_failing_head_runs_again_before_its_followers(site: MakeSite, pool: str) -> None:
-    """A fails twice, then B and C: executes A, A, A, B, C, and the rest of the run consumes no attempt."""
     app: App = site().app
     started: list[tuple[str, int]] = []
 
@@ -204,7 +200,6 @@ def test_a_failing_head_runs_again_before_its_followers(site: MakeSite, pool: st
 
 @POOLS
 def test_next_ordered_task_waits_for_stored_outcome(site: MakeSite, pool: str) -> None:
-    """While the store does not take the end of an ordered partition's task, the next one does not start."""
     one = site()
     app: App = one.app
     started: Record[str] = Record()
@@ -263,7 +258,6 @@ def test_unrequested_ordered_followers_are_released(site: MakeSite) -> None:
 @POOLS
 @pytest.mark.parametrize("signal", [RetryLater, Defer])
 def test_blocked_partition_starts_no_tasks(site: MakeSite, pool: str, signal: type[Exception]) -> None:
-    """When a handler blocks its partition, what the worker has claimed of it and not started goes back, unblamed."""
     one = site()
     app: App = one.app
     started: Record[int] = Record()

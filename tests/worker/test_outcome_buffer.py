@@ -80,7 +80,6 @@ def bench() -> Bench:
 
 
 def test_outcomes_are_settled_in_the_order_they_ended(bench: Bench) -> None:
-    """Collecting keeps the order, over several collects too."""
     for name in "abc":
         bench.end(bench.job(name), Ack())
         bench.outcome_buffer.collect()
@@ -88,7 +87,6 @@ def test_outcomes_are_settled_in_the_order_they_ended(bench: Bench) -> None:
 
 
 def test_blocked_partition_jobs_are_released_after_blocker(bench: Bench) -> None:
-    """The outcome that blocks a partition is settled first, then what the worker held of it, last first."""
     blocker, *held = [bench.job(name, partition="api") for name in ("1", "2", "3")]
     bench.queue.put(held, wake=0)
     bench.end(blocker, Retry(0, partition=True))
@@ -97,7 +95,6 @@ def test_blocked_partition_jobs_are_released_after_blocker(bench: Bench) -> None
 
 
 def test_rejected_outcome_logs_lease_lost(bench: Bench, caplog: pytest.LogCaptureFixture) -> None:
-    """When a lease was lost, a warning says LeaseLost and nothing counts as succeeded."""
     bench.end(bench.job(), Ack())
     bench.outcome_buffer.collect()
     with caplog.at_level(logging.WARNING):
@@ -108,7 +105,6 @@ def test_rejected_outcome_logs_lease_lost(bench: Bench, caplog: pytest.LogCaptur
 
 
 def test_rejected_release_is_not_lost_lease(bench: Bench, caplog: pytest.LogCaptureFixture) -> None:
-    """Settling a task that was already requeued returns False and logs no warning."""
     bench.outcome_buffer.give_back([bench.job(), bench.job()])
     bench.answer(False, True)
     assert caplog.text == ""
@@ -117,7 +113,6 @@ def test_rejected_release_is_not_lost_lease(bench: Bench, caplog: pytest.LogCapt
 
 
 def test_rejection_after_lost_response_is_not_reported(bench: Bench, caplog: pytest.LogCaptureFixture) -> None:
-    """An outcome that may have been applied the first time is not reported as a lost lease."""
     bench.end(bench.job(), Ack())
     bench.outcome_buffer.collect()
     bench.outcome_buffer.unanswered()
@@ -127,7 +122,6 @@ def test_rejection_after_lost_response_is_not_reported(bench: Bench, caplog: pyt
 
 
 def test_heartbeats_stop_after_settle_is_confirmed(bench: Bench) -> None:
-    """Heartbeats stop for a job when its settle is answered, not before."""
     job = bench.job()
     bench.end(job, Ack())
     bench.outcome_buffer.collect()
@@ -149,7 +143,6 @@ def test_a_job_lost_before_its_start_is_dropped(bench: Bench) -> None:
 
 
 def test_late_result_of_abandoned_job_is_dropped(bench: Bench) -> None:
-    """What was given back at the end of grace is settled once."""
     job = bench.job("late")
     job.started = 1.0
     bench.outcome_buffer.give_up([job])
@@ -159,7 +152,6 @@ def test_late_result_of_abandoned_job_is_dropped(bench: Bench) -> None:
 
 
 def test_every_kind_of_outcome_is_counted(bench: Bench) -> None:
-    """The counters add up to what was settled."""
     for outcome in (Ack(), Retry(0), Defer(0), Dead("failed"), Dead("failed")):
         bench.end(bench.job(), outcome)
     bench.outcome_buffer.collect()
@@ -169,7 +161,6 @@ def test_every_kind_of_outcome_is_counted(bench: Bench) -> None:
 
 
 def test_run_times_and_gaps_are_learned(bench: Bench) -> None:
-    """The averages follow what handlers took and how close together they ended."""
     for at in (200.0, 200.002, 200.004):
         bench.end(bench.job(), Ack(), took=0.5, at=at)
         bench.outcome_buffer.collect()
@@ -201,13 +192,11 @@ def test_an_expired_job_is_not_started() -> None:
 
 
 def test_only_a_last_attempt_must_be_marked() -> None:
-    """Nothing but the last attempt waits for the store before it starts."""
     assert jobs_of([delivery(attempt=2, max_attempts=3)], SENT, RECEIVED)[0].cleared
     assert not jobs_of([delivery(attempt=3, max_attempts=3)], SENT, RECEIVED)[0].cleared
 
 
 def test_yield_outcome_is_singleton() -> None:
-    """Handing back does not allocate an object for each task."""
     assert Yield() == YIELD
 
 
@@ -231,7 +220,6 @@ def test_counters_track_outcomes_and_waits_by_queue() -> None:
 
 
 def test_each_job_of_a_claim_has_its_own_lease() -> None:
-    """Neither the lease nor the expiry of a job passes to its neighbour."""
     jobs = jobs_of([delivery(expires_in=2_000_000), delivery(), delivery(lease=5_000_000), delivery()], SENT, RECEIVED)
     assert [job.usable_until - SENT for job in jobs] == [2, 30, 5, 30]
 

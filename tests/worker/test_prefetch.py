@@ -8,7 +8,6 @@ from taskmq.worker.core import prefetch
 
 
 def test_nothing_is_prefetched_before_a_run_time_is_known() -> None:
-    """A worker that knows no run time yet holds no more than it can run."""
     assert prefetch.max_in_flight(8, None, None, None) == 8
 
 
@@ -27,18 +26,15 @@ def test_long_running_tasks_stop_the_prefetch_although_recent_ones_were_short() 
 
 
 def test_prefetch_stops_after_release() -> None:
-    """A forecast that has just been proved wrong is not used again."""
     assert prefetch.max_in_flight(8, None, 0.0001, None, recently_revoked=True) == 8
 
 
 @pytest.mark.parametrize("recently_revoked", [False, True])
 def test_a_fixed_prefetch_is_that_number_whatever_happens(recently_revoked: bool) -> None:
-    """prefetch=N holds N beyond the running ones, for tasks of any length."""
     assert prefetch.max_in_flight(4, 16, 60.0, 60.0, recently_revoked) == 20
 
 
 def test_claim_size_excludes_in_flight_tasks() -> None:
-    """A claim requests only the capacity that is not already in flight."""
     assert prefetch.room(20, 12, 0) == 8
     assert prefetch.room(20, 20, 0) == 0
 
@@ -76,7 +72,6 @@ def test_smooth_follows_a_change_within_some_tens_of_values() -> None:
 
 
 def test_smoothing_a_batch_is_smoothing_its_values_one_by_one() -> None:
-    """It does not matter in how many batches equal values come."""
     one_by_one: float | None = 1.0
     for _ in range(7):
         one_by_one = prefetch.smooth(one_by_one, 3.0, 1)
@@ -84,7 +79,6 @@ def test_smoothing_a_batch_is_smoothing_its_values_one_by_one() -> None:
 
 
 def test_short_jobs_wake_one_thread_and_long_jobs_wake_all() -> None:
-    """Jobs too short to wait for anything wake one thread; others as many as there are jobs."""
     assert prefetch.threads_to_wake(100, 0.99) == 1
     assert prefetch.threads_to_wake(100, 0.5) == 100
     assert prefetch.threads_to_wake(100, None) == 100

@@ -77,7 +77,6 @@ def test_progress_is_sent_about_once_a_second(site: MakeSite) -> None:
 
 @pytest.mark.parametrize("pool", ["threads", "solo", "asyncio"])
 def test_final_progress_is_stored(site: MakeSite, pool: str) -> None:
-    """What handlers say just before they end stands with their tasks, though the heartbeat never took it along."""
     app: App = site(lease=3600).app
 
     @app.task
@@ -94,7 +93,6 @@ def test_final_progress_is_stored(site: MakeSite, pool: str) -> None:
 
 
 def test_progress_that_could_not_be_sent_is_sent_later(site: MakeSite) -> None:
-    """A store that fails gets the latest word when it is back."""
     one = site(lease=3600)
     app: App = one.app
     gate = Gate()
@@ -115,7 +113,6 @@ def test_progress_that_could_not_be_sent_is_sent_later(site: MakeSite) -> None:
 
 
 def test_the_progress_of_ended_tasks_is_forgotten(site: MakeSite) -> None:
-    """What came too late to be sent leaves nothing behind in the worker."""
     one = site()
     app: App = one.app
     gate = Gate()
@@ -160,13 +157,11 @@ def context(report: Any = None) -> Context:
     ids=str,
 )
 def test_invalid_progress_is_rejected(words: tuple[Any, ...]) -> None:
-    """Numbers are finite and not negative, a note has at most 256 characters."""
     with pytest.raises(InvalidArgument, match="progress"):
         context().progress(*words)
 
 
 def test_progress_keeps_reported_values() -> None:
-    """``done`` may exceed ``total``; integers become floats."""
     said: list[Progress] = []
     here = context(lambda _, progress: said.append(progress))
     here.progress(3)

@@ -46,7 +46,6 @@ def one_thread(pool: str) -> dict[str, Any]:
 
 @POOLS
 def test_stop_releases_prefetched_and_finishes_running_tasks(site: MakeSite, pool: str) -> None:
-    """While one task still runs, the held ones are with others already, in order; the running one then succeeds."""
     one = site(lease=0.4)
     app: App = one.app
     gate = Gate()
@@ -78,7 +77,6 @@ def test_stop_releases_prefetched_and_finishes_running_tasks(site: MakeSite, poo
 
 
 def test_nothing_is_reserved_after_the_stop(site: MakeSite) -> None:
-    """A worker that is stopping takes no new work, although it settles."""
     one = site()
     app: App = one.app
     gate = Gate()
@@ -99,9 +97,6 @@ def test_nothing_is_reserved_after_the_stop(site: MakeSite) -> None:
 
 @POOLS
 def test_task_exceeding_grace_is_released_and_result_dropped(site: MakeSite, pool: str) -> None:
-    """A task that outlasts the grace period can run elsewhere immediately, and its old execution's outcome is
-    dropped.
-    """
     app: App = site().app
     gate, ended = Gate(), Record[int]()
 
@@ -125,7 +120,6 @@ def test_task_exceeding_grace_is_released_and_result_dropped(site: MakeSite, poo
 
 
 def test_a_last_attempt_that_outlasts_the_grace_is_dead(site: MakeSite) -> None:
-    """max_attempts=1 means never twice, not even because the worker could not wait."""
     app: App = site().app
     gate = Gate()
 
@@ -144,7 +138,6 @@ def test_a_last_attempt_that_outlasts_the_grace_is_dead(site: MakeSite) -> None:
 
 
 def test_a_coroutine_is_cancelled_when_grace_is_over(site: MakeSite) -> None:
-    """A coroutine that outlasts the grace is cancelled, and its task is tried again elsewhere."""
     import asyncio
 
     app: App = site().app
@@ -168,7 +161,6 @@ def test_a_coroutine_is_cancelled_when_grace_is_over(site: MakeSite) -> None:
 
 
 def test_outcomes_are_settled_although_the_store_fails_during_the_stop(site: MakeSite) -> None:
-    """A store that is down when the worker stops gets its outcomes when it is back within the grace."""
     one = site()
     app: App = one.app
     gate = Gate()
@@ -191,7 +183,6 @@ def test_outcomes_are_settled_although_the_store_fails_during_the_stop(site: Mak
 
 
 def test_store_outage_does_not_block_shutdown(site: MakeSite) -> None:
-    """With the grace over and the store gone the worker ends, and leaves the rest to the leases."""
     one = site()
     app: App = one.app
     gate = Gate()
@@ -213,7 +204,6 @@ def test_store_outage_does_not_block_shutdown(site: MakeSite) -> None:
 def test_a_store_that_hangs_does_not_hold_up_the_process(
     site: MakeSite, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A process whose store does not even answer leaves some seconds after the grace, with exit code 1."""
     one = site()
     app: App = one.app
 
@@ -233,7 +223,6 @@ def test_a_store_that_hangs_does_not_hold_up_the_process(
 
 
 def test_worker_is_deregistered_after_last_settle(site: MakeSite) -> None:
-    """Operators see the worker until its last outcome is in the store."""
     one = site()
     app: App = one.app
 
@@ -252,7 +241,6 @@ def test_worker_is_deregistered_after_last_settle(site: MakeSite) -> None:
 
 
 def test_no_thread_is_left(site: MakeSite) -> None:
-    """After the stop none of the worker's threads lives on."""
     before = set(threading.enumerate())
     app: App = site().app
 
@@ -352,7 +340,6 @@ def test_a_signal_drains_loses_nothing_and_exits_with_0(process: Process, number
 
 @ALL_POOLS
 def test_a_second_signal_ends_the_grace(process: Process) -> None:
-    """The first SIGTERM waits for the running task; the second gives it back and exits with 0."""
     with App(process.url) as app:
         handle = app.ref("stuck").enqueue()
         with process.running() as worker:
@@ -368,7 +355,6 @@ def test_a_second_signal_ends_the_grace(process: Process) -> None:
 
 
 def test_run_restores_signal_handlers() -> None:
-    """``run`` leaves signal handlers and the switch interval as it has found them."""
     app = App("memory://")
 
     @app.task

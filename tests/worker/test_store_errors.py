@@ -30,7 +30,6 @@ EVERYTHING = (
 
 @POOLS
 def test_work_continues_after_the_store_is_back(site: MakeSite, pool: str) -> None:
-    """While the store fails, ended tasks are kept; afterwards each is settled once and the rest runs, within 5 s."""
     one = site()
     app: App = one.app
     gate, ran = Gate(), Counter[int]()
@@ -59,7 +58,6 @@ def test_work_continues_after_the_store_is_back(site: MakeSite, pool: str) -> No
 
 
 def test_a_worker_starts_while_the_store_fails(site: MakeSite) -> None:
-    """A store that is down at the start is waited for."""
     one = site()
     app: App = one.app
     ran = Record[int]()
@@ -116,7 +114,6 @@ def test_store_rejection_at_startup_fails_immediately(site: MakeSite) -> None:
 
 
 def test_lost_settle_response_causes_no_rerun_or_warning(site: MakeSite, caplog: pytest.LogCaptureFixture) -> None:
-    """A settle that was applied while its answer was lost is sent again, harmlessly."""
     one = site()
     app: App = one.app
     gate, ran = Gate(), Counter[int]()
@@ -140,7 +137,6 @@ def test_lost_settle_response_causes_no_rerun_or_warning(site: MakeSite, caplog:
 
 
 def test_last_attempt_waits_until_start_is_stored(site: MakeSite) -> None:
-    """A failing mark is tried again, and the handler runs only after it has succeeded."""
     one = site()
     app: App = one.app
     ran = Record[int]()
@@ -168,7 +164,6 @@ def bug() -> BaseException:
 def test_a_programming_error_stops_the_whole_worker(
     site: MakeSite, operation: str, pool: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """When one of its threads dies the worker says why and stops; join raises it."""
     one = site()
     app: App = one.app
 
@@ -188,7 +183,6 @@ def test_a_programming_error_stops_the_whole_worker(
 
 
 def test_thread_crash_exits_with_1(site: MakeSite) -> None:
-    """``run`` returns 1 when a thread of the worker has died."""
     one = site()
     app: App = one.app
 

@@ -55,7 +55,6 @@ def test_pattern_subscription_follows_queue_changes(app: App) -> None:
 
 
 def test_a_pattern_gives_its_weight_to_queues_that_appear(app: App) -> None:
-    """A queue's own entry wins over patterns, and what the app says of its other settings stays."""
     with App("memory://", queues={"a.2": QueueConfig(max_running=2)}) as other:
         other._store = app.store
         other.task(name="work")(lambda: None)
@@ -70,7 +69,6 @@ def test_a_pattern_gives_its_weight_to_queues_that_appear(app: App) -> None:
 def test_too_many_matching_queues_logs_warning(
     app: App, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A worker whose patterns cover more queues than one worker should take says so once."""
     monkeypatch.setattr(subscription, "QUEUE_WARNING_THRESHOLD", 2)
     app.store.configure_queues({name: QueueConfig() for name in "abc"})
     with caplog.at_level(logging.WARNING), app.worker(queues="*") as worker:
@@ -89,14 +87,12 @@ def test_too_many_matching_queues_logs_warning(
     ],
 )
 def test_star_matches_any_string(pattern: str, yes: list[str], no: list[str]) -> None:
-    """No other character in a pattern is special."""
     assert check_queues(pattern) == pattern
     assert [queue for queue in (*yes, *no) if covers(["x", pattern], queue)] == yes
 
 
 @pytest.mark.parametrize("queues", ["api.?", "[ab]*", "a b*", "*" * 129, "!api.*"])
 def test_unsupported_patterns_are_rejected(app: App, queues: str) -> None:
-    """What other tools know as a pattern is told to be none."""
     refuse: Callable[..., Any] = app.worker
     with pytest.raises(ValueError, match=r"with \* as a wildcard"):
         refuse(queues=queues)

@@ -38,7 +38,6 @@ def test_blocking_call_in_coroutine_raises(site: MakeSite, pool: str, call: str)
 
 
 def test_finished_result_is_readable_in_coroutine(site: MakeSite) -> None:
-    """``result()`` of what has ended gives it in a coroutine, too; so does one that is awaited."""
     app: App = site().app
 
     @app.task

@@ -54,7 +54,6 @@ def site() -> Iterator[Site]:
 
 
 def test_waiter_waits_when_armed_and_notifies_once(site: Site) -> None:
-    """Armed twice it waits once; when that wait ends it wakes the fetch loop, which hears of it once."""
     assert not site.waiter.was_woken()
     site.waiter.arm(claim_was_empty=False)
     site.waiter.arm(claim_was_empty=False)
@@ -68,7 +67,6 @@ def test_waiter_waits_when_armed_and_notifies_once(site: Site) -> None:
 
 
 def test_waiter_can_be_rearmed(site: Site) -> None:
-    """Each arming brings one wait."""
     site.store.alarm.set()
     for number in range(1, 4):
         site.waiter.arm(claim_was_empty=False)
@@ -77,7 +75,6 @@ def test_waiter_can_be_rearmed(site: Site) -> None:
 
 
 def test_store_error_wakes_fetch_loop(site: Site) -> None:
-    """A failed wait counts as a wake-up, because the fetch loop has its own backoff."""
     site.store.fails = True
     site.store.alarm.set()
     site.waiter.arm(claim_was_empty=False)
@@ -86,7 +83,6 @@ def test_store_error_wakes_fetch_loop(site: Site) -> None:
 
 
 def test_stop_cuts_a_wait_short(site: Site) -> None:
-    """Stopping does not wait until the store's wait is over by itself."""
     site.waiter.arm(claim_was_empty=False)
     site.store.waits.wait()
     site.waiter.stop()

@@ -58,7 +58,6 @@ UNKNOWN = "the result of shop.fetch is not known yet: pass the step to another s
     ],
 )
 def test_using_step_as_result_raises_type_error(shop: Shop, use: Callable[[Any], Any]) -> None:
-    """What would be done to a result that is not there yet raises TypeError, with the way out."""
     with pytest.raises(TypeError, match=UNKNOWN):
         use(shop.fetch.step(7))
 
@@ -123,20 +122,17 @@ def _fan(shop: Shop) -> list[Any]:
 
 @pytest.mark.parametrize("name", WRONG)
 def test_invalid_step_is_rejected(shop: Shop, name: str) -> None:
-    """Wrong steps and starts raise InvalidArgument, which names the way out."""
     use, words = WRONG[name]
     with pytest.raises(InvalidArgument, match=re.escape(words)):
         use(shop)
 
 
 def test_large_arguments_are_rejected_at_step_creation(shop: Shop) -> None:
-    """The arguments of a step have the same bound as those of any task."""
     with pytest.raises(PayloadTooLarge, match=r"the arguments of shop\.charge are"):
         shop.charge.step("x" * 1001)
 
 
 def test_a_step_is_started_once() -> None:
-    """A step that was started is refused in another workflow, and the message says in which one it is."""
     shop = Shop()
     step = shop.fetch.step(7)
     run = shop.app.start(step)
@@ -163,7 +159,6 @@ def test_outdated_worker_blocks_workflow_start(shop: Shop) -> None:
 
 
 def test_store_without_workflow_support_rejects_start(shop: Shop) -> None:
-    """A store that was written before there were workflows takes plain tasks, and refuses a start by name."""
 
     class Older:
         """A store without the workflow operations."""
@@ -189,7 +184,6 @@ def test_store_without_workflow_support_rejects_start(shop: Shop) -> None:
 
 
 def test_a_start_that_failed_may_be_tried_again() -> None:
-    """Steps whose start the store has refused can be started later."""
     shop = Shop()
     shop.app.queue("default").configure(max_queued=1)
     step = shop.charge.step(shop.fetch.step(7))
@@ -200,7 +194,6 @@ def test_a_start_that_failed_may_be_tried_again() -> None:
 
 
 def test_too_many_steps_are_refused(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A workflow has a most of steps, and the message says how many these are."""
     monkeypatch.setattr("taskmq._workflows.builder.MAX_STEPS", 3)
     with pytest.raises(InvalidArgument, match="at most 3 steps, not 4"):
         shop.app.start([shop.fetch.step(n) for n in range(4)])

@@ -140,7 +140,6 @@ def test_empty_workflow_finishes_in_a_queue_that_the_app_serves() -> None:
 
 
 def test_a_cancelled_workflow_runs_nothing_more(shop: Shop) -> None:
-    """Cancelling a workflow cancels its steps, the waiting ones too."""
     run = shop.app.start(shop.charge.step(shop.fetch.step(7)))
     assert run.cancel() is TaskState.CANCELLED
     assert [step.state for step in run.steps()] == [TaskState.CANCELLED] * 2
@@ -150,7 +149,6 @@ def test_a_cancelled_workflow_runs_nothing_more(shop: Shop) -> None:
 
 
 def test_steps_that_were_not_needed_end_with_their_workflow(shop: Shop) -> None:
-    """Once a workflow has succeeded, what waited for a failure is cancelled."""
     sent = shop.charge.step({"order": 7})
     run = shop.app.start(sent, shop.refund.using(after=failed(sent)).step(7))
     with shop.app.worker():
@@ -159,7 +157,6 @@ def test_steps_that_were_not_needed_end_with_their_workflow(shop: Shop) -> None:
 
 
 def test_the_same_key_is_the_same_workflow(shop: Shop) -> None:
-    """A workflow that is started again with its key is the first one, and its steps run once."""
 
     def start() -> Any:
         return shop.app.start(shop.charge.step(shop.fetch.step(7)), key="order-7")
@@ -225,7 +222,6 @@ def test_interrupted_cluster_start_is_completed_on_retry(tmp_path: Path, monkeyp
 
 @pytest.mark.parametrize("options", [{}, {"key": "big"}, {"key": "big", "key_ttl": 3600}], ids=["", "key", "key_ttl"])
 def test_start_into_full_queue_stores_nothing(shop: Shop, options: Any) -> None:
-    """A start of which only a part fits raises QueueFull and takes no room; the same call starts it when there is."""
 
     def start() -> Any:
         return shop.app.start(shop.add_up.step([shop.resize.step("a") for _ in range(1500)]), **options)
@@ -257,7 +253,6 @@ def test_labels_do_not_affect_workflow_idempotency(shop: Shop, options: Any) -> 
 
 
 def test_start_into_full_queue_preserves_transaction(tmp_path: Path) -> None:
-    """In a user's transaction, too, a start of which only a part fits is undone as a whole, and nothing else is."""
     shop = Shop("memory", tmp_path)
     shop.app._store = open_store(f"sqlite:///{tmp_path}/q.db")
     shop.app.queue("default").configure(max_queued=1200)
@@ -270,7 +265,6 @@ def test_start_into_full_queue_preserves_transaction(tmp_path: Path) -> None:
 
 
 def test_returned_steps_exceeding_queue_limit_are_not_stored(shop: Shop) -> None:
-    """A handler that returns more steps than the queue has room for fails, and no step of it stays there."""
 
     @shop.app.task(name="album", retry=Retry(max_attempts=1))
     def album() -> list[int]:
@@ -283,7 +277,6 @@ def test_returned_steps_exceeding_queue_limit_are_not_stored(shop: Shop) -> None
 
 
 def test_a_handler_runs_once_though_its_steps_are_stored_at_the_third_try(shop: Shop) -> None:
-    """While the store fails, the steps that a handler has returned are sent again, and the handler is not run again."""
     store: Any = shop.app.store
     real, sent = store.start_steps, []
 
@@ -311,7 +304,6 @@ def test_a_handler_runs_once_though_its_steps_are_stored_at_the_third_try(shop: 
 
 
 def test_mismatched_result_fails_next_step(shop: Shop) -> None:
-    """A result that is not what the next handler takes makes that step dead, and its workflow fails for that reason."""
     wrong: Any = shop.fetch.step(7)
     with shop.app.worker():
         run = shop.app.start(shop.add_up.step(wrong))
@@ -320,7 +312,6 @@ def test_mismatched_result_fails_next_step(shop: Shop) -> None:
 
 
 def test_oversized_input_results_fail_step(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
-    """More bytes of results than a step may take make it dead, and the reason says how many there are."""
     monkeypatch.setattr("taskmq.worker.execution.workflows.MAX_ARGUMENTS", 1000)
     with shop.app.worker(concurrency=4):
         run = shop.app.start(shop.add_up.step([shop.resize.step("a") for _ in range(600)]))
@@ -331,7 +322,6 @@ def test_oversized_input_results_fail_step(shop: Shop, monkeypatch: pytest.Monke
 
 
 def test_a_step_in_the_partition_of_its_own_task_is_refused(shop: Shop) -> None:
-    """A handler that returns a step into the ordered partition which waits for it is dead, and says why."""
 
     @shop.app.task(name="loop")
     def loop() -> int:
@@ -403,7 +393,6 @@ def _retried(settle: Any) -> Any:
 
 @pytest.mark.parametrize("server", ["postgresql", "mariadb"])
 def test_pre_workflow_database_needs_migration_to_start(server: str) -> None:
-    """Plain tasks run as before, and a start says what to do; when that is done it works."""
     side = shared(server)
     place = side.place()
     side.execute("DROP TABLE taskmq_stages", place)

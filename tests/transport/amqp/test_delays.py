@@ -19,7 +19,6 @@ pytestmark = GROUP
 
 
 def test_reserve_waits_for_the_due_time(kit: RealTime) -> None:
-    """A delayed task is never claimed early, whichever steps of the ladder its delay takes."""
     due = {}
     for delay in (0.05, 0.1, 0.25, 0.4, 0.7):
         kit.publish(str(delay), delay=delay)
@@ -33,34 +32,29 @@ def test_reserve_waits_for_the_due_time(kit: RealTime) -> None:
 
 
 def test_reserve_takes_a_time_in_the_past_for_now(kit: RealTime) -> None:
-    """A start time in the past means now."""
     kit.publish("A", run_after=Moment(kit.now - 3600 * SECOND, relative=False))
     assert kit.claim() == ["A"]
 
 
 def test_reserve_passes_over_what_is_not_due(kit: RealTime) -> None:
-    """An urgent task that is not due lets the others go first."""
     kit.publish("urgent", priority=9, delay=3600)
     kit.publish("ready")
     assert kit.claim(9) == ["ready"]
 
 
 def test_reserve_loses_nothing_when_many_fall_due_at_once(kit: RealTime) -> None:
-    """Hundreds of tasks that fall due together are all claimed, each once."""
     wanted = names("T", 300)
     kit.publish(*wanted, delay=0.3)
     assert sorted(kit.soon(300)) == sorted(wanted)
 
 
 def test_reserve_keeps_delayed_tasks_of_every_queue(kit: RealTime) -> None:
-    """A delayed task comes back to its own queue."""
     kit.publish("A", queue="one", delay=0.1)
     kit.publish("B", queue="two", delay=0.1)
     assert (kit.soon(1, "one"), kit.soon(1, "two")) == (["A"], ["B"])
 
 
 def test_reserve_tells_when_a_blocked_partition_goes_on(kit: RealTime) -> None:
-    """A partition that waits for a retry is something to wake up for."""
     kit.publish("A", partition="!x")
     assert kit.soon(1) == ["A"]
     kit.retry("A", delay=7)
@@ -70,7 +64,6 @@ def test_reserve_tells_when_a_blocked_partition_goes_on(kit: RealTime) -> None:
 
 
 def test_retry_runs_again_after_the_delay(kit: RealTime) -> None:
-    """A retried task comes back after its delay, with its next attempt."""
     kit.publish("A")
     kit.claim()
     kit.retry("A", delay=0.3)
@@ -81,7 +74,6 @@ def test_retry_runs_again_after_the_delay(kit: RealTime) -> None:
 
 
 def test_retry_without_delay_is_available_at_once(kit: RealTime) -> None:
-    """A retry without delay can be claimed immediately."""
     kit.publish("A")
     kit.claim()
     kit.retry("A")
@@ -89,7 +81,6 @@ def test_retry_without_delay_is_available_at_once(kit: RealTime) -> None:
 
 
 def test_retry_records_the_attempt(kit: RealTime) -> None:
-    """The history tells of each failed attempt: number, epoch, worker and error; traceback of the newest."""
     kit.publish("A")
     for number, worker in ((1, "w1"), (2, "w2")):
         kit.claim(worker=worker)
@@ -106,7 +97,6 @@ def test_retry_records_the_attempt(kit: RealTime) -> None:
 
 
 def test_retry_history_follows_a_task_to_the_dead_letters(kit: RealTime) -> None:
-    """A dead task of an ordered partition carries all attempts' history, too."""
     kit.publish("A", partition="!x")
     kit.soon(1)
     kit.retry("A", error="E: first")
@@ -117,7 +107,6 @@ def test_retry_history_follows_a_task_to_the_dead_letters(kit: RealTime) -> None
 
 
 def test_retry_history_stays_short(kit: RealTime) -> None:
-    """A long history keeps its first and its last attempts."""
     kit.publish("A", max_attempts=1000)
     for number in range(1, 50):
         kit.claim()
@@ -131,7 +120,6 @@ def test_retry_history_stays_short(kit: RealTime) -> None:
 
 
 def test_retry_delays_its_own_task_only(kit: RealTime) -> None:
-    """Unpartitioned tasks do not wait for one that is retried."""
     kit.publish("A", "B")
     kit.claim()
     kit.retry("A", delay=60)
@@ -139,7 +127,6 @@ def test_retry_delays_its_own_task_only(kit: RealTime) -> None:
 
 
 def test_retry_of_a_partition_without_one_is_a_retry(kit: RealTime) -> None:
-    """``RetryLater(delay, partition=True)`` of an unpartitioned task delays that task only."""
     kit.publish("A", "B")
     kit.claim()
     kit.retry("A", delay=0.2, partition=True)
@@ -148,7 +135,6 @@ def test_retry_of_a_partition_without_one_is_a_retry(kit: RealTime) -> None:
 
 
 def test_retry_of_many_at_once_comes_back_complete(kit: RealTime) -> None:
-    """Tasks retried together with different delays come back each in its turn."""
     wanted = names("T", 6)
     kit.publish(*wanted)
     kit.claim(6)
@@ -157,7 +143,6 @@ def test_retry_of_many_at_once_comes_back_complete(kit: RealTime) -> None:
 
 
 def test_retry_blocks_an_ordered_partition_in_place(kit: RealTime) -> None:
-    """A fails twice, then B, C: executed are A, A, A, B, C, each after the delay."""
     kit.publish("A", "B", "C", partition="!x")
     for _ in range(2):
         assert kit.soon(1) == ["A"]
@@ -171,7 +156,6 @@ def test_retry_blocks_an_ordered_partition_in_place(kit: RealTime) -> None:
 
 
 def test_defer_blocks_an_ordered_partition_in_place(kit: RealTime) -> None:
-    """A deferred task keeps its place, consumes no attempt, and what follows waits."""
     kit.publish("A", "B", partition="!x")
     kit.soon(1)
     kit.defer("A", delay=0.2)
@@ -181,7 +165,6 @@ def test_defer_blocks_an_ordered_partition_in_place(kit: RealTime) -> None:
 
 
 def test_defer_runs_again_after_the_delay(kit: RealTime) -> None:
-    """A deferred task runs again after its delay, not before."""
     kit.publish("A")
     kit.claim()
     kit.defer("A", delay=0.3)
@@ -191,7 +174,6 @@ def test_defer_runs_again_after_the_delay(kit: RealTime) -> None:
 
 
 def test_delay_can_exceed_longest_delay_queue(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What is due after more than the broker can keep climbs down the ladder again, and is not claimed before."""
     monkeypatch.setattr(delay_queues, "MAX_DELAY", 200_000)
     kit.publish("A", delay=0.7)
     begun = time.monotonic()

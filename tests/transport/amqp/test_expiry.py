@@ -11,7 +11,6 @@ pytestmark = GROUP
 
 
 def test_expires_ends_a_task_that_was_not_started(kit: RealTime) -> None:
-    """A task not started by then never runs."""
     kit.publish("A", expires=10)
     kit.advance(10)
     assert kit.claim() == []
@@ -19,14 +18,12 @@ def test_expires_ends_a_task_that_was_not_started(kit: RealTime) -> None:
 
 
 def test_expires_lets_a_task_run_before(kit: RealTime) -> None:
-    """Until then the task is claimed like any other."""
     kit.publish("A", expires=10)
     kit.advance(9)
     assert kit.claim() == ["A"]
 
 
 def test_expires_spares_what_was_started_in_time(kit: RealTime) -> None:
-    """What was started in time may run beyond ``expires``."""
     kit.publish("A", expires=10)
     kit.claim()
     kit.start("A")
@@ -35,7 +32,6 @@ def test_expires_spares_what_was_started_in_time(kit: RealTime) -> None:
 
 
 def test_expires_ends_what_is_handed_back_too_late(kit: RealTime) -> None:
-    """What a worker holds unstarted until it is too late never runs."""
     kit.publish("A", expires=10)
     kit.claim()
     kit.advance(10)
@@ -44,7 +40,6 @@ def test_expires_ends_what_is_handed_back_too_late(kit: RealTime) -> None:
 
 
 def test_expires_ends_a_scheduled_task(kit: RealTime) -> None:
-    """A task that is due only after it expires never runs."""
     kit.publish("A", delay=0.1, expires=0.05)
     kit.advance(0.1)
     kit.publish("B", delay=0.2)
@@ -52,7 +47,6 @@ def test_expires_ends_a_scheduled_task(kit: RealTime) -> None:
 
 
 def test_expires_spares_a_retry_of_what_was_started_in_time(kit: RealTime) -> None:
-    """A task that was started by then has met ``expires``: its later attempts run."""
     kit.publish("A", expires=10)
     kit.claim()
     kit.start("A")
@@ -62,7 +56,6 @@ def test_expires_spares_a_retry_of_what_was_started_in_time(kit: RealTime) -> No
 
 
 def test_expires_of_a_crowd_hides_no_work(kit: RealTime) -> None:
-    """However many have expired, a worker that asks while the claim says ``more`` finds what lives."""
     kit.publish(*names("late ", 50), expires=10)
     kit.publish("A")
     kit.advance(10)
@@ -70,7 +63,6 @@ def test_expires_of_a_crowd_hides_no_work(kit: RealTime) -> None:
 
 
 def test_expires_ends_more_partitions_than_a_claim_takes(kit: RealTime) -> None:
-    """However many partitions end because their tasks came too late, the living ones are found."""
     for number in range(20):
         kit.publish(f"late {number}", partition=f"!{number}", expires=10)
     kit.publish("A", partition="!x")
@@ -79,14 +71,12 @@ def test_expires_ends_more_partitions_than_a_claim_takes(kit: RealTime) -> None:
 
 
 def test_deadline_ends_a_task_that_waits(kit: RealTime) -> None:
-    """A task that waits beyond its deadline never runs."""
     kit.publish("A", deadline=10)
     kit.advance(10)
     assert kit.claim() == []
 
 
 def test_deadline_ends_a_task_when_its_lease_ends(kit: RealTime) -> None:
-    """A task that its worker took along beyond the deadline never runs again."""
     kit.publish("A", deadline=10)
     kit.lose()
     kit.advance(10)
@@ -95,7 +85,6 @@ def test_deadline_ends_a_task_when_its_lease_ends(kit: RealTime) -> None:
 
 
 def test_deadline_ends_a_task_when_its_worker_reports_late(kit: RealTime) -> None:
-    """Anything but a success that is reported after the deadline ends the task."""
     for number, outcome in enumerate((Retry(0), Defer(0), Yield())):
         kit.publish(f"A{number}", deadline=10)
         kit.claim()
@@ -106,7 +95,6 @@ def test_deadline_ends_a_task_when_its_worker_reports_late(kit: RealTime) -> Non
 
 
 def test_deadline_gives_way_to_an_ack(kit: RealTime) -> None:
-    """An ack that comes late wins."""
     kit.publish("A", deadline=10)
     kit.claim()
     kit.advance(15)
@@ -114,7 +102,6 @@ def test_deadline_gives_way_to_an_ack(kit: RealTime) -> None:
 
 
 def test_deadline_allows_retries_before(kit: RealTime) -> None:
-    """Before the deadline a retry is a retry; one that falls due after it never runs."""
     kit.publish("A", deadline=10)
     kit.claim()
     kit.retry("A")
@@ -125,7 +112,6 @@ def test_deadline_allows_retries_before(kit: RealTime) -> None:
 
 
 def test_deadline_of_a_head_lets_its_partition_go_on(kit: RealTime) -> None:
-    """When the head of an ordered partition expires, the next one goes."""
     kit.publish("A", partition="!x", deadline=10)
     kit.publish("B", partition="!x")
     kit.advance(10)

@@ -12,7 +12,6 @@ pytestmark = [GROUP, pytest.mark.parametrize("kit", [remembering], ids=["sqlite"
 
 
 def test_publish_keeps_a_key_taken_while_its_task_lives(kit: RealTime) -> None:
-    """A key stays taken while its task waits, runs, retries and is kept."""
     kit.publish("A", key="k")
     kit.claim()
     assert kit.publish("B", key="k")[0].id == kit.id("A")
@@ -24,7 +23,6 @@ def test_publish_keeps_a_key_taken_while_its_task_lives(kit: RealTime) -> None:
 
 
 def test_publish_of_a_duplicate_changes_nothing(kit: RealTime) -> None:
-    """A duplicate neither delays the first task nor makes a second one."""
     kit.publish("A", key="k", delay=0.5)
     before = kit.info("A")
     kit.publish("A2", key="k", delay=0.5)

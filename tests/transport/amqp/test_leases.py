@@ -19,7 +19,6 @@ def _dead(kit: RealTime) -> list[tuple[str, str | None]]:
 
 
 def test_extend_answers_each_lease(kit: RealTime) -> None:
-    """One lost lease does not keep the others from being renewed."""
     kit.publish("A", "B")
     kit.claim(2)
     kit.ack("A")
@@ -28,7 +27,6 @@ def test_extend_answers_each_lease(kit: RealTime) -> None:
 
 
 def test_extend_keeps_a_task_in_its_worker_s_hands(kit: RealTime) -> None:
-    """Each heartbeat renews the delivery's lease from the current time, and no other worker gets the task."""
     kit.publish("A")
     kit.claim(lease=12)
     kit.advance(10)
@@ -37,7 +35,6 @@ def test_extend_keeps_a_task_in_its_worker_s_hands(kit: RealTime) -> None:
 
 
 def test_extend_of_an_ended_task_is_refused(kit: RealTime) -> None:
-    """What has ended or was handed back has no lease to renew."""
     kit.publish("A", "B")
     kit.claim(2)
     kit.ack("A")
@@ -46,7 +43,6 @@ def test_extend_of_an_ended_task_is_refused(kit: RealTime) -> None:
 
 
 def test_extend_with_an_old_epoch_is_refused(kit: RealTime) -> None:
-    """Who has handed a task back and got it again cannot renew by the old delivery."""
     kit.publish("A", partition="!x")
     kit.soon(1)
     stale = kit.delivery("A")
@@ -57,7 +53,6 @@ def test_extend_with_an_old_epoch_is_refused(kit: RealTime) -> None:
 
 
 def test_settle_with_an_old_epoch_is_refused(kit: RealTime) -> None:
-    """A worker that lost its connection cannot settle, regardless of who now holds the task."""
     doomed = kit.open()
     kit.publish("A")
     kit.soon(1, store=doomed)
@@ -69,7 +64,6 @@ def test_settle_with_an_old_epoch_is_refused(kit: RealTime) -> None:
 
 
 def test_settle_with_an_old_epoch_of_the_same_worker_is_refused(kit: RealTime) -> None:
-    """The epoch decides, not the worker: an old delivery of the same worker is refused, too."""
     kit.publish("A")
     kit.claim()
     stale = kit.delivery("A")
@@ -80,7 +74,6 @@ def test_settle_with_an_old_epoch_of_the_same_worker_is_refused(kit: RealTime) -
 
 
 def test_reserve_raises_the_epoch_at_every_claim(kit: RealTime) -> None:
-    """The epoch grows at every claim of a task, whether it was handed back, retried or lost."""
     kit.publish("A")
     epochs = []
     for end in (kit.hand_back, kit.retry, None):
@@ -97,14 +90,12 @@ def test_reserve_raises_the_epoch_at_every_claim(kit: RealTime) -> None:
 
 
 def test_reserve_takes_a_task_again_when_its_lease_ends(kit: RealTime) -> None:
-    """The tasks of a disconnected worker are redelivered immediately."""
     kit.publish("A", "B")
     kit.lose(2)
     assert sorted(kit.soon(2)) == ["A", "B"]
 
 
 def test_reserve_uses_the_lease_of_the_queue(kit: RealTime) -> None:
-    """A queue's own lease goes before the worker's."""
     kit.configure(lease=60)
     kit.publish("A")
     kit.claim(lease=5)
@@ -112,7 +103,6 @@ def test_reserve_uses_the_lease_of_the_queue(kit: RealTime) -> None:
 
 
 def test_hand_back_of_a_started_neighbour_spares_it(kit: RealTime) -> None:
-    """A task that was lost with a worker has its whole budget."""
     kit.publish("A", "B", max_attempts=2)
     kit.lose(2, started=True)
     kit.soon(2)
@@ -120,7 +110,6 @@ def test_hand_back_of_a_started_neighbour_spares_it(kit: RealTime) -> None:
 
 
 def test_lost_only_attempt_is_never_repeated(kit: RealTime) -> None:
-    """A last attempt that was started never runs again: it is a dead letter when its worker dies."""
     kit.publish("A", max_attempts=1)
     kit.publish("B", max_attempts=1, partition="!x")
     assert sorted(kit.lose(2, started=True)) == ["A", "B"]
@@ -137,7 +126,6 @@ def test_lost_task_that_never_started_keeps_its_last_attempt(kit: RealTime) -> N
 
 
 def test_hand_backs_are_never_poison(kit: RealTime) -> None:
-    """A task that was handed back two hundred times still runs, unblamed."""
     kit.publish("A", max_attempts=1)
     for _ in range(200):
         assert kit.claim() == ["A"]
@@ -147,7 +135,6 @@ def test_hand_backs_are_never_poison(kit: RealTime) -> None:
 
 
 def test_retries_are_never_poison(kit: RealTime) -> None:
-    """A task that fails by itself and never loses its worker has its whole budget."""
     kit.publish("A", max_attempts=20)
     for number in range(1, 20):
         assert kit.claim() == ["A"]
@@ -166,7 +153,6 @@ def test_ten_blamed_expiries_are_poison(kit: RealTime) -> None:
 
 
 def test_poison_spares_its_neighbours(kit: RealTime) -> None:
-    """A task that was once lost with a poison task runs as usual."""
     kit.publish("A", "B", max_attempts=3)
     for _ in range(7):
         kit.lose(2)

@@ -71,7 +71,6 @@ def test_deleted_queue_is_recreated(kit: RealTime) -> None:
 
 @pytest.mark.parametrize("kit", [rabbitmq, remembering], ids=["alone", "state"], indirect=True)
 def test_a_dead_letter_can_be_replayed_into_a_new_queue(kit: RealTime) -> None:
-    """A queue that does not exist yet is created, and the response needs no task record."""
     _die(kit, "A", priority=3)
     _die(kit, "B", partition="!x")
     outcomes = list(replay_outcomes(kit.store, [kit.id("A"), kit.id("B")], "new"))
@@ -82,7 +81,6 @@ def test_a_dead_letter_can_be_replayed_into_a_new_queue(kit: RealTime) -> None:
 
 
 def test_a_dead_letter_returns_to_a_queue_that_was_deleted(kit: RealTime) -> None:
-    """It is made again, as for any other task."""
     _die(kit, "A")
     _delete_line(kit)
     kit.replay("A")
@@ -102,7 +100,6 @@ def full(kit: RealTime) -> Iterator[RealTime]:
 
 
 def test_a_dead_letter_that_the_broker_refuses_stays(full: RealTime) -> None:
-    """A replay into a full queue fails, and the dead letter is still there."""
     with pytest.raises(TransportError, match="506 RESOURCE_ERROR - a queue is at a length limit"):
         full.replay("A")
     assert full.find(states=[TaskState.FAILED]) == ["A"]
@@ -123,7 +120,6 @@ def test_queue_listing_shows_only_dead_letters(kit: RealTime) -> None:
 
 
 def test_dashboard_shows_queue_state() -> None:
-    """Its first page asks nothing that a broker has no answer to."""
     with App(rabbitmq_server().url(), namespace=uuid.uuid4().hex) as app:
         app.ref("send", queue="mail").enqueue()
         with opened(app) as visitor:

@@ -91,7 +91,6 @@ def test_a_queue_that_does_not_answer_stops_no_other(kit: RealTime, monkeypatch:
 
 
 def test_a_fault_while_a_connection_ends_costs_no_other(kit: RealTime) -> None:
-    """When something fails on the thread of the connections, they are made again."""
     kit.publish("A")
     assert kit.soon(1) == ["A"]
     store = kit.store

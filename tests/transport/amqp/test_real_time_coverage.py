@@ -15,7 +15,6 @@ def _tests(*modules: ModuleType) -> set[str]:
 
 
 def test_clock_dependent_scenarios_have_real_time_variants() -> None:
-    """Whatever is limited because of the clock has a test of its name or a reason, and no reason is left over."""
     named = {name for table in (BROKER_ONLY, WITH_STATE_DB) for name, why in table.items() if why == CLOCK}
     limited = {name for name in named if name not in FAMILIES}
     limited |= set(scenarios([family for family in FAMILIES if family in named]))

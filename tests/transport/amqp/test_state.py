@@ -132,7 +132,6 @@ def test_two_messages_of_a_task_are_never_both_started(app: App) -> None:
 
 
 def test_redis_is_rejected_as_state_database() -> None:
-    """Who has a Redis should use it as the store; what is no database is refused, too."""
     with pytest.raises(ConfigError, match="use this Redis as the store itself: it does everything amqp:// does, and"):
         open_store(rabbitmq_server().url(state="redis://127.0.0.1"))
     with pytest.raises(ConfigError, match="must be a sqlite:///, postgresql:// or mysql:// URL"):

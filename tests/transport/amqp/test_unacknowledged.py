@@ -117,7 +117,6 @@ def test_ordered_partitions_of_different_queues_take_turns(kit: RealTime) -> Non
 
 
 def test_dropped_delivery_is_not_batch_acknowledged(kit: RealTime) -> None:
-    """A task that the driver has dropped on its way comes back when the connection ends."""
     kit.publish("A", "B")
     store = kit.store
     assert isinstance(store, AmqpTransport)
@@ -135,7 +134,6 @@ def test_dropped_delivery_is_not_batch_acknowledged(kit: RealTime) -> None:
 
 
 def test_crash_guard_is_scoped_to_connection(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What had arrived over an earlier connection for the same task is forgotten, and costs no other task."""
     kit.publish("A", "B", max_attempts=1)
     kit.claim(2)
     store = kit.store
@@ -166,7 +164,6 @@ def test_a_pause_takes_no_task_of_an_ordered_partition_from_its_worker(kit: Real
 
 @pytest.mark.parametrize("partition", [None, "!a"])
 def test_foreign_message_becomes_dead_letter(kit: RealTime, partition: str | None) -> None:
-    """What another program has put among our tasks stops none of them, and its bytes are kept."""
     store = kit.store
     assert isinstance(store, AmqpTransport)
     kit.publish("A", partition=partition)
@@ -182,7 +179,6 @@ def test_foreign_message_becomes_dead_letter(kit: RealTime, partition: str | Non
 
 
 def test_clean_stops_do_not_poison_ordered_task(kit: RealTime) -> None:
-    """However many workers have handed it back and gone, it is still the first of its partition."""
     kit.publish("A", "B", partition="!a")
     for _ in range(MAX_BLAMED + 2):
         with closing(kit.open()) as passing:

@@ -31,7 +31,6 @@ def two() -> Iterator[tuple[App, App]]:
 
 
 def test_a_task_goes_to_workers_that_know_its_handler(two: tuple[App, App]) -> None:
-    """What a worker does not know it hands on once, to a line that only those read who do: nothing circles."""
     ran: dict[str, list[int]] = defaultdict(list)
     refs = []
     for app, name in zip(two, ("old", "new"), strict=True):
@@ -46,7 +45,6 @@ def test_a_task_goes_to_workers_that_know_its_handler(two: tuple[App, App]) -> N
 
 
 def test_a_worker_drains_all_that_there_is(two: tuple[App, App]) -> None:
-    """However fast its tasks are, a claim that brings less than was asked for has left nothing behind."""
     ran: list[int] = []
     task = two[0].task(name="work", queue="q")(ran.append)
     for start in range(0, 10_000, 1000):
@@ -57,7 +55,6 @@ def test_a_worker_drains_all_that_there_is(two: tuple[App, App]) -> None:
 
 
 def test_a_partition_waits_for_a_worker_that_knows_its_next_task(two: tuple[App, App]) -> None:
-    """A task with an unknown handler blocks only its own ordered partition, and ``doctor`` names the handler."""
     ran: list[str] = []
     two[0].task(name="known", queue="q")(ran.append)
     known, unknown = two[0].ref("known", queue="q"), two[0].ref("unknown", queue="q")

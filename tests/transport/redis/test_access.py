@@ -94,7 +94,6 @@ def doors(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Doors]:
     ],
 )
 def test_every_connection_type_uses_url_database_and_prefix(doors: Doors, pattern: str, db: int, lua: str) -> None:
-    """Tasks go round by TCP, TLS and socket, as the user of the URL, and every key is in its database and prefix."""
     doors.admin("FLUSHALL")
     store = open_store(f"{doors.url(pattern)}&lua={lua}")
     messages = publish(store, 3)
@@ -119,7 +118,6 @@ def test_every_connection_type_uses_url_database_and_prefix(doors: Doors, patter
     ],
 )
 def test_rejected_connection_error_suggests_fix(doors: Doors, pattern: str, words: str) -> None:
-    """What the server refuses is one ConfigError that names the server and the way out, and no password."""
     doors.admin("FLUSHALL")
     store = open_store(doors.url(pattern))
     with pytest.raises(ConfigError, match=words) as caught:
@@ -138,7 +136,6 @@ def test_rejected_connection_error_suggests_fix(doors: Doors, pattern: str, word
     ],
 )
 def test_tls_mismatch_is_reported(doors: Doors, pattern: str, words: str) -> None:
-    """Plain talk to a TLS port, or TLS to a plain one, is a mistake in the URL."""
     store = open_store(doors.url(pattern) + "?socket_connect_timeout=0.2")
     with pytest.raises(ConfigError, match=words):
         publish(store)
@@ -159,13 +156,11 @@ def test_tls_mismatch_is_reported(doors: Doors, pattern: str, words: str) -> Non
     ],
 )
 def test_invalid_url_is_rejected(url: str, words: str) -> None:
-    """The message names the URL and what is wrong with it."""
     with pytest.raises(ConfigError, match=words):
         open_store(url)
 
 
 def test_unreachable_server_raises_unavailable(tmp_path: Path) -> None:
-    """Nothing has happened then, and the same call may succeed later."""
     store = open_store(f"unix://{tmp_path}/nobody.sock")
     with pytest.raises(TransportUnavailable, match="cannot be reached") as caught:
         publish(store)
@@ -194,7 +189,6 @@ def _as_app(server: RedisServer, lua: str, *rules: str) -> str:
 @both_modes
 @pytest.mark.parametrize("denied", [name.lower() for name in WRITES])
 def test_a_command_that_is_denied_leaves_nothing_half_written(guarded: RedisServer, denied: str, lua: str) -> None:
-    """Whichever writing command an ACL forbids, a publish stores all or nothing, and the error names the command."""
     store = open_store(_as_app(guarded, lua, f"-{denied}"))
     messages = [message(partition="!x", priority=3), message(key="k")]
     said = _said(store, messages)
@@ -219,7 +213,6 @@ def _said(store: Store, messages: list[Message]) -> str:
 @both_modes
 @pytest.mark.parametrize("denied", ["mget", "time", "zrange"])
 def test_a_reading_command_that_is_denied_is_named(guarded: RedisServer, denied: str, lua: str) -> None:
-    """An ACL that forbids what is read makes a ConfigError, and nothing is written."""
     store = open_store(_as_app(guarded, lua, f"-{denied}"))
     with pytest.raises(ConfigError, match="ACL"):
         publish(store, partition="!x")
@@ -229,7 +222,6 @@ def test_a_reading_command_that_is_denied_is_named(guarded: RedisServer, denied:
 
 @both_modes
 def test_denied_blpop_raises_instead_of_busy_polling(guarded: RedisServer, lua: str) -> None:
-    """A wait without BLPOP would ask the server again and again, as fast as it answers."""
     store = open_store(_as_app(guarded, lua, "-blpop"))
     with pytest.raises(ConfigError, match="blpop"):
         store.wait(Wait(queues=("q",), timeout=5))
@@ -238,7 +230,6 @@ def test_denied_blpop_raises_instead_of_busy_polling(guarded: RedisServer, lua: 
 
 @both_modes
 def test_denied_key_prefix_raises_config_error(guarded: RedisServer, lua: str) -> None:
-    """A user of other keys is told, and nothing is written; with taskmq's prefix it works."""
     admin_rules = ("resetkeys", "~other:*")
     store = open_store(_as_app(guarded, lua, *admin_rules))
     with pytest.raises(ConfigError, match=r"see its ACL \(.*key"):
@@ -261,7 +252,6 @@ def test_without_transactions_lua_off_writes_nothing(guarded: RedisServer) -> No
 
 
 def test_where_scripts_are_forbidden_the_error_names_lua_off(guarded: RedisServer) -> None:
-    """A user without permission to run scripts is pointed to ?lua=off, which works."""
     url = _as_app(guarded, "on", "-@scripting")
     store = open_store(url)
     with pytest.raises(ConfigError, match=r"add \?lua=off"):
@@ -275,7 +265,6 @@ def test_where_scripts_are_forbidden_the_error_names_lua_off(guarded: RedisServe
 
 @pytest.mark.parametrize("rules", [("-function", "-fcall"), ("-fcall",), ("-function",), ("-function", "-info")])
 def test_denied_functions_fall_back_to_evalsha(guarded: RedisServer, rules: tuple[str, ...]) -> None:
-    """Without permission to load or call a library, all operations use EVALSHA."""
     store = open_store(_as_app(guarded, "on", *rules))
     messages = publish(store, 3)
     assert work_off(store) == [m.id for m in messages]
@@ -322,7 +311,6 @@ def test_documented_acl_rules_are_sufficient(guarded: RedisServer, lua: str) -> 
 
 
 def test_allkeys_eviction_policy_is_rejected() -> None:
-    """A policy that evicts any key would make tasks vanish; it can be accepted explicitly."""
     with own_server("--maxmemory-policy", "allkeys-lru") as server:
         with pytest.raises(ConfigError, match=r"noeviction.*\?allow_eviction=1"):
             publish(open_store(server.url()))
@@ -348,7 +336,6 @@ def test_volatile_eviction_policy_is_accepted() -> None:
 
 @both_modes
 def test_a_read_only_replica_is_named(lua: str) -> None:
-    """Writing to a replica says to give the URL of its primary."""
     with own_server("--replicaof", "127.0.0.1 1") as server:
         store = open_store(server.url(lua=lua))
         with pytest.raises(TransportError, match="primary"):
@@ -360,7 +347,6 @@ def test_a_read_only_replica_is_named(lua: str) -> None:
 @both_modes
 @pytest.mark.parametrize("rules", [(), ("-info",)])
 def test_cluster_node_error_suggests_cluster_option(rules: tuple[str, ...], lua: str) -> None:
-    """For a server in cluster mode, the error suggests ?cluster=1, on connecting or at the first MOVED."""
     with own_server("--cluster-enabled", "yes", "--cluster-port", str(free_port())) as server:
         admin(server, "ACL", "SETUSER", "app", "on", ">p", "~*", "&*", "+@all", *rules)
         store = open_store(SOCKET_URL.format(socket=server.socket, lua=lua))
@@ -385,7 +371,6 @@ def test_server_without_scripting_suggests_lua_off() -> None:
 
 @pytest.mark.parametrize(("version", "good"), [("6.0.16", False), ("5.0.7", False), ("6.2.0", True), ("10.0.0", True)])
 def test_a_server_that_is_too_old_is_refused(version: str, good: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The error names its version and the oldest that will do."""
     with own_server() as server:
         monkeypatch.setattr(Server, "info", lambda *_: {"redis_version": version})
         store = open_store(server.url())

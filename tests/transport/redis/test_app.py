@@ -34,7 +34,6 @@ def run(app: App, concurrency: int = 1, **options: Any) -> None:
 
 
 def test_a_task_runs_and_gives_its_result(url: str) -> None:
-    """Enqueue, work, result: the whole way round."""
     with App(url) as app:
 
         @app.task
@@ -48,7 +47,6 @@ def test_a_task_runs_and_gives_its_result(url: str) -> None:
 
 
 def test_urgent_task_runs_first(url: str) -> None:
-    """Of twenty normal tasks and one urgent one, enqueued last, the urgent one runs first."""
     ran: list[int] = []
     with App(url) as app:
 
@@ -84,7 +82,6 @@ def test_two_queues_share_by_weight(url: str) -> None:
 
 
 def test_four_threads_run_each_task_once(url: str) -> None:
-    """Two hundred tasks, four threads: each runs once."""
     ran: list[int] = []
     with App(url) as app:
 
@@ -98,7 +95,6 @@ def test_four_threads_run_each_task_once(url: str) -> None:
 
 
 def test_an_ordered_partition_keeps_its_order_over_retries(url: str) -> None:
-    """B and C wait while A fails twice, and another partition continues meanwhile."""
     ran: list[str] = []
     with App(url) as app:
 
@@ -118,7 +114,6 @@ def test_an_ordered_partition_keeps_its_order_over_retries(url: str) -> None:
 
 
 def test_an_idle_worker_is_woken_by_an_event(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A worker that waits starts a new task although it would not look by itself for a long time."""
     monkeypatch.setattr("taskmq.transport.redis.wakeup.POLL_INTERVAL", 10 * TIMEOUT)
     monkeypatch.setattr("taskmq.worker.claiming.waiter.MAX_WAIT", 10 * TIMEOUT)
     started = threading.Event()

@@ -86,7 +86,6 @@ def settle(store: Store, deliveries: list[Any], outcome: Any = None) -> list[boo
 
 
 def test_slot_calculation_matches_server() -> None:
-    """Our arithmetic of slots is CLUSTER KEYSLOT's, braces of all kinds included."""
     client = redis_cluster().nodes[0].client
     for key in (b"a", b"{a}b", b"a{}b", b"{}", b"a{b", b"a}b{c}", b"{a}{b}", "é{ü}".encode(), b"x" * 500, b"{{a}}"):
         assert key_slot(key) == client.execute_command("CLUSTER KEYSLOT", key)
@@ -135,7 +134,6 @@ def test_keys_of_two_slots_are_refused_before_they_are_sent(store: RedisClusterT
 
 
 def test_claims_and_settles_span_masters(store: RedisClusterTransport) -> None:
-    """One claim takes from queues on all masters, one settle ends them all."""
     ids = [task_id for queue in QUEUES for task_id in publish(store, queue)]
     deliveries = claim(store, 12, *QUEUES)
     assert sorted(delivery.id for delivery in deliveries) == sorted(ids)
@@ -165,7 +163,6 @@ def test_a_claim_takes_two_round_trips_whatever_the_number_of_queues(url: str, c
 
 
 def test_expired_leases_come_back_on_every_master(store: RedisClusterTransport, clock: FakeClock) -> None:
-    """Tasks of a dead worker are claimed again with no maintenance running."""
     ids = [task_id for queue in QUEUES for task_id in publish(store, queue)]
     claim(store, 12, *QUEUES, lease=1_000_000)
     clock.advance(2)
@@ -173,7 +170,6 @@ def test_expired_leases_come_back_on_every_master(store: RedisClusterTransport, 
 
 
 def test_due_tasks_are_found_without_maintenance(store: RedisClusterTransport, clock: FakeClock) -> None:
-    """A delayed task and a blocked partition are claimed when they are due."""
     publish(store, "q1", partition=Partition("!x"))
     (delivery,) = claim(store, 1, "q0", "q1")
     settle(store, [delivery], Retry(5_000_000, None, None, False))
@@ -194,7 +190,6 @@ def test_queues_share_by_weight(store: RedisClusterTransport) -> None:
 
 
 def test_priority_still_beats_weights(store: RedisClusterTransport) -> None:
-    """An urgent task in the light queue goes before everything in the heavy one."""
     store.configure_queues({"heavy": QueueConfig(weight=1000), "light": QueueConfig(weight=1)})
     publish(store, "heavy", 10)
     (urgent,) = publish(store, "light", priority=9)
@@ -213,7 +208,6 @@ def test_scan_counts_reclaimed_tasks_once(store: RedisClusterTransport, clock: F
 
 
 def test_four_threads_take_every_task_once(url: str) -> None:
-    """Four claimers, two hundred tasks over twelve queues: nothing twice, nothing left."""
     with App(url) as app:
         for queue in QUEUES:
             app.store.publish(Publish(messages=[message(queue) for _ in range(17)]))
@@ -236,7 +230,6 @@ def test_four_threads_take_every_task_once(url: str) -> None:
 
 
 def test_a_batch_is_stored_queue_by_queue(store: RedisClusterTransport) -> None:
-    """A conflict refuses its own queue's messages, and the error says what was stored."""
     publish(store, "q0", key="k")
     batch = [message("q1"), message("q0", key="k", priority=3), message("q0")]
     with pytest.raises(IdempotencyConflict, match="what this batch had for 'q1' was stored"):
@@ -248,7 +241,6 @@ def test_a_batch_is_stored_queue_by_queue(store: RedisClusterTransport) -> None:
 
 
 def test_a_key_is_one_task_in_its_queue(store: RedisClusterTransport) -> None:
-    """The key's check and the insert are one step in the queue's slot; batches included."""
     same = [message("q0", key="k") for _ in range(3)]
     receipts = store.publish(Publish(messages=same))
     assert [receipt.duplicate for receipt in receipts] == [False, True, True]
@@ -381,7 +373,6 @@ def test_move_markers_persist_until_cleanup(store: RedisClusterTransport, clock:
 
 
 def test_the_index_lists_queues_on_all_masters(store: RedisClusterTransport) -> None:
-    """Queues, their tasks and statistics are found through the index, on whichever master they are."""
     ids = [task_id for queue in QUEUES for task_id in publish(store, queue)]
     assert [stats.name for stats in store.stats()] == sorted(QUEUES)
     assert {task.id for task in store.find(Find(limit=50)).tasks} == set(ids)
@@ -396,7 +387,6 @@ def test_the_index_lists_queues_on_all_masters(store: RedisClusterTransport) -> 
 def test_a_queue_that_another_process_deleted_is_listed_again(
     url: str, store: RedisClusterTransport, clock: FakeClock
 ) -> None:
-    """Enqueueing to a queue that another process deleted adds it to the index again."""
     publish(store, "q0")
     settle(store, claim(store, 1, "q0"))
     other = open_store(url, clock=clock)
@@ -419,7 +409,6 @@ def test_flush_removes_only_its_own_prefix(url: str, store: RedisClusterTranspor
 
 
 def test_a_waiter_is_woken_by_another_process(url: str) -> None:
-    """An idle worker's wait ends when something is published to one of its queues, on whichever master."""
     waiting, publisher = open_store(url), open_store(url)
     for queue in QUEUES[:3]:
         publish(publisher, queue)
@@ -435,7 +424,6 @@ def test_a_waiter_is_woken_by_another_process(url: str) -> None:
 
 
 def test_app_runs_tasks_with_urgent_one_first(url: str) -> None:
-    """The whole way round, on a cluster."""
     ran: list[int] = []
     with App(url) as app:
 
@@ -486,13 +474,11 @@ def test_documented_acl_rules_are_sufficient() -> None:
     ],
 )
 def test_a_wrong_url_is_refused(change: tuple[str, str], says: str) -> None:
-    """Each mistake in the URL of a cluster has its own error."""
     with pytest.raises(ConfigError, match=says):
         open_store(redis_cluster().url().replace(*change))
 
 
 def test_unix_socket_is_rejected_for_cluster() -> None:
-    """A unix socket leads to one node only."""
     with pytest.raises(ConfigError, match="by host and port"):
         open_store("unix:///run/redis.sock?cluster=1")
 
@@ -505,13 +491,11 @@ def test_a_namespace_with_a_brace_is_refused() -> None:
 
 
 def test_a_queue_with_a_brace_is_refused(store: RedisClusterTransport) -> None:
-    """A brace in a queue's name would decide where its keys live."""
     with pytest.raises(ConfigError, match=r"queue 'a\{b\}' has a brace"):
         publish(store, "a{b}")
 
 
 def test_cluster_mode_is_never_guessed() -> None:
-    """A node of a cluster without cluster=1, and a plain server with it, each say what to change."""
     port = redis_cluster().nodes[0].port
     with pytest.raises(ConfigError, match=r"add \?cluster=1 to the URL"):
         open_store(f"redis://127.0.0.1:{port}").stats()
@@ -525,7 +509,6 @@ def test_cluster_mode_is_never_guessed() -> None:
 
 
 def test_one_dead_node_in_the_list_does_not_matter(tmp_path: Path) -> None:
-    """Any node that answers knows all the others."""
     alive = redis_cluster().nodes[2].port
     store = open_store(f"redis://127.0.0.1:1,127.0.0.1:{alive}/0?cluster=1&prefix={tmp_path.name}:")
     assert store.stats() == []
@@ -534,7 +517,6 @@ def test_one_dead_node_in_the_list_does_not_matter(tmp_path: Path) -> None:
 
 
 def test_slots_without_a_master_are_named() -> None:
-    """A cluster that does not cover all slots says so, and doctor names how many."""
     cluster = RedisCluster(1, 0, None, "--cluster-require-full-coverage", "no")
     try:
         slot = key_slot(b"q0")
@@ -549,7 +531,6 @@ def test_slots_without_a_master_are_named() -> None:
 
 
 def test_doctor_looks_at_every_master() -> None:
-    """Each master without a replica is named."""
     store = open_store(redis_cluster().url())
     found = store.checkup()
     for node in redis_cluster().nodes:
@@ -672,7 +653,6 @@ def test_duplicate_write_waits_for_replicas(lagging: RedisCluster, lua: str, mon
 
 
 def test_removed_node_is_skipped(tmp_path: Path) -> None:
-    """It answers, but knows no slots; the next node of the URL is asked."""
     stray = RedisCluster(1)
     stray.nodes[0].client.execute_command("CLUSTER RESET")
     alive = redis_cluster().nodes[0].port
@@ -720,7 +700,6 @@ def test_dead_letter_lookup_does_not_scan_all_queues(store: RedisClusterTranspor
 
 
 def test_task_cache_is_bounded(store: RedisClusterTransport, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What is remembered of tasks is bounded, and the latest are."""
     monkeypatch.setattr("taskmq.transport.redis.cluster.transport.REMEMBERED_TASKS", 10)
     for number in range(100):
         store._remember("q", [str(number)])

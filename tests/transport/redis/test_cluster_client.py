@@ -28,14 +28,12 @@ def heard(step: Step, *answers: Any) -> Any:
 
 
 def test_prepacked_bundle_returns_list_of_replies() -> None:
-    """The bytes that were packed ahead are sent, and each command's reply stands in the list."""
     step = Step(7, bundle=BUNDLE)
     assert sent(step) == ([BUNDLE.packed], 2)
     assert heard(step, b"A", [], "another's") == [b"A", []]
 
 
 def test_redirected_bundle_sends_asking_per_command() -> None:
-    """A node that is taking over a slot accepts a command only behind ASKING."""
     step = Step(7, bundle=BUNDLE)
     step.asked = ("host", 1)
     assert sent(step) == ([("ASKING",), COMMANDS[0], ("ASKING",), COMMANDS[1]], 4)
@@ -44,13 +42,11 @@ def test_redirected_bundle_sends_asking_per_command() -> None:
 
 
 def test_command_error_fails_bundle() -> None:
-    """A bundle succeeds as a whole or shows its error."""
     error = TryAgainError("later")
     assert heard(Step(7, bundle=BUNDLE), b"A", error, "another's") is error
 
 
 def test_redirected_command_sends_asking() -> None:
-    """The same holds for a single command, and the reply to ASKING is left out."""
     step = Step(7, ("GET", "a"))
     step.asked = ("host", 1)
     assert sent(step) == ([("ASKING",), ("GET", "a")], 2)
@@ -58,5 +54,4 @@ def test_redirected_command_sends_asking() -> None:
 
 
 def test_without_hiredis_a_bundle_is_packed_by_the_driver() -> None:
-    """Nothing was packed ahead, so the commands go out one by one."""
     assert sent(Step(7, bundle=BUNDLE._replace(packed=None))) == ([*COMMANDS], 2)

@@ -32,7 +32,6 @@ def message() -> Message:
 
 
 def test_replies_of_any_size_and_kind_arrive_in_order() -> None:
-    """A reply may come in many pieces, and an error among replies stands in its place."""
     opened = server()
     with opened.connection() as connection:
         assert isinstance(connection, direct.Direct)
@@ -45,7 +44,6 @@ def test_replies_of_any_size_and_kind_arrive_in_order() -> None:
 
 
 def test_reply_timeout_leaves_outcome_unknown() -> None:
-    """The timeout of the URL holds for each reply, and the connection is not used again."""
     opened = server(socket_timeout="0.1")
     connection = opened.take()
     opened.put(connection)
@@ -68,7 +66,6 @@ def test_a_connection_is_used_for_a_minute_at_most(monkeypatch: pytest.MonkeyPat
 
 
 def test_busy_connection_closes_on_return_to_closed_store() -> None:
-    """Also when the store is closed by another thread."""
     opened = server()
     connection = opened.take()
     closing = threading.Thread(target=opened.close)
@@ -80,7 +77,6 @@ def test_busy_connection_closes_on_return_to_closed_store() -> None:
 
 
 def test_garbage_collected_store_closes_connections(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without a warning, also when a collection in between has put its parts into another order."""
     complaints: list[Any] = []
     monkeypatch.setattr(sys, "unraisablehook", complaints.append)
     store = open_url(redis_server().url(f"{secrets.token_hex(4)}:"))
@@ -92,7 +88,6 @@ def test_garbage_collected_store_closes_connections(monkeypatch: pytest.MonkeyPa
 
 
 def test_without_hiredis_everything_goes_through_the_driver(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It is slower, no more."""
     monkeypatch.setattr(direct, "hiredis", None)
     monkeypatch.setattr(pipeline, "_pack", None)
     store = open_url(redis_server().url(f"{secrets.token_hex(4)}:"))
@@ -103,7 +98,6 @@ def test_without_hiredis_everything_goes_through_the_driver(monkeypatch: pytest.
 
 
 def test_empty_response_means_all_messages_are_new() -> None:
-    """As one that names no holder of a key does."""
     sent = [message(), message()]
     wanted = [Receipt(one.id, False) for one in sent]
     assert receipts(sent, []) == receipts(sent, [b"", b""]) == wanted

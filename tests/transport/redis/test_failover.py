@@ -100,7 +100,6 @@ def test_workers_publishers_and_results_survive_a_failover(pair: Pair, lua: str)
 
 @both_modes
 def test_replicated_writes_survive_primary_failure(pair: Pair, lua: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """With min_replicas=1, which never calls done what no replica has."""
     monkeypatch.setattr("taskmq.transport.redis.transport.RESTART_TIMEOUT", 0.3)
     store = open_store(f"unix://{pair.front.path}?lua={lua}&min_replicas=1")
     sent = publish(store, 3)
@@ -179,7 +178,6 @@ def test_lost_response_is_retried_on_new_connection(silenced: Store) -> None:
 
 @both_modes
 def test_short_socket_timeout_does_not_break_waiting(lua: str, tmp_path: Path) -> None:
-    """A server is never asked to wait for longer than the URL's socket_timeout lets us listen."""
     store = open_store(redis_server().url(f"{tmp_path.name}:", lua=lua, socket_timeout="0.2"))
     assert store.wait(Wait(queues=("q",), timeout=0.5)) is False
     store.close()

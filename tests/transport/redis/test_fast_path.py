@@ -91,7 +91,6 @@ def test_a_run_of_a_partition_is_a_few_commands() -> None:
 
 
 def test_ineligible_tasks_use_general_path() -> None:
-    """Plain and special tasks that are claimed and settled together each get their own outcome."""
     with own_server() as server:
         store = open_store(server.url())
         publish(store, 3)
@@ -116,7 +115,6 @@ def test_ineligible_tasks_use_general_path() -> None:
 
 
 def test_the_same_id_twice_in_one_call_is_one_task() -> None:
-    """A message that is published twice in a call is stored once, and a delivery that is settled twice ends once."""
     with own_server() as server:
         store = open_store(server.url())
         publish(store, 1)

@@ -45,19 +45,16 @@ kinds = st.sampled_from(["part", "parked", "line", "turns", "limit", "state", "c
 
 @given(kinds, names, texts, kinds, names, texts)
 def test_keys_are_injective(a: str, queue_a: str, text_a: str, b: str, queue_b: str, text_b: str) -> None:
-    """Two different things never have one key, whatever they are called."""
     same = _key(a, queue_a, text_a) == _key(b, queue_b, text_b)
     assert same == (_meant(a, queue_a, text_a) == _meant(b, queue_b, text_b))
 
 
 @given(names, names)
 def test_namespaces_have_distinct_prefixes(a: str, b: str) -> None:
-    """No two namespaces have one prefix."""
     assert (namespace_prefix("taskmq:", a) == namespace_prefix("taskmq:", b)) == (a == b)
 
 
 def test_library_registers_every_script() -> None:
-    """Each script is registered under a name that carries the library's digest, and can be run as a plain script."""
     whole = library()
     source = whole.source().decode()
     assert source.startswith(f"#!lua name=taskmq_{whole.digest}\n")
@@ -71,7 +68,6 @@ READING = {word.decode() for word in READS}
 
 
 def test_the_library_has_every_include() -> None:
-    """The list at the top of base.lua names each file of lua/include once."""
     include = Path(scripts.__file__).parents[1] / "lua" / "include"
     listed = re.findall(r"^-- @include (\w+)", (include / "base.lua").read_text(encoding="utf-8"), re.MULTILINE)
     assert sorted(listed) == sorted(file.stem for file in include.iterdir())
@@ -124,14 +120,12 @@ def _writes(body: str) -> bool:
 
 
 def test_permission_check_covers_every_write_command() -> None:
-    """What a user needs to be permitted is known: exactly what the scripts write with."""
     text = library().text
     named = {*re.findall(r"(?:write\(|= \{|, \{)'([A-Z]{3,})'", text), *CALLED.findall(text)}
     assert named - READING == {*WRITES, *STAGING_WRITES}
 
 
 def test_flush_recognizes_every_script_key() -> None:
-    """Whatever key a script builds begins with a word that ``flush`` knows as ours."""
     text = library().text
     named = set(re.findall(r"(?:K2?\(|queue_set\(\w+, |sets_of_specs\(q, |[HP] \.\. )'(\w+)[:']", text))
     named |= set(re.findall(r"'(\w+)'", re.search(r"local own = \{(.*?)\}", text, re.DOTALL)[1]))  # type: ignore[index]
@@ -141,7 +135,6 @@ def test_flush_recognizes_every_script_key() -> None:
 
 
 def test_cluster_flush_matches_only_taskmq_keys() -> None:
-    """What a cluster keeps in slots is taskmq's; a longer prefix and other programs' keys are not."""
     keys = Keys("taskmq:", "q:{")
     own = [keys.of_queue("state", "q"), keys.of_spec("line", 1, "q"), keys.task("01"), keys.partition("q", b"}:x")]
     assert all(KEYS.is_own(key) for key in (*own, b"taskmq:{*wake}:state", b"taskmq:{*lock:a}b}:lock:a}b"))

@@ -126,7 +126,6 @@ def test_large_store_is_listed_in_lifecycle_order(full: tuple[RedisServer, Store
 
 
 def test_long_tags_are_found(full: tuple[RedisServer, Store]) -> None:
-    """A task is found by a tag that stands far behind the beginning of its record."""
     tags = [f"{i}-{'x' * 60}" for i in range(20)]
     (task,) = [message("tagged", tags=tags)]
     full[1].publish(Publish(messages=[task]))

@@ -65,7 +65,6 @@ def cut(lua: str, tmp_path: Path) -> Iterator[Cut]:
 
 @both_modes
 def test_publish_with_lost_response_is_stored_once(cut: Cut) -> None:
-    """The client sends it again by itself; single tasks, batches, keys and partitions are all stored once."""
     publish(cut.store)
     batches = [
         [message()],
@@ -85,7 +84,6 @@ def test_publish_with_lost_response_is_stored_once(cut: Cut) -> None:
 @both_modes
 @pytest.mark.parametrize("how", ["ack", "retry", "dead"])
 def test_outcome_with_lost_response_is_applied_once(cut: Cut, how: str) -> None:
-    """Who does not know says so; sent again, it is refused, and nothing has happened twice."""
     requests: dict[str, Outcome] = {
         "ack": Ack(b'"first"'),
         "retry": outcome.Retry(10 * SECOND, error="E"),
@@ -127,7 +125,6 @@ def test_tasks_whose_claim_was_lost_come_back_after_the_lease(cut: Cut) -> None:
 
 @both_modes
 def test_worker_tolerates_lost_responses(cut: Cut) -> None:
-    """Whatever answers a worker loses, every task succeeds; who was acknowledged is not run again."""
     ran: Record[int] = Record()
     with App(cut.direct_url) as publisher, App(cut.url, lease=0.5) as app:
 
@@ -204,7 +201,6 @@ def under_load(url: str) -> Iterator[tuple[App, Load, Record[int]]]:
 
 @both_modes
 def test_a_publish_waits_for_a_server_that_is_restarted(lua: str) -> None:
-    """The caller sees no error, and the tasks are stored once after a short delay."""
     with (
         own_server("--appendonly", "yes", "--appendfsync", "always") as server,
         contextlib.closing(open_store(server.url(lua=lua))) as store,
@@ -242,7 +238,6 @@ def test_work_continues_soon_after_each_restart(lua: str, monkeypatch: pytest.Mo
 
 @both_modes
 def test_scripts_may_be_flushed_under_load(lua: str) -> None:
-    """Repeatedly flushing the server's scripts stops no work and loses nothing."""
     with own_server() as server, under_load(server.url(lua=lua)) as (_, _, ran):
         for _ in range(50):
             admin(server, "FUNCTION", "FLUSH")

@@ -71,7 +71,6 @@ def line(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Line]:
 
 
 def test_a_rejected_head_takes_the_rest_of_its_batch_back_in_order(line: Line) -> None:
-    """Rejecting the first task of an ordered batch returns all of them immediately, unchanged and uncharged."""
     line.publish("A", "B", "C", "D", partition="!x")
     batch = line.get(3)
     assert line.names(batch) == ["A", "B", "C"]
@@ -85,7 +84,6 @@ def test_a_rejected_head_takes_the_rest_of_its_batch_back_in_order(line: Line) -
 
 
 def test_a_reject_in_the_middle_keeps_what_is_done(line: Line) -> None:
-    """What was acknowledged before the rejected one stays done; from it on all goes back in order."""
     line.publish("A", "B", "C", "D", partition="!x")
     a, b, c, d = line.get(4)
     assert line.settle(Ack(), a) == [True]
@@ -96,7 +94,6 @@ def test_a_reject_in_the_middle_keeps_what_is_done(line: Line) -> None:
 
 @pytest.mark.parametrize("prefetch", [1, 2, 5])
 def test_repeated_rejects_keep_order(line: Line, prefetch: int) -> None:
-    """However often heads are rejected, tasks end in publish order; those published meanwhile come behind."""
     line.publish(*"ABCDE", partition="!x")
     done: list[str] = []
     for turn in range(40):
@@ -161,7 +158,6 @@ def test_a_delayed_reject_of_a_parallel_partition_may_block_it_whole(line: Line)
 
 
 def test_an_ordered_partition_is_exclusive_and_a_parallel_one_shared(line: Line) -> None:
-    """While a consumer holds a task of !x, no other gets one. Every consumer may hold a task of x."""
     line.publish("o1", "o2", "o3", partition="!x")
     line.publish("p1", "p2", "p3", partition="x")
     got = {consumer: line.names(line.get(1, consumer)) for consumer in ("c1", "c2", "c3", "c4", "c5")}
@@ -171,7 +167,6 @@ def test_an_ordered_partition_is_exclusive_and_a_parallel_one_shared(line: Line)
 
 
 def test_a_dead_consumer_s_lock_is_freed_and_its_tasks_return_in_place(line: Line) -> None:
-    """The ordered batch and the parallel tasks return in order exactly when the lease expires."""
     line.publish("A", "B", "C", partition="!x")
     line.publish("p1", "p2", partition="p")
     dead = line.get(4, "dead")
@@ -189,7 +184,6 @@ def test_a_dead_consumer_s_lock_is_freed_and_its_tasks_return_in_place(line: Lin
 
 
 def test_dead_consumer_unstarted_tasks_keep_attempts(line: Line) -> None:
-    """Only the first of what it held is taken for started; its neighbours come back unblamed."""
     line.publish("A", "B", "C", partition="!x")
     line.get(3, "dead")
     line.clock.advance(30)
@@ -248,7 +242,6 @@ def test_weights_apply_within_priority_level(line: Line) -> None:
 
 
 def test_four_threads_get_no_task_twice(line: Line) -> None:
-    """Two hundred tasks, four threads that claim and acknowledge: each task once."""
     names = [f"T{number}" for number in range(200)]
     line.publish(*names, partition=None)
 

@@ -35,7 +35,6 @@ def message(queue: str = "q", key: str | None = None, body: bytes = b"{}") -> Me
 
 
 def test_concurrent_publishes_are_stored_in_order(store: RedisTransport) -> None:
-    """Each caller gets the receipts of its own messages, and tasks run in the order of the callers."""
     calls = [GroupCall([message(), message()]), GroupCall([message()]), GroupCall([message(key="k"), message()])]
     store._publish_together(calls)
     wanted = [m.id for call in calls for m in call.request]
@@ -45,7 +44,6 @@ def test_concurrent_publishes_are_stored_in_order(store: RedisTransport) -> None
 
 
 def test_rejected_publish_affects_only_its_caller(store: RedisTransport) -> None:
-    """A conflict and a full queue are raised to who caused them; what came together with them is stored."""
     store.configure_queues({"small": QueueConfig(max_queued=1)})
     calls = [
         GroupCall([message(key="k", body=b"{}")]),
@@ -67,7 +65,6 @@ def test_rejected_publish_affects_only_its_caller(store: RedisTransport) -> None
     ids=["bare", "texts", "numbers"],
 )
 def test_a_packed_publish_is_what_the_driver_would_send(fields: dict[str, Any]) -> None:
-    """The command of a lone plain message has the bytes that the usual way gives it."""
     one = Message(**{"id": new_id(), "queue": "q", "handler": "h", "body": '{"args":["ä"]}'.encode(), **fields})
     usual = packed_ahead([("FCALL", PUBLISH.function, 0, "p:", 0, *records.batch([one]))])
     assert records.pack_enqueue(one, PUBLISH.function, "p:", 0) == usual
@@ -84,5 +81,4 @@ def test_a_publish_without_lua_reads_once(store: RedisTransport, count: int) -> 
 
 
 def test_only_fast_path_messages_are_prepacked() -> None:
-    """One with an idempotency key goes the usual way."""
     assert records.pack_enqueue(message(key="k"), PUBLISH.function, "p:", 0) is None

@@ -47,7 +47,6 @@ def claim(store: RedisTransport, queues: list[str] = QUEUES) -> list[str]:
 
 
 def test_set_claim_finds_tasks_in_any_member_queue(store: RedisTransport) -> None:
-    """The first claims tell the server the queues' names; later ones find tasks by the set alone, and no others."""
     for round_ in range(4):
         published = [publish(store, f"q{7 * round_}"), publish(store, f"q{59 - round_}")]
         other = publish(store, "elsewhere")
@@ -100,7 +99,6 @@ def test_call_can_exceed_lua_unpack_limit(store: RedisTransport) -> None:
 
 
 def test_missing_set_is_registered_again(store: RedisTransport) -> None:
-    """After a flush, a failover or a long pause the server knows no set; then a claim costs two round trips more."""
     for _ in range(3):
         claim(store)
     for key in store._runner.command("KEYS", f"{store._prefix}set:*"):
@@ -139,7 +137,6 @@ def test_a_claim_reads_as_much_from_a_large_set_as_from_a_small_one(monkeypatch:
 
 
 def test_tasks_from_earlier_version_are_found() -> None:
-    """States without a mark are ranked, and an unannounced change is noticed after five seconds."""
     clock = FakeClock()
     with closing(open_url(redis_server().url(f"{secrets.token_hex(4)}:"), clock=clock)) as store:
         first = publish(store, "q1")

@@ -35,7 +35,6 @@ def test_work_continues_after_a_promotion(address: str, how: str) -> None:
 
 
 def test_doctor_reports_primary_sentinels_and_replicas(watched: Watched) -> None:
-    """And a sentinel that is away, and replicas that are missing."""
     store = open_store(watched.url(min_replicas=9))
     found = {finding.check: finding.text for finding in store.checkup()}
     assert found["durability"].startswith(f"master {NAME!r}: ")
@@ -68,7 +67,6 @@ def test_doctor_reports_primary_sentinels_and_replicas(watched: Watched) -> None
 def test_sentinel_and_server_address_mixup_is_reported(
     watched: Watched, url: str, kind: type[Exception], words: str
 ) -> None:
-    """Confusing one with the other fails immediately, with an error that omits the password."""
     places = {"name": NAME, "sentinel": watched.sentinels[0], "server": watched.primary(), "nobody": free_port()}
     with (
         pytest.raises(kind, match=words.format(**places)) as caught,

@@ -40,7 +40,6 @@ def fill_up(store: Store) -> int:
 
 @both_modes
 def test_a_full_memory_refuses_a_publish_whole(lua: str) -> None:
-    """A batch that does not fit stores nothing, and says that the store is full."""
     with own_server() as server:
         store = open_store(server.url(lua=lua))
         publish(store)
@@ -54,7 +53,6 @@ def test_a_full_memory_refuses_a_publish_whole(lua: str) -> None:
 
 @both_modes
 def test_outcome_stays_unknown_when_retry_cannot_connect(lua: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A publish that the server may have done is never told as one that did not happen."""
     with own_server() as server:
         store = open_store(server.url(lua=lua, socket_timeout="0.5"))
         publish(store)
@@ -129,7 +127,6 @@ def test_a_memory_that_fills_up_in_a_batch_splits_no_batch(lua: str) -> None:
 
 @both_modes
 def test_scripts_may_be_flushed_at_any_moment(lua: str) -> None:
-    """A server that has forgotten the scripts is told them again, in the middle of the work."""
     with own_server() as server:
         store = open_store(server.url(lua=lua))
         for _ in range(5):
@@ -144,7 +141,6 @@ def test_scripts_may_be_flushed_at_any_moment(lua: str) -> None:
 
 @both_modes
 def test_work_continues_after_restarts(lua: str) -> None:
-    """Stored data survives ten restarts in a row, and the same store object keeps working."""
     with own_server("--appendonly", "yes", "--appendfsync", "always") as server:
         store = open_store(server.url(lua=lua))
         wanted: list[str] = []
@@ -170,7 +166,6 @@ def _until_it_answers(store: Store, tries: int = 200) -> None:
 
 
 def test_manually_deleted_record_blocks_no_tasks() -> None:
-    """A task whose record is missing is dropped, and the other tasks continue."""
     server = redis_server()
     store = open_store(server.url("hand:"))
     plain, ordered = publish(store, 3), publish(store, 3, partition="!x")
@@ -198,7 +193,6 @@ ALIKE = [
 
 @both_modes
 def test_similar_names_do_not_collide(lua: str) -> None:
-    """Queue a with code b:c and queue a:b with code c are two partitions, and so are all other look-alikes."""
     store = open_store(redis_server().url("alike:", lua=lua))
     for queue, code in ALIKE:
         publish(store, 2, queue=queue, partition=code)
@@ -215,7 +209,6 @@ def test_similar_names_do_not_collide(lua: str) -> None:
 
 @both_modes
 def test_similar_keys_do_not_collide(lua: str) -> None:
-    """Idempotency keys and concurrency limits are compared by their bytes, a key within its queue."""
     store = open_store(redis_server().url("keys:", lua=lua))
     first = [message(queue, key=text, limit=Limit(text, 1)) for queue, text in ALIKE]
     assert not any(receipt.duplicate for receipt in store.publish(Publish(messages=first)))
@@ -282,7 +275,6 @@ def _claim_all(url: str, pipe: Any) -> None:
 
 @both_modes
 def test_eight_processes_claim_each_task_once(lua: str) -> None:
-    """Eight claimers in as many processes: nothing twice, nothing lost."""
     url = redis_server().url(f"eight-{lua}:", lua=lua)
     store = open_store(url)
     wanted = [m.id for m in publish(store, TASKS)]

@@ -50,7 +50,6 @@ def watched(pool: ThreadPoolExecutor, store: Store, task_id: str) -> Future[bool
 
 
 def test_watcher_uses_notifications_instead_of_polling(server: RedisServer, store: Store) -> None:
-    """While nothing happens a record is read at most once a second, and when the watch is over nothing is left."""
     (task,) = publish(store)
     admin(server, "CONFIG", "RESETSTAT")
     assert not store.watch(task.id, 0.5)
@@ -65,7 +64,6 @@ def _info(server: RedisServer) -> str:
 
 
 def test_watcher_is_notified_when_task_finishes(server: RedisServer, store: Store) -> None:
-    """A claim wakes a listener, which keeps waiting until the task finishes."""
     (task,) = publish(store)
     with ThreadPoolExecutor() as pool:
         answer = watched(pool, store, task.id)
@@ -78,7 +76,6 @@ def test_watcher_is_notified_when_task_finishes(server: RedisServer, store: Stor
 def test_watchers_beyond_listener_limit_poll(
     server: RedisServer, store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """There are never more listeners than CONNECTIONS; all watchers learn of their task's end."""
     monkeypatch.setattr(watch, "CONNECTIONS", 2)
     other = open_store(server.url())
     tasks = publish(store, 5)
@@ -104,7 +101,6 @@ def test_watcher_polls_when_tracking_is_denied(server: RedisServer, store: Store
 
 
 def test_disconnected_listener_falls_back_to_polling(server: RedisServer, store: Store) -> None:
-    """A watch survives the server closing its connection."""
     (task,) = publish(store)
     with ThreadPoolExecutor() as pool:
         answer = watched(pool, store, task.id)

@@ -110,7 +110,6 @@ WAYS = [(session, directly), (connection, directly), (session, inside), (driver,
 def test_the_task_exists_if_and_only_if_the_transaction_commits(
     place: Place, opening: Callable[[Place], Any], publish: Callable[..., Awaitable[Handle[Any]]]
 ) -> None:
-    """What is refused leaves the transaction as it was; what is rolled back never was."""
     place.app.queue("q").configure(max_queued=9)
 
     async def main() -> list[str]:
@@ -129,7 +128,6 @@ def test_the_task_exists_if_and_only_if_the_transaction_commits(
 
 
 def test_sync_enqueue_rejects_async_session(place: Place) -> None:
-    """``enqueue`` cannot use what belongs to an event loop, neither the session nor the one that it hides."""
 
     async def main() -> None:
         async with session(place) as opened:
@@ -142,7 +140,6 @@ def test_sync_enqueue_rejects_async_session(place: Place) -> None:
 
 
 def test_a_workflow_exists_if_the_transaction_commits(place: Place) -> None:
-    """``astart`` and ``aenqueue_many`` take such a connection, too."""
 
     async def main() -> list[str]:
         async with connection(place) as opened:

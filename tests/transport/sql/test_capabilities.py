@@ -54,7 +54,6 @@ def test_workers_claim_only_their_handlers_in_order(server: Server, place: str) 
 
 
 def test_foreign_tasks_ahead_are_not_read(server: Server, place: str) -> None:
-    """A worker whose tasks stand behind all of another's reads a few rows for each of its own."""
     fill_tasks(server, place, "q", 200, ("z",), partitioned=_partitioned(server, place))
     rounds = 5
     read = rows_read(server, place, lambda store: [claims(store, "z") for _ in range(rounds)])

@@ -61,7 +61,6 @@ def _later(seconds: int, partition: str | None = None) -> Message:
 
 
 def test_client_clock_skew_does_not_affect_leases_or_due_times(store: Store, wrong: Store) -> None:
-    """A worker with a wrong clock neither reaps a held task nor starts one early."""
     publish(store, 2)
     held = claim(store, 2)
     publish_all(store, _later(600), _later(600, "!p"))
@@ -72,7 +71,6 @@ def test_client_clock_skew_does_not_affect_leases_or_due_times(store: Store, wro
 
 @pytest.mark.parametrize("partition", [None, "!p"], ids=["plain", "ordered"])
 def test_timestamps_use_store_clock(store: Store, wrong: Store, partition: str | None) -> None:
-    """Due times, leases and timestamps do not depend on which process enqueued, claimed or settled the task."""
     before = store.now()
     publish_all(wrong, task := message(partition=partition), later := _later(600, partition))
     (held,) = claim(wrong)
@@ -90,7 +88,6 @@ def test_timestamps_use_store_clock(store: Store, wrong: Store, partition: str |
 
 
 def test_a_lease_begins_after_the_wait_for_its_queue(side: Side, place: str, store: Store) -> None:
-    """A claim that waited for others has its whole lease."""
     publish(store)
     found: list[int] = []
     with side.connect(place) as other:
@@ -125,7 +122,6 @@ def test_a_lease_is_renewed_while_its_queue_is_locked(side: Side, place: str, st
 def test_a_connection_that_is_slow_to_open_does_not_shift_the_clock(
     store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A slow connection setup does not affect the estimate of the server's time."""
     engine = store._engine  # type: ignore[attr-defined]
     right = engine.clock.now() - time.monotonic_ns() // 1000
     connect = engine._readers._connect
@@ -136,7 +132,6 @@ def test_a_connection_that_is_slow_to_open_does_not_shift_the_clock(
 
 
 def test_fastest_round_trip_sets_clock_offset() -> None:
-    """One that took a second may be wrong by half of it, so another one is tried."""
     now = time.monotonic_ns()
     answers = iter([(9 * HOUR, now - 10**9, now), (HOUR, now, now + 10**6), (5 * HOUR, now, now)])
     clock = ServerClock(lambda: next(answers))

@@ -31,7 +31,6 @@ def locked(server: PostgresServer, url: str, table: str) -> Iterator[psycopg.Con
 
 
 def test_ack_does_not_wait_for_queue_lock(server: PostgresServer, url: str, store: Store) -> None:
-    """Tasks are acknowledged while another session holds the queue's lock."""
     publish(store, 3)
     held = claim(store)
     with locked(server, url, "taskmq_queues"):
@@ -76,7 +75,6 @@ def test_a_step_is_counted_though_its_stage_was_just_forgotten(
 
 
 def test_reaper_skips_locked_task(server: PostgresServer, url: str, store: Store) -> None:
-    """A task with an expired lease is not reaped while another session has locked its row."""
     publish(store)
     store.reserve(Reserve(queues=["q"], limit=1, worker="w", lease=1))
     time.sleep(0.01)
@@ -86,7 +84,6 @@ def test_reaper_skips_locked_task(server: PostgresServer, url: str, store: Store
 
 
 def test_a_success_after_the_lease_is_refused(store: Store) -> None:
-    """The epoch is stale once another worker has claimed the task."""
     publish(store)
     late = store.reserve(Reserve(queues=["q"], limit=1, worker="w", lease=1)).deliveries
     time.sleep(0.01)
@@ -96,7 +93,6 @@ def test_a_success_after_the_lease_is_refused(store: Store) -> None:
 
 
 def test_a_success_counts_once(store: Store) -> None:
-    """The same settlement twice in one call is carried out once."""
     publish(store)
     (delivery,) = claim(store)
     assert acknowledge(store, [delivery, delivery]) == [True, False]
@@ -119,7 +115,6 @@ def test_ineligible_tasks_use_general_path(store: Store) -> None:
 
 
 def test_partition_switches_queue_to_general_path(store: Store) -> None:
-    """Adding and then draining a partition between plain claims loses and duplicates nothing."""
     publish(store, 5)
     first = claim(store, 2)
     store.publish(Publish(messages=[message(partition="!p"), message(partition="!p")]))

@@ -109,7 +109,6 @@ def place(request: pytest.FixtureRequest) -> Iterator[Place]:
 
 
 def test_key_taken_after_snapshot_is_duplicate(place: Place) -> None:
-    """It is a duplicate: one key, one task."""
     with place.user() as connection:
         first = place.send.using(key="k").enqueue()
         again = place.send.using(key="k", connection=connection).enqueue()
@@ -119,7 +118,6 @@ def test_key_taken_after_snapshot_is_duplicate(place: Place) -> None:
 
 
 def test_key_race_never_creates_second_task(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It is a duplicate as well, or the transaction is to be run again; there is never a second task."""
     engine: Any = place.store._engine  # type: ignore[attr-defined]
     read_committed, taken = type(engine).read_committed, list[Any]()
 
@@ -137,7 +135,6 @@ def test_key_race_never_creates_second_task(place: Place, monkeypatch: pytest.Mo
 
 
 def test_repeated_key_in_transaction_is_duplicate(place: Place) -> None:
-    """The second enqueue finds the first one's key, although it is not committed yet."""
     with place.user() as connection:
         send = place.send.using(key="k", connection=connection)
         one, two = send.enqueue(), send.enqueue()
@@ -147,7 +144,6 @@ def test_repeated_key_in_transaction_is_duplicate(place: Place) -> None:
 
 
 def test_workflow_starts_on_commit(place: Place) -> None:
-    """It starts with the commit, its key and all of its steps with it; what is undone was never there."""
 
     def start(connection: Any) -> Handle[Any]:
         before = place.ref("new", "another").step()
@@ -168,7 +164,6 @@ def test_workflow_starts_on_commit(place: Place) -> None:
 
 
 def test_expired_key_is_reusable(place: Place) -> None:
-    """It is free again, also for the transaction that had taken it."""
     send = place.send.using(key="k", key_ttl=0.001)
     ids = [send.enqueue().id]
 
@@ -214,7 +209,6 @@ def test_partitions_created_after_snapshot_keep_order(place: Place) -> None:
 
 
 def test_publish_sees_metadata_created_after_snapshot(place: Place) -> None:
-    """Another session may have created it since the first read, or this enqueue may create it."""
     limit = Limit("user", 1)
     with place.user() as connection:
         place.ref("others").enqueue()
@@ -229,7 +223,6 @@ def test_publish_sees_metadata_created_after_snapshot(place: Place) -> None:
 
 
 def test_max_queued_counts_tasks_added_after_snapshot(place: Place) -> None:
-    """``max_queued`` holds, the transaction's own tasks included."""
     place.store.configure_queues({"small": QueueConfig(max_queued=3)}, overwrite=True)
     send = place.ref("small")
 
@@ -271,7 +264,6 @@ def test_open_transaction_does_not_block_others(place: Place) -> None:
 
 @pytest.mark.parametrize("queue", ["q", "younger"])
 def test_queue_deletion_waits_for_open_transaction(place: Place, queue: str) -> None:
-    """Who wants to delete it waits for the end, and finds the task."""
     with place.user() as connection, ThreadPoolExecutor(1) as pool:
         mine = place.ref(queue).using(connection=connection).enqueue()
         deleted = pool.submit(place.store.delete_queue, queue)
@@ -295,7 +287,6 @@ def test_more_than_a_batch_stays_in_order(place: Place, monkeypatch: pytest.Monk
 
 @pytest.mark.parametrize("place", ["mariadb", "postgresql"], indirect=True)
 def test_deadlock_error_names_other_transaction(place: Place) -> None:
-    """The error names the other transaction, not the schema."""
     place.side.execute("CREATE TABLE IF NOT EXISTS orders(id INT PRIMARY KEY, n INT)", place.place)
     place.side.execute("DELETE FROM orders", place.place)
     place.side.execute("INSERT INTO orders VALUES (1, 0)", place.place)
@@ -325,7 +316,6 @@ def test_deadlock_error_names_other_transaction(place: Place) -> None:
 
 @pytest.mark.parametrize("place", ["postgresql"], indirect=True)
 def test_aborted_transaction_is_reported(place: Place) -> None:
-    """The error says so, and what to do."""
     with place.user() as connection:
         with pytest.raises(psycopg.Error):
             connection.execute("SELECT no_such_column")
@@ -334,7 +324,6 @@ def test_aborted_transaction_is_reported(place: Place) -> None:
 
 
 def test_repeated_message_in_transaction_is_rejected(place: Place) -> None:
-    """It is refused, and the first one stays."""
     with place.user() as connection:
         message = place.send.message()
         place.app.enqueue_many([message], connection=connection)
@@ -388,7 +377,6 @@ def due_at(place: Place, task_id: str) -> int:
 
 @pytest.mark.parametrize("place", ["mariadb", "postgresql"], indirect=True)
 def test_renewal_during_task_update_is_stored(place: Place) -> None:
-    """The lease that a server's worker is promised is the one that is stored."""
     store = cast(ServingStore, place.store)
     place.send.enqueue()
     request = Reserve(queues=["q"], limit=1, worker="session", lease=30_000_000, reservation=True)
@@ -402,7 +390,6 @@ def test_renewal_during_task_update_is_stored(place: Place) -> None:
 
 @pytest.mark.parametrize("place", ["mariadb", "postgresql"], indirect=True)
 def test_release_during_task_update_requeues_whole_run(place: Place) -> None:
-    """All of it goes back in line, the task that is being changed as well."""
     place.app.enqueue_many([place.send.using(partition="!p").message() for _ in range(3)])
     run = claim(place.store, 3)
     retry = Settle(items=[Settlement(run[0], Retry(0, "once more", None))])

@@ -136,7 +136,6 @@ def test_a_claim_from_thousands_of_queues_opens_a_few(tmp_path: Path, monkeypatc
 
 @pytest.mark.parametrize("name", ["sqlite", "postgresql"])
 def test_scan_of_many_queues_returns_top_ranked(name: str, tmp_path: Path) -> None:
-    """The database puts them in order itself: to fetch all took longer than to look for them."""
     server = SqliteFile(str(tmp_path / "q.db")) if name == "sqlite" else shared(name).server
     place = "" if name == "sqlite" else server.place(f"look{tmp_path.name}")  # type: ignore[union-attr]
     queues = fill_queues(server, place, "busy", QUEUES, 1)

@@ -43,7 +43,6 @@ def odd(request: pytest.FixtureRequest, server: MariadbServer) -> Iterator[str]:
 
 
 def test_an_odd_sql_mode_changes_nothing(server: MariadbServer, odd: str) -> None:
-    """Quotes, backslashes and empty strings mean what they mean to us."""
     store = open_store(server.url(odd))
     store.publish(Publish(messages=[message(partition=word, key=word) for word in WORDS]))
     assert [info.code for info in store.partitions("q")] == sorted(WORDS, key=str.encode)
@@ -54,7 +53,6 @@ def test_an_odd_sql_mode_changes_nothing(server: MariadbServer, odd: str) -> Non
 
 
 def test_caller_sql_mode_is_overridden_and_restored(server: MariadbServer, odd: str) -> None:
-    """And is there again afterwards, also when the publish was refused."""
     words = {"unix_socket": server.socket, "user": "root", "database": odd, "charset": "utf8mb4"}
     with closing(App(Config(url=server.url(odd)))) as app, closing(pymysql.connect(**words)) as connection:
         send = app.ref("h", queue="q")
@@ -77,7 +75,6 @@ def test_a_database_may_have_the_longest_name(server: MariadbServer) -> None:
 
 
 def test_a_password_may_have_any_letters(server: MariadbServer) -> None:
-    """It is sent in UTF-8, as the server's own client does."""
     database = server.place(uuid.uuid4().hex)
     server.execute("CREATE USER polyglot IDENTIFIED BY 'zażółć-пароль'")
     server.execute("GRANT ALL ON *.* TO polyglot")
@@ -132,6 +129,5 @@ def _greet_as_mysql_8(listener: socket.socket) -> None:
 
 
 def test_the_server_that_was_tested_is_10_11(server: MariadbServer) -> None:
-    """The version that the docs name."""
     ((version,),) = server.execute("SELECT version()")
     assert version.startswith("10.11.") or tuple(map(int, version.split(".")[:2])) > (10, 11)

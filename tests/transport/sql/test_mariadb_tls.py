@@ -55,7 +55,6 @@ def scheme(request: pytest.FixtureRequest) -> str:
 
 
 def test_server_signed_by_given_ca_is_accepted(server: str, scheme: str) -> None:
-    """Under the name in its certificate, and under another one where the URL says that it need not match."""
     for host, options in (("127.0.0.2", ""), ("127.0.0.1", "&ssl_verify_identity=off")):
         with closing(open_store(f"{scheme}{server.replace('HOST', host)}right.pem{options}")) as store:
             assert store.stats() == []
@@ -65,7 +64,6 @@ def test_server_signed_by_given_ca_is_accepted(server: str, scheme: str) -> None
     ("host", "ca"), [("127.0.0.2", "wrong.pem"), ("127.0.0.3", "right.pem")], ids=["another CA", "another host"]
 )
 def test_untrusted_server_is_rejected(server: str, scheme: str, host: str, ca: str) -> None:
-    """Before it hears the password; and the error names the options that settle it."""
     with pytest.raises(ConfigError, match=r"ssl_ca=FILE.*ssl_verify_identity"):
         open_store(f"{scheme}{server.replace('HOST', host)}{ca}")
 

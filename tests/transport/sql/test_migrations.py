@@ -68,7 +68,6 @@ def old(server: Server, empty: str) -> str:
 
 
 def test_an_empty_database_gets_the_newest_schema(server: Server, empty: str) -> None:
-    """Once; after that there is nothing to do."""
     schema = open_schema(server.url(empty))
     assert schema.status().found is None
     assert schema.up() == ["create schema 2"]
@@ -128,7 +127,6 @@ FOREIGN = {
 
 
 def test_everything_is_commented(server: Server, empty: str) -> None:
-    """Tables all, columns where their name does not say it; and no foreign key anywhere."""
     open_schema(server.url(empty)).up()
     engine = "mariadb" if isinstance(server, MariadbServer) else "postgresql"
     found = {(table, column): text for table, column, text in server.execute(COMMENTS[engine].format(place=empty))}
@@ -180,7 +178,6 @@ def test_tasks_from_older_schema_are_processed(server: Server, old: str) -> None
 
 
 def test_a_migrated_table_has_what_a_new_one_has(server: Server, old: str) -> None:
-    """The same columns and the same indexes."""
     migrator(server, old).up()
     with _place(server) as new:
         open_schema(server.url(new)).up()
@@ -200,7 +197,6 @@ def _shape(server: Server, place: str) -> set[str]:
 
 
 def test_a_step_that_was_interrupted_is_done_again(server: Server, old: str) -> None:
-    """Whatever part of it had been done, and the version says that it was not done."""
     step = MARIADB if isinstance(server, MariadbServer) else POSTGRESQL
     for broken in (
         replace(step, statements=(*step.statements, "SELECT no_such_thing")),
@@ -264,7 +260,6 @@ def _waits(side: Side, server: Server) -> bool:
 
 
 def test_downgrade_reverts_migrations(server: Server, old: str) -> None:
-    """The steps above a schema are undone, or everything is removed."""
     there = migrator(server, old)
     there.up()
     there.down(1)
@@ -275,7 +270,6 @@ def test_downgrade_reverts_migrations(server: Server, old: str) -> None:
 
 
 def test_the_script_makes_the_same_schema(server: Server, empty: str) -> None:
-    """What ``taskmq migrate sql`` prints can be run by hand."""
     said = CliRunner().invoke(cli, ["migrate", "sql", "--url", server.url(empty)])
     assert said.exit_code == 0, said.output
     for statement in said.output.split(";\n"):
@@ -287,7 +281,6 @@ def test_the_script_makes_the_same_schema(server: Server, empty: str) -> None:
 
 
 def test_the_script_of_a_step_says_how_to_run_it(server: Server, old: str) -> None:
-    """Each statement that must run alone or in batches is preceded by a comment."""
     script = migrator(server, old).sql(1)
     assert "-- 2: priorities" in script
     assert script[-1] == "UPDATE taskmq_schema SET version=2"
@@ -297,7 +290,6 @@ def test_the_script_of_a_step_says_how_to_run_it(server: Server, old: str) -> No
 
 
 def test_migrate_status_up_and_down_commands(server: Server, empty: str) -> None:
-    """Status says what is to be done, up does it, down undoes it."""
 
     def call(*words: str) -> tuple[int, str]:
         done = CliRunner().invoke(cli, ["migrate", *words, "--url", server.url(empty, pool="2")])
@@ -316,7 +308,6 @@ def test_migrate_status_up_and_down_commands(server: Server, empty: str) -> None
 
 
 def test_other_stores_are_not_migrated() -> None:
-    """They make what they need by themselves, and the command says so."""
     said = CliRunner().invoke(cli, ["migrate", "up", "--url", "memory://"])
     assert said.exit_code == 2
     assert "needs no migration" in said.output

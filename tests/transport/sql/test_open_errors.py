@@ -25,7 +25,6 @@ def side(request: pytest.FixtureRequest) -> Side:
 
 
 def test_wrong_password_is_reported(side: Side) -> None:
-    """And the message does not repeat it; the right one opens the store."""
     place, user = side.place(), side.secret()
     with pytest.raises(ConfigError, match="check user, password") as caught:
         open_store(side.url(place, user=f"{user}:wr0ng"))
@@ -33,20 +32,17 @@ def test_wrong_password_is_reported(side: Side) -> None:
 
 
 def test_missing_database_is_reported(side: Side) -> None:
-    """With the way to get one."""
     with pytest.raises(ConfigError, match=r"nowhere.*create.*then taskmq migrate up"):
         open_store(side.url("nowhere", database="nowhere"))
 
 
 def test_missing_user_is_reported(side: Side) -> None:
-    """By name."""
     with pytest.raises(ConfigError, match="nobody_here"):
         open_store(side.url(side.place(), user="nobody_here"))
 
 
 @pytest.mark.parametrize("url", ["postgresql://me@/db?host={0}", "mysql://me@host/db?unix_socket={0}/my.sock"])
 def test_unreachable_server_is_reported(url: str, tmp_path: Path) -> None:
-    """As something that may come back."""
     with pytest.raises(TransportUnavailable, match="no connection"):
         open_store(url.format(tmp_path))
 
@@ -54,7 +50,6 @@ def test_unreachable_server_is_reported(url: str, tmp_path: Path) -> None:
 @pytest.mark.parametrize("option", ["pool=0", "pool=many", "timeout=-1", "no_such_option=1"])
 @pytest.mark.parametrize("scheme", ["postgresql", "mysql", "mariadb"])
 def test_invalid_option_is_reported(scheme: str, option: str) -> None:
-    """Before anything is connected."""
     with pytest.raises(ConfigError):
         open_store(f"{scheme}://me@localhost/db?{option}")
 
@@ -63,7 +58,6 @@ def test_invalid_option_is_reported(scheme: str, option: str) -> None:
     ("url", "option"), [("mariadb://me@localhost/db", "ssl_ca"), ("rediss://localhost", "ssl_ca_certs")]
 )
 def test_missing_file_in_url_option_is_reported(url: str, option: str, tmp_path: Path) -> None:
-    """By the name of its option, and not as a server that is away."""
     with pytest.raises(ConfigError, match=f"{option}=.*there is no such file"):
         open_store(f"{url}?{option}={tmp_path}/ca.pem")
 
@@ -88,14 +82,12 @@ def test_certificate_error_is_not_an_outage(said: str) -> None:
 @pytest.mark.parametrize("mark", "/?#")
 @pytest.mark.parametrize("scheme", ["redis", "postgresql", "mysql"])
 def test_password_with_url_delimiter_is_reported_and_hidden(scheme: str, mark: str) -> None:
-    """It is not shown, not even in part, as the port that a parser takes it for."""
     with pytest.raises(ConfigError, match="%2F, %3F or %23") as caught:
         open_store(f"{scheme}://me:hunter2{mark}hunter2@localhost/0")
     assert "hunter2" not in str(caught.value)
 
 
 def test_invalid_url_is_reported() -> None:
-    """What only one of them can get wrong."""
     with pytest.raises(ConfigError, match="on or off"):
         open_store("postgresql://me@localhost/db?prepared=perhaps")
     for odd in ("postgresql://me@localhost:99999/db", "postgresql://me@localhost/db?connect_timeout=soon"):
@@ -106,14 +98,12 @@ def test_invalid_url_is_reported() -> None:
 
 
 def test_missing_schema_is_reported(side: Side) -> None:
-    """With the command that makes it."""
     with pytest.raises(ConfigError, match="run taskmq migrate up"):
         open_store(side.url(side.bare()))
 
 
 @pytest.mark.parametrize(("version", "words"), [(1, "older: run taskmq migrate up"), (99, "newer taskmq")])
 def test_schema_version_mismatch_is_reported(side: Side, version: int, words: str) -> None:
-    """Older: migrate; newer: upgrade, and a migration does not touch it."""
     place = side.place()
     ((right,),) = side.execute("SELECT version FROM taskmq_schema", place)
     side.execute(f"UPDATE taskmq_schema SET version={version}", place)
@@ -127,7 +117,6 @@ def test_schema_version_mismatch_is_reported(side: Side, version: int, words: st
 
 
 def test_missing_privileges_are_reported(side: Side) -> None:
-    """Which table it is, and which right: in the error where the server says it, else by the doctor."""
     place = side.place()
     store = open_store(side.url(place, user=side.reader(place)))
     with pytest.raises(TransportError, match=r"(INSERT|UPDATE|permission denied).*taskmq_") as caught:
@@ -141,7 +130,6 @@ def test_missing_privileges_are_reported(side: Side) -> None:
 
 
 def test_inaccessible_postgresql_schema_is_reported() -> None:
-    """Who may not use it hears of that right, and a migration is not told to migrate."""
     side = shared("postgresql")
     side.execute("CREATE USER outsider")
     url = side.url(side.place(), user="outsider")
@@ -152,7 +140,6 @@ def test_inaccessible_postgresql_schema_is_reported() -> None:
 
 
 def test_documented_privileges_are_sufficient(side: Side) -> None:
-    """A worker's user needs no more than upgrade.md says, and the doctor misses none."""
     place = side.place()
     store = open_store(side.url(place, user=side.writer(place)))
     store.publish(Publish(messages=[message(key="k"), message("q", "!p")]))
@@ -182,7 +169,6 @@ def _replica(side: Side, place: str) -> Iterator[str]:
 
 @pytest.mark.parametrize("name", ["postgresql", "mariadb"])
 def test_read_only_replica_is_reported(name: str) -> None:
-    """By the doctor; reads work, and the first write says what is wrong."""
     side = own(name)
     with _replica(side, side.place()) as url:
         store = open_store(url)

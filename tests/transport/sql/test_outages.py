@@ -47,7 +47,6 @@ def apart(request: pytest.FixtureRequest) -> Side:
 
 @pytest.mark.parametrize("crash", [False, True], ids=["stopped", "crashed"])
 def test_a_restart_is_survived(apart: Side, crash: bool) -> None:
-    """Acknowledged tasks survive, held tasks can be settled, and the next operation succeeds."""
     store = open_store(apart.url(apart.place()))
     receipts = publish(store, 20)
     held = claim(store, 5)
@@ -59,7 +58,6 @@ def test_a_restart_is_survived(apart: Side, crash: bool) -> None:
 
 
 def test_a_server_that_is_down_is_an_outage(apart: Side) -> None:
-    """The call fails with a temporary error on timeout, and succeeds once the server is back."""
     store = open_store(apart.url(apart.place(), timeout="0.2"))
     publish(store)
     apart.halt()
@@ -109,7 +107,6 @@ def test_a_worker_continues_after_kills_and_a_crash(apart: Side) -> None:
 
 
 def test_a_worker_starts_whatever_its_name(side: Side) -> None:
-    """Its name and its namespace may be as long as they are allowed to be."""
     with App(Config(url=side.url(side.place()), namespace="n" * 64)) as app:
         work = app.task(name="work", queue="q")(lambda: os.kill(os.getpid(), signal.SIGTERM))
         handle = work.enqueue()
@@ -127,7 +124,6 @@ def _tolerating_outages() -> Iterator[None]:
 
 
 def test_killed_sessions_lose_no_tasks(side: Side) -> None:
-    """Killing sessions while threads enqueue and work loses no task and repeats none."""
     store = open_store(side.url(place := side.place()))
     stop = threading.Event()
     published: list[str] = []
@@ -163,7 +159,6 @@ def test_killed_sessions_lose_no_tasks(side: Side) -> None:
 
 
 def test_publish_is_retried_after_lost_response(side: Side, monkeypatch: pytest.MonkeyPatch) -> None:
-    """COMMIT has happened, its answer is lost: the task is there once, and its receipt is that of a new one."""
     store = open_store(side.url(side.place()))
     with lost_commit(side, monkeypatch):
         (receipt,) = publish(store)
@@ -173,7 +168,6 @@ def test_publish_is_retried_after_lost_response(side: Side, monkeypatch: pytest.
 
 
 def test_lost_claim_or_settle_response_is_outcome_unknown(side: Side, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Tasks from a lost claim return when their leases expire. A settlement is not applied twice."""
     store = open_store(side.url(side.place()))
     publish(store, 3)
     with lost_commit(side, monkeypatch), pytest.raises(OutcomeUnknown):
@@ -191,7 +185,6 @@ def test_lost_claim_or_settle_response_is_outcome_unknown(side: Side, monkeypatc
 
 
 def test_conflicting_transaction_is_retried(side: Side, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A few times, and then the error says that nothing was stored."""
     store = open_store(side.url(side.place()))
     publish(store)
     commit, failures = side.session.commit, [3]
@@ -255,7 +248,6 @@ def test_heartbeats_continue_when_all_connections_are_busy(side: Side) -> None:
 
 @pytest.mark.parametrize("held", ["SELECT count(*) FROM taskmq_tasks", "UPDATE taskmq_schema SET version=version"])
 def test_a_transaction_that_was_left_open_is_named(side: Side, held: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Who has left it, for how long, and how to end it; whether it has read or written."""
     place = side.place()
     store = open_store(side.url(place))
     side.hurry(monkeypatch)

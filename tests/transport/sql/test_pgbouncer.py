@@ -58,7 +58,6 @@ def test_more_stores_than_sessions_work_side_by_side(pooler: Pgbouncer, place: s
 
 
 def test_no_session_state_is_left(pooler: Pgbouncer, place: str) -> None:
-    """No settings or prepared statements are left for the session's next user."""
     with closing(open_store(pooler.url(place, prepared="off"))) as store:
         publish(store, 20)
         work_off(store)
@@ -111,7 +110,6 @@ def test_waiting_worker_polls(pooler: Pgbouncer, place: str) -> None:
 
 
 def test_transactional_publish_works_through_pooler(pooler: Pgbouncer, place: str) -> None:
-    """It exists if and only if that commits."""
     conninfo = f"host={pooler.folder} port=6432 user=postgres dbname={place}"
     with (
         closing(App(Config(url=pooler.url(place, prepared="off")))) as app,
@@ -126,7 +124,6 @@ def test_transactional_publish_works_through_pooler(pooler: Pgbouncer, place: st
 
 
 def test_undeclared_pooler_is_reported(pooler: Pgbouncer, place: str, deaf: Pgbouncer) -> None:
-    """By the refusal of what a session is set up with; where the pooler passes over that, by the doctor."""
     with pytest.raises(ConfigError, match=r"\?prepared=off"):
         open_store(pooler.url(place))
     with closing(open_store(deaf.url(place, listen="off"))) as store:

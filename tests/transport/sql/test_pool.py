@@ -45,7 +45,6 @@ def test_connections_are_granted_in_fifo_order() -> None:
 
 
 def test_busy_pool_times_out() -> None:
-    """A busy pool is one clear error, and the turn is not lost."""
     shared = pool(timeout=0.01)
     with shared.connection(), pytest.raises(TransportUnavailable, match="all 1 connections"), shared.connection():
         pass
@@ -54,7 +53,6 @@ def test_busy_pool_times_out() -> None:
 
 
 def test_failed_connect_releases_slot() -> None:
-    """When the server cannot be reached, the next caller may try."""
     tries: list[Any] = []
 
     def connect() -> Connection:

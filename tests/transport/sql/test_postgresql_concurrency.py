@@ -100,7 +100,6 @@ def test_task_racing_first_partition_is_claimed(two: tuple[Store, Store], monkey
 
 
 def test_a_queue_is_not_deleted_under_a_publish(two: tuple[Store, Store], monkeypatch: pytest.MonkeyPatch) -> None:
-    """Who deletes a queue waits for publishes that have begun, and then finds their tasks."""
     one, other = two
     publish(one)
     acknowledge(one, claim(one))
@@ -117,7 +116,6 @@ def test_a_queue_is_not_deleted_under_a_publish(two: tuple[Store, Store], monkey
 
 
 def test_concurrent_resend_stores_one_task(two: tuple[Store, Store], monkeypatch: pytest.MonkeyPatch) -> None:
-    """A publish that is sent again while the first one is still under way stores nothing more."""
     one, other = two
     publish(one)
     held = Held(one, monkeypatch)
@@ -148,7 +146,6 @@ def test_concurrent_enqueues_with_one_key_store_one_task(
 
 
 def test_another_process_is_woken(two: tuple[Store, Store], monkeypatch: pytest.MonkeyPatch) -> None:
-    """A publish ends the wait of another process's store, which would not look by itself for a long time."""
     one, other = two
     publish(one)
     work_off(one)
@@ -192,7 +189,6 @@ def schema_of(store: Store) -> str:
 
 
 def test_listener_reconnects_after_session_ends(two: tuple[Store, Store], server: PostgresServer) -> None:
-    """When its session is ended it listens again."""
     one, other = two
     other.wait(Wait(queues=["q"], timeout=0.3))
     server.execute(

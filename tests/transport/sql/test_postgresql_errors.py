@@ -36,7 +36,6 @@ def test_a_serialization_failure_is_run_again(url: str, monkeypatch: pytest.Monk
 
 
 def test_the_oldest_server_is_15() -> None:
-    """The range that the docs promise."""
     ((version,),) = postgres_server().execute("SHOW server_version_num")
     assert 150000 <= int(version) < 170000
 

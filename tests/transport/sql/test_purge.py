@@ -29,7 +29,6 @@ def _states(store: Store) -> dict[str, list[TaskState]]:
 
 @pytest.mark.parametrize("name", ["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-nolua", "redis-cluster"])
 def test_purge_cancels_all_waiting_tasks(name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Ready, blocked, parked, delayed and retrying tasks are removed. Running tasks and other queues continue."""
     monkeypatch.setattr(purge, "MAX_TASKS", 2)
     monkeypatch.setattr(purge, "PARTITIONS_PER_QUERY", 1)
     clock = FakeClock()

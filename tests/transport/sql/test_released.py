@@ -78,7 +78,6 @@ def test_tasks_in_released_database_are_processed(released: str, many: int, monk
 
 
 def test_released_database_is_served_without_migration(released: str, tmp_path: Path) -> None:
-    """A server starts on it without a migration, and its token opens what it opened."""
     assert migrations.status(released).ready
     with server(tmp_path, "--database", released) as (_, url):
         answer = httpx2.get(f"{url}/v1/tasks/{SERVED}", headers={"Authorization": f"Bearer {TOKEN}"}, timeout=20)
@@ -86,7 +85,6 @@ def test_released_database_is_served_without_migration(released: str, tmp_path: 
 
 
 def test_migrated_schema_matches_new_database(released: str, tmp_path: Path) -> None:
-    """The same tables, columns and indexes; the steps that were taken stay written down as they were."""
     assert migrations.up(released) == 1
     assert migrations.up(released) == 0
     (tmp_path / "new").mkdir()

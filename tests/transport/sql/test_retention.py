@@ -52,7 +52,6 @@ def test_work_alongside_many_finished_tasks_reads_none_of_them(server: Server, p
 
 
 def test_expired_records_are_deleted_in_batches(server: Server, place: str) -> None:
-    """A round deletes as many as a batch has and says that there is more; what is to stay is not touched, nor read."""
     over, ours = 3 * BATCH, 2 * BATCH  # and the record of the task that made the queue known
     clock = FakeClock()
     fill_history(server, place, "q", FINISHED // 2, clock.now() + DAY - over)
@@ -75,7 +74,6 @@ def test_expired_records_are_deleted_in_batches(server: Server, place: str) -> N
 
 
 def test_expired_keys_are_deleted_in_batches(server: Server, place: str) -> None:
-    """More keys than a batch has are not left for later because no record is over."""
     clock = FakeClock()
     fill_history(server, place, "q", 1, 1 << 60)
     fill_keys(server, place, "q", 2 * BATCH + 1, clock.now())

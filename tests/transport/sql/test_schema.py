@@ -64,7 +64,6 @@ taskmq("migrate", "status", code=1)
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_nothing_but_the_server_needs_sqlalchemy(kind: str, tmp_path: Path) -> None:
-    """Where it is not installed, databases are made, worked on, examined, migrated and removed all the same."""
     program = tmp_path / "without.py"
     program.write_text(WITHOUT)
     url = database(kind, tmp_path).removesuffix("?synchronous=off")  # the doctor would find it

@@ -53,7 +53,6 @@ def drain(store: Store) -> list[str]:
     ],
 )
 def test_a_bad_url_is_refused_in_one_line(url: str, words: str) -> None:
-    """A URL that cannot be used says what is wrong with it."""
     with pytest.raises(ConfigError, match=words) as caught:
         open_store(url)
     assert "\n" not in str(caught.value)
@@ -83,7 +82,6 @@ def test_three_slashes_are_relative_and_four_absolute(monkeypatch: pytest.Monkey
 
 
 def test_non_database_file_is_rejected(tmp_path: Path) -> None:
-    """Opening a text file names the file and leaves it alone."""
     path = tmp_path / "notes.db"
     path.write_text("dear diary, " * 100)
     with pytest.raises(ConfigError, match=r"notes\.db: .*not a SQLite database"):
@@ -92,7 +90,6 @@ def test_non_database_file_is_rejected(tmp_path: Path) -> None:
 
 
 def test_a_newer_schema_is_refused(tmp_path: Path) -> None:
-    """A database of a newer taskmq is not touched; the message says to upgrade."""
     path = tmp_path / "q.db"
     open_store(f"sqlite:///{path}").close()
     with sqlite3.connect(path) as connection:
@@ -130,7 +127,6 @@ def public() -> Iterator[Path]:
 @pytest.mark.skipif(os.name != "posix" or os.getuid() != 0, reason="needs root to drop its rights")
 @pytest.mark.parametrize("place", ["q.db", "made.db", "closed/q.db", "closed/inner/q.db"])
 def test_unwritable_path_raises_clear_error(public: Path, place: str) -> None:
-    """A directory or file that may not be written or entered is named, with what to check."""
     path = public / place
     if place.startswith("closed"):
         path.parent.mkdir(parents=True)
@@ -152,7 +148,6 @@ def test_unwritable_path_raises_clear_error(public: Path, place: str) -> None:
 
 
 def test_a_full_disk_is_store_full_and_stores_nothing(tmp_path: Path) -> None:
-    """A publish that finds no room raises StoreFull, half of a batch is not there, and what was there stays."""
     store = open_store(f"sqlite:///{tmp_path}/q.db")
     first = message()
     store.publish(Publish(messages=[first]))
@@ -168,7 +163,6 @@ def test_a_full_disk_is_store_full_and_stores_nothing(tmp_path: Path) -> None:
 
 
 def test_a_lock_held_by_another_program_ends_in_unavailable(tmp_path: Path) -> None:
-    """If another process keeps the database locked, an operation times out with a clear error."""
     store = open_store(f"sqlite:///{tmp_path}/q.db?timeout=0.05")
     other = sqlite3.connect(tmp_path / "q.db", isolation_level=None)
     other.execute("BEGIN IMMEDIATE")
@@ -181,7 +175,6 @@ def test_a_lock_held_by_another_program_ends_in_unavailable(tmp_path: Path) -> N
 
 
 def test_a_killed_writer_leaves_nothing_behind(tmp_path: Path) -> None:
-    """SIGKILL inside a transaction undoes it and frees the turnstile."""
     code = (
         f"import sys, os, signal; sys.path[:0] = {sys.path!r}\n"
         "from taskmq.transport.registry import open_store\n"
@@ -199,7 +192,6 @@ def test_a_killed_writer_leaves_nothing_behind(tmp_path: Path) -> None:
 
 
 def test_closed_store_raises_transport_error(tmp_path: Path) -> None:
-    """Every operation raises TransportError after close, and closing again is harmless."""
     store = open_store(f"sqlite:///{tmp_path}/q.db")
     store.close()
     store.close()
@@ -210,7 +202,6 @@ def test_closed_store_raises_transport_error(tmp_path: Path) -> None:
 
 
 def test_a_fork_opens_its_own_connections(tmp_path: Path) -> None:
-    """A forked child and its parent can both keep using the inherited store."""
     store = open_store(f"sqlite:///{tmp_path}/q.db")
     store.publish(Publish(messages=[message()]))
     child = os.fork()
@@ -294,7 +285,6 @@ def test_concurrent_callers_share_commit(connection: sqlite3.Connection, turnsti
 
 
 def test_caller_error_does_not_affect_shared_commit(connection: sqlite3.Connection, turnstile: Turnstile) -> None:
-    """In a shared transaction a failing caller is undone and told; the others are committed."""
     writer = Writer(connection, turnstile, ForkGate())
     inside, proceed = threading.Event(), threading.Event()
     results: dict[int, object] = {}
@@ -328,7 +318,6 @@ def test_caller_error_does_not_affect_shared_commit(connection: sqlite3.Connecti
 
 
 def test_failed_commit_raises_for_all_callers(connection: sqlite3.Connection, turnstile: Turnstile) -> None:
-    """When the shared COMMIT fails nothing of the group stands, and every caller hears it."""
     connection.execute("PRAGMA foreign_keys=1")
     connection.execute("CREATE TABLE p (id INTEGER PRIMARY KEY)")
     connection.execute("CREATE TABLE c (id INTEGER REFERENCES p DEFERRABLE INITIALLY DEFERRED)")
@@ -363,7 +352,6 @@ def test_failed_commit_raises_for_all_callers(connection: sqlite3.Connection, tu
 
 
 def test_a_publish_of_another_process_ends_the_wait(tmp_path: Path) -> None:
-    """An idle waiter sees what another process commits, without being told."""
     url = f"sqlite:///{tmp_path}/q.db"
     store, other = open_store(url), open_store(url)
     got: list[bool] = []

@@ -66,26 +66,22 @@ def while_waiting(file: File, waiter: Wakeup, act: Callable[[sqlite3.Connection]
 
 @pytest.mark.parametrize("trusted", [True, False])
 def test_a_commit_of_another_connection_ends_the_wait(file: File, trusted: bool) -> None:
-    """With the kernel's word or without."""
     waiter = Wakeup()
     waiter._trusted = trusted and waiter._trusted
     assert while_waiting(file, waiter, lambda writer: writer.execute("INSERT INTO flag VALUES(1)"))
 
 
 def test_wake_ends_wait_without_work(file: File) -> None:
-    """``wake`` is for the end of a worker: the wait returns, and says that there is no work."""
     waiter = Wakeup()
     assert not while_waiting(file, waiter, lambda _: waiter.wake())
 
 
 def test_a_wait_ends_when_its_time_is_over(file: File) -> None:
-    """Nothing happens: False."""
     assert not file.wait(Wakeup(), timeout=0.01)
 
 
 @LINUX
 def test_idle_file_is_rarely_polled(file: File, monkeypatch: pytest.MonkeyPatch) -> None:
-    """While nothing is written the wait sleeps for long, and it is told of the first write."""
     sleeps: list[float] = []
     sleep = InotifySleeper.sleep
 
@@ -135,7 +131,6 @@ def test_slow_commit_keeps_notifications_enabled(file: File, monkeypatch: pytest
 
 @LINUX
 def test_file_watches_are_reused(file: File) -> None:
-    """One wait after another costs the kernel one watch."""
     waiter = Wakeup()
     with file.connection() as keeps_the_wal:
         keeps_the_wal.execute("SELECT 1 FROM flag").fetchall()

@@ -144,7 +144,6 @@ def opened(place: Place, way: str) -> Iterator[Any]:
 
 
 def test_transactional_enqueue_works_with_mysqlclient() -> None:
-    """The URL names the driver, and a connection of that driver is taken, its own or SQLAlchemy's."""
     need_mysqldb()
     import MySQLdb
 
@@ -179,7 +178,6 @@ WAYS = ["driver", "driver with dictionaries", "sqlalchemy", "sqlalchemy session"
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("options", [{}, {"partition": "!p"}, {"key": "k"}, {"delay": 60}], ids=str)
 def test_task_exists_after_commit(place: Place, way: str, options: dict[str, Any]) -> None:
-    """Not before."""
     with opened(place, way) as connection:
         handle = place.send.using(connection=connection, **options).enqueue()
         assert place.app.store.get([handle.id]) == [None]
@@ -193,7 +191,6 @@ def test_task_exists_after_commit(place: Place, way: str, options: dict[str, Any
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("options", [{}, {"partition": "!p"}, {"key": "k"}], ids=str)
 def test_rollback_leaves_no_task(place: Place, way: str, options: dict[str, Any]) -> None:
-    """Nothing is left of it: no count, no key, no partition."""
     with opened(place, way) as connection:
         handle = place.send.using(connection=connection, **options).enqueue()
         connection.rollback()
@@ -206,7 +203,6 @@ def test_rollback_leaves_no_task(place: Place, way: str, options: dict[str, Any]
 
 @pytest.mark.parametrize("way", WAYS)
 def test_rejected_enqueue_preserves_transaction(place: Place, way: str) -> None:
-    """The user's own rows are still there to be committed."""
     place.send.using(key="k").enqueue()
     work_off(place.app.store)
     with opened(place, way) as connection:
@@ -231,7 +227,6 @@ def test_labels_do_not_affect_idempotency_in_transaction(place: Place) -> None:
 
 
 def test_multiple_enqueues_share_transaction(place: Place) -> None:
-    """A batch, and another one."""
     with opened(place, "driver") as connection:
         place.app.enqueue_many([place.send.message() for _ in range(30)], connection=connection)
         place.app.enqueue_many([place.send.using(partition="p").message() for _ in range(5)], connection=connection)
@@ -240,7 +235,6 @@ def test_multiple_enqueues_share_transaction(place: Place) -> None:
 
 
 def test_a_waiting_worker_is_woken_by_the_commit(place: Place) -> None:
-    """Not by the publish, which it could not see."""
     store = place.app.store
     store.wait(Wait(queues=["q"], timeout=0.3))
     woken: list[float] = []
@@ -263,7 +257,6 @@ def test_a_waiting_worker_is_woken_by_the_commit(place: Place) -> None:
 
 @pytest.mark.parametrize("place", ["postgresql", "mariadb"], indirect=True)  # a file has one writer
 def test_open_transaction_does_not_block_others(place: Place) -> None:
-    """While a user thinks, others publish and work; its task comes when it commits."""
     with opened(place, "driver") as connection:
         mine = place.send.using(connection=connection).enqueue()
         others = {place.send.enqueue().id for _ in range(40)}
@@ -275,7 +268,6 @@ def test_open_transaction_does_not_block_others(place: Place) -> None:
 
 
 def test_invalid_connection_is_rejected(place: Place, tmp_path: Path) -> None:
-    """Autocommit, another database, something else."""
     with pytest.raises(InvalidArgument, match="connection is a"):
         place.send.using(connection=object()).enqueue()
     with closing(place.ways["driver"]()) as connection:
@@ -296,7 +288,6 @@ def test_invalid_connection_is_rejected(place: Place, tmp_path: Path) -> None:
 
 
 def test_non_sql_store_rejects_connection() -> None:
-    """Memory has no transactions of users."""
     with closing(App(Config(url="memory://"))) as app, pytest.raises(InvalidArgument, match="requires a SQL store"):
         app.ref("h").using(connection=object()).enqueue()
 

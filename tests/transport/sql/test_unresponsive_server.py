@@ -63,7 +63,6 @@ def _url(side: Side, place: str, *ports: int, scheme: str = "mariadb", **more: s
 
 
 def test_operations_recover_from_dropped_connections(side: Side, place: str, proxy: SilentProxy) -> None:
-    """An enqueue is stored once, a read is retried, and claimed tasks can be settled."""
     with closing(open_store(_url(side, place, proxy.port))) as store:
         publish(store)
         (held,) = claim(store)
@@ -85,7 +84,6 @@ def test_operations_recover_from_dropped_connections(side: Side, place: str, pro
 
 
 def test_worker_recovers_from_dropped_connections(side: Side, place: str, proxy: SilentProxy) -> None:
-    """It neither knows nor needs to know what has happened to them."""
     with (
         closing(App(Config(url=_url(side, place, proxy.port), lease=2))) as app,
         closing(App(Config(url=side.url(place)))) as far,
@@ -102,7 +100,6 @@ def test_worker_recovers_from_dropped_connections(side: Side, place: str, proxy:
 
 
 def test_a_host_that_is_gone_is_an_outage(side: Side, place: str, proxy: SilentProxy) -> None:
-    """New connections are as silent as the old ones: the call ends, and says why."""
     with closing(open_store(_url(side, place, proxy.port, connect_timeout="2", timeout="1"))) as store:
         publish(store)
         proxy.forget(permanently=True)
@@ -113,7 +110,6 @@ def test_a_host_that_is_gone_is_an_outage(side: Side, place: str, proxy: SilentP
 def test_recovered_host_is_used_immediately(
     side: Side, place: str, proxy: SilentProxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A connection that stays silent when newcomers are heard again is given up, however long an answer may take."""
     for module in (timeouts, pipeline, drivers):
         monkeypatch.setattr(module, "PROBE_INTERVAL", 0.02)
     with closing(open_store(_url(side, place, proxy.port, read_timeout="600"))) as store:
@@ -144,7 +140,6 @@ def test_the_second_host_takes_over() -> None:
 
 
 def test_host_ignoring_new_connections_is_abandoned() -> None:
-    """Whatever an answer may take: the next call goes to the other host, and asks the silent one no more."""
     side = shared("postgresql")
     with closing(_proxy(side)) as first, closing(_proxy(side)) as second:
         url = _url(side, side.place(), first.port, second.port, read_timeout="600", listen="off")
@@ -197,7 +192,6 @@ def test_failover_behind_fixed_address_is_detected(name: str) -> None:
 
 
 def test_writable_host_is_selected() -> None:
-    """Though the first one answers, too."""
     replica, primary = own("postgresql"), shared("postgresql")
     with (
         _as_replica(replica),
@@ -255,7 +249,6 @@ def test_frozen_process_loses_lock(side: Side, place: str) -> None:
 
 
 def test_mysqlclient_has_the_same_limit() -> None:
-    """It counts in whole seconds."""
     need_mysqldb()
     side = shared("mariadb")
     with closing(_proxy(side)) as proxy:

@@ -46,7 +46,6 @@ def test_a_handler_that_blocks_the_loop_loses_no_lease(site: MakeSite) -> None:
 
 
 def test_coroutines_wait_together_up_to_the_concurrency(site: MakeSite) -> None:
-    """Five places: five coroutines wait at the same time, never six."""
     app: App = site().app
     most = 0
     running = 0
@@ -116,7 +115,6 @@ def test_inner_timeout_does_not_end_task(site: MakeSite) -> None:
 
 
 def test_a_coroutine_over_its_timeout_is_stopped(site: MakeSite) -> None:
-    """The attempt ends with a TimeoutError that names the bound, and the traceback begins in the handler."""
     app: App = site().app
 
     @app.task(timeout=0.01, retry=Retry(max_attempts=1))
@@ -133,7 +131,6 @@ def test_a_coroutine_over_its_timeout_is_stopped(site: MakeSite) -> None:
 
 
 def test_an_operator_s_cancel_ends_a_coroutine(site: MakeSite) -> None:
-    """A running coroutine that is cancelled gets CancelledError once, may clean up, and its task ends CANCELLED."""
     app: App = site(lease=0.2).app
     arrivals, cleaned = Record[int](), Record[bool]()
 
@@ -156,7 +153,6 @@ def test_an_operator_s_cancel_ends_a_coroutine(site: MakeSite) -> None:
 
 
 def test_a_coroutine_is_cancelled_when_grace_is_over(site: MakeSite) -> None:
-    """In step five of the shutdown, coroutines get CancelledError, and their tasks can run elsewhere immediately."""
     app: App = site().app
     arrivals, cancelled = Record[int](), Record[int]()
 
@@ -206,7 +202,6 @@ def test_plain_functions_do_not_block_the_loop(site: MakeSite) -> None:
 @pytest.mark.parametrize("error", [SystemExit(3), KeyboardInterrupt(), GeneratorExit()], ids=repr)
 @pytest.mark.parametrize("waits", [False, True])
 def test_an_exit_ends_its_task_and_not_the_loop(site: MakeSite, error: BaseException, waits: bool) -> None:
-    """A coroutine that raises what is no Exception fails alone, before its first wait or after it."""
     app: App = site().app
 
     @app.task
@@ -228,7 +223,6 @@ def test_an_exit_ends_its_task_and_not_the_loop(site: MakeSite, error: BaseExcep
 
 @pytest.mark.parametrize("waits", [False, True])
 def test_a_coroutine_that_cancels_its_own_task_cancels_no_other(site: MakeSite, waits: bool) -> None:
-    """Whatever a handler does to the asyncio task it runs in, the next handler does not feel it."""
     app: App = site().app
 
     @app.task(retry=Retry(max_attempts=1))
@@ -254,7 +248,6 @@ def test_a_coroutine_that_cancels_its_own_task_cancels_no_other(site: MakeSite, 
 
 
 def test_an_exit_in_a_background_task_leaves_the_loop_running(site: MakeSite, caplog: pytest.LogCaptureFixture) -> None:
-    """A task that a handler has left behind and that raises SystemExit does not take the worker's loop with it."""
     app: App = site().app
     left = []
 
@@ -278,7 +271,6 @@ def test_an_exit_in_a_background_task_leaves_the_loop_running(site: MakeSite, ca
 
 
 def test_background_tasks_are_cancelled_at_shutdown(site: MakeSite) -> None:
-    """A background task of a handler gets CancelledError when the worker stops, as under ``asyncio.run``."""
     app: App = site().app
     ended = Record[str]()
     left = []
@@ -317,7 +309,6 @@ def test_last_attempts_of_coroutines_are_marked_first(site: MakeSite) -> None:
 
 
 def test_ordered_coroutines_wait_for_one_another(site: MakeSite) -> None:
-    """Coroutines of an ordered partition run in publish order, one at a time, although each of them waits."""
     app: App = site().app
     order: dict[str, list[int]] = defaultdict(list)
     running: dict[str, int] = defaultdict(int)

@@ -27,12 +27,10 @@ def test_a_child_has_two_batches_of_10_ms(in_flight: int, sent: int) -> None:
 
 
 def test_a_batch_is_bounded() -> None:
-    """However short the tasks are, a batch has at most BATCH."""
     assert room(1000, 0, 0.0, None) == BATCH
 
 
 @pytest.mark.parametrize("run_time", [None, 0.0001])
 def test_dispatch_respects_max_tasks_per_child(run_time: float | None) -> None:
-    """max_tasks_per_child bounds what is sent, not only what has run."""
     assert room(1, 0, run_time, None) == 1
     assert room(0, 0, run_time, None) == 0

@@ -124,7 +124,6 @@ def wait_until_gone(pid: int) -> None:
 
 
 def test_handlers_run_in_other_processes(crew: MakeCrew) -> None:
-    """Plain functions and coroutines run in children, results come back, and what a handler publishes arrives."""
     one = crew()
     plain, cooperative, spread = one.tasks.where.enqueue(), one.tasks.awhere.enqueue(), one.tasks.spread.enqueue(3)
     with one.worker(2) as worker:
@@ -138,7 +137,6 @@ def test_handlers_run_in_other_processes(crew: MakeCrew) -> None:
 
 
 def test_children_run_at_the_same_time(crew: MakeCrew) -> None:
-    """Two places are two processes that run two tasks together."""
     one = crew()
     handles = [one.tasks.wait.enqueue(name) for name in ("a", "b")]
     with one.worker(2) as worker:
@@ -159,7 +157,6 @@ def test_result_larger_than_shared_memory_is_delivered(crew: MakeCrew) -> None:
 
 
 def test_many_short_tasks_each_run_once(crew: MakeCrew) -> None:
-    """Two thousand tasks through two children: every one is acknowledged at its first attempt."""
     one = crew()
     one.app.enqueue_many([one.tasks.where.message() for _ in range(2000)])
     with one.worker(2) as worker:
@@ -169,7 +166,6 @@ def test_many_short_tasks_each_run_once(crew: MakeCrew) -> None:
 
 
 def test_ordered_partitions_keep_their_order(crew: MakeCrew) -> None:
-    """Tasks of an ordered partition run one after another, whichever child runs them."""
     one = crew()
     note = one.tasks.note
     one.app.enqueue_many([note.using(ordered_by=f"p{n % 3}").message(n) for n in range(60)])
@@ -190,7 +186,6 @@ def test_a_failing_head_runs_again_before_its_followers(crew: MakeCrew) -> None:
 
 
 def test_next_ordered_task_waits_for_stored_outcome(crew: MakeCrew) -> None:
-    """While the store does not take the end of an ordered partition's task, the next one does not start."""
     one = crew()
     one.app.enqueue_many([one.tasks.note.using(ordered_by="x").message(number) for number in range(2)])
     one.faulty.fail("settle", "settle_and_reserve")
@@ -203,7 +198,6 @@ def test_next_ordered_task_waits_for_stored_outcome(crew: MakeCrew) -> None:
 
 
 def test_blocked_partition_starts_no_tasks(crew: MakeCrew) -> None:
-    """When a handler blocks its partition, what its child has of it and has not started goes back."""
     one = crew()
     call = one.tasks.call.using(partition="api")
     one.app.enqueue_many([call.message(number, number == 20) for number in range(60)])
@@ -213,7 +207,6 @@ def test_blocked_partition_starts_no_tasks(crew: MakeCrew) -> None:
 
 
 def test_in_transit_task_of_blocked_partition_does_not_start(crew: MakeCrew) -> None:
-    """The worker may have sent it before it knew; what it sends afterwards starts."""
     one = crew()
     call = one.tasks.call.using(partition="api")
     one.app.enqueue_many([call.message(number, number == 0) for number in range(3)])
@@ -238,7 +231,6 @@ def test_in_transit_task_of_blocked_partition_does_not_start(crew: MakeCrew) -> 
 
 
 def test_last_attempts_are_marked_before_they_start(crew: MakeCrew) -> None:
-    """With max_attempts=1 the store knows of the start before the child does anything."""
     one = crew()
     handles = one.app.enqueue_many([one.tasks.once.message(str(n)) for n in range(20)])
     with one.worker(2, prefetch=8) as worker:
@@ -247,7 +239,6 @@ def test_last_attempts_are_marked_before_they_start(crew: MakeCrew) -> None:
 
 
 def test_heartbeats_renew_lease_and_report_start(crew: MakeCrew) -> None:
-    """A task that runs for several leases keeps its lease, and the store learns that it has started."""
     one = crew(LEASE="0.3")
     handle = one.tasks.wait.enqueue("long")
     with one.worker() as worker:
@@ -294,7 +285,6 @@ def test_a_crash_costs_one_attempt_of_one_task(crew: MakeCrew, how: str, words: 
 
 
 def test_a_child_that_dies_idle_is_replaced(crew: MakeCrew, caplog: pytest.LogCaptureFixture) -> None:
-    """Killing a child between two tasks costs no task anything."""
     one = crew()
     with one.worker() as worker:
         first = one.tasks.where.enqueue().result(timeout=LONG)
@@ -322,7 +312,6 @@ def test_a_kill_from_outside_is_not_taken_for_the_timeout(crew: MakeCrew, monkey
 
 
 def test_dead_child_leaks_no_descriptors(crew: MakeCrew) -> None:
-    """Socket, pidfd and shared memory of a child are given back when it has died, and of all when the worker stops."""
     one = crew()
     before = of_children()
     gc.disable()  # nothing of a child is part of a circle, so nothing of it waits for the collector
@@ -340,7 +329,6 @@ def test_dead_child_leaks_no_descriptors(crew: MakeCrew) -> None:
 
 
 def test_children_leave_signals_to_the_worker(crew: MakeCrew) -> None:
-    """SIGINT and SIGTERM of a terminal or a service manager do not end what a child runs."""
     one = crew()
     handle = one.tasks.wait.enqueue("here")
     with one.worker() as worker:
@@ -429,7 +417,6 @@ def test_a_cancel_ends_a_running_task(crew: MakeCrew, polite: bool) -> None:
 
 
 def test_a_child_is_replaced_after_its_number_of_tasks(crew: MakeCrew) -> None:
-    """No child runs more than max_tasks_per_child, and all tasks run."""
     one = crew()
     handles = one.app.enqueue_many([one.tasks.where.message() for _ in range(25)])
     with one.worker(1, max_tasks_per_child=10, prefetch=8) as worker:
@@ -490,7 +477,6 @@ def test_shutdown_releases_tasks_prefetched_by_children(crew: MakeCrew) -> None:
 
 
 def test_task_exceeding_grace_is_killed_and_released(crew: MakeCrew) -> None:
-    """After the grace period the child is killed, and its task is handed back and can run elsewhere immediately."""
     one = crew()
     handle = one.tasks.patient.enqueue(False)
     worker = one.worker()
@@ -503,7 +489,6 @@ def test_task_exceeding_grace_is_killed_and_released(crew: MakeCrew) -> None:
 
 
 def test_children_end_with_a_worker_that_is_killed(tmp_path: Path) -> None:
-    """SIGKILL for the worker: its children end by themselves, even in the middle of a task."""
     program = tmp_path / "program.py"
     program.write_text(
         "import os, sys, time\n"
@@ -532,7 +517,6 @@ def test_children_end_with_a_worker_that_is_killed(tmp_path: Path) -> None:
 
 
 def test_progress_of_a_child_reaches_the_store(crew: MakeCrew) -> None:
-    """What a handler in a child says of its progress stands in the store while it still runs."""
     one = crew()
     handle = one.tasks.report.enqueue(1000)
     with one.worker() as worker:
@@ -560,7 +544,6 @@ def test_final_progress_is_stored_per_task(crew: MakeCrew) -> None:
 
 
 def test_hooks_fire_where_handlers_run(crew: MakeCrew) -> None:
-    """worker_start and worker_stop fire in the worker and in each child, the hooks of a task in its child."""
     one = crew(HOOKS="1")
     with one.worker() as worker:
         pid = one.tasks.where.enqueue().result(timeout=LONG)
@@ -579,7 +562,6 @@ def test_hooks_fire_where_handlers_run(crew: MakeCrew) -> None:
 
 
 def test_worker_command_runs_process_pool(tmp_path: Path) -> None:
-    """``taskmq worker --pool processes`` with its options runs what is published and ends well on SIGTERM."""
     (tmp_path / "shop.py").write_text(
         "import os\nfrom taskmq import App\napp = App('sqlite:///q.db')\n"
         "@app.task\ndef work() -> int:\n    return os.getpid()\n"
@@ -612,7 +594,6 @@ def test_worker_command_runs_process_pool(tmp_path: Path) -> None:
 
 
 def test_non_importable_app_is_rejected() -> None:
-    """Children could not import it: the error says what to do."""
     app = App("memory://")
 
     @app.task
@@ -624,7 +605,6 @@ def test_non_importable_app_is_rejected() -> None:
 
 @pytest.mark.parametrize("option", ["max_tasks_per_child", "max_memory_per_child"])
 def test_recycling_options_require_process_pool(option: str) -> None:
-    """The options are refused where nothing can be recycled, and outside their range."""
     app = App("memory://")
     with app:
         with pytest.raises(InvalidArgument, match="require pool processes"):
@@ -699,7 +679,6 @@ def test_a_worker_whose_children_never_come_up_ends(tmp_path: Path, start: str, 
 
 
 def test_memory_store_logs_warning(crew: MakeCrew, caplog: pytest.LogCaptureFixture) -> None:
-    """On a memory store handlers in children work, but what they publish goes nowhere; the log says so."""
     one = crew()
     one.app.close()
     one.app._closed = False
