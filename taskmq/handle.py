@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeVar, cas
 from uuid import UUID
 
 from taskmq._async import StoreUser, async_iterator_variant, async_variant, run_in_thread, under_async_to_sync
+from taskmq._celery_terms import celery_attribute
 from taskmq._diagnostics.explain import why
 from taskmq._handlers import early_start, messages, stored_log, streams
 from taskmq._handlers.checkpoint_listing import list_checkpoints, status_of
 from taskmq._handlers.messages import Outgoing
 from taskmq._handlers.replay import replay
 from taskmq._handlers.running import about_to_block, about_to_wait
-from taskmq._utils.celery_terms import celery_attribute
 from taskmq._utils.durations import TEN_YEARS, Duration, seconds
 from taskmq._utils.validation import Key, check_id, check_int
 from taskmq._workflows.runtime import cancel_tasks, steps_of, with_step_results

@@ -23,12 +23,12 @@ from typing import Any
 
 import msgspec
 
+from taskmq._celery_terms import advice_for_option
 from taskmq._handlers.conversion import Converter, base_value, changes, lower_first, parts, schema_of, to_builtins
 from taskmq._handlers.conversion import decode_any as _decode_any
 from taskmq._handlers.conversion import encode as _encode
 from taskmq._handlers.unwrap import may_fit
 from taskmq._utils.annotations import annotations_of, innermost, resolved_annotations, signature_of
-from taskmq._utils.celery_terms import advice_for_option
 from taskmq._utils.envelope import EMPTY_ARGS, EMPTY_KWARGS
 from taskmq._utils.validation import short
 from taskmq.errors import InvalidArgument

@@ -5,11 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import asdict
-from importlib import import_module
 from typing import Any
 
+from taskmq._app_objects import as_app, is_celery_app
 from taskmq._config.sources import configured_value
-from taskmq._utils.app_objects import as_app, is_celery_app
 from taskmq._utils.text import counted
 from taskmq.cli.errors import FAILED, OK
 from taskmq.cli.output import echo_json, echo_table
@@ -33,9 +32,11 @@ def move_from_celery(
 ) -> int:
     """Move the tasks, report the result and return the exit code."""
     try:
-        takeover = import_module("taskmq.celery.takeover")  # by name, because that layer is above the command line
+        from taskmq.celery import takeover
     except ModuleNotFoundError as error:
         raise ConfigError(str(error)) from error
+    from celery import Celery
+
     spec = app or configured_value("app")
     if not (spec or url or configured_value("url")):
         raise ConfigError("no store to move to: give the Celery app as --app, or a URL as --to")
@@ -43,7 +44,7 @@ def move_from_celery(
     if app and not is_celery_app(imported):
         raise ConfigError(f"{app} is not a Celery app: give it as module:name, e.g. proj.celery:app")
     loaded = as_app(imported)
-    celery_app = imported if is_celery_app(imported) else import_module("celery").Celery(fixups=[])
+    celery_app = imported if is_celery_app(imported) else Celery(fixups=[])
     if url or loaded is None:
         loaded = open_app(Target(None, url, None if namespace == "default" else namespace))
     with closing(loaded):

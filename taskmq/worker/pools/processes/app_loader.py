@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from taskmq._utils.app_objects import as_app
+from taskmq._app_objects import as_app
 from taskmq.errors import ConfigError
 from taskmq.task import script_name
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-from importlib import import_module
 from typing import Any
 
 from taskmq.errors import ConfigError, TaskMQError
@@ -23,7 +22,9 @@ def as_app(candidate: Any) -> Any:
     if not is_celery_app(candidate):
         return candidate
     try:
-        return import_module("taskmq.celery.worker").load(candidate)
+        from taskmq.celery.worker import load
+
+        return load(candidate)
     except TaskMQError:
         raise
     except (Exception, SystemExit) as error:
