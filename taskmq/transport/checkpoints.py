@@ -61,7 +61,7 @@ class Joining(Protocol):
         ...
 
     def send_within(self, task_id: str, key: str, data: str, connection: Any) -> Sent:
-        """Store a message as ``send_message`` does. The task wakes at the first maintenance after the commit."""
+        """Store a message as ``send_message`` does. After the commit, the task wakes by the next maintenance."""
         ...
 
     def deliver_outbox(self) -> None:

@@ -593,6 +593,8 @@ class CallerTransaction(Unlocked, Protocol):
 
     own: OwnTransactions
     add_at_once: AddAtOnce | None
+    on_commit: Callable[[], None] | None
+    """A function to call soon after the commit, if the engine can observe the commit."""
 
     def lock_later(self, names: Sequence[str]) -> None:
         """Lock these queues, before the next statement."""

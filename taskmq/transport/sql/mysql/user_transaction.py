@@ -11,7 +11,7 @@ locking a row that changed after the snapshot rolls back the whole transaction. 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any
 
@@ -64,6 +64,7 @@ class CallerSession(MysqlSession):
         super().__init__(cursor, namespace, (), None)
         self.own = own_transactions
         self.caller = self
+        self.on_commit: Callable[[], None] | None = None
         self.add_at_once: AddAtOnce | None = None
 
     def _exchange(self, pending: Sequence[Sent]) -> None:

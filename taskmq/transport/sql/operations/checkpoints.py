@@ -74,7 +74,14 @@ class SqlCheckpoints:
 
     def send_within(self, task_id: str, key: str, data: str, connection: Any) -> Sent:
         """Store a message in the caller's transaction."""
-        return self._engine.within(connection, (), lambda session: _send_for_caller(session, task_id, key, data))
+
+        def send(session: Session) -> Sent:
+            sent = _send_for_caller(session, task_id, key, data)
+            if sent.status == "stored" and session.caller is not None:
+                session.caller.on_commit = self.deliver_outbox  # a worker with idle_poll rarely runs maintenance
+            return sent
+
+        return self._engine.within(connection, (), send)
 
     def deliver_outbox(self) -> None:
         """Deliver the messages that callers have committed, in the order in which they were sent."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 
 from taskmq.errors import TaskMQError
 
@@ -29,12 +30,15 @@ class CommitWatcher:
         self._flushing = threading.Lock()
         self._queues: dict[str, set[str]] = {}
         """The queues of each open transaction, by its id."""
+        self._callbacks: dict[str, Callable[[], None]] = {}
         self._added = threading.Event()
         self._running = False
 
-    def watch(self, transaction_id: str, queues: Sequence[str]) -> None:
-        """Announce these queues when the transaction has committed."""
+    def watch(self, transaction_id: str, queues: Sequence[str], on_commit: Callable[[], None] | None = None) -> None:
+        """Announce these queues and call ``on_commit`` when the transaction has committed."""
         with self._mutex:
+            if on_commit is not None:
+                self._callbacks[transaction_id] = on_commit
             self._queues.setdefault(transaction_id, set()).update(queues)
             self._added.set()
             if not self._running:
@@ -68,5 +72,9 @@ class CommitWatcher:
                 states = {}
             with self._mutex:
                 ended = {id_: self._queues.pop(id_) for id_ in ids if states.get(id_) != "in progress"}
+                callbacks = {id_: self._callbacks.pop(id_) for id_ in ended if id_ in self._callbacks}
             if queues := {name for id_, names in ended.items() if states.get(id_) == "committed" for name in names}:
                 self._announce(queues)
+            for callback in {callback for id_, callback in callbacks.items() if states.get(id_) == "committed"}:
+                with suppress(TaskMQError):  # maintenance does the same work later
+                    callback()

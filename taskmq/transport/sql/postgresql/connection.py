@@ -248,7 +248,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
                 session.roll_back()
                 raise
         if transaction_id is not None and self._commit_watcher is not None:
-            self._commit_watcher.watch(transaction_id, queues)
+            self._commit_watcher.watch(transaction_id, queues, session.on_commit)
         return result
 
     def checkup(self) -> list[Finding]:

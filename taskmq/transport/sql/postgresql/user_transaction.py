@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import random
 from base64 import b64encode
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, cast
 
 import msgspec
@@ -87,6 +87,7 @@ class CallerSession(PgSession):
         super().__init__(caller.connection, namespace, (), None)
         self.own = own_transactions
         self.caller = self
+        self.on_commit: Callable[[], None] | None = None
         self.slots = LONG_SLOTS
         self.add_at_once: AddAtOnce | None = self._add_at_once
         self._driver = caller
@@ -122,9 +123,9 @@ class CallerSession(PgSession):
             execute(statements.GUARD_SHARED, (self._guards,))
 
     def release(self) -> str | None:
-        """Send the remaining statements and keep all changes. Return the transaction's id if it has new tasks."""
+        """Send the remaining statements and keep all changes. Return the transaction's id if its commit matters."""
         self.send()
-        if self._appended:
+        if self._appended or self.on_commit is not None:
             self._transaction_id = self._rows(TRANSACTION_ID)[0][0]
         if self._caller_path is not None:
             self._driver.execute(SET_PATH, (self._caller_path,))
