@@ -1,11 +1,14 @@
 """A worker with ``idle_poll`` stops calling its store, and still starts tasks."""
 
+import sqlite3
 import time
 from contextlib import closing
 
+import psycopg
 import pytest
 
-from taskmq import App
+from taskmq import App, current
+from taskmq.errors import TransportUnavailable
 from taskmq.transport.redis.client.connection import Server
 from taskmq.transport.redis.client.settings import Settings
 from tests.support.mariadb_server import mariadb_server
@@ -77,3 +80,36 @@ def test_idle_worker_notices_the_schedule_that_its_last_task_added(tmp_path):
         with app.worker(idle_poll="10m"):
             subscribe.enqueue().result(timeout=30)
             until(lambda: ticks)
+
+
+def test_message_in_a_postgresql_transaction_wakes_its_task_without_maintenance(tmp_path):
+    url = STORES["postgresql"][0](tmp_path.name)
+    with App(url) as app:
+        handle = app.task(name="order")(lambda: current().receive("approval")).enqueue()
+        with app.worker() as worker:
+            worker.drain()
+        with psycopg.connect(postgres_server().dsn()) as connection:
+            handle.send("approval", True, connection=connection)
+        until(lambda: handle.state().name == "QUEUED")
+
+
+def test_idle_worker_restores_its_schedules_after_a_lost_connection(tmp_path, monkeypatch):
+    with App(f"sqlite:///{tmp_path}/q.db") as app:
+        app.every("1h", name="report")(app.task(name="report")(lambda: None))
+        errors, wait = [], app.store.wait
+
+        def wait_or_fail(params):
+            has_work = wait(params)
+            if errors:
+                raise errors.pop()
+            return has_work
+
+        monkeypatch.setattr(app.store, "wait", wait_or_fail)
+        with app.worker(idle_poll="10m"):
+            until(app.store.schedules)
+            time.sleep(QUIET_PERIOD)
+            with closing(sqlite3.connect(tmp_path / "q.db")) as connection, connection:
+                connection.execute("DELETE FROM taskmq_schedules")
+            errors.append(TransportUnavailable("restarting"))
+            app.store.wake()
+            until(app.store.schedules)

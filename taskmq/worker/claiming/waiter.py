@@ -107,6 +107,7 @@ class Waiter:
             )
         except FAILURES as error:
             if not self._stopped:  # otherwise closing the store caused the error
+                self._idle.note_store_failure()
                 self._backoff = self._outage.failed(error)
             return
         self._outage.over()

@@ -13,10 +13,15 @@ from taskmq._utils.clock import monotonic
 
 
 class IdleTimer:
-    """The idle state of a worker. With ``interval=None``, the worker never counts as idle."""
+    """The idle state of a worker. With ``interval=None``, the worker never counts as idle.
 
-    def __init__(self, interval: float | None) -> None:
+    ``recovery_time`` is the seconds that the worker needs to notice and repair a loss of the store's data.
+    """
+
+    def __init__(self, interval: float | None, recovery_time: float = 0.0) -> None:
         self.interval = interval
+        self._recovery_time = recovery_time
+        self._recovered_at = -inf
         self._active = Event()
         self._active.set()
         self._active_at = -inf
@@ -29,11 +34,16 @@ class IdleTimer:
 
     def set_idle(self, is_idle: bool) -> None:
         """Enter or leave the idle state. Leaving it ends all prolonged pauses."""
-        if is_idle and self.interval is not None:
+        if is_idle and self.interval is not None and monotonic() >= self._recovered_at:
             self._active.clear()
         elif self.is_idle:
             self._active_at = monotonic()
             self._active.set()
+
+    def note_store_failure(self) -> None:
+        """Leave the idle state for the recovery time, because the store may come back without its data."""
+        self._recovered_at = monotonic() + self._recovery_time
+        self.set_idle(False)
 
     def prolong(self, longest: float = inf) -> None:
         """Block while the worker is idle, for at most the interval or ``longest`` seconds."""
