@@ -125,7 +125,7 @@ class Side:
                 sizes.append(_memory_mib(pid))
         return sizes[0], sizes[1]
 
-    def measure_children(self, tasks: int = 200) -> tuple[float, float, float]:
+    def measure_children(self, tasks: int = 40) -> tuple[float, float, float]:
         """Return a large project's MiB and CPU seconds after its start, and the CPU milliseconds per one-task child."""
         with self.worker(MODEL_MB="200") as pid:
             self._run_tasks(8)
