@@ -65,7 +65,7 @@ class Await(Defer, frozen=True, tag="await"):
 class Suspend(Defer, frozen=True, tag="suspend"):
     """Defer a task that sleeps or waits for a message, and record what it waits for.
 
-    ``key`` has the key of each awaited value on a line of its own. If one is a message that has already arrived, the
+    ``key`` has the key of each awaited value on a separate line. If one is a message that has already arrived, the
     delay is 0. A later message for any of the keys ends the delay.
     """
 

@@ -1,6 +1,6 @@
 """Run the steps of a coroutine handler.
 
-Each try runs in an asyncio task of its own, so that its result is stored even if the caller is cancelled meanwhile.
+Each try runs in a separate asyncio task, so that its result is stored even if the caller is cancelled meanwhile.
 """
 
 from __future__ import annotations

@@ -50,7 +50,7 @@ MIN_RECHECK, MAX_RECHECK = 5 * SECOND, 600 * SECOND
 STOPPING_RECHECK = SECOND
 """That delay while a child has been asked to stop."""
 MAX_SINGLE_READS = 4
-"""The number of new outcomes above which all values are read at once."""
+"""The number of new outcomes above which all values are read together."""
 MAX_ANCESTORS = 100
 
 

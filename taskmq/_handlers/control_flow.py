@@ -104,7 +104,7 @@ class Stopped(BaseException):
 
 
 def permanent(error: E) -> E:
-    """Mark an error that a retry cannot fix, so that it fails the task at once, and return it."""
+    """Mark an error that a retry cannot fix, so that it fails the task immediately, and return it."""
     vars(error)["_is_permanent"] = True
     return error
 

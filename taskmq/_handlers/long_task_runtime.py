@@ -131,7 +131,7 @@ _threads = _Threads()
 
 
 async def in_own_thread(call: Callable[[], T]) -> T:
-    """Run ``call`` in a thread at once. Unlike asyncio's default pool, these threads are never all busy."""
+    """Run ``call`` in a thread immediately. Unlike asyncio's default pool, these threads are never all busy."""
     import asyncio  # imported lazily: it would add 35 ms to every import of taskmq
 
     if under_async_to_sync():

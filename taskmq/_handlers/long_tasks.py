@@ -130,7 +130,7 @@ class LongTaskMethods:
 
         If the worker dies between the function's end and the write, the function runs again. During a shutdown, the
         task is handed back after the write, without consuming an attempt. If the handler catches the function's
-        exception and goes on, later runs get the same exception.
+        exception and continues, later runs get the same exception.
 
         Args:
             name: The checkpoint's name, of up to 200 bytes. Each call in a run needs its own.

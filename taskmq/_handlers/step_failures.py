@@ -56,7 +56,7 @@ def is_failure(error: BaseException) -> bool:
 class Failures:
     """The failures of one attempt's calls, by the key of the call.
 
-    A failure is stored once the handler goes on to another call, which shows that the exception was caught.
+    A failure is stored once the handler continues with another call, which shows that the exception was caught.
     """
 
     def __init__(self, read: Callable[[str], Entry | None], write: Callable[[str, Entry], None]) -> None:

@@ -114,19 +114,19 @@ def revoke(celery_app: Any, ids: Iterable[str], terminate: bool | None, signal: 
 
 def _revoke_uncommitted(celery_app: Any, task: transactions.SentTask, terminate: bool | None) -> None:
     """Revoke a task that the open transaction has sent. Its marker keeps it from starting just after the commit."""
-    app, twin_id = app_for(celery_app), transactions.twin_id(task.message.id)
-    if task.has_twin:  # a copy that runs outside the transaction, or an earlier marker
-        (twin,) = app.store.get([twin_id])
-        if twin is not None and (terminate or twin.state is not TaskState.RUNNING):
-            app.store.cancel([twin_id])
+    app, substitute_id = app_for(celery_app), transactions.substitute_id(task.message.id)
+    if task.has_substitute:  # a copy that runs outside the transaction, or an earlier marker
+        (substitute,) = app.store.get([substitute_id])
+        if substitute is not None and (terminate or substitute.state is not TaskState.RUNNING):
+            app.store.cancel([substitute_id])
         return
 
     def cancel_both() -> None:
-        app.store.cancel([twin_id])
+        app.store.cancel([substitute_id])
         revoke(celery_app, [task.celery_id], terminate=False, signal=None)
 
-    app.enqueue_many([replace(_marker(app, task.message.queue), id=twin_id)])
-    task.has_twin, task.on_commit = True, cancel_both
+    app.enqueue_many([replace(_marker(app, task.message.queue), id=substitute_id)])
+    task.has_substitute, task.on_commit = True, cancel_both
 
 
 def _marker(app: App, queue: str, task_id: str | None = None) -> Message:

@@ -195,16 +195,16 @@ class Handlers:
 
         Also skip a task of which a copy was sent before its transaction committed.
         """
-        twin = None
+        substitute = None
         if request["properties"].get(transactions.PROPERTY):
-            (twin,) = self._app.store.get([transactions.twin_id(context.task_id)])
-        if twin is not None and twin.handler != control.MARKER:
+            (substitute,) = self._app.store.get([transactions.substitute_id(context.task_id)])
+        if substitute is not None and substitute.handler != control.MARKER:
             return True
         expired = self._has_passed(request.get("expires"))
         may_be_revoked = request.get("retries") or (
             context.task_id != request["id"].replace("-", "") and context.task_id != slot_id(request["id"])
         )
-        if twin is None and not expired and not (may_be_revoked and control.is_revoked(self._app, request["id"])):
+        if substitute is None and not expired and not (may_be_revoked and control.is_revoked(self._app, request["id"])):
             return False
         if reports_aborted(self._app):
             self._app.store.cancel([context.task_id])

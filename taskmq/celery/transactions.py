@@ -1,9 +1,9 @@
 """Celery tasks that are sent inside a transaction on Django's database, if that database is the store.
 
 Such a task exists only once the transaction commits, but Celery's callers may revoke it or wait for it before that.
-Neither can change the uncommitted task, so both store a *twin*, whose id follows from the task's. The twin is a marker
-for a revocation, or a copy that is stored outside the transaction and runs immediately. A handler skips a task that was
-sent in a transaction if it has a twin.
+Neither can change the uncommitted task, so both store a *substitute*, whose id follows from the task's. The substitute
+is a marker for a revocation, or a copy that is stored outside the transaction and runs immediately. A handler skips a
+task that was sent in a transaction if it has a substitute.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ PROPERTY = "taskmq_in_transaction"
 """The message property of a task that was sent in a transaction."""
 
 
-def twin_id(task_id: str) -> str:
-    """Return the id of a task's twin."""
-    return slot_id(f"twin of {task_id}")
+def substitute_id(task_id: str) -> str:
+    """Return the id of a task's substitute."""
+    return slot_id(f"substitute of {task_id}")
 
 
 def open_transaction(app: App) -> Any:
@@ -40,7 +40,7 @@ class SentTask:
     def __init__(self, message: Message, celery_id: str) -> None:
         self.message = message
         self.celery_id = celery_id
-        self.has_twin = False
+        self.has_substitute = False
         self.on_commit: Callable[[], object] = lambda: None
         self.__qualname__ = "taskmq.celery.SentTask"  # Django logs it if the callback fails
 
@@ -58,7 +58,7 @@ def sent_tasks(app: App) -> list[SentTask]:
 def wait_for_result(original: Callable[..., Any], result: Any, /, *args: Any, **kwargs: Any) -> Any:
     """Wait for a result as Celery does. If its task is in the open transaction, first let the sent tasks run."""
     app = getattr(result.app, "_taskmq_app", None)
-    tasks = [] if app is None else [task for task in sent_tasks(app) if not task.has_twin]
+    tasks = [] if app is None else [task for task in sent_tasks(app) if not task.has_substitute]
     if app is not None and tasks and not {task.celery_id for task in tasks}.isdisjoint(_task_ids(result)):
         _send_before_commit(app, tasks)
     return original(result, *args, **kwargs)
@@ -83,9 +83,9 @@ def _send_before_commit(app: App, tasks: list[SentTask]) -> None:
     ):
         obstacle = "has sent a task with a key, a partition or a limit"
     else:
-        app.store.publish(Publish(messages=[_twin_of(message) for message in messages]))
+        app.store.publish(Publish(messages=[_substitute_of(message) for message in messages]))
         for task in tasks:
-            task.has_twin = True
+            task.has_substitute = True
         return
     raise ConfigError(
         f"cannot wait for a task before the transaction that sent it commits, because the transaction {obstacle}: send "
@@ -93,6 +93,6 @@ def _send_before_commit(app: App, tasks: list[SentTask]) -> None:
     )
 
 
-def _twin_of(message: Message) -> Message:
+def _substitute_of(message: Message) -> Message:
     """Return a copy that is kept for longer than the task itself can be expected to wait."""
-    return replace(message, id=twin_id(message.id), retention=DEFAULT_RETENTION_BAD)
+    return replace(message, id=substitute_id(message.id), retention=DEFAULT_RETENTION_BAD)

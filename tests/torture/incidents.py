@@ -137,7 +137,7 @@ def long_outage(deployment: Deployment) -> Verdict:
 
 
 def crashing_task(deployment: Deployment) -> Verdict:
-    """Run a task that kills its worker beside healthy ones, and restart the worker each time."""
+    """Run a task that kills its worker alongside healthy ones, and restart the worker each time."""
     app, convert = deployment.app, deployment.app.ref("convert")
     # The crash comes after a heartbeat, so that the store knows that all tasks have started.
     crash_after = deployment.lease / 3 + 0.5

@@ -5,7 +5,7 @@ with it. Such a task therefore waits until the worker's other tasks have finishe
 it has finished itself. Only the fetch loop calls this module.
 
 Both waits end after ``QUIET_PERIOD``, so that one long task cannot keep the other worker slots empty. Isolated tasks
-never run beside each other, however long they take.
+never run alongside each other, however long they take.
 """
 
 from __future__ import annotations

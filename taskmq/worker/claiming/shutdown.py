@@ -117,7 +117,7 @@ class Shutdown:
         self._outcome_buffer.give_up(running)
         self.abandoned += running
         if running and self.owns_process and self._pool.runs_in_process:
-            # The subprocesses would otherwise keep running beside the next attempts.
+            # The subprocesses would otherwise keep running alongside the next attempts.
             count = kill_subprocesses(started_after=min(job.started for job in running))
             if count:
                 log.warning("killed %s of unfinished tasks", counted(count, "subprocess", "subprocesses"))

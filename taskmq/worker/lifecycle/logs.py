@@ -59,7 +59,7 @@ def keep_loggers_enabled() -> None:
     """Keep taskmq's loggers from being disabled, now or later. Their levels, filters and handlers still apply.
 
     By default, ``dictConfig`` and ``fileConfig`` disable every logger that they do not list. A handler, or a library
-    that it imports, would otherwise silence the worker for good.
+    that it imports, would otherwise silence the worker permanently.
     """
     for name in {*LOGGERS, *(name for name in logging.root.manager.loggerDict if name.startswith("taskmq."))}:
         logger = logging.getLogger(name)
