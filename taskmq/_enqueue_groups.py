@@ -21,6 +21,7 @@ from taskmq.handle import Handle
 from taskmq.message import Message
 from taskmq.transport import batching
 from taskmq.transport.base import PUBLISH_BATCH, Store, Transactional
+from taskmq.transport.markers import supports
 
 THREADS = 8
 """The maximum number of an app's threads for ``aenqueue``."""
@@ -143,7 +144,7 @@ class EnqueueGroups:
             if call.build is None or not store.capabilities.waiting:  # such a store cannot recognize a resent task
                 self._submit(call.run_alone)
             elif call.prepare():  # other stores may be atomic only within a queue
-                groups.setdefault("" if isinstance(store, Transactional) else call.message.queue, []).append(call)
+                groups.setdefault("" if supports(store, Transactional) else call.message.queue, []).append(call)
         for group in groups.values():
             remaining = iter(group)
             for messages in batching.batches(store, [call.message for call in group]):

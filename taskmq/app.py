@@ -41,6 +41,7 @@ from taskmq.state import TaskInfo, TaskState
 from taskmq.task import DEFAULT_QUEUE, AsyncCaller, AsyncTask, P, R, Ref, Task, TaskOptions, gives_coroutine, ref
 from taskmq.transport import aborted, batching, debouncing, external_ids, idempotency
 from taskmq.transport.base import Finding, Publish, Receipt, Store, Transactional, WorkerInfo
+from taskmq.transport.markers import supports
 from taskmq.transport.reconnect import RESTART_TIMEOUT, retry_while_unreachable
 from taskmq.transport.registry import open_store
 
@@ -550,7 +551,7 @@ class App:
                 external_ids.clear_slots(store, messages, connection)
             if connection is None:
                 return store.publish(params)
-            if isinstance(store, Transactional):
+            if supports(store, Transactional):
                 return store.publish_within(params, connection)
             raise InvalidArgument(f"connection= requires a SQL store; {store.name} cannot join your transaction")
 

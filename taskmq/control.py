@@ -26,7 +26,8 @@ from taskmq.queue import QueueConfig
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Find, PartitionInfo, QueueStats, Store
 from taskmq.transport.checkpoints import has_checkpoints, is_remote
-from taskmq.transport.purge import Emptying
+from taskmq.transport.markers import supports
+from taskmq.transport.purge import SupportsPurge
 from taskmq.transport.queue_config import delete_queue
 
 PAGE = 100
@@ -362,7 +363,7 @@ def check_deletable(store: Store, queue: str) -> None:
 
 def _cancel_waiting(store: Store, queue: str, partition: str | None = None) -> int:
     def cancel_selected() -> int:
-        if isinstance(store, Emptying):
+        if supports(store, SupportsPurge):
             return store.cancel_waiting(queue, partition)
         return task_query(store, queue=queue, partition=partition, state=WAITING).cancel_all()
 

@@ -33,6 +33,7 @@ from taskmq.errors import (
 from taskmq.state import Checkpoint, Event, LogLine, TaskInfo, TaskState, TaskStatus
 from taskmq.transport.base import AsyncWatch, Store
 from taskmq.transport.checkpoints import checkpoints_of
+from taskmq.transport.markers import supports
 from taskmq.transport.reconnect import RESTART_TIMEOUT
 
 R = TypeVar("R")
@@ -224,7 +225,7 @@ class Handle(StoreUser, Generic[R]):
         while (events := await run_in_thread(lambda _: follower.poll(), None)) is not None:
             for event in events:
                 yield event
-            if not events and isinstance(follower.substitute, AsyncWatch):
+            if not events and supports(follower.substitute, AsyncWatch):
                 with follower.running_tasks():
                     await follower.substitute.awatch(self.id, follower.pause)
             elif not events:
@@ -321,7 +322,7 @@ class Handle(StoreUser, Generic[R]):
                         raise await run_in_thread(lambda _: self._timed_out(timeout, info), None)
                     about_to_wait(info.queue if info else self._queue or "")
                     store = self._store
-                    await (store.awatch(self.id, pause) if isinstance(store, AsyncWatch) else asyncio.sleep(pause))
+                    await (store.awatch(self.id, pause) if supports(store, AsyncWatch) else asyncio.sleep(pause))
                     outage.over()
                 return self._result(info)
             await asyncio.sleep(next(pauses, 0.0))

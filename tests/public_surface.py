@@ -41,6 +41,7 @@ MODULES = [
     "taskmq.testing.machine",
     "taskmq.trace",
     "taskmq.transport.base",
+    "taskmq.transport.features",
     "taskmq.transport.registry",
     "taskmq.web",
 ]

@@ -17,6 +17,7 @@ from taskmq._utils.ids import number_of, step_id
 from taskmq.policy.workflow import Review, Stage, StepStatus, When, fulfils, parents_of, review, stages_to_review
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
 from taskmq.transport.base import Inspect, Line, Unblocking, Workflows
+from taskmq.transport.markers import supports
 
 FIRST_PAGE_SIZE = 16
 PAGE_SIZE = 1000
@@ -39,7 +40,7 @@ class WorkflowView:
 
     def __init__(self, store: Inspect, workflow: str, stages: Sequence[Stage] | None = None) -> None:
         if stages is None:
-            stages = store.stages(workflow) if isinstance(store, Workflows) else []
+            stages = store.stages(workflow) if supports(store, Workflows) else []
         self.workflow = workflow
         self.stages = stages
         self._store = store
@@ -214,7 +215,7 @@ def ready_near(store: Inspect, workflow: str, first: int, last: int) -> list[int
     stopped keeps their total cost linear. An empty result decides nothing.
     """
     span, count = last - first + FIRST_PAGE_SIZE, 0
-    while isinstance(store, Unblocking):
+    while supports(store, Unblocking):
         view = WorkflowView(store, workflow, store.stages_between(workflow, first, last + span))
         if view.live_count or len(view.stages) == count:
             break

@@ -15,6 +15,7 @@ from taskmq.policy.checkpoints import MAX_NAME_BYTES, MESSAGE, REJECTED
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Store, Workflows
 from taskmq.transport.checkpoints import checkpoints_of, has_checkpoints, is_remote
+from taskmq.transport.markers import supports
 
 
 def replay(
@@ -68,7 +69,7 @@ def _failed_ids(store: Store, task: TaskInfo) -> Iterator[str]:
         if task.state is TaskState.FAILED:
             yield task.id
             with suppress(TaskNotFound):  # the retry reports a missing step
-                tasks += steps_of(store, task) if isinstance(store, Workflows) else ()
+                tasks += steps_of(store, task) if supports(store, Workflows) else ()
 
 
 def _before(values: Mapping[str, str], name: str) -> dict[str, str] | None:

@@ -14,13 +14,14 @@ from taskmq._workflows.runtime import PAGE, cancel_steps, cancel_tasks
 from taskmq.policy.workflow import triggered_by
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Inspect, Unblocking, Workflows
+from taskmq.transport.markers import supports
 
 Selector = Callable[[TaskInfo], bool]
 
 
 def may_have_workflows(store: Inspect) -> bool:
     """Return False if the store certainly has no workflow, so that nothing needs to be searched."""
-    return store.has_workflows() if isinstance(store, Unblocking) else isinstance(store, Workflows)
+    return store.has_workflows() if supports(store, Unblocking) else supports(store, Workflows)
 
 
 def purge(store: Inspect, selects: Selector, cancel_selected: Callable[[], int]) -> int:
@@ -123,7 +124,7 @@ class ResultGuard:
         """Return the unfinished or retryable task that needs this step's record, or None."""
         path: list[str] = []
         user = None
-        while isinstance(self._store, Workflows) and is_step(task.id) and number_of(task.id):
+        while supports(self._store, Workflows) and is_step(task.id) and number_of(task.id):
             workflow = workflow_of(task.id)
             if workflow in self._users:
                 user = self._users[workflow]

@@ -24,6 +24,7 @@ from taskmq.errors import ConfigError, TaskNotFound
 from taskmq.policy.workflow import Stage, recheck_delay
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Inspect, Store, Unblocking, Workflows
+from taskmq.transport.markers import supports
 
 log = logging.getLogger("taskmq")
 
@@ -44,7 +45,7 @@ class WorkflowsUnsupported(ConfigError):
 
 def workflows_in(store: Inspect) -> Workflows:
     """Return the store's workflow interface. Raise ConfigError if it does not support workflows."""
-    if not isinstance(store, Workflows) or not getattr(store, "holds_workflows", True):
+    if not supports(store, Workflows) or not getattr(store, "holds_workflows", True):
         name = getattr(store, "name", type(store).__name__)
         why = getattr(store, "limitations", {}).get("workflows", "it was written for an earlier taskmq, upgrade it")
         raise WorkflowsUnsupported(f"the store {name} does not support workflows: {why}")
@@ -190,7 +191,7 @@ def _cancel_order(task_id: str) -> tuple[str, bool, int]:
 
 def cancel_steps(store: Inspect, task_ids: Sequence[str]) -> None:
     """Cancel all steps for which these tasks wait: those of a root, and those that a handler has returned."""
-    if isinstance(store, Workflows):
+    if supports(store, Workflows):
         for workflow in _unfinished_workflows(store, task_ids):
             cancel(store, workflow, store.stages(workflow))
 
@@ -239,7 +240,7 @@ def withdraw(store: Inspect, workflow: str, *, with_root: bool) -> None:
 
 def recover_workflows(store: Inspect) -> None:
     """Complete interrupted workflow operations. Maintenance calls this periodically."""
-    if isinstance(store, Workflows):
+    if supports(store, Workflows):
         for workflow in store.stale_workflows(PAGE):
             _finish(store, store, workflow)
 
@@ -260,7 +261,7 @@ def _finish(store: Inspect, workflows: Workflows, workflow: str) -> None:
             cancel(store, workflow, stages)
         else:
             cancel_waiting(store, workflow, stages)
-    elif root.returned is not None and isinstance(store, Unblocking):
+    elif root.returned is not None and supports(store, Unblocking):
         _recover(store, store, root, WorkflowView(store, workflow, stages))
 
 
@@ -309,7 +310,7 @@ def _delete(store: Inspect, workflows: Workflows, workflow: str, last: int) -> N
         ids = [step_id(workflow, number) for number in range(start, min(start + PAGE, last + 1))]
         nested = [task.returned.workflow for task in store.get(ids) if task is not None and task.returned is not None]
         store.purge(ids)
-        if isinstance(store, Unblocking):
+        if supports(store, Unblocking):
             for returned in nested:
                 store.check_workflow_in(returned, 0)
         has_remaining_steps = has_remaining_steps or any(store.get(ids))

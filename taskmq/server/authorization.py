@@ -25,6 +25,7 @@ from taskmq.server.errors import ApiError, permission_denied
 from taskmq.server.permissions import Identity
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Workflows
+from taskmq.transport.markers import supports
 from taskmq.transport.server_store import ServingStore
 
 Scopes = tuple[str, ...]
@@ -213,7 +214,7 @@ class _ReadOnlyStore:
     """The part of a store that workflow code uses, with replacements for ``get`` and ``cancel``."""
 
     def __init__(self, store: ServingStore, get: Any, cancel: Any) -> None:
-        assert isinstance(store, Workflows)
+        assert supports(store, Workflows)
         self.get, self.cancel = get, cancel
         self.stages, self.stats, self.line = store.stages, store.stats, store.line
         self.start_steps = self.open_steps = self.stale_workflows = self.forget_workflow = _reject_write

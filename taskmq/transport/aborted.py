@@ -16,6 +16,7 @@ from taskmq._utils import envelope as codec
 from taskmq.message import Message
 from taskmq.policy.lease import DIED
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
+from taskmq.transport.markers import marked_by
 
 TAG = "taskmq:report"
 """The tag of a task that is reported if it is aborted. ``redis/lua/include/ending.lua`` has a copy."""
@@ -24,6 +25,7 @@ UNREPORTED = UNKNOWN
 
 
 @runtime_checkable
+@marked_by("mark_reported")
 class ReportsAborted(Protocol):
     """A store that keeps aborted tasks until they are reported. This protocol is optional for third-party stores."""
 

@@ -39,6 +39,7 @@ from taskmq.transport.inspection import (
     Totals,
     WorkerInfo,
 )
+from taskmq.transport.markers import marked_by
 
 PUBLISH_BATCH = 1000
 """Maximum number of messages in one ``publish`` call (defaults.md)."""
@@ -312,6 +313,7 @@ class Transport(Protocol):
 
 
 @runtime_checkable
+@marked_by("publish_within")
 class Transactional(Protocol):
     """A store that can enqueue tasks in the caller's database transaction."""
 
@@ -326,6 +328,7 @@ class Transactional(Protocol):
 
 
 @runtime_checkable
+@marked_by("quick_checkup")
 class QuickCheckup(Protocol):
     """A store whose full ``checkup`` may read all of its data."""
 
@@ -335,6 +338,7 @@ class QuickCheckup(Protocol):
 
 
 @runtime_checkable
+@marked_by("awatch")
 class AsyncWatch(Protocol):
     """A store that lets a coroutine wait for a task more efficiently than by polling."""
 
@@ -358,6 +362,7 @@ class Start(msgspec.Struct, frozen=True, kw_only=True):
 
 
 @runtime_checkable
+@marked_by("start_steps")
 class Workflows(Protocol):
     """A store that makes a step due in the same transaction that finishes its last dependency.
 
@@ -386,6 +391,7 @@ class Workflows(Protocol):
 
 
 @runtime_checkable
+@marked_by("unblock_stages")
 class Unblocking(Protocol):
     """A store with ``Workflows`` that can continue a workflow whose counts say that it must wait.
 

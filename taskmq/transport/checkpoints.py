@@ -9,6 +9,7 @@ import msgspec
 
 from taskmq.errors import ConfigError, InvalidArgument
 from taskmq.message import Delivery
+from taskmq.transport.markers import marked_by, supports
 
 
 class Sent(msgspec.Struct, frozen=True):
@@ -24,6 +25,7 @@ class Sent(msgspec.Struct, frozen=True):
     existing: str | None = None
 
 
+@marked_by("save_checkpoints")
 class Checkpoints(Protocol):
     """A store that keeps named values with a task, until it deletes the task. Every operation may be repeated.
 
@@ -53,6 +55,7 @@ class Checkpoints(Protocol):
         ...
 
 
+@marked_by("complete_within")
 class Joining(Protocol):
     """A store with ``Checkpoints`` that can write them in the open transaction of the caller's ``connection``."""
 
@@ -79,7 +82,7 @@ class Joining(Protocol):
 
 def has_checkpoints(store: object) -> bool:
     """Return whether the store implements ``Checkpoints``."""
-    return hasattr(store, "save_checkpoints") and getattr(store, "keeps_checkpoints", True)
+    return supports(store, Checkpoints) and getattr(store, "keeps_checkpoints", True)
 
 
 def is_remote(store: object) -> bool:
@@ -99,12 +102,12 @@ def checkpoints_of(store: object, call: str) -> Checkpoints:
 
 def joining_of(store: object, call: str) -> Joining:
     """Return the store as ``Joining``, or raise InvalidArgument that names the unsupported ``call``."""
-    if not hasattr(store, "complete_within"):
+    if not supports(store, Joining):
         name = getattr(store, "name", "this store")
         raise InvalidArgument(
             f"{call} requires a SQL store in the same database, and {name} cannot join your transaction"
         )
-    return cast(Joining, store)
+    return store
 
 
 def stored_values(store: object, task_ids: Sequence[str], key: str | None = None) -> list[dict[str, str]]:

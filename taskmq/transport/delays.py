@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Protocol, cast
+from typing import Protocol
 
-from taskmq.errors import ConfigError
+from taskmq.transport.markers import marked_by, require, supports
 
 
+@marked_by("end_delays")
 class Delays(Protocol):
     """A store that can end the delay of a task."""
 
@@ -21,14 +22,13 @@ class Delays(Protocol):
 
 def can_end_delays(store: object) -> bool:
     """Return whether the store implements ``Delays``."""
-    return hasattr(store, "end_delays")
+    return supports(store, Delays)
 
 
 def end_delays(store: object, task_ids: Sequence[str]) -> list[bool]:
     """Call ``Delays.end_delays``, or raise ConfigError if the store does not implement it."""
-    if not can_end_delays(store):
-        raise ConfigError(
-            f"{getattr(store, 'name', 'this store')} cannot run a delayed task early: enqueue the task again without "
-            "a delay, or use redis://, postgresql://, mysql:// or sqlite://"
-        )
-    return cast(Delays, store).end_delays(task_ids)
+    message = (
+        f"{getattr(store, 'name', 'this store')} cannot run a delayed task early: enqueue the task again without "
+        "a delay, or use redis://, postgresql://, mysql:// or sqlite://"
+    )
+    return require(store, Delays, message).end_delays(task_ids)

@@ -7,9 +7,12 @@ from __future__ import annotations
 
 from typing import Protocol, runtime_checkable
 
+from taskmq.transport.markers import marked_by
+
 
 @runtime_checkable
-class Emptying(Protocol):
+@marked_by("cancel_waiting")
+class SupportsPurge(Protocol):
     """A store that can cancel tasks in bulk. The operation may raise TransportError."""
 
     def cancel_waiting(self, queue: str, partition: str | None = None) -> int:

@@ -9,12 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import fields, replace
-from typing import Any, NamedTuple, Protocol, cast
+from typing import Any, NamedTuple, Protocol
 
 from taskmq._utils.text import counted
 from taskmq.errors import QueueFull
 from taskmq.queue import QueueConfig
 from taskmq.transport.base import Store
+from taskmq.transport.markers import marked_by, supports
 from taskmq.transport.named_leases import forget_deletion, record_deletion
 from taskmq.transport.reordering import ORDER_SETTINGS, without_blocking_reorders
 
@@ -39,6 +40,7 @@ class Difference(NamedTuple):
     held: bool
 
 
+@marked_by("follow_apps")
 class FollowsApps(Protocol):
     """A store that marks the settings that operators change. Optional for third-party stores."""
 
@@ -47,6 +49,7 @@ class FollowsApps(Protocol):
         ...
 
 
+@marked_by("queue_names")
 class NamesQueues(Protocol):
     """A store that can list its queues without counting their tasks. Optional for third-party stores."""
 
@@ -57,8 +60,8 @@ class NamesQueues(Protocol):
 
 def queue_names(store: Store) -> list[str]:
     """Return the names of all queues in a stable order."""
-    if hasattr(store, "queue_names"):
-        return cast(NamesQueues, store).queue_names()
+    if supports(store, NamesQueues):
+        return store.queue_names()
     return [stats.name for stats in store.stats()]
 
 
@@ -86,8 +89,8 @@ def set_queues(store: Store, queues: Mapping[str, QueueConfig], *, force: bool) 
             for name, declared in queues.items()
             for setting in config_drift(declared, allowed[name], declared.paused)
         ]
-    if hasattr(store, "follow_apps"):
-        return cast(FollowsApps, store).follow_apps(queues)
+    if supports(store, FollowsApps):
+        return store.follow_apps(queues)
     drift = store.configure_queues(queues)
     stored = {stats.name: stats.config for stats in store.stats(list(drift))} if drift else {}
     return [

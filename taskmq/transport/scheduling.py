@@ -8,13 +8,14 @@ changed the row first. This alone prevents duplicate ticks; no leader or lock is
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Protocol, cast
+from typing import Protocol
 
 import msgspec
 
 from taskmq.errors import ConfigError
 from taskmq.message import Message
 from taskmq.transport.base import Transport
+from taskmq.transport.markers import marked_by, supports
 
 
 class ScheduleRow(msgspec.Struct, frozen=True, kw_only=True):
@@ -68,6 +69,7 @@ class DueSchedules(msgspec.Struct, frozen=True, kw_only=True):
     next_at: int | None
 
 
+@marked_by("write_schedules")
 class Scheduling(Protocol):
     """A store that keeps schedules. Every operation may raise TransportError."""
 
@@ -94,12 +96,12 @@ class Scheduling(Protocol):
 
 def keeps_schedules(store: Transport) -> bool:
     """Return whether the store supports schedules. An older third-party store may not."""
-    return hasattr(store, "write_schedules")
+    return supports(store, Scheduling)
 
 
 def scheduling(store: Transport) -> Scheduling:
     """Return the store as ``Scheduling``, or raise ConfigError if it does not support schedules."""
-    if not keeps_schedules(store):
+    if not supports(store, Scheduling):
         why = store.limitations.get("schedules", "upgrade it, or use another one for them")
         raise ConfigError(f"the store {store.name} keeps no schedules: {why}")
-    return cast(Scheduling, store)
+    return store

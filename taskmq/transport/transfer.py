@@ -11,9 +11,9 @@ from typing import Any, Protocol, cast
 
 import msgspec
 
-from taskmq.errors import ConfigError
 from taskmq.message import Message
 from taskmq.transport.base import Store
+from taskmq.transport.markers import marked_by, require
 
 BATCH = 400
 """Number of tasks moved together. Some managed servers accept no more in one command."""
@@ -23,7 +23,8 @@ MOVED_ERROR = "another store has it now"
 """The ``error`` of a moved task in the source store."""
 
 
-class Moving(Protocol):
+@marked_by("let_go")
+class SupportsTransfer(Protocol):
     """The operations that move tasks out of a store. Both may raise TransportError."""
 
     def waiting(self, queues: Sequence[str], batch: int = BATCH) -> Iterator[Sequence[Message]]:
@@ -41,14 +42,13 @@ class Moving(Protocol):
         ...
 
 
-class MovingStore(Store, Moving, Protocol):
+class MovingStore(Store, SupportsTransfer, Protocol):
     """A store that can be the source or target of a move."""
 
 
 def moving(store: Store) -> MovingStore:
     """Return the store as a ``MovingStore``, or raise ConfigError if it does not support moving."""
-    if not hasattr(store, "let_go"):
-        raise ConfigError(f"the store {store.name} cannot move its tasks: upgrade it, or name its database")
+    require(store, SupportsTransfer, f"the store {store.name} cannot move its tasks: upgrade it, or name its database")
     return cast(MovingStore, store)
 
 
@@ -71,3 +71,4 @@ def tags_of(text: str | None) -> tuple[str, ...]:
 
 # Names of 0.1.0, which third-party stores import.
 WHERE = MOVED_ERROR
+Moving = SupportsTransfer

@@ -15,6 +15,7 @@ from taskmq._diagnostics.doctor.checks import CHECKS, handlers, partitions, with
 from taskmq._diagnostics.doctor.facts import ExaminedApp, read, read_facts, read_queue_facts, unusable
 from taskmq.errors import TaskMQError
 from taskmq.transport.base import Finding, QuickCheckup, Store
+from taskmq.transport.markers import supports
 from taskmq.transport.reconnect import check_writable
 
 
@@ -29,7 +30,7 @@ def examine(app: ExaminedApp, write: bool = True, quick: bool = False) -> list[F
     except TaskMQError as error:
         return [unusable(error)]
     findings: list[Finding] = []
-    findings += read(store.quick_checkup if quick and isinstance(store, QuickCheckup) else store.checkup, findings)
+    findings += read(store.quick_checkup if quick and supports(store, QuickCheckup) else store.checkup, findings)
     if write:
         findings += _writable(store)
     facts = read_facts(app, store, findings, quick)

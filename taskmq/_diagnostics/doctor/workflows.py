@@ -21,6 +21,7 @@ from taskmq._utils.text import counted
 from taskmq._workflows.runtime import PAGE, START, interrupted_start, is_stalled
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
 from taskmq.transport.base import PUBLISH_BATCH, Finding, PartitionInfo, QueueStats, Store, Workflows
+from taskmq.transport.markers import supports
 
 START_TIMEOUT = 60_000_000
 """Microseconds after which every start should have stored all its steps."""
@@ -36,7 +37,7 @@ def examine_workflows(
 
     ``quick`` reads only the first page of each queue's WAITING tasks.
     """
-    if not isinstance(store, Workflows):
+    if not supports(store, Workflows):
         return []
     limit = MAX_EXAMINED_QUICKLY if quick else MAX_EXAMINED
     roots: list[TaskInfo] = []

@@ -20,6 +20,7 @@ from taskmq.outcome import Ack
 from taskmq.state import TaskState
 from taskmq.testing.conformance.kit import Kit
 from taskmq.transport.base import PUBLISH_BATCH, Maintain, Reserve, Settle, Settlement, Workflows
+from taskmq.transport.markers import supports
 from taskmq.worker.execution.executor import Executor
 from taskmq.worker.execution.loop import LoopThread
 
@@ -614,5 +615,5 @@ def workflow_that_was_accepted_never_meets_a_full_queue(kit: Kit) -> None:
 
 
 def _workflows(kit: Kit) -> Workflows:
-    assert isinstance(kit.store, Workflows)
+    assert supports(kit.store, Workflows)
     return kit.store

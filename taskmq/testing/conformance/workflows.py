@@ -22,6 +22,7 @@ from taskmq.testing.conformance.kit import LEASE, Kit, names, needs
 from taskmq.testing.graphs import GraphModel, next_change, random_edges
 from taskmq.transport.base import Maintain, Reserve, Settle, Settlement, Start, Store, Workflows
 from taskmq.transport.delays import can_end_delays, end_delays
+from taskmq.transport.markers import supports
 
 UNKNOWN_TIME = Moment(UNKNOWN, relative=False)
 Graph = Mapping[str, Sequence[tuple[When, str]]]
@@ -29,7 +30,7 @@ Graph = Mapping[str, Sequence[tuple[When, str]]]
 
 
 def _workflow_store(kit: Kit) -> Workflows:
-    assert isinstance(kit.store, Workflows)
+    assert supports(kit.store, Workflows)
     return kit.store
 
 

@@ -13,8 +13,8 @@ from taskmq.transport.memory.records import TaskRecord
 from taskmq.transport.transfer import BATCH, MOVED, MOVED_ERROR, key_fields
 
 
-class MemoryMoving(MemoryInspect):
-    """``Moving`` over the records of the memory store."""
+class MemoryTransfer(MemoryInspect):
+    """``SupportsTransfer`` over the records of the memory store."""
 
     def waiting(self, queues: Sequence[str], batch: int = BATCH) -> Iterator[Sequence[Message]]:
         with self._lock:

@@ -48,12 +48,12 @@ from taskmq.transport.memory.checkpoints import MemoryCheckpoints
 from taskmq.transport.memory.eligibility import MemoryGate
 from taskmq.transport.memory.ready_lists import Runs, Spec
 from taskmq.transport.memory.records import BATCH, PartitionRecord, QueueRecord, TaskRecord
-from taskmq.transport.memory.transfer import MemoryMoving
+from taskmq.transport.memory.transfer import MemoryTransfer
 from taskmq.transport.queue_config import Difference, check_room, config_drift, follow
 from taskmq.transport.scheduling import DueSchedules, LookForDue, ScheduleRow, WriteSchedule
 
 
-class MemoryTransport(MemoryCheckpoints, MemoryMoving):
+class MemoryTransport(MemoryCheckpoints, MemoryTransfer):
     """A store in this process. ``clock`` overrides the wall clock in tests."""
 
     name = "memory"

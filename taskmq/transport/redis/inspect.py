@@ -27,7 +27,7 @@ from taskmq.transport.redis.client.runner import Runner
 from taskmq.transport.redis.client.scripts import Script, ScriptCall, script
 from taskmq.transport.redis.keys import WORKERS, Keys, namespace_prefix
 from taskmq.transport.redis.records import Record
-from taskmq.transport.redis.watch import Watching
+from taskmq.transport.redis.watch import TaskWatcher
 
 REPORTED = script("reported")
 PAGE_SIZE = 1000
@@ -50,7 +50,7 @@ class RedisInspect:
         self._prefix = namespace_prefix(runner.settings.prefix, namespace)
         self._keys = Keys(self._prefix)
         self._clock = clock
-        self._watching = Watching(runner)
+        self._task_watcher = TaskWatcher(runner)
 
     # ── calling scripts ──
 
@@ -197,7 +197,7 @@ class RedisInspect:
     def watch(self, task_id: str, timeout: float) -> bool:
         """Block until the task has finished or been deleted."""
         (home,) = self._homes_of([task_id])
-        return home is None or self._watching.watch(self._at(home).task(task_id), timeout, _has_ended)
+        return home is None or self._task_watcher.watch(self._at(home).task(task_id), timeout, _has_ended)
 
     # ── queues ──
 

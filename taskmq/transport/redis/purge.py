@@ -9,15 +9,15 @@ from taskmq.transport.redis.client.scripts import script
 from taskmq.transport.redis.listing import HEADER_BYTES
 from taskmq.transport.redis.records import number
 from taskmq.transport.redis.scan import WAITING, ScanCursor, TaskScan
-from taskmq.transport.redis.search import RedisFinding
+from taskmq.transport.redis.search import RedisSearch
 
 EMPTY = script("empty")
 BATCH = 128
 """Number of tasks that one script cancels. The server is blocked while it runs."""
 
 
-class RedisEmptying(RedisFinding):
-    """``Emptying`` for Redis."""
+class RedisPurge(RedisSearch):
+    """``SupportsPurge`` for Redis."""
 
     def cancel_waiting(self, queue: str, partition: str | None = None) -> int:
         last = int(self._runner.command("GET", self._at_queue(queue).seq) or 0)

@@ -24,7 +24,7 @@ from taskmq.transport.redis.scan import WAITING, ScanCursor, TaskScan, set_of_en
 from taskmq.transport.redis.tag_index import RedisTagIndex
 
 
-class RedisFinding(RedisTagIndex):
+class RedisSearch(RedisTagIndex):
     """``find``."""
 
     def find(self, params: Find) -> Found:

@@ -11,14 +11,14 @@ from taskmq.transport.base import Find
 from taskmq.transport.redis import records
 from taskmq.transport.redis.inspect import CANCEL
 from taskmq.transport.redis.scan import WAITING
-from taskmq.transport.redis.search import RedisFinding
+from taskmq.transport.redis.search import RedisSearch
 from taskmq.transport.transfer import BATCH, MOVED, MOVED_ERROR
 
 _MOVED_OUTCOME = msgspec.json.encode({"reason": MOVED, "error": MOVED_ERROR})[1:-1]
 
 
-class RedisMoving(RedisFinding):
-    """``Moving`` for Redis."""
+class RedisTransfer(RedisSearch):
+    """``SupportsTransfer`` for Redis."""
 
     def waiting(self, queues: Sequence[str], batch: int = BATCH) -> Iterator[Sequence[Message]]:
         for queue in queues:

@@ -65,10 +65,10 @@ from taskmq.transport.redis.client.runner import OnServer, Runner
 from taskmq.transport.redis.client.scripts import ScriptCall, script
 from taskmq.transport.redis.inspect import CONFIGURE, WORKER
 from taskmq.transport.redis.keys import WORKERS, lock_home
-from taskmq.transport.redis.purge import RedisEmptying
+from taskmq.transport.redis.purge import RedisPurge
 from taskmq.transport.redis.receipts import is_rejection, receipts
 from taskmq.transport.redis.schedules import RedisSchedules, schedule_args
-from taskmq.transport.redis.transfer import RedisMoving
+from taskmq.transport.redis.transfer import RedisTransfer
 from taskmq.transport.redis.wakeup import Wakeup
 from taskmq.transport.redis.workflows import RedisWorkflows
 from taskmq.transport.scheduling import WriteSchedule
@@ -93,7 +93,7 @@ PUBLISH_STAGED = script("publish_staged")
 SUBSCRIBE, SET_HAS_WORK, UNTIDY = script("subscribe"), script("set_has_work"), script("untidy")
 
 
-class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying):
+class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisTransfer, RedisPurge):
     """A store in Redis or Valkey."""
 
     name = "redis"

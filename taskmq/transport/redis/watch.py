@@ -33,7 +33,7 @@ Ended = Callable[[bytes], bool]
 """Returns whether a record's first letter means that the task has finished or been deleted."""
 
 
-class Watching:
+class TaskWatcher:
     """The watches of one store object."""
 
     def __init__(self, runner: Runner) -> None:

@@ -16,6 +16,7 @@ from taskmq.errors import ConfigError, TaskNotFound
 from taskmq.policy.workflow import Stage
 from taskmq.state import TaskState
 from taskmq.transport.base import Line, Workflows
+from taskmq.transport.markers import supports
 from taskmq.web.context import Page, PageContext
 from taskmq.web.http import Refused
 from taskmq.web.pages.task import find
@@ -68,7 +69,7 @@ def workflows(context: PageContext) -> Page:
     ]
     tasks = {task.id: task for page in pages for task in page.tasks}
     has_more = len(listings) > MAX_LISTINGS or any(page.cursor is not None for page in pages)
-    if isinstance(context.store, Workflows) and context.store.capabilities.waiting:
+    if supports(context.store, Workflows) and context.store.capabilities.waiting:
         query = workflow_query(context.store, (TaskState.WAITING, TaskState.FAILED))
         returned = scan(context.store, query._find, query._selects, SCAN_SECONDS)  # no index has these
         tasks |= {task.id: task for task in returned.tasks}

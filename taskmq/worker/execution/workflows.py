@@ -46,6 +46,7 @@ from taskmq.outcome import Ack, Await, Dead, Defer
 from taskmq.policy.workflow import recheck_delay
 from taskmq.state import UNKNOWN, TaskState
 from taskmq.transport.base import Store, Unblocking
+from taskmq.transport.markers import supports
 from taskmq.worker.core.backoff import Outage
 
 T = TypeVar("T")
@@ -88,7 +89,7 @@ def resolve_step(store: Store, delivery: Delivery, envelope: Envelope) -> Argume
     """Return the arguments of a step, or the outcome of a task whose handler is not to be called."""
     if envelope.guards and _has_expired(store, envelope.guards):
         store.cancel([delivery.id])
-        if isinstance(store, Unblocking):
+        if supports(store, Unblocking):
             store.check_workflow_in(workflow_of(delivery.id), 0)
         return Defer(0)  # with the cancel request, the store ends it as CANCELLED
     if envelope.returned is not None:
@@ -157,7 +158,7 @@ def publish(store: Store, delivery: Delivery, envelope: Envelope, value: Any, wo
     except QueueFull:
         withdraw(store, workflow, with_root=False)
         raise
-    if delivery.ordered and isinstance(store, Unblocking):  # its partition waits with it, which can deadlock
+    if delivery.ordered and supports(store, Unblocking):  # its partition waits with it, which can deadlock
         store.check_workflow_in(workflow, recheck_delay(workflow, store.now(), len(plan.calls)))
     return _await(delivery, envelope, plan.returned(workflow, _replays(store, delivery)))
 
@@ -195,7 +196,7 @@ def conclude(store: Store, delivery: Delivery, envelope: Envelope, returned: Ret
         return _unblock(store, delivery, envelope, returned, ready)
     view = WorkflowView(store, workflow, workflows_in(store).stages(workflow))
     early = _woken_early(store, delivery, view) if view.live_count else None
-    ready = view.review(everything=view.live_count > 0).ready if early is None and isinstance(store, Unblocking) else []
+    ready = view.review(everything=view.live_count > 0).ready if early is None and supports(store, Unblocking) else []
     failure = None if early or ready else _failure(view, returned)
     if (early or ready or failure) and (replays := _replays(store, delivery)) > returned.replays:
         _replay_failed(store, workflow)
@@ -220,7 +221,7 @@ def conclude(store: Store, delivery: Delivery, envelope: Envelope, returned: Ret
 
 def _unblock(store: Store, delivery: Delivery, envelope: Envelope, returned: Returned, ready: Sequence[int]) -> Await:
     """Start the stages behind blocked or skipped steps, and wait for them."""
-    assert isinstance(store, Unblocking)
+    assert supports(store, Unblocking)
     store.unblock_stages(returned.workflow, ready)
     return _await(delivery, envelope, msgspec.structs.replace(returned, unblocked=(ready[0], ready[-1])))
 

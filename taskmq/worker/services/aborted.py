@@ -14,6 +14,7 @@ from taskmq.errors import ConfigError
 from taskmq.state import TaskInfo
 from taskmq.transport.aborted import ReportsAborted
 from taskmq.transport.base import Store
+from taskmq.transport.markers import supports
 from taskmq.transport.named_leases import lease_name
 from taskmq.worker.core.backoff import FAILURES, Outage, SharedFailures
 from taskmq.worker.core.idle import IdleTimer
@@ -26,7 +27,7 @@ LEASE = 60_000_000
 
 def require_support(store: Store) -> None:
     """Raise ConfigError if the store cannot report aborted tasks."""
-    if not isinstance(store, ReportsAborted):
+    if not supports(store, ReportsAborted):
         raise ConfigError(
             f'the store {store.name} cannot call the hook "aborted": remove the hook, or use SQLite, PostgreSQL, MySQL '
             "or Redis directly"
@@ -62,7 +63,7 @@ class AbortedReporter:
 
     def report_some(self) -> int:
         """Report one batch for each queue that has aborted tasks, and return the number of tasks."""
-        assert isinstance(self._store, ReportsAborted)
+        assert supports(self._store, ReportsAborted)
         count = 0
         for queue in sorted({task.queue for task in self._store.aborted(self._queues(), BATCH_SIZE)}):
             lock = lease_name("aborted", queue)

@@ -16,8 +16,9 @@ from taskmq.errors import InvalidArgument
 from taskmq.queue import QueueConfig
 from taskmq.schedules import put
 from taskmq.transport.base import Store
+from taskmq.transport.markers import supports
 from taskmq.transport.named_leases import Kind, forget_deletion, was_deleted
-from taskmq.transport.queue_config import queue_names
+from taskmq.transport.queue_config import FollowsApps, queue_names
 from taskmq.transport.scheduling import ScheduleRow, scheduling
 
 if TYPE_CHECKING:
@@ -85,7 +86,7 @@ class Declarations:
     def restore_queue_settings(self) -> None:
         """Store the settings of the queues that have none."""
         queues = self.queues
-        if not queues or not hasattr(self._store, "follow_apps"):  # a server keeps the settings of its queues itself
+        if not queues or not supports(self._store, FollowsApps):  # a server keeps the settings of its queues itself
             return
         missing_names = queues.keys() - set(queue_names(self._store))
         deleted_names = missing_names - self._lost("queue", missing_names)

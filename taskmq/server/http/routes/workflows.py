@@ -16,6 +16,7 @@ from taskmq.server.http.submissions import check_fields, check_header_key
 from taskmq.server.http.workflows import read_workflow
 from taskmq.state import TaskInfo
 from taskmq.transport.base import Workflows
+from taskmq.transport.markers import supports
 from taskmq.transport.server_store import ServingStore
 
 RETENTION = TaskFields(handler="h").retention_ms / 1000
@@ -66,7 +67,7 @@ async def steps(call: Call) -> Reply:
     filters = {"list": "steps", "workflow": workflow}
     first = int(call.after(filters) or 0) + 1
     store, access = call.node.store_of(call.identity), call.access
-    assert isinstance(store, Workflows)
+    assert supports(store, Workflows)
 
     def work() -> Reply:
         last = max((stage.last for stage in store.stages(workflow)), default=0)

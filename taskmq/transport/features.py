@@ -1,0 +1,41 @@
+"""The optional store protocols, the types in their signatures, and the way to ask whether a store implements one.
+
+``docs/api.md`` lists the protocols with their marker methods.
+"""
+
+from __future__ import annotations
+
+from taskmq.transport.aborted import ReportsAborted
+from taskmq.transport.base import AsyncWatch, QuickCheckup, Transactional, Unblocking, Workflows
+from taskmq.transport.checkpoints import Checkpoints, Joining, Sent
+from taskmq.transport.delays import Delays
+from taskmq.transport.markers import require, supports
+from taskmq.transport.purge import SupportsPurge
+from taskmq.transport.queue_config import Difference, FollowsApps, NamesQueues
+from taskmq.transport.scheduling import DueSchedules, LookForDue, ScheduleRow, Scheduling, WriteSchedule
+from taskmq.transport.transfer import SupportsTransfer
+
+__all__ = [
+    "AsyncWatch",
+    "Checkpoints",
+    "Delays",
+    "Difference",
+    "DueSchedules",
+    "FollowsApps",
+    "Joining",
+    "LookForDue",
+    "NamesQueues",
+    "QuickCheckup",
+    "ReportsAborted",
+    "ScheduleRow",
+    "Scheduling",
+    "Sent",
+    "SupportsPurge",
+    "SupportsTransfer",
+    "Transactional",
+    "Unblocking",
+    "Workflows",
+    "WriteSchedule",
+    "require",
+    "supports",
+]
