@@ -45,7 +45,7 @@ from taskmq.transport.redis.records import Record, config, eight, encode_spec, n
 FIRST_CHUNK, MAX_CHUNK = 51, 1000
 """The first and the largest chunk size of a scan, in members."""
 PRIORITY = 2**49
-"""The score range of one priority in a ready list or serving order (``PB`` in lua/include/queue.lua)."""
+"""The score range of one priority in a ready list or serving order (``PRIORITY_STEP`` in queue.lua)."""
 SPEC, ID, SEQ, CLAIM = 9, 11, 8, 23
 """The offsets of the spec and the id in a ready or due member, and the lengths of a seq and a lease prefix."""
 HEADER_BYTES = 512

@@ -82,7 +82,7 @@ def test_scripts_read_first_and_write_at_the_end() -> None:
     own = ("idle_queue.lua", "fast_partitions.lua", "fast_path.lua")
     text = "".join((include / name).read_text(encoding="utf-8") for name in (*own, "choose.lua"))
     functions = re.findall(r"^(?:local )?function ([\w.]+)\([^\n]*\)\n(.*?)^end$", text, re.MULTILINE | re.DOTALL)
-    whole = ("fast_path.", "stored_alone", "claim_line", "acked_alone")
+    whole = ("fast_path.", "store_single_task", "claim_ready_list", "ack_single_task")
     bodies = [re.sub(r"(?<![.\w])call\(", "redis.call(", body) for name, body in functions if name.startswith(whole)]
     assert len(bodies) == 6
     parts: dict[str, str] = defaultdict(str)
@@ -112,11 +112,13 @@ def _calls(body: str) -> set[str]:
 
 
 def _reads(body: str) -> bool:
-    return bool(set(CALLED.findall(body)) & READING) or "redis.call(unpack(wanted))" in body
+    return bool(set(CALLED.findall(body)) & READING) or "redis.call(unpack(read_command))" in body
 
 
 def _writes(body: str) -> bool:
-    return bool(set(CALLED.findall(body)) - READING) or bool(re.search(r"redis\.call\(unpack\((?!wanted|ids)", body))
+    return bool(set(CALLED.findall(body)) - READING) or bool(
+        re.search(r"redis\.call\(unpack\((?!read_command|ids)", body)
+    )
 
 
 def test_permission_check_covers_every_write_command() -> None:
@@ -127,8 +129,9 @@ def test_permission_check_covers_every_write_command() -> None:
 
 def test_flush_recognizes_every_script_key() -> None:
     text = library().text
-    named = set(re.findall(r"(?:K2?\(|queue_set\(\w+, |sets_of_specs\(q, |[HP] \.\. )'(\w+)[:']", text))
-    named |= set(re.findall(r"'(\w+)'", re.search(r"local own = \{(.*?)\}", text, re.DOTALL)[1]))  # type: ignore[index]
+    key_builders = r"(?:queue|object)_key\(|(?:queue_set|sets_of_specs)\(\w+, |(?:shared|key)_prefix\s+\.\. "
+    named = set(re.findall(rf"(?:{key_builders})'(\w+)[:']", text))
+    named |= set(re.findall(r"'(\w+)'", re.search(r"local structures = \{(.*?)\}", text, re.DOTALL)[1]))  # type: ignore[index]
     named |= set(re.findall(r"'(\w+)'", re.search(r"DUE = \{(.*?)\}", text)[1]))  # type: ignore[index]
     assert {"t", "turns", "queues", "owing", "leases"} < named
     assert named <= set(ALONE) | set(NAMED_STRUCTURES)

@@ -363,7 +363,7 @@ def _implied_reads(name: str, args: Sequence[bytes], start: bytes) -> list[Read]
     keys = [start + b"t:" + task_id for task_id in ids]
     if name == "settle":
         return [*clock, (b"MGET", *keys)]
-    alone: list[Read] = [(b"MGET", *keys)] if len(args) == 10 else []  # stored_alone of lua/include/fast_path.lua
+    alone: list[Read] = [(b"MGET", *keys)] if len(args) == 10 else []  # store_single_task of lua/include/fast_path.lua
     return [*clock, *alone, (b"EXISTS", *keys)]
 
 

@@ -8,28 +8,28 @@
 -- moved       ZSET of these ids by the time when they can be deleted (tidy.lua, delete_queue.lua)
 
 local life = tonumber(ARGV[7]) + 1
-local here, moved = task(ARGV[4]), redis.call('GET', H .. 'moved:' .. ARGV[4])
+local local_task, moved = load_task(ARGV[4]), redis.call('GET', shared_prefix .. 'moved:' .. ARGV[4])
 if moved and tonumber(moved) >= life then return 0 end
-if here and ((here.numbers.replays or 0) >= life or here.state ~= 'F') then return 0 end
-local q = queue(ARGV[3])
-promote(q)
-if here then -- it departed from here in an earlier replay, and may still hold its partition
-  local f = get_partition(q, code(here))
-  if f.exists and f.held_by == here.id then
-    f.held_by = nil
-    touch(q, f)
-    update_eligibility(q, f)
+if local_task and ((local_task.numbers.replays or 0) >= life or local_task.state ~= 'F') then return 0 end
+local queue = load_queue(ARGV[3])
+promote(queue)
+if local_task then -- it departed from here in an earlier replay, and may still hold its partition
+  local partition = get_partition(queue, partition_code(local_task))
+  if partition.exists and partition.held_by == local_task.id then
+    partition.held_by = nil
+    touch(queue, partition)
+    update_eligibility(queue, partition)
   end
 end
-local t = parse(ARGV[4], ARGV[5])
-T[t.id], t.arrived, t.replaces = t, true, here
-set_text(t, 'moves_to', nil)
-set_text(t, 'queue', q.name)
-if ARGV[6] ~= '' then t.log, t.logged = ARGV[6], true end
-requeue.failed(q, q, t, next_seq(), now)
-release_missed_slots(q)
-finish_operation(q)
-write('SET', H .. 'moved:' .. t.id, I(life))
-write('ZADD', H .. 'moved', I(max(now, tonumber(ARGV[8])) + 60000000), t.id)
+local task = parse(ARGV[4], ARGV[5])
+tasks[task.id], task.arrived, task.replaces = task, true, local_task
+set_text(task, 'moves_to', nil)
+set_text(task, 'queue', queue.name)
+if ARGV[6] ~= '' then task.log, task.logged = ARGV[6], true end
+requeue.failed(queue, queue, task, next_seq(), now)
+release_missed_slots(queue)
+finish_operation(queue)
+write('SET', shared_prefix .. 'moved:' .. task.id, int_text(life))
+write('ZADD', shared_prefix .. 'moved', int_text(max(now, tonumber(ARGV[8])) + 60000000), task.id)
 commit()
 return 1

@@ -7,33 +7,33 @@
 --        The reply is shorter than the list of ids if the records are large; the caller sends the rest again.
 
 local ids, outcome = load_batch(ARGV, 4), ARGV[3] ~= '' and ARGV[3]
-local out = {}
+local reply = {}
 for i = 1, #ids do
-  local t = task(ids[i])
-  if not t then
-    out[i] = outcome and 0 or ''
+  local task = load_task(ids[i])
+  if not task then
+    reply[i] = outcome and 0 or ''
   else
-    local q, state = queue(t.texts.queue), t.state
-    if not match(t.state, '[SFCE]') then
-      promote(q)
-      local f = get_partition(q, code(t))
-      if t.state == 'R' then
+    local queue, state = load_queue(task.texts.queue), task.state
+    if not match(task.state, '[SFCE]') then
+      promote(queue)
+      local partition = get_partition(queue, partition_code(task))
+      if task.state == 'R' then
         if not outcome then
-          t.cancel = true
-          change(t)
+          task.cancel = true
+          change(task)
         end
       else
-        local in_partition = t.state ~= 'D'
-        drop(q, t, f)
-        finish(q, t, 'C', outcome)
-        if in_partition then update_eligibility(q, f) end
-        release_missed_slots(q)
+        local in_partition = task.state ~= 'D'
+        drop(queue, task, partition)
+        finish(queue, task, 'C', outcome)
+        if in_partition then update_eligibility(queue, partition) end
+        release_missed_slots(queue)
       end
     end
-    out[i] = not outcome and t.state or t.state ~= state and 1 or 0
-    if t.deleted then T[t.id] = false end
+    reply[i] = not outcome and task.state or task.state ~= state and 1 or 0
+    if task.deleted then tasks[task.id] = false end
   end
 end
-for i = 1, #QN do finish_operation(QN[i]) end
+for i = 1, #queue_list do finish_operation(queue_list[i]) end
 commit()
-return out
+return reply

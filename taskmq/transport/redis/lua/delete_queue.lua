@@ -5,37 +5,37 @@
 -- reply  0: it has unfinished tasks and nothing was done; 1: call again; 2: it is deleted
 
 local name = ARGV[3]
-local counts = redis.call('HGETALL', K('counts', name))
+local counts = redis.call('HGETALL', queue_key('counts', name))
 for i = 1, #counts, 2 do
   if byte(counts[i]) == 104 and counts[i + 1] ~= '0' then return 0 end
 end
-if not redis.call('GET', K('state', name)) then return 2 end
-local q = queue(name)
-local ids = redis.call('ZRANGE', K('done', name), 0, 999)
+if not redis.call('GET', queue_key('state', name)) then return 2 end
+local queue = load_queue(name)
+local ids = redis.call('ZRANGE', queue_key('done', name), 0, 999)
 if #ids > 0 then
   ids = load_batch(ids)
   for i = 1, #ids do
-    if task(ids[i]) then delete(q, task(ids[i])) else zrem(queue_set(q, 'done'), ids[i]) end
+    if load_task(ids[i]) then delete(queue, load_task(ids[i])) else zrem(queue_set(queue, 'done'), ids[i]) end
   end
   commit()
   return 1
 end
-local held = redis.call('ZRANGE', K('keys', name), 0, 999)
-if #held > 0 then
-  for i = 1, #held do
-    write('DEL', task_key.name(name, held[i]))
-    zrem(queue_set(q, 'keys'), held[i])
+local idempotency_keys = redis.call('ZRANGE', queue_key('keys', name), 0, 999)
+if #idempotency_keys > 0 then
+  for i = 1, #idempotency_keys do
+    write('DEL', task_key.name(name, idempotency_keys[i]))
+    zrem(queue_set(queue, 'keys'), idempotency_keys[i])
   end
   commit()
   return 1
 end
-if home then -- maintenance will no longer run here, so keys that must outlive the queue get a TTL
+if slot_name then -- maintenance will no longer run here, so keys that must outlive the queue get a TTL
   local n = 0
   for index, mark in pairs({moved = 'moved:', booked = 'rated:'}) do
-    local marks = redis.call('ZRANGE', H .. index, '0', '999', 'WITHSCORES')
+    local marks = redis.call('ZRANGE', shared_prefix .. index, '0', '999', 'WITHSCORES')
     for i = 1, #marks, 2 do
-      write('EXPIRE', H .. mark .. marks[i], I(max(1, math.ceil((marks[i + 1] - now) / 1000000))))
-      write('ZREM', H .. index, marks[i])
+      write('EXPIRE', shared_prefix .. mark .. marks[i], int_text(max(1, math.ceil((marks[i + 1] - now) / 1000000))))
+      write('ZREM', shared_prefix .. index, marks[i])
     end
     n = n + #marks
   end
@@ -44,16 +44,16 @@ if home then -- maintenance will no longer run here, so keys that must outlive t
     return 1
   end
 end
-local own = {
-  'conf', 'state', 'served', 'specs', 'flows', 'counts', 'delayed', 'retries', 'inplace', 'blocks', 'leases', 'expiring',
-  'done', 'dead', 'keys', 'owing', 'opening', 'returning', 'wake'
+local structures = {
+  'conf', 'state', 'served', 'specs', 'flows', 'counts', 'delayed', 'retries', 'inplace', 'blocks', 'leases',
+  'expiring', 'done', 'dead', 'keys', 'owing', 'opening', 'returning', 'wake'
 }
-for i = 1, #own do write('DEL', K(own[i], name)) end
-for spec = 1, #q.specs do write('DEL', K('turns:' .. spec, name), K('line:' .. spec, name)) end
-if not home then
-  write('ZREM', P .. 'queues', name)
-  write('SREM', P .. 'live', name)
-  write('DEL', P .. 'changed') -- forces all rankings to be rebuilt
+for i = 1, #structures do write('DEL', queue_key(structures[i], name)) end
+for spec = 1, #queue.specs do write('DEL', queue_key('turns:' .. spec, name), queue_key('line:' .. spec, name)) end
+if not slot_name then
+  write('ZREM', key_prefix .. 'queues', name)
+  write('SREM', key_prefix .. 'live', name)
+  write('DEL', key_prefix .. 'changed') -- forces all rankings to be rebuilt
 end
 send()
 return 2

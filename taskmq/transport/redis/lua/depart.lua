@@ -7,27 +7,29 @@
 -- ARGV   3 queue, 4 id, 5 the destination queue, or "" to delete the task here, 6 its replay count at departure
 -- reply  {} if there is nothing to do, else {destination, record, log, replay count, deletion time}
 
-local t = task(ARGV[4])
-if not t or t.state ~= 'F' then return {} end
-local q = queue(ARGV[3])
+local task = load_task(ARGV[4])
+if not task or task.state ~= 'F' then return {} end
+local queue = load_queue(ARGV[3])
 if ARGV[5] == '' then
-  if not t.texts.moves_to or (t.numbers.replays or 0) ~= tonumber(ARGV[6]) then return {} end
-  delete(q, t)
-elseif not t.texts.moves_to then
-  promote(q)
-  task_key.free(t, true)
-  local f = get_partition(q, code(t))
-  if f.exists and f.held_by == t.id then
-    f.held_by = nil
-    touch(q, f)
-    update_eligibility(q, f)
+  if not task.texts.moves_to or (task.numbers.replays or 0) ~= tonumber(ARGV[6]) then return {} end
+  delete(queue, task)
+elseif not task.texts.moves_to then
+  promote(queue)
+  task_key.free(task, true)
+  local partition = get_partition(queue, partition_code(task))
+  if partition.exists and partition.held_by == task.id then
+    partition.held_by = nil
+    touch(queue, partition)
+    update_eligibility(queue, partition)
   end
-  set_text(t, 'moves_to', ARGV[5])
-  change(t)
-  release_missed_slots(q)
-  finish_operation(q)
+  set_text(task, 'moves_to', ARGV[5])
+  change(task)
+  release_missed_slots(queue)
+  finish_operation(queue)
 end
-local log = redis.call('GET', H .. 'log:' .. t.id)
-local reply = {t.texts.moves_to, record(t), log or '', I(t.numbers.replays or 0), I(t.numbers.delete_at)}
+local log = redis.call('GET', shared_prefix .. 'log:' .. task.id)
+local reply = {
+  task.texts.moves_to, record(task), log or '', int_text(task.numbers.replays or 0), int_text(task.numbers.delete_at)
+}
 commit()
 return reply

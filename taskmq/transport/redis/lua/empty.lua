@@ -4,36 +4,38 @@
 -- ARGV   3 queue, 4 the highest seq to cancel, 5 how many tasks to examine
 -- reply  the number cancelled
 
-if redis.call('EXISTS', K('state', ARGV[3])) == 0 then return 0 end
-local q, last, maximum = queue(ARGV[3]), tonumber(ARGV[4]), tonumber(ARGV[5])
-local entries, members, lines, ids = walk(sets_of_specs(q, 'line'), maximum, maximum), {}, {}, {}
+if redis.call('EXISTS', queue_key('state', ARGV[3])) == 0 then return 0 end
+local queue, last, maximum = load_queue(ARGV[3]), tonumber(ARGV[4]), tonumber(ARGV[5])
+local entries, members, ready_lists, ids = walk(sets_of_specs(queue, 'line'), maximum, maximum), {}, {}, {}
 for _ = 1, maximum do
-  local m, _, line = entries()
-  if not m then break end
-  local id, i = id_in(m), #ids + 1
-  if number(seq_in(m)) <= last and not is_step(id) then members[i], lines[i], ids[i] = m, line, id end
+  local member, _, ready_list = entries()
+  if not member then break end
+  local id, i = id_in(member), #ids + 1
+  if decode_number(seq_in(member)) <= last and not is_step(id) then
+    members[i], ready_lists[i], ids[i] = member, ready_list, id
+  end
 end
 ids = load_batch(ids)
 
-local n, done, until_us = 0, queue_set(q, 'done'), now + 7 * DAY
-local times = 'f' .. I(now) .. 'z' .. I(until_us)
+local n, done, until_us = 0, queue_set(queue, 'done'), now + 7 * DAY
+local times = 'f' .. int_text(now) .. 'z' .. int_text(until_us)
 for i = 1, #ids do
-  local id, m = ids[i], members[i]
-  local text = not q.limited and raw[id] and as_text.cancelled(raw[id], times)
+  local id, member = ids[i], members[i]
+  local text = not queue.limited and raw[id] and as_text.cancelled(raw[id], times)
   if text then
-    sets[#sets + 1], sets[#sets + 2] = H .. 't:' .. id, text
-    zrem(lines[i], m)
+    sets[#sets + 1], sets[#sets + 2] = shared_prefix .. 't:' .. id, text
+    zrem(ready_lists[i], member)
     zadd(done, id, until_us)
-    count(q, 'r' .. priority_in(m), -1)
-    count(q, 'h' .. idle.digits(spec_in(m)), -1)
+    count(queue, 'r' .. priority_in(member), -1)
+    count(queue, 'h' .. idle.digits(spec_in(member)), -1)
     n = n + 1
-  elseif task(id) then
-    drop(q, task(id), q.plain)
-    finish(q, task(id), 'C')
+  elseif load_task(id) then
+    drop(queue, load_task(id), queue.plain)
+    finish(queue, load_task(id), 'C')
     n = n + 1
   end
 end
-update_eligibility(q, q.plain)
-finish_operation(q)
+update_eligibility(queue, queue.plain)
+finish_operation(queue)
 commit()
 return n

@@ -5,7 +5,7 @@
 
 -- @body
 
-local t = task(ARGV[3])
-if not t or match(t.state, '[SFCE]') or not requeue.delayed(t) then return 0 end
+local task = load_task(ARGV[3])
+if not task or match(task.state, '[SFCE]') or not requeue.delayed(task) then return 0 end
 commit()
 return 1

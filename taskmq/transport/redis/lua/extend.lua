@@ -8,27 +8,27 @@ for i = 3, #ARGV, 3 do ids[#ids + 1] = ARGV[i] end
 load_tasks(ids)
 local names, seen = {}, {}
 for i = 1, #ids do
-  local t = task(ids[i])
-  if t and not seen[t.texts.queue] then
-    seen[t.texts.queue] = true
-    names[#names + 1] = t.texts.queue
+  local task = load_task(ids[i])
+  if task and not seen[task.texts.queue] then
+    seen[task.texts.queue] = true
+    names[#names + 1] = task.texts.queue
   end
 end
 load_queues(names)
 
-local out = {}
+local reply = {}
 for i = 1, #ids do
-  local t = task(ids[i])
+  local task = load_task(ids[i])
   local epoch, lease, started = match(ARGV[3 * i + 1], '^(%d+),(%d+),(%d)$')
-  if t and t.state == 'R' and t.epoch == tonumber(epoch) then
-    local q = Q[t.texts.queue]
-    if started == '1' and not t.started then t.started, t.started_at = true, now end
-    set_lease(q, t, now + lease)
-    if ARGV[3 * i + 2] ~= '' then t.progress = ARGV[3 * i + 2] end
-    out[i] = I(t.lease_until) .. (t.cancel and ',1' or ',0')
+  if task and task.state == 'R' and task.epoch == tonumber(epoch) then
+    local queue = queues[task.texts.queue]
+    if started == '1' and not task.started then task.started, task.started_at = true, now end
+    set_lease(queue, task, now + lease)
+    if ARGV[3 * i + 2] ~= '' then task.progress = ARGV[3 * i + 2] end
+    reply[i] = int_text(task.lease_until) .. (task.cancel and ',1' or ',0')
   else
-    out[i] = ''
+    reply[i] = ''
   end
 end
 commit()
-return out
+return reply

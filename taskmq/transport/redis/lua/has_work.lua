@@ -4,5 +4,5 @@
 -- reply  {1, ""} if so, else {0, the next due time or ""}
 
 local names = {}
-for i = 4 + how_many(tonumber(ARGV[3])), #ARGV do names[#names + 1] = ARGV[i] end
-return many.has_work(names, ARGV)
+for i = 4 + handler_count(tonumber(ARGV[3])), #ARGV do names[#names + 1] = ARGV[i] end
+return many_queues.has_work(names, ARGV)

@@ -8,7 +8,7 @@
 --                          begun in the meantime. Replies 1 if the index is complete
 -- rebuild  the token of the latest rebuild
 
-local action, index, reply = ARGV[3], zset(H .. 'tagged'), 0
+local action, index, reply = ARGV[3], zset(shared_prefix .. 'tagged'), 0
 if action == 'add' then
   local ids = load_batch(ARGV, 4)
   for i = 1, #ids do
@@ -18,19 +18,19 @@ if action == 'add' then
   reply = #ids
 elseif action == 'prune' then
   for i = 4, #ARGV do
-    if redis.call('EXISTS', H .. 't:' .. sub(ARGV[i], -32)) == 0 then zrem(index, ARGV[i]) end
+    if redis.call('EXISTS', shared_prefix .. 't:' .. sub(ARGV[i], -32)) == 0 then zrem(index, ARGV[i]) end
   end
 else
-  local mark, last = match(redis.call('GET', H .. 'seq') or '0', '^([0+]?)(%d*)$')
+  local mark, last = match(redis.call('GET', shared_prefix .. 'seq') or '0', '^([0+]?)(%d*)$')
   if mark == '0' then return action == 'finish' and 1 or 0 end
   if action == 'begin' then
-    write('SET', H .. 'seq', '+' .. last)
-    write('SET', H .. 'rebuild', ARGV[4])
+    write('SET', shared_prefix .. 'seq', '+' .. last)
+    write('SET', shared_prefix .. 'rebuild', ARGV[4])
     reply = 1
-  elseif redis.call('GET', H .. 'rebuild') == ARGV[4] then
-    write('DEL', H .. 'rebuild')
+  elseif redis.call('GET', shared_prefix .. 'rebuild') == ARGV[4] then
+    write('DEL', shared_prefix .. 'rebuild')
     if mark == '+' then
-      write('SET', H .. 'seq', '0' .. last)
+      write('SET', shared_prefix .. 'seq', '0' .. last)
       reply = 1
     end
   end

@@ -3,10 +3,10 @@
 -- ARGV   ids
 -- reply  1 for each
 
-local ids, out = load_tasks(ARGV, 3), {}
+local ids, reply = load_tasks(ARGV, 3), {}
 for i = 1, #ids do
   steps.open(ids[i])
-  out[i] = 1
+  reply[i] = 1
 end
 commit()
-return out
+return reply

@@ -3,6 +3,6 @@
 -- ARGV   3 workflow
 -- reply  1 if there may be more
 
-local more = steps.open_left(ARGV[3])
+local has_more = steps.open_left(ARGV[3])
 commit()
-return more and 1 or 0
+return has_more and 1 or 0

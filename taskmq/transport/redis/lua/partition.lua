@@ -3,40 +3,48 @@
 -- ARGV   3 action, 4 queue, 5 code
 -- reply  1, or 0 if there was nothing to do
 
-local q = queue(ARGV[4])
+local queue = load_queue(ARGV[4])
 local done = 1
-promote(q)
-local f = get_partition(q, ARGV[5])
+promote(queue)
+local partition = get_partition(queue, ARGV[5])
 
 if ARGV[3] == 'pause' or ARGV[3] == 'resume' then
-  f = partition_or_new(q, ARGV[5])
-  f.paused = ARGV[3] == 'pause'
-  touch(q, f)
-  update_eligibility(q, f)
+  partition = partition_or_new(queue, ARGV[5])
+  partition.paused = ARGV[3] == 'pause'
+  touch(queue, partition)
+  update_eligibility(queue, partition)
 elseif ARGV[3] == 'release' then
-  if f.exists and f.held_by then
-    local t = task(f.held_by)
-    f.held_by = nil
-    touch(q, f)
-    if t then requeue.failed(q, q, t, t.seq, available_at(t)) else update_eligibility(q, f) end
+  if partition.exists and partition.held_by then
+    local task = load_task(partition.held_by)
+    partition.held_by = nil
+    touch(queue, partition)
+    if task then
+      requeue.failed(queue, queue, task, task.seq, available_at(task))
+    else
+      update_eligibility(queue, partition)
+    end
   else
     done = 0
   end
-elseif not f.exists or f.running > 0 or not (f.held_by or f.parked or has_ready_tasks(q, f)) then
+elseif not partition.exists or partition.running > 0
+  or not (partition.held_by or partition.parked or has_ready_tasks(queue, partition))
+then
   done = 0
 else
-  if not f.held_by then
-    local m, s = zfirst(f.line)
-    if f.parked and (not m or sorts_before(f.parked_score, f.parked, s, m)) then m = f.parked end
-    local t = task(id_in(m))
-    drop(q, t, f)
-    unblock(q, f)
-    finish(q, t, 'F', '"reason":"skipped","error":"an operator skipped it"')
+  if not partition.held_by then
+    local member, score = zfirst(partition.line)
+    if partition.parked and (not member or sorts_before(partition.parked_score, partition.parked, score, member)) then
+      member = partition.parked
+    end
+    local task = load_task(id_in(member))
+    drop(queue, task, partition)
+    unblock(queue, partition)
+    finish(queue, task, 'F', '"reason":"skipped","error":"an operator skipped it"')
   end
-  f.held_by = nil
-  touch(q, f)
-  update_eligibility(q, f)
+  partition.held_by = nil
+  touch(queue, partition)
+  update_eligibility(queue, partition)
 end
-finish_operation(q)
+finish_operation(queue)
 commit()
 return done

@@ -18,54 +18,56 @@
 --          {"!key", id, holder, id, holder …}          tasks with other content hold the keys of these messages
 --          {"!full", queue, max_queued, queued, more}  the queue has no room for `more` tasks
 
-local function moment(text)
-  local kind, us = match(text, '^(.)(%d+)$')
+local function parse_time(text)
+  local kind, microseconds = match(text, '^(.)(%d+)$')
   if not kind then return nil end
-  return kind == 'r' and now + us or tonumber(us)
+  return kind == 'r' and now + microseconds or tonumber(microseconds)
 end
 
 -- Return the set of those ids that are already stored.
-local function stored(ids, n)
-  local known = {}
+local function stored_ids(ids, n)
+  local existing_ids = {}
   for from = 1, n, 4000 do
-    local keys, upto = {}, min(from + 3999, n)
-    for i = from, upto do keys[i - from + 1] = H .. 't:' .. ids[i] end
+    local keys, last_index = {}, min(from + 3999, n)
+    for i = from, last_index do keys[i - from + 1] = shared_prefix .. 't:' .. ids[i] end
     if redis.call('EXISTS', unpack(keys)) > 0 then
-      for i = from, upto do
-        if redis.call('EXISTS', H .. 't:' .. ids[i]) == 1 then known[ids[i]] = true end
+      for i = from, last_index do
+        if redis.call('EXISTS', shared_prefix .. 't:' .. ids[i]) == 1 then existing_ids[ids[i]] = true end
       end
     end
   end
-  return known
+  return existing_ids
 end
 
--- Return the error reply if a queue has no room for `more` tasks.
-local function queue_full_reply(q, more)
-  local queued, counts = -running(q), redis.call('HGETALL', K('counts', q.name))
+-- Return the error reply if a queue has no room for `new_count` tasks.
+local function queue_full_reply(queue, new_count)
+  local queued, counts = -running(queue), redis.call('HGETALL', queue_key('counts', queue.name))
   for i = 1, #counts, 2 do
     if byte(counts[i]) == 104 then queued = queued + counts[i + 1] end -- h<spec>
   end
-  if queued + more > q.max_queued then return {'!full', q.name, I(q.max_queued), I(queued), I(more)} end
+  if queued + new_count > queue.max_queued then
+    return {'!full', queue.name, int_text(queue.max_queued), int_text(queued), int_text(new_count)}
+  end
 end
 
 -- Return the task with this id if it holds its key until it starts or finishes.
 local function unfinished_holder(id)
-  local t = id and task(id)
-  return t and t.numbers.key_life == 1 and t or nil
+  local task = id and load_task(id)
+  return task and task.numbers.key_life == 1 and task or nil
 end
 
 -- Return the id of the task that holds this key, and whether its content differs. If the key is free, the message takes
 -- it. in_batch has the keys of this call's messages by name, each with id and digests.
-local function holder_of(key, q, id, digests_and_life, in_batch)
-  local name = task_key.name(q.name, key)
+local function holder_of(key, queue, id, digests_and_life, in_batch)
+  local name = task_key.name(queue.name, key)
   local digests = match(digests_and_life, '^[^;]*')
-  local holder, others, until_us = task_key.holder(name)
+  local holder, holder_digests, until_us = task_key.holder(name)
   if holder and (until_us == task_key.UNTIL_STARTED or match(digests_and_life, ';.*;')) then
-    local t = unfinished_holder(holder)
-    if t and t.epoch > 0 then holder = nil end
+    local task = unfinished_holder(holder)
+    if task and task.epoch > 0 then holder = nil end
   end
-  if not holder and in_batch[name] then holder, others = in_batch[name][1], in_batch[name][2] end
-  if holder then return holder, not task_key.alike(digests, others) end
+  if not holder and in_batch[name] then holder, holder_digests = in_batch[name][1], in_batch[name][2] end
+  if holder then return holder, not task_key.alike(digests, holder_digests) end
   in_batch[name] = {id, digests}
 end
 
@@ -74,8 +76,8 @@ end
 --   id        the task that receives the arguments
 --   holder    the task that holds the key, if any
 --   replaces  whether these are the same
-local function debounce_call(calls, q, key, id, i, max_wait)
-  local name = task_key.name(q.name, key)
+local function debounce_call(calls, queue, key, id, i, max_wait)
+  local name = task_key.name(queue.name, key)
   local call = calls[name]
   if not call then
     local holder = unfinished_holder((task_key.holder(name)))
@@ -89,177 +91,187 @@ end
 
 -- Apply a debounced message to the unclaimed task of its key. Either replace only the body, or remove the task and set
 -- `due` for its new version.
-local function replace_holder(q, call, text, times)
-  local t = call.holder
-  local due = max(now, min(moment(match(times, '^[^;]*')) or now, t.numbers.created_at + call.max_wait))
-  if due == now and available_at(t) <= now then
-    t.text, t.body = text, match(text, pattern.BODY_OF_NEW)
-    return change(t)
+local function replace_holder(queue, call, text, times)
+  local task = call.holder
+  local due = max(now, min(parse_time(match(times, '^[^;]*')) or now, task.numbers.created_at + call.max_wait))
+  if due == now and available_at(task) <= now then
+    task.text, task.body = text, match(text, pattern.BODY_OF_NEW)
+    return change(task)
   end
-  local f, in_partition = get_partition(q, code(t)), t.state ~= 'D'
-  drop(q, t, f)
-  count(q, 'h' .. t.spec, -1)
-  if in_partition then update_eligibility(q, f) end
+  local partition, in_partition = get_partition(queue, partition_code(task)), task.state ~= 'D'
+  drop(queue, task, partition)
+  count(queue, 'h' .. task.spec, -1)
+  if in_partition then update_eligibility(queue, partition) end
   call.due = due
 end
 
 -- Store a plain message directly in its ready list. If this call does not read the list again, the member goes straight
 -- into the command, which saves a seventh of the Lua time.
 local function store_plain(kind, id, text, as_new)
-  local q, place = kind.q, kind.priority .. next_seq() .. kind.spec_letters
-  local s = q.aging > 0 and now - kind.priority * q.aging or kind.base + seq
+  local queue, member_prefix = kind.q, kind.priority .. next_seq() .. kind.spec_letters
+  local score = queue.aging > 0 and now - kind.priority * queue.aging or kind.base + seq
   local n = #sets
-  sets[n + 1], sets[n + 2] = H .. 't:' .. id, 'W' .. place .. as_new .. text
+  sets[n + 1], sets[n + 2] = shared_prefix .. 't:' .. id, 'W' .. member_prefix .. as_new .. text
   local command = kind.command
   if command then
     n = #command
-    command[n + 1], command[n + 2] = I(s), place .. id
+    command[n + 1], command[n + 2] = int_text(score), member_prefix .. id
   else
-    zadd(kind.line, place .. id, s)
+    zadd(kind.line, member_prefix .. id, score)
   end
   kind.n = kind.n + 1
-  if q.flows > 0 then
-    mark_live(q)
-    update_eligibility(q, q.plain)
+  if queue.flows > 0 then
+    mark_live(queue)
+    update_eligibility(queue, queue.plain)
   end
 end
 
--- Store a message with a partition, key, limit, times or origin. ARGV[at] is its "run_after;expires;deadline".
+-- Store a message with a partition, key, limit, times or origin. ARGV[position] is its "run_after;expires;deadline".
 -- `call` is set for a debounced message.
-local function store_special(kind, id, text, as_new, ARGV, at, call)
-  local q, holder = kind.q, call and call.holder
-  local t = new_task(id, 'W' .. (holder and holder.priority or kind.priority) .. next_seq() .. kind.spec_letters .. as_new .. text)
-  local run_after, expires, deadline, origin = match(ARGV[at], '^([^;]*);([^;]*);([^;]*);?(.*)$')
-  run_after, expires, deadline = moment(run_after), moment(expires), moment(deadline)
+local function store_special(kind, id, text, as_new, ARGV, position, call)
+  local queue, holder = kind.q, call and call.holder
+  local task = new_task(id,
+    'W' .. (holder and holder.priority or kind.priority) .. next_seq() .. kind.spec_letters .. as_new .. text)
+  local run_after, expires, deadline, origin = match(ARGV[position], '^([^;]*);([^;]*);([^;]*);?(.*)$')
+  run_after, expires, deadline = parse_time(run_after), parse_time(expires), parse_time(deadline)
   if origin ~= '' then
     local created_at, epoch, attempts = match(origin, '^(%d+),(%d+),(%d+)$')
-    set(t, 'created_at', tonumber(created_at))
-    set(t, 'available_at', run_after)
-    t.epoch, t.attempts = tonumber(epoch), tonumber(attempts)
+    set(task, 'created_at', tonumber(created_at))
+    set(task, 'available_at', run_after)
+    task.epoch, task.attempts = tonumber(epoch), tonumber(attempts)
   elseif call and call.due then
-    t.replaces = holder
-    set(t, 'created_at', holder.numbers.created_at)
-    set(t, 'available_at', call.due)
+    task.replaces = holder
+    set(task, 'created_at', holder.numbers.created_at)
+    set(task, 'available_at', call.due)
   elseif run_after and run_after > now then
-    set(t, 'available_at', run_after)
+    set(task, 'available_at', run_after)
   end
-  if deadline then set(t, 'deadline_at', deadline) end
-  if expires or deadline then set(t, 'expires_at', min(expires or deadline, deadline or expires)) end
-  local key = ARGV[at + 2]
+  if deadline then set(task, 'deadline_at', deadline) end
+  if expires or deadline then set(task, 'expires_at', min(expires or deadline, deadline or expires)) end
+  local key = ARGV[position + 2]
   if key ~= '' then
-    local digest, life, started = match(ARGV[at + 3], '^(%x*)[^;]*;(%d*)(;?)')
-    task_key.hold(q, key, id, digest, life ~= '' and now + life or started ~= '' and task_key.UNTIL_STARTED or nil)
+    local digest, life, started = match(ARGV[position + 3], '^(%x*)[^;]*;(%d*)(;?)')
+    task_key.hold(queue, key, id, digest, life ~= '' and now + life or started ~= '' and task_key.UNTIL_STARTED or nil)
   end
-  count(q, 'h' .. kind.spec, 1)
-  if available_at(t) > now then
-    if not q.due or available_at(t) < q.due then wake(q.name, 1) end -- a waiting worker must learn the new due time
-    wait_until(q, t, 'D', available_at(t))
+  count(queue, 'h' .. kind.spec, 1)
+  if available_at(task) > now then
+    -- a waiting worker must learn the new due time
+    if not queue.due or available_at(task) < queue.due then wake(queue.name, 1) end
+    wait_until(queue, task, 'D', available_at(task))
   else
-    enter(q, t)
+    enter(queue, task)
   end
 end
 
 -- @body
 
-local at, names, specs = 4 + ARGV[3], {}, {}
-for i = 4, at - 1 do names[i - 3] = ARGV[i] end
+local position, names, specs = 4 + ARGV[3], {}, {}
+for i = 4, position - 1 do names[i - 3] = ARGV[i] end
 load_queues(names, false, true)
-for i = 1, ARGV[at] do specs[i] = {q = Q[names[tonumber(ARGV[at + 2 * i - 1])]], name = ARGV[at + 2 * i]} end
-at = at + 1 + 2 * #specs
+for i = 1, ARGV[position] do
+  specs[i] = {q = queues[names[tonumber(ARGV[position + 2 * i - 1])]], name = ARGV[position + 2 * i]}
+end
+position = position + 1 + 2 * #specs
 
 -- ── which messages are new ──
 
--- Message i has the kind kind_of[i], the id ids[i] and the record ARGV[ats[i]]. `kinds` is keyed by a message's first
--- argument, which has few distinct values, and holds its queue, spec, priority and whether it is special.
-local kinds, kind_of, ids, ats, n, any_special = {}, {}, {}, {}, 0, false
-while ARGV[at] do
-  local first = ARGV[at]
+-- Message i has the kind kind_of[i], the id ids[i] and the record ARGV[positions[i]]. `kinds` is keyed by a message's
+-- first argument, which has few distinct values, and holds its queue, spec, priority and whether it is special.
+local kinds, kind_of, ids, positions, n, any_special = {}, {}, {}, {}, 0, false
+while ARGV[position] do
+  local first = ARGV[position]
   local kind = kinds[first]
   if not kind then
-    local spec, priority, x = match(first, '^(%d+),(%d)(.*)$')
+    local spec, priority, special_flag = match(first, '^(%d+),(%d)(.*)$')
     spec = specs[tonumber(spec)]
-    kind = {of = spec, q = spec.q, priority = priority, special = x ~= '', base = (9 - priority) * PB, n = 0}
+    kind = {
+      of = spec, q = spec.q, priority = priority, special = special_flag ~= '', base = (9 - priority) * PRIORITY_STEP,
+      n = 0
+    }
     kinds[first], any_special = kind, any_special or kind.special
   end
   n = n + 1
-  kind_of[n], ids[n], ats[n] = kind, ARGV[at + 1], at + 2
-  at = at + (kind.special and 8 or 3)
+  kind_of[n], ids[n], positions[n] = kind, ARGV[position + 1], position + 2
+  position = position + (kind.special and 8 or 3)
 end
 
--- `out` is the reply, `more` counts each queue's new tasks, and `order` lists the queues by their first new task.
+-- `new_count` counts each queue's new tasks, and `order` lists the queues by their first new task.
 -- `call_of` has the debounce_call of each debounced message.
-local known, calls, call_of = stored(ids, n), {}, {}
-local out, more, order, in_batch, conflicts = {}, {}, {}, {}, {'!key'}
+local existing_ids, calls, call_of = stored_ids(ids, n), {}, {}
+local reply, new_count, order, in_batch, conflicts = {}, {}, {}, {}, {'!key'}
 for i = 1, n do
-  local q, id = kind_of[i].q, ids[i]
-  local holder = known[id] and id
-  local key = not holder and kind_of[i].special and ARGV[ats[i] + 3]
-  local max_wait = key and match(ARGV[ats[i] + 4], ';.*;(%d+)$')
+  local queue, id = kind_of[i].q, ids[i]
+  local holder = existing_ids[id] and id
+  local key = not holder and kind_of[i].special and ARGV[positions[i] + 3]
+  local max_wait = key and match(ARGV[positions[i] + 4], ';.*;(%d+)$')
   if max_wait then
-    call_of[i] = debounce_call(calls, q, key, id, i, max_wait)
+    call_of[i] = debounce_call(calls, queue, key, id, i, max_wait)
     holder = call_of[i].id ~= id and call_of[i].id
   elseif key and key ~= '' then
     local conflict
-    holder, conflict = holder_of(key, q, id, ARGV[ats[i] + 4], in_batch)
+    holder, conflict = holder_of(key, queue, id, ARGV[positions[i] + 4], in_batch)
     if conflict then
       conflicts[#conflicts + 1] = id
       conflicts[#conflicts + 1] = holder
     end
   end
-  out[i] = holder or ''
+  reply[i] = holder or ''
   if not holder then
-    known[id] = true
-    if not more[q] then
-      order[#order + 1], more[q] = q, 0
+    existing_ids[id] = true
+    if not new_count[queue] then
+      order[#order + 1], new_count[queue] = queue, 0
     end
-    more[q] = more[q] + 1
+    new_count[queue] = new_count[queue] + 1
   end
 end
 if conflicts[2] then return conflicts end
 for i = 1, #order do
-  local refusal = order[i].max_queued and queue_full_reply(order[i], more[order[i]])
+  local refusal = order[i].max_queued and queue_full_reply(order[i], new_count[order[i]])
   if refusal then return refusal end
 end
 
 -- ── store them ──
 
-for i = 1, #names do promote(Q[names[i]]) end
+for i = 1, #names do promote(queues[names[i]]) end
 
 for i = 1, next(calls) and n or 0 do
   local call = call_of[i]
-  if call and call.replaces and call.latest == i then replace_holder(kind_of[i].q, call, ARGV[ats[i]], ARGV[ats[i] + 1]) end
+  if call and call.replaces and call.latest == i then
+    replace_holder(kind_of[i].q, call, ARGV[positions[i]], ARGV[positions[i] + 1])
+  end
 end
 
 if any_special then
   local codes = {}
   for i = 1, n do
-    local partition = kind_of[i].special and ARGV[ats[i] + 2] or ''
-    if out[i] == '' and partition ~= '' then
-      local q = kind_of[i].q
-      codes[q] = codes[q] or {}
-      codes[q][#codes[q] + 1] = partition
+    local partition = kind_of[i].special and ARGV[positions[i] + 2] or ''
+    if reply[i] == '' and partition ~= '' then
+      local queue = kind_of[i].q
+      codes[queue] = codes[queue] or {}
+      codes[queue][#codes[queue] + 1] = partition
     end
   end
-  for q, list in pairs(codes) do load_partitions(q, list) end
+  for queue, list in pairs(codes) do load_partitions(queue, list) end
 end
 
 local as_new, tags = as_text.new_task(), nil
 for i = 1, n do
-  local call, is_stored = call_of[i], out[i] == ''
+  local call, is_stored = call_of[i], reply[i] == ''
   if call then is_stored = call.latest == i and (call.due or not call.replaces) end
   if is_stored then
     local kind = kind_of[i]
     if not kind.spec then
-      local of, q = kind.of, kind.q
-      of.number = of.number or spec_number(q, of.name)
-      kind.spec, kind.spec_letters, kind.line = of.number, two(of.number), ready_list_of_spec(q, of.number)
-      if not any_special and q.flows == 0 then kind.command = {'ZADD', kind.line.key} end
+      local spec, queue = kind.of, kind.q
+      spec.number = spec.number or spec_number(queue, spec.name)
+      kind.spec, kind.spec_letters, kind.line =
+        spec.number, encode_two(spec.number), ready_list_of_spec(queue, spec.number)
+      if not any_special and queue.flows == 0 then kind.command = {'ZADD', kind.line.key} end
     end
     if kind.special then
-      store_special(kind, call and call.id or ids[i], ARGV[ats[i]], as_new, ARGV, ats[i] + 1, call)
+      store_special(kind, call and call.id or ids[i], ARGV[positions[i]], as_new, ARGV, positions[i] + 1, call)
     else
-      store_plain(kind, ids[i], ARGV[ats[i]], as_new)
-      tags = as_text.with_tags(tags, ids[i], ARGV[ats[i]])
+      store_plain(kind, ids[i], ARGV[positions[i]], as_new)
+      tags = as_text.with_tags(tags, ids[i], ARGV[positions[i]])
     end
   end
 end
@@ -274,6 +286,6 @@ for _, kind in pairs(kinds) do
   end
 end
 
-for i = 1, #names do finish_operation(Q[names[i]]) end
+for i = 1, #names do finish_operation(queues[names[i]]) end
 commit()
-return out
+return reply

@@ -13,16 +13,16 @@ local REFERENCE = 40
 -- Replace the records in `sets` that refer to staged bodies by commands, which become the call's first writes.
 -- The start of a record fills its room exactly, because zeros are inserted before created_at.
 local function store_staged(token)
-  local others, commands, zeros, staged_prefix = {'MSET'}, {}, {}, H .. 'staged:'
+  local remaining_sets, commands, zeros, staged_prefix = {'MSET'}, {}, {}, shared_prefix .. 'staged:'
   for i = 2, #sets, 2 do
     local key, text = sets[i], sets[i + 1]
     if sub(text, -REFERENCE, -15) == token then
       local staged_key, room = staged_prefix .. sub(text, -REFERENCE, -9), tonumber(sub(text, -8))
       local padding = room - (#text - REFERENCE)
       if padding >= 0 then
-        local at = string.find(text, '\nc', 1, true) + 1
+        local offset = string.find(text, '\nc', 1, true) + 1
         zeros[padding] = zeros[padding] or string.rep('0', padding)
-        local n, start = #commands, sub(text, 1, at) .. zeros[padding] .. sub(text, at + 1, -REFERENCE - 1)
+        local n, start = #commands, sub(text, 1, offset) .. zeros[padding] .. sub(text, offset + 1, -REFERENCE - 1)
         commands[n + 1] = {'SETRANGE', staged_key, '0', start}
         commands[n + 2] = {'PERSIST', staged_key}
         commands[n + 3] = {'RENAME', staged_key, key}
@@ -31,20 +31,22 @@ local function store_staged(token)
         text = sub(text, 1, -REFERENCE - 1) .. sub(redis.call('GET', staged_key), room + 1)
       end
     end
-    if text then others[#others + 1], others[#others + 2] = key, text end
+    if text then remaining_sets[#remaining_sets + 1], remaining_sets[#remaining_sets + 2] = key, text end
   end
-  for i = 1, #W do commands[#commands + 1] = W[i] end
-  sets, W = others, commands
+  for i = 1, #pending_writes do commands[#commands + 1] = pending_writes[i] end
+  sets, pending_writes = remaining_sets, commands
 end
 
 -- @body
 
-local token, count, words = ARGV[3], tonumber(ARGV[4]), {ARGV[1], ARGV[2]}
-for i = 5, #ARGV do words[i - 2] = ARGV[i] end
+local token, count, arguments = ARGV[3], tonumber(ARGV[4]), {ARGV[1], ARGV[2]}
+for i = 5, #ARGV do arguments[i - 2] = ARGV[i] end
 for from = 0, count - 1, 4000 do
   local keys = {}
-  for i = from, min(from + 4000, count) - 1 do keys[#keys + 1] = H .. 'staged:' .. token .. format('%06x', i) end
+  for i = from, min(from + 4000, count) - 1 do
+    keys[#keys + 1] = shared_prefix .. 'staged:' .. token .. format('%06x', i)
+  end
   if redis.call('EXISTS', unpack(keys)) < #keys then return {'!staged'} end
 end
 sets.store_staged = function() store_staged(token) end
-return run.publish(words)
+return run.publish(arguments)

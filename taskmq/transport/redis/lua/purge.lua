@@ -4,23 +4,23 @@
 -- reply  for each id 1 if the record was deleted, else 0
 --        The reply is shorter than the list of ids if the records are large; the caller sends the rest again.
 
-local ids, out = load_batch(ARGV, 3), {}
+local ids, reply = load_batch(ARGV, 3), {}
 for i = 1, #ids do
-  local t = task(ids[i])
-  out[i] = 0
-  if t and match(t.state, '[SFCE]') then
-    local q = queue(t.texts.queue)
-    local f = get_partition(q, code(t))
-    if f.exists and f.held_by == t.id then
-      promote(q)
-      f.held_by = nil
-      touch(q, f)
-      update_eligibility(q, f)
+  local task = load_task(ids[i])
+  reply[i] = 0
+  if task and match(task.state, '[SFCE]') then
+    local queue = load_queue(task.texts.queue)
+    local partition = get_partition(queue, partition_code(task))
+    if partition.exists and partition.held_by == task.id then
+      promote(queue)
+      partition.held_by = nil
+      touch(queue, partition)
+      update_eligibility(queue, partition)
     end
-    delete(q, t)
-    out[i] = 1
+    delete(queue, task)
+    reply[i] = 1
   end
 end
-for i = 1, #QN do finish_operation(QN[i]) end
+for i = 1, #queue_list do finish_operation(queue_list[i]) end
 commit()
-return out
+return reply

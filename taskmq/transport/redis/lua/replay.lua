@@ -5,35 +5,35 @@
 --        The reply is shorter than the list of ids if the records are large; the caller sends the rest again.
 
 local ids = load_batch(ARGV, 4)
-local out = {}
+local reply = {}
 for i = 1, #ids do
-  local t = task(ids[i])
-  out[i] = '0'
-  if t and t.state == 'F' and t.texts.moves_to then
-    out[i] = '2'
-  elseif t and t.state == 'F' then
-    out[i] = '1'
-    local own = queue(t.texts.queue)
-    local target = ARGV[3] == '' and own or queue(ARGV[3])
+  local task = load_task(ids[i])
+  reply[i] = '0'
+  if task and task.state == 'F' and task.texts.moves_to then
+    reply[i] = '2'
+  elseif task and task.state == 'F' then
+    reply[i] = '1'
+    local own = load_queue(task.texts.queue)
+    local target = ARGV[3] == '' and own or load_queue(ARGV[3])
     if target ~= own then promote(own) end
     promote(target)
-    if target ~= own then task_key.free(t, true) end
-    local f = get_partition(own, code(t))
-    local holds = f.exists and f.held_by == t.id
+    if target ~= own then task_key.free(task, true) end
+    local partition = get_partition(own, partition_code(task))
+    local holds = partition.exists and partition.held_by == task.id
     if holds then
-      f.held_by = nil
-      touch(own, f)
+      partition.held_by = nil
+      touch(own, partition)
     end
     if holds and target == own then
-      requeue.failed(own, own, t, t.seq, available_at(t))
+      requeue.failed(own, own, task, task.seq, available_at(task))
     else
-      if holds then update_eligibility(own, f) end
-      requeue.failed(own, target, t, next_seq(), now)
+      if holds then update_eligibility(own, partition) end
+      requeue.failed(own, target, task, next_seq(), now)
     end
     release_missed_slots(own)
     release_missed_slots(target)
   end
 end
-for i = 1, #QN do finish_operation(QN[i]) end
+for i = 1, #queue_list do finish_operation(queue_list[i]) end
 commit()
-return concat(out)
+return concat(reply)

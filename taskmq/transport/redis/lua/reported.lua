@@ -4,11 +4,13 @@
 -- reply  1 for each id
 --        The reply is shorter than the list of ids if the records are large; the caller sends the rest again.
 
-local ids, out = load_batch(ARGV, 3), {}
+local ids, reply = load_batch(ARGV, 3), {}
 for i = 1, #ids do
-  local t = task(ids[i])
-  if t and match(t.state, '[FCE]') then zadd(queue_set(queue(t.texts.queue), 'done'), t.id, t.numbers.delete_at) end
-  out[i] = 1
+  local task = load_task(ids[i])
+  if task and match(task.state, '[FCE]') then
+    zadd(queue_set(load_queue(task.texts.queue), 'done'), task.id, task.numbers.delete_at)
+  end
+  reply[i] = 1
 end
 commit()
-return out
+return reply

@@ -3,8 +3,8 @@
 -- ARGV   3 id, 4 "1" if a dead letter's values may be replaced, then keys and values
 -- reply  1, or 0 if nothing was done
 
-local t, key = task(ARGV[3]), H .. 'values:' .. ARGV[3]
-if t and not (t.state == 'F' and ARGV[4] == '1') then return 0 end
+local task, key = load_task(ARGV[3]), shared_prefix .. 'values:' .. ARGV[3]
+if task and not (task.state == 'F' and ARGV[4] == '1') then return 0 end
 local command = {'HSET', key}
 for i = 5, #ARGV do command[i - 2] = ARGV[i] end
 write('DEL', key)

@@ -5,9 +5,9 @@
 -- ARGV   3 id, 4 epoch, then keys and values
 -- reply  1, or 0 if the lease is lost
 
-local epoch = match(redis.call('GET', H .. 't:' .. ARGV[3]) or '', pattern.EPOCH_OF_RUNNING)
+local epoch = match(redis.call('GET', shared_prefix .. 't:' .. ARGV[3]) or '', pattern.EPOCH_OF_RUNNING)
 if epoch ~= ARGV[4] then return 0 end
-local key = H .. 'values:' .. ARGV[3]
+local key = shared_prefix .. 'values:' .. ARGV[3]
 local command, renews = {'HSET', key}, false
 for i = 5, #ARGV, 2 do
   renews = renews or ARGV[i] == 'renewed:budget'
@@ -17,11 +17,11 @@ for i = 5, #ARGV, 2 do
 end
 in_pieces(command, 2)
 if renews then
-  local t = task(ARGV[3])
-  t.attempts = 0
-  set(t, 'blamed', nil)
-  set(t, 'expiries', nil)
-  change(t)
+  local task = load_task(ARGV[3])
+  task.attempts = 0
+  set(task, 'blamed', nil)
+  set(task, 'expiries', nil)
+  change(task)
   commit()
 else
   send()

@@ -9,28 +9,28 @@
 -- versions   HASH name → JSON
 -- ticks      ZSET of the names by the time they are due
 
-local name, schedules = ARGV[3], H .. 'schedules'
-local found = redis.call('HGET', schedules, name)
-local revision, state = match(found or ',\n', '^(%d*),[^\n]*\n(.*)$')
+local name, schedules = ARGV[3], shared_prefix .. 'schedules'
+local stored_row = redis.call('HGET', schedules, name)
+local revision, state = match(stored_row or ',\n', '^(%d*),[^\n]*\n(.*)$')
 if revision ~= ARGV[4] then return 0 end
 if ARGV[5] == '' then
   write('HDEL', schedules, name)
-  write('HDEL', H .. 'versions', name)
-  write('ZREM', H .. 'ticks', name)
+  write('HDEL', shared_prefix .. 'versions', name)
+  write('ZREM', shared_prefix .. 'ticks', name)
 else
   if ARGV[8] ~= '' then state = ARGV[8] end
   write('HSET', schedules, name, concat({ARGV[5], ARGV[6], ARGV[7]}, ',') .. '\n' .. state)
-  if ARGV[9] ~= '' then write('HSET', H .. 'versions', name, ARGV[9]) end
+  if ARGV[9] ~= '' then write('HSET', shared_prefix .. 'versions', name, ARGV[9]) end
   if ARGV[6] == '' then
-    write('ZREM', H .. 'ticks', name)
+    write('ZREM', shared_prefix .. 'ticks', name)
   else
-    write('ZADD', H .. 'ticks', ARGV[6], name)
+    write('ZADD', shared_prefix .. 'ticks', ARGV[6], name)
   end
 end
 if not ARGV[10] then
   send()
   return {}
 end
-local tasks = {ARGV[1], ARGV[2]}
-for i = 10, #ARGV do tasks[i - 7] = ARGV[i] end
-return run.publish(tasks) -- sends all writes at its end, or none if it rejects the batch
+local arguments = {ARGV[1], ARGV[2]}
+for i = 10, #ARGV do arguments[i - 7] = ARGV[i] end
+return run.publish(arguments) -- sends all writes at its end, or none if it rejects the batch

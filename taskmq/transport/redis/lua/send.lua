@@ -6,28 +6,30 @@
 
 -- @body
 
-local t, hash = task(ARGV[3]), H .. 'values:' .. ARGV[3]
-if not t then return {'missing'} end
+local task, hash = load_task(ARGV[3]), shared_prefix .. 'values:' .. ARGV[3]
+if not task then return {'missing'} end
 local key, is_post = ARGV[4], ARGV[10] ~= ''
 local existing, companion, sent, suspended = unpack(redis.call('HMGET', hash, key, ARGV[6], ARGV[7], 'suspended'), 1, 4)
 if existing and companion ~= '{"value":true}' then
   return {'exists', is_post and redis.call('HGET', hash, existing) or existing}
 end
-if match(t.state, '[SCE]') then return {'finished'} end
+if match(task.state, '[SCE]') then return {'finished'} end
 local messages, bytes = match(sent or '0,0', '^(%d+),(%d+)$')
 messages, bytes = messages + 1, bytes + #ARGV[5]
 if messages > tonumber(ARGV[8]) or bytes > tonumber(ARGV[9]) then return {'full'} end
 if is_post then
   local index = tonumber(companion or '0')
-  key = ARGV[10] .. I(index)
-  write('HSET', hash, ARGV[4], key, ARGV[6], I(index + 1))
+  key = ARGV[10] .. int_text(index)
+  write('HSET', hash, ARGV[4], key, ARGV[6], int_text(index + 1))
 elseif companion then
   write('HSET', hash, ARGV[6], '{}')
 end
-write('HSET', hash, key, ARGV[5], ARGV[7], I(messages) .. ',' .. I(bytes))
+write('HSET', hash, key, ARGV[5], ARGV[7], int_text(messages) .. ',' .. int_text(bytes))
 local epoch, awaited = match(suspended or '', '^(%d+) (.*)$')
-if t.state ~= 'F' and epoch == I(t.epoch) and string.find('\n' .. awaited .. '\n', '\n' .. key .. '\n', 1, true) then
-  requeue.delayed(t)
+if task.state ~= 'F' and epoch == int_text(task.epoch)
+  and string.find('\n' .. awaited .. '\n', '\n' .. key .. '\n', 1, true)
+then
+  requeue.delayed(task)
 end
 commit()
 return {'stored'}

@@ -18,103 +18,107 @@
 
 local ARGUMENTS = {A = 0, a = 1, r = 3, n = 5, d = 1, s = 2, y = 0, x = 3, w = 2, l = 2}
 
--- Retry or defer a task. It blocks an ordered partition, or any partition if `whole` is set. Otherwise it waits outside
--- its ready list.
-local function put_off(q, t, f, delay, whole)
+-- Retry or defer a task. It blocks an ordered partition, or any partition if `blocks_partition` is set. Otherwise it
+-- waits outside its ready list.
+local function delay_task(queue, task, partition, delay, blocks_partition)
   local due = now + delay
-  set(t, 'retry_at', delay > 0 and due or nil)
-  set(t, 'expires_at', t.numbers.deadline_at) -- it was started in time
-  if not f.ordered then set(t, 'available_at', due) end
-  if f.ordered or (whole and not f.plain) then
-    make_ready(q, t, f)
-    if delay > 0 then block(q, f, due, t.seq) end
+  set(task, 'retry_at', delay > 0 and due or nil)
+  set(task, 'expires_at', task.numbers.deadline_at) -- it was started in time
+  if not partition.ordered then set(task, 'available_at', due) end
+  if partition.ordered or (blocks_partition and not partition.plain) then
+    make_ready(queue, task, partition)
+    if delay > 0 then block(queue, partition, due, task.seq) end
   elseif delay > 0 then
-    if not f.plain then f.aside = f.aside + 1 end
-    wait_until(q, t, 'A', due)
+    if not partition.plain then partition.aside = partition.aside + 1 end
+    wait_until(queue, task, 'A', due)
   else
-    enter(q, t)
+    enter(queue, task)
   end
 end
 
 -- Hand back the tasks behind this one in its run.
-local function hand_back_rest(q, t, f)
-  local m, rest = ready_member(t), {}
-  for i = #f.run, 1, -1 do
-    if f.run[i][2] == m then break end
-    rest[#rest + 1] = task(id_in(f.run[i][2]))
+local function hand_back_rest(queue, task, partition)
+  local member, followers = ready_member(task), {}
+  for i = #partition.run, 1, -1 do
+    if partition.run[i][2] == member then break end
+    followers[#followers + 1] = load_task(id_in(partition.run[i][2]))
   end
-  for i = 1, #rest do hand_back(q, rest[i], f) end
+  for i = 1, #followers do hand_back(queue, followers[i], partition) end
 end
 
 -- Move a task to another version of its handler.
-local function relabel(q, t, version)
-  count(q, 'h' .. t.spec, -1)
-  set_text(t, 'version', version ~= '' and version or nil)
-  t.spec = spec_of(q, t.texts)
-  t.spec_letters = two(t.spec)
-  count(q, 'h' .. t.spec, 1)
+local function relabel(queue, task, version)
+  count(queue, 'h' .. task.spec, -1)
+  set_text(task, 'version', version ~= '' and version or nil)
+  task.spec = spec_of(queue, task.texts)
+  task.spec_letters = encode_two(task.spec)
+  count(queue, 'h' .. task.spec, 1)
 end
 
 -- Record what a task waits for. Returns false if that includes a message that has already arrived.
-local function suspend(t, awaited)
-  local key = H .. 'values:' .. t.id
+local function suspend(task, awaited)
+  local key = shared_prefix .. 'values:' .. task.id
   local arrived = false
   for field in gmatch(awaited, '[^\n]+') do
     arrived = arrived or (match(field, pattern.MESSAGE) and redis.call('HGET', key, field))
   end
-  write('HSET', key, 'suspended', I(t.epoch) .. ' ' .. awaited)
+  write('HSET', key, 'suspended', int_text(task.epoch) .. ' ' .. awaited)
   return not arrived
 end
 
--- Settle one delivery. The arguments of its kind begin at ARGV[at]. Port of policy/transitions.py.
-local function settle(t, kind, ago, ARGV, at)
-  local q = queue(t.texts.queue)
-  local f = get_partition(q, code(t))
+-- Settle one delivery. The arguments of its kind begin at ARGV[position]. Port of policy/transitions.py.
+local function settle(task, kind, ago, ARGV, position)
+  local queue = load_queue(task.texts.queue)
+  local partition = get_partition(queue, partition_code(task))
   local rerun = kind == 'n'
   if rerun then kind = 'r' end
-  local awaited = kind == 's' and ARGV[at + 1]
+  local awaited = kind == 's' and ARGV[position + 1]
   if awaited then kind = 'd' end
-  local back = kind == 'y' or kind == 'l'
-  if f.ordered and f.run[1][2] ~= ready_member(t) and not back then return '0' end -- a run is settled in order
-  if ago ~= '' then t.started_at = now - ago end
+  local is_returned = kind == 'y' or kind == 'l'
+  -- a run is settled in order
+  if partition.ordered and partition.run[1][2] ~= ready_member(task) and not is_returned then return '0' end
+  if ago ~= '' then task.started_at = now - ago end
   local acked = kind == 'A' or kind == 'a'
-  if kind ~= 'd' and not back and kind ~= 'w' then t.attempts = t.attempts + 1 end
-  local forced = not acked and forced_state(t)
+  if kind ~= 'd' and not is_returned and kind ~= 'w' then task.attempts = task.attempts + 1 end
+  local forced = not acked and forced_state(task)
   if kind == 'r' then
-    local delay = tonumber(match(ARGV[at], '^%d+'))
-    log_attempt(t, 'retry', ARGV[at + 1], ARGV[at + 2], delay > 0 and not forced and now + delay)
+    local delay = tonumber(match(ARGV[position], '^%d+'))
+    log_attempt(task, 'retry', ARGV[position + 1], ARGV[position + 2], delay > 0 and not forced and now + delay)
   end
-  if kind == 'x' then log_attempt(t, 'dead', ARGV[at + 1], ARGV[at + 2]) end
-  local held = kind == 'x' and f.ordered and q.hold and not forced
-  if f.ordered and (held or kind == 'r' or kind == 'd' or back or kind == 'w') then hand_back_rest(q, t, f) end
-  release(q, t, f)
+  if kind == 'x' then log_attempt(task, 'dead', ARGV[position + 1], ARGV[position + 2]) end
+  local holds_partition = kind == 'x' and partition.ordered and queue.hold and not forced
+  if partition.ordered and (holds_partition or kind == 'r' or kind == 'd' or is_returned or kind == 'w') then
+    hand_back_rest(queue, task, partition)
+  end
+  release(queue, task, partition)
   if acked then
-    finish(q, t, 'S', kind == 'a' and '"result":' .. ARGV[at] or '')
+    finish(queue, task, 'S', kind == 'a' and '"result":' .. ARGV[position] or '')
   elseif forced then
-    finish(q, t, forced)
+    finish(queue, task, forced)
   elseif kind == 'x' then
-    if held then f.held_by = t.id end
-    finish(q, t, 'F', '"reason":' .. ARGV[at] .. (ARGV[at + 1] ~= '' and ',"error":' .. ARGV[at + 1] or '')
-      .. (ARGV[at + 2] ~= '' and ',"traceback":' .. ARGV[at + 2] or ''))
-  elseif back then
+    if holds_partition then partition.held_by = task.id end
+    finish(queue, task, 'F',
+      '"reason":' .. ARGV[position] .. (ARGV[position + 1] ~= '' and ',"error":' .. ARGV[position + 1] or '')
+      .. (ARGV[position + 2] ~= '' and ',"traceback":' .. ARGV[position + 2] or ''))
+  elseif is_returned then
     if kind == 'l' then
-      relabel(q, t, ARGV[at])
-      t.text, t.body = ARGV[at + 1], 1
+      relabel(queue, task, ARGV[position])
+      task.text, task.body = ARGV[position + 1], 1
     end
-    make_ready(q, t, f)
+    make_ready(queue, task, partition)
   elseif kind == 'w' then
-    t.text, t.body = ARGV[at + 1], 1
-    put_off(q, t, f, steps.begin(ARGV[at], t) and steps.UNKNOWN - now or 0, false)
+    task.text, task.body = ARGV[position + 1], 1
+    delay_task(queue, task, partition, steps.begin(ARGV[position], task) and steps.UNKNOWN - now or 0, false)
   else
     if rerun then
-      t.text, t.body = ARGV[at + 3], 1
-      set(t, 'max_attempts', tonumber(ARGV[at + 4]))
+      task.text, task.body = ARGV[position + 3], 1
+      set(task, 'max_attempts', tonumber(ARGV[position + 4]))
     end
-    local delay, whole = match(ARGV[at], '^(%d+),(%d)$')
-    if awaited and not suspend(t, awaited) then delay = 0 end
-    put_off(q, t, f, tonumber(delay), whole == '1')
+    local delay, blocks_partition = match(ARGV[position], '^(%d+),(%d)$')
+    if awaited and not suspend(task, awaited) then delay = 0 end
+    delay_task(queue, task, partition, tonumber(delay), blocks_partition == '1')
   end
-  update_eligibility(q, f)
+  update_eligibility(queue, partition)
   return '1'
 end
 
@@ -122,49 +126,49 @@ end
 local function load_partitions_of(ids)
   local codes = {}
   for i = 1, #ids do
-    local t = match(raw[ids[i]] or '', pattern.MAYBE_PARTITIONED) and task(ids[i])
-    if t and t.texts.partition then
-      local name = t.texts.queue
+    local task = match(raw[ids[i]] or '', pattern.MAYBE_PARTITIONED) and load_task(ids[i])
+    if task and task.texts.partition then
+      local name = task.texts.queue
       codes[name] = codes[name] or {}
-      codes[name][#codes[name] + 1] = t.texts.partition
+      codes[name][#codes[name] + 1] = task.texts.partition
     end
   end
-  for name, list in pairs(codes) do load_partitions(queue(name), list) end
+  for name, list in pairs(codes) do load_partitions(load_queue(name), list) end
 end
 
 -- @body
 
-local at, names, ids, start_ages, ats, n = 4 + ARGV[3], {}, {}, {}, {}, 0
-for i = 4, at - 1 do names[i - 3] = ARGV[i] end
+local position, names, ids, start_ages, positions, n = 4 + ARGV[3], {}, {}, {}, {}, 0
+for i = 4, position - 1 do names[i - 3] = ARGV[i] end
 load_queues(names)
-while ARGV[at] do
-  for id, ago in gmatch(ARGV[at + 1], pattern.ID_AND_AGO) do
+while ARGV[position] do
+  for id, ago in gmatch(ARGV[position + 1], pattern.ID_AND_AGO) do
     n = n + 1
-    ids[n], start_ages[n], ats[n] = id, ago, at
+    ids[n], start_ages[n], positions[n] = id, ago, position
   end
-  at = at + 2 + ARGUMENTS[sub(ARGV[at], 1, 1)]
+  position = position + 2 + ARGUMENTS[sub(ARGV[position], 1, 1)]
 end
 local flows = false
 for i = 1, #names do
-  local q = Q[names[i]]
-  promote(q)
-  flows = flows or q.flows > 0
+  local queue = queues[names[i]]
+  promote(queue)
+  flows = flows or queue.flows > 0
 end
 load_tasks(ids)
 if flows then load_partitions_of(ids) end
 
-local out = {}
+local reply = {}
 for i = 1, n do
-  local id, ago, first = ids[i], start_ages[i], ats[i]
+  local id, ago, first = ids[i], start_ages[i], positions[i]
   local kind, _, epoch = match(ARGV[first], pattern.KIND_QUEUE_EPOCH)
   if (kind == 'A' or kind == 'a') and ack_as_text(id, epoch, ago, kind == 'a' and ARGV[first + 2] or nil) then
-    out[i] = '1'
+    reply[i] = '1'
   else
-    local t = task(id)
-    local holds = t and t.state == 'R' and t.epoch == tonumber(epoch)
-    out[i] = holds and settle(t, kind, ago, ARGV, first + 2) or '0'
+    local task = load_task(id)
+    local holds = task and task.state == 'R' and task.epoch == tonumber(epoch)
+    reply[i] = holds and settle(task, kind, ago, ARGV, first + 2) or '0'
   end
 end
-for i = 1, #QN do finish_operation(QN[i]) end
+for i = 1, #queue_list do finish_operation(queue_list[i]) end
 commit()
-return concat(out) .. (steps.some_left() and '+' or '')
+return concat(reply) .. (steps.some_left() and '+' or '')

@@ -4,6 +4,6 @@
 
 local names = {}
 for i = 4, #ARGV do names[i - 3] = ARGV[i] end
-many.subscribe(ARGV[3], names)
+many_queues.subscribe(ARGV[3], names)
 send()
 return 1

@@ -7,24 +7,24 @@
 -- Virtual time grows by one turn in each round, and must stay below the score increment of one priority. Long before it
 -- gets there, all tags are reduced by the same amount. They are not reduced to zero, which would make the tags of
 -- partitions behind virtual time equal.
-local function turn_back(q)
-  local by = q.v - 2 ^ 47
-  q.v, q.j, q.plain.tag, q.dirty = 2 ^ 47, max(0, q.j - by), max(0, q.plain.tag - by), true
-  cache_partitions(q)
+local function rebase_virtual_time(queue)
+  local by = queue.v - 2 ^ 47
+  queue.v, queue.j, queue.plain.tag, queue.dirty = 2 ^ 47, max(0, queue.j - by), max(0, queue.plain.tag - by), true
+  cache_partitions(queue)
   local function reduce(code, text)
-    q.read_texts[code] = text
-    local f = get_partition(q, code)
-    f.tag = max(0, tag_of(q, f) - by)
-    touch(q, f)
+    queue.read_texts[code] = text
+    local partition = get_partition(queue, code)
+    partition.tag = max(0, tag_of(queue, partition) - by)
+    touch(queue, partition)
   end
-  local texts = redis.call('HGETALL', K('flows', q.name))
+  local texts = redis.call('HGETALL', queue_key('flows', queue.name))
   for i = 1, #texts, 2 do reduce(texts[i], texts[i + 1]) end
-  local turns = sets_of_specs(q, 'turns')
+  local turns = sets_of_specs(queue, 'turns')
   for i = 1, #turns do
     local entries = walk({turns[i]}, 1000, 1000)
     local code = entries()
     while code do
-      if not q.partition_of[code] then reduce(code, false) end
+      if not queue.partition_of[code] then reduce(code, false) end
       code = entries()
     end
   end
@@ -32,42 +32,43 @@ end
 
 -- @body
 
-if redis.call('EXISTS', K('state', ARGV[3])) == 0 then return {0, 0, 0, 0, 0} end -- indexed but never used
-local q, maximum = queue(ARGV[3]), min(BATCH, tonumber(ARGV[4]))
-local promoted, more = promote(q, maximum)
-local reaped, more_ended = reap(q, maximum, tonumber(ARGV[5]))
-local expired, more_late = expire(q, maximum)
-finish_operation(q)
+if redis.call('EXISTS', queue_key('state', ARGV[3])) == 0 then return {0, 0, 0, 0, 0} end -- indexed but never used
+local queue, maximum = load_queue(ARGV[3]), min(BATCH, tonumber(ARGV[4]))
+local promoted, has_more = promote(queue, maximum)
+local reaped, more_reaped = reap(queue, maximum, tonumber(ARGV[5]))
+local expired, more_expired = expire(queue, maximum)
+finish_operation(queue)
 
-local done, ids = walk({queue_set(q, 'done')}, 1, maximum), {}
+local done, ids = walk({queue_set(queue, 'done')}, 1, maximum), {}
 while #ids < maximum do
-  local id, at = done()
-  if not id or at > now then break end
+  local id, delete_at = done()
+  if not id or delete_at > now then break end
   ids[#ids + 1] = id
 end
 local more_done
 ids, more_done = load_batch(ids)
 for i = 1, #ids do
-  local t = task(ids[i])
-  if t and not t.deleted then delete(q, t) else zrem(queue_set(q, 'done'), ids[i]) end
+  local task = load_task(ids[i])
+  if task and not task.deleted then delete(queue, task) else zrem(queue_set(queue, 'done'), ids[i]) end
 end
-local ended = walk({queue_set(q, 'keys')}, 1, maximum)
+local ended = walk({queue_set(queue, 'keys')}, 1, maximum)
 for _ = 1, maximum do
-  local key, at = ended()
-  if not key or at > now then break end
-  zrem(queue_set(q, 'keys'), key)
-  write('DEL', task_key.name(q.name, key))
+  local key, delete_at = ended()
+  if not key or delete_at > now then break end
+  zrem(queue_set(queue, 'keys'), key)
+  write('DEL', task_key.name(queue.name, key))
 end
 
-if q.limited then limits.forget(maximum) end
-if home then
-  local moved = redis.call('ZRANGEBYSCORE', H .. 'moved', '-inf', I(now), 'LIMIT', '0', I(maximum))
+if queue.limited then limits.forget(maximum) end
+if slot_name then
+  local moved =
+    redis.call('ZRANGEBYSCORE', shared_prefix .. 'moved', '-inf', int_text(now), 'LIMIT', '0', int_text(maximum))
   for i = 1, #moved do
-    write('DEL', H .. 'moved:' .. moved[i])
-    write('ZREM', H .. 'moved', moved[i])
+    write('DEL', shared_prefix .. 'moved:' .. moved[i])
+    write('ZREM', shared_prefix .. 'moved', moved[i])
   end
 end
-if q.v > 2 ^ 48 and q.aging == 0 then turn_back(q) end
+if queue.v > 2 ^ 48 and queue.aging == 0 then rebase_virtual_time(queue) end
 commit()
-more = more or more_ended or reaped >= maximum or more_late or more_done or #ids == BATCH
-return {promoted, reaped, expired, #ids, more and 1 or 0}
+has_more = has_more or more_reaped or reaped >= maximum or more_expired or more_done or #ids == BATCH
+return {promoted, reaped, expired, #ids, has_more and 1 or 0}

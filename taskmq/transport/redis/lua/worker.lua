@@ -4,9 +4,9 @@
 -- reply  for "list", each live worker's seen_at and row
 -- workers  HASH id → "expiry time,seen_at\n<JSON>"
 
-local key = H .. 'workers'
+local key = shared_prefix .. 'workers'
 if ARGV[3] == 'heartbeat' then
-  write('HSET', key, ARGV[4], I(now + ARGV[6]) .. ',' .. I(now) .. '\n' .. ARGV[5])
+  write('HSET', key, ARGV[4], int_text(now + ARGV[6]) .. ',' .. int_text(now) .. '\n' .. ARGV[5])
   send()
   return {}
 end
@@ -15,14 +15,14 @@ if ARGV[3] == 'forget' then
   send()
   return {}
 end
-local rows, out = redis.call('HGETALL', key), {}
+local rows, reply = redis.call('HGETALL', key), {}
 for i = 1, #rows, 2 do
   local until_us, seen, row = match(rows[i + 1], '^(%d+),(%d+)\n(.*)$')
   if tonumber(until_us) > now then
-    out[#out + 1], out[#out + 2] = seen, row
+    reply[#reply + 1], reply[#reply + 2] = seen, row
   elseif tonumber(until_us) < now - 86400000000 then
     write('HDEL', key, rows[i])
   end
 end
 send()
-return out
+return reply

@@ -37,25 +37,26 @@
 --          name), and all its keys are in that name's slot. The second key makes the server reply TRYAGAIN while
 --          the slot is migrating.
 --
--- Short names used in all files:
---   P      the prefix of all keys
---   H      the prefix of keys that belong to no queue, such as t:<id>: P, plus the hash tag in a cluster
---   K, K2  a queue's key, and that of one of its named objects: K('state', 'emails'), K2('part', 'emails', '!c7')
---   I      formats an integer
---   W      the commands to send at the end
---   Z      sorted sets by key (zset)
---   Q, QN  queues by name, and in the order in which they were read (queue.lua)
---   T      tasks by id (task.lua)
---   L      limits by key (limits.lua)
---   U, PB  the score increments of one turn and one priority (queue.lua)
--- Common locals: q is a queue, f a partition (called a flow in stored names), t a task, m and s a sorted-set member and
--- its score, c a candidate and v a view (claim.lua). In identifiers, "line" means a ready list.
+-- Names used in all files:
+--   key_prefix                the prefix of all keys
+--   shared_prefix             the prefix of keys that belong to no queue, such as t:<id>: key_prefix, plus the hash
+--                             tag in a cluster
+--   queue_key, object_key     a queue's key, and that of one of its named objects: queue_key('state', 'emails'),
+--                             object_key('part', 'emails', '!c7')
+--   pending_writes            the commands to send at the end
+--   sorted_sets               sorted sets by key (zset)
+--   queues, queue_list        queues by name, and in the order in which they were read (queue.lua)
+--   tasks                     tasks by id (task.lua)
+--   limit_states              limits by key (limits.lua)
+--   TURN_STEP, PRIORITY_STEP  the score increments of one turn and one priority (queue.lua)
+-- In stored names and table fields, a "flow" is a partition and a "line" is a ready list. The fields q, f, c, m, s and
+-- z hold a queue, a partition, a candidate (claim.lua), a member, its score and its sorted set.
 
 local run = {} -- the scripts by name
 local fast_path = {} -- fast-path variants (fast_path.lua); returning nil falls back to the general path
-local P, now, H
-local home -- in a cluster, the name that selects the slot; otherwise nil
-local W
+local key_prefix, now, shared_prefix
+local slot_name -- in a cluster, the name that selects the slot; otherwise nil
+local pending_writes
 local resets, clean = {}, false
 local woken, begun -- added to every reply in a cluster: the number of waiters to wake, and whether the queue is new
 
@@ -76,10 +77,10 @@ local function enter_script(name, KEYS, ARGV)
     reset()
     clean = true
   end
-  P, H, home = ARGV[1], ARGV[1], nil
+  key_prefix, shared_prefix, slot_name = ARGV[1], ARGV[1], nil
   if KEYS[1] then
-    H = sub(KEYS[1], 1, -#'state' - 1)
-    home = sub(H, #P + 2, -#'}:' - 1)
+    shared_prefix = sub(KEYS[1], 1, -#'state' - 1)
+    slot_name = sub(shared_prefix, #key_prefix + 2, -#'}:' - 1)
   end
   if ARGV[2] == '0' then
     local time = redis.call('TIME')
@@ -89,7 +90,7 @@ local function enter_script(name, KEYS, ARGV)
   end
   local reply = fast_path[name] and fast_path[name](ARGV)
   if reply then
-    if home then
+    if slot_name then
       reply = {reply, woken, begun}
       woken = 0
     end
@@ -97,21 +98,21 @@ local function enter_script(name, KEYS, ARGV)
   end
   clean = false
   reply = run[name](ARGV)
-  if home then reply = {reply, woken, begun} end
+  if slot_name then reply = {reply, woken, begun} end
   reset()
   clean = true
   return reply
 end
 
 -- Return the key of a queue's structure, or of one of its named objects. Mirrors keys.py.
-local function K(what, name)
-  if not home then return P .. what .. ':' .. name end
-  if name ~= home then error('queue ' .. name .. ' is not in the slot of ' .. home) end
-  return H .. what
+local function queue_key(kind, name)
+  if not slot_name then return key_prefix .. kind .. ':' .. name end
+  if name ~= slot_name then error('queue ' .. name .. ' is not in the slot of ' .. slot_name) end
+  return shared_prefix .. kind
 end
-local function K2(what, name, part)
-  if not home then return P .. what .. ':' .. #name .. ':' .. name .. ':' .. part end
-  return K(what .. ':', name) .. part
+local function object_key(kind, name, part)
+  if not slot_name then return key_prefix .. kind .. ':' .. #name .. ':' .. name .. ':' .. part end
+  return queue_key(kind .. ':', name) .. part
 end
 
 -- Maximum number of tasks that one call promotes or deletes, over all its queues. Costlier work (partitions, expired
@@ -124,45 +125,47 @@ local BATCH, HALF = 48, 24
 
 -- Format an integer for a command. Lua's default keeps only 14 digits, and formats -0 and 1e+15 differently on Redis
 -- and Valkey. %d takes a third of the time of %.0f.
-local function I(x) return format('%d', x) end
+local function int_text(value) return format('%d', value) end
 
 -- Format any number for a command. Integers, the common case, take a tenth of the time.
-local function real(x) return x == floor(x) and x < 2 ^ 53 and I(x) or format('%.17g', x) end
+local function number_text(value)
+  return value == floor(value) and value < 2 ^ 53 and int_text(value) or format('%.17g', value)
+end
 
--- Return whether string a sorts before b by bytes. Lua's < depends on the server's locale.
-local function before(a, b)
-  if a == b then return false end
-  local from, n = 1, min(#a, #b)
-  while from + 7 <= n and sub(a, from, from + 7) == sub(b, from, from + 7) do from = from + 8 end
+-- Return whether string `first` sorts before `second` by bytes. Lua's < depends on the server's locale.
+local function bytes_precede(first, second)
+  if first == second then return false end
+  local from, n = 1, min(#first, #second)
+  while from + 7 <= n and sub(first, from, from + 7) == sub(second, from, from + 7) do from = from + 8 end
   for i = from, n do
-    local x, y = byte(a, i), byte(b, i)
-    if x ~= y then return x < y end
+    local first_byte, second_byte = byte(first, i), byte(second, i)
+    if first_byte ~= second_byte then return first_byte < second_byte end
   end
-  return #a < #b
+  return #first < #second
 end
 
 -- Create a cache of parsed strings that persists across calls. Values must depend only on the string and must not be
 -- modified. The cache is cleared when it is full. Returns two functions: get and put.
 local function new_cache(maximum)
-  local known, n = {}, 0
-  return function(text) return known[text] end, function(text, meaning)
+  local entries, n = {}, 0
+  return function(text) return entries[text] end, function(text, parsed)
     n = n + 1
-    if n > maximum then known, n = {}, 1 end
-    known[text] = meaning
-    return meaning
+    if n > maximum then entries, n = {}, 1 end
+    entries[text] = parsed
+    return parsed
   end
 end
 
-local function write(...) W[#W + 1] = {...} end
+local function write(...) pending_writes[#pending_writes + 1] = {...} end
 local function send()
-  for i = 1, #W do redis.call(unpack(W[i])) end
+  for i = 1, #pending_writes do redis.call(unpack(pending_writes[i])) end
 end
 
 local NONE = {} -- a shared table that must stay empty
 
 -- ── sorted sets ──
 
-local zset, zadd, zrem, zfirst, zlast, zscore, walk, Z
+local zset, zadd, zrem, zfirst, zlast, zscore, walk, sorted_sets
 do
 
 -- The fields of a sorted set:
@@ -172,155 +175,166 @@ do
 --   first, first_score  the smallest entry of `added`. It must be recomputed if `stale` is set. Otherwise, a member
 --                       in `ties`, which has the same score, may still precede it
 
-resets[#resets + 1] = function() W, Z, woken, begun = {}, {}, 0, 0 end
+resets[#resets + 1] = function() pending_writes, sorted_sets, woken, begun = {}, {}, 0, 0 end
 function zset(key)
-  local z = Z[key]
-  if not z then
-    z = {
+  local sorted_set = sorted_sets[key]
+  if not sorted_set then
+    sorted_set = {
       key = key, members = NONE, scores = NONE, n = 0, at = 1, read_all = false, added = NONE, removed = NONE,
       dirty = false
     }
-    Z[key] = z
+    sorted_sets[key] = sorted_set
   end
-  return z
+  return sorted_set
 end
 
--- Read k more members.
-local function zload(z, k)
-  local read = redis.call('ZRANGE', z.key, z.n, z.n + k - 1, 'WITHSCORES')
-  if #read > 0 and z.n == 0 then z.members, z.scores = {}, {} end
-  local members, scores, n = z.members, z.scores, z.n
+-- Read `page_size` more members.
+local function zload(sorted_set, page_size)
+  local read = redis.call('ZRANGE', sorted_set.key, sorted_set.n, sorted_set.n + page_size - 1, 'WITHSCORES')
+  if #read > 0 and sorted_set.n == 0 then sorted_set.members, sorted_set.scores = {}, {} end
+  local members, scores, n = sorted_set.members, sorted_set.scores, sorted_set.n
   for i = 1, #read, 2 do
     n = n + 1
     members[n], scores[n] = read[i], tonumber(read[i + 1])
   end
-  z.read_all = n - z.n < k
-  z.n = n
+  sorted_set.read_all = n - sorted_set.n < page_size
+  sorted_set.n = n
 end
 
-local function begin_changes(z) z.added, z.removed, z.dirty = {}, {}, true end
+local function begin_changes(sorted_set) sorted_set.added, sorted_set.removed, sorted_set.dirty = {}, {}, true end
 
-function zadd(z, member, score)
-  if not z.dirty then begin_changes(z) end
-  z.added[member] = score
-  if z.removed[member] then z.removed[member] = nil end -- assigning nil to a missing key can make a table grow
-  if z.stale then return end
-  if z.first == member then
-    z.stale = true
-  elseif z.first == nil or score < z.first_score then
-    z.first, z.first_score, z.ties = member, score, nil
-  elseif score == z.first_score then
+function zadd(sorted_set, member, score)
+  if not sorted_set.dirty then begin_changes(sorted_set) end
+  sorted_set.added[member] = score
+  -- assigning nil to a missing key can make a table grow
+  if sorted_set.removed[member] then sorted_set.removed[member] = nil end
+  if sorted_set.stale then return end
+  if sorted_set.first == member then
+    sorted_set.stale = true
+  elseif sorted_set.first == nil or score < sorted_set.first_score then
+    sorted_set.first, sorted_set.first_score, sorted_set.ties = member, score, nil
+  elseif score == sorted_set.first_score then
     -- Defer the comparison. Leases and finished tasks often share a score and a 30-byte prefix, and their minimum is
     -- rarely needed. Comparing each one here would take a quarter of the time of a claim of 100.
-    local ties = z.ties
-    if ties then ties[#ties + 1] = member else z.ties = {member} end
+    local ties = sorted_set.ties
+    if ties then ties[#ties + 1] = member else sorted_set.ties = {member} end
   end
 end
 
-function zrem(z, member)
-  if not z.dirty then begin_changes(z) end
-  if z.first == member then z.stale = true end
-  if z.added[member] then z.added[member] = nil end
-  z.removed[member] = true
+function zrem(sorted_set, member)
+  if not sorted_set.dirty then begin_changes(sorted_set) end
+  if sorted_set.first == member then sorted_set.stale = true end
+  if sorted_set.added[member] then sorted_set.added[member] = nil end
+  sorted_set.removed[member] = true
 end
 
 -- Return the smallest member that this call has added, and its score.
-local function first_added(z)
-  if z.stale then
-    z.first, z.stale, z.ties = nil, nil, nil
-    for member, score in pairs(z.added) do
-      if z.first == nil or score < z.first_score or (score == z.first_score and before(member, z.first)) then
-        z.first, z.first_score = member, score
+local function first_added(sorted_set)
+  if sorted_set.stale then
+    sorted_set.first, sorted_set.stale, sorted_set.ties = nil, nil, nil
+    for member, score in pairs(sorted_set.added) do
+      if sorted_set.first == nil or score < sorted_set.first_score
+        or (score == sorted_set.first_score and bytes_precede(member, sorted_set.first))
+      then
+        sorted_set.first, sorted_set.first_score = member, score
       end
     end
-  elseif z.ties then
-    for i = 1, #z.ties do
-      local member = z.ties[i]
-      if z.added[member] == z.first_score and before(member, z.first) then z.first = member end
+  elseif sorted_set.ties then
+    for i = 1, #sorted_set.ties do
+      local member = sorted_set.ties[i]
+      if sorted_set.added[member] == sorted_set.first_score and bytes_precede(member, sorted_set.first) then
+        sorted_set.first = member
+      end
     end
-    z.ties = nil
+    sorted_set.ties = nil
   end
-  return z.first, z.first_score
+  return sorted_set.first, sorted_set.first_score
 end
 
--- Return the first member and its score, or nil if the set is empty. Reads k members at a time.
-function zfirst(z, k)
-  local m, s
+-- Return the first member and its score, or nil if the set is empty. Reads `page_size` members at a time.
+function zfirst(sorted_set, page_size)
+  local member, score
   while true do
-    m = z.members[z.at]
-    if m == nil then
-      if z.read_all then break end
-      zload(z, k or 1)
-    elseif z.added[m] or z.removed[m] then
-      z.at = z.at + 1
+    member = sorted_set.members[sorted_set.at]
+    if member == nil then
+      if sorted_set.read_all then break end
+      zload(sorted_set, page_size or 1)
+    elseif sorted_set.added[member] or sorted_set.removed[member] then
+      sorted_set.at = sorted_set.at + 1
     else
-      s = z.scores[z.at]
+      score = sorted_set.scores[sorted_set.at]
       break
     end
   end
-  local added, score = first_added(z)
-  if added and (m == nil or score < s or (score == s and before(added, m))) then return added, score end
-  return m, s
+  local added, added_score = first_added(sorted_set)
+  if added and (member == nil or added_score < score or (added_score == score and bytes_precede(added, member))) then
+    return added, added_score
+  end
+  return member, score
 end
 
 -- Return the largest score, or nil if the set is empty.
-function zlast(z)
+function zlast(sorted_set)
   local greatest
-  for _, score in pairs(z.added) do
+  for _, score in pairs(sorted_set.added) do
     if not greatest or score > greatest then greatest = score end
   end
-  local from, k = 1, 1
+  local from, page_size = 1, 1
   while true do
-    local read = redis.call('ZRANGE', z.key, -(from + k - 1), -from, 'WITHSCORES')
+    local read = redis.call('ZRANGE', sorted_set.key, -(from + page_size - 1), -from, 'WITHSCORES')
     for i = #read - 1, 1, -2 do
-      if not z.added[read[i]] and not z.removed[read[i]] then return max(greatest or 0, tonumber(read[i + 1])) end
+      if not sorted_set.added[read[i]] and not sorted_set.removed[read[i]] then
+        return max(greatest or 0, tonumber(read[i + 1]))
+      end
     end
-    if #read < 2 * k then return greatest end
-    from, k = from + k, 100
+    if #read < 2 * page_size then return greatest end
+    from, page_size = from + page_size, 100
   end
 end
 
 -- Return a member's score, or nil if it is not in the set.
-function zscore(z, member)
-  if z.removed[member] then return nil end
-  if z.members[z.at] == member and not z.added[member] then return z.scores[z.at] end
-  local score = z.added[member] or redis.call('ZSCORE', z.key, member)
+function zscore(sorted_set, member)
+  if sorted_set.removed[member] then return nil end
+  if sorted_set.members[sorted_set.at] == member and not sorted_set.added[member] then
+    return sorted_set.scores[sorted_set.at]
+  end
+  local score = sorted_set.added[member] or redis.call('ZSCORE', sorted_set.key, member)
   return score and tonumber(score)
 end
 
--- Return a cursor over a set's current contents. `step` advances it to the next member m with score s, and m is nil at
--- the end. It reads `first` members and then `page` at a time.
-local function cursor(z, first, page)
+-- Return a cursor over a set's current contents. `step` advances it to the next member `m` with score `s`, and `m` is
+-- nil at the end. It reads `first` members and then `page` at a time.
+local function cursor(sorted_set, first, page)
   local added = NONE
-  if z.dirty and next(z.added) then
+  if sorted_set.dirty and next(sorted_set.added) then
     added = {}
-    for m, s in pairs(z.added) do added[#added + 1] = {m, s} end
-    table.sort(added, function(a, b) return a[2] < b[2] or (a[2] == b[2] and before(a[1], b[1])) end)
+    for member, score in pairs(sorted_set.added) do added[#added + 1] = {member, score} end
+    table.sort(added, function(a, b) return a[2] < b[2] or (a[2] == b[2] and bytes_precede(a[1], b[1])) end)
   end
-  return {z = z, at = z.at, added = added, added_at = 1, first = first, page = page}
+  return {z = sorted_set, at = sorted_set.at, added = added, added_at = 1, first = first, page = page}
 end
 
-local function step(c)
-  local z, m, s = c.z, nil, nil
+local function step(cursor)
+  local sorted_set, member, score = cursor.z, nil, nil
   while true do
-    m = z.members[c.at]
-    if m == nil then
-      if z.read_all then break end
-      zload(z, z.n == 0 and c.first or c.page)
-    elseif z.added[m] or z.removed[m] then
-      c.at = c.at + 1
+    member = sorted_set.members[cursor.at]
+    if member == nil then
+      if sorted_set.read_all then break end
+      zload(sorted_set, sorted_set.n == 0 and cursor.first or cursor.page)
+    elseif sorted_set.added[member] or sorted_set.removed[member] then
+      cursor.at = cursor.at + 1
     else
-      s = z.scores[c.at]
+      score = sorted_set.scores[cursor.at]
       break
     end
   end
-  local added = c.added[c.added_at]
-  if added and (m == nil or added[2] < s or (added[2] == s and before(added[1], m))) then
-    c.added_at = c.added_at + 1
-    c.m, c.s = added[1], added[2]
+  local added = cursor.added[cursor.added_at]
+  if added and (member == nil or added[2] < score or (added[2] == score and bytes_precede(added[1], member))) then
+    cursor.added_at = cursor.added_at + 1
+    cursor.m, cursor.s = added[1], added[2]
   else
-    c.m, c.s = m, s
-    if m then c.at = c.at + 1 end
+    cursor.m, cursor.s = member, score
+    if member then cursor.at = cursor.at + 1 end
   end
 end
 
@@ -329,10 +343,10 @@ function walk(sets, first, page)
   local cursors = {}
   for i = 1, #sets do cursors[i] = cursor(sets[i], first, page) end
   if #cursors == 1 then
-    local c = cursors[1]
+    local set_cursor = cursors[1]
     return function()
-      step(c)
-      return c.m, c.s, c.z
+      step(set_cursor)
+      return set_cursor.m, set_cursor.s, set_cursor.z
     end
   end
   local started, last = false, nil
@@ -345,8 +359,12 @@ function walk(sets, first, page)
     end
     last = nil
     for i = 1, #cursors do
-      local c = cursors[i]
-      if c.m and (not last or c.s < last.s or (c.s == last.s and before(c.m, last.m))) then last = c end
+      local set_cursor = cursors[i]
+      if set_cursor.m
+        and (not last or set_cursor.s < last.s or (set_cursor.s == last.s and bytes_precede(set_cursor.m, last.m)))
+      then
+        last = set_cursor
+      end
     end
     if last then return last.m, last.s, last.z end
   end

@@ -12,8 +12,8 @@ local WAKES = 32
 -- set `woken`, because the caller pushes them.
 function to_wake(name, n)
   if n == 0 then return 0 end
-  if not home then return min(n, WAKES - redis.call('LLEN', K('wake', name))) end
-  if redis.call('EXISTS', K('waiting', home)) == 1 then woken = min(n, WAKES) end
+  if not slot_name then return min(n, WAKES - redis.call('LLEN', queue_key('wake', name))) end
+  if redis.call('EXISTS', queue_key('waiting', slot_name)) == 1 then woken = min(n, WAKES) end
   return 0
 end
 
@@ -23,75 +23,79 @@ local function wake_waiters()
     if n > 0 then
       local tokens = {}
       for i = 1, n do tokens[i] = '1' end
-      write('RPUSH', K('wake', name), unpack(tokens))
+      write('RPUSH', queue_key('wake', name), unpack(tokens))
     end
   end
 end
 
 -- Buffer a command, split into several if it has too many arguments. The first `fixed` words begin each command.
-function in_pieces(words, fixed)
-  local n = #words
+function in_pieces(command, fixed)
+  local n = #command
   if n == fixed then return end
   if n <= 4000 then
-    W[#W + 1] = words
+    pending_writes[#pending_writes + 1] = command
     return
   end
   for from = fixed + 1, n, 4000 do
-    local piece, upto = {words[1], fixed == 2 and words[2] or nil}, min(from + 3999, n)
-    for i = from, upto do piece[#piece + 1] = words[i] end
-    W[#W + 1] = piece
+    local piece, last_index = {command[1], fixed == 2 and command[2] or nil}, min(from + 3999, n)
+    for i = from, last_index do piece[#piece + 1] = command[i] end
+    pending_writes[#pending_writes + 1] = piece
   end
 end
 
-local function commit_queue(q)
-  sync(q)
-  if q.ranked or changes.tick then changes.record_change(q.name, write) end
-  if q.number then
-    if home then begun = 1 else write('ZADD', P .. 'queues', I(q.number), q.name) end
+local function commit_queue(queue)
+  sync(queue)
+  if queue.ranked or changes.tick then changes.record_change(queue.name, write) end
+  if queue.number then
+    if slot_name then begun = 1 else write('ZADD', key_prefix .. 'queues', int_text(queue.number), queue.name) end
   end
-  if q.dirty then
-    local plain = q.plain
-    sets[#sets + 1] = K('state', q.name)
-    sets[#sets + 1] = as_text.state(q.v, q.j, plain.tag, plain.live, q.flows, q.limited, q.live, q.due, q.specs)
+  if queue.dirty then
+    local plain = queue.plain
+    sets[#sets + 1] = queue_key('state', queue.name)
+    sets[#sets + 1] = as_text.state(queue.v, queue.j, plain.tag, plain.live, queue.flows, queue.limited, queue.live,
+      queue.due, queue.specs)
   end
-  if q.service_changed then
-    sets[#sets + 1], sets[#sets + 2] = K('served', q.name), as_text.service(q.served, q.level, q.level_at)
+  if queue.service_changed then
+    sets[#sets + 1], sets[#sets + 2] =
+      queue_key('served', queue.name), as_text.service(queue.served, queue.level, queue.level_at)
   end
-  for field, by in pairs(q.counts) do
-    if by ~= 0 then write('HINCRBY', K('counts', q.name), field, I(by)) end
+  for field, by in pairs(queue.counts) do
+    if by ~= 0 then write('HINCRBY', queue_key('counts', queue.name), field, int_text(by)) end
   end
-  if q.texts then
-    local texts, gone = {'HSET', K('flows', q.name)}, {'HDEL', K('flows', q.name)}
-    for name, text in pairs(q.texts) do
+  if queue.texts then
+    local texts, removals = {'HSET', queue_key('flows', queue.name)}, {'HDEL', queue_key('flows', queue.name)}
+    for name, text in pairs(queue.texts) do
       if text then
         texts[#texts + 1], texts[#texts + 2] = name, text
       else
-        gone[#gone + 1] = name
+        removals[#removals + 1] = name
       end
     end
-    in_pieces(gone, 2)
+    in_pieces(removals, 2)
     in_pieces(texts, 2)
   end
 end
 
 local function commit_limits()
-  for key, k in pairs(L) do
-    if k.dirty then
-      local text, rated = limits.texts(k)
+  for key, limit_state in pairs(limit_states) do
+    if limit_state.dirty then
+      local text, rated = limits.texts(limit_state)
       if rated then
-        write('SET', H .. 'rated:' .. key, rated)
-        if k.kept_until > now then write('ZADD', H .. 'booked', I(k.kept_until), key) end
-      elseif k.rated then
-        write('DEL', H .. 'rated:' .. key)
+        write('SET', shared_prefix .. 'rated:' .. key, rated)
+        if limit_state.kept_until > now then
+          write('ZADD', shared_prefix .. 'booked', int_text(limit_state.kept_until), key)
+        end
+      elseif limit_state.rated then
+        write('DEL', shared_prefix .. 'rated:' .. key)
       end
-      if k.running == 0 and not next(k.lines) then
-        if k.stored then
-          write('DEL', H .. 'limit:' .. key)
-          write('ZREM', H .. 'limits', key)
+      if limit_state.running == 0 and not next(limit_state.lines) then
+        if limit_state.stored then
+          write('DEL', shared_prefix .. 'limit:' .. key)
+          write('ZREM', shared_prefix .. 'limits', key)
         end
       else
-        write('SET', H .. 'limit:' .. key, text)
-        if not k.stored then write('ZADD', H .. 'limits', '0', key) end
+        write('SET', shared_prefix .. 'limit:' .. key, text)
+        if not limit_state.stored then write('ZADD', shared_prefix .. 'limits', '0', key) end
       end
     end
   end
@@ -101,48 +105,53 @@ end
 resets[#resets + 1] = function() sets = {'MSET'} end
 
 -- Call zadd or zrem for each of a task's entries in the tag index.
-local function change_tags(t, add_or_remove)
-  local entries = as_text.tag_entries(t.id, t.texts.tags)
-  for i = 1, #entries do add_or_remove(zset(H .. 'tagged'), entries[i], 0) end
+local function change_tags(task, add_or_remove)
+  local entries = as_text.tag_entries(task.id, task.texts.tags)
+  for i = 1, #entries do add_or_remove(zset(shared_prefix .. 'tagged'), entries[i], 0) end
 end
 
 local function commit_tasks()
-  local gone = {'DEL'}
+  local removals = {'DEL'}
   for i = 1, #changed do
-    local t = changed[i]
-    if t.replaces then change_tags(t.replaces, zrem) end
-    if t.texts.tags and (t.deleted or t.new or t.arrived) then change_tags(t, t.deleted and zrem or zadd) end
-    if t.deleted then
-      gone[#gone + 1], gone[#gone + 2] = H .. 't:' .. t.id, H .. 'log:' .. t.id
-      gone[#gone + 1] = H .. 'values:' .. t.id
+    local task = changed[i]
+    if task.replaces then change_tags(task.replaces, zrem) end
+    if task.texts.tags and (task.deleted or task.new or task.arrived) then
+      change_tags(task, task.deleted and zrem or zadd)
+    end
+    if task.deleted then
+      removals[#removals + 1], removals[#removals + 2] =
+        shared_prefix .. 't:' .. task.id, shared_prefix .. 'log:' .. task.id
+      removals[#removals + 1] = shared_prefix .. 'values:' .. task.id
     else
-      sets[#sets + 1], sets[#sets + 2] = H .. 't:' .. t.id, record(t)
-      if t.logged then write('SET', H .. 'log:' .. t.id, t.log) end
+      sets[#sets + 1], sets[#sets + 2] = shared_prefix .. 't:' .. task.id, record(task)
+      if task.logged then write('SET', shared_prefix .. 'log:' .. task.id, task.log) end
     end
   end
-  if seq and seq > tonumber(seq0) then sets[#sets + 1], sets[#sets + 2] = H .. 'seq', as_text.seq(seq0, seq) end
+  if seq and seq > tonumber(stored_seq) then
+    sets[#sets + 1], sets[#sets + 2] = shared_prefix .. 'seq', as_text.seq(stored_seq, seq)
+  end
   if sets.store_staged then sets.store_staged() end -- set by publish_staged.lua
   in_pieces(sets, 1)
-  in_pieces(gone, 1)
+  in_pieces(removals, 1)
 end
 
 -- Turn all changes so far into commands.
 function collect()
   wake_waiters()
-  for i = 1, #QN do commit_queue(QN[i]) end
+  for i = 1, #queue_list do commit_queue(queue_list[i]) end
   commit_limits()
   commit_tasks()
-  for key, z in pairs(Z) do
-    if z.dirty then
-      local gone, come = {'ZREM', key}, {'ZADD', key}
-      for m in pairs(z.removed) do gone[#gone + 1] = m end
+  for key, sorted_set in pairs(sorted_sets) do
+    if sorted_set.dirty then
+      local removals, additions = {'ZREM', key}, {'ZADD', key}
+      for member in pairs(sorted_set.removed) do removals[#removals + 1] = member end
       local last, text
-      for m, s in pairs(z.added) do
-        if s ~= last then last, text = s, I(s) end
-        come[#come + 1], come[#come + 2] = text, m
+      for member, score in pairs(sorted_set.added) do
+        if score ~= last then last, text = score, int_text(score) end
+        additions[#additions + 1], additions[#additions + 2] = text, member
       end
-      in_pieces(gone, 2)
-      in_pieces(come, 2)
+      in_pieces(removals, 2)
+      in_pieces(additions, 2)
     end
   end
 end

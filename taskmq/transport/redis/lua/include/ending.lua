@@ -26,20 +26,20 @@ local LEASES = 500 -- how many unexpired leases are read to find the first task 
 
 -- ── idempotency keys and finishing ──
 
-function task_key.name(name, key) return K2('key', name, key) end
+function task_key.name(name, key) return object_key('key', name, key) end
 
-local held_keys = {} -- the keys that this call has written; false if released
+local written_keys = {} -- the keys that this call has written; false if released
 resets[#resets + 1] = function()
-  if next(held_keys) then held_keys = {} end
+  if next(written_keys) then written_keys = {} end
 end
 
 -- Return the id of the task that holds a key, its content digest, and the key's expiry time. The id is nil if the key
 -- has expired.
 function task_key.holder(name)
-  local held = held_keys[name]
-  if held == nil then held = redis.call('GET', name) end
-  if not held then return nil end
-  local id, digest, until_us = match(held, '^([^\n]*)\n([^\n]*)\n(%d*)$')
+  local stored_key = written_keys[name]
+  if stored_key == nil then stored_key = redis.call('GET', name) end
+  if not stored_key then return nil end
+  local id, digest, until_us = match(stored_key, '^([^\n]*)\n([^\n]*)\n(%d*)$')
   until_us = tonumber(until_us)
   if until_us and until_us <= now then id = nil end
   return id, digest, until_us
@@ -53,85 +53,85 @@ function task_key.alike(digests, others)
   return false
 end
 
-function task_key.hold(q, key, id, digest, until_us)
-  local name = task_key.name(q.name, key)
-  local _, _, had = task_key.holder(name)
-  held_keys[name] = id .. '\n' .. digest .. '\n' .. (until_us and I(until_us) or '')
-  write('SET', name, held_keys[name])
+function task_key.hold(queue, key, id, digest, until_us)
+  local name = task_key.name(queue.name, key)
+  local _, _, old_expiry = task_key.holder(name)
+  written_keys[name] = id .. '\n' .. digest .. '\n' .. (until_us and int_text(until_us) or '')
+  write('SET', name, written_keys[name])
   if until_us and until_us ~= task_key.UNTIL_STARTED then
-    zadd(queue_set(q, 'keys'), key, until_us)
-  elseif had then
-    zrem(queue_set(q, 'keys'), key)
+    zadd(queue_set(queue, 'keys'), key, until_us)
+  elseif old_expiry then
+    zrem(queue_set(queue, 'keys'), key)
   end
 end
 
--- Release a task's key, and save its digest in the task for a replay. `gone` means that the record is being deleted,
--- which a key with a TTL outlives.
-function task_key.free(t, gone)
-  local key = t.texts.key
-  if not key or (gone and t.numbers.key_life == 2) then return end
-  local name = task_key.name(t.texts.queue, key)
+-- Release a task's key, and save its digest in the task for a replay. `is_deleted` means that the record is being
+-- deleted, which a key with a TTL outlives.
+function task_key.free(task, is_deleted)
+  local key = task.texts.key
+  if not key or (is_deleted and task.numbers.key_life == 2) then return end
+  local name = task_key.name(task.texts.queue, key)
   local id, digest = task_key.holder(name)
-  if id == t.id then
-    held_keys[name] = false
+  if id == task.id then
+    written_keys[name] = false
     write('DEL', name)
-    set_text(t, 'digest', digest)
+    set_text(task, 'digest', digest)
   end
 end
 
 -- Give a replayed task its key back, unless another task has taken the key since.
-function task_key.take(q, t)
-  local digest = t.texts.digest
-  if digest and t.numbers.key_life ~= 2 and not task_key.holder(task_key.name(q.name, t.texts.key)) then
-    task_key.hold(q, t.texts.key, t.id, digest)
-    set_text(t, 'digest', nil)
+function task_key.take(queue, task)
+  local digest = task.texts.digest
+  if digest and task.numbers.key_life ~= 2 and not task_key.holder(task_key.name(queue.name, task.texts.key)) then
+    task_key.hold(queue, task.texts.key, task.id, digest)
+    set_text(task, 'digest', nil)
   end
 end
 
-function delete(q, t)
-  t.deleted = true
-  change(t)
-  zrem(queue_set(q, 'done'), t.id)
-  if t.state == 'F' then zrem(queue_set(q, 'dead'), t.id) end
-  task_key.free(t, true)
+function delete(queue, task)
+  task.deleted = true
+  change(task)
+  zrem(queue_set(queue, 'done'), task.id)
+  if task.state == 'F' then zrem(queue_set(queue, 'dead'), task.id) end
+  task_key.free(task, true)
 end
 
 -- Return whether a task that finishes like this must be reported. Port of aborted.is_aborted.
-local function must_report(t, state, outcome)
-  if not string.find(t.texts.tags or '', REPORT, 1, true) then return false end
+local function must_report(task, state, outcome)
+  if not string.find(task.texts.tags or '', REPORT, 1, true) then return false end
   if state == 'F' then return sub(outcome, -#DIED) == DIED end
   return not outcome
 end
 
-function finish(q, t, state, outcome)
-  if is_step(t.id) then
-    steps.ended[#steps.ended + 1] = {id = t.id, succeeded = state == 'S', life = t.numbers.replays or 0}
+function finish(queue, task, state, outcome)
+  if is_step(task.id) then
+    steps.ended[#steps.ended + 1] = {id = task.id, succeeded = state == 'S', life = task.numbers.replays or 0}
   end
-  t.state = state
-  set(t, 'finished_at', now)
-  local retention = t.numbers.retention or (state == 'S' and DAY or 7 * DAY)
-  set(t, 'delete_at', now + retention)
-  if outcome then t.outcome = outcome end
-  count(q, 'h' .. t.spec, -1)
-  if t.numbers.key_life == 1 then task_key.free(t) end
-  local delete_at = state ~= 'S' and must_report(t, state, outcome) and HELD or t.numbers.delete_at
-  zadd(queue_set(q, 'done'), t.id, delete_at)
-  if state == 'F' then zadd(queue_set(q, 'dead'), t.id, now) end
-  change(t)
-  if delete_at <= now then delete(q, t) end
+  task.state = state
+  set(task, 'finished_at', now)
+  local retention = task.numbers.retention or (state == 'S' and DAY or 7 * DAY)
+  set(task, 'delete_at', now + retention)
+  if outcome then task.outcome = outcome end
+  count(queue, 'h' .. task.spec, -1)
+  if task.numbers.key_life == 1 then task_key.free(task) end
+  local delete_at = state ~= 'S' and must_report(task, state, outcome) and HELD or task.numbers.delete_at
+  zadd(queue_set(queue, 'done'), task.id, delete_at)
+  if state == 'F' then zadd(queue_set(queue, 'dead'), task.id, now) end
+  change(task)
+  if delete_at <= now then delete(queue, task) end
 end
 
 -- Return the state that a cancel request or a passed deadline forces on an unsuccessful task, if any.
-function forced_state(t)
-  if t.cancel then return 'C' end
-  if t.numbers.deadline_at and t.numbers.deadline_at <= now then return 'E' end
+function forced_state(task)
+  if task.cancel then return 'C' end
+  if task.numbers.deadline_at and task.numbers.deadline_at <= now then return 'E' end
 end
 
 -- ── failed attempts ──
 
-function log_attempt(t, kind, err, tb, again_at)
-  local log = t.log
-  if log == nil then log = redis.call('GET', H .. 'log:' .. t.id) or '' end
+function log_attempt(task, kind, error_json, traceback, again_at)
+  local log = task.log
+  if log == nil then log = redis.call('GET', shared_prefix .. 'log:' .. task.id) or '' end
   local lines = {}
   for line in gmatch(log, '[^\n]+') do lines[#lines + 1] = line end
   local newest = lines[#lines]
@@ -139,48 +139,51 @@ function log_attempt(t, kind, err, tb, again_at)
     local from = string.find(newest, ',"traceback":', 1, true)
     if from then lines[#lines] = sub(newest, 1, from - 1) .. '}' end
   end
-  lines[#lines + 1] = '{"attempt":' .. I(t.attempts) .. ',"epoch":' .. I(t.epoch) .. ',"ended_at":' .. I(now)
-    .. ',"outcome":"' .. kind .. '"' .. (t.started_at and ',"started_at":' .. I(t.started_at) or '')
-    .. (t.worker ~= '' and ',"worker":' .. t.worker or '') .. (again_at and ',"again_at":' .. I(again_at) or '')
-    .. (err ~= '' and ',"error":' .. err or '') .. (tb ~= '' and ',"traceback":' .. tb or '') .. '}'
+  lines[#lines + 1] =
+    '{"attempt":' .. int_text(task.attempts) .. ',"epoch":' .. int_text(task.epoch) .. ',"ended_at":' .. int_text(now)
+    .. ',"outcome":"' .. kind .. '"' .. (task.started_at and ',"started_at":' .. int_text(task.started_at) or '')
+    .. (task.worker ~= '' and ',"worker":' .. task.worker or '')
+    .. (again_at and ',"again_at":' .. int_text(again_at) or '')
+    .. (error_json ~= '' and ',"error":' .. error_json or '')
+    .. (traceback ~= '' and ',"traceback":' .. traceback or '') .. '}'
   if #lines > FIRST + LAST then table.remove(lines, FIRST + 1) end
-  t.log = concat(lines, '\n')
-  t.logged = true
-  change(t)
+  task.log = concat(lines, '\n')
+  task.logged = true
+  change(task)
 end
 
 -- ── deliveries ──
 
-function set_lease(q, t, until_us)
-  t.lease_until = until_us
-  zadd(queue_set(q, 'leases'), lease_member.of_task(t), until_us)
-  falls_due(q, until_us)
-  change(t)
+function set_lease(queue, task, until_us)
+  task.lease_until = until_us
+  zadd(queue_set(queue, 'leases'), lease_member.of_task(task), until_us)
+  falls_due(queue, until_us)
+  change(task)
 end
 
 -- Release a running task's lease and slots.
-function release(q, t, f)
-  zrem(queue_set(q, 'leases'), lease_member.of_task(t))
-  t.lease_until = nil
-  q.started = q.started - 1
-  if not f.plain then
-    run_drop(f, ready_member(t))
-    touch(q, f)
+function release(queue, task, partition)
+  zrem(queue_set(queue, 'leases'), lease_member.of_task(task))
+  task.lease_until = nil
+  queue.started = queue.started - 1
+  if not partition.plain then
+    run_drop(partition, ready_member(task))
+    touch(queue, partition)
   end
-  if q.max_running then wake(q.name, 1) end
-  local key = limit_of(t)
+  if queue.max_running then wake(queue.name, 1) end
+  local key = limit_of(task)
   if key then limits.release(key) end
-  change(t)
+  change(task)
 end
 
 -- Return a claimed task that never started to its ready list, without consuming an attempt.
-function hand_back(q, t, f)
-  release(q, t, f)
-  local end_state = forced_state(t)
+function hand_back(queue, task, partition)
+  release(queue, task, partition)
+  local end_state = forced_state(task)
   if end_state then
-    finish(q, t, end_state)
+    finish(queue, task, end_state)
   else
-    make_ready(q, t, f)
+    make_ready(queue, task, partition)
   end
 end
 
@@ -188,57 +191,59 @@ end
 
 -- Count one expired lease. `guessed` means that the task is assumed to have started, which never applies to a last
 -- attempt (policy/lease.py).
-local function count_expiry(q, t, f, guessed)
-  release(q, t, f)
-  set(t, 'expiries', (t.numbers.expiries or 0) + 1)
-  if t.started or (guessed and t.attempts + 1 < (t.numbers.max_attempts or 3)) then
-    set(t, 'blamed', (t.numbers.blamed or 0) + 1)
-    t.attempts = t.attempts + 1
-    set(t, 'expires_at', t.numbers.deadline_at)
-    log_attempt(t, 'lease expired', '', '')
+local function count_expiry(queue, task, partition, guessed)
+  release(queue, task, partition)
+  set(task, 'expiries', (task.numbers.expiries or 0) + 1)
+  if task.started or (guessed and task.attempts + 1 < (task.numbers.max_attempts or 3)) then
+    set(task, 'blamed', (task.numbers.blamed or 0) + 1)
+    task.attempts = task.attempts + 1
+    set(task, 'expires_at', task.numbers.deadline_at)
+    log_attempt(task, 'lease expired', '', '')
   end
   local reason
-  if t.attempts >= (t.numbers.max_attempts or 3) then
+  if task.attempts >= (task.numbers.max_attempts or 3) then
     reason = '"max_attempts"'
-  elseif (t.numbers.blamed or 0) >= MAX_BLAMED or t.numbers.expiries >= MAX_EXPIRIES then
+  elseif (task.numbers.blamed or 0) >= MAX_BLAMED or task.numbers.expiries >= MAX_EXPIRIES then
     reason = '"poison"'
   end
-  local end_state = forced_state(t)
+  local end_state = forced_state(task)
   if end_state then
-    finish(q, t, end_state)
+    finish(queue, task, end_state)
   elseif reason then
-    if f.ordered and q.hold then f.held_by = t.id end
-    finish(q, t, 'F', '"reason":' .. reason .. ',"error":' .. DIED)
+    if partition.ordered and queue.hold then partition.held_by = task.id end
+    finish(queue, task, 'F', '"reason":' .. reason .. ',"error":' .. DIED)
   else
-    make_ready(q, t, f)
+    make_ready(queue, task, partition)
   end
 end
 
 -- Reap a task whose lease has expired. In an ordered partition, the rest of its run returns too: expired leases are
 -- counted, and the other tasks are handed back. Of a long run, one call returns only the last tasks, and the partition
 -- waits until all are back. Returns whether this task was among them.
-local function lose(q, t, guessed)
-  local f, ids, among = get_partition(q, code(t)), {t.id}, true
-  if f.ordered then
-    local skipped = max(0, #f.run - HALF)
-    among = false
-    for i = skipped + 1, #f.run do
-      ids[i - skipped] = id_in(f.run[i][2])
-      among = among or ids[i - skipped] == t.id
+local function lose(queue, task, guessed)
+  local partition, ids, includes_task = get_partition(queue, partition_code(task)), {task.id}, true
+  if partition.ordered then
+    local skipped = max(0, #partition.run - HALF)
+    includes_task = false
+    for i = skipped + 1, #partition.run do
+      ids[i - skipped] = id_in(partition.run[i][2])
+      includes_task = includes_task or ids[i - skipped] == task.id
     end
   end
   load_tasks(ids)
   local first = 1
-  while among and task(ids[first]).lease_until > now do first = first + 1 end
+  while includes_task and load_task(ids[first]).lease_until > now do first = first + 1 end
   for i = #ids, first, -1 do
-    if task(ids[i]).lease_until > now then hand_back(q, task(ids[i]), f) end
+    if load_task(ids[i]).lease_until > now then hand_back(queue, load_task(ids[i]), partition) end
   end
   for i = first, #ids do
-    local mate = task(ids[i])
-    if mate.state == 'R' then count_expiry(q, mate, f, guessed[mate.id] or lease_member.starts_together(mate.claim)) end
+    local run_task = load_task(ids[i])
+    if run_task.state == 'R' then
+      count_expiry(queue, run_task, partition, guessed[run_task.id] or lease_member.starts_together(run_task.claim))
+    end
   end
-  update_eligibility(q, f)
-  return among
+  update_eligibility(queue, partition)
+  return includes_task
 end
 
 -- Return the first `maximum` expired leases as {member, expiry}, plus those that expire with the last one, and whether
@@ -247,22 +252,22 @@ end
 -- The first task of a group is assumed to have started, so a group whose leases expire together must be handled in one
 -- call. A group that does not fit waits for the next call. If it fits in no call, all its tasks except the first are
 -- returned first, without consuming an attempt.
-local function ended_leases(q, maximum, cutoff)
+local function ended_leases(queue, maximum, cutoff)
   local page, n = {}, 0
-  local entries, last = walk({queue_set(q, 'leases')}, 1, HALF + 1), nil
-  local m, until_us = entries()
-  while m and until_us <= cutoff and n < HALF and (n < maximum or until_us == last) do
+  local entries, last = walk({queue_set(queue, 'leases')}, 1, HALF + 1), nil
+  local member, until_us = entries()
+  while member and until_us <= cutoff and n < HALF and (n < maximum or until_us == last) do
     n, last = n + 1, until_us
-    page[n] = {m, until_us}
-    m, until_us = entries()
+    page[n] = {member, until_us}
+    member, until_us = entries()
   end
-  if not m or until_us > cutoff then return page, false end
-  local group = lease_member.group(m)
+  if not member or until_us > cutoff then return page, false end
+  local group = lease_member.group(member)
   if until_us == last and group == lease_member.group(page[n][1]) then
-    local k = n
-    while k > 0 and lease_member.group(page[k][1]) == group do k = k - 1 end
-    if k > 0 then
-      for i = n, k + 1, -1 do page[i] = nil end
+    local group_start = n
+    while group_start > 0 and lease_member.group(page[group_start][1]) == group do group_start = group_start - 1 end
+    if group_start > 0 then
+      for i = n, group_start + 1, -1 do page[i] = nil end
     elseif lease_member.is_of_run(group) then
       page = {page[1]} -- `lose` takes the last tasks of the run
     else
@@ -273,18 +278,18 @@ local function ended_leases(q, maximum, cutoff)
 end
 
 -- Return the set of ids assumed to have started: the first unsettled task of each group.
-local function first_ones(q, page)
+local function first_task_ids(queue, page)
   local firsts, guessed = {}, {}
   for i = 1, #page do firsts[lease_member.group(page[i][1])] = 100000 end
-  local leases = redis.call('ZRANGE', K('leases', q.name), 0, #page + LEASES)
+  local leases = redis.call('ZRANGE', queue_key('leases', queue.name), 0, #page + LEASES)
   local ids = {}
   for i = 1, #leases do
-    local m = leases[i]
-    local group = lease_member.group(m)
+    local member = leases[i]
+    local group = lease_member.group(member)
     local first = firsts[group]
     if first then
-      local position = lease_member.position(m)
-      if position < first then firsts[group], ids[group] = position, lease_member.id(m) end
+      local position = lease_member.position(member)
+      if position < first then firsts[group], ids[group] = position, lease_member.id(member) end
     end
   end
   for _, id in pairs(ids) do guessed[id] = true end
@@ -293,58 +298,58 @@ end
 
 -- Take back tasks whose leases have expired, by `reap_until` if that is given. Returns the count, and whether there may
 -- be more.
-function reap(q, maximum, reap_until)
-  if not q.due or q.due > now then return 0, false end
-  local page, more = ended_leases(q, maximum, min(now, reap_until or now))
-  if #page == 0 then return 0, more end
-  local guessed, ids = first_ones(q, page), {}
+function reap(queue, maximum, reap_until)
+  if not queue.due or queue.due > now then return 0, false end
+  local page, has_more = ended_leases(queue, maximum, min(now, reap_until or now))
+  if #page == 0 then return 0, has_more end
+  local guessed, ids = first_task_ids(queue, page), {}
   table.sort(page, function(a, b) -- by expiry time, then seq
     return sorts_before(a[2], lease_member.due_member(a[1]), b[2], lease_member.due_member(b[1]))
   end)
   for i = 1, #page do ids[i] = lease_member.id(page[i][1]) end
-  load_with_partitions(q, ids)
+  load_with_partitions(queue, ids)
   for i = 1, #ids do
-    local t = task(ids[i])
-    if not t then -- its record was deleted
-      zrem(queue_set(q, 'leases'), page[i][1])
-    elseif t.state == 'R' and not lose(q, t, guessed) then
-      more = true
+    local task = load_task(ids[i])
+    if not task then -- its record was deleted
+      zrem(queue_set(queue, 'leases'), page[i][1])
+    elseif task.state == 'R' and not lose(queue, task, guessed) then
+      has_more = true
     end
   end
-  return #ids, more
+  return #ids, has_more
 end
 
 -- Expire waiting tasks that did not start in time. They use no turn. Returns the count, and whether there may be more.
-function expire(q, maximum)
-  if not q.due or q.due > now then return 0, false end
+function expire(queue, maximum)
+  if not queue.due or queue.due > now then return 0, false end
   maximum = min(maximum, HALF)
-  local set, late, ids = queue_set(q, 'expiring'), {}, {}
+  local set, expired_members, ids = queue_set(queue, 'expiring'), {}, {}
   local entries = walk({set}, 1, maximum)
-  while #late < maximum do
-    local m, at = entries()
-    if not m or at > now then break end
-    late[#late + 1], ids[#ids + 1] = m, id_in(m)
+  while #expired_members < maximum do
+    local member, expires_at = entries()
+    if not member or expires_at > now then break end
+    expired_members[#expired_members + 1], ids[#ids + 1] = member, id_in(member)
   end
   ids = load_batch(ids)
-  load_with_partitions(q, ids)
+  load_with_partitions(queue, ids)
   for i = 1, #ids do
-    local t = task(ids[i])
-    if t then
-      local f, in_partition = get_partition(q, code(t)), t.state ~= 'D'
-      drop(q, t, f)
-      finish(q, t, 'E')
-      if in_partition then update_eligibility(q, f) end
+    local task = load_task(ids[i])
+    if task then
+      local partition, in_partition = get_partition(queue, partition_code(task)), task.state ~= 'D'
+      drop(queue, task, partition)
+      finish(queue, task, 'E')
+      if in_partition then update_eligibility(queue, partition) end
     else -- its record was deleted
-      zrem(set, late[i])
+      zrem(set, expired_members[i])
     end
   end
-  return #ids, #late == maximum or #ids < #late
+  return #ids, #expired_members == maximum or #ids < #expired_members
 end
 
 -- Finish an operation on a queue. Every script calls this last for each queue that it changed.
-function finish_operation(q)
-  release_missed_slots(q)
-  if q.due and q.due <= now then look_again(q) end
+function finish_operation(queue)
+  release_missed_slots(queue)
+  if queue.due and queue.due <= now then refresh_due_time(queue) end
 end
 
 end

@@ -19,14 +19,16 @@ local function turns_of(keys, name, head) return key_of_spec(keys, name, 'turns'
 function fast_partitions.new_lines(name) return {name = name, codes = {}, commands = {}} end
 
 -- Return the ZADD for the message at this argument (publish.lua), or nil if the message needs the general path.
-function fast_partitions.command_for(lines, ARGV, at)
-  local code = ARGV[at + 4]
-  if code == '' or ARGV[at + 3] ~= ';;' or ARGV[at + 5] ~= '' or ARGV[at + 7] ~= '' then return nil end
-  if not match(ARGV[at + 2], pattern.NO_PARTITION_SETTINGS) then return nil end
-  local command = lines.commands[code]
+function fast_partitions.command_for(batch, ARGV, position)
+  local code = ARGV[position + 4]
+  if code == '' or ARGV[position + 3] ~= ';;' or ARGV[position + 5] ~= '' or ARGV[position + 7] ~= '' then
+    return nil
+  end
+  if not match(ARGV[position + 2], pattern.NO_PARTITION_SETTINGS) then return nil end
+  local command = batch.commands[code]
   if not command then
-    command = {'ZADD', K2('part', lines.name, code), nil, nil}
-    lines.commands[code], lines.codes[#lines.codes + 1] = command, code
+    command = {'ZADD', object_key('part', batch.name, code), nil, nil}
+    batch.commands[code], batch.codes[#batch.codes + 1] = command, code
   end
   return command
 end
@@ -45,32 +47,32 @@ end
 --   joined    the ZADDs for partitions that join the serving order
 --   texts     the HSET of partition states
 --   wakes     the number of waiters to wake
-function fast_partitions.plan_publish(keys, state, lines)
-  local known = redis.call('HMGET', keys.flows, unpack(lines.codes))
-  lines.j, lines.flows, lines.wakes, lines.joined = state.j, state.flows, 0, {}
-  lines.texts = {'HSET', keys.flows, nil, nil}
-  for i = 1, #lines.codes do
-    local code = lines.codes[i]
-    local command, ordered = lines.commands[code], is_ordered(code)
+function fast_partitions.plan_publish(keys, state, batch)
+  local stored_states = redis.call('HMGET', keys.flows, unpack(batch.codes))
+  batch.j, batch.flows, batch.wakes, batch.joined = state.j, state.flows, 0, {}
+  batch.texts = {'HSET', keys.flows, nil, nil}
+  for i = 1, #batch.codes do
+    local code = batch.codes[i]
+    local command, ordered = batch.commands[code], is_ordered(code)
     local head, first = redis.call('ZRANGE', command[2], '0', '0')[1], first_of(command)
     local live, tag, weight, running, run = head ~= nil, 0, 1, 0, ''
-    if known[i] then
-      live, tag, weight, running, run = match(known[i], pattern.SIMPLE_PARTITION)
+    if stored_states[i] then
+      live, tag, weight, running, run = match(stored_states[i], pattern.SIMPLE_PARTITION)
       if not live then return nil end
       live, tag, weight, running = live == '1', tonumber(tag), tonumber(weight), tonumber(running)
     elseif not head then
-      lines.flows = lines.flows + 1
+      batch.flows = batch.flows + 1
     end
-    if not ordered then lines.wakes = lines.wakes + (#command - 2) / 2 end
+    if not ordered then batch.wakes = batch.wakes + (#command - 2) / 2 end
     if live then
       if not head or byte(first) > byte(head) then return nil end -- its position in the serving order would change
     elseif running == 0 or not ordered then
-      if head or (known[i] and running == 0) then return nil end -- no script produces this state
-      lines.j, tag = join(lines.j, state.v, tag)
-      lines.wakes = lines.wakes + 1
-      lines.joined[#lines.joined + 1] = {turns_of(keys, lines.name, first), I(priority_score(first) + tag), code}
+      if head or (stored_states[i] and running == 0) then return nil end -- no script produces this state
+      batch.j, tag = join(batch.j, state.v, tag)
+      batch.wakes = batch.wakes + 1
+      batch.joined[#batch.joined + 1] = {turns_of(keys, batch.name, first), int_text(priority_score(first) + tag), code}
       if has_text(true, running, weight) then
-        local texts = lines.texts
+        local texts = batch.texts
         texts[#texts + 1], texts[#texts + 2] = code, as_text.simple_partition(true, tag, weight, running, run)
       end
     end
@@ -78,10 +80,10 @@ function fast_partitions.plan_publish(keys, state, lines)
   return true
 end
 
-function fast_partitions.write_publish(lines)
-  for i = 1, #lines.codes do redis.call(unpack(lines.commands[lines.codes[i]])) end
-  for i = 1, #lines.joined do redis.call('ZADD', unpack(lines.joined[i])) end
-  if lines.texts[3] then redis.call(unpack(lines.texts)) end
+function fast_partitions.write_publish(batch)
+  for i = 1, #batch.codes do redis.call(unpack(batch.commands[batch.codes[i]])) end
+  for i = 1, #batch.joined do redis.call('ZADD', unpack(batch.joined[i])) end
+  if batch.texts[3] then redis.call(unpack(batch.texts)) end
 end
 
 -- ── reserve ──
@@ -96,134 +98,149 @@ end
 local Candidate = {ordered = false}
 Candidate.__index = Candidate
 
-function fast_partitions.begin(c)
-  c.views, c.view = {}, false
-  c.plain_view = c.plain_live and {plain = true, tag = c.tag, weight = 1, head = nil, gave = false}
-  c.codes, c.scores, c.texts, c.turn, c.turns_read, c.all_turns_read = NONE, NONE, NONE, 0, 0, false
-  return setmetatable(c, Candidate)
+function fast_partitions.begin(candidate)
+  candidate.views, candidate.view = {}, false
+  candidate.plain_view =
+    candidate.plain_live and {plain = true, tag = candidate.tag, weight = 1, head = nil, gave = false}
+  candidate.codes, candidate.scores, candidate.texts, candidate.turn, candidate.turns_read, candidate.all_turns_read =
+    NONE, NONE, NONE, 0, 0, false
+  return setmetatable(candidate, Candidate)
 end
 
-local function next_turn(c)
-  c.turn = c.turn + 1
-  if c.turn > #c.codes and not c.all_turns_read then
-    local specs, more = #c.state.specs, max(c.page, c.turns_read)
+local function next_turn(candidate)
+  candidate.turn = candidate.turn + 1
+  if candidate.turn > #candidate.codes and not candidate.all_turns_read then
+    local specs, page_size = #candidate.state.specs, max(candidate.page, candidate.turns_read)
     -- this many are read for each spec
-    if specs > 1 and c.turns_read == 0 then more = min(c.page, floor(c.page / specs) + 2) end
-    c.codes, c.scores = read_entries(c.keys, c.name, 'turns', specs, c.turns_read, more)
-    c.turns_read, c.turn, c.all_turns_read = c.turns_read + more, 1, #c.codes < more
-    if c.codes[1] then c.texts = redis.call('HMGET', c.keys.flows, unpack(c.codes)) end
+    if specs > 1 and candidate.turns_read == 0 then
+      page_size = min(candidate.page, floor(candidate.page / specs) + 2)
+    end
+    candidate.codes, candidate.scores =
+      read_entries(candidate.keys, candidate.name, 'turns', specs, candidate.turns_read, page_size)
+    candidate.turns_read, candidate.turn, candidate.all_turns_read =
+      candidate.turns_read + page_size, 1, #candidate.codes < page_size
+    if candidate.codes[1] then candidate.texts = redis.call('HMGET', candidate.keys.flows, unpack(candidate.codes)) end
   end
 end
 
 -- Return a partition's view for this claim, or nil if the partition is not simple. `line` has the members read from its
 -- ready list, and `taken` is the number picked.
-local function view_of(c, code, score, text)
+local function view_of(candidate, code, score, text)
   local weight, running, run, _ = 1, 0, '', nil
   if text then
     _, _, weight, running, run = match(text, pattern.SIMPLE_PARTITION)
     if not run or run ~= '' then return nil end
     weight, running = tonumber(weight), tonumber(running)
   end
-  local key = c.keys.part .. code
-  local line = redis.call('ZRANGE', key, '0', '1')
-  if not line[1] then return nil end
+  local key = candidate.keys.part .. code
+  local members = redis.call('ZRANGE', key, '0', '1')
+  if not members[1] then return nil end
   return {
-    c = c, code = code, ordered = is_ordered(code), tag = score - floor(score / PB) * PB, weight = weight,
-    running = running, key = key, line = line, head = line[1], taken = 0, group = false, plain = false
+    c = candidate, code = code, ordered = is_ordered(code), tag = score - floor(score / PRIORITY_STEP) * PRIORITY_STEP,
+    weight = weight, running = running, key = key, line = members, head = members[1], taken = 0, group = false,
+    plain = false
   }
 end
 
-function Candidate.best(c)
-  local plain = c.plain_view
-  if plain and not plain.head then plain.head = next_ready(c, c.page) end
-  if not c.view or c.view ~= plain then next_turn(c) end
-  local code, score = c.codes[c.turn], c.scores[c.turn]
+function Candidate.best(candidate)
+  local plain = candidate.plain_view
+  if plain and not plain.head then plain.head = next_ready(candidate, candidate.page) end
+  if not candidate.view or candidate.view ~= plain then next_turn(candidate) end
+  local code, score = candidate.codes[candidate.turn], candidate.scores[candidate.turn]
   local view
   if plain and plain.head then
-    local s = priority_score(plain.head) + plain.tag
-    if not code or sorts_before(s, '', score, code) then view, code, score = plain, '', s end
+    local plain_score = priority_score(plain.head) + plain.tag
+    if not code or sorts_before(plain_score, '', score, code) then view, code, score = plain, '', plain_score end
   end
-  if c.again and not (code and sorts_before(score, code, c.again, c.again_code)) then
+  if candidate.again and not (code and sorts_before(score, code, candidate.again, candidate.again_code)) then
     halted = true -- a parallel partition would get a second turn in this claim
     return false
   end
   if not code then return false end
-  view = view or view_of(c, code, score, c.texts[c.turn])
+  view = view or view_of(candidate, code, score, candidate.texts[candidate.turn])
   if not view then
     halted = true
     return false
   end
-  c.view, c.band = view, byte(view.head) - 48
+  candidate.view, candidate.band = view, byte(view.head) - 48
   return true
 end
 
-function Candidate.take(c)
-  local v = c.view
-  local m = v.head
-  c.v, v.tag = take_turn(c.v, v.tag, v.weight)
-  if v.plain then
-    v.gave, v.head = true, nil
-    return m, c
+function Candidate.take(candidate)
+  local view = candidate.view
+  local member = view.head
+  candidate.v, view.tag = take_turn(candidate.v, view.tag, view.weight)
+  if view.plain then
+    view.gave, view.head = true, nil
+    return member, candidate
   end
-  v.taken = 1
-  if not v.ordered and v.line[2] then
-    local s = priority_score(v.line[2]) + v.tag
-    if not c.again or sorts_before(s, v.code, c.again, c.again_code) then c.again, c.again_code = s, v.code end
+  view.taken = 1
+  if not view.ordered and view.line[2] then
+    local score = priority_score(view.line[2]) + view.tag
+    if not candidate.again or sorts_before(score, view.code, candidate.again, candidate.again_code) then
+      candidate.again, candidate.again_code = score, view.code
+    end
   end
-  c.views[#c.views + 1] = v
-  return m, v
+  candidate.views[#candidate.views + 1] = view
+  return member, view
 end
 
-function Candidate.follow(c, v, spec, wanted)
-  local n = #v.line
-  if v.taken == n and n > 1 then
-    local more = redis.call('ZRANGE', v.key, I(n), I(n + (wanted or c.page) - 1))
-    for i = 1, #more do v.line[n + i] = more[i] end
+function Candidate.follow(candidate, view, spec, missing_count)
+  local n = #view.line
+  if view.taken == n and n > 1 then
+    local next_members =
+      redis.call('ZRANGE', view.key, int_text(n), int_text(n + (missing_count or candidate.page) - 1))
+    for i = 1, #next_members do view.line[n + i] = next_members[i] end
   end
-  local m = v.line[v.taken + 1]
-  if m and spec and spec_in(m) ~= spec then m = nil end
-  if m then v.taken = v.taken + 1 end
-  return m
+  local member = view.line[view.taken + 1]
+  if member and spec and spec_in(member) ~= spec then member = nil end
+  if member then view.taken = view.taken + 1 end
+  return member
 end
 
 -- After choosing, update the tag of the unpartitioned tasks and whether any remain.
-function fast_partitions.read_unpartitioned(c)
-  local plain = c.plain_view
-  if plain and plain.gave then c.tag, c.plain_live = plain.tag, (plain.head or next_ready(c, 1)) ~= nil end
+function fast_partitions.read_unpartitioned(candidate)
+  local plain = candidate.plain_view
+  if plain and plain.gave then
+    candidate.tag, candidate.plain_live = plain.tag, (plain.head or next_ready(candidate, 1)) ~= nil
+  end
 end
 
-local function in_run(m) return I(priority_score(m) + number(seq_in(m))) .. ' ' .. m end
+local function in_run(member)
+  return int_text(priority_score(member) + decode_number(seq_in(member))) .. ' ' .. member
+end
 
 -- Write a claim's effects on the partitions from which it took tasks.
-function fast_partitions.write_claim(c)
-  local keys, texts, left, entered = c.keys, {'HSET', c.keys.flows, nil, nil}, {}, {}
-  for i = 1, #c.views do
-    local v = c.views[i]
-    local head, behind, run = v.line[1], not v.ordered and v.line[2], ''
-    if v.ordered and v.taken == 1 then
+function fast_partitions.write_claim(candidate)
+  local keys, texts, removals, additions = candidate.keys, {'HSET', candidate.keys.flows, nil, nil}, {}, {}
+  for i = 1, #candidate.views do
+    local view = candidate.views[i]
+    local head, next_member, run = view.line[1], not view.ordered and view.line[2], ''
+    if view.ordered and view.taken == 1 then
       run = in_run(head)
-    elseif v.ordered then
+    elseif view.ordered then
       local parts = {}
-      for j = 1, v.taken do parts[j] = in_run(v.line[j]) end
+      for join_counter = 1, view.taken do parts[join_counter] = in_run(view.line[join_counter]) end
       run = concat(parts, ' ')
     end
-    texts[2 * i + 1] = v.code
-    texts[2 * i + 2] = as_text.simple_partition(behind, v.tag, v.weight, v.running + v.taken, run)
-    redis.call('ZREM', v.key, unpack(v.line, 1, v.taken))
-    local from = turns_of(keys, c.name, head)
-    local to = behind and turns_of(keys, c.name, behind)
+    texts[2 * i + 1] = view.code
+    texts[2 * i + 2] = as_text.simple_partition(next_member, view.tag, view.weight, view.running + view.taken, run)
+    redis.call('ZREM', view.key, unpack(view.line, 1, view.taken))
+    local from = turns_of(keys, candidate.name, head)
+    local to = next_member and turns_of(keys, candidate.name, next_member)
     if from ~= to then
-      local command = left[from] or {'ZREM', from, nil}
-      left[from], command[#command + 1] = command, v.code
+      local command = removals[from] or {'ZREM', from, nil}
+      removals[from], command[#command + 1] = command, view.code
     end
     if to then
-      local command = entered[to] or {'ZADD', to, nil, nil}
-      entered[to], command[#command + 1], command[#command + 2] = command, I(priority_score(behind) + v.tag), v.code
+      local command = additions[to] or {'ZADD', to, nil, nil}
+      additions[to], command[#command + 1], command[#command + 2] =
+        command, int_text(priority_score(next_member) + view.tag), view.code
     end
   end
   redis.call(unpack(texts))
-  for _, command in pairs(left) do redis.call(unpack(command)) end
-  for _, command in pairs(entered) do redis.call(unpack(command)) end
+  for _, command in pairs(removals) do redis.call(unpack(command)) end
+  for _, command in pairs(additions) do redis.call(unpack(command)) end
 end
 
 -- ── settle ──
@@ -242,58 +259,62 @@ function fast_partitions.plan_settle(keys, name, state, codes, members)
     end
   end
   local texts = redis.call('HMGET', keys.flows, unpack(distinct))
-  local left = {j = state.j, joined = 0, flows = state.flows, list = {}}
-  local known, at = {}, 0
+  local plan = {j = state.j, joined = 0, flows = state.flows, list = {}}
+  local partitions, position = {}, 0
   for i = 1, #codes do
     local code = codes[i]
-    local f = known[code]
-    if code ~= codes[i - 1] then at = at + 1 end
-    if not f then
-      local live, tag, weight, running, run = match(texts[at] or '', pattern.SIMPLE_PARTITION)
+    local partition = partitions[code]
+    if code ~= codes[i - 1] then position = position + 1 end
+    if not partition then
+      local live, tag, weight, running, run = match(texts[position] or '', pattern.SIMPLE_PARTITION)
       if not live then return nil end
-      f = {
+      partition = {
         code = code, ordered = is_ordered(code), live = live == '1', tag = tag + 0, weight = idle.value_of(weight),
         running = idle.value_of(running), run = run, run_at = 1, head = false
       }
-      known[code], left.list[#left.list + 1] = f, f
+      partitions[code], plan.list[#plan.list + 1] = partition, partition
     end
-    f.running = f.running - 1
-    if f.ordered then
-      local first, behind = match(f.run, pattern.FIRST_OF_RUN, f.run_at)
+    partition.running = partition.running - 1
+    if partition.ordered then
+      local first, next_offset = match(partition.run, pattern.FIRST_OF_RUN, partition.run_at)
       if first ~= members[i] then return nil end
-      f.run_at = behind
+      partition.run_at = next_offset
     end
-    if f.running == 0 and not f.live then
-      f.head = redis.call('ZRANGE', keys.part .. code, '0', '0')[1]
-      if not f.head then
-        left.flows = left.flows - 1
-      elseif f.ordered then
-        left.j, f.tag = join(left.j, state.v, f.tag)
-        left.joined, f.live = left.joined + 1, true
+    if partition.running == 0 and not partition.live then
+      partition.head = redis.call('ZRANGE', keys.part .. code, '0', '0')[1]
+      if not partition.head then
+        plan.flows = plan.flows - 1
+      elseif partition.ordered then
+        plan.j, partition.tag = join(plan.j, state.v, partition.tag)
+        plan.joined, partition.live = plan.joined + 1, true
       else
         return nil -- no script produces this state
       end
     end
   end
-  return left
+  return plan
 end
 
-function fast_partitions.write_settle(keys, name, left)
-  local texts, gone = {'HSET', keys.flows, nil, nil}, {'HDEL', keys.flows, nil}
-  for i = 1, #left.list do
-    local f = left.list[i]
-    if f.head then
-      redis.call('ZADD', turns_of(keys, name, f.head), I(priority_score(f.head) + f.tag), f.code)
+function fast_partitions.write_settle(keys, name, plan)
+  local texts, removals = {'HSET', keys.flows, nil, nil}, {'HDEL', keys.flows, nil}
+  for i = 1, #plan.list do
+    local partition = plan.list[i]
+    if partition.head then
+      redis.call('ZADD', turns_of(keys, name, partition.head), int_text(priority_score(partition.head) + partition.tag),
+        partition.code)
     end
-    if (f.running == 0 and not f.live) or not has_text(f.live, f.running, f.weight) then
-      gone[#gone + 1] = f.code
+    if (partition.running == 0 and not partition.live)
+      or not has_text(partition.live, partition.running, partition.weight)
+    then
+      removals[#removals + 1] = partition.code
     else
-      local run = sub(f.run, f.run_at)
-      texts[#texts + 1], texts[#texts + 2] = f.code, as_text.simple_partition(f.live, f.tag, f.weight, f.running, run)
+      local run = sub(partition.run, partition.run_at)
+      texts[#texts + 1], texts[#texts + 2] = partition.code,
+        as_text.simple_partition(partition.live, partition.tag, partition.weight, partition.running, run)
     end
   end
   if texts[3] then redis.call(unpack(texts)) end
-  if gone[3] then redis.call(unpack(gone)) end
+  if removals[3] then redis.call(unpack(removals)) end
 end
 
 end

@@ -78,31 +78,31 @@ local next_ready, wake_up, add_to_counts = idle.next_ready, idle.wake_up, idle.a
 local digits, value_of = idle.digits, idle.value_of
 
 -- Return the state string of an idle queue after a change.
-local function state_after(s, v, j, tag, plain_live, flows, due)
-  return as_text.state(v, j, tag, plain_live, flows, false, true, due, s.specs)
+local function state_after(state, view, join_counter, tag, plain_live, flows, due)
+  return as_text.state(view, join_counter, tag, plain_live, flows, false, true, due, state.specs)
 end
 
 do -- publish
 
 -- Store a single task, as `enqueue()` sends it, without tables and with one read less. Returns whether it was stored.
 -- If not, the caller treats it as a batch of one.
-local function stored_alone(name, handler, priority, id, text)
+local function store_single_task(name, handler, priority, id, text)
   local keys, call = keys_of(name), redis.call
   local key = keys.task .. id
-  local got = call('MGET', keys.conf, keys.state, keys.seq, key)
-  local settings, s = is_idle(got[1], got[2])
-  if not s or got[4] or settings.max_queued or (s.flows > 0 and not s.plain_live) then return false end
+  local values = call('MGET', keys.conf, keys.state, keys.seq, key)
+  local settings, state = is_idle(values[1], values[2])
+  if not state or values[4] or settings.max_queued or (state.flows > 0 and not state.plain_live) then return false end
   local spec = call('HGET', keys.specs, handler)
   if not spec then return false end
-  local seq, aging, band, waiters = (got[3] or 0) + 1, settings.aging, value_of(priority), to_wake(name, 1)
-  local place = priority .. eight(seq) .. two(value_of(spec))
-  local score = aging > 0 and now - band * aging or (9 - band) * PB + seq
+  local seq, aging, band, waiters = (values[3] or 0) + 1, settings.aging, value_of(priority), to_wake(name, 1)
+  local member_prefix = priority .. encode_eight(seq) .. encode_two(value_of(spec))
+  local score = aging > 0 and now - band * aging or (9 - band) * PRIORITY_STEP + seq
   local tags = as_text.with_tags(nil, id, text)
 
-  if s.ranked then changes.record_change(name, call) end
-  call('MSET', keys.seq, as_text.seq(got[3], seq), key, 'W' .. place .. as_text.new_task() .. text)
+  if state.ranked then changes.record_change(name, call) end
+  call('MSET', keys.seq, as_text.seq(values[3], seq), key, 'W' .. member_prefix .. as_text.new_task() .. text)
   if tags then call(unpack(tags)) end
-  call('ZADD', key_of_spec(keys, name, 'line', value_of(spec)), I(score), place .. id)
+  call('ZADD', key_of_spec(keys, name, 'line', value_of(spec)), int_text(score), member_prefix .. id)
   call('HINCRBY', keys.counts, 'h' .. spec, '1')
   call('HINCRBY', keys.counts, 'r' .. priority, '1')
   wake_up(keys, waiters)
@@ -111,72 +111,74 @@ end
 
 -- Store new tasks of one spec, either all unpartitioned or all in partitions. ARGV is as in publish.lua.
 function fast_path.publish(ARGV)
-  local words, step = #ARGV, #(ARGV[8] or '') == 3 and 3 or 8 -- arguments of each message
-  if ARGV[3] ~= '1' or ARGV[5] ~= '1' or words > 7 + step * MAX_TASKS then return nil end
+  local argument_count, step = #ARGV, #(ARGV[8] or '') == 3 and 3 or 8 -- arguments of each message
+  if ARGV[3] ~= '1' or ARGV[5] ~= '1' or argument_count > 7 + step * MAX_TASKS then return nil end
   local name = ARGV[4]
-  if words == 10 and stored_alone(name, ARGV[7], sub(ARGV[8], 3), ARGV[9], ARGV[10]) then return NONE end
+  if argument_count == 10 and store_single_task(name, ARGV[7], sub(ARGV[8], 3), ARGV[9], ARGV[10]) then return NONE end
   local keys = keys_of(name)
-  local got = redis.call('MGET', keys.conf, keys.state, keys.seq)
-  local settings, state = is_idle(got[1], got[2])
+  local values = redis.call('MGET', keys.conf, keys.state, keys.seq)
+  local settings, state = is_idle(values[1], values[2])
   if not state or settings.max_queued or (step == 8 and (state.flows == 0 or settings.aging > 0)) then return nil end
   local spec = redis.call('HGET', keys.specs, ARGV[7])
   if not spec then return nil end
 
-  local seq, aging, n = tonumber(got[3] or '0'), settings.aging, (words - 7) / step
-  local spec_letters, as_new, counts, seen = two(value_of(spec)), as_text.new_task(), {}, n > 1 and {}
-  local ids, sets = {nil}, {'MSET', keys.seq, as_text.seq(got[3], seq + n), nil, nil}
-  local line = {'ZADD', key_of_spec(keys, name, 'line', value_of(spec)), nil, nil}
-  local lines = step == 8 and fast_partitions.new_lines(name)
+  local seq, aging, n = tonumber(values[3] or '0'), settings.aging, (argument_count - 7) / step
+  local spec_letters, as_new, counts, seen = encode_two(value_of(spec)), as_text.new_task(), {}, n > 1 and {}
+  local ids, sets = {nil}, {'MSET', keys.seq, as_text.seq(values[3], seq + n), nil, nil}
+  local zadd_command = {'ZADD', key_of_spec(keys, name, 'line', value_of(spec)), nil, nil}
+  local partition_batch = step == 8 and fast_partitions.new_lines(name)
   local with_tags, tags, last, priority, base = as_text.with_tags, nil, nil, nil, nil
-  for at = 8, words, step do
-    local first, id = ARGV[at], ARGV[at + 1]
+  for position = 8, argument_count, step do
+    local first, id = ARGV[position], ARGV[position + 1]
     if first ~= last then
-      if #first ~= (lines and 5 or 3) then return nil end -- "1,5" or "1,5,x"
+      if #first ~= (partition_batch and 5 or 3) then return nil end -- "1,5" or "1,5,x"
       last, priority = first, sub(first, 3, 3)
       counts[priority] = counts[priority] or 0
-      base = aging > 0 and now - priority * aging or (9 - priority) * PB
+      base = aging > 0 and now - priority * aging or (9 - priority) * PRIORITY_STEP
     end
     if seen then
       if seen[id] then return nil end
       seen[id] = true
     end
     seq = seq + 1
-    local key, place, i = keys.task .. id, priority .. eight(seq) .. spec_letters, #ids + 1
-    local command = line
-    if lines then
-      command = fast_partitions.command_for(lines, ARGV, at)
+    local key, member_prefix, i = keys.task .. id, priority .. encode_eight(seq) .. spec_letters, #ids + 1
+    local command = zadd_command
+    if partition_batch then
+      command = fast_partitions.command_for(partition_batch, ARGV, position)
       if not command then return nil end
     end
     local length = #command
     ids[i] = key
     sets[2 * i + 2] = key
-    sets[2 * i + 3] = 'W' .. place .. as_new .. ARGV[at + 2]
-    command[length + 1] = I(aging > 0 and base or base + seq)
-    command[length + 2] = place .. id
+    sets[2 * i + 3] = 'W' .. member_prefix .. as_new .. ARGV[position + 2]
+    command[length + 1] = int_text(aging > 0 and base or base + seq)
+    command[length + 2] = member_prefix .. id
     counts[priority] = counts[priority] + 1
-    tags = with_tags(tags, id, ARGV[at + 2])
+    tags = with_tags(tags, id, ARGV[position + 2])
   end
   if tags and #tags > 2 + 4 * MAX_TASKS then return nil end
   if redis.call('EXISTS', unpack(ids)) > 0 then return nil end
-  local waiters, s, text = n, state, nil
-  if lines then
-    if not fast_partitions.plan_publish(keys, s, lines) then return nil end
-    waiters = lines.wakes
-    if lines.j ~= s.j or lines.flows ~= s.flows then
-      text = state_after(s, s.v, lines.j, s.tag, s.plain_live, lines.flows, s.due)
+  local waiters, queue_state, text = n, state, nil
+  if partition_batch then
+    if not fast_partitions.plan_publish(keys, queue_state, partition_batch) then return nil end
+    waiters = partition_batch.wakes
+    if partition_batch.j ~= queue_state.j or partition_batch.flows ~= queue_state.flows then
+      text = state_after(queue_state, queue_state.v, partition_batch.j, queue_state.tag, queue_state.plain_live,
+        partition_batch.flows, queue_state.due)
     end
-  elseif s.flows > 0 and not s.plain_live then -- the unpartitioned tasks join the serving order
-    local j, tag = s.j, s.tag
-    if aging == 0 then j, tag = join(j, s.v, tag) end
-    waiters, text = n + 1, state_after(s, s.v, j, tag, true, s.flows, s.due)
+  elseif queue_state.flows > 0 and not queue_state.plain_live then -- the unpartitioned tasks join the serving order
+    local join_counter, tag = queue_state.j, queue_state.tag
+    if aging == 0 then join_counter, tag = join(join_counter, queue_state.v, tag) end
+    waiters, text =
+      n + 1, state_after(queue_state, queue_state.v, join_counter, tag, true, queue_state.flows, queue_state.due)
   end
   if text then sets[2 * n + 4], sets[2 * n + 5] = keys.state, text end
   waiters = to_wake(name, waiters)
 
-  if s.ranked then changes.record_change(name, redis.call) end
+  if queue_state.ranked then changes.record_change(name, redis.call) end
   redis.call(unpack(sets))
   if tags then redis.call(unpack(tags)) end
-  if lines then fast_partitions.write_publish(lines) else redis.call(unpack(line)) end
+  if partition_batch then fast_partitions.write_publish(partition_batch) else redis.call(unpack(zadd_command)) end
   redis.call('HINCRBY', keys.counts, 'h' .. spec, digits(n))
   add_to_counts(keys, counts)
   wake_up(keys, waiters)
@@ -191,20 +193,21 @@ do -- reserve
 local Candidate = {is_line = true, ordered = false}
 Candidate.__index = Candidate
 
-function Candidate.best(c)
-  c.head = next_ready(c, c.page)
-  if not c.head then return false end
-  c.band = c.settings.aging > 0 and 0 or byte(c.head) - 48
+function Candidate.best(candidate)
+  candidate.head = next_ready(candidate, candidate.page)
+  if not candidate.head then return false end
+  candidate.band = candidate.settings.aging > 0 and 0 or byte(candidate.head) - 48
   return true
 end
 
-function Candidate.take(c) return c.head, c end
+function Candidate.take(candidate) return candidate.head, candidate end
 
-function Candidate.take_line(c, n)
-  local picks, members = {nil, nil}, n > 0 and read_entries(c.keys, c.name, 'line', #c.state.specs, 0, n) or NONE
+function Candidate.take_line(candidate, n)
+  local picks, members = {nil, nil},
+    n > 0 and read_entries(candidate.keys, candidate.name, 'line', #candidate.state.specs, 0, n) or NONE
   for i = 1, #members do
     picks[2 * i - 1] = members[i]
-    picks[2 * i] = c
+    picks[2 * i] = candidate
   end
   return picks
 end
@@ -212,28 +215,28 @@ end
 -- Read the settings, state and service count of each of these queues.
 local function read_queues(names)
   local keys = keys_of(names[1])
-  local wanted = {'MGET', keys.conf, keys.state, keys.served}
+  local read_command = {'MGET', keys.conf, keys.state, keys.served}
   for i = 2, #names do
     keys = keys_of(names[i])
-    wanted[3 * i - 1], wanted[3 * i], wanted[3 * i + 1] = keys.conf, keys.state, keys.served
+    read_command[3 * i - 1], read_command[3 * i], read_command[3 * i + 1] = keys.conf, keys.state, keys.served
   end
-  return redis.call(unpack(wanted))
+  return redis.call(unpack(read_command))
 end
 
 -- Return these queues as candidates, or nil if one of them needs the general path.
-local function candidates_of(names, got, page)
+local function candidates_of(names, values, page)
   local candidates = {nil}
   for i = 1, #names do
-    local settings, state = is_idle(got[3 * i - 2], got[3 * i - 1], true)
+    local settings, state = is_idle(values[3 * i - 2], values[3 * i - 1], true)
     if not state or settings.rate or (state.flows > 0 and settings.aging > 0) then return nil end
     if state.live and not settings.paused then
       local served, bucket = 0, ',,'
-      if got[3 * i] then
-        served, bucket = match(got[3 * i], pattern.SERVED_AND_REST)
+      if values[3 * i] then
+        served, bucket = match(values[3 * i], pattern.SERVED_AND_REST)
         served = tonumber(served)
       end
       local keys = keys_of(names[i])
-      local c = {
+      local candidate = {
         name = names[i], keys = keys, settings = settings, state = state, page = page,
         weight = settings.weight, served = served, served_before = served, bucket = bucket, taken = 0, band = 0,
         head = false,
@@ -241,7 +244,8 @@ local function candidates_of(names, got, page)
         members = NONE, at = 0, read = 0, read_all = false, -- the state of its ready list
         v = state.v, tag = state.tag, plain_live = state.plain_live, views = false, changes = false
       }
-      candidates[#candidates + 1] = state.flows > 0 and fast_partitions.begin(c) or setmetatable(c, Candidate)
+      candidates[#candidates + 1] =
+        state.flows > 0 and fast_partitions.begin(candidate) or setmetatable(candidate, Candidate)
     end
   end
   return candidates
@@ -259,66 +263,68 @@ local function distinct(ARGV, from)
 end
 
 -- Return the candidates that supplied these tasks, each with its `changes`, and their part of the reply.
-local function givers_of(picks, default_lease)
-  local givers, out, at = {nil}, {'0', '', nil, nil, nil, nil, nil, nil}, 3
+local function supplying_queues(picks, default_lease)
+  local suppliers, reply, position = {nil}, {'0', '', nil, nil, nil, nil, nil, nil}, 3
   for i = 2, #picks, 2 do
-    local c = picks[i].c or picks[i]
-    if not c.changes then
-      if c.views then fast_partitions.read_unpartitioned(c) end
-      local lease = c.settings.lease or value_of(default_lease)
-      c.changes = {
-        due = now + lease, lease_until = I(now + lease), leases = {'ZADD', c.keys.leases, nil, nil}, lines = {},
-        counts = {}
+    local candidate = picks[i].c or picks[i]
+    if not candidate.changes then
+      if candidate.views then fast_partitions.read_unpartitioned(candidate) end
+      local lease = candidate.settings.lease or value_of(default_lease)
+      candidate.changes = {
+        due = now + lease, lease_until = int_text(now + lease), leases = {'ZADD', candidate.keys.leases, nil, nil},
+        lines = {}, counts = {}
       }
-      givers[#givers + 1] = c
-      out[at], out[at + 1], out[at + 2] = c.name, digits(lease), c.settings.aging > 0 and '1' or '0'
-      at = at + 3
+      suppliers[#suppliers + 1] = candidate
+      reply[position], reply[position + 1], reply[position + 2] =
+        candidate.name, digits(lease), candidate.settings.aging > 0 and '1' or '0'
+      position = position + 3
     end
   end
-  out[at] = ''
-  return givers, out
+  reply[position] = ''
+  return suppliers, reply
 end
 
 -- Start the tasks. Add their records to the reply and to the returned MSET, and add their leases and ready-list
 -- removals to their queues' changes. Returns nil if a task is not plain.
-local function start_tasks(picks, out, worker, batch)
-  local n, wanted, sets = #picks / 2, {'MGET', nil}, {'MSET', nil, nil, nil, nil, nil, nil}
-  local at, of_task, five_digits = #out, H .. 't:', idle.five_digits
+local function start_tasks(picks, reply, worker, batch)
+  local n, read_command, sets = #picks / 2, {'MGET', nil}, {'MSET', nil, nil, nil, nil, nil, nil}
+  local position, task_prefix, five_digits = #reply, shared_prefix .. 't:', idle.five_digits
   for i = 1, n do
     local id = id_in(picks[2 * i - 1])
-    out[at + 2 * i - 1] = '' -- its record, set below
-    out[at + 2 * i], wanted[i + 1] = id, of_task .. id
+    reply[position + 2 * i - 1] = '' -- its record, set below
+    reply[position + 2 * i], read_command[i + 1] = id, task_prefix .. id
   end
-  local records, groups = redis.call(unpack(wanted)), 0
+  local records, groups = redis.call(unpack(read_command)), 0
   worker = ',0,,' .. worker
   for i = 1, n do
-    local v, group = picks[2 * i], '00000'
-    local c = v.c or v
-    if v ~= c and v.taken > 1 then -- a run
-      if not v.group then
+    local view, group = picks[2 * i], '00000'
+    local candidate = view.c or view
+    if view ~= candidate and view.taken > 1 then -- a run
+      if not view.group then
         groups = groups + 1
-        v.group = five_digits(v.together and lease_member.TOGETHER + groups or groups)
+        view.group = five_digits(view.together and lease_member.TOGETHER + groups or groups)
       end
-      group = v.group
+      group = view.group
     end
-    local changes = c.changes
+    local changes = candidate.changes
     local lease_until, leases, counts = changes.lease_until, changes.leases, changes.counts
     local claim = batch .. group .. five_digits(i)
-    local record, lease, priority, spec = as_text.started(out[at + 2], records[i], lease_until, claim, worker)
+    local record, lease, priority, spec = as_text.started(reply[position + 2], records[i], lease_until, claim, worker)
     if not record then return nil end
-    out[at + 1], at = record, at + 2
-    sets[2 * i] = wanted[i + 1]
+    reply[position + 1], position = record, position + 2
+    sets[2 * i] = read_command[i + 1]
     sets[2 * i + 1] = record
     local length = #leases
     leases[length + 1] = lease_until
     leases[length + 2] = lease
     counts[priority] = (counts[priority] or 0) - 1
-    if v == c then
-      local line = changes.lines[spec]
-      if line then
-        line[#line + 1] = picks[2 * i - 1]
+    if view == candidate then
+      local zrem_command = changes.lines[spec]
+      if zrem_command then
+        zrem_command[#zrem_command + 1] = picks[2 * i - 1]
       else
-        changes.lines[spec] = {'ZREM', key_of_spec(c.keys, c.name, 'line', number(spec)), picks[2 * i - 1]}
+        changes.lines[spec] = {'ZREM', key_of_spec(candidate.keys, candidate.name, 'line', decode_number(spec)),
+          picks[2 * i - 1]}
       end
     end
   end
@@ -326,61 +332,64 @@ local function start_tasks(picks, out, worker, batch)
 end
 
 -- Add the queue's new service count and state to the same MSET.
-local function set_queue(sets, c, plan)
-  local at, s = #sets, c.state
-  local served = plan and plans.served(plan, c.served_before, c.taken) or c.served
-  sets[at + 1], sets[at + 2] = c.keys.served, real(served) .. c.bucket
-  local sooner = not s.due or c.changes.due < s.due
-  if sooner or c.v ~= s.v or c.tag ~= s.tag or c.plain_live ~= s.plain_live then
-    sets[at + 3] = c.keys.state
-    sets[at + 4] = state_after(s, c.v, s.j, c.tag, c.plain_live, s.flows, sooner and c.changes.due or s.due)
+local function set_queue(sets, candidate, plan)
+  local position, state = #sets, candidate.state
+  local served = plan and plans.served(plan, candidate.served_before, candidate.taken) or candidate.served
+  sets[position + 1], sets[position + 2] = candidate.keys.served, number_text(served) .. candidate.bucket
+  local sooner = not state.due or candidate.changes.due < state.due
+  if sooner or candidate.v ~= state.v or candidate.tag ~= state.tag or candidate.plain_live ~= state.plain_live then
+    sets[position + 3] = candidate.keys.state
+    sets[position + 4] = state_after(state, candidate.v, state.j, candidate.tag, candidate.plain_live, state.flows,
+      sooner and candidate.changes.due or state.due)
   end
 end
 
-local function write_changes(c)
-  if c.state.ranked and not changes.tick then changes.record_change(c.name, redis.call) end
-  for _, line in pairs(c.changes.lines) do redis.call(unpack(line)) end
-  if c.views and c.views[1] then fast_partitions.write_claim(c) end
-  redis.call(unpack(c.changes.leases))
-  add_to_counts(c.keys, c.changes.counts)
+local function write_changes(candidate)
+  if candidate.state.ranked and not changes.tick then changes.record_change(candidate.name, redis.call) end
+  for _, zrem_command in pairs(candidate.changes.lines) do redis.call(unpack(zrem_command)) end
+  if candidate.views and candidate.views[1] then fast_partitions.write_claim(candidate) end
+  redis.call(unpack(candidate.changes.leases))
+  add_to_counts(candidate.keys, candidate.changes.counts)
 end
 
 -- Claim the first n tasks of a single ready list. There is nothing to choose, and skipping the candidate makes a single
 -- task a fifth cheaper.
-local function claim_line(name, settings, s, service, n, ARGV)
+local function claim_ready_list(name, settings, state, service, n, ARGV)
   local keys = keys_of(name)
-  local members = read_entries(keys, name, 'line', #s.specs, 0, n)
+  local members = read_entries(keys, name, 'line', #state.specs, 0, n)
   n = #members
   if n == 0 then return nil end
-  local lease, wanted = settings.lease or value_of(ARGV[4]), {nil}
-  local out = {'0', '', name, digits(lease), settings.aging > 0 and '1' or '0', '', nil, nil}
+  local lease, task_keys = settings.lease or value_of(ARGV[4]), {nil}
+  local reply = {'0', '', name, digits(lease), settings.aging > 0 and '1' or '0', '', nil, nil}
   for i = 1, n do
     local id = id_in(members[i])
-    out[5 + 2 * i] = '' -- its record, set below
-    out[6 + 2 * i], wanted[i] = id, keys.task .. id
+    reply[5 + 2 * i] = '' -- its record, set below
+    reply[6 + 2 * i], task_keys[i] = id, keys.task .. id
   end
-  local records, sets, leases, counts = redis.call('MGET', unpack(wanted)), {nil, nil}, {nil, nil}, {}
-  local lease_until, group, worker = I(now + lease), ARGV[6] .. '00000', ',0,,' .. ARGV[5]
+  local records, sets, leases, counts = redis.call('MGET', unpack(task_keys)), {nil, nil}, {nil, nil}, {}
+  local lease_until, group, worker = int_text(now + lease), ARGV[6] .. '00000', ',0,,' .. ARGV[5]
   local started, five_digits = as_text.started, idle.five_digits
   for i = 1, n do
-    local at = 2 * i
-    local record, member, priority = started(out[6 + at], records[i], lease_until, group .. five_digits(i), worker)
+    local position = 2 * i
+    local record, member, priority =
+      started(reply[6 + position], records[i], lease_until, group .. five_digits(i), worker)
     if not record then return nil end
-    sets[at - 1], leases[at - 1] = wanted[i], lease_until
-    sets[at], leases[at], out[5 + at] = record, member, record
+    sets[position - 1], leases[position - 1] = task_keys[i], lease_until
+    sets[position], leases[position], reply[5 + position] = record, member, record
     counts[priority] = (counts[priority] or 0) - 1
   end
-  if not s.due or now + lease < s.due then
-    sets[2 * n + 1], sets[2 * n + 2] = keys.state, state_after(s, s.v, s.j, s.tag, s.plain_live, 0, now + lease)
+  if not state.due or now + lease < state.due then
+    sets[2 * n + 1], sets[2 * n + 2] =
+      keys.state, state_after(state, state.v, state.j, state.tag, state.plain_live, 0, now + lease)
   end
   local served, bucket = match(service or '0,,', pattern.SERVED_AND_REST)
 
-  if s.ranked then changes.record_change(name, redis.call) end
-  redis.call('MSET', keys.served, real(served + n) .. bucket, unpack(sets))
+  if state.ranked then changes.record_change(name, redis.call) end
+  redis.call('MSET', keys.served, number_text(served + n) .. bucket, unpack(sets))
   redis.call('ZREM', key_of_spec(keys, name, 'line', spec_in(members[1])), unpack(members))
   redis.call('ZADD', keys.leases, unpack(leases))
   add_to_counts(keys, counts)
-  return out
+  return reply
 end
 
 -- Claim the next tasks of these queues or, in a cluster, as many as the plan says. ARGV is as in reserve.lua. `opened`
@@ -388,18 +397,18 @@ end
 function fast_path.reserve(ARGV, opened, unopened)
   if ARGV[7] ~= '1' or ARGV[8] ~= '-1' or (ARGV[9] ~= '0' and not opened) or ARGV[10] == 'peek' then return nil end
   if #ARGV > 11 + MAX_TASKS then return nil end
-  local plan, names = home and plans.of(ARGV[10]), opened or distinct(ARGV, 12)
+  local plan, names = slot_name and plans.of(ARGV[10]), opened or distinct(ARGV, 12)
   local n = plan and plan.heads or value_of(ARGV[3])
   if n < 1 or n + (plan and plan.followers or 0) > MAX_TASKS or not names or not names[1] then return nil end
-  local got = read_queues(names)
+  local values = read_queues(names)
   if not names[2] and not plan and not opened then
-    local settings, s = is_idle(got[1], got[2])
-    local is_line = s and s.flows == 0 and (n == 1 or #s.specs == 1)
-    if is_line and not (settings.paused or settings.rate or settings.max_running) then
-      return claim_line(names[1], settings, s, got[3], n, ARGV)
+    local settings, state = is_idle(values[1], values[2])
+    local is_single_list = state and state.flows == 0 and (n == 1 or #state.specs == 1)
+    if is_single_list and not (settings.paused or settings.rate or settings.max_running) then
+      return claim_ready_list(names[1], settings, state, values[3], n, ARGV)
     end
   end
-  local candidates = candidates_of(names, got, names[2] and min(n, floor(n / #names) + 2) or n)
+  local candidates = candidates_of(names, values, names[2] and min(n, floor(n / #names) + 2) or n)
   if not candidates then return nil end
   if unopened then candidates.unopened = unopened end
   local picks = choose(candidates, n, ARGV[10], plan)
@@ -407,14 +416,14 @@ function fast_path.reserve(ARGV, opened, unopened)
     halted = false
     return nil
   end
-  local givers, out = givers_of(picks, ARGV[4])
-  local sets = start_tasks(picks, out, ARGV[5], ARGV[6])
+  local suppliers, reply = supplying_queues(picks, ARGV[4])
+  local sets = start_tasks(picks, reply, ARGV[5], ARGV[6])
   if not sets then return nil end
-  for i = 1, #givers do set_queue(sets, givers[i], plan) end
+  for i = 1, #suppliers do set_queue(sets, suppliers[i], plan) end
 
   redis.call(unpack(sets))
-  for i = 1, #givers do write_changes(givers[i]) end
-  return out
+  for i = 1, #suppliers do write_changes(suppliers[i]) end
+  return reply
 end
 
 end
@@ -425,149 +434,156 @@ do -- settle
 -- partitioned task. The tables are reused across calls, because creating one costs as much as settling a task.
 local ends = {}
 local function begin_ends(i, name)
-  local e = ends[i]
-  if not e then
-    e = {
+  local queue_ends = ends[i]
+  if not queue_ends then
+    queue_ends = {
       name = '', keys = false, settings = false, state = false, n = 0, leases = NONE, done = NONE, counts = NONE,
       partitions = NONE, members = NONE, left = false, waiters = 0
     }
-    ends[i] = e
+    ends[i] = queue_ends
   end
   local keys = keys_of(name)
-  e.name, e.keys, e.n, e.partitions, e.left, e.waiters = name, keys, 0, NONE, false, 0
-  e.leases, e.done, e.counts = {'ZREM', keys.leases, nil}, {'ZADD', keys.done, nil, nil}, {}
+  queue_ends.name, queue_ends.keys, queue_ends.n, queue_ends.partitions, queue_ends.left, queue_ends.waiters =
+    name, keys, 0, NONE, false, 0
+  queue_ends.leases, queue_ends.done, queue_ends.counts = {'ZREM', keys.leases, nil}, {'ZADD', keys.done, nil, nil}, {}
   return keys
 end
 
 -- Store a single success without tables. Returns whether it was stored and, if not, what was read, so that the caller
 -- can treat it as a batch of one.
-local function acked_alone(name, first, task, result)
+local function ack_single_task(name, first, task, result)
   local id, ago = match(task, pattern.ONE_ID_AND_AGO)
   local kind, _, epoch = match(first, pattern.KIND_QUEUE_EPOCH)
   if not id or kind ~= (result and 'a' or 'A') or is_step(id) then return false end
   local keys, call = keys_of(name), redis.call
   local key = keys.task .. id
-  local got = call('MGET', keys.conf, keys.state, key)
-  local settings, s = is_idle(got[1], got[2])
-  if not s or s.flows > 0 or settings.max_running or not got[3] then return false, got end
-  local text, lease, spec, deleted_at, texts = as_text.succeeded(id, got[3], epoch, ago, result)
-  if not text or texts.queue ~= name or texts.partition then return false, got end
+  local values = call('MGET', keys.conf, keys.state, key)
+  local settings, state = is_idle(values[1], values[2])
+  if not state or state.flows > 0 or settings.max_running or not values[3] then return false, values end
+  local text, lease, spec, deleted_at, texts = as_text.succeeded(id, values[3], epoch, ago, result)
+  if not text or texts.queue ~= name or texts.partition then return false, values end
 
   call('MSET', key, text)
   call('ZREM', keys.leases, lease)
   call('ZADD', keys.done, deleted_at, id)
-  call('HINCRBY', keys.counts, 'h' .. digits(number(spec)), '-1')
+  call('HINCRBY', keys.counts, 'h' .. digits(decode_number(spec)), '-1')
   return true
 end
 
 -- Store successes. ARGV is as in settle.lua.
 function fast_path.settle(ARGV)
-  local words, queues = #ARGV, value_of(ARGV[3])
-  local acked, got
-  if words <= 7 then acked, got = acked_alone(ARGV[4], ARGV[5], ARGV[6], ARGV[7]) end
+  local argument_count, queue_count = #ARGV, value_of(ARGV[3])
+  local acked, values
+  if argument_count <= 7 then acked, values = ack_single_task(ARGV[4], ARGV[5], ARGV[6], ARGV[7]) end
   if acked then return '1' end
-  local wanted, ids, start_ages, ats, of_task = {'MGET', nil, nil, nil}, {nil}, {}, {nil}, H .. 't:'
-  for i = 1, queues do
-    local of = begin_ends(i, ARGV[3 + i])
-    wanted[2 * i], wanted[2 * i + 1] = of.conf, of.state
+  local read_command, ids, start_ages, positions, task_prefix = {'MGET', nil, nil, nil}, {nil}, {}, {nil},
+    shared_prefix .. 't:'
+  for i = 1, queue_count do
+    local queue_keys = begin_ends(i, ARGV[3 + i])
+    read_command[2 * i], read_command[2 * i + 1] = queue_keys.conf, queue_keys.state
   end
-  local at, n, before_tasks, ended_steps = 4 + queues, 0, 2 * queues, nil
-  while at <= words do
-    local kind = byte(ARGV[at])
+  local position, n, before_tasks, ended_steps = 4 + queue_count, 0, 2 * queue_count, nil
+  while position <= argument_count do
+    local kind = byte(ARGV[position])
     if kind ~= 65 and kind ~= 97 then return nil end -- A, a
-    ats[n + 1] = at
-    for id, ago in gmatch(ARGV[at + 1], pattern.ID_AND_AGO) do
+    positions[n + 1] = position
+    for id, ago in gmatch(ARGV[position + 1], pattern.ID_AND_AGO) do
       if start_ages[id] or n == MAX_TASKS then return nil end
       if is_step(id) then
         ended_steps = ended_steps or {}
         ended_steps[#ended_steps + 1] = id
       end
       n = n + 1
-      ids[n], start_ages[id], wanted[before_tasks + n + 1] = id, ago, of_task .. id
+      ids[n], start_ages[id], read_command[before_tasks + n + 1] = id, ago, task_prefix .. id
     end
-    at = at + (kind == 65 and 2 or 3)
+    position = position + (kind == 65 and 2 or 3)
   end
-  got = got or redis.call(unpack(wanted))
-  for i = 1, queues do
-    local e = ends[i]
-    e.settings, e.state = is_idle(got[2 * i - 1], got[2 * i])
-    if not e.state then return nil end
+  values = values or redis.call(unpack(read_command))
+  for i = 1, queue_count do
+    local queue_ends = ends[i]
+    queue_ends.settings, queue_ends.state = is_idle(values[2 * i - 1], values[2 * i])
+    if not queue_ends.state then return nil end
   end
 
-  local sets, lives = {'MSET', nil, nil}, home and ended_steps and {}
-  local e, epoch, result
+  local sets, lives = {'MSET', nil, nil}, slot_name and ended_steps and {}
+  local queue_ends, epoch, result
   for i = 1, n do
-    local record, first, id = got[before_tasks + i], ats[i], ids[i]
+    local record, first, id = values[before_tasks + i], positions[i], ids[i]
     if first then
-      local kind, queue_at, of_all = match(ARGV[first], pattern.KIND_QUEUE_EPOCH)
-      e, epoch, result = ends[value_of(queue_at)], of_all, kind == 'a' and ARGV[first + 2]
+      local kind, queue_at, group_epoch = match(ARGV[first], pattern.KIND_QUEUE_EPOCH)
+      queue_ends, epoch, result = ends[value_of(queue_at)], group_epoch, kind == 'a' and ARGV[first + 2]
     end
     if not record then return nil end
     local text, lease, spec, deleted_at, texts = as_text.succeeded(id, record, epoch, start_ages[id], result)
     if lives and is_step(id) then lives[#lives + 1] = match(match(record, pattern.LINES_2_AND_3), 'y(%d+)') or '0' end
-    if not text or texts.queue ~= e.name then return nil end
+    if not text or texts.queue ~= queue_ends.name then return nil end
     if texts.partition then
-      if e.settings.aging > 0 then return nil end
-      if e.partitions == NONE then e.partitions, e.members = {}, {} end
-      local partitions, members = e.partitions, e.members
+      if queue_ends.settings.aging > 0 then return nil end
+      if queue_ends.partitions == NONE then queue_ends.partitions, queue_ends.members = {}, {} end
+      local partitions, members = queue_ends.partitions, queue_ends.members
       partitions[#partitions + 1], members[#members + 1] = texts.partition, lease_member.ready_member(lease)
     end
-    sets[2 * i] = wanted[before_tasks + i + 1]
+    sets[2 * i] = read_command[before_tasks + i + 1]
     sets[2 * i + 1] = text
-    local m, done, counts = e.n + 1, e.done, e.counts
-    e.n, e.leases[m + 2], done[2 * m + 1] = m, lease, deleted_at
-    done[2 * m + 2] = id
+    local task_count, done, counts = queue_ends.n + 1, queue_ends.done, queue_ends.counts
+    queue_ends.n, queue_ends.leases[task_count + 2], done[2 * task_count + 1] = task_count, lease, deleted_at
+    done[2 * task_count + 2] = id
     counts[spec] = (counts[spec] or 0) - 1
   end
-  for i = 1, queues do
-    local e = ends[i]
-    local s, waiters = e.state, e.settings.max_running and e.n or 0
-    if e.partitions ~= NONE then
-      local left = fast_partitions.plan_settle(e.keys, e.name, s, e.partitions, e.members)
-      if not left then return nil end
-      e.left, waiters = left, waiters + left.joined
-      if left.j ~= s.j or left.flows ~= s.flows then
+  for i = 1, queue_count do
+    local queue_ends = ends[i]
+    local state, waiters = queue_ends.state, queue_ends.settings.max_running and queue_ends.n or 0
+    if queue_ends.partitions ~= NONE then
+      local plan =
+        fast_partitions.plan_settle(queue_ends.keys, queue_ends.name, state, queue_ends.partitions, queue_ends.members)
+      if not plan then return nil end
+      queue_ends.left, waiters = plan, waiters + plan.joined
+      if plan.j ~= state.j or plan.flows ~= state.flows then
         local length = #sets
-        sets[length + 1] = e.keys.state
-        sets[length + 2] = state_after(s, s.v, left.j, s.tag, s.plain_live, left.flows, s.due)
+        sets[length + 1] = queue_ends.keys.state
+        sets[length + 2] = state_after(state, state.v, plan.j, state.tag, state.plain_live, plan.flows, state.due)
       end
     end
-    if waiters > 0 then e.waiters = to_wake(e.name, waiters) end
+    if waiters > 0 then queue_ends.waiters = to_wake(queue_ends.name, waiters) end
   end
   local counted = ended_steps and steps.count_successes(ended_steps, lives)
   if ended_steps and not counted then return nil end
 
   redis.call(unpack(sets))
   for i = 1, counted and #counted or 0 do redis.call(unpack(counted[i])) end
-  for i = 1, queues do
-    local e = ends[i]
-    if e.state.ranked and (e.left or e.settings.max_running) then changes.record_change(e.name, redis.call) end
-    redis.call(unpack(e.leases))
-    redis.call(unpack(e.done))
-    for spec, by in pairs(e.counts) do redis.call('HINCRBY', e.keys.counts, 'h' .. digits(number(spec)), digits(by)) end
-    if e.left then fast_partitions.write_settle(e.keys, e.name, e.left) end
-    wake_up(e.keys, e.waiters)
+  for i = 1, queue_count do
+    local queue_ends = ends[i]
+    if queue_ends.state.ranked and (queue_ends.left or queue_ends.settings.max_running) then
+      changes.record_change(queue_ends.name, redis.call)
+    end
+    redis.call(unpack(queue_ends.leases))
+    redis.call(unpack(queue_ends.done))
+    for spec, by in pairs(queue_ends.counts) do
+      redis.call('HINCRBY', queue_ends.keys.counts, 'h' .. digits(decode_number(spec)), digits(by))
+    end
+    if queue_ends.left then fast_partitions.write_settle(queue_ends.keys, queue_ends.name, queue_ends.left) end
+    wake_up(queue_ends.keys, queue_ends.waiters)
   end
   return string.rep('1', n)
 end
 
 -- Store a plain task's success by string operations, for the general path. Returns whether the task was plain.
 function ack_as_text(id, epoch, ago, result)
-  local record = T[id] == nil and raw[id]
+  local record = tasks[id] == nil and raw[id]
   if not record then return false end
   local text, lease, spec, deleted_at, texts = as_text.succeeded(id, record, epoch, ago, result)
-  if not text or texts.partition or texts.limit or (home and is_step(id)) then return false end
+  if not text or texts.partition or texts.limit or (slot_name and is_step(id)) then return false end
   if is_step(id) then steps.ended[#steps.ended + 1] = {id = id, succeeded = true} end
-  local q = queue(texts.queue)
+  local queue = load_queue(texts.queue)
   raw[id] = text
   local n = #sets
-  sets[n + 1], sets[n + 2] = H .. 't:' .. id, text
-  zrem(queue_set(q, 'leases'), lease)
-  zadd(queue_set(q, 'done'), id, tonumber(deleted_at))
-  count(q, 'h' .. number(spec), -1)
-  q.started = q.started - 1
-  if q.max_running then wake(q.name, 1) end
-  update_eligibility(q, q.plain)
+  sets[n + 1], sets[n + 2] = shared_prefix .. 't:' .. id, text
+  zrem(queue_set(queue, 'leases'), lease)
+  zadd(queue_set(queue, 'done'), id, tonumber(deleted_at))
+  count(queue, 'h' .. decode_number(spec), -1)
+  queue.started = queue.started - 1
+  if queue.max_running then wake(queue.name, 1) end
+  update_eligibility(queue, queue.plain)
   return true
 end
 

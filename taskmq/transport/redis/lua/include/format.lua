@@ -38,7 +38,7 @@
 -- lease member   "claim:" and the due member, so that tasks claimed together are adjacent when leases expire together
 
 local pattern = {} -- all patterns
-local two, eight, number -- base-64 numbers
+local encode_two, encode_eight, decode_number -- base-64 numbers
 local numbers_in, texts_in, parse, record, set, set_text -- tasks
 local as_text = {} -- formatters for everything else
 do
@@ -116,7 +116,7 @@ pattern.BODY_OF_NEW = '^[^\n]*\n[^\n]*\n\n\n()'
 local DIGITS = '-0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZ_abcdefghijklmnopqrstuvwxyz'
 local letters_of = {} -- a cache of two-digit encodings by number
 
-function two(n)
+function encode_two(n)
   local letters = letters_of[n]
   if not letters then
     local high = floor(n / 64)
@@ -127,31 +127,33 @@ function two(n)
 end
 
 local first_six, upper_of = '------', 0 -- the last number's prefix, which the next one usually shares
-function eight(n)
+function encode_eight(n)
   local upper = floor(n / 4096)
   if upper ~= upper_of then
-    local a, b = floor(upper / 16777216), floor(upper / 4096)
-    first_six = two(a) .. two(b - a * 4096) .. two(upper - b * 4096)
+    local high, middle = floor(upper / 16777216), floor(upper / 4096)
+    first_six = encode_two(high) .. encode_two(middle - high * 4096) .. encode_two(upper - middle * 4096)
     upper_of = upper
   end
-  return first_six .. two(n - upper * 4096)
+  return first_six .. encode_two(n - upper * 4096)
 end
 
 local numbers_of = {} -- a cache of numbers by two-digit encoding
-function number(letters)
+function decode_number(letters)
   local n = numbers_of[letters]
   if n then return n end
   if #letters > 2 then
     local six = sub(letters, 1, 6)
     if six ~= first_six then
-      first_six, upper_of = six, (number(sub(six, 1, 2)) * 4096 + number(sub(six, 3, 4))) * 4096 + number(sub(six, 5))
+      first_six, upper_of =
+        six, (decode_number(sub(six, 1, 2)) * 4096 + decode_number(sub(six, 3, 4))) * 4096 + decode_number(sub(six, 5))
     end
-    return upper_of * 4096 + number(sub(letters, 7))
+    return upper_of * 4096 + decode_number(sub(letters, 7))
   end
   n = 0
   for i = 1, #letters do
-    local b = byte(letters, i)
-    n = n * 64 + (b > 96 and b - 59 or b == 95 and 37 or b > 64 and b - 54 or b > 47 and b - 47 or 0)
+    local digit = byte(letters, i)
+    n = n * 64 + (digit > 96 and digit - 59 or digit == 95 and 37 or digit > 64 and digit - 54
+      or digit > 47 and digit - 47 or 0)
   end
   numbers_of[letters] = n
   return n
@@ -169,26 +171,26 @@ end
 local number_of, letter_of_number = names_of(NUMBERS)
 local text_of, letter_of_text = names_of(TEXTS)
 
-local known_numbers = {}
-local known_texts, remember_texts = new_cache(500)
+local cached_numbers = {}
+local cached_texts, remember_texts = new_cache(500)
 resets[#resets + 1] = function()
-  if next(known_numbers) then known_numbers = {} end
+  if next(cached_numbers) then cached_numbers = {} end
 end
 
 -- Parse line 2 into a table.
 function numbers_in(line)
-  local numbers = known_numbers[line]
+  local numbers = cached_numbers[line]
   if not numbers then
     numbers = {}
     for letter, n in gmatch(line, '(%a)(%d+)') do numbers[number_of[letter] or letter] = tonumber(n) end
-    known_numbers[line] = numbers
+    cached_numbers[line] = numbers
   end
   return numbers
 end
 
 -- Parse line 3 into a table.
 function texts_in(line)
-  local texts = known_texts(line)
+  local texts = cached_texts(line)
   if not texts then
     texts = {}
     for letter, text in gmatch(line, '\t(%a)([^\t]*)') do texts[text_of[letter] or letter] = text end
@@ -203,7 +205,7 @@ function parse(id, text)
     progress, outcome, body = match(text, pattern.TASK)
   if not state then return false end
   return {
-    id = id, state = state, priority = tonumber(priority), seq = seq, spec = number(spec), spec_letters = spec,
+    id = id, state = state, priority = tonumber(priority), seq = seq, spec = decode_number(spec), spec_letters = spec,
     epoch = tonumber(epoch), attempts = tonumber(attempts), lease_until = tonumber(lease_until), claim = claim,
     started = flags == '1' or flags == '3', cancel = flags == '2' or flags == '3', started_at = tonumber(started_at),
     worker = worker, numbers = numbers_in(numbers), texts = texts_in(texts), line_2 = numbers, line_3 = texts,
@@ -211,53 +213,58 @@ function parse(id, text)
   }
 end
 
-local function line_1(t)
-  local flags = (t.started and 1 or 0) + (t.cancel and 2 or 0)
-  return t.state .. t.priority .. t.seq .. t.spec_letters .. ',' .. I(t.epoch) .. ',' .. I(t.attempts) .. ','
-    .. (t.lease_until and I(t.lease_until) or '') .. ',' .. t.claim .. ',' .. flags .. ','
-    .. (t.started_at and I(t.started_at) or '') .. ',' .. t.worker .. '\n'
+local function line_1(task)
+  local flags = (task.started and 1 or 0) + (task.cancel and 2 or 0)
+  return task.state .. task.priority .. task.seq .. task.spec_letters .. ',' .. int_text(task.epoch) .. ','
+    .. int_text(task.attempts) .. ','
+    .. (task.lease_until and int_text(task.lease_until) or '') .. ',' .. task.claim .. ',' .. flags .. ','
+    .. (task.started_at and int_text(task.started_at) or '') .. ',' .. task.worker .. '\n'
 end
 
-local function line_2(t)
-  if not t.rewrite then return t.line_2 end
+local function line_2(task)
+  if not task.rewrite then return task.line_2 end
   local parts = {}
   for i = 1, #NUMBERS, 2 do
-    local n = t.numbers[NUMBERS[i + 1]]
-    if n then parts[#parts + 1] = NUMBERS[i] .. I(n) end
+    local n = task.numbers[NUMBERS[i + 1]]
+    if n then parts[#parts + 1] = NUMBERS[i] .. int_text(n) end
   end
   return concat(parts)
 end
 
 -- Return the record for a task's table.
-function record(t)
-  if t.new and t.state == 'W' and not t.own_numbers then return t.text end -- unchanged
-  return line_1(t) .. line_2(t) .. '\n' .. t.line_3 .. '\n' .. t.progress .. '\n' .. t.outcome .. '\n'
-    .. sub(t.text, t.body)
+function record(task)
+  if task.new and task.state == 'W' and not task.own_numbers then return task.text end -- unchanged
+  return line_1(task) .. line_2(task) .. '\n' .. task.line_3 .. '\n' .. task.progress .. '\n' .. task.outcome .. '\n'
+    .. sub(task.text, task.body)
 end
 
 -- Set one of a task's numbers, or remove it if n is nil.
-function set(t, name, n)
-  local old = t.numbers[name]
+function set(task, name, n)
+  local old = task.numbers[name]
   if old == n then return end
-  if not t.own_numbers then
-    local shared = t.numbers
-    t.own_numbers, t.numbers = true, {}
-    for other, number in pairs(shared) do t.numbers[other] = number end
+  if not task.own_numbers then
+    local shared = task.numbers
+    task.own_numbers, task.numbers = true, {}
+    for other, number in pairs(shared) do task.numbers[other] = number end
   end
-  t.numbers[name] = n
-  if old == nil and not t.rewrite then t.line_2 = t.line_2 .. letter_of_number[name] .. I(n) else t.rewrite = true end
+  task.numbers[name] = n
+  if old == nil and not task.rewrite then
+    task.line_2 = task.line_2 .. letter_of_number[name] .. int_text(n)
+  else
+    task.rewrite = true
+  end
 end
 
 -- Set one of a task's strings, or remove it if text is nil.
-function set_text(t, name, text)
+function set_text(task, name, text)
   local texts, letter = {}, letter_of_text[name]
-  for other, value in pairs(t.texts) do texts[other] = value end
-  texts[name], t.texts = text, texts
-  t.line_3 = string.gsub(t.line_3, '\t' .. letter .. '[^\t]*', '') .. (text and '\t' .. letter .. text or '')
+  for other, value in pairs(task.texts) do texts[other] = value end
+  texts[name], task.texts = text, texts
+  task.line_3 = string.gsub(task.line_3, '\t' .. letter .. '[^\t]*', '') .. (text and '\t' .. letter .. text or '')
 end
 
 -- Return the part of a new record between its spec and the producer's part, which begins within line 2.
-function as_text.new_task() return ',0,0,,,0,,\nc' .. I(now) end
+function as_text.new_task() return ',0,0,,,0,,\nc' .. int_text(now) end
 
 -- Return the record of a ready task after it is parked.
 function as_text.parked(text) return 'P' .. sub(text, 2) end
@@ -287,8 +294,8 @@ end
 function as_text.tag_entries(id, tags)
   if not tags then return NONE end
   local entries = {}
-  for from, behind in gmatch(string.gsub(tags, '\\.', '__'), '()"[^"]*"()') do
-    local tag = sub(tags, from, behind - 1)
+  for from, next_offset in gmatch(string.gsub(tags, '\\.', '__'), '()"[^"]*"()') do
+    local tag = sub(tags, from, next_offset - 1)
     if tag ~= '"taskmq:report"' then entries[#entries + 1] = tag .. id end
   end
   return entries
@@ -300,7 +307,7 @@ function as_text.with_tags(command, id, text)
   if not string.find(text, '\tg', 1, true) then return command end
   local entries = as_text.tag_entries(id, match(text, pattern.TAGS_OF_NEW))
   for i = 1, #entries do
-    command = command or {'ZADD', H .. 'tagged'}
+    command = command or {'ZADD', shared_prefix .. 'tagged'}
     command[#command + 1] = '0'
     command[#command + 1] = entries[i]
   end
@@ -323,19 +330,21 @@ pattern.SCORE_AND_MEMBER = '(%S+) (%S+)'
 pattern.SIMPLE_PARTITION = '^([01]),(%d+),(%d+),,0,,,0,(%d+);;;(.*)$'
 pattern.FIRST_OF_RUN = '^%d+ (%S+) ?()' -- captures its member and the offset of the next one
 
-function as_text.partition(f)
+function as_text.partition(partition)
   local run = {}
-  for i = 1, #f.run do run[i] = I(f.run[i][1]) .. ' ' .. f.run[i][2] end
-  return (f.live and '1,' or '0,') .. I(f.tag) .. ',' .. I(f.weight) .. ','
-    .. (f.max_running and I(f.max_running) or '') .. ',' .. I(f.aside) .. ','
-    .. (f.blocked_until and I(f.blocked_until) or '') .. ',' .. (f.blocked_seq or '') .. ','
-    .. (f.paused and '1,' or '0,') .. I(f.running) .. ';' .. (f.held_by or '') .. ';'
-    .. (f.parked and I(f.parked_score) .. ' ' .. f.parked or '') .. ';' .. concat(run, ' ')
+  for i = 1, #partition.run do run[i] = int_text(partition.run[i][1]) .. ' ' .. partition.run[i][2] end
+  return (partition.live and '1,' or '0,') .. int_text(partition.tag) .. ',' .. int_text(partition.weight) .. ','
+    .. (partition.max_running and int_text(partition.max_running) or '') .. ',' .. int_text(partition.aside) .. ','
+    .. (partition.blocked_until and int_text(partition.blocked_until) or '') .. ','
+    .. (partition.blocked_seq or '') .. ','
+    .. (partition.paused and '1,' or '0,') .. int_text(partition.running) .. ';' .. (partition.held_by or '') .. ';'
+    .. (partition.parked and int_text(partition.parked_score) .. ' ' .. partition.parked or '') .. ';'
+    .. concat(run, ' ')
 end
 
 function as_text.simple_partition(live, tag, weight, running, run)
-  return (live and '1,' or '0,') .. I(tag) .. ',' .. (weight == 1 and '1' or I(weight)) .. ',,0,,,0,'
-    .. (running == 1 and '1' or I(running)) .. ';;;' .. run
+  return (live and '1,' or '0,') .. int_text(tag) .. ',' .. (weight == 1 and '1' or int_text(weight)) .. ',,0,,,0,'
+    .. (running == 1 and '1' or int_text(running)) .. ';;;' .. run
 end
 
 -- ── a queue: state:<q>, conf:<q> and served:<q> (queue.lua explains the fields) ──
@@ -358,17 +367,18 @@ function as_text.paused(conf, paused)
   return (paused and '1' or '0') .. sub(conf == '' and '0,,,,,0,,,,\n' or conf, 2)
 end
 
-function as_text.state(v, j, tag, plain_live, flows, limited, live, due, specs)
+function as_text.state(virtual_time, join_counter, tag, plain_live, flows, limited, live, due, specs)
   return concat({
-    I(v), I(j), I(tag), plain_live and '1' or '0', I(flows), limited and '1' or '0', live and '1' or '0',
-    due and I(due) or '', specs
+    int_text(virtual_time), int_text(join_counter), int_text(tag), plain_live and '1' or '0', int_text(flows),
+    limited and '1' or '0', live and '1' or '0', due and int_text(due) or '', specs
   }, ',')
 end
 
 function as_text.ranked(state) return '0' .. state end
 
 function as_text.service(served, level, level_at)
-  return real(served) .. ',' .. (level and I(level) or '') .. ',' .. (level_at and I(level_at) or '')
+  return number_text(served) .. ',' .. (level and int_text(level) or '') .. ','
+    .. (level_at and int_text(level_at) or '')
 end
 
 end
@@ -378,22 +388,22 @@ local function is_step(id) return byte(id, 13) == 56 end -- '8'
 
 -- ── members of sorted sets ──
 
-local function ready_member(t) return t.priority .. t.seq .. t.spec_letters .. t.id end
-local function due_member(t) return t.seq .. t.priority .. t.spec_letters .. t.id end
+local function ready_member(task) return task.priority .. task.seq .. task.spec_letters .. task.id end
+local function due_member(task) return task.seq .. task.priority .. task.spec_letters .. task.id end
 local function id_in(member) return sub(member, 12) end -- of a ready or due member
 local function priority_of_due(member) return byte(member, 9) - 48 end -- of a due member
 -- Fields of a ready member:
 local function priority_in(member) return sub(member, 1, 1) end
 local function seq_in(member) return sub(member, 2, 9) end
-local function spec_in(member) return number(sub(member, 10, 11)) end
+local function spec_in(member) return decode_number(sub(member, 10, 11)) end
 
 -- Return a partition's member in the serving order. In an aging queue, it begins with its head's priority and seq.
-local function turn_member(q, code, head) return q.aging > 0 and sub(head, 1, 9) .. code or code end
+local function turn_member(queue, code, head) return queue.aging > 0 and sub(head, 1, 9) .. code or code end
 local function code_in_turn(aging, member) return aging and sub(member, 10) or member end
 
 local lease_member = {TOGETHER = 50000}
 function lease_member.starts_together(claim) return tonumber(sub(claim, 13, 17)) > lease_member.TOGETHER end
-function lease_member.of_task(t) return t.claim .. ':' .. due_member(t) end
+function lease_member.of_task(task) return task.claim .. ':' .. due_member(task) end
 function lease_member.ready_member(lease) return sub(lease, 32, 32) .. sub(lease, 24, 31) .. sub(lease, 33) end
 function lease_member.due_member(lease) return sub(lease, 24) end
 function lease_member.id(lease) return sub(lease, 35) end

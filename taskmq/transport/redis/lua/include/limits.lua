@@ -22,417 +22,442 @@
 -- opening:<q>      the same for lists that await a token, by the time when it becomes available
 -- booked           ZSET of the keys by the time when all their tokens are replenished, for listings and tidy.lua
 --
--- While a parked list is not empty, its tags grow by U in each round and stay far below 2^53. Once they exceed 2^49, a
--- task that higher priorities have overtaken for that long may precede them once.
+-- While a parked list is not empty, its tags grow by TURN_STEP in each round and stay far below 2^53. Once they exceed
+-- 2^49, a task that higher priorities have overtaken for that long may precede them once.
 --
--- L has each key's running count and its parked lists by queue, spec and n. The local k is an entry of L, and `line` is
--- a parked list.
+-- `limit_states` has each key's running count and its parked lists by queue, spec and n.
 
-local wake, wakes, L
+local wake, wakes, limit_states
 do
 
 -- wakes: queue name → the number of waiters to wake
-L = {}
+limit_states = {}
 resets[#resets + 1] = function()
-  if next(L) then L = {} end
+  if next(limit_states) then limit_states = {} end
   wakes = {}
 end
 
 function wake(name, n) wakes[name] = (wakes[name] or 0) + n end
 
 -- Parse a limit's terms, given as a number (n alone) or a string. `cost` is the microseconds per token.
-local known_terms, remember_terms = new_cache(200)
-local function terms(of)
-  local known = known_terms(of)
-  if known then return known end
-  if type(of) == 'number' then return remember_terms(of, {n = of, maximum = of, label = I(of)}) end
-  local n, count, per, burst = match(of, '^(%d+),(%d+),(%d+),(%d+)$')
+local cached_terms, remember_terms = new_cache(200)
+local function terms(encoded)
+  local cached = cached_terms(encoded)
+  if cached then return cached end
+  if type(encoded) == 'number' then
+    return remember_terms(encoded, {n = encoded, maximum = encoded, label = int_text(encoded)})
+  end
+  local n, count, per, burst = match(encoded, '^(%d+),(%d+),(%d+),(%d+)$')
   n, count, per, burst = tonumber(n), tonumber(count), tonumber(per), tonumber(burst)
   if n == 0 then n = nil end
   local period = burst == 0 and per % 1000 == 1 and per - 1 or nil -- marks a sliding window (queue.py)
   if burst == 0 then burst = count end
-  local up = (period or per) + count - 1
-  local cost = (up - up % count) / count
-  return remember_terms(of, {
-    n = n, maximum = n or burst, label = of, burst = burst, cost = cost,
+  local dividend = (period or per) + count - 1
+  local cost = (dividend - dividend % count) / count
+  return remember_terms(encoded, {
+    n = n, maximum = n or burst, label = encoded, burst = burst, cost = cost,
     period = period and limits.window.span(count, period),
     legacy_period = period and limits.window.legacy_span(count, period),
   })
 end
 
-local function name_of_line(name, spec, n) return name .. '\t' .. I(spec) .. '\t' .. terms(n).label end
+local function parked_list_name(name, spec, n) return name .. '\t' .. int_text(spec) .. '\t' .. terms(n).label end
 
-local function new_line(key, name, spec, n)
-  local of = I(spec) .. ':' .. terms(n).label .. ':'
-  local partition, rated = of .. #key .. ':' .. key .. ':', type(n) == 'string'
+local function new_parked_list(key, name, spec, n)
+  local list_prefix = int_text(spec) .. ':' .. terms(n).label .. ':'
+  local partition, rated = list_prefix .. #key .. ':' .. key .. ':', type(n) == 'string'
   local member = rated and n .. '\0' .. key or key .. '\0' .. format('%07.0f', n)
   return {
     key = key, q = name, spec = spec, n = n, parked = 0, owed = 0, v = 0, j = 0, seen = now, last = {},
-    set = zset(K2('parked', name, of .. key)), theirs = K2('theirs', name, partition),
-    tags = K2('tags', name, partition),
+    set = zset(object_key('parked', name, list_prefix .. key)), theirs = object_key('theirs', name, partition),
+    tags = object_key('tags', name, partition),
     member = member .. '\0' .. format('%04.0f', spec), rated = rated
   }
 end
 
 local function limit(key)
-  local k = L[key]
-  if not k then
-    local got = redis.call('MGET', H .. 'limit:' .. key, H .. 'rated:' .. key)
-    local text, rated = got[1], got[2]
-    k = {key = key, running = 0, booked = 0, windows = {}, lines = {}, stored = text and true, rated = rated and true}
+  local limit_state = limit_states[key]
+  if not limit_state then
+    local values = redis.call('MGET', shared_prefix .. 'limit:' .. key, shared_prefix .. 'rated:' .. key)
+    local text, rated = values[1], values[2]
+    limit_state = {
+      key = key, running = 0, booked = 0, windows = {}, lines = {}, stored = text and true, rated = rated and true
+    }
     if text then
-      k.running = tonumber(match(text, '^%d+'))
-      for name, spec, n, parked, owed, v, j in gmatch(text, '\n([^\t]+)\t(%d+)\t(%d+)\t(%d+)\t(%d+)\t(%d+)\t(%d+)') do
-        local line = new_line(key, name, tonumber(spec), tonumber(n))
-        line.parked, line.owed, line.v, line.j = tonumber(parked), tonumber(owed), tonumber(v), tonumber(j)
-        k.lines[name .. '\t' .. spec .. '\t' .. n] = line
+      limit_state.running = tonumber(match(text, '^%d+'))
+      for name, spec, n, parked, owed, virtual_time, join_counter in
+        gmatch(text, '\n([^\t]+)\t(%d+)\t(%d+)\t(%d+)\t(%d+)\t(%d+)\t(%d+)') do
+        local parked_list = new_parked_list(key, name, tonumber(spec), tonumber(n))
+        parked_list.parked, parked_list.owed, parked_list.v, parked_list.j =
+          tonumber(parked), tonumber(owed), tonumber(virtual_time), tonumber(join_counter)
+        limit_state.lines[name .. '\t' .. spec .. '\t' .. n] = parked_list
       end
     end
     if rated then
-      k.booked = tonumber(match(rated, '^%d+'))
+      limit_state.booked = tonumber(match(rated, '^%d+'))
       for size, period, starts, last in gmatch(match(rated, '\n([^\n]*)$') or '', '(%d+),(%d+),(%d+),(%d+) ') do
-        k.windows[size .. ',' .. period] =
+        limit_state.windows[size .. ',' .. period] =
           {size = tonumber(size), period = tonumber(period), starts = tonumber(starts), last = tonumber(last)}
       end
-      for name, spec, n, parked, owed, v, j, seen in gmatch(rated, pattern.RATED_LINE) do
-        local line = new_line(key, name, tonumber(spec), n)
-        line.parked, line.owed, line.v, line.j = tonumber(parked), tonumber(owed), tonumber(v), tonumber(j)
-        line.seen = tonumber(seen)
-        k.lines[name .. '\t' .. spec .. '\t' .. n] = line
+      for name, spec, n, parked, owed, virtual_time, join_counter, seen in gmatch(rated, pattern.RATED_LINE) do
+        local parked_list = new_parked_list(key, name, tonumber(spec), n)
+        parked_list.parked, parked_list.owed, parked_list.v, parked_list.j =
+          tonumber(parked), tonumber(owed), tonumber(virtual_time), tonumber(join_counter)
+        parked_list.seen = tonumber(seen)
+        limit_state.lines[name .. '\t' .. spec .. '\t' .. n] = parked_list
       end
     end
-    L[key] = k
+    limit_states[key] = limit_state
   end
-  return k
+  return limit_state
 end
 
 -- Return the strings to store for a key and for its rate state. The second is false if there is no rate state.
-function limits.texts(k)
-  local lines, rated = {I(k.running)}, {I(k.booked)}
-  for name, line in pairs(k.lines) do
-    local words, list = {name, I(line.parked), I(line.owed), I(line.v), I(line.j)}, line.rated and rated or lines
-    if line.rated then words[6] = I(line.seen) end
-    list[#list + 1] = concat(words, '\t')
+function limits.texts(limit_state)
+  local lines, rated = {int_text(limit_state.running)}, {int_text(limit_state.booked)}
+  for name, parked_list in pairs(limit_state.lines) do
+    local fields, list =
+      {name, int_text(parked_list.parked), int_text(parked_list.owed), int_text(parked_list.v),
+        int_text(parked_list.j)},
+      parked_list.rated and rated or lines
+    if parked_list.rated then fields[6] = int_text(parked_list.seen) end
+    list[#list + 1] = concat(fields, '\t')
   end
-  k.rated_lines = #rated > 1
+  limit_state.rated_lines = #rated > 1
   local windows = ''
-  k.kept_until = k.booked
-  for name, w in pairs(k.windows) do
-    windows = windows .. name .. ',' .. I(w.starts) .. ',' .. I(w.last) .. ' '
-    k.kept_until = max(k.kept_until, w.last + w.period)
+  limit_state.kept_until = limit_state.booked
+  for name, window in pairs(limit_state.windows) do
+    windows = windows .. name .. ',' .. int_text(window.starts) .. ',' .. int_text(window.last) .. ' '
+    limit_state.kept_until = max(limit_state.kept_until, window.last + window.period)
   end
-  return concat(lines, '\n') .. '\n', (k.rated_lines or k.kept_until > now) and concat(rated, '\n') .. '\n' .. windows
+  return concat(lines, '\n') .. '\n',
+    (limit_state.rated_lines or limit_state.kept_until > now) and concat(rated, '\n') .. '\n' .. windows
 end
 
 -- ── slots and tokens ──
 
 -- Return for how many token intervals the key is booked ahead at this time, rounded up.
-local function ahead(k, of, at)
-  local up = max(0, k.booked - at) + of.cost - 1
-  return (up - up % of.cost) / of.cost
+local function ahead(limit_state, limit_terms, time)
+  local dividend = max(0, limit_state.booked - time) + limit_terms.cost - 1
+  return (dividend - dividend % limit_terms.cost) / limit_terms.cost
 end
 
 -- Return the key's window for these terms, and its name.
-local function window_of(k, of)
-  local name = I(of.burst) .. ',' .. I(of.period)
-  local w = k.windows[name] or k.windows[I(of.burst) .. ',' .. I(of.legacy_period)] or {starts = 0, last = 0}
-  return {size = of.burst, period = of.period, starts = w.starts, last = w.last}, name
+local function window_of(limit_state, limit_terms)
+  local name = int_text(limit_terms.burst) .. ',' .. int_text(limit_terms.period)
+  local window = limit_state.windows[name]
+    or limit_state.windows[int_text(limit_terms.burst) .. ',' .. int_text(limit_terms.legacy_period)]
+    or {starts = 0, last = 0}
+  return {size = limit_terms.burst, period = limit_terms.period, starts = window.starts, last = window.last}, name
 end
 
-local function tokens_at(k, of, at)
-  local tokens = of.burst - ahead(k, of, at)
-  if not of.period then return tokens end
-  local w = window_of(k, of)
-  return min(tokens, at >= w.last and limits.window.tokens(w, at) or 0)
+local function tokens_at(limit_state, limit_terms, time)
+  local tokens = limit_terms.burst - ahead(limit_state, limit_terms, time)
+  if not limit_terms.period then return tokens end
+  local window = window_of(limit_state, limit_terms)
+  return min(tokens, time >= window.last and limits.window.tokens(window, time) or 0)
 end
 
 -- Return how many tasks with this limit may start. The result may be negative.
-local function free(k, n)
-  local of = terms(n)
-  local slots = of.n and of.n - k.running
-  if not of.cost then return slots end
-  local tokens = tokens_at(k, of, now)
+local function free(limit_state, n)
+  local limit_terms = terms(n)
+  local slots = limit_terms.n and limit_terms.n - limit_state.running
+  if not limit_terms.cost then return slots end
+  local tokens = tokens_at(limit_state, limit_terms, now)
   return slots and min(slots, tokens) or tokens
 end
 
 function limits.free(key, n) return free(limit(key), n) end
 
 -- Return the time of this parked list's next token, or nil if there is none or no slot is free for it.
-local function opens_at(k, line)
-  local of = terms(line.n)
-  local wanted = max(0, tokens_at(k, of, line.seen)) + 1
-  if wanted > of.burst or (of.n and k.running >= of.n) then return nil end
-  local at = k.booked - (of.burst - wanted) * of.cost
-  return of.period and max(at, limits.window.room_at(window_of(k, of), wanted)) or at
+local function opens_at(limit_state, parked_list)
+  local limit_terms = terms(parked_list.n)
+  local token_count = max(0, tokens_at(limit_state, limit_terms, parked_list.seen)) + 1
+  if token_count > limit_terms.burst or (limit_terms.n and limit_state.running >= limit_terms.n) then return nil end
+  local time = limit_state.booked - (limit_terms.burst - token_count) * limit_terms.cost
+  return limit_terms.period and max(time, limits.window.room_at(window_of(limit_state, limit_terms), token_count))
+    or time
 end
 
 -- Record in the parked list's queue when its next token becomes available.
-local function expect(k, line)
-  local at = opens_at(k, line)
-  if at then
-    zadd(zset(K('opening', line.q)), line.member, at)
-    mark_live(queue(line.q))
+local function expect(limit_state, parked_list)
+  local time = opens_at(limit_state, parked_list)
+  if time then
+    zadd(zset(queue_key('opening', parked_list.q)), parked_list.member, time)
+    mark_live(load_queue(parked_list.q))
   else
-    zrem(zset(K('opening', line.q)), line.member)
+    zrem(zset(queue_key('opening', parked_list.q)), parked_list.member)
   end
 end
 
 -- Mark a key as changed, and notify the queues whose parked lists are owed an unparking.
-local function save_limit(k)
-  k.dirty = true
-  for _, line in pairs(k.lines) do
-    if line.rated then expect(k, line) end
-    if line.owed > 0 then
-      zadd(zset(K(line.rated and 'returning' or 'owing', line.q)), line.member, 0)
-      mark_live(queue(line.q))
-      wake(line.q, 1)
+local function save_limit(limit_state)
+  limit_state.dirty = true
+  for _, parked_list in pairs(limit_state.lines) do
+    if parked_list.rated then expect(limit_state, parked_list) end
+    if parked_list.owed > 0 then
+      zadd(zset(queue_key(parked_list.rated and 'returning' or 'owing', parked_list.q)), parked_list.member, 0)
+      mark_live(load_queue(parked_list.q))
+      wake(parked_list.q, 1)
     end
   end
 end
 
-local function nothing_owed(line) zrem(zset(K(line.rated and 'returning' or 'owing', line.q)), line.member) end
+local function nothing_owed(parked_list)
+  zrem(zset(queue_key(parked_list.rated and 'returning' or 'owing', parked_list.q)), parked_list.member)
+end
 
 -- If a slot is free, allow one more task of this parked list to be unparked.
-local function owe(k, line)
-  if line and line.owed < terms(line.n).maximum and free(k, line.n) > 0 then line.owed = line.owed + 1 end
+local function owe(limit_state, parked_list)
+  if parked_list and parked_list.owed < terms(parked_list.n).maximum and free(limit_state, parked_list.n) > 0 then
+    parked_list.owed = parked_list.owed + 1
+  end
 end
 
 function limits.start(key, n)
-  local k, of = limit(key), terms(n)
-  k.running, k.dirty = k.running + 1, true
-  if of.cost then k.booked = max(k.booked, now) + of.cost end
-  if of.period then
-    local own, name = window_of(k, of)
-    for other, w in pairs(k.windows) do
-      if w.last + w.period <= now and not next(k.lines) then k.windows[other] = nil end
+  local limit_state, limit_terms = limit(key), terms(n)
+  limit_state.running, limit_state.dirty = limit_state.running + 1, true
+  if limit_terms.cost then limit_state.booked = max(limit_state.booked, now) + limit_terms.cost end
+  if limit_terms.period then
+    local current_window, name = window_of(limit_state, limit_terms)
+    for other, window in pairs(limit_state.windows) do
+      if window.last + window.period <= now and not next(limit_state.lines) then limit_state.windows[other] = nil end
     end
-    k.windows[name] = limits.window.add(own, 1, now)
+    limit_state.windows[name] = limits.window.add(current_window, 1, now)
   end
-  for _, line in pairs(k.lines) do
-    if line.rated then expect(k, line) end
+  for _, parked_list in pairs(limit_state.lines) do
+    if parked_list.rated then expect(limit_state, parked_list) end
   end
 end
 
 function limits.release(key)
-  local k = limit(key)
-  k.running = k.running - 1
-  for _, line in pairs(k.lines) do owe(k, line) end
-  save_limit(k)
+  local limit_state = limit(key)
+  limit_state.running = limit_state.running - 1
+  for _, parked_list in pairs(limit_state.lines) do owe(limit_state, parked_list) end
+  save_limit(limit_state)
 end
 
 -- Record that a ready task cannot use the free slot that it was counted for, so that another task may.
-function limits.missed(q, t)
-  local key, n = limit_of(t)
+function limits.missed(queue, task)
+  local key, n = limit_of(task)
   if not key then return end
-  local k = limit(key)
-  owe(k, k.lines[name_of_line(q.name, t.spec, n)])
-  save_limit(k)
+  local limit_state = limit(key)
+  owe(limit_state, limit_state.lines[parked_list_name(queue.name, task.spec, n)])
+  save_limit(limit_state)
 end
 
 -- ── turns ──
 
-local function theirs(line, name) return zset(line.theirs .. name) end
-local function tags(line, name) return zset(line.tags .. name) end
-local function tag_in(line, m) return zscore(line.set, m) - priority_score(m) end
+local function partition_tasks(parked_list, name) return zset(parked_list.theirs .. name) end
+local function tags(parked_list, name) return zset(parked_list.tags .. name) end
+local function tag_in(parked_list, member) return zscore(parked_list.set, member) - priority_score(member) end
 
 -- Return the tag for a newly parked task.
-local function new_tag(line, name, weight)
-  local last = line.last[name] or zlast(tags(line, name))
+local function new_tag(parked_list, name, weight)
+  local last = parked_list.last[name] or zlast(tags(parked_list, name))
   if last then
     local _, tag = take_turn(last, last, weight)
     return tag
   end
-  line.j = join(line.j, line.v, 0)
-  return line.j
+  parked_list.j = join(parked_list.j, parked_list.v, 0)
+  return parked_list.j
 end
 
-local function add(q, line, m, s, name, weight)
-  if q.aging > 0 then return zadd(line.set, m, s) end
-  local tag = new_tag(line, name, weight)
-  line.last[name] = tag
-  zadd(line.set, m, priority_score(m) + tag)
-  zadd(theirs(line, name), m, s)
-  zadd(tags(line, name), seq_in(m), tag)
+local function add(queue, parked_list, member, score, name, weight)
+  if queue.aging > 0 then return zadd(parked_list.set, member, score) end
+  local tag = new_tag(parked_list, name, weight)
+  parked_list.last[name] = tag
+  zadd(parked_list.set, member, priority_score(member) + tag)
+  zadd(partition_tasks(parked_list, name), member, score)
+  zadd(tags(parked_list, name), seq_in(member), tag)
 end
 
 -- Remove a task from its parked list and return its tag.
-local function remove(q, line, m, name)
-  local tag = q.aging > 0 and 0 or tag_in(line, m)
-  zrem(line.set, m)
-  if q.aging == 0 then
-    line.last[name] = nil
-    zrem(theirs(line, name), m)
-    zrem(tags(line, name), seq_in(m))
+local function remove(queue, parked_list, member, name)
+  local tag = queue.aging > 0 and 0 or tag_in(parked_list, member)
+  zrem(parked_list.set, member)
+  if queue.aging == 0 then
+    parked_list.last[name] = nil
+    zrem(partition_tasks(parked_list, name), member)
+    zrem(tags(parked_list, name), seq_in(member))
   end
   return tag
 end
 
 -- Return the next task to unpark. The smallest tag selects a partition, whose first task is returned and swaps tags
 -- with the task that had the smallest one.
-local function first(q, line)
-  local m = zfirst(line.set)
-  if q.aging > 0 then return m end
-  local name = code(task(id_in(m)))
-  local best = zfirst(theirs(line, name))
-  if best ~= m then
-    local turns, turn, other = tags(line, name), tag_in(line, m), tag_in(line, best)
-    zadd(line.set, best, priority_score(best) + turn)
-    zadd(line.set, m, priority_score(m) + other)
+local function first(queue, parked_list)
+  local member = zfirst(parked_list.set)
+  if queue.aging > 0 then return member end
+  local name = partition_code(load_task(id_in(member)))
+  local best = zfirst(partition_tasks(parked_list, name))
+  if best ~= member then
+    local turns, turn, other = tags(parked_list, name), tag_in(parked_list, member), tag_in(parked_list, best)
+    zadd(parked_list.set, best, priority_score(best) + turn)
+    zadd(parked_list.set, member, priority_score(member) + other)
     zadd(turns, seq_in(best), turn)
-    zadd(turns, seq_in(m), other)
+    zadd(turns, seq_in(member), other)
   end
   return best
 end
 
-local function reorder_line(q, line)
-  local members = redis.call('ZRANGE', line.set.key, 0, -1)
+local function reorder_line(queue, parked_list)
+  local members = redis.call('ZRANGE', parked_list.set.key, 0, -1)
   for i = 1, #members do
-    local m = members[i]
-    local t = task(id_in(m))
-    if t and q.aging > 0 then
-      zadd(line.set, m, score(q, t))
-      zrem(theirs(line, code(t)), m)
-      zrem(tags(line, code(t)), seq_in(m))
-    elseif t then
-      zadd(line.set, m, priority_score(m))
-      zadd(theirs(line, code(t)), m, score(q, t))
-      zadd(tags(line, code(t)), seq_in(m), 0)
+    local member = members[i]
+    local task = load_task(id_in(member))
+    if task and queue.aging > 0 then
+      zadd(parked_list.set, member, ready_score(queue, task))
+      zrem(partition_tasks(parked_list, partition_code(task)), member)
+      zrem(tags(parked_list, partition_code(task)), seq_in(member))
+    elseif task then
+      zadd(parked_list.set, member, priority_score(member))
+      zadd(partition_tasks(parked_list, partition_code(task)), member, ready_score(queue, task))
+      zadd(tags(parked_list, partition_code(task)), seq_in(member), 0)
     end
   end
 end
 
 -- Sort a queue's parked tasks by its new order, and reset their tags to 0.
-function limits.reorder(q)
-  local keys = redis.call('ZRANGE', H .. 'limits', 0, -1)
+function limits.reorder(queue)
+  local keys = redis.call('ZRANGE', shared_prefix .. 'limits', 0, -1)
   for i = 1, #keys do
-    for _, line in pairs(limit(keys[i]).lines) do
-      if line.q == q.name then reorder_line(q, line) end
+    for _, parked_list in pairs(limit(keys[i]).lines) do
+      if parked_list.q == queue.name then reorder_line(queue, parked_list) end
     end
   end
 end
 
 -- ── parking and unparking ──
 
--- Park a task. m and s are its ready member and score, and name and weight are those of its partition.
-function limits.park(q, m, s, key, n, name, weight)
-  local spec = spec_in(m)
-  local k, at = limit(key), name_of_line(q.name, spec, n)
-  local line = k.lines[at] or new_line(key, q.name, spec, n)
-  k.lines[at] = line
-  line.parked, k.dirty = line.parked + 1, true
-  add(q, line, m, s, name, weight)
-  if line.rated then expect(k, line) end
+-- Park a task. `member` and `score` are its entry in the ready list, and name and weight are those of its partition.
+function limits.park(queue, member, score, key, n, name, weight)
+  local spec = spec_in(member)
+  local limit_state, list_name = limit(key), parked_list_name(queue.name, spec, n)
+  local parked_list = limit_state.lines[list_name] or new_parked_list(key, queue.name, spec, n)
+  limit_state.lines[list_name] = parked_list
+  parked_list.parked, limit_state.dirty = parked_list.parked + 1, true
+  add(queue, parked_list, member, score, name, weight)
+  if parked_list.rated then expect(limit_state, parked_list) end
 end
 
 -- Remove a parked task that returns to its ready list or has finished.
-function limits.unpark(q, t)
-  local key, n = limit_of(t)
-  local k, at = limit(key), name_of_line(q.name, t.spec, n)
-  local line = k.lines[at]
-  line.v = max(line.v, remove(q, line, ready_member(t), code(t)))
-  line.parked = line.parked - 1
-  if line.parked == 0 then
-    k.lines[at] = nil
-    nothing_owed(line)
-    if line.rated then zrem(zset(K('opening', line.q)), line.member) end
+function limits.unpark(queue, task)
+  local key, n = limit_of(task)
+  local limit_state, list_name = limit(key), parked_list_name(queue.name, task.spec, n)
+  local parked_list = limit_state.lines[list_name]
+  parked_list.v = max(parked_list.v, remove(queue, parked_list, ready_member(task), partition_code(task)))
+  parked_list.parked = parked_list.parked - 1
+  if parked_list.parked == 0 then
+    limit_state.lines[list_name] = nil
+    nothing_owed(parked_list)
+    if parked_list.rated then zrem(zset(queue_key('opening', parked_list.q)), parked_list.member) end
   end
-  save_limit(k)
+  save_limit(limit_state)
 end
 
 -- Append the queue's parked lists that are owed an unparking, either those with rates or those without.
-local function add_owing(q, found, rated)
-  local entries, names = walk({zset(K(rated and 'returning' or 'owing', q.name))}, 10, BATCH), nil
-  local m, before_these = entries(), #found
-  while m do
+local function add_owing(queue, parked_lists, rated)
+  local entries, names = walk({zset(queue_key(rated and 'returning' or 'owing', queue.name))}, 10, BATCH), nil
+  local member, initial_count = entries(), #parked_lists
+  while member do
     local key, n, spec
-    if rated then n, key, spec = match(m, pattern.RATED_MEMBER) else key, n, spec = match(m, '^(.*)%z(%d+)%z(%d+)$') end
-    local line, i = {key = key, n = rated and n or tonumber(n), spec = tonumber(spec)}, #found + 1
-    found[i] = line
-    while i > before_these + 1 and found[i - 1].key == key and found[i - 1].n == line.n do -- by name, not by number
-      names = names or spec_names(q)
-      if not before(names[line.spec], names[found[i - 1].spec]) then break end
-      found[i], found[i - 1] = found[i - 1], line
+    if rated then
+      n, key, spec = match(member, pattern.RATED_MEMBER)
+    else
+      key, n, spec = match(member, '^(.*)%z(%d+)%z(%d+)$')
+    end
+    local parked_list, i = {key = key, n = rated and n or tonumber(n), spec = tonumber(spec)}, #parked_lists + 1
+    parked_lists[i] = parked_list
+    -- by name, not by number
+    while i > initial_count + 1 and parked_lists[i - 1].key == key and parked_lists[i - 1].n == parked_list.n do
+      names = names or spec_names(queue)
+      if not bytes_precede(names[parked_list.spec], names[parked_lists[i - 1].spec]) then break end
+      parked_lists[i], parked_lists[i - 1] = parked_lists[i - 1], parked_list
       i = i - 1
     end
-    m = entries()
+    member = entries()
   end
 end
 
 -- Return key, n or terms, and spec of each of a queue's parked lists that is owed an unparking, ordered by terms, key,
 -- n and handler.
-function limits.owing_lines(q)
-  local found = {}
-  add_owing(q, found, false)
-  add_owing(q, found, true)
-  return found
+function limits.owing_lines(queue)
+  local parked_lists = {}
+  add_owing(queue, parked_lists, false)
+  add_owing(queue, parked_lists, true)
+  return parked_lists
 end
 
 -- Credit newly available tokens to at most `maximum` parked lists of a queue. Returns the number of lists.
-function limits.open(q, maximum)
-  local entries, found = walk({zset(K('opening', q.name))}, 1, HALF), {}
-  while #found < maximum do
-    local m, at = entries()
-    if not m or at > now then break end
-    found[#found + 1] = m
+function limits.open(queue, maximum)
+  local entries, due_members = walk({zset(queue_key('opening', queue.name))}, 1, HALF), {}
+  while #due_members < maximum do
+    local member, due_at = entries()
+    if not member or due_at > now then break end
+    due_members[#due_members + 1] = member
   end
-  for i = 1, #found do
-    local n, key, spec = match(found[i], pattern.RATED_MEMBER)
-    local k, of = limit(key), terms(n)
-    local line = k.lines[name_of_line(q.name, tonumber(spec), n)]
-    local gained = max(0, tokens_at(k, of, now)) - max(0, tokens_at(k, of, line.seen))
-    line.owed, line.seen = min(of.maximum, line.owed + gained), now
-    save_limit(k)
+  for i = 1, #due_members do
+    local n, key, spec = match(due_members[i], pattern.RATED_MEMBER)
+    local limit_state, limit_terms = limit(key), terms(n)
+    local parked_list = limit_state.lines[parked_list_name(queue.name, tonumber(spec), n)]
+    local gained =
+      max(0, tokens_at(limit_state, limit_terms, now)) - max(0, tokens_at(limit_state, limit_terms, parked_list.seen))
+    parked_list.owed, parked_list.seen = min(limit_terms.maximum, parked_list.owed + gained), now
+    save_limit(limit_state)
   end
-  return #found
+  return #due_members
 end
 
--- Return the ids of up to k tasks that will probably be unparked from this list, so that they can be read together.
-function limits.owed_ids(q, of, k)
-  local ids, line = {}, limit(of.key).lines[name_of_line(q.name, of.spec, of.n)]
-  k = line and min(k, line.owed) or 0
-  local entries = k > 0 and walk({line.set}, k, k)
-  for i = 1, k do
-    local m = entries()
-    if not m then break end
-    ids[i] = id_in(m)
+-- Return the ids of up to `maximum` tasks that will probably be unparked from this list, so that they can be read
+-- together.
+function limits.owed_ids(queue, list_id, maximum)
+  local ids, parked_list = {}, limit(list_id.key).lines[parked_list_name(queue.name, list_id.spec, list_id.n)]
+  maximum = parked_list and min(maximum, parked_list.owed) or 0
+  local entries = maximum > 0 and walk({parked_list.set}, maximum, maximum)
+  for i = 1, maximum do
+    local member = entries()
+    if not member then break end
+    ids[i] = id_in(member)
   end
   return ids
 end
 
 -- Return the ready member of the next task to unpark from this list, or nil if none is owed.
-function limits.first_owed(q, of)
-  local k = limit(of.key)
-  local line = k.lines[name_of_line(q.name, of.spec, of.n)]
-  if line then
-    line.owed, k.dirty = max(0, min(line.owed, free(k, line.n))), true
-    if min(line.owed, line.parked) > 0 then return first(q, line) end
-    nothing_owed(line)
+function limits.first_owed(queue, list_id)
+  local limit_state = limit(list_id.key)
+  local parked_list = limit_state.lines[parked_list_name(queue.name, list_id.spec, list_id.n)]
+  if parked_list then
+    parked_list.owed, limit_state.dirty = max(0, min(parked_list.owed, free(limit_state, parked_list.n))), true
+    if min(parked_list.owed, parked_list.parked) > 0 then return first(queue, parked_list) end
+    nothing_owed(parked_list)
   else
-    nothing_owed(new_line(of.key, q.name, of.spec, of.n))
+    nothing_owed(new_parked_list(list_id.key, queue.name, list_id.spec, list_id.n))
   end
 end
 
 -- Record that a task was unparked from this list and can start.
-function limits.returned(q, of)
-  local k = limit(of.key)
-  local line = k.lines[name_of_line(q.name, of.spec, of.n)]
-  if line then
-    line.owed, k.dirty = line.owed - 1, true
+function limits.returned(queue, list_id)
+  local limit_state = limit(list_id.key)
+  local parked_list = limit_state.lines[parked_list_name(queue.name, list_id.spec, list_id.n)]
+  if parked_list then
+    parked_list.owed, limit_state.dirty = parked_list.owed - 1, true
   end
 end
 
 -- Delete the rate state of some keys whose tokens are all replenished. That state has no TTL, because a full server
 -- with a volatile-… policy would evict it and let too many tasks start.
 function limits.forget(maximum)
-  local spent = redis.call('ZRANGEBYSCORE', H .. 'booked', '-inf', I(now), 'LIMIT', '0', I(maximum))
+  local spent =
+    redis.call('ZRANGEBYSCORE', shared_prefix .. 'booked', '-inf', int_text(now), 'LIMIT', '0', int_text(maximum))
   if #spent == 0 then return end
   local keys = {}
-  for i = 1, #spent do keys[i] = H .. 'rated:' .. spent[i] end
-  local texts = redis.call('MGET', unpack(keys))
+  for i = 1, #spent do keys[i] = shared_prefix .. 'rated:' .. spent[i] end
+  local rate_states = redis.call('MGET', unpack(keys))
   for i = 1, #spent do
-    if texts[i] and not match(texts[i], '\t') then write('DEL', keys[i]) end -- it has no parked tasks
+    if rate_states[i] and not match(rate_states[i], '\t') then write('DEL', keys[i]) end -- it has no parked tasks
   end
-  write('ZREM', H .. 'booked', unpack(spent))
+  write('ZREM', shared_prefix .. 'booked', unpack(spent))
 end
 
 end

@@ -28,248 +28,270 @@ local update_eligibility, sync, unblock, block, blocked_partition, run_add, run_
 do
 
 -- Return the set and member of a partition with this head in the serving order.
-local function turn_place(q, f, head)
-  return zset(K('turns:' .. spec_in(head), q.name)), turn_member(q, f.code, head)
+local function turn_entry(queue, partition, head)
+  return zset(queue_key('turns:' .. spec_in(head), queue.name)), turn_member(queue, partition.code, head)
 end
 
 -- Return a partition that does not exist yet. Rare fields, from max_running to parked, are omitted until they are set,
 -- because a table with all of them takes twice as long to create.
-local function new_partition(q, name)
+local function new_partition(queue, name)
   return {
-    code = name, ordered = byte(name) == 33, line = zset(K2('part', q.name, name)),
+    code = name, ordered = byte(name) == 33, line = zset(object_key('part', queue.name, name)),
     exists = false, live = false, tag = 0, weight = 1, aside = 0, run = NONE, running = 0, paused = false
   }
 end
 
 -- Create, on first use, partition_of (the queue's partitions by code) and read_texts (their stored state strings).
-function cache_partitions(q)
-  if not q.partition_of then q.partition_of, q.read_texts = {}, {} end
+function cache_partitions(queue)
+  if not queue.partition_of then queue.partition_of, queue.read_texts = {}, {} end
 end
 
 -- Read the state strings of these partitions in one command, unless they are already loaded.
-function load_partitions(q, names)
-  cache_partitions(q)
+function load_partitions(queue, names)
+  cache_partitions(queue)
   local unread, seen = {}, {}
   for i = 1, #names do
     local name = names[i]
-    if name ~= '' and not q.partition_of[name] and not seen[name] then unread[#unread + 1], seen[name] = name, true end
+    if name ~= '' and not queue.partition_of[name] and not seen[name] then
+      unread[#unread + 1], seen[name] = name, true
+    end
   end
   for from = 1, #unread, 4000 do
-    local upto = min(from + 3999, #unread)
-    local got = redis.call('HMGET', K('flows', q.name), unpack(unread, from, upto))
-    for i = from, upto do q.read_texts[unread[i]] = got[i - from + 1] end
+    local last_index = min(from + 3999, #unread)
+    local values = redis.call('HMGET', queue_key('flows', queue.name), unpack(unread, from, last_index))
+    for i = from, last_index do queue.read_texts[unread[i]] = values[i - from + 1] end
   end
 end
 
 -- Read these tasks and their partitions.
-function load_with_partitions(q, ids)
+function load_with_partitions(queue, ids)
   load_tasks(ids)
   local codes = {}
   for i = 1, #ids do
-    local t = task(ids[i])
-    if t then codes[#codes + 1] = code(t) end
+    local task = load_task(ids[i])
+    if task then codes[#codes + 1] = partition_code(task) end
   end
-  load_partitions(q, codes)
+  load_partitions(queue, codes)
 end
 
-function forget(f)
-  f.exists, f.live, f.tag, f.weight, f.max_running, f.aside, f.run, f.running = false, false, 0, 1, nil, 0, NONE, 0
-  f.blocked_until, f.blocked_seq, f.paused, f.held_by, f.parked, f.parked_score = nil, nil, false, nil, nil, nil
+function forget(partition)
+  partition.exists, partition.live, partition.tag, partition.weight, partition.max_running, partition.aside,
+    partition.run, partition.running = false, false, 0, 1, nil, 0, NONE, 0
+  partition.blocked_until, partition.blocked_seq, partition.paused, partition.held_by, partition.parked,
+    partition.parked_score = nil, nil, false, nil, nil, nil
 end
 
 -- Return the partition for a code. Its `exists` field may be false.
-function get_partition(q, name)
-  if name == '' then return q.plain end
-  cache_partitions(q)
-  local f = q.partition_of[name]
-  if f then return f end
-  local text = q.read_texts[name]
-  if text == nil then text = redis.call('HGET', K('flows', q.name), name) end
-  f = new_partition(q, name)
-  q.partition_of[name] = f
-  local head = zfirst(f.line)
+function get_partition(queue, name)
+  if name == '' then return queue.plain end
+  cache_partitions(queue)
+  local partition = queue.partition_of[name]
+  if partition then return partition end
+  local text = queue.read_texts[name]
+  if text == nil then text = redis.call('HGET', queue_key('flows', queue.name), name) end
+  partition = new_partition(queue, name)
+  queue.partition_of[name] = partition
+  local head = zfirst(partition.line)
   if text then
     local live, tag, weight, max_running, aside, blocked_until, blocked_seq, paused, running, held_by, parked, run =
       match(text, pattern.PARTITION)
-    f.exists, f.live, f.tag, f.weight, f.stored = true, live == '1', tonumber(tag), tonumber(weight), true
-    f.max_running, f.aside, f.blocked_until = tonumber(max_running), tonumber(aside), tonumber(blocked_until)
-    f.blocked_seq, f.paused, f.running = blocked_seq, paused == '1', tonumber(running)
-    if held_by ~= '' then f.held_by = held_by end
+    partition.exists, partition.live, partition.tag, partition.weight, partition.stored =
+      true, live == '1', tonumber(tag), tonumber(weight), true
+    partition.max_running, partition.aside, partition.blocked_until =
+      tonumber(max_running), tonumber(aside), tonumber(blocked_until)
+    partition.blocked_seq, partition.paused, partition.running = blocked_seq, paused == '1', tonumber(running)
+    if held_by ~= '' then partition.held_by = held_by end
     if parked ~= '' then
-      local s, m = match(parked, pattern.SCORE_AND_MEMBER)
-      f.parked_score, f.parked = tonumber(s), m
+      local score, member = match(parked, pattern.SCORE_AND_MEMBER)
+      partition.parked_score, partition.parked = tonumber(score), member
     end
     if run ~= '' then
-      f.run = {}
-      for s, m in gmatch(run, pattern.SCORE_AND_MEMBER) do f.run[#f.run + 1] = {tonumber(s), m} end
+      partition.run = {}
+      for score, member in gmatch(run, pattern.SCORE_AND_MEMBER) do
+        partition.run[#partition.run + 1] = {tonumber(score), member}
+      end
     end
   elseif head then
-    f.exists, f.live, f.tag = true, true, nil -- its tag is read from the serving order on demand
+    -- its tag is read from the serving order on demand
+    partition.exists, partition.live, partition.tag = true, true, nil
   end
-  if f.live and head then f.turn_set, f.turn_member = turn_place(q, f, head) end
-  return f
+  if partition.live and head then partition.turn_set, partition.turn_member = turn_entry(queue, partition, head) end
+  return partition
 end
 
-function tag_of(q, f)
-  if f.tag == nil then
-    local s = q.aging == 0 and redis.call('ZSCORE', f.turn_set.key, f.turn_member)
-    f.tag = s and s - floor(s / PB) * PB or 0
+function tag_of(queue, partition)
+  if partition.tag == nil then
+    local score = queue.aging == 0 and redis.call('ZSCORE', partition.turn_set.key, partition.turn_member)
+    partition.tag = score and score - floor(score / PRIORITY_STEP) * PRIORITY_STEP or 0
   end
-  return f.tag
+  return partition.tag
 end
 
-function touch(q, f)
-  if not f.dirty then
-    f.dirty = true
-    if q.touched == NONE then q.touched = {} end
-    q.touched[#q.touched + 1] = f
+function touch(queue, partition)
+  if not partition.dirty then
+    partition.dirty = true
+    if queue.touched == NONE then queue.touched = {} end
+    queue.touched[#queue.touched + 1] = partition
   end
 end
 
-function has_ready_tasks(q, f)
-  if not f.plain then return zfirst(f.line) ~= nil end
-  local lines = sets_of_specs(q, 'line')
-  for i = 1, #lines do
-    if zfirst(lines[i]) then return true end
+function has_ready_tasks(queue, partition)
+  if not partition.plain then return zfirst(partition.line) ~= nil end
+  local ready_lists = sets_of_specs(queue, 'line')
+  for i = 1, #ready_lists do
+    if zfirst(ready_lists[i]) then return true end
   end
   return false
 end
 
-function stopped(f) return f.blocked_until or f.held_by or f.paused end
+function stopped(partition) return partition.blocked_until or partition.held_by or partition.paused end
 
-function partition_room(f) return f.max_running and max(0, f.max_running - f.running) end
+function partition_room(partition)
+  return partition.max_running and max(0, partition.max_running - partition.running)
+end
 
-local function eligible(q, f)
-  if stopped(f) or (f.ordered and f.running > 0) or partition_room(f) == 0 then return false end
-  if not has_ready_tasks(q, f) then return false end
-  if not f.parked then return true end
-  local m, s = zfirst(f.line)
-  return sorts_before(s, m, f.parked_score, f.parked)
+local function eligible(queue, partition)
+  if stopped(partition) or (partition.ordered and partition.running > 0) or partition_room(partition) == 0 then
+    return false
+  end
+  if not has_ready_tasks(queue, partition) then return false end
+  if not partition.parked then return true end
+  local member, score = zfirst(partition.line)
+  return sorts_before(score, member, partition.parked_score, partition.parked)
 end
 
 -- Return the partition for a code, creating it if necessary. Once a queue has a partition, its unpartitioned tasks take
 -- turns too.
-function partition_or_new(q, name)
-  local f = get_partition(q, name)
-  if not f.exists then
-    if q.flows == 0 then q.plain.live = has_ready_tasks(q, q.plain) end
-    f.exists, q.flows, q.dirty = true, q.flows + 1, true
-    touch(q, f)
+function partition_or_new(queue, name)
+  local partition = get_partition(queue, name)
+  if not partition.exists then
+    if queue.flows == 0 then queue.plain.live = has_ready_tasks(queue, queue.plain) end
+    partition.exists, queue.flows, queue.dirty = true, queue.flows + 1, true
+    touch(queue, partition)
   end
-  return f
+  return partition
 end
 
 -- After a change to a partition, update whether it is in the serving order, and delete it if it is empty. `sync` writes
 -- its entry.
-function update_eligibility(q, f)
-  if f.plain and q.flows == 0 then return end -- there are no partitions to take turns with
-  local can = eligible(q, f)
-  if can and not f.live and q.flows > 0 and q.aging == 0 then
-    q.j, f.tag = join(q.j, q.v, tag_of(q, f))
-    q.dirty = true
+function update_eligibility(queue, partition)
+  if partition.plain and queue.flows == 0 then return end -- there are no partitions to take turns with
+  local is_eligible = eligible(queue, partition)
+  if is_eligible and not partition.live and queue.flows > 0 and queue.aging == 0 then
+    queue.j, partition.tag = join(queue.j, queue.v, tag_of(queue, partition))
+    queue.dirty = true
   end
-  if can and not f.live then
-    mark_live(q)
-    wake(q.name, 1)
+  if is_eligible and not partition.live then
+    mark_live(queue)
+    wake(queue.name, 1)
   end
-  if f.live and not can and not (f.ordered and f.running > 0) then
-    if q.stopped == NONE then q.stopped = {} end
-    q.stopped[#q.stopped + 1] = f
+  if partition.live and not is_eligible and not (partition.ordered and partition.running > 0) then
+    if queue.stopped == NONE then queue.stopped = {} end
+    queue.stopped[#queue.stopped + 1] = partition
   end
-  if f.plain then
-    if f.live ~= can then f.live, q.dirty = can, true end
+  if partition.plain then
+    if partition.live ~= is_eligible then partition.live, queue.dirty = is_eligible, true end
     return
   end
-  tag_of(q, f)
-  f.live = can
-  touch(q, f)
-  if not can and f.running == 0 and f.aside == 0 and not stopped(f) and not has_ready_tasks(q, f) then
-    forget(f)
-    q.flows, q.dirty = q.flows - 1, true
+  tag_of(queue, partition)
+  partition.live = is_eligible
+  touch(queue, partition)
+  if not is_eligible and partition.running == 0 and partition.aside == 0 and not stopped(partition)
+    and not has_ready_tasks(queue, partition)
+  then
+    forget(partition)
+    queue.flows, queue.dirty = queue.flows - 1, true
   end
 end
 
 -- Record the serving-order entries and state strings of the changed partitions in this call's tables.
-function sync(q)
-  if #q.touched == 0 then return end
-  for i = 1, #q.touched do
-    local f = q.touched[i]
-    f.dirty = nil
-    local set, m, s
-    if f.live then
-      local head, hs = zfirst(f.line)
-      set, m = turn_place(q, f, head)
-      s = q.aging > 0 and hs or priority_score(head) + tag_of(q, f)
+function sync(queue)
+  if #queue.touched == 0 then return end
+  for i = 1, #queue.touched do
+    local partition = queue.touched[i]
+    partition.dirty = nil
+    local set, member, score
+    if partition.live then
+      local head, head_score = zfirst(partition.line)
+      set, member = turn_entry(queue, partition, head)
+      score = queue.aging > 0 and head_score or priority_score(head) + tag_of(queue, partition)
     end
-    if f.turn_set and (f.turn_set ~= set or f.turn_member ~= m) then zrem(f.turn_set, f.turn_member) end
-    if set and (f.turn_set ~= set or f.turn_member ~= m or f.turn_score ~= s) then zadd(set, m, s) end
-    f.turn_set, f.turn_member, f.turn_score = set, m, s
-    local more = f.exists and (not f.live or f.running > 0 or f.aside > 0 or f.weight ~= 1 or f.max_running or f.parked)
-    q.texts = q.texts or {}
-    if more then
-      tag_of(q, f)
-      q.texts[f.code], f.stored = as_text.partition(f), true
-    elseif f.stored then
-      q.texts[f.code], f.stored = false, false
+    if partition.turn_set and (partition.turn_set ~= set or partition.turn_member ~= member) then
+      zrem(partition.turn_set, partition.turn_member)
+    end
+    if set and (partition.turn_set ~= set or partition.turn_member ~= member or partition.turn_score ~= score) then
+      zadd(set, member, score)
+    end
+    partition.turn_set, partition.turn_member, partition.turn_score = set, member, score
+    local needs_state = partition.exists and (not partition.live or partition.running > 0 or partition.aside > 0
+      or partition.weight ~= 1 or partition.max_running or partition.parked)
+    queue.texts = queue.texts or {}
+    if needs_state then
+      tag_of(queue, partition)
+      queue.texts[partition.code], partition.stored = as_text.partition(partition), true
+    elseif partition.stored then
+      queue.texts[partition.code], partition.stored = false, false
     end
   end
-  q.touched = NONE
+  queue.touched = NONE
 end
 
 -- ── temporary blocks ──
 
 -- Return the partition that a member of blocks:<q> refers to.
-function blocked_partition(q, member) return get_partition(q, sub(member, 9)) end
+function blocked_partition(queue, member) return get_partition(queue, sub(member, 9)) end
 
-function unblock(q, f)
-  if f.blocked_until then
-    zrem(queue_set(q, 'blocks'), f.blocked_seq .. f.code)
-    f.blocked_until, f.blocked_seq = nil, nil
-    touch(q, f)
+function unblock(queue, partition)
+  if partition.blocked_until then
+    zrem(queue_set(queue, 'blocks'), partition.blocked_seq .. partition.code)
+    partition.blocked_until, partition.blocked_seq = nil, nil
+    touch(queue, partition)
   end
 end
 
 -- Block a partition until `until_us` because of the task with this seq, unless it is already blocked for longer.
-function block(q, f, until_us, seq_of_task)
-  if f.blocked_until and f.blocked_until >= until_us then return end
-  unblock(q, f)
-  f.blocked_until, f.blocked_seq = until_us, seq_of_task
-  zadd(queue_set(q, 'blocks'), seq_of_task .. f.code, until_us)
-  falls_due(q, until_us)
-  touch(q, f)
+function block(queue, partition, until_us, seq_of_task)
+  if partition.blocked_until and partition.blocked_until >= until_us then return end
+  unblock(queue, partition)
+  partition.blocked_until, partition.blocked_seq = until_us, seq_of_task
+  zadd(queue_set(queue, 'blocks'), seq_of_task .. partition.code, until_us)
+  falls_due(queue, until_us)
+  touch(queue, partition)
 end
 
 -- ── parked tasks of an ordered partition; no task behind the first may start ──
 
-local function heads(q, f) return zset(K2('heads', q.name, f.code)) end
+local function heads(queue, partition) return zset(object_key('heads', queue.name, partition.code)) end
 
-function add_parked(q, f, s, m)
-  zadd(heads(q, f), m, s)
-  if not f.parked or sorts_before(s, m, f.parked_score, f.parked) then f.parked, f.parked_score = m, s end
+function add_parked(queue, partition, score, member)
+  zadd(heads(queue, partition), member, score)
+  if not partition.parked or sorts_before(score, member, partition.parked_score, partition.parked) then
+    partition.parked, partition.parked_score = member, score
+  end
 end
 
-function drop_parked(q, f, m)
-  zrem(heads(q, f), m)
-  if f.parked == m then f.parked, f.parked_score = zfirst(heads(q, f)) end
+function drop_parked(queue, partition, member)
+  zrem(heads(queue, partition), member)
+  if partition.parked == member then partition.parked, partition.parked_score = zfirst(heads(queue, partition)) end
 end
 
 -- ── running tasks, which an ordered partition keeps in order ──
 
-function run_add(f, s, m)
-  f.running = f.running + 1
-  if f.ordered then
-    if f.run == NONE then f.run = {} end
-    local run, i = f.run, #f.run + 1
-    while i > 1 and sorts_before(s, m, run[i - 1][1], run[i - 1][2]) do i = i - 1 end
-    table.insert(run, i, {s, m})
+function run_add(partition, score, member)
+  partition.running = partition.running + 1
+  if partition.ordered then
+    if partition.run == NONE then partition.run = {} end
+    local run, i = partition.run, #partition.run + 1
+    while i > 1 and sorts_before(score, member, run[i - 1][1], run[i - 1][2]) do i = i - 1 end
+    table.insert(run, i, {score, member})
   end
 end
 
-function run_drop(f, m)
-  f.running = f.running - 1
-  for i = 1, #f.run do
-    if f.run[i][2] == m then
-      table.remove(f.run, i)
+function run_drop(partition, member)
+  partition.running = partition.running - 1
+  for i = 1, #partition.run do
+    if partition.run[i][2] == member then
+      table.remove(partition.run, i)
       return
     end
   end

@@ -19,27 +19,28 @@
 --             ranking has not read (many_queues.lua). Only queues that are ranked or become live are recorded,
 --             and only while the key exists, so other queues pay nothing
 
-local PB = 2 ^ 49 -- the score increment of one priority: score = (9 - priority) * PB + seq or tag
-local U = 2 ^ 24 -- the tag increment of one turn (policy/partition_fairness.py)
-local function join(j, v, tag) -- a partition joins the serving order; returns the new j and tag
-  j = max(j + 1, v)
-  return j, max(tag, j)
+local PRIORITY_STEP = 2 ^ 49 -- the score increment of one priority: score = (9 - priority) * step + seq or tag
+local TURN_STEP = 2 ^ 24 -- the tag increment of one turn (policy/partition_fairness.py)
+-- a partition joins the serving order; returns the new counter and tag
+local function join(join_counter, virtual_time, tag)
+  join_counter = max(join_counter + 1, virtual_time)
+  return join_counter, max(tag, join_counter)
 end
-local function take_turn(v, tag, weight) -- a partition takes its turn; returns the new v and tag
-  v = max(v, tag)
-  return v, v + floor(U / weight + 0.5)
+local function take_turn(virtual_time, tag, weight) -- a partition takes its turn; returns the new virtual time and tag
+  virtual_time = max(virtual_time, tag)
+  return virtual_time, virtual_time + floor(TURN_STEP / weight + 0.5)
 end
-local seq, seq0 -- the last seq assigned to a task, and the value of the key `seq` before this call
-local Q, QN
+local seq, stored_seq -- the last seq assigned to a task, and the value of the key `seq` before this call
+local queues, queue_list
 local load_queues, take_service, settings_of, state_of
 do
 
 local last_queue
-resets[#resets + 1] = function() Q, QN, last_queue, seq, seq0 = {}, {}, nil, nil, nil end
+resets[#resets + 1] = function() queues, queue_list, last_queue, seq, stored_seq = {}, {}, nil, nil, nil end
 
 local function next_queue_number()
   if not last_queue then
-    local newest = redis.call('ZRANGE', P .. 'queues', -1, -1, 'WITHSCORES')
+    local newest = redis.call('ZRANGE', key_prefix .. 'queues', -1, -1, 'WITHSCORES')
     last_queue = tonumber(newest[2] or '0')
   end
   last_queue = last_queue + 1
@@ -47,8 +48,8 @@ local function next_queue_number()
 end
 
 -- Settings and states rarely change, so their parsed forms are cached across calls.
-local known_settings, remember_settings = new_cache(200)
-local known_state, remember_state = new_cache(200)
+local cached_settings, remember_settings = new_cache(200)
+local cached_state, remember_state = new_cache(200)
 
 -- `rate` is added to the bucket each microsecond, a start takes `token_cost`, and the bucket holds `burst` starts.
 local function parse_settings(text)
@@ -64,287 +65,293 @@ end
 
 -- Return the metatable for a queue with these settings. The queue inherits them, so they are not copied on each call.
 local function metatable_of(text)
-  local known = known_settings(text)
-  return known or remember_settings(text, {__index = text == '' and {weight = 1, aging = 0} or parse_settings(text)})
+  local metatable = cached_settings(text)
+  return metatable
+    or remember_settings(text, {__index = text == '' and {weight = 1, aging = 0} or parse_settings(text)})
 end
 
 function settings_of(text) return metatable_of(text).__index end
 
 local function parse_state(text)
-  local v, j, tag, plain_live, flows, limited, live, due, specs = match(text, pattern.STATE)
+  local virtual_time, join_counter, tag, plain_live, flows, limited, live, due, specs = match(text, pattern.STATE)
   return remember_state(text, {
-    v = tonumber(v), j = tonumber(j), tag = tonumber(tag), plain_live = plain_live == '1', flows = tonumber(flows),
-    limited = limited == '1', live = live == '1', due = tonumber(due), specs = specs,
+    v = tonumber(virtual_time), j = tonumber(join_counter), tag = tonumber(tag), plain_live = plain_live == '1',
+    flows = tonumber(flows), limited = limited == '1', live = live == '1', due = tonumber(due), specs = specs,
     ranked = match(text, pattern.RANKED) ~= nil
   })
 end
 
-function state_of(text) return known_state(text) or parse_state(text) end
+function state_of(text) return cached_state(text) or parse_state(text) end
 
 local NO_STATE = {v = 0, j = 0, tag = 0, plain_live = false, flows = 0, specs = ''}
 
 -- Build a queue's table. For a queue that is used for the first time, `number` is its position in the queue index.
 local function new_queue(name, conf, state)
-  local s = state and state_of(state) or NO_STATE
-  local q = {
-    name = name, v = s.v, j = s.j, flows = s.flows, limited = s.limited, live = s.live, due = s.due, specs = s.specs,
-    plain = {code = '', plain = true, weight = 1, tag = s.tag, live = s.plain_live, exists = true},
-    touched = NONE, stopped = NONE, counts = {}, sets = {}, started = 0, ranked = s.ranked
+  local parsed_state = state and state_of(state) or NO_STATE
+  local queue = {
+    name = name, v = parsed_state.v, j = parsed_state.j, flows = parsed_state.flows, limited = parsed_state.limited,
+    live = parsed_state.live, due = parsed_state.due, specs = parsed_state.specs,
+    plain = {code = '', plain = true, weight = 1, tag = parsed_state.tag, live = parsed_state.plain_live,
+    exists = true},
+    touched = NONE, stopped = NONE, counts = {}, sets = {}, started = 0, ranked = parsed_state.ranked
   }
-  setmetatable(q, metatable_of(conf or ''))
-  if not state then q.number, q.dirty = home or next_queue_number(), true end
-  return q
+  setmetatable(queue, metatable_of(conf or ''))
+  if not state then queue.number, queue.dirty = slot_name or next_queue_number(), true end
+  return queue
 end
 
 -- Parse a queue's service count and bucket.
-function take_service(q, text)
-  q.served = 0
+function take_service(queue, text)
+  queue.served = 0
   if text then
     local served, level, since = match(text, pattern.SERVICE)
-    q.served, q.level, q.level_at = tonumber(served), tonumber(level), tonumber(since)
+    queue.served, queue.level, queue.level_at = tonumber(served), tonumber(level), tonumber(since)
   end
 end
 
 -- Load queues. with_service also reads their service counts, and with_seq also reads the last seq.
 function load_queues(names, with_service, with_seq)
-  local keys, missing, each = {}, {}, with_service and 3 or 2
+  local keys, missing, keys_per_queue = {}, {}, with_service and 3 or 2
   for i = 1, #names do
     local name = names[i]
-    if not Q[name] then
+    if not queues[name] then
       local n = #keys
-      keys[n + 1], keys[n + 2], missing[#missing + 1] = K('conf', name), K('state', name), name
-      if with_service then keys[n + 3] = K('served', name) end
-      Q[name] = true
+      keys[n + 1], keys[n + 2], missing[#missing + 1] = queue_key('conf', name), queue_key('state', name), name
+      if with_service then keys[n + 3] = queue_key('served', name) end
+      queues[name] = true
     end
   end
   for from = 1, #missing, 1200 do
     local n = min(1200, #missing - from + 1)
-    local got
+    local values
     if with_seq and from == 1 and #missing <= 1200 then
-      keys[each * n + 1] = H .. 'seq'
-      got = redis.call('MGET', unpack(keys))
-      seq0 = got[each * n + 1] or '0'
-      seq = tonumber(seq0)
+      keys[keys_per_queue * n + 1] = shared_prefix .. 'seq'
+      values = redis.call('MGET', unpack(keys))
+      stored_seq = values[keys_per_queue * n + 1] or '0'
+      seq = tonumber(stored_seq)
     else
-      got = redis.call('MGET', unpack(keys, each * (from - 1) + 1, each * (from - 1 + n)))
+      values = redis.call('MGET', unpack(keys, keys_per_queue * (from - 1) + 1, keys_per_queue * (from - 1 + n)))
     end
     for i = 1, n do
-      local name, at = missing[from + i - 1], each * (i - 1)
-      local q = new_queue(name, got[at + 1], got[at + 2])
-      if with_service then take_service(q, got[at + 3]) end
-      Q[name], QN[#QN + 1] = q, q
+      local name, offset = missing[from + i - 1], keys_per_queue * (i - 1)
+      local queue = new_queue(name, values[offset + 1], values[offset + 2])
+      if with_service then take_service(queue, values[offset + 3]) end
+      queues[name], queue_list[#queue_list + 1] = queue, queue
     end
   end
 end
 
 end
 
-local function queue(name)
-  if not Q[name] then load_queues({name}) end
-  return Q[name]
+local function load_queue(name)
+  if not queues[name] then load_queues({name}) end
+  return queues[name]
 end
 
 -- Return one of a queue's sets.
-local function queue_set(q, what)
-  local z = q.sets[what]
-  if not z then
-    z = zset(K(what, q.name))
-    q.sets[what] = z
+local function queue_set(queue, kind)
+  local sorted_set = queue.sets[kind]
+  if not sorted_set then
+    sorted_set = zset(queue_key(kind, queue.name))
+    queue.sets[kind] = sorted_set
   end
-  return z
+  return sorted_set
 end
 
-local function count(q, field, by) q.counts[field] = (q.counts[field] or 0) + by end
+local function count(queue, field, by) queue.counts[field] = (queue.counts[field] or 0) + by end
 
 -- Record that the queue has something for a claim to examine.
-local function mark_live(q)
-  if not q.live then
-    q.live, q.dirty, q.ranked = true, true, not home
-    if not home then write('SADD', P .. 'live', q.name) end
+local function mark_live(queue)
+  if not queue.live then
+    queue.live, queue.dirty, queue.ranked = true, true, not slot_name
+    if not slot_name then write('SADD', key_prefix .. 'live', queue.name) end
   end
 end
 
 -- Record a timer of the queue. The stored bound may be early, but never late.
-local function falls_due(q, at)
-  if not q.due or at < q.due then q.due, q.dirty = at, true end
-  mark_live(q)
+local function falls_due(queue, due_at)
+  if not queue.due or due_at < queue.due then queue.due, queue.dirty = due_at, true end
+  mark_live(queue)
 end
 
 local changes = {} -- `tick` is the tick of this call's changes, if it has read earlier ones for a ranking
 resets[#resets + 1] = function() changes.tick = false end
 
-function changes.last_tick() return redis.call('ZRANGE', P .. 'changed', '-1', '-1', 'WITHSCORES')[2] end
+function changes.last_tick() return redis.call('ZRANGE', key_prefix .. 'changed', '-1', '-1', 'WITHSCORES')[2] end
 
--- Record for rankings that a queue has changed. `by` sends the command, either now or at the end.
-function changes.record_change(name, by)
+-- Record for rankings that a queue has changed. `send_command` sends the command, either now or at the end.
+function changes.record_change(name, send_command)
   local tick = changes.tick or changes.last_tick()
-  if tick then by('ZADD', P .. 'changed', tick, name) end
+  if tick then send_command('ZADD', key_prefix .. 'changed', tick, name) end
 end
 
 -- Return the changes that a ranking has not read, including its own marker, or nil if unknown or too many.
 function changes.read(digest, maximum)
-  local since = redis.call('ZSCORE', P .. 'changed', '*' .. digest)
-  local names = since and redis.call('ZRANGEBYSCORE', P .. 'changed', since, '+inf', 'LIMIT', '0', I(maximum))
+  local since = redis.call('ZSCORE', key_prefix .. 'changed', '*' .. digest)
+  local names =
+    since and redis.call('ZRANGEBYSCORE', key_prefix .. 'changed', since, '+inf', 'LIMIT', '0', int_text(maximum))
   return names and #names < maximum and names or nil
 end
 
--- Return the command that records that a ranking has read all changes, and that these queues have changed since. `kept`
+-- Return the command that records that a ranking has read all changes, and that these queues have changed since. `ttl`
 -- is the TTL in seconds if the set is new.
-function changes.mark_read(digest, names, kept)
-  local key, last = P .. 'changed', changes.last_tick()
-  changes.tick = I((last or 0) + 1)
-  local words = {'ZADD', key, changes.tick, '*' .. digest}
+function changes.mark_read(digest, names, ttl)
+  local key, last = key_prefix .. 'changed', changes.last_tick()
+  changes.tick = int_text((last or 0) + 1)
+  local command = {'ZADD', key, changes.tick, '*' .. digest}
   if not last then
-    write(unpack(words))
-    write('EXPIRE', key, kept)
+    write(unpack(command))
+    write('EXPIRE', key, ttl)
   end
-  for i = 1, #names do words[2 * i + 3], words[2 * i + 4] = changes.tick, names[i] end
-  return words
+  for i = 1, #names do command[2 * i + 3], command[2 * i + 4] = changes.tick, names[i] end
+  return command
 end
 
 local DUE = {'delayed', 'retries', 'blocks', 'leases', 'expiring'}
-local function look_again(q)
-  local at
+local function refresh_due_time(queue)
+  local due_at
   for i = 1, 5 do
-    local _, s = zfirst(queue_set(q, DUE[i]))
-    if s and (not at or s < at) then at = s end
+    local _, score = zfirst(queue_set(queue, DUE[i]))
+    if score and (not due_at or score < due_at) then due_at = score end
   end
-  if at ~= q.due then q.due, q.dirty = at, true end
+  if due_at ~= queue.due then queue.due, queue.dirty = due_at, true end
 end
 
 -- ── specs and their ready lists ──
 
-local function spec_number(q, name)
-  local number = redis.call('HGET', K('specs', q.name), name)
+local function spec_number(queue, name)
+  local number = redis.call('HGET', queue_key('specs', queue.name), name)
   if number then return tonumber(number) end
-  q.new_specs = q.new_specs or {}
-  if not q.new_specs[name] then
-    q.specs, q.dirty = q.specs .. sub(name, -1), true
-    q.new_specs[name] = #q.specs
-    write('HSET', K('specs', q.name), name, I(#q.specs))
+  queue.new_specs = queue.new_specs or {}
+  if not queue.new_specs[name] then
+    queue.specs, queue.dirty = queue.specs .. sub(name, -1), true
+    queue.new_specs[name] = #queue.specs
+    write('HSET', queue_key('specs', queue.name), name, int_text(#queue.specs))
   end
-  return q.new_specs[name]
+  return queue.new_specs[name]
 end
 
 -- Return the spec of a task with these string fields.
-local function spec_of(q, texts)
-  return spec_number(q, texts.handler .. '\0' .. (texts.version or '') .. '\0' .. (texts.limit and '1' or '0'))
+local function spec_of(queue, texts)
+  return spec_number(queue, texts.handler .. '\0' .. (texts.version or '') .. '\0' .. (texts.limit and '1' or '0'))
 end
 
 -- Return how many handlers follow in ARGV. A count n >= 0 lists the handlers to run. A negative count lists -1 - n
 -- handlers to exclude, so "-1" excludes none.
-local function how_many(handlers) return handlers < 0 and -1 - handlers or handlers end
+local function handler_count(handlers) return handlers < 0 and -1 - handlers or handlers end
 
 -- Return the specs of a queue that a claim can run, or nil for all. Its handlers begin at ARGV[from], and `limits` says
 -- whether it accepts tasks with a limit.
-local function specs_to_run(q, handlers, ARGV, from, limits)
+local function specs_to_run(queue, handlers, ARGV, from, limits)
   if handlers == -1 and limits then return nil end
-  local named, runs = {}, {}
-  for i = from, from + how_many(handlers) - 1 do named[ARGV[i]] = true end
-  local specs = redis.call('HGETALL', K('specs', q.name))
+  local listed_handlers, runs = {}, {}
+  for i = from, from + handler_count(handlers) - 1 do listed_handlers[ARGV[i]] = true end
+  local specs = redis.call('HGETALL', queue_key('specs', queue.name))
   for i = 1, #specs, 2 do
     local handler, limited = match(specs[i], '^(.*)%z(%d)$')
-    local can_run = (named[handler] or false) == (handlers >= 0)
+    local can_run = (listed_handlers[handler] or false) == (handlers >= 0)
     if can_run and (limits or limited == '0') then runs[tonumber(specs[i + 1])] = true end
   end
   return runs
 end
 
 -- Return the spec names by number.
-local function spec_names(q)
-  local names, known = {}, redis.call('HGETALL', K('specs', q.name))
-  for i = 1, #known, 2 do names[tonumber(known[i + 1])] = known[i] end
-  for name, number in pairs(q.new_specs or {}) do names[number] = name end
+local function spec_names(queue)
+  local names, stored_specs = {}, redis.call('HGETALL', queue_key('specs', queue.name))
+  for i = 1, #stored_specs, 2 do names[tonumber(stored_specs[i + 1])] = stored_specs[i] end
+  for name, number in pairs(queue.new_specs or {}) do names[number] = name end
   return names
 end
 
-local function has_limit(q, spec) return byte(q.specs, spec) == 49 end -- '1'
+local function has_limit(queue, spec) return byte(queue.specs, spec) == 49 end -- '1'
 
 -- Return a queue's `line` or `turns` sets, for all specs or only for those that a claim runs.
-local function sets_of_specs(q, what, runs)
+local function sets_of_specs(queue, kind, runs)
   local sets = {}
-  for spec = 1, #q.specs do
-    if not runs or runs[spec] then sets[#sets + 1] = queue_set(q, what .. ':' .. spec) end
+  for spec = 1, #queue.specs do
+    if not runs or runs[spec] then sets[#sets + 1] = queue_set(queue, kind .. ':' .. spec) end
   end
   return sets
 end
 
-local function ready_list_of_spec(q, spec) return queue_set(q, 'line:' .. spec) end
+local function ready_list_of_spec(queue, spec) return queue_set(queue, 'line:' .. spec) end
 
 -- ── max_running and rate ──
 
-local function running(q)
-  if not q.leased then q.leased = redis.call('ZCARD', K('leases', q.name)) end
-  return q.leased + q.started
+local function running(queue)
+  if not queue.leased then queue.leased = redis.call('ZCARD', queue_key('leases', queue.name)) end
+  return queue.leased + queue.started
 end
 
-function limits.window.of_queue(q)
-  local last = q.level and q.level_at or 0
-  local period = limits.window.span(q.burst, q.token_cost * q.burst / q.rate)
-  return {size = q.burst, period = period, starts = q.level or 0, last = last}
+function limits.window.of_queue(queue)
+  local last = queue.level and queue.level_at or 0
+  local period = limits.window.span(queue.burst, queue.token_cost * queue.burst / queue.rate)
+  return {size = queue.burst, period = period, starts = queue.level or 0, last = last}
 end
 
-local function level_now(q)
-  local full = q.token_cost * q.burst
-  if not q.level then return full end
-  return min(full, q.level + max(0, now - q.level_at) * q.rate)
+local function level_now(queue)
+  local full = queue.token_cost * queue.burst
+  if not queue.level then return full end
+  return min(full, queue.level + max(0, now - queue.level_at) * queue.rate)
 end
 
 -- Return how many of the queue's tasks may start now, or nil if there is no limit.
-local function room(q)
+local function room(queue)
   local maximum
-  if q.max_running then maximum = max(0, q.max_running - running(q)) end
-  if q.rate then
-    local tokens = q.is_window and limits.window.tokens(limits.window.of_queue(q), now)
-      or floor(level_now(q) / q.token_cost)
+  if queue.max_running then maximum = max(0, queue.max_running - running(queue)) end
+  if queue.rate then
+    local tokens = queue.is_window and limits.window.tokens(limits.window.of_queue(queue), now)
+      or floor(level_now(queue) / queue.token_cost)
     if not maximum or tokens < maximum then maximum = tokens end
   end
   return maximum
 end
 
-local function count_starts(q, n)
-  if q.is_window and n > 0 then
-    local w = limits.window.add(limits.window.of_queue(q), n, now)
-    q.level, q.level_at, q.service_changed = w.starts, w.last, true
-  elseif q.rate and n > 0 then
-    q.level, q.level_at, q.service_changed = level_now(q) - n * q.token_cost, now, true
+local function count_starts(queue, n)
+  if queue.is_window and n > 0 then
+    local window = limits.window.add(limits.window.of_queue(queue), n, now)
+    queue.level, queue.level_at, queue.service_changed = window.starts, window.last, true
+  elseif queue.rate and n > 0 then
+    queue.level, queue.level_at, queue.service_changed = level_now(queue) - n * queue.token_cost, now, true
   end
 end
 
-local function next_start_at(q)
-  if not q.rate then return nil end
-  if q.is_window then
-    local w = limits.window.of_queue(q)
-    return limits.window.tokens(w, now) == 0 and limits.window.room_at(w, 1) or nil
+local function next_start_at(queue)
+  if not queue.rate then return nil end
+  if queue.is_window then
+    local window = limits.window.of_queue(queue)
+    return limits.window.tokens(window, now) == 0 and limits.window.room_at(window, 1) or nil
   end
-  local missing = q.token_cost - level_now(q)
-  if missing > 0 then return now - floor(-missing / q.rate) end
+  local missing = queue.token_cost - level_now(queue)
+  if missing > 0 then return now - floor(-missing / queue.rate) end
 end
 
 -- ── checking for work ──
 
 -- Return when the next task becomes due or the rate next allows a start, or nil.
-local function next_moment(q)
-  local next_at = next_start_at(q)
-  if q.limited then -- a token for a parked task also counts
-    local _, at = zfirst(zset(K('opening', q.name)))
-    if at and (not next_at or at < next_at) then next_at = at end
+local function next_due_time(queue)
+  local next_at = next_start_at(queue)
+  if queue.limited then -- a token for a parked task also counts
+    local _, due_at = zfirst(zset(queue_key('opening', queue.name)))
+    if due_at and (not next_at or due_at < next_at) then next_at = due_at end
   end
-  for i = 1, q.due and 4 or 0 do -- an expiring task is not work
-    local _, at = zfirst(queue_set(q, DUE[i]))
-    if at and (not next_at or at < next_at) then next_at = at end
+  for i = 1, queue.due and 4 or 0 do -- an expiring task is not work
+    local _, due_at = zfirst(queue_set(queue, DUE[i]))
+    if due_at and (not next_at or due_at < next_at) then next_at = due_at end
   end
   return next_at
 end
 
 -- Return whether a claim could find a ready task, or a parked task to unpark.
-local function has_claimable(q, runs)
-  local sets = sets_of_specs(q, 'line', runs)
-  if q.flows > 0 then
-    local turns = sets_of_specs(q, 'turns', runs)
+local function has_claimable(queue, runs)
+  local sets = sets_of_specs(queue, 'line', runs)
+  if queue.flows > 0 then
+    local turns = sets_of_specs(queue, 'turns', runs)
     for i = 1, #turns do sets[#sets + 1] = turns[i] end
   end
-  if q.limited then sets[#sets + 1], sets[#sets + 2] = zset(K('owing', q.name)), zset(K('returning', q.name)) end
+  if queue.limited then
+    sets[#sets + 1], sets[#sets + 2] = zset(queue_key('owing', queue.name)), zset(queue_key('returning', queue.name))
+  end
   for i = 1, #sets do
     if zfirst(sets[i]) then return true end
   end

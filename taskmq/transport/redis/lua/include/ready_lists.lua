@@ -14,151 +14,156 @@ do
 
 local MAX_CHECKED = 100 -- how many ready tasks of a stopped partition are checked for limits
 
-local function ready_list_of(q, t, f)
-  if f.plain then return ready_list_of_spec(q, t.spec) end
-  return f.line
+local function ready_list_of(queue, task, partition)
+  if partition.plain then return ready_list_of_spec(queue, task.spec) end
+  return partition.line
 end
 
-local function watch_expiry(q, t)
-  if t.numbers.expires_at then
-    zadd(queue_set(q, 'expiring'), due_member(t), t.numbers.expires_at)
-    falls_due(q, t.numbers.expires_at)
+local function watch_expiry(queue, task)
+  if task.numbers.expires_at then
+    zadd(queue_set(queue, 'expiring'), due_member(task), task.numbers.expires_at)
+    falls_due(queue, task.numbers.expires_at)
   end
 end
 
-function in_place(q, t)
-  count(q, 'r' .. t.priority, 1)
-  t.worker, t.started_at = '', nil
-  local retry_at = t.numbers.retry_at
-  if retry_at and retry_at > now then zadd(queue_set(q, 'inplace'), due_member(t), retry_at) end
-  watch_expiry(q, t)
-  change(t)
+function in_place(queue, task)
+  count(queue, 'r' .. task.priority, 1)
+  task.worker, task.started_at = '', nil
+  local retry_at = task.numbers.retry_at
+  if retry_at and retry_at > now then zadd(queue_set(queue, 'inplace'), due_member(task), retry_at) end
+  watch_expiry(queue, task)
+  change(task)
 end
 
-local function out_of_place(q, t)
-  count(q, 'r' .. t.priority, -1)
-  if t.numbers.retry_at then zrem(queue_set(q, 'inplace'), due_member(t)) end
+local function out_of_place(queue, task)
+  count(queue, 'r' .. task.priority, -1)
+  if task.numbers.retry_at then zrem(queue_set(queue, 'inplace'), due_member(task)) end
 end
 
 -- Insert a task in its ready list. `update_eligibility` then decides whether its partition may run.
-function make_ready(q, t, f)
-  t.state = 'W'
-  zadd(ready_list_of(q, t, f), ready_member(t), score(q, t))
-  mark_live(q)
-  if not f.ordered then wake(q.name, 1) end
-  in_place(q, t)
+function make_ready(queue, task, partition)
+  task.state = 'W'
+  zadd(ready_list_of(queue, task, partition), ready_member(task), ready_score(queue, task))
+  mark_live(queue)
+  if not partition.ordered then wake(queue.name, 1) end
+  in_place(queue, task)
 end
 
 -- Keep a task out of its ready list until `due`. The state is D before its first start, and A for a retry.
-function wait_until(q, t, state, due)
-  t.state, t.worker, t.started_at = state, '', nil
-  zadd(queue_set(q, state == 'D' and 'delayed' or 'retries'), due_member(t), due)
-  falls_due(q, due)
-  watch_expiry(q, t)
-  change(t)
+function wait_until(queue, task, state, due)
+  task.state, task.worker, task.started_at = state, '', nil
+  zadd(queue_set(queue, state == 'D' and 'delayed' or 'retries'), due_member(task), due)
+  falls_due(queue, due)
+  watch_expiry(queue, task)
+  change(task)
 end
 
 -- Adjust the number of a partition's tasks that wait outside its ready list.
-local function count_aside(q, f, by)
-  if f.plain then return end
-  f.aside = f.aside + by
-  touch(q, f)
+local function count_aside(queue, partition, by)
+  if partition.plain then return end
+  partition.aside = partition.aside + by
+  touch(queue, partition)
 end
 
--- Keep a task out of its ready list until its limit has a slot. This blocks an ordered partition. m and s are its ready
--- member and score.
-function wait_for_slot(q, f, m, s, key, n)
-  count_aside(q, f, 1)
-  if f.ordered then add_parked(q, f, s, m) end
-  limits.park(q, m, s, key, n, f.code, f.weight)
+-- Keep a task out of its ready list until its limit has a slot. This blocks an ordered partition. `member` and `score`
+-- are its entry in the ready list.
+function wait_for_slot(queue, partition, member, score, key, n)
+  count_aside(queue, partition, 1)
+  if partition.ordered then add_parked(queue, partition, score, member) end
+  limits.park(queue, member, score, key, n, partition.code, partition.weight)
 end
 
-function park(q, t, f)
-  t.state = 'P'
-  wait_for_slot(q, f, ready_member(t), score(q, t), limit_of(t))
-  in_place(q, t)
+function park(queue, task, partition)
+  task.state = 'P'
+  wait_for_slot(queue, partition, ready_member(task), ready_score(queue, task), limit_of(task))
+  in_place(queue, task)
 end
 
-local function unpark(q, t, f)
-  count_aside(q, f, -1)
-  if f.ordered then drop_parked(q, f, ready_member(t)) end
-  limits.unpark(q, t)
+local function unpark(queue, task, partition)
+  count_aside(queue, partition, -1)
+  if partition.ordered then drop_parked(queue, partition, ready_member(task)) end
+  limits.unpark(queue, task)
 end
 
 -- Apply the weight and max_running that a task sets on its partition.
-local function configure_partition(q, f, t)
-  local weight, max_running = t.numbers.weight or f.weight, t.numbers.max_running or f.max_running
-  if weight ~= f.weight or max_running ~= f.max_running then
-    f.weight, f.max_running = weight, max_running
-    touch(q, f)
+local function configure_partition(queue, partition, task)
+  local weight, max_running = task.numbers.weight or partition.weight, task.numbers.max_running or partition.max_running
+  if weight ~= partition.weight or max_running ~= partition.max_running then
+    partition.weight, partition.max_running = weight, max_running
+    touch(queue, partition)
   end
 end
 
 -- Make a due task ready, or park it if its limit has no free slot.
-function enter(q, t)
-  local f = partition_or_new(q, code(t))
-  if not f.plain then configure_partition(q, f, t) end
-  local key, n = limit_of(t)
+function enter(queue, task)
+  local partition = partition_or_new(queue, partition_code(task))
+  if not partition.plain then configure_partition(queue, partition, task) end
+  local key, n = limit_of(task)
   if key then
-    if not q.limited then q.limited, q.dirty = true, true end
-    if not f.ordered and limits.free(key, n) <= 0 then
-      park(q, t, f)
-      return update_eligibility(q, f)
+    if not queue.limited then queue.limited, queue.dirty = true, true end
+    if not partition.ordered and limits.free(key, n) <= 0 then
+      park(queue, task, partition)
+      return update_eligibility(queue, partition)
     end
   end
-  if f.ordered and f.live and q.limited then
-    local m, s = zfirst(f.line)
-    if has_limit(q, spec_in(m)) and sorts_before(score(q, t), ready_member(t), s, m) then
-      limits.missed(q, task(id_in(m))) -- the more urgent task displaces the head
+  if partition.ordered and partition.live and queue.limited then
+    local member, score = zfirst(partition.line)
+    if has_limit(queue, spec_in(member)) and sorts_before(ready_score(queue, task), ready_member(task), score, member)
+    then
+      limits.missed(queue, load_task(id_in(member))) -- the more urgent task displaces the head
     end
   end
-  make_ready(q, t, f)
-  update_eligibility(q, f)
+  make_ready(queue, task, partition)
+  update_eligibility(queue, partition)
 end
 
 -- Remove a waiting task from whichever set holds it.
-function leave(q, t, f)
-  if t.numbers.expires_at then zrem(queue_set(q, 'expiring'), due_member(t)) end
-  if t.state == 'W' then
-    zrem(ready_list_of(q, t, f), ready_member(t))
-    out_of_place(q, t)
-  elseif t.state == 'P' then
-    unpark(q, t, f)
-    out_of_place(q, t)
-  elseif t.state == 'D' then
-    zrem(queue_set(q, 'delayed'), due_member(t))
+function leave(queue, task, partition)
+  if task.numbers.expires_at then zrem(queue_set(queue, 'expiring'), due_member(task)) end
+  if task.state == 'W' then
+    zrem(ready_list_of(queue, task, partition), ready_member(task))
+    out_of_place(queue, task)
+  elseif task.state == 'P' then
+    unpark(queue, task, partition)
+    out_of_place(queue, task)
+  elseif task.state == 'D' then
+    zrem(queue_set(queue, 'delayed'), due_member(task))
   else
-    zrem(queue_set(q, 'retries'), due_member(t))
-    count_aside(q, f, -1)
+    zrem(queue_set(queue, 'retries'), due_member(task))
+    count_aside(queue, partition, -1)
   end
 end
 
 -- Permanently remove a waiting task that is cancelled, expired or skipped.
-function drop(q, t, f)
-  local was_ready = t.state == 'W'
-  leave(q, t, f)
-  if was_ready then limits.missed(q, t) end
-  if f.ordered and f.blocked_until and f.blocked_seq == t.seq then unblock(q, f) end -- the block was its delay
+function drop(queue, task, partition)
+  local was_ready = task.state == 'W'
+  leave(queue, task, partition)
+  if was_ready then limits.missed(queue, task) end
+  -- the block was its delay
+  if partition.ordered and partition.blocked_until and partition.blocked_seq == task.seq then
+    unblock(queue, partition)
+  end
 end
 
 -- At the end of a call, give up the limit slots counted for the first ready tasks of the partitions that the call
 -- stopped or filled, so that other tasks may use them.
-function release_missed_slots(q)
-  local list = q.stopped
+function release_missed_slots(queue)
+  local list = queue.stopped
   if #list == 0 then return end
-  q.stopped = NONE
-  if not q.limited then return end
+  queue.stopped = NONE
+  if not queue.limited then return end
   for i = 1, #list do
-    local f = list[i]
-    if not f.live and f.exists then
-      local entries, ids = walk(f.plain and sets_of_specs(q, 'line') or {f.line}, MAX_CHECKED, MAX_CHECKED), {}
+    local partition = list[i]
+    if not partition.live and partition.exists then
+      local entries, ids =
+        walk(partition.plain and sets_of_specs(queue, 'line') or {partition.line}, MAX_CHECKED, MAX_CHECKED), {}
       for _ = 1, MAX_CHECKED do
-        local m = entries()
-        if not m then break end
-        if has_limit(q, spec_in(m)) then ids[#ids + 1] = id_in(m) end
+        local member = entries()
+        if not member then break end
+        if has_limit(queue, spec_in(member)) then ids[#ids + 1] = id_in(member) end
       end
       load_tasks(ids)
-      for k = 1, #ids do limits.missed(q, task(ids[k])) end
+      for index = 1, #ids do limits.missed(queue, load_task(ids[index])) end
     end
   end
 end
@@ -166,83 +171,85 @@ end
 local effort -- this call's promotion cost so far: 1 for a task, or 2 if it has a partition or a limit
 resets[#resets + 1] = function() effort = 0 end
 
--- Return the next k due members, each with its set, and load their tasks and partitions. The second result is true if
--- the page was cut short because the records are large.
-local function due_page(q, entries, blocks, k)
+-- Return the next `page_size` due members, each with its set, and load their tasks and partitions. The second result is
+-- true if the page was cut short because the records are large.
+local function due_page(queue, entries, blocks, page_size)
   local page, ids = {}, {}
-  while #page < k do
-    local m, s, z = entries()
-    if not m or s > now then break end
-    page[#page + 1] = {m, z}
-    if z ~= blocks then ids[#ids + 1] = id_in(m) end
+  while #page < page_size do
+    local member, score, sorted_set = entries()
+    if not member or score > now then break end
+    page[#page + 1] = {member, sorted_set}
+    if sorted_set ~= blocks then ids[#ids + 1] = id_in(member) end
   end
   local loaded, cut = load_batch(ids)
   for _ = #loaded + 1, #ids do
     while table.remove(page)[2] == blocks do end
   end
-  load_with_partitions(q, loaded)
+  load_with_partitions(queue, loaded)
   return page, cut
 end
 
-local function enter_due(q, t, m, aside)
-  local f = get_partition(q, code(t))
-  if t.numbers.expires_at then zrem(queue_set(q, 'expiring'), m) end
-  if aside then count_aside(q, f, -1) end
-  enter(q, t)
-  effort = effort + ((not f.plain or t.texts.limit) and 2 or 1)
+local function enter_due(queue, task, member, aside)
+  local partition = get_partition(queue, partition_code(task))
+  if task.numbers.expires_at then zrem(queue_set(queue, 'expiring'), member) end
+  if aside then count_aside(queue, partition, -1) end
+  enter(queue, task)
+  effort = effort + ((not partition.plain or task.texts.limit) and 2 or 1)
 end
 
-local function free_due(q, f)
-  f.blocked_until, f.blocked_seq = nil, nil
-  touch(q, f)
-  update_eligibility(q, f)
+local function free_due(queue, partition)
+  partition.blocked_until, partition.blocked_seq = nil, nil
+  touch(queue, partition)
+  update_eligibility(queue, partition)
   effort = effort + 2
 end
 
 -- Make due tasks ready and unblock due partitions, ordered by due time and then seq. Returns the count, and whether
 -- there may be more.
-function promote(q, maximum)
+function promote(queue, maximum)
   maximum = maximum or BATCH
-  if not q.due or q.due > now then return 0, false end
+  if not queue.due or queue.due > now then return 0, false end
   if effort >= BATCH then return 0, true end
-  local delayed, retries, blocks = queue_set(q, 'delayed'), queue_set(q, 'retries'), queue_set(q, 'blocks')
+  local delayed, retries, blocks = queue_set(queue, 'delayed'), queue_set(queue, 'retries'), queue_set(queue, 'blocks')
   local entries, done = walk({delayed, retries, blocks}, 1, HALF), 0
   while done < maximum and effort < BATCH do
-    local asked = min(HALF, maximum - done)
-    local page, cut = due_page(q, entries, blocks, asked)
+    local page_size = min(HALF, maximum - done)
+    local page, cut = due_page(queue, entries, blocks, page_size)
     for i = 1, #page do
-      local m, z = page[i][1], page[i][2]
-      local t = z ~= blocks and task(id_in(m))
-      zrem(z, m)
-      if z == blocks then
-        free_due(q, blocked_partition(q, m))
-      elseif t then
-        enter_due(q, t, m, z == retries)
+      local member, sorted_set = page[i][1], page[i][2]
+      local task = sorted_set ~= blocks and load_task(id_in(member))
+      zrem(sorted_set, member)
+      if sorted_set == blocks then
+        free_due(queue, blocked_partition(queue, member))
+      elseif task then
+        enter_due(queue, task, member, sorted_set == retries)
       end
     end
     done = done + #page
-    if cut then effort = BATCH elseif #page < asked then return done, false end
+    if cut then effort = BATCH elseif #page < page_size then return done, false end
   end
   return done, true
 end
 
 -- Move up to `maximum` parked tasks that may have a free slot back to their ready lists. Returns the count.
-function return_parked(q, maximum)
-  if not q.limited then return 0 end
-  local moved, opened, owing = 0, limits.open(q, maximum), limits.owing_lines(q)
+function return_parked(queue, maximum)
+  if not queue.limited then return 0 end
+  local moved, opened, owing = 0, limits.open(queue, maximum), limits.owing_lines(queue)
   for i = 1, #owing do
-    load_with_partitions(q, limits.owed_ids(q, owing[i], maximum - moved))
+    load_with_partitions(queue, limits.owed_ids(queue, owing[i], maximum - moved))
     while moved < maximum do
-      local m = limits.first_owed(q, owing[i])
-      if not m then break end
-      local t = task(id_in(m))
-      local f = get_partition(q, code(t))
-      leave(q, t, f)
-      make_ready(q, t, f)
-      update_eligibility(q, f)
+      local member = limits.first_owed(queue, owing[i])
+      if not member then break end
+      local task = load_task(id_in(member))
+      local partition = get_partition(queue, partition_code(task))
+      leave(queue, task, partition)
+      make_ready(queue, task, partition)
+      update_eligibility(queue, partition)
       moved = moved + 1
       -- If this task cannot use the slot now, the next one is unparked as well.
-      if f.plain or (f.live and not (f.ordered and zfirst(f.line) ~= m)) then limits.returned(q, owing[i]) end
+      if partition.plain or (partition.live and not (partition.ordered and zfirst(partition.line) ~= member)) then
+        limits.returned(queue, owing[i])
+      end
     end
   end
   return max(moved, opened)

@@ -31,129 +31,138 @@ resets[#resets + 1] = function()
 end
 
 local function workflow(id)
-  local w = by_id[id]
-  if not w then
-    w = {id = id, key = H .. 'waits:' .. id, n = {}, stages = {}, left = ''}
-    by_id[id] = w
+  local workflow = by_id[id]
+  if not workflow then
+    workflow = {id = id, key = shared_prefix .. 'waits:' .. id, n = {}, stages = {}, left = ''}
+    by_id[id] = workflow
   end
-  return w
+  return workflow
 end
 
 local function split(id) return workflow(sub(id, 1, 26)), tonumber(sub(id, 27), 16) end -- _utils/ids.py
 
 -- Return one of a workflow's counts, or nil if the workflow was deleted.
-local function get(w, field)
-  local n = w.n[field]
+local function get(workflow, field)
+  local n = workflow.n[field]
   if n == nil then
-    n = tonumber(redis.call('HGET', w.key, field) or '') or false
-    w.n[field] = n
+    n = tonumber(redis.call('HGET', workflow.key, field) or '') or false
+    workflow.n[field] = n
   end
   return n or nil
 end
 
 -- Set one of a workflow's counts. All of them are written by one command.
-local function put(w, field, n)
-  w.n[field] = n
-  if not w.command then
-    w.command, w.at = {'HSET', w.key}, {}
-    W[#W + 1] = w.command
+local function put(workflow, field, n)
+  workflow.n[field] = n
+  if not workflow.command then
+    workflow.command, workflow.at = {'HSET', workflow.key}, {}
+    pending_writes[#pending_writes + 1] = workflow.command
   end
-  local at = w.at[field]
-  if not at then
-    at = #w.command + 2
-    w.at[field], w.command[at - 1] = at, field
+  local position = workflow.at[field]
+  if not position then
+    position = #workflow.command + 2
+    workflow.at[field], workflow.command[position - 1] = position, field
   end
-  w.command[at] = I(n)
+  workflow.command[position] = int_text(n)
 end
 
 -- Return the stage of a step.
-local function stage_of(w, number)
-  for i = 1, #w.stages do
-    local s = w.stages[i]
-    if s.first <= number and number <= s.last then return s end
+local function stage_of(workflow, number)
+  for i = 1, #workflow.stages do
+    local stage = workflow.stages[i]
+    if stage.first <= number and number <= stage.last then return stage end
   end
-  local text = redis.call('ZRANGEBYSCORE', H .. 'stages:' .. w.id, I(number), '+inf', 'LIMIT', '0', '1')[1]
+  local text = redis.call('ZRANGEBYSCORE', shared_prefix .. 'stages:' .. workflow.id, int_text(number), '+inf', 'LIMIT',
+    '0', '1')[1]
   local first, last, opens = match(text, '^(%d+):(%d+):(.*)$')
-  local s = {first = tonumber(first), last = tonumber(last), opens = opens, field = first}
-  w.stages[#w.stages + 1] = s
-  return s
+  local stage = {first = tonumber(first), last = tonumber(last), opens = opens, field = first}
+  workflow.stages[#workflow.stages + 1] = stage
+  return stage
 end
 
 local function fulfils(kind, succeeded) return kind == 'e' or (kind == 'o') == succeeded end
 
 -- Make a waiting step, or a task that waits for steps, due. Other tasks are unaffected.
 function steps.open(id)
-  local t = task(id)
-  if not t or match(t.state, '[RSFCE]') then return end
-  if max(t.numbers.available_at or 0, t.numbers.retry_at or 0) < UNKNOWN then return end
-  local q = queue(t.texts.queue)
-  local f = get_partition(q, code(t))
-  if t.state == 'W' then -- it is in the ready list of an ordered partition that it blocks
-    leave(q, t, f)
-    set(t, 'retry_at', now)
-    make_ready(q, t, f)
-    unblock(q, f)
-    update_eligibility(q, f)
-    return finish_operation(q)
+  local task = load_task(id)
+  if not task or match(task.state, '[RSFCE]') then return end
+  if max(task.numbers.available_at or 0, task.numbers.retry_at or 0) < UNKNOWN then return end
+  local queue = load_queue(task.texts.queue)
+  local partition = get_partition(queue, partition_code(task))
+  if task.state == 'W' then -- it is in the ready list of an ordered partition that it blocks
+    leave(queue, task, partition)
+    set(task, 'retry_at', now)
+    make_ready(queue, task, partition)
+    unblock(queue, partition)
+    update_eligibility(queue, partition)
+    return finish_operation(queue)
   end
-  leave(q, t, f)
+  leave(queue, task, partition)
   for i = 1, #TIMES do
-    local at = t.numbers[TIMES[i]]
-    if at and at >= UNKNOWN then set(t, TIMES[i], at - UNKNOWN + now) end
+    local timestamp = task.numbers[TIMES[i]]
+    if timestamp and timestamp >= UNKNOWN then set(task, TIMES[i], timestamp - UNKNOWN + now) end
   end
-  if t.numbers.available_at > now then wait_until(q, t, 'D', t.numbers.available_at) else enter(q, t) end
-  finish_operation(q)
+  if task.numbers.available_at > now then
+    wait_until(queue, task, 'D', task.numbers.available_at)
+  else
+    enter(queue, task)
+  end
+  finish_operation(queue)
 end
 
 -- Open as many of these steps as one call may, and record the rest in `left`.
-local function open_steps(w, first, last)
-  local upto = home and first - 1 or min(last, first + max(0, HALF - opened) - 1)
+local function open_steps(workflow, first, last)
+  local last_index = slot_name and first - 1 or min(last, first + max(0, HALF - opened) - 1)
   local ids = {}
-  for number = first, upto do ids[#ids + 1] = w.id .. format('%06x', number) end
+  for number = first, last_index do ids[#ids + 1] = workflow.id .. format('%06x', number) end
   load_tasks(ids)
   for i = 1, #ids do steps.open(ids[i]) end
   opened = opened + #ids
-  if upto < last then w.left = w.left .. I(upto + 1) .. ':' .. I(last) .. ',' end
+  if last_index < last then
+    workflow.left = workflow.left .. int_text(last_index + 1) .. ':' .. int_text(last) .. ','
+  end
 end
 
-local function open_root(w)
-  if not home and get(w, '0') == 0 then steps.open(redis.call('HGET', w.key, 'root')) end
+local function open_root(workflow)
+  if not slot_name and get(workflow, '0') == 0 then steps.open(redis.call('HGET', workflow.key, 'root')) end
 end
 
 -- Append the steps that this call could not open to those that earlier calls left.
-local function write_left(w)
-  if w.left == '' then return end
-  write('HSET', w.key, 'left', (redis.call('HGET', w.key, 'left') or '') .. w.left)
-  if not home then write('ZADD', H .. 'looks', I(now), w.id) end
+local function write_left(workflow)
+  if workflow.left == '' then return end
+  write('HSET', workflow.key, 'left', (redis.call('HGET', workflow.key, 'left') or '') .. workflow.left)
+  if not slot_name then write('ZADD', shared_prefix .. 'looks', int_text(now), workflow.id) end
 end
 
 -- Count a finished step. Appends to `turns` the first steps of the stages that become runnable.
-local function end_step(w, number, succeeded, turns)
-  local s = stage_of(w, number)
-  for kind, first in gmatch(s.opens, '(%a)(%d+)') do
-    local waits = get(w, first)
+local function end_step(workflow, number, succeeded, turns)
+  local stage = stage_of(workflow, number)
+  for kind, first in gmatch(stage.opens, '(%a)(%d+)') do
+    local waits = get(workflow, first)
     if waits > 0 and fulfils(kind, succeeded) then
-      put(w, first, waits - 1)
+      put(workflow, first, waits - 1)
       if waits == 1 then
-        put(w, '0', get(w, '0') + get(w, 's' .. first))
+        put(workflow, '0', get(workflow, '0') + get(workflow, 's' .. first))
         turns[#turns + 1] = tonumber(first)
       end
-    elseif waits > 0 and not w.blocks then -- Ledger.blocks
-      w.blocks = stage_of(w, tonumber(first)).opens ~= ''
+    elseif waits > 0 and not workflow.blocks then -- Ledger.blocks
+      workflow.blocks = stage_of(workflow, tonumber(first)).opens ~= ''
     end
   end
-  if get(w, s.field) > 0 then -- cancelled before it was runnable, so it was not counted as live
-    put(w, 's' .. s.field, get(w, 's' .. s.field) - 1)
+  if get(workflow, stage.field) > 0 then -- cancelled before it was runnable, so it was not counted as live
+    put(workflow, 's' .. stage.field, get(workflow, 's' .. stage.field) - 1)
   else
-    put(w, '0', get(w, '0') - 1)
+    put(workflow, '0', get(workflow, '0') - 1)
   end
 end
 
-local function note(id, life, kind) write('HSET', H .. 'ends', id .. ':' .. I(life) .. ':' .. kind, '') end
+local function note(id, life, kind)
+  write('HSET', shared_prefix .. 'ends', id .. ':' .. int_text(life) .. ':' .. kind, '')
+end
 
 -- At the end of every call, count the steps that it finished. That may open other steps, which may finish too.
 function steps.count_ends()
-  if home then
+  if slot_name then
     for i = 1, #steps.ended do
       local ended = steps.ended[i]
       note(ended.id, ended.life, ended.succeeded and 'g' or 'b')
@@ -164,155 +173,161 @@ function steps.count_ends()
     local now_ended, turns = steps.ended, {}
     steps.ended = {}
     for i = 1, #now_ended do
-      local w, number = split(now_ended[i].id)
-      if get(w, '0') then
+      local workflow, number = split(now_ended[i].id)
+      if get(workflow, '0') then
         if number == 0 then
-          write('ZADD', H .. 'looks', I(now), w.id) -- maintenance handles the steps that outlive the root
+          -- maintenance handles the steps that outlive the root
+          write('ZADD', shared_prefix .. 'looks', int_text(now), workflow.id)
         else
-          turns[w] = turns[w] or {}
-          end_step(w, number, now_ended[i].succeeded, turns[w])
+          turns[workflow] = turns[workflow] or {}
+          end_step(workflow, number, now_ended[i].succeeded, turns[workflow])
         end
       end
     end
-    for w, firsts in pairs(turns) do
-      for i = 1, #firsts do open_steps(w, firsts[i], stage_of(w, firsts[i]).last) end
-      open_root(w)
-      write_left(w)
-      if w.blocks and get(w, '0') > 0 then write('ZADD', H .. 'looks', I(now), w.id) end
+    for workflow, firsts in pairs(turns) do
+      for i = 1, #firsts do open_steps(workflow, firsts[i], stage_of(workflow, firsts[i]).last) end
+      open_root(workflow)
+      write_left(workflow)
+      if workflow.blocks and get(workflow, '0') > 0 then
+        write('ZADD', shared_prefix .. 'looks', int_text(now), workflow.id)
+      end
     end
   end
 end
 
 -- Count these successes together. Returns false, without changing anything, if they may release other steps.
-local function count_all(w, numbers)
-  local ended, less = {}, {['0'] = #numbers}
+local function count_all(workflow, numbers)
+  local ended, decrements = {}, {['0'] = #numbers}
   for i = 1, #numbers do
-    local s = stage_of(w, numbers[i])
-    ended[s] = (ended[s] or 0) + 1
+    local stage = stage_of(workflow, numbers[i])
+    ended[stage] = (ended[stage] or 0) + 1
   end
-  for s, n in pairs(ended) do
-    for kind, first in gmatch(s.opens, '(%a)(%d+)') do
+  for stage, n in pairs(ended) do
+    for kind, first in gmatch(stage.opens, '(%a)(%d+)') do
       if kind == 'f' then return false end -- a skipped stage may need a review
-      less[first] = (less[first] or 0) + n
+      decrements[first] = (decrements[first] or 0) + n
     end
   end
-  for field, n in pairs(less) do
-    if get(w, field) <= n then return false end
+  for field, n in pairs(decrements) do
+    if get(workflow, field) <= n then return false end
   end
-  for field, n in pairs(less) do put(w, field, get(w, field) - n) end
+  for field, n in pairs(decrements) do put(workflow, field, get(workflow, field) - n) end
   return true
 end
 
 -- For the fast path: return the commands that count these successes, or that note them in a cluster. Returns nil if
 -- they may release other steps.
 function steps.count_successes(ids, lives)
-  if home then
-    local notes = {'HSET', H .. 'ends'}
+  if slot_name then
+    local notes = {'HSET', shared_prefix .. 'ends'}
     for i = 1, #ids do notes[2 * i + 1], notes[2 * i + 2] = ids[i] .. ':' .. lives[i] .. ':g', '' end
     return {notes}
   end
   local numbers, fits = {}, true
   for i = 1, #ids do
-    local w, number = split(ids[i])
-    numbers[w] = numbers[w] or {}
-    numbers[w][#numbers[w] + 1] = number
+    local workflow, number = split(ids[i])
+    numbers[workflow] = numbers[workflow] or {}
+    numbers[workflow][#numbers[workflow] + 1] = number
     fits = fits and number > 0
   end
-  for w, some in pairs(numbers) do fits = fits and get(w, '0') and count_all(w, some) end
-  local commands = W
-  W, by_id = {}, {}
+  for workflow, step_numbers in pairs(numbers) do
+    fits = fits and get(workflow, '0') and count_all(workflow, step_numbers)
+  end
+  local commands = pending_writes
+  pending_writes, by_id = {}, {}
   return fits and commands or nil
 end
 
 -- Release the steps that a handler returned. Returns whether any of them can run.
-function steps.begin(id, t)
-  if home then
-    note(t.id, t.epoch, 'w' .. id)
+function steps.begin(id, task)
+  if slot_name then
+    note(task.id, task.epoch, 'w' .. id)
     return true
   end
-  local w = workflow(id)
-  if not get(w, '0') then return false end
-  open_steps(w, 1, get(w, 's0'))
-  write_left(w)
-  return get(w, '0') > 0
+  local workflow = workflow(id)
+  if not get(workflow, '0') then return false end
+  open_steps(workflow, 1, get(workflow, 's0'))
+  write_left(workflow)
+  return get(workflow, '0') > 0
 end
 
 -- Return whether this call has left runnable steps unopened.
 function steps.some_left()
-  for _, w in pairs(by_id) do
-    if w.left ~= '' then return true end
+  for _, workflow in pairs(by_id) do
+    if workflow.left ~= '' then return true end
   end
 end
 
 -- Open the steps that earlier calls left. Returns whether more remain.
 function steps.open_left(id)
-  local w = workflow(id)
-  if not get(w, '0') then return false end
-  local left = redis.call('HGET', w.key, 'left') or ''
-  for first, last in gmatch(left, '(%d+):(%d+),') do open_steps(w, tonumber(first), tonumber(last)) end
-  if left ~= '' then write('HSET', w.key, 'left', w.left) end
-  open_root(w)
-  return w.left ~= ''
+  local workflow = workflow(id)
+  if not get(workflow, '0') then return false end
+  local unopened = redis.call('HGET', workflow.key, 'left') or ''
+  for first, last in gmatch(unopened, '(%d+):(%d+),') do open_steps(workflow, tonumber(first), tonumber(last)) end
+  if unopened ~= '' then write('HSET', workflow.key, 'left', workflow.left) end
+  open_root(workflow)
+  return workflow.left ~= ''
 end
 
 -- Open what ARGV names from position `from`, regardless of the counts (unblock.lua).
 function steps.unblock(id, ARGV, from)
-  local w = workflow(id)
-  if not get(w, '0') then return end
+  local workflow = workflow(id)
+  if not get(workflow, '0') then return end
   for i = from, #ARGV do
     local word = ARGV[i]
     local first, last = match(word, '^(%d+):(%d+)$')
     if word == 'root' then
-      steps.open(redis.call('HGET', w.key, 'root'))
+      steps.open(redis.call('HGET', workflow.key, 'root'))
     elseif first then
-      open_steps(w, tonumber(first), tonumber(last))
-    elseif (get(w, word) or 0) > 0 then
-      put(w, word, 0)
-      put(w, '0', get(w, '0') + get(w, 's' .. word))
-      open_steps(w, tonumber(word), stage_of(w, tonumber(word)).last)
+      open_steps(workflow, tonumber(first), tonumber(last))
+    elseif (get(workflow, word) or 0) > 0 then
+      put(workflow, word, 0)
+      put(workflow, '0', get(workflow, '0') + get(workflow, 's' .. word))
+      open_steps(workflow, tonumber(word), stage_of(workflow, tonumber(word)).last)
     end
   end
-  write_left(w)
+  write_left(workflow)
 end
 
 -- Undo the counts of a failed step that will run again.
 local function take_back(id)
-  local w, number = split(id)
-  if number == 0 or not get(w, '0') then return end
-  put(w, '0', get(w, '0') + 1)
-  for kind, first in gmatch(stage_of(w, number).opens, '(%a)(%d+)') do
-    local waits = get(w, first)
-    if waits > 0 and fulfils(kind, false) then put(w, first, waits + 1) end
+  local workflow, number = split(id)
+  if number == 0 or not get(workflow, '0') then return end
+  put(workflow, '0', get(workflow, '0') + 1)
+  for kind, first in gmatch(stage_of(workflow, number).opens, '(%a)(%d+)') do
+    local waits = get(workflow, first)
+    if waits > 0 and fulfils(kind, false) then put(workflow, first, waits + 1) end
   end
 end
 
 -- Record that a failed step is requeued. `life` is its new replay count.
 function steps.count_replay(id, life)
-  if home then return note(id, life, 'r') end
+  if slot_name then return note(id, life, 'r') end
   take_back(id)
 end
 
 -- Return whether a note was already counted. Notes are looked up and recorded a hundred at a time.
 local seen = {}
 local function is_seen(id, ARGV, i, from)
-  local at = (i - from) % 100
-  if at == 0 then
-    local key, upto, known = H .. 'seen:' .. id, min(#ARGV, i + 99), {'HSET', H .. 'seen:' .. id}
-    seen = redis.call('HMGET', key, unpack(ARGV, i, upto))
-    for j = i, upto do known[#known + 1], known[#known + 2] = ARGV[j], '' end
-    W[#W + 1] = known
+  local position = (i - from) % 100
+  if position == 0 then
+    local key, last_index, command =
+      shared_prefix .. 'seen:' .. id, min(#ARGV, i + 99), {'HSET', shared_prefix .. 'seen:' .. id}
+    seen = redis.call('HMGET', key, unpack(ARGV, i, last_index))
+    for join_counter = i, last_index do command[#command + 1], command[#command + 2] = ARGV[join_counter], '' end
+    pending_writes[#pending_writes + 1] = command
   end
-  return seen[at + 1]
+  return seen[position + 1]
 end
 
 -- In a workflow's slot, count the notes "number:life:kind" from ARGV[from] on. opened_since has the steps that an
 -- earlier call returned and the caller has opened. Returns the steps to open now, the root if it may run, and 1 if the
 -- workflow needs a review.
 function steps.count_notes(id, opened_since, ARGV, from)
-  local w = workflow(id)
-  if not get(w, '0') then return {'', '', 0} end
-  local left = redis.call('HGET', w.key, 'left') or ''
-  if left == opened_since then left = '' end
+  local workflow = workflow(id)
+  if not get(workflow, '0') then return {'', '', 0} end
+  local unopened = redis.call('HGET', workflow.key, 'left') or ''
+  if unopened == opened_since then unopened = '' end
   local notes, succeeded, turns = {}, {}, {}
   for i = from, #ARGV do
     if not is_seen(id, ARGV, i, from) then
@@ -321,23 +336,23 @@ function steps.count_notes(id, opened_since, ARGV, from)
       if kind == 'g' then succeeded[#succeeded + 1] = tonumber(number) end
     end
   end
-  local counted = #succeeded == #notes and count_all(w, succeeded)
+  local counted = #succeeded == #notes and count_all(workflow, succeeded)
   for i = 1, counted and 0 or #notes do
     local number, kind = notes[i].number, notes[i].kind
     if kind == 'r' then
       take_back(id .. format('%06x', number))
     elseif kind == 'w' then
-      open_steps(w, 1, get(w, 's0'))
+      open_steps(workflow, 1, get(workflow, 's0'))
     else
-      end_step(w, number, kind == 'g', turns)
+      end_step(workflow, number, kind == 'g', turns)
     end
   end
-  for i = 1, #turns do open_steps(w, turns[i], stage_of(w, turns[i]).last) end
-  left = left .. w.left
-  write('HSET', w.key, 'left', left)
-  local root = get(w, '0') == 0 and redis.call('HGET', w.key, 'root') or ''
+  for i = 1, #turns do open_steps(workflow, turns[i], stage_of(workflow, turns[i]).last) end
+  unopened = unopened .. workflow.left
+  write('HSET', workflow.key, 'left', unopened)
+  local root = get(workflow, '0') == 0 and redis.call('HGET', workflow.key, 'root') or ''
   send()
-  return {left, root, w.blocks and root == '' and 1 or 0}
+  return {unopened, root, workflow.blocks and root == '' and 1 or 0}
 end
 
 end

@@ -2,12 +2,12 @@
 --
 -- log:<id>  a task's failed attempts, one JSON object on each line
 
-local T -- tasks by id; false if the task does not exist
+local tasks -- tasks by id; false if the task does not exist
 local raw -- the records read so far, by id; they are parsed on demand
 local changed -- tasks to be written
-T, raw, changed = {}, {}, {}
+tasks, raw, changed = {}, {}, {}
 resets[#resets + 1] = function()
-  if next(T) then T = {} end
+  if next(tasks) then tasks = {} end
   if next(raw) then raw = {} end
   if changed[1] then changed = {} end
 end
@@ -21,15 +21,15 @@ local function load_tasks(list, from)
   end
   for i = 1, #ids do
     local id = ids[i]
-    if raw[id] == nil and T[id] == nil then
+    if raw[id] == nil and tasks[id] == nil then
       n = n + 1
-      keys[n], missing[n] = H .. 't:' .. id, id
+      keys[n], missing[n] = shared_prefix .. 't:' .. id, id
       raw[id] = false
     end
   end
   for from = 1, n, 4000 do
-    local got = redis.call('MGET', unpack(keys, from, min(from + 3999, n)))
-    for i = 1, #got do raw[missing[from + i - 1]] = got[i] end
+    local values = redis.call('MGET', unpack(keys, from, min(from + 3999, n)))
+    for i = 1, #values do raw[missing[from + i - 1]] = values[i] end
   end
   return ids
 end
@@ -48,58 +48,61 @@ local function load_batch(list, from)
   return ids, false
 end
 
-local function task(id)
-  local t = T[id]
-  if t == nil then
+local function load_task(id)
+  local task = tasks[id]
+  if task == nil then
     if raw[id] == nil then load_tasks({id}) end
-    t = raw[id] and parse(id, raw[id])
-    T[id] = t
+    task = raw[id] and parse(id, raw[id])
+    tasks[id] = task
   end
-  return t
+  return task
 end
 
 -- Return a task's numbers and strings without parsing the rest, or nil if it does not exist.
 local function numbers_and_texts(id)
-  local t = T[id]
-  if t then return t.numbers, t.texts end
+  local task = tasks[id]
+  if task then return task.numbers, task.texts end
   if raw[id] == nil then load_tasks({id}) end
   local numbers, texts = match(raw[id] or '', pattern.LINES_2_AND_3)
   if numbers then return numbers_in(numbers), texts_in(texts) end
 end
 
-local function change(t)
-  if not t.dirty then
-    t.dirty = true
-    changed[#changed + 1] = t
+local function change(task)
+  if not task.dirty then
+    task.dirty = true
+    changed[#changed + 1] = task
   end
 end
 
 local function new_task(id, text)
-  local t = parse(id, text)
-  T[id] = t
-  t.new = true
-  change(t)
-  return t
+  local task = parse(id, text)
+  tasks[id] = task
+  task.new = true
+  change(task)
+  return task
 end
 
-local function available_at(t) return t.numbers.available_at or t.numbers.created_at end
-local function code(t) return t.texts.partition or '' end
-local function limit_of(t) return t.texts.limit, t.texts.terms or t.numbers.slots end -- its key, and n or terms
+local function available_at(task) return task.numbers.available_at or task.numbers.created_at end
+local function partition_code(task) return task.texts.partition or '' end
+-- its key, and n or terms
+local function limit_of(task) return task.texts.limit, task.texts.terms or task.numbers.slots end
 
 -- Return a task's score in its ready list (policy/order.py).
-local function score(q, t)
-  if q.aging > 0 then return available_at(t) - t.priority * q.aging end
-  return (9 - t.priority) * PB + number(t.seq)
+local function ready_score(queue, task)
+  if queue.aging > 0 then return available_at(task) - task.priority * queue.aging end
+  return (9 - task.priority) * PRIORITY_STEP + decode_number(task.seq)
 end
-local function priority_score(member) return (57 - byte(member)) * PB end -- '9'
-local function sorts_before(as, am, bs, bm) return as < bs or (as == bs and before(am, bm)) end
+local function priority_score(member) return (57 - byte(member)) * PRIORITY_STEP end -- '9'
+local function sorts_before(first_score, first_member, second_score, second_member)
+  return first_score < second_score or (first_score == second_score and bytes_precede(first_member, second_member))
+end
 
 -- Return the next seq in base 64. All queues of a single server share the sequence.
 local function next_seq()
   if not seq then
-    seq0 = redis.call('GET', H .. 'seq') or '0'
-    seq = tonumber(seq0)
+    stored_seq = redis.call('GET', shared_prefix .. 'seq') or '0'
+    seq = tonumber(stored_seq)
   end
   seq = seq + 1
-  return eight(seq)
+  return encode_eight(seq)
 end

@@ -14,51 +14,53 @@ function window.legacy_span(size, period)
 end
 
 -- The number of slots and their width.
-function window.layout(w)
-  local slots, base = 2, w.size + 1
+function window.layout(state)
+  local slots, base = 2, state.size + 1
   while slots < 16 and base ^ (slots + 1) <= 2 ^ 50 do slots = slots + 1 end
-  return slots, math.ceil((w.period + floor(w.period / 100)) / (slots - 1))
+  return slots, math.ceil((state.period + floor(state.period / 100)) / (slots - 1))
 end
 
 -- Each used slot's number, its starts and the time until which they count, newest first.
-function window.slots(w)
-  local slots, width = window.layout(w)
-  local found, rest, newest = {}, w.starts, (w.last - w.last % width) / width
-  local is_marked = w.starts >= (w.size + 1) ^ slots
+function window.slots(state)
+  local slots, width = window.layout(state)
+  local used_slots, encoded_starts, newest = {}, state.starts, (state.last - state.last % width) / width
+  local is_marked = state.starts >= (state.size + 1) ^ slots
   for age = 0, slots - 1 do
     local slot = is_marked and newest - age or newest
-    local count = rest % (w.size + 1)
-    rest = (rest - count) / (w.size + 1)
-    if count > 0 then found[#found + 1] = {slot, count, min(w.last, (slot + 1) * width - 1) + w.period} end
+    local count = encoded_starts % (state.size + 1)
+    encoded_starts = (encoded_starts - count) / (state.size + 1)
+    if count > 0 then
+      used_slots[#used_slots + 1] = {slot, count, min(state.last, (slot + 1) * width - 1) + state.period}
+    end
   end
-  return found
+  return used_slots
 end
 
-function window.tokens(w, at)
-  local tokens = w.size
-  for _, slot in ipairs(window.slots(w)) do
-    if slot[3] > at then tokens = tokens - slot[2] end
+function window.tokens(state, time)
+  local tokens = state.size
+  for _, slot in ipairs(window.slots(state)) do
+    if slot[3] > time then tokens = tokens - slot[2] end
   end
   return max(0, tokens)
 end
 
-function window.room_at(w, wanted)
+function window.room_at(state, token_count)
   local counted = 0
-  for _, slot in ipairs(window.slots(w)) do
+  for _, slot in ipairs(window.slots(state)) do
     counted = counted + slot[2]
-    if counted > w.size - wanted then return slot[3] end
+    if counted > state.size - token_count then return slot[3] end
   end
-  return w.last
+  return state.last
 end
 
-function window.add(w, started, at)
-  at = max(at, w.last)
-  local slots, width = window.layout(w)
-  local current, starts = (at - at % width) / width, (w.size + 1) ^ slots + started
-  for _, slot in ipairs(window.slots(w)) do
-    if slot[3] > at then starts = starts + slot[2] * (w.size + 1) ^ (current - slot[1]) end
+function window.add(state, started, time)
+  time = max(time, state.last)
+  local slots, width = window.layout(state)
+  local current, starts = (time - time % width) / width, (state.size + 1) ^ slots + started
+  for _, slot in ipairs(window.slots(state)) do
+    if slot[3] > time then starts = starts + slot[2] * (state.size + 1) ^ (current - slot[1]) end
   end
-  return {size = w.size, period = w.period, starts = starts, last = at}
+  return {size = state.size, period = state.period, starts = starts, last = time}
 end
 
 end
