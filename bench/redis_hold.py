@@ -96,9 +96,9 @@ class Watched:
         run_scripts = store._replies
         self._raw.command("CONFIG", "SET", "slowlog-log-slower-than", -1)  # logging each command would add to the time
 
-        def run_timed(calls: Sequence[ScriptCall], *, again: bool = False) -> list[Any]:
+        def run_timed(calls: Sequence[ScriptCall], *, idempotent: bool = False) -> list[Any]:
             before = self._cpu()
-            replies = run_scripts(calls, idempotent=again)
+            replies = run_scripts(calls, idempotent=idempotent)
             durations.append((self._cpu() - before) * 1e3)
             return replies
 

@@ -268,7 +268,7 @@ def optional_steps_give_partial_results(kit: Kit) -> None:
     shop.closed = True
     paid = shop.pay.step({"order": 1})
     parts = [optional(step) for step in (shop.size.step("ab"), paid, shop.note.step(paid))]
-    run = shop.app.start({"merged": shop.note.step(what=parts), "mixed": [shop.size.step("abc"), optional(paid)]})
+    run = shop.app.start({"merged": shop.note.step(value=parts), "mixed": [shop.size.step("abc"), optional(paid)]})
     shop.work()
     assert run.result(0) == {"merged": [2, None, None], "mixed": [3, None]}
 

@@ -37,7 +37,7 @@ def heartbeat_shows_a_worker(kit: Kit) -> None:
     kit.store.heartbeat(info, TTL)
     (listed,) = kit.store.workers()
     listed = replace(listed, queues=list(listed.queues), handlers=list(listed.handlers), seen_at=0)
-    assert listed == info
+    assert replace(listed, problems=tuple(listed.problems)) == info
 
 
 def heartbeat_sets_the_time_it_was_seen(kit: Kit) -> None:

@@ -148,10 +148,10 @@ def by_path(path: str, server: RedisServer, clock: FakeClock) -> Store:
     runner: Any = cast(RedisTransport, store)._runner
     scripts = runner.scripts
 
-    def renamed(calls: Sequence[ScriptCall], *, again: bool = False) -> list[Any]:
+    def renamed(calls: Sequence[ScriptCall], *, idempotent: bool = False) -> list[Any]:
         known = [call.script._replace(function=other.function(call.script.name).encode()) for call in calls]
         return list(
-            scripts([call._replace(script=it) for call, it in zip(calls, known, strict=True)], idempotent=again)
+            scripts([call._replace(script=it) for call, it in zip(calls, known, strict=True)], idempotent=idempotent)
         )
 
     runner.scripts = renamed
