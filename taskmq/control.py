@@ -12,6 +12,7 @@ from re import Pattern
 from typing import Any
 
 from taskmq._async import StoreUser, async_iterator_variant, async_variant
+from taskmq._diagnostics.blockers import waiting_tasks
 from taskmq._handlers.child_outcomes import children_of
 from taskmq._handlers.replay import replay
 from taskmq._search import SCAN_SIZE, Matcher, NamesArguments
@@ -372,7 +373,7 @@ def _cancel_waiting(store: Store, queue: str, partition: str | None = None) -> i
 
     children: list[str] = []
     if has_checkpoints(store) and not is_remote(store):
-        for page in task_query(store, queue=queue, partition=partition, state=TaskState.RETRYING).pages():
+        for page in waiting_tasks(store, queue, partition, TaskState.RETRYING):
             children += children_of(store, [task.id for task in page])
     cancelled = purging.purge(store, selects, cancel_selected)
     cancel_tasks(store, children)

@@ -225,13 +225,13 @@ def ready_near(store: Inspect, workflow: str, first: int, last: int) -> list[int
     return []
 
 
-def waiting_tasks(store: Inspect, queue: str, partition: str | None = None) -> Iterator[list[TaskInfo]]:
-    """List the WAITING tasks of a queue in pages, oldest first, without their arguments and returned steps."""
+def waiting_tasks(
+    store: Inspect, queue: str, partition: str | None = None, state: TaskState = TaskState.WAITING
+) -> Iterator[list[TaskInfo]]:
+    """List the tasks of a queue in one state in pages, earliest due first, without arguments and returned steps."""
     after = None
     while True:
-        page = store.line(
-            Line(queue=queue, state=TaskState.WAITING, partition=partition, after=after, limit=PAGE_SIZE, brief=True)
-        )
+        page = store.line(Line(queue=queue, state=state, partition=partition, after=after, limit=PAGE_SIZE, brief=True))
         yield page.tasks
         if (after := page.cursor) is None:
             return

@@ -82,7 +82,7 @@ from taskmq.transport.base import (
 from taskmq.transport.debouncing import held_until_started
 from taskmq.transport.queue_config import config_drift
 from taskmq.transport.reconnect import RESTART_TIMEOUT, ServerUnreachable, until_stored
-from taskmq.transport.reordering import ORDER_SETTINGS, queues_to_sort
+from taskmq.transport.reordering import ORDER_SETTINGS
 
 T = TypeVar("T")
 
@@ -350,13 +350,13 @@ class ServerStore(ServerCheckpoints):
         return self._request("find", store_api.Search(params), Found, idempotent=True)
 
     def cancel(self, task_ids: Sequence[str]) -> list[TaskState | None]:
-        return self._in_pages("cancel", task_ids, list[TaskState | None], again=True)
+        return self._in_pages("cancel", task_ids, list[TaskState | None], idempotent=True)
 
     def replay(self, task_ids: Sequence[str], queue: str | None = None) -> list[bool]:
         return self._in_pages("replay", task_ids, list[bool], queue=queue)
 
     def _in_pages(self, operation: str, task_ids: Sequence[str], kind: type[list[T]], **fields: Any) -> list[T]:
-        idempotent, results = fields.pop("again", False), []
+        idempotent, results = fields.pop("idempotent", False), []
         for start in range(0, len(task_ids), store_api.MAX_TASKS):
             page = store_api.Tasks(task_ids[start : start + store_api.MAX_TASKS], **fields)
             results += self._into_queues(_call(operation, _encode(page), kind, idempotent=idempotent))
@@ -427,13 +427,17 @@ class ServerStore(ServerCheckpoints):
             unset = queue.revision == 1 and server_config == _DEFAULTS  # created implicitly by an enqueue
             if differs and (overwrite or unset):
                 settings = asdict(declared)
-                if not overwrite and queues_to_sort(self, {name: declared}):  # a server only reorders empty queues
+                changes_order = not ORDER_SETTINGS.isdisjoint(differs)
+                if changes_order and not overwrite and self._has_tasks(name):  # a server only reorders empty queues
                     settings |= {setting: getattr(server_config, setting) for setting in ORDER_SETTINGS}
                     drift[name] = [setting for setting in differs if setting in ORDER_SETTINGS]
                 self._run(requests.update_queue(queue.queue_id, None, as_server(settings)))
             elif differs:
                 drift[name] = differs
         return drift
+
+    def _has_tasks(self, queue: str) -> bool:
+        return any(stats.scheduled + stats.ready + stats.retrying + stats.running for stats in self.stats([queue]))
 
     def change_queue(self, queue: str, changes: Mapping[str, Any]) -> QueueConfig:
         checked = asdict(QueueConfig(**changes))

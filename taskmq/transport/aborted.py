@@ -54,3 +54,6 @@ def with_report_tag(message: Message) -> Message:
         return message
     tags = (*message.tags, TAG)
     return replace(message, tags=tags, body=codec.encode(replace(codec.decode(message.body), tags=list(tags))))
+
+
+HELD = UNREPORTED  # the name that stores written for 1.0 import

@@ -92,7 +92,8 @@ def test_doctor_lists_differences_before_the_move_without_opening_a_store(app: A
         load(app).worker()
 
 
-def test_interval_entry_enqueues_one_task_for_each_tick(app: Any) -> None:
+def test_interval_entry_enqueues_one_task_for_each_tick(app: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("taskmq.celery.beat._is_observed", lambda: False)  # another test may have imported Sentry
     runs: list[tuple[str, str]] = []
     greet = define(app, "greet", lambda self, text: runs.append((self.request.id, text)), bind=True)
     app.add_periodic_task(1.0, greet.s("hi"), expires=60)

@@ -181,3 +181,19 @@ def test_celery_purge_cancels_the_waiting_tasks(tmp_path):
     project = plain(tmp_path)
     project.script("from proj import *; sleep.delay('first'); sleep.delay('second')")
     assert "Purged 2 messages" in project.run("-m", "celery", "-A", "proj", "purge", "--force").stdout
+
+
+def test_celerys_test_worker_runs_tasks(tmp_path):
+    project = plain(tmp_path)
+    project.script("""
+        from proj import *
+        from celery.contrib.testing.worker import start_worker
+
+        @app.task
+        def add(x, y):
+            return x + y
+
+        with start_worker(app, perform_ping_check=False):
+            note(add.delay(1, 2).get(timeout=60, interval=0.05))
+    """)
+    assert "3" in project.lines()

@@ -331,13 +331,6 @@ def test_debounce_is_rejected_with_the_alternative(add):
         add.apply_async((1,), debounce="5s")
 
 
-def test_celerys_test_worker_runs_tasks(app, add):
-    from celery.contrib.testing.worker import start_worker
-
-    with start_worker(app, perform_ping_check=False):
-        assert get(add.delay(1, 2)) == 3
-
-
 def test_retry_can_change_the_priority(app):
     app.conf.taskmq_priorities = "rabbitmq"
 

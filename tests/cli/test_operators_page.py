@@ -27,7 +27,7 @@ def test_every_check_is_on_the_page() -> None:
         if cell
     }
     assert {(fault.check, fault.level) for fault in FAULTS} <= told
-    assert {name for name, _ in told} == {fault.check for fault in FAULTS} | {"journal", "waits"}
+    assert {name for name, _ in told} == {fault.check for fault in FAULTS} | {"journal", "waits", "worker", "encoding"}
     assert len(checks.CHECKS) == len(set(checks.CHECKS))
 
 

@@ -37,7 +37,7 @@ def extend_answers_stale_leases(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("leases")
 def lost_leases_are_never_reaped(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(MemoryTransport, "_reap", lambda store, queue, now, limit: 0)
+    patch.setattr(MemoryTransport, "_reap", lambda *_: 0)
 
 
 @mutant("leases")
@@ -106,7 +106,7 @@ def retention_ignored(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("expiry")
 def expired_tasks_run(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(MemoryTransport, "_expire", lambda store, queue, now, limit: 0)
+    patch.setattr(MemoryTransport, "_expire", lambda *_: 0)
 
 
 @mutant("expiry", "cancel")

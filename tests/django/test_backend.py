@@ -754,14 +754,17 @@ def test_eager_task_runs_after_the_commit_and_keeps_the_connection(site: Any, ta
 
 
 def test_model_instance_as_argument_gets_advice(site: Any, backend: Settings) -> None:
-    with backend(url="memory://") as app, pytest.raises(TaskMQError, match="User is a database model"):
+    with (
+        backend(url="memory://", namespace="models") as app,
+        pytest.raises(TaskMQError, match="User is a database model"),
+    ):
         app.ref("h").enqueue(site.User(username="ada"))
 
 
 def test_values_become_json_as_with_djangos_own_backend(backend, tasks):
     from django.http import QueryDict
 
-    with backend(url="memory://") as app:
+    with backend(url="memory://", namespace="values") as app:
         results = [
             tasks.echo.enqueue([QueryDict("email=a@example.com"), b"text", range(2)]),
             tasks.render_page.enqueue(),

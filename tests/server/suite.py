@@ -48,6 +48,7 @@ def _server() -> Running:
             grace=0.0,
         )
     )
+    server.application.node.stores.reap_until = lambda _: None  # a jump of the scenario's clock is not an outage
     sweeping = server.application.node._sweeping
     assert sweeping is not None
     assert server.loop is not None

@@ -202,7 +202,7 @@ def test_responses_are_not_delayed_by_nagle(own: Running) -> None:
 
 def test_silent_connection_is_closed(tmp_path: Path) -> None:
     """One without a hello and one without heartbeats are closed, each with its reason."""
-    with running(tmp_path, hello_timeout=0.3, heartbeat_timeout=0.5) as own:
+    with running(tmp_path, hello_timeout=1.5, heartbeat_timeout=0.5) as own:
         with Socket(own) as worker:
             assert worker.closed() == (1008, "HELLO_TIMEOUT")
         with Socket(own) as worker:

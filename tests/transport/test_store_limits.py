@@ -60,8 +60,9 @@ def test_long_queue_keeps_its_order(app: App, monkeypatch: pytest.MonkeyPatch, l
 
 
 @pytest.mark.parametrize("app", ALL, indirect=True)
-def test_starting_worker_only_reorders_an_empty_queue(app: App) -> None:
-    handle = app.ref("h").enqueue()
+def test_starting_worker_only_reorders_a_short_queue(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(reordering, "MAX_TASKS", 1)
+    handle, _ = app.enqueue_many([app.ref("h").message() for _ in range(2)])
     for _ in range(2):
         assert set_queues(app.store, AGING, force=False) == [("default", "order", "strict", "aging", True)]
         assert settings(app) == ("strict", 2)
@@ -76,13 +77,11 @@ def record_calls(app: App, monkeypatch: pytest.MonkeyPatch, method: str) -> list
     return calls
 
 
-@pytest.mark.parametrize(("app", "sizes"), [("redis", [20, 5]), ("sqlite", [25])], indirect=["app"])
-def test_enqueue_many_is_split_by_size_on_redis_only(
-    app: App, monkeypatch: pytest.MonkeyPatch, sizes: list[int]
-) -> None:
+@pytest.mark.parametrize("app", ["redis", "sqlite"], indirect=True)
+def test_large_batch_is_one_publish(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
     calls = record_calls(app, monkeypatch, "publish")
     handles = app.enqueue_many([app.ref("h").message(LARGE) for _ in range(25)])
-    assert [len(call.messages) for call in calls] == sizes
+    assert [len(call.messages) for call in calls] == [25]
     claimed = app.store.reserve(Reserve(queues=["default"], limit=3, worker="w")).deliveries
     assert [one.id for one in claimed] == [handle.id for handle in handles[:3]]
 

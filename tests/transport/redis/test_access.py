@@ -151,7 +151,7 @@ def test_tls_mismatch_is_reported(doors: Doors, pattern: str, words: str) -> Non
         ("redis://h/?prefix=", "prefix is empty"),
         ("unix://?db=0", "path of a socket"),
         ("redis://h:port/", "h:port"),
-        ("rediss://h/?ssl_cert_reqs=CERT_NONE", "must be one of required, optional, none"),
+        ("rediss://h/?ssl_cert_reqs=always", "must be one of required, optional, none"),
         ("redis://h/?socket_timeout=-1", "more than 0 seconds"),
     ],
 )

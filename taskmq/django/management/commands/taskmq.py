@@ -21,7 +21,7 @@ class Command(BaseCommand):  # type: ignore[misc]  # Django has no types
 
     def add_arguments(self, parser: argparse.ArgumentParser) -> None:
         """Pass all arguments through to taskmq."""
-        parser.add_argument("words", nargs=argparse.REMAINDER, metavar="COMMAND …")
+        parser.add_argument("arguments", nargs=argparse.REMAINDER, metavar="COMMAND …")
 
     def handle(self, *, arguments: list[str], **_: Any) -> None:
         """Run the command, which exits the process with its exit code."""
