@@ -131,3 +131,6 @@ def skip_or_fail(program: str, advice: str) -> NoReturn:
     if os.environ.get("CI", "").lower() in ("1", "true"):
         pytest.fail(text)
     pytest.skip(text)
+
+
+missing = skip_or_fail  # the name in earlier releases

@@ -2,8 +2,8 @@
 
 import pytest
 
+from taskmq.testing.sql_servers import postgres_server
 from tests.celery.project import Project
-from tests.support.sql_servers import postgres_server
 
 SETTINGS = """
 SECRET_KEY = "test"

@@ -10,9 +10,9 @@ from taskmq import App, Dead, MessageConflict, TaskFailed, current
 from taskmq.client import Client
 from taskmq.client.errors import FailedPrecondition, InvalidArgument, NotFound, PayloadTooLarge
 from taskmq.server.permissions import Grant
+from taskmq.testing.signals import TIMEOUT
 from tests.client.test_store import own_name
 from tests.server.kit import Running
-from tests.support.signals import TIMEOUT
 from tests.support.waiting import until
 
 

@@ -1,10 +1,10 @@
 """Run the conformance suite on RabbitMQ with a state database."""
 
 from taskmq.testing.conformance import conformance, scenarios
+from taskmq.testing.rabbitmq_server import GROUP
 from taskmq.transport.amqp.limitations import BROKER_ONLY, WITH_STATE_DB
 from tests.sizes import TEST_ALL
 from tests.stores import remembering
-from tests.support.rabbitmq_server import GROUP
 
 pytestmark = GROUP
 

@@ -6,11 +6,11 @@ from pathlib import Path
 
 from taskmq.testing.clock import FakeClock
 from taskmq.testing.conformance import conformance
+from taskmq.testing.mariadb_server import mariadb_server
+from taskmq.testing.mysqldb import need_mysqldb
 from taskmq.transport.base import Store
 from taskmq.transport.registry import open_store
 from tests.sizes import size
-from tests.support.mariadb_server import mariadb_server
-from tests.support.mysqldb import need_mysqldb
 
 
 def _opened(clock: FakeClock, place: Path) -> Store:

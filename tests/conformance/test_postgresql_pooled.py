@@ -6,10 +6,10 @@ from pathlib import Path
 
 from taskmq.testing.clock import FakeClock
 from taskmq.testing.conformance import conformance
+from taskmq.testing.pgbouncer import pgbouncer
 from taskmq.transport.base import Store
 from taskmq.transport.registry import open_store
 from tests.sizes import size
-from tests.support.pgbouncer import pgbouncer
 
 
 def _opened(clock: FakeClock, place: Path) -> Store:

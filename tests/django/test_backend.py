@@ -20,10 +20,10 @@ import pytest
 
 from taskmq import App, Debounce, IdempotencyConflict, QueueConfig, Retry, TaskMQError, TaskNotFound, TaskState, current
 from taskmq.testing import Sandbox
-from tests.support.mariadb_server import mariadb_server
-from tests.support.mysqldb import need_mysqldb
-from tests.support.rabbitmq_server import GROUP, rabbitmq_server
-from tests.support.sql_servers import postgres_server
+from taskmq.testing.mariadb_server import mariadb_server
+from taskmq.testing.mysqldb import need_mysqldb
+from taskmq.testing.rabbitmq_server import GROUP, rabbitmq_server
+from taskmq.testing.sql_servers import postgres_server
 from tests.support.waiting import until
 
 ROOT = Path(__file__).parents[2]
@@ -697,7 +697,7 @@ def test_worker_runs_tasks_that_were_declared_for_another_backend(tasks: Any) ->
 @pytest.mark.parametrize("state", [False, True])
 def test_context_and_signals_on_rabbitmq(tasks: Any, backend: Settings, tmp_path: Path, state: bool) -> None:
     from taskmq.django.framework import task_finished
-    from tests.support.signals import Record
+    from taskmq.testing.signals import Record
 
     finished = Record[Any]()
 

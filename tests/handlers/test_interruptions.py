@@ -22,13 +22,13 @@ from taskmq import App, Retry, TaskState, TransportError, current
 from taskmq._handlers import concurrency
 from taskmq.outcome import Dead
 from taskmq.testing.clock import FakeClock
+from taskmq.testing.sql_servers import postgres_server
 from taskmq.transport.base import Extend, Maintain, Renewal, Reserve, Settle, Settlement
 from taskmq.worker.core.attempt import Stop
 from taskmq.worker.execution.executor import Executor
 from taskmq.worker.execution.loop import LoopThread
 from tests.sizes import size
 from tests.stores import STORES
-from tests.support.sql_servers import postgres_server
 
 OPERATIONS = ["step", "caught", "retried", "parallel", "sleep", "message", "timeout", "child", "commit", "rollback"]
 INTERRUPTIONS = ["shutdown", "crash", "cancel", "timeout"]

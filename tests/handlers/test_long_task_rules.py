@@ -28,8 +28,8 @@ from taskmq import (
 )
 from taskmq._handlers import journal
 from taskmq.testing import Sandbox
+from taskmq.testing.signals import TIMEOUT
 from taskmq.worker.execution import eager
-from tests.support.signals import TIMEOUT
 from tests.support.waiting import until
 
 

@@ -11,7 +11,7 @@ from taskmq import App, InvalidArgument, MessageConflict, TaskFinished, TaskNotF
 from taskmq._handlers import streams
 from taskmq._utils.ids import new_id
 from taskmq.testing import Sandbox
-from tests.support.signals import TIMEOUT
+from taskmq.testing.signals import TIMEOUT
 
 
 @pytest.fixture

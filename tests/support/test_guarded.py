@@ -7,12 +7,12 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.support.guarded import GuardedProcess
-from tests.support.redis_cluster import wait_until
+from taskmq.testing.guarded import GuardedProcess
+from taskmq.testing.redis_cluster import wait_until
 
 STARTER = """
 import subprocess, sys, threading
-from tests.support.guarded import GuardedProcess
+from taskmq.testing.guarded import GuardedProcess
 
 def start():
     print(GuardedProcess(["sleep", "1000"], sys.argv[1], stdout=subprocess.DEVNULL).pid, flush=True)

@@ -6,8 +6,8 @@ import time
 from collections.abc import Callable
 from functools import partial
 
+from taskmq.testing.rabbitmq_server import Alarm, RabbitServer
 from taskmq.transport.sql.sqlite.lock_owner import holder
-from tests.support.rabbitmq_server import Alarm, RabbitServer
 from tests.torture import clocks
 from tests.torture.rig import TIMEOUT, DidNotHappen, Rig, wait_for
 

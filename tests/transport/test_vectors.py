@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 
 from taskmq.testing.clock import FakeClock
+from taskmq.testing.vectors import Program
 from taskmq.transport.redis.transport import RedisTransport
 from taskmq.transport.sql.operations import many_queues
 from taskmq.transport.sql.statements.queue_ranking import QueueRanker
 from tests.sizes import size
 from tests.stores import STORES
-from tests.support.vectors import Program
 
 PROGRAMS = json.loads((Path(__file__).parent / "vectors.json").read_text())
 IN_PROCESS = ("memory", "sqlite")

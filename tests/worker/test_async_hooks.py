@@ -11,7 +11,7 @@ import pytest
 
 from taskmq import App
 from taskmq.message import Message
-from tests.support.signals import TIMEOUT
+from taskmq.testing.signals import TIMEOUT
 
 MakeSite = Callable[..., Any]
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from taskmq import App
-from tests.support.signals import TIMEOUT
+from taskmq.testing.signals import TIMEOUT
 
 PROGRAM = """
 import multiprocessing, os, signal, sys, threading

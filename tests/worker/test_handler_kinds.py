@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from taskmq import TaskInfo, TaskState
-from tests.support.signals import TIMEOUT
+from taskmq.testing.signals import TIMEOUT
 
 POOLS = ["threads", "solo", "asyncio", "processes"]
 TIMES = 4

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from taskmq import App, InvalidArgument, QueueConfig, TaskMQError, current
-from tests.support.signals import Gate, Record
+from taskmq.testing.signals import Gate, Record
 
 MakeSite = Callable[..., Any]
 POOLS = pytest.mark.parametrize("pool", ["threads", "solo", "asyncio"])

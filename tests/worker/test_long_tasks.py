@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from taskmq import App, Retry, current
-from tests.support.signals import TIMEOUT
+from taskmq.testing.signals import TIMEOUT
 from tests.support.waiting import until
 
 POOLS = ["threads", "solo", "asyncio", "processes"]

@@ -17,9 +17,9 @@ import pytest
 
 from taskmq import App, Retry, TaskState
 from taskmq.outcome import Yield
+from taskmq.testing.faulty import Faulty
+from taskmq.testing.signals import TIMEOUT, Gate, Record
 from taskmq.transport.base import Reserve
-from tests.support.faulty import Faulty
-from tests.support.signals import TIMEOUT, Gate, Record
 
 MakeSite = Callable[..., Any]
 POOLS = pytest.mark.parametrize("pool", ["threads", "solo", "asyncio"])

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from taskmq import App, ConfigError, Retry, TaskState, TransportError
-from tests.support.signals import Gate, Record
+from taskmq.testing.signals import Gate, Record
 
 MakeSite = Callable[..., Any]
 POOLS = pytest.mark.parametrize("pool", ["threads", "solo", "asyncio"])

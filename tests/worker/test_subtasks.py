@@ -10,7 +10,7 @@ import pytest
 
 from taskmq import App, Retry
 from taskmq.client import Client, Credentials
-from tests.support.signals import TIMEOUT
+from taskmq.testing.signals import TIMEOUT
 
 MakeSite = Callable[..., Any]
 ONCE = Retry(max_attempts=1)

@@ -7,7 +7,7 @@ import socket
 import threading
 from pathlib import Path
 
-from tests.support.servers import RedisServer
+from taskmq.testing.servers import RedisServer
 
 
 class Front:

@@ -16,13 +16,13 @@ from taskmq.errors import ConfigError, TransportError, TransportUnavailable
 from taskmq.message import Message
 from taskmq.queue import Limit
 from taskmq.state import TaskState
+from taskmq.testing.servers import RedisServer, free_port
 from taskmq.transport.base import Find, Maintain, Publish, Reserve, Store, Wait
 from taskmq.transport.redis.client.connection import Server
 from taskmq.transport.redis.client.permission import WRITES
 from taskmq.transport.redis.client.scripts import library
 from taskmq.transport.redis.client.settings import Settings
 from taskmq.transport.registry import open_store
-from tests.support.servers import RedisServer, free_port
 from tests.transport.redis.helpers import (
     admin,
     certificates,

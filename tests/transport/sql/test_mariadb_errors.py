@@ -14,10 +14,10 @@ import pytest
 
 from taskmq import App, Config
 from taskmq.errors import ConfigError
+from taskmq.testing.mariadb_server import MariadbServer, mariadb_server
 from taskmq.transport.base import Publish
 from taskmq.transport.registry import open_schema, open_store
 from taskmq.transport.sql.mysql.migrate import lock_name
-from tests.support.mariadb_server import MariadbServer, mariadb_server
 from tests.transport.sql.helpers import claim, message, publish, work_off
 
 ODD = (

@@ -22,6 +22,7 @@ import pytest
 
 from taskmq.message import Message
 from taskmq.queue import QueueConfig
+from taskmq.testing.sql_servers import PostgresServer, postgres_server
 from taskmq.transport.base import Store
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.postgresql import fast_statements, prefetch_statements, statements
@@ -32,7 +33,6 @@ from taskmq.transport.sql.statements.due import RECORDS
 from taskmq.transport.sql.statements.fragments import claimable
 from taskmq.transport.sql.statements.shared import OLD_RECORDS
 from tests.sizes import size
-from tests.support.sql_servers import PostgresServer, postgres_server
 from tests.transport.sql.helpers import churn, message, publish_all, work_off
 from tests.transport.sql.reads import new_place
 

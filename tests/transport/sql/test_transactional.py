@@ -26,11 +26,11 @@ from sqlalchemy.orm import scoped_session, sessionmaker
 from taskmq import App, Config, QueueConfig
 from taskmq.errors import IdempotencyConflict, InvalidArgument, QueueFull, TaskMQError
 from taskmq.task import Ref
+from taskmq.testing.mariadb_server import MariadbServer, mariadb_server
+from taskmq.testing.mysqldb import need_mysqldb
+from taskmq.testing.sql_servers import PostgresServer, postgres_server
 from taskmq.transport.base import Maintain, Wait
 from taskmq.transport.registry import open_schema
-from tests.support.mariadb_server import MariadbServer, mariadb_server
-from tests.support.mysqldb import need_mysqldb
-from tests.support.sql_servers import PostgresServer, postgres_server
 from tests.transport.sql.helpers import claim, work_off
 
 Open = Callable[[], Any]

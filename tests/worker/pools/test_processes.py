@@ -24,6 +24,8 @@ from taskmq import App, ConfigError, InvalidArgument, Retry, TaskFailed, TaskSta
 from taskmq._utils.clock import monotonic
 from taskmq.outcome import Ack, Yield, blocked_by
 from taskmq.state import Progress
+from taskmq.testing.faulty import Faulty
+from taskmq.testing.signals import TIMEOUT
 from taskmq.transport.base import Maintain, Reserve
 from taskmq.transport.registry import open_store
 from taskmq.worker.claiming.fetch import Fetch
@@ -33,8 +35,6 @@ from taskmq.worker.pools.processes.app_loader import AppLocation
 from taskmq.worker.pools.processes.child_process import Process
 from taskmq.worker.pools.processes.termination import Enforcement
 from taskmq.worker.worker import Worker
-from tests.support.faulty import Faulty
-from tests.support.signals import TIMEOUT
 from tests.support.waiting import until
 
 LONG = 3 * TIMEOUT

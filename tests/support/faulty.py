@@ -1,3 +1,0 @@
-"""Re-export ``taskmq.testing.faulty``."""
-
-from taskmq.testing.faulty import *  # noqa: F403

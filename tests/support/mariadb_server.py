@@ -1,3 +1,0 @@
-"""Re-export ``taskmq.testing.mariadb_server``."""
-
-from taskmq.testing.mariadb_server import *  # noqa: F403

@@ -1,3 +1,0 @@
-"""Re-export ``taskmq.testing.pgbouncer``."""
-
-from taskmq.testing.pgbouncer import *  # noqa: F403

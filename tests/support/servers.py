@@ -1,3 +1,0 @@
-"""Re-export ``taskmq.testing.servers``."""
-
-from taskmq.testing.servers import *  # noqa: F403

@@ -1,3 +1,0 @@
-"""Re-export ``taskmq.testing.vectors``."""
-
-from taskmq.testing.vectors import *  # noqa: F403
