@@ -82,7 +82,7 @@ def test_a_queue_that_does_not_answer_stops_no_other(kit: RealTime, monkeypatch:
         get = get_requests(*arguments)
         return lambda name: (lambda callback: None) if name.endswith("9") else get(name)
 
-    monkeypatch.setattr("taskmq.transport.amqp.channels.getting", without_answer)
+    monkeypatch.setattr("taskmq.transport.amqp.channels.get_requests", without_answer)
     monkeypatch.setattr(store._working, "timeout", 0.3)
     with pytest.raises(OutcomeUnknown, match=r"RabbitMQ did not answer within 0\.3 s"):
         kit.claim()
