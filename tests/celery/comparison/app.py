@@ -4,6 +4,7 @@ import json
 import os
 import sys
 import time
+from contextlib import suppress
 from pathlib import Path
 
 import billiard
@@ -134,7 +135,9 @@ def sleep():
 
 
 @task
-def sleep_without_soft_limit():
+def ignore_soft_limit():
+    with suppress(exceptions.SoftTimeLimitExceeded):
+        time.sleep(60)
     time.sleep(60)
 
 

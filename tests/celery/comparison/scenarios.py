@@ -117,7 +117,7 @@ def global_soft_time_limit():
 
 @scenario
 def hard_time_limit():
-    result = project.sleep_without_soft_limit.apply_async(time_limit=2, link_error=project.note_error.s())
+    result = project.ignore_soft_limit.apply_async(soft_time_limit=3, time_limit=5, link_error=project.note_error.s())
     yield
     return outcome(result), "error link TimeLimitExceeded" in events_of(result, "error link TimeLimitExceeded")
 
