@@ -53,7 +53,7 @@ def test_task_with_expired_lease_does_not_start(held_tasks: InFlightTasks, said:
     assert held is not None
     assert not held_tasks.may_begin(held)
     said.clear()
-    held_tasks.ended(held, {})
+    held_tasks.record_result(held, {})
     assert (said, len(held_tasks)) == ([], 0)
 
 
@@ -71,7 +71,7 @@ def test_lost_lease_notifies_handler_and_drops_result(held_tasks: InFlightTasks,
     held_tasks.handle_message({"type": "error", "ref": 3, "code": "LEASE_LOST", "message": "", **TOKEN}, 0.0)
     assert held.execution.lease_lost
     said.clear()
-    held_tasks.ended(held, {"type": "finish", **TOKEN, "outcome": "success"})
+    held_tasks.record_result(held, {"type": "finish", **TOKEN, "outcome": "success"})
     assert (said, len(held_tasks)) == ([], 0)
 
 
@@ -89,7 +89,7 @@ def test_renewal_racing_finish_loses_nothing(
     )
     held = held_tasks.queue.get_nowait()
     assert held is not None
-    held_tasks.ended(held, {"type": "finish", **token, "outcome": "success"})
+    held_tasks.record_result(held, {"type": "finish", **token, "outcome": "success"})
     held_tasks.handle_message({"type": "renewed", "lease_ms": 30_000, "lost": [token], "cancel": []}, time.monotonic())
     held_tasks.handle_message({"type": "finished", "ref": len(said), "state": "SUCCEEDED", **token}, 0.0)
     assert said[-1] == {"type": "start", "task_id": "b" * 32, "epoch": 1}
@@ -101,7 +101,7 @@ def test_unconfirmed_result_is_resent_on_resume(held_tasks: InFlightTasks, said:
     held = held_tasks.queue.get_nowait()
     assert held is not None
     end = {"type": "finish", **TOKEN, "outcome": "success"}
-    held_tasks.ended(held, end)
+    held_tasks.record_result(held, end)
     resumed = [{**TOKEN, "phase": "started", "attempt": 1, "lease_ms": 30_000}]
     held_tasks.resume({"lost": [], "resumed": resumed}, time.monotonic())
     assert said[1:] == [end, end]

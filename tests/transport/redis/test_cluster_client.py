@@ -35,10 +35,10 @@ def test_prepacked_bundle_returns_list_of_replies() -> None:
 
 def test_redirected_bundle_sends_asking_per_command() -> None:
     step = Step(7, bundle=BUNDLE)
-    step.asked = ("host", 1)
+    step.ask_address = ("host", 1)
     assert sent(step) == ([("ASKING",), COMMANDS[0], ("ASKING",), COMMANDS[1]], 4)
     assert heard(step, b"OK", b"A", b"OK", [b"B"], "another's") == [b"A", [b"B"]]
-    assert step.asked is None
+    assert step.ask_address is None
 
 
 def test_command_error_fails_bundle() -> None:
@@ -48,7 +48,7 @@ def test_command_error_fails_bundle() -> None:
 
 def test_redirected_command_sends_asking() -> None:
     step = Step(7, ("GET", "a"))
-    step.asked = ("host", 1)
+    step.ask_address = ("host", 1)
     assert sent(step) == ([("ASKING",), ("GET", "a")], 2)
     assert heard(step, b"OK", b"A", "another's") == b"A"
 
