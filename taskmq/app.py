@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import dataclasses
 import inspect
-import logging
 import threading
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from datetime import datetime
@@ -17,31 +15,29 @@ from msgspec.structs import replace
 
 from taskmq._async import async_variant
 from taskmq._config.app_config import Config, ConfigSettings
-from taskmq._config.sources import DEFAULT_URL, configured_value
+from taskmq._config.arguments import as_config, log_sqlite_path, with_worker_defaults
 from taskmq._diagnostics.explain import why
 from taskmq._handlers import task_log
 from taskmq._handlers.extension import Extension
 from taskmq._handlers.hooks import Event, Hook, Hooks
 from taskmq._handlers.propagation import Carrier, carried, with_headers
-from taskmq._handlers.redefinition import is_redefinition, qualified_name
+from taskmq._publishing import prepare, publish, publish_in_chunks
+from taskmq._registry import BATCHING, Registry, wrapped_options
 from taskmq._utils.durations import Duration
 from taskmq._utils.fork_safety import renew_in_forks
-from taskmq._utils.urls import sqlite_file
-from taskmq._utils.validation import as_text, check_code, check_id, check_key, check_name, short
+from taskmq._utils.validation import as_text, check_code, check_id, check_key, check_name
 from taskmq._workflows.builder import Plan, decoder
-from taskmq.batch import BatchDecorator, Batching, batch_task
+from taskmq.batch import BatchDecorator, Batching
 from taskmq.control import DeadLetters, PartitionControl, QueueControl, TaskQuery, task_query
-from taskmq.debounce import for_store
-from taskmq.errors import ConfigError, InvalidArgument, TaskMQError, TransportError
+from taskmq.errors import InvalidArgument, TransportError
 from taskmq.handle import Handle, find_task, typed_by
 from taskmq.logs import sanitize_own_records
 from taskmq.message import Message
 from taskmq.options import PublishOptions, refuse_unknown
 from taskmq.state import TaskInfo, TaskState
-from taskmq.task import DEFAULT_QUEUE, AsyncCaller, AsyncTask, P, R, Ref, Task, TaskOptions, gives_coroutine, ref
-from taskmq.transport import aborted, batching, debouncing, external_ids, idempotency
-from taskmq.transport.base import Finding, Publish, Receipt, Store, Transactional, WorkerInfo
-from taskmq.transport.markers import supports
+from taskmq.task import DEFAULT_QUEUE, AsyncCaller, AsyncTask, P, R, Ref, Task, TaskOptions, ref
+from taskmq.transport import aborted, external_ids
+from taskmq.transport.base import Finding, Store, WorkerInfo
 from taskmq.transport.reconnect import RESTART_TIMEOUT, retry_while_unreachable
 from taskmq.transport.registry import open_store
 
@@ -50,15 +46,11 @@ if TYPE_CHECKING:
 
     from taskmq._enqueue_groups import EnqueueGroups
     from taskmq.policy.schedule import Cron, Definition, Interval
-    from taskmq.schedules import Declaration, DeclareOptions, Schedule, ScheduleOptions
+    from taskmq.schedules import DeclareOptions, Schedule, ScheduleOptions
     from taskmq.worker.worker import Worker
 
 H = TypeVar("H", bound=Hook)
 
-_BATCHING = "batching"
-"""The entry by which ``App.batch`` passes its settings to ``_register``, among the options."""
-
-log = logging.getLogger("taskmq.app")
 sanitize_own_records()
 
 
@@ -97,19 +89,15 @@ class App:
     _raised_priorities: Mapping[str, int] = {}
 
     def __init__(self, config: Config | str | None = None, /, **settings: Unpack[ConfigSettings]) -> None:
-        self.config = _as_config(config, settings)
+        self.config = as_config(config, settings)
         self.hooks = Hooks()
         if self.config.task_log:
             task_log.install(self.hooks, lambda: self.store)
         self._extensions: list[Extension] = []
         self._carriers: tuple[Carrier, ...] = ()
-        self._handlers: dict[str, Task[..., Any]] = {}
-        self._typed = typed_by(self._handlers)
-        self._declared: dict[str, Declaration] = {}
-        self._declared_messages: dict[str, Callable[[], Definition]] = {}
+        self._registry = Registry()
+        self._typed = typed_by(self._registry.handlers)
         self._created_on_import: dict[str, Definition] = {}
-        self._registered_by_schedule: set[Task[..., Any]] = set()
-        """Handlers that ``cron`` or ``every`` registered with default options; ``task`` may still replace them."""
         self._store: Store | None = None
         self._closed = False
         self._enqueue_groups: EnqueueGroups | None = None
@@ -156,7 +144,7 @@ class App:
     @property
     def handlers(self) -> Mapping[str, Task[..., Any]]:
         """The registered handlers, by name and by alias."""
-        return MappingProxyType(self._handlers)
+        return MappingProxyType(self._registry.handlers)
 
     @overload
     def task(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> AsyncTask[P, R]: ...
@@ -211,7 +199,7 @@ class App:
             ConfigError: Another handler has the same name.
 
         """
-        with_batching = cast(TaskOptions, {**options, _BATCHING: Batching.of(size, wait)})
+        with_batching = cast(TaskOptions, {**options, BATCHING: Batching.of(size, wait)})
         return cast(BatchDecorator, lambda function: self._register(function, with_batching))
 
     def ref(self, name: str, /, **options: Unpack[PublishOptions]) -> Ref:
@@ -361,7 +349,9 @@ class App:
         check_name("schedule", name)
         if message is not None or options:
             trigger = take_trigger(options)
-            definition = self._with_aborted_tag(make_definition(self._without_handler_key(message), trigger, options))
+            definition = self._with_aborted_tag(
+                make_definition(self._registry.without_handler_key(message), trigger, options)
+            )
             put(self.store, name, definition)
             if not isinstance(trigger, Once) and _is_importing():
                 self._created_on_import[name] = definition
@@ -375,7 +365,7 @@ class App:
     @property
     def declared(self) -> Mapping[str, Callable[[], Definition]]:
         """The schedules from ``cron``, ``every`` and ``declare``, by name, as functions that build definitions."""
-        declared: dict[str, Callable[[], Definition]] = {**self._declared, **self._declared_messages}
+        declared = self._registry.schedules()
         return MappingProxyType({name: partial(self._build_definition, define) for name, define in declared.items()})
 
     def declare(self, name: str, message: Message, /, **options: Any) -> None:
@@ -400,10 +390,8 @@ class App:
 
         if "at" in options:
             raise InvalidArgument("a declared schedule takes cron= or every=: use app.schedule for at=")
-        definition = make_definition(self._without_handler_key(message), take_trigger(options), options)
-        if check_name("schedule", name) in self._declared or name in self._declared_messages:
-            raise ConfigError(f"two schedules are named {name!r}: rename one of them")
-        self._declared_messages[name] = lambda: definition
+        definition = make_definition(self._registry.without_handler_key(message), take_trigger(options), options)
+        self._registry.declare_message(check_name("schedule", name), definition)
 
     def _build_definition(self, define: Callable[[], Definition]) -> Definition:
         return self._with_aborted_tag(define())
@@ -420,9 +408,9 @@ class App:
         def declare(function: Any) -> Any:
             task = self._as_task(function)
             if not isinstance(task, Task):
-                function = task = self._register(function, _wrapped_options(function))
-                self._registered_by_schedule.add(task)
-            self._add_declaration(Declaration(task, trigger, options))
+                function = task = self._register(function, wrapped_options(function))
+                self._registry.registered_by_schedule.add(task)
+            self._registry.add_declaration(Declaration(task, trigger, options))
             return function
 
         return cast(TaskDecorator, declare)
@@ -430,38 +418,6 @@ class App:
     def _as_task(self, value: Any) -> Any:
         """Return the handler for a framework's task object, and any other value unchanged. Subclasses override this."""
         return value
-
-    def _add_declaration(self, declaration: Declaration) -> None:
-        old, task = self._declared.get(declaration.name), declaration.task
-        clashes = old is not None and (old.task is task or not is_redefinition(old.task.function, task.function))
-        if clashes or declaration.name in self._declared_messages:
-            raise ConfigError(f"two schedules are named {declaration.name!r}: rename one of them with name=…")
-        self._declared[declaration.name] = declaration
-
-    def _replace_scheduled(
-        self, old: Task[..., Any], function: Callable[..., Any], options: TaskOptions
-    ) -> Task[..., Any]:
-        """Apply an ``@app.task`` that is written above ``@app.cron`` or ``@app.every``.
-
-        ``function`` is ``old``, which the schedule's decorator registered, or another decorator's wrapper around it.
-        """
-        self._registered_by_schedule.remove(old)
-        with self._lock:
-            for name in (old.name, *old.aliases):
-                del self._handlers[name]
-        if not isinstance(aliases := options.get("aliases", ()), str):
-            # Earlier releases enqueued tasks of such a handler under these names.
-            earlier = set() if "name" in options else {f"taskmq.task.{old.__name__}"} - self._handlers.keys()
-            options = {"name": old.name, **options, "aliases": [*aliases, old.name, *old.aliases, *earlier]}
-        task = self._register(old.function if function is old else function, options)
-        for name in [name for name, declaration in self._declared.items() if declaration.task is old]:
-            self._add_declaration(dataclasses.replace(self._declared.pop(name), task=task))
-        return task
-
-    def _without_handler_key(self, message: Any) -> Any:
-        """Remove the handler's idempotency key from a schedule's message, so that every tick creates a task."""
-        task = self._handlers.get(message.handler) if isinstance(message, Message) else None
-        return message if task is None else task.keyless(message)
 
     # ── publishing ───────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -489,30 +445,11 @@ class App:
             TransportError: The store failed.
 
         """
-        batch = self._prepare(messages, connection)
+        batch = prepare(self, messages, connection)
         if not self._carriers:
-            return self._publish_in_chunks(batch, connection)
+            return publish_in_chunks(self, batch, connection)
         with carried(self._carriers, batch) as headers:
-            return self._publish_in_chunks([with_headers(message, headers) for message in batch], connection)
-
-    def _prepare(self, messages: Iterable[Message], connection: Any) -> list[Message]:
-        """Check the messages, convert them for the store, and call the hooks."""
-        batch = list(messages)
-        until_started = False
-        for message in batch:
-            if not isinstance(message, Message):
-                raise InvalidArgument(f"{short(message)} is not a message: pass the result of task.message(…)")
-            if message.debounce is not None or message.key_until == "started":
-                until_started = True
-        if until_started:
-            batch = [for_store(message) for message in batch]
-            debouncing.require_support(self._enqueue_store, batch, in_transaction=connection is not None)
-        if self.hooks.aborted:
-            batch = [aborted.with_report_tag(message) for message in batch]
-        if self.hooks.before_enqueue:
-            for message in batch:
-                self.hooks.fire("before_enqueue", message)
-        return batch
+            return publish_in_chunks(self, [with_headers(message, headers) for message in batch], connection)
 
     async def _aenqueue(self, build: Callable[[], Message] | None, enqueue: Callable[[], Handle[Any]]) -> Handle[Any]:
         """Enqueue one task, together with those of concurrent calls (_enqueue_groups.py)."""
@@ -524,44 +461,11 @@ class App:
         return await self._enqueue_groups.enqueue(self, None if is_overridden else build, enqueue)
 
     def _prepare_for_group(self, message: Message, carriers: ExitStack) -> Message:
-        batch = self._prepare([message], None)
+        batch = prepare(self, [message], None)
         return with_headers(batch[0], carriers.enter_context(carried(self._carriers, batch)))
 
     def _publish_group(self, messages: Sequence[Message]) -> list[Handle[Any]]:
-        return self._publish(messages, None)
-
-    def _publish_in_chunks(self, batch: list[Message], connection: Any) -> list[Handle[Any]]:
-        if len(batch) == 1:
-            return self._publish(batch, connection)
-        handles: list[Handle[Any]] = []
-        for chunk in batching.batches(self._enqueue_store, batch) if batch else ():
-            try:
-                handles += self._publish(chunk, connection)
-            except TaskMQError as error:
-                batching.report_stored_tasks(error, len(handles) if connection is None else 0, len(batch))
-                raise
-        return handles
-
-    def _publish(self, messages: Sequence[Message], connection: Any) -> list[Handle[Any]]:
-        store = self._enqueue_store
-
-        def send(messages: Sequence[Message]) -> list[Receipt]:
-            params = Publish(messages=messages)
-            if len(messages) > 1 or b'"external_id":' in messages[0].body:
-                external_ids.clear_slots(store, messages, connection)
-            if connection is None:
-                return store.publish(params)
-            if supports(store, Transactional):
-                return store.publish_within(params, connection)
-            raise InvalidArgument(f"connection= requires a SQL store; {store.name} cannot join your transaction")
-
-        handles: list[Handle[Any]] = []
-        for message, receipt in zip(messages, idempotency.publish(store, messages, send)):  # noqa: B905  # strict is slow
-            if receipt.duplicate:
-                republish = partial(idempotency.publish, store, send=send)
-                receipt = external_ids.resolve_collision(self._open_store(), message, receipt, republish)
-            handles.append(Handle(store, receipt.id, message.queue, receipt.duplicate, self._typed))
-        return handles
+        return publish(self, messages, None)
 
     def start(self, value: R, /, *also: object, **options: Unpack[PublishOptions]) -> Handle[R]:
         """Start a workflow.
@@ -762,7 +666,7 @@ class App:
 
         refuse_unknown("worker option", options, list(inspect.signature(Worker).parameters)[1:])
         for extension in self._extensions:
-            options = _with_defaults(options, extension.worker_defaults())
+            options = with_worker_defaults(options, extension.worker_defaults())
         return Worker(self, **options)
 
     def run_worker(self, **options: Any) -> int:
@@ -803,7 +707,7 @@ class App:
 
                 self._store = EagerStore(self)
                 return self._store
-            _log_sqlite_path(self.config.url)
+            log_sqlite_path(self.config.url)
             store = open_store(self.config.url, namespace=self.config.namespace, credentials=self.config.credentials)
             try:
                 store.configure_queues(self.config.queues)
@@ -817,38 +721,7 @@ class App:
             return store
 
     def _register(self, function: Callable[..., Any], options: TaskOptions) -> Task[..., Any]:
-        if not callable(function):
-            raise InvalidArgument(f"app.task takes a function, not {short(function)}; pass a name as name=…")
-        if self._registered_by_schedule:
-            inner = inspect.unwrap(function, stop=lambda wrapped: isinstance(wrapped, Task))
-            if isinstance(inner, Task) and inner in self._registered_by_schedule:
-                return self._replace_scheduled(inner, function, options)
-        task = _make_task(self, function, options)
-        names = (task.name, *task.aliases)
-        with self._lock:
-            existing = {name: self._handlers[name] for name in names if name in self._handlers}
-            conflicting_name = next(
-                (name for name, old in existing.items() if not is_redefinition(old.function, function)), None
-            )
-            if conflicting_name is None:
-                self._handlers.update(dict.fromkeys(names, task))
-                for old in set(existing.values()):
-                    self._unregister(old)
-        if conflicting_name is not None:
-            raise ConfigError(
-                f"two handlers are named {conflicting_name!r}, "
-                f"{qualified_name(self._handlers[conflicting_name].function)} and "
-                f"{qualified_name(function)}: rename one of them with @app.task(name=…)"
-            )
-        return task
-
-    def _unregister(self, old: Task[..., Any]) -> None:
-        """Remove the remaining names and the declared schedules of a handler that was defined again."""
-        self._registered_by_schedule.discard(old)
-        for name in [name for name, task in self._handlers.items() if task is old]:
-            del self._handlers[name]
-        for name in [name for name, declaration in self._declared.items() if declaration.task is old]:
-            del self._declared[name]
+        return self._registry.register(self, function, options)
 
     # ── async variants ───────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -861,52 +734,6 @@ class App:
     awhy = async_variant(why)
     adoctor = async_variant(doctor)
     aclose = async_variant(close)
-
-
-def _with_defaults(options: dict[str, Any], defaults: dict[str, Any]) -> dict[str, Any]:
-    """Fill in the worker options that are neither given nor configured. Defaults for another pool do not apply."""
-    if (options.get("pool") or configured_value("pool") or defaults["pool"]) != defaults["pool"]:
-        defaults = {"queues": defaults["queues"]}
-    return options | {
-        name: value for name, value in defaults.items() if options.get(name) is None and configured_value(name) is None
-    }
-
-
-def _make_task(app: App, function: Callable[..., Any], options: TaskOptions) -> Task[..., Any]:
-    task_options = cast(TaskOptions, {name: value for name, value in options.items() if name != _BATCHING})
-    if isinstance(settings := options.get(_BATCHING), Batching):
-        return batch_task(app, function, task_options, settings)
-    return (AsyncTask if gives_coroutine(function) else Task)(app, function, options)
-
-
-def _wrapped_options(function: Any) -> TaskOptions:
-    """Return the options of the handler that another decorator has wrapped in ``function``, without its names."""
-    inner = inspect.unwrap(function, stop=lambda wrapped: isinstance(wrapped, Task))
-    options = inner._task_options if isinstance(inner, Task) else {}
-    return cast(TaskOptions, {name: value for name, value in options.items() if name not in ("name", "aliases")})
-
-
-def _as_config(config: Config | str | None, settings: ConfigSettings) -> Config:
-    refuse_unknown("setting", settings, ConfigSettings.__annotations__, ConfigError)
-    if isinstance(config, Config):
-        if settings:
-            raise ConfigError(f"settings are given twice, as a Config and by name ({', '.join(settings)})")
-        return config
-    if config is not None:
-        if "url" in settings:
-            raise ConfigError("the url is given twice: pass it either as the first argument or as url=")
-        settings = {"url": config, **settings}
-    return Config(**settings)
-
-
-def _log_sqlite_path(url: str) -> None:
-    """Log which file a relative URL resolves to. Warn if the default file is new: the URL may have been forgotten."""
-    file = sqlite_file(url)
-    if url == DEFAULT_URL and configured_value("url") is None:
-        level = logging.INFO if file is not None and file.exists() else logging.WARNING
-        log.log(level, "TASKMQ_URL is not set and no other store is configured: tasks are in %s", file)
-    elif file is not None and str(file) not in url:
-        log.info("tasks are in %s", file)
 
 
 def _is_importing() -> bool:

@@ -98,7 +98,7 @@ class Handlers:
             name = valid_name(task.name)
             if options != self._registered_options.get(name):
                 if name in self.tasks:
-                    self._app._unregister(self._app.handlers[name])
+                    self._app._registry.unregister(self._app.handlers[name])
                 self._app.task(**options)(self._handler(task)).names_from = task.run
                 self.tasks[name], self._registered_options[name] = task, options
 

@@ -90,7 +90,7 @@ class DjangoApp(App):
     @property
     def handlers(self) -> Mapping[str, Handler[..., Any]]:
         """Return the registered handlers, including every Django task that has been imported."""
-        for name in self._tasks.keys() - self._handlers.keys():
+        for name in self._tasks.keys() - self._registry.handlers.keys():
             task = self._tasks[name]
             queue = task.queue_name if not self._queues or task.queue_name in self._queues else min(self._queues)
             routing = {"name": name, "queue": queue, "priority": to_priority(task.priority)}

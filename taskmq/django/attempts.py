@@ -78,7 +78,7 @@ class _Attempts:
         return None
 
     def _is_async(self, context: Context) -> bool:
-        handler = self._app._handlers.get(context.handler)
+        handler = self._app._registry.handlers.get(context.handler)
         return handler is not None and handler.can_be_cancelled
 
     async def _begin_async(self, context: Context, test_connections: list[Any]) -> None:

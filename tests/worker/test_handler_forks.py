@@ -124,7 +124,7 @@ def test_a_fork_can_use_a_store_that_was_in_use() -> None:
         held, done = threading.Event(), threading.Event()
 
         def hold() -> None:
-            with app.store._lock, app._lock:  # type: ignore[attr-defined]
+            with app.store._lock, app._lock, app._registry._lock:  # type: ignore[attr-defined]
                 held.set()
                 done.wait(TIMEOUT)
 

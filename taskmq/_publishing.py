@@ -1,0 +1,89 @@
+"""The steps of ``App.enqueue_many``: prepare the messages, store them, and return their handles."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import Any, Protocol
+
+from taskmq._handlers.hooks import Hooks
+from taskmq._utils.validation import short
+from taskmq.debounce import for_store
+from taskmq.errors import InvalidArgument, TaskMQError
+from taskmq.handle import Handle
+from taskmq.message import Message
+from taskmq.state import TaskInfo
+from taskmq.transport import aborted, batching, debouncing, external_ids, idempotency
+from taskmq.transport.base import Publish, Receipt, Store, Transactional
+from taskmq.transport.markers import supports
+
+
+class PublishingApp(Protocol):
+    """The members of ``App`` that enqueueing uses."""
+
+    hooks: Hooks
+
+    @property
+    def _typed(self) -> Callable[[TaskInfo], Any]: ...
+
+    @property
+    def _enqueue_store(self) -> Store: ...
+
+    def _open_store(self) -> Store: ...
+
+
+def prepare(app: PublishingApp, messages: Iterable[Message], connection: Any) -> list[Message]:
+    """Check the messages, convert them for the store, and call the hooks."""
+    batch = list(messages)
+    until_started = False
+    for message in batch:
+        if not isinstance(message, Message):
+            raise InvalidArgument(f"{short(message)} is not a message: pass the result of task.message(…)")
+        if message.debounce is not None or message.key_until == "started":
+            until_started = True
+    if until_started:
+        batch = [for_store(message) for message in batch]
+        debouncing.require_support(app._enqueue_store, batch, in_transaction=connection is not None)
+    if app.hooks.aborted:
+        batch = [aborted.with_report_tag(message) for message in batch]
+    if app.hooks.before_enqueue:
+        for message in batch:
+            app.hooks.fire("before_enqueue", message)
+    return batch
+
+
+def publish_in_chunks(app: PublishingApp, batch: list[Message], connection: Any) -> list[Handle[Any]]:
+    """Store any number of prepared messages, in atomic chunks that the store accepts."""
+    if len(batch) == 1:
+        return publish(app, batch, connection)
+    handles: list[Handle[Any]] = []
+    for chunk in batching.batches(app._enqueue_store, batch) if batch else ():
+        try:
+            handles += publish(app, chunk, connection)
+        except TaskMQError as error:
+            batching.report_stored_tasks(error, len(handles) if connection is None else 0, len(batch))
+            raise
+    return handles
+
+
+def publish(app: PublishingApp, messages: Sequence[Message], connection: Any) -> list[Handle[Any]]:
+    """Store one chunk of prepared messages atomically."""
+    store = app._enqueue_store
+
+    def send(messages: Sequence[Message]) -> list[Receipt]:
+        params = Publish(messages=messages)
+        if len(messages) > 1 or b'"external_id":' in messages[0].body:
+            external_ids.clear_slots(store, messages, connection)
+        if connection is None:
+            return store.publish(params)
+        if supports(store, Transactional):
+            return store.publish_within(params, connection)
+        raise InvalidArgument(f"connection= requires a SQL store; {store.name} cannot join your transaction")
+
+    handles: list[Handle[Any]] = []
+    for message, receipt in zip(messages, idempotency.publish(store, messages, send)):  # noqa: B905  # strict is slow
+        if receipt.duplicate:
+            republish = partial(idempotency.publish, store, send=send)
+            receipt = external_ids.resolve_collision(app._open_store(), message, receipt, republish)
+        handles.append(Handle(store, receipt.id, message.queue, receipt.duplicate, app._typed))
+    return handles
