@@ -108,8 +108,14 @@ def revoke(celery_app: Any, ids: Iterable[str], terminate: bool | None, signal: 
         if is_running or not tasks:
             _store_marker(app, celery_app.conf.task_default_queue, task_id)
         store.cancel([task.id for task in unfinished if terminate or task.state is not TaskState.RUNNING])
-        if not is_running and result_state(celery_app, task_id) in (states.PENDING, states.RETRY):
-            celery_app.backend.mark_as_revoked(task_id, "revoked")  # a worker sends the signal and updates chords
+        if not is_running:
+            _mark_as_revoked(celery_app, task_id)
+
+
+def _mark_as_revoked(celery_app: Any, task_id: str) -> None:
+    """Store the state of a task that will not run. A worker sends the signal and updates chords later."""
+    if result_state(celery_app, task_id) in (states.PENDING, states.RETRY):
+        celery_app.backend.mark_as_revoked(task_id, "revoked")
 
 
 def _revoke_uncommitted(celery_app: Any, task: transactions.SentTask, terminate: bool | None) -> None:
@@ -124,6 +130,7 @@ def _revoke_uncommitted(celery_app: Any, task: transactions.SentTask, terminate:
     def cancel_both() -> None:
         app.store.cancel([substitute_id])
         revoke(celery_app, [task.celery_id], terminate=False, signal=None)
+        _mark_as_revoked(celery_app, task.celery_id)  # a worker that has already claimed the task discards it
 
     app.enqueue_many([replace(_marker(app, task.message.queue), id=substitute_id)])
     task.has_substitute, task.on_commit = True, cancel_both
