@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from contextvars import copy_context
+from functools import partial
 from typing import Any, Protocol
 
 from taskmq._utils.fork_safety import renew_in_forks
@@ -22,6 +23,7 @@ from taskmq.message import Message
 from taskmq.transport import batching
 from taskmq.transport.base import PUBLISH_BATCH, Store, Transactional
 from taskmq.transport.markers import supports
+from taskmq.transport.reconnect import LockTimeout
 
 THREADS = 8
 """The maximum number of an app's threads for ``aenqueue``."""
@@ -148,19 +150,24 @@ class EnqueueGroups:
         for group in groups.values():
             remaining = iter(group)
             for messages in batching.batches(store, [call.message for call in group]):
-                _publish([next(remaining) for _ in messages])
+                self._publish([next(remaining) for _ in messages])
 
-
-def _publish(calls: Sequence[_Call]) -> None:
-    """Store the calls' messages in order, and answer each call."""
-    results: Sequence[Handle[Any] | BaseException]
-    try:
-        results = calls[0].context.run(calls[0].app._publish_group, [call.message for call in calls])
-    except BaseException as error:
-        concerns_all = len(calls) == 1 or isinstance(error, (TransportUnavailable, OutcomeUnknown))
-        results = [error] * len(calls) if concerns_all else []
-    if not results:
-        _publish(calls[: len(calls) // 2])
-        _publish(calls[len(calls) // 2 :])
-    for call, result in zip(calls, results, strict=False):
-        call.finish(result)
+    def _publish(self, calls: Sequence[_Call]) -> None:
+        """Store the calls' messages in order, and answer each call."""
+        try:
+            handles = calls[0].context.run(calls[0].app._publish_group, [call.message for call in calls])
+        except BaseException as error:
+            failure = error
+        else:
+            for call, handle in zip(calls, handles, strict=True):
+                call.finish(handle)
+            return
+        if len(calls) > 1 and isinstance(failure, LockTimeout):
+            for call in calls:  # halving the group would wait for the lock again at every level
+                self._submit(partial(self._publish, [call]))
+        elif len(calls) == 1 or isinstance(failure, (TransportUnavailable, OutcomeUnknown)):
+            for call in calls:
+                call.finish(failure)
+        else:
+            self._publish(calls[: len(calls) // 2])
+            self._publish(calls[len(calls) // 2 :])

@@ -2,12 +2,17 @@
 
 import asyncio
 import threading
-from contextlib import contextmanager
+import uuid
+from contextlib import closing, contextmanager
 from contextvars import ContextVar
 
+import psycopg
+import pymysql
 import pytest
 
 from taskmq import App, Handle, IdempotencyConflict, InvalidArgument, QueueFull, TransportError, TransportUnavailable
+from taskmq.testing.mariadb_server import mariadb_server
+from taskmq.testing.sql_servers import postgres_server
 
 request = ContextVar("request")
 
@@ -108,3 +113,20 @@ def test_an_overridden_enqueue_many_sees_every_call():
     with Audited("memory://") as app:
         gather(*map(app.ref("send").aenqueue, range(3)))
     assert len(audited) == 3
+
+
+@pytest.mark.parametrize("engine", ["postgresql", "mariadb"])
+def test_call_that_waits_for_a_locked_key_fails_alone(engine):
+    server = postgres_server() if engine == "postgresql" else mariadb_server()
+    schema = server.place(uuid.uuid4().hex)
+    if engine == "postgresql":
+        connection = psycopg.connect(server.url(schema))
+    else:
+        connection = pymysql.connect(unix_socket=server.socket, user="root", database=schema)
+    with App(server.url(schema, read_timeout="6", timeout="3")) as app, closing(connection):
+        send = app.ref("send")
+        send.using(key="locked", connection=connection).enqueue(0)
+        results = gather(send.aenqueue(1), send.using(key="locked").aenqueue(0), send.using(key="free").aenqueue(2))
+        connection.rollback()
+        assert isinstance(results[1], TransportUnavailable)
+        assert sorted(task.args[0] for task in app.tasks()) == [1, 2]

@@ -44,6 +44,10 @@ class ServerUnreachable(TransportUnavailable):
     """The server is unreachable, the connection was closed, or a failover is in progress. It may recover soon."""
 
 
+class LockTimeout(TransportUnavailable):
+    """Another transaction held a lock for too long. The store itself is available."""
+
+
 class RecoverableConfigError(ConfigError):
     """A configuration error that an operator can fix in the store, such as a password, a permission or the schema.
 

@@ -36,7 +36,7 @@ from taskmq.transport.base import (
 )
 from taskmq.transport.group_commit import Group, GroupCall
 from taskmq.transport.queue_config import Difference, StoredConfig, config_drift, follow
-from taskmq.transport.reconnect import until_stored
+from taskmq.transport.reconnect import LockTimeout, until_stored
 from taskmq.transport.sql.constants import RATED
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.fast_session import Notice, Promise
@@ -103,11 +103,15 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
             receipts = iter(self._publish([message for call in calls for message in call.request]))
             for call in calls:
                 call.answer([next(receipts) for _ in call.request])
-        except (*REJECTIONS, RequestRejected):
+        except (*REJECTIONS, RequestRejected, LockTimeout):
+            has_timed_out = False
             for call in calls:
                 try:
                     call.answer(self._publish(call.request))
                 except TaskMQError as error:
+                    if isinstance(error, LockTimeout) and has_timed_out:
+                        raise  # the lock is not that of one caller's key, so the remaining calls would wait too
+                    has_timed_out |= isinstance(error, LockTimeout)
                     call.error = error
 
     def _publish(self, messages: Sequence[Message]) -> list[Receipt]:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from taskmq.errors import InvalidArgument, RequestRejected, StoreFull, TaskMQError, TransportError, TransportUnavailable
-from taskmq.transport.reconnect import RecoverableConfigError, ServerUnreachable
+from taskmq.transport.reconnect import LockTimeout, RecoverableConfigError, ServerUnreachable
 
 CONFLICTS = frozenset({1213, 1205, 1020})
 """Deadlock, lock timeout and changed record. The transaction is rolled back and can be retried."""
@@ -91,6 +91,8 @@ def translate(error: Exception) -> TaskMQError:
         )
     if code in _BAD_CONTENT:
         return RequestRejected(f"MySQL rejects the data: {detail}; nothing was stored")
+    if code == 1205:
+        return LockTimeout(f"another transaction holds a needed lock ({detail}); nothing was stored, try again")
     if code in CONFLICTS:
         return TransportUnavailable(f"the transaction conflicted repeatedly ({detail}); nothing was stored")
     if code in _UNREACHABLE:

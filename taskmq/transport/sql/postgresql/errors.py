@@ -16,7 +16,7 @@ from taskmq.errors import (
     TransportError,
     TransportUnavailable,
 )
-from taskmq.transport.reconnect import RecoverableConfigError, ServerUnreachable
+from taskmq.transport.reconnect import LockTimeout, RecoverableConfigError, ServerUnreachable
 
 CONFLICTS = frozenset({"40001", "40P01"})
 """Serialization failure and deadlock. The transaction was rolled back and can be retried."""
@@ -119,7 +119,7 @@ def translate(error: psycopg.Error) -> TaskMQError:
         hint = "; create the database with the encoding UTF8" if state in _ENCODING else ""
         return RequestRejected(f"PostgreSQL rejects the data: {detail}{hint}; nothing was stored")
     if state in _WAITED:
-        return TransportUnavailable(
+        return LockTimeout(
             f"{detail}: another transaction holds a needed lock (see pg_stat_activity); nothing was stored, try again"
         )
     if state in CONFLICTS:
