@@ -32,11 +32,12 @@ from taskmq.transport.base import (
 from taskmq.transport.limit_encoding import part
 from taskmq.transport.listing import check_page, check_samples
 from taskmq.transport.sql.constants import ENDED, PARKED, RUNNING
-from taskmq.transport.sql.engine import Engine, Queries
+from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.operations import control
 from taskmq.transport.sql.operations.checkpoints import SqlCheckpoints
 from taskmq.transport.sql.rows import Row
 from taskmq.transport.sql.statements import transfer
+from taskmq.transport.sql.statements.queries import Queries
 from taskmq.transport.task_info import envelope_fields
 from taskmq.transport.transfer import BATCH
 

@@ -13,7 +13,7 @@ To prevent deadlocks, locks are always taken in this order: ``lock_quotas``, ``g
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeVar
 
 from taskmq.message import Message
 from taskmq.policy.order import Key
@@ -52,6 +52,7 @@ from taskmq.transport.sql.rows import (
     TaskUpdate,
     WaitingTask,
 )
+from taskmq.transport.sql.statements.dialect import Dialect
 
 T = TypeVar("T")
 AddAtOnce = Callable[[Sequence[KeyRow], Sequence[NewTask], Sequence[CountRow]], bool]
@@ -84,6 +85,29 @@ class Session(CheckpointSession, Protocol):
     """Claiming and settling in one round trip, if the engine has round trips."""
     caller: CallerTransaction | None
     """Statements for enqueueing, if this is the caller's transaction on a database server."""
+
+    # ── portable SQL (statements/dialect.py), in which ``:namespace`` is always defined ──
+
+    @property
+    def dialect(self) -> Dialect:
+        """The engine's syntax and features."""
+        ...
+
+    def query(self, statement: str, /, **parameters: Any) -> Sequence[tuple[Any, ...]]:
+        """Run a statement and return all rows."""
+        ...
+
+    def query_later(self, statement: str, /, **parameters: Any) -> Promise[Sequence[Sequence[Any]]]:
+        """Run a query whose rows are needed only after the transaction, so that it takes no extra round trip."""
+        ...
+
+    def execute(self, statement: str, /, **parameters: Any) -> None:
+        """Run a statement that returns no rows. An engine may defer it until the next query or the commit."""
+        ...
+
+    def count(self, statement: str, /, **parameters: Any) -> int:
+        """Run a statement and return the number of rows changed."""
+        ...
 
     # ── the store's clock ──
 

@@ -71,7 +71,7 @@ def test_untrusted_server_is_rejected(server: str, scheme: str, host: str, ca: s
 def test_tls_can_be_required_without_a_ca(server, scheme):
     url = f"{scheme}{server.replace('HOST', '127.0.0.1').partition('?')[0]}?ssl-mode=REQUIRED"
     with closing(open_store(url)) as store:
-        assert store._engine.read(lambda queries: queries._query("SHOW SESSION STATUS LIKE 'Ssl_cipher'"))[0][1]
+        assert store._engine.read(lambda queries: queries.query("SHOW SESSION STATUS LIKE 'Ssl_cipher'"))[0][1]
 
 
 def test_server_without_tls_is_rejected_if_tls_is_required(scheme):

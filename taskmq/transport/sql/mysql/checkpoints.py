@@ -26,9 +26,9 @@ class MysqlCheckpoints(NetworkedSession):
 
     def save_values(self, delivery: Delivery, values: Mapping[str, str]) -> Callable[[], bool]:
         holder = self._holder(delivery)
-        locked_rows = self._query_later(LOCK_IF_HELD, **holder)  # an unchanged row would count as not written
+        locked_rows = self.query_later(LOCK_IF_HELD, **holder)  # an unchanged row would count as not written
         for key, data in values.items():
-            self._execute(INSERT_IF_HELD + (_KEEP if is_write_once(key) else _REPLACE), **holder, name=key, data=data)
+            self.execute(INSERT_IF_HELD + (_KEEP if is_write_once(key) else _REPLACE), **holder, name=key, data=data)
         return lambda: bool(locked_rows())
 
     def is_completing(self, task_id: str) -> bool:

@@ -12,20 +12,21 @@ COUNTS = ("taskmq_counts", "taskmq_count_deltas")
 
 DIALECT = Dialect(
     value=lambda name: f"%({name})s",
-    among=lambda name: f"IN %({name})s",
+    in_list=lambda name: f"IN %({name})s",
     pack=lambda values: tuple(values) or (None,),  # IN () is invalid; IN (NULL) matches nothing
-    same="<=>",
+    null_safe_equals="<=>",
     lock=" FOR UPDATE",
     skip=" FOR UPDATE SKIP LOCKED",
     has_tag="JSON_CONTAINS(t.tags, JSON_QUOTE(%(tag)s))",
     has_text="LOCATE(LOWER(:text), LOWER(CONVERT({} USING utf8mb4)) COLLATE utf8mb4_bin)>0",
     least="least",
-    given=lambda name: f"JSON_TABLE(:{name}, '$[*]' COLUMNS(n BIGINT PATH '$')) g",
-    pack_given=lambda values: f"[{','.join(map(str, values))}]",
-    steps=False,
+    number_table=lambda name: f"JSON_TABLE(:{name}, '$[*]' COLUMNS(n BIGINT PATH '$')) g",
+    pack_number_table=lambda values: f"[{','.join(map(str, values))}]",
+    supports_skip_scan=False,
+    supports_on_conflict=False,
     counts=COUNTS,
-    along=lambda name: f" FORCE INDEX ({name})",
-    rows=False,
+    index_hint=lambda name: f" FORCE INDEX ({name})",
+    supports_row_comparison=False,
 )
 
 NEXT_DUE = DIALECT.text(next_due("least"))

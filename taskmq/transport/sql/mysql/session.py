@@ -25,6 +25,7 @@ from taskmq.message import Message
 from taskmq.policy.order import Key
 from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import part
+from taskmq.transport.sql.base_session import KEEP_SAMPLE_MYSQL
 from taskmq.transport.sql.fast_session import FastSession, PlainPublish, Promise, Unlocked
 from taskmq.transport.sql.mysql import statements
 from taskmq.transport.sql.mysql.checkpoints import MysqlCheckpoints
@@ -52,7 +53,6 @@ from taskmq.transport.sql.rows import (
 )
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.schedules import NEW_MYSQL
-from taskmq.transport.sql.statements.shared import KEEP_SAMPLE_MYSQL
 
 LIMITS, NEW_QUEUES_GUARD = "", "*"
 """The guards for all limits and for queues created after a transaction's snapshot. No queue has these names."""
@@ -114,11 +114,11 @@ class MysqlSession(MysqlCheckpoints):
         self.send()
         self.committing = False
 
-    def _execute(self, statement: str, /, **parameters: Any) -> None:
-        self._defer(DIALECT.text(statement), DIALECT.values(parameters))
+    def execute(self, statement: str, /, **parameters: Any) -> None:
+        self._defer(*self._bind(statement, parameters))
 
-    def _count(self, statement: str, /, **parameters: Any) -> int:
-        return self._now(DIALECT.text(statement), DIALECT.values(parameters)).rowcount
+    def count(self, statement: str, /, **parameters: Any) -> int:
+        return self._now(*self._bind(statement, parameters)).rowcount
 
     # ── queues ──
 
@@ -159,7 +159,7 @@ class MysqlSession(MysqlCheckpoints):
 
     def pause(self, queue: str, paused: bool) -> None:
         self.lock_queues([queue])
-        self._execute(statements.PAUSE, namespace=self.namespace, name=queue, paused=int(paused))
+        self.execute(statements.PAUSE, namespace=self.namespace, name=queue, paused=int(paused))
 
     # ── without the lock ──
 

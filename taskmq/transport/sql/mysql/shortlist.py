@@ -14,7 +14,7 @@ from taskmq.transport.sql.statements.shortlist import BETWEEN, IN_BAND, NOT_SUBS
 
 def _ids_with_rows(parameter: str, table: str, condition: str) -> str:
     """Use a join with DISTINCT, which stops at a ready list's first task and is faster than a subquery."""
-    return f"SELECT DISTINCT n FROM {DIALECT.given(parameter)} STRAIGHT_JOIN {table} WHERE {condition}"
+    return f"SELECT DISTINCT n FROM {DIALECT.number_table(parameter)} STRAIGHT_JOIN {table} WHERE {condition}"
 
 
 _ANY_TASK = f"s2 IN {tuple(range(MAX_PRIORITY + 1))}"

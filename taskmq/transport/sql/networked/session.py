@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, ClassVar, Protocol
 
+from taskmq.transport.sql.base_session import BaseSession
 from taskmq.transport.sql.constants import SHARED_BATCH
 from taskmq.transport.sql.fast_session import Promise
 from taskmq.transport.sql.networked.clock import DeferredResult, ServerTime
 from taskmq.transport.sql.rows import DueTask, PartitionRow, QueueRow, TaskRow
 from taskmq.transport.sql.session import CallerTransaction
 from taskmq.transport.sql.statements.fragments import NEVER
-from taskmq.transport.sql.statements.shared import SharedStatements
 
 SLOTS = 16
 """Number of rows over which the deltas of one count are spread."""
@@ -31,7 +31,7 @@ class Statements(Protocol):
     WRITE_QUEUE: str
 
 
-class NetworkedSession(ServerTime, SharedStatements):
+class NetworkedSession(ServerTime, BaseSession):
     """One transaction whose writes are deferred and sent with the next query or with COMMIT.
 
     ``begin`` has the deferred statements that open it, and ``held`` overrides its time in tests.
@@ -75,11 +75,11 @@ class NetworkedSession(ServerTime, SharedStatements):
         if pending:
             self._exchange(pending)
 
-    def _query(self, statement: str, /, **parameters: Any) -> list[tuple[Any, ...]]:
-        return self._rows(self.dialect.text(statement), self.dialect.values(parameters))
+    def query(self, statement: str, /, **parameters: Any) -> list[tuple[Any, ...]]:
+        return self._rows(*self._bind(statement, parameters))
 
-    def _query_later(self, statement: str, /, **parameters: Any) -> Promise[Sequence[Sequence[Any]]]:
-        sent = self._defer(self.dialect.text(statement), self.dialect.values(parameters))
+    def query_later(self, statement: str, /, **parameters: Any) -> Promise[Sequence[Sequence[Any]]]:
+        sent = self._defer(*self._bind(statement, parameters))
         return lambda: sent.rows
 
     def lock_later(self, names: Sequence[str]) -> None:

@@ -200,7 +200,10 @@ class ShortlistRanker(QueueRanker, ABC):
         for queue in assumed_empty ^ band.assumed_empty:
             marks[queue - first] = ord(NOT_IN_BAND if queue in assumed_empty else IN_BAND)
         lanes = [-handler for queue in assumed_empty for handler in subscription.queues[queue]]
-        parameters = {"queues": self._dialect.pack_given(assumed_empty), "lanes": self._dialect.pack_given(lanes)}
+        parameters = {
+            "queues": self._dialect.pack_number_table(assumed_empty),
+            "lanes": self._dialect.pack_number_table(lanes),
+        }
         return _Band(band.priority, assumed_empty, marks.decode(), parameters)
 
     def _try(

@@ -14,8 +14,9 @@ from taskmq.transport.sql.operations.publish import publish
 from taskmq.transport.sql.operations.quotas import of_submits
 
 if TYPE_CHECKING:
-    from taskmq.transport.sql.engine import Engine, Queries
+    from taskmq.transport.sql.engine import Engine
     from taskmq.transport.sql.session import Session
+    from taskmq.transport.sql.statements.queries import Queries
 
 
 def write_schedules(session: Session, writes: Sequence[WriteSchedule], enforced: Collection[str] = ()) -> list[bool]:

@@ -17,11 +17,11 @@ class PgCheckpoints(NetworkedSession):
     """A session mixin for completions."""
 
     def add_completion(self, task_id: str, result: str) -> bool:
-        self._execute(LOCK, key=_lock_key(task_id))
+        self.execute(LOCK, key=_lock_key(task_id))
         return super().add_completion(task_id, result)
 
     def is_completing(self, task_id: str) -> bool:
-        return bool(self._query(IS_LOCKED, key=_lock_key(task_id)))
+        return bool(self.query(IS_LOCKED, key=_lock_key(task_id)))
 
 
 def _lock_key(task_id: str) -> int:

@@ -152,16 +152,16 @@ class PgSession(PlainStatements, PgCheckpoints):
     def notify_after_commit(self, notice: Notice) -> None:
         self._notice = notice
 
-    def _execute(self, statement: str, /, **parameters: Any) -> None:
+    def execute(self, statement: str, /, **parameters: Any) -> None:
         self._write(statement, parameters)
 
     def _write(self, statement: str, parameters: dict[str, Any]) -> Sent:
         """Defer a portable statement. The cache cannot follow its changes to tasks or partitions."""
         if "taskmq_tasks" in statement or "taskmq_flows" in statement:
             self._ahead.clear()
-        return self._defer(DIALECT.text(statement), DIALECT.values(parameters))
+        return self._defer(*self._bind(statement, parameters))
 
-    def _count(self, statement: str, /, **parameters: Any) -> int:
+    def count(self, statement: str, /, **parameters: Any) -> int:
         sent = self._write(statement, parameters)
         self.send()
         return sent.count

@@ -24,7 +24,7 @@ from taskmq.transport.sql.statements.shortlist import BETWEEN, NOT_SUBSCRIBED, Q
 
 
 def _ids_with_rows(parameter: str, table: str, condition: str) -> str:
-    return f"SELECT n FROM {DIALECT.given(parameter)} WHERE {exists(f'{table} WHERE {condition}')}"
+    return f"SELECT n FROM {DIALECT.number_table(parameter)} WHERE {exists(f'{table} WHERE {condition}')}"
 
 
 STATEMENTS = Statements(

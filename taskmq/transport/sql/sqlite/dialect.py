@@ -25,17 +25,17 @@ def query_runner(connection: sqlite3.Connection) -> Query:
 
 DIALECT = Dialect(
     value=lambda name: f":{name}",
-    among=lambda name: f"IN (SELECT value FROM json_each(:{name}))",
+    in_list=lambda name: f"IN (SELECT value FROM json_each(:{name}))",
     pack=as_json_list,
-    same="IS",
+    null_safe_equals="IS",
     lock="",
     skip="",
     # Searching for the substring first avoids parsing the JSON of most rows.
     has_tag="instr(t.tags, json_quote(:tag))>0 AND EXISTS (SELECT 1 FROM json_each(t.tags) WHERE value=:tag)",
     has_text="instr(lower({}), :text)>0",
     least="min",
-    given=lambda name: f"(SELECT value AS n FROM json_each(:{name})) g",
-    pack_given=as_json_list,
+    number_table=lambda name: f"(SELECT value AS n FROM json_each(:{name})) g",
+    pack_number_table=as_json_list,
 )
 
 NEXT_DUE = DIALECT.text(next_due("min"))

@@ -23,6 +23,7 @@ from taskmq.message import Message
 from taskmq.policy.order import Key
 from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import part
+from taskmq.transport.sql.base_session import BaseSession
 from taskmq.transport.sql.constants import BATCH
 from taskmq.transport.sql.fast_session import FastSession, PlainPublish, Promise, Unlocked
 from taskmq.transport.sql.rows import (
@@ -48,7 +49,6 @@ from taskmq.transport.sql.sqlite import statements
 from taskmq.transport.sql.sqlite.dialect import DIALECT, NEXT_DUE, as_json_list
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import NEVER
-from taskmq.transport.sql.statements.shared import SharedStatements
 
 _rows = msgspec.json.Decoder(list[list[Any]]).decode
 _partition_rows = msgspec.json.Decoder(list[PartitionRow]).decode
@@ -56,7 +56,7 @@ _task_rows = msgspec.json.Decoder(list[TaskRow]).decode
 _claimed_rows = msgspec.json.Decoder(list[ClaimedTask]).decode
 
 
-class SqliteSession(SharedStatements):
+class SqliteSession(BaseSession):
     """The statements on one connection, reused for successive transactions."""
 
     dialect: ClassVar[Dialect] = DIALECT
@@ -83,14 +83,14 @@ class SqliteSession(SharedStatements):
             self._run = run
         self._run_many = connection.executemany
 
-    def _query(self, statement: str, /, **parameters: Any) -> list[tuple[Any, ...]]:
-        return self._run(DIALECT.text(statement), DIALECT.values(parameters)).fetchall()
+    def query(self, statement: str, /, **parameters: Any) -> list[tuple[Any, ...]]:
+        return self._run(*self._bind(statement, parameters)).fetchall()
 
-    def _execute(self, statement: str, /, **parameters: Any) -> None:
-        self._run(DIALECT.text(statement), DIALECT.values(parameters))
+    def execute(self, statement: str, /, **parameters: Any) -> None:
+        self._run(*self._bind(statement, parameters))
 
-    def _count(self, statement: str, /, **parameters: Any) -> int:
-        return self._run(DIALECT.text(statement), DIALECT.values(parameters)).rowcount
+    def count(self, statement: str, /, **parameters: Any) -> int:
+        return self._run(*self._bind(statement, parameters)).rowcount
 
     def _read(self, statement: str, parameters: Any) -> list[list[Any]]:
         return _rows(self._run(statement, parameters).fetchone()[0])

@@ -59,18 +59,18 @@ class CheckpointStatements:
     write_value_text: ClassVar[str] = INSERT + _REPLACE
     add_value_text: ClassVar[str] = f"{INSERT} ON CONFLICT DO NOTHING"
 
-    _query: Callable[..., Any]
-    _execute: Callable[..., None]
-    _count: Callable[..., int]
+    query: Callable[..., Any]
+    execute: Callable[..., None]
+    count: Callable[..., int]
 
-    def _query_later(self, statement: str, /, **parameters: Any) -> Callable[[], Rows]:
+    def query_later(self, statement: str, /, **parameters: Any) -> Callable[[], Rows]:
         """Run a query whose rows are needed only after the transaction, so that it takes no extra round trip."""
-        rows = self._query(statement, **parameters)
+        rows = self.query(statement, **parameters)
         return lambda: rows
 
     def save_values(self, delivery: Delivery, values: Mapping[str, str]) -> Callable[[], bool]:
         results = [
-            self._query_later(
+            self.query_later(
                 f"{INSERT_IF_HELD}{self.dialect.lock}{_KEEP if is_write_once(key) else _REPLACE} RETURNING 1",
                 **self._holder(delivery),
                 name=key,
@@ -84,39 +84,39 @@ class CheckpointStatements:
         return {"seq": delivery.token or 0, "id": delivery.id, "epoch": delivery.epoch, "namespace": self.namespace}
 
     def read_values(self, task_id: str, keys: Sequence[str]) -> dict[str, str]:
-        return dict(self._query(READ, id=task_id, names=keys, namespace=self.namespace))
+        return dict(self.query(READ, id=task_id, names=keys, namespace=self.namespace))
 
     def write_values(self, task_id: str, values: Mapping[str, str], keep_until: int | None = None) -> None:
         for key, data in values.items():
-            self._execute(
+            self.execute(
                 self.write_value_text, id=task_id, name=key, namespace=self.namespace, data=data, keep_until=keep_until
             )
 
     def add_value(self, task_id: str, key: str, data: str, keep_until: int | None = None) -> bool:
         row = {"id": task_id, "name": key, "namespace": self.namespace, "data": data, "keep_until": keep_until}
-        return self._count(self.add_value_text, **row) > 0
+        return self.count(self.add_value_text, **row) > 0
 
     def delete_value(self, task_id: str, key: str) -> bool:
-        return self._count(DELETE_VALUE, id=task_id, name=key, namespace=self.namespace) > 0
+        return self.count(DELETE_VALUE, id=task_id, name=key, namespace=self.namespace) > 0
 
     def renew_budget(self, delivery: Delivery) -> None:
-        self._execute(RENEW_BUDGET, seq=delivery.token or 0, id=delivery.id, epoch=delivery.epoch)
+        self.execute(RENEW_BUDGET, seq=delivery.token or 0, id=delivery.id, epoch=delivery.epoch)
 
     def clear_values(self, task_ids: Sequence[str]) -> None:
-        self._execute(CLEAR, ids=task_ids, namespace=self.namespace)
+        self.execute(CLEAR, ids=task_ids, namespace=self.namespace)
 
     def delete_orphaned_values(self, task_ids: Sequence[str], now: int) -> None:
-        self._execute(DELETE_ORPHANS, ids=task_ids, now=now)
+        self.execute(DELETE_ORPHANS, ids=task_ids, now=now)
 
     def flush_values(self) -> None:
-        self._execute(FLUSH, namespace=self.namespace)
+        self.execute(FLUSH, namespace=self.namespace)
 
     def lock_failed(self, task_ids: Sequence[str]) -> set[str]:
-        rows = self._query(FAILED_AMONG + self.dialect.lock, ids=task_ids, namespace=self.namespace)
+        rows = self.query(FAILED_AMONG + self.dialect.lock, ids=task_ids, namespace=self.namespace)
         return {row[0] for row in rows}
 
     def make_due(self, seq: int, now: int) -> None:
-        self._execute(MAKE_DUE, seq=seq, now=now)
+        self.execute(MAKE_DUE, seq=seq, now=now)
 
     def add_completion(self, task_id: str, result: str) -> bool:
         return self.add_value(task_id, COMPLETED, result)
@@ -126,4 +126,4 @@ class CheckpointStatements:
         return False
 
     def mark_completing(self, seq: int, now: int) -> None:
-        self._execute(MARK_COMPLETING, seq=seq, now=now)
+        self.execute(MARK_COMPLETING, seq=seq, now=now)

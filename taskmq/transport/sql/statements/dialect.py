@@ -26,64 +26,66 @@ class Dialect:
     """The syntax and features that differ between engines.
 
     * ``value``: renders a named parameter.
-    * ``among``: renders a membership test for a named list.
-    * ``numbers``: like ``among`` for a list of numbers, if the syntax differs.
-    * ``along``: renders an index hint, for engines whose planner needs one.
+    * ``in_list``: renders a membership test for a named list.
+    * ``in_number_list``: like ``in_list`` for a list of numbers, if the syntax differs.
+    * ``index_hint``: renders an index hint, for engines whose planner needs one.
     * ``lookup``: the ``re.sub`` template for ``LOOKUP``; its groups are join, table, alias and condition.
-    * ``rows``: whether a row comparison such as ``(a, b) > (1, 2)`` can use an index.
+    * ``supports_row_comparison``: whether a row comparison such as ``(a, b) > (1, 2)`` can use an index.
     * ``pack``: converts a list for the driver.
-    * ``same``: the NULL-safe equality operator.
+    * ``null_safe_equals``: the NULL-safe equality operator.
     * ``lock`` and ``skip``: SELECT suffixes that lock all rows, or only the rows that are not already locked.
     * ``has_tag``: the condition that the JSON array ``t.tags`` contains ``:tag``.
     * ``has_text``: the condition that the column ``{}`` contains ``:text``, ignoring the case of ASCII letters.
     * ``counts``: the tables whose sum is a handler's task count.
     * ``least``: the function that returns the smallest of its arguments.
-    * ``given``: renders a parameter, packed by ``pack_given``, as a table ``g`` with the numeric column ``n``.
-    * ``steps``: whether the engine has partial indexes and can skip-scan them from queue to queue (skip_scan.py).
+    * ``number_table``: renders a parameter, packed by ``pack_number_table``, as a table ``g`` with the column ``n``.
+    * ``supports_skip_scan``: whether the engine can skip-scan partial indexes from queue to queue (skip_scan.py).
+    * ``supports_on_conflict``: whether INSERT has ON CONFLICT and RETURNING. Otherwise it has ON DUPLICATE KEY UPDATE.
     * ``keyed``: a query for the holders of ``:keys`` in a queue, if the portable query gets a bad plan.
     """
 
     value: Callable[[str], str]
-    among: Callable[[str], str]
+    in_list: Callable[[str], str]
     pack: Callable[[Iterable[Any]], Any]
-    same: str
+    null_safe_equals: str
     lock: str
     skip: str
     has_tag: str
     has_text: str
     least: str
-    given: Callable[[str], str]
-    pack_given: Callable[[Iterable[int]], str]
-    steps: bool = True
+    number_table: Callable[[str], str]
+    pack_number_table: Callable[[Iterable[int]], str]
+    supports_skip_scan: bool = True
+    supports_on_conflict: bool = True
     counts: tuple[str, ...] = ("taskmq_counts",)
     keyed: str | None = None
-    numbers: Callable[[str], str] | None = None
-    along: Callable[[str], str] = lambda name: ""
+    in_number_list: Callable[[str], str] | None = None
+    index_hint: Callable[[str], str] = lambda name: ""
     lookup: str = r"\1 \2 \3 ON \4"
-    rows: bool = True
+    supports_row_comparison: bool = True
     _translations: dict[str, str] = field(default_factory=dict)
 
     def text(self, statement: str) -> str:
         """Return the statement in the engine's syntax."""
         translated = self._translations.get(statement)
         if translated is None:
-            along = _INDEX.sub(lambda match: self.along(match[1]), _LOOKUP.sub(self.lookup, statement))
-            numbers = _NUMBERS.sub(lambda match: (self.numbers or self.among)(match[1]), along)
-            lists = _LIST.sub(lambda match: self.among(match[1]), numbers)
+            hinted = _INDEX.sub(lambda match: self.index_hint(match[1]), _LOOKUP.sub(self.lookup, statement))
+            numbers = _NUMBERS.sub(lambda match: (self.in_number_list or self.in_list)(match[1]), hinted)
+            lists = _LIST.sub(lambda match: self.in_list(match[1]), numbers)
             translated = self._translations[statement] = _VALUE.sub(lambda match: self.value(match[1]), lists)
         return translated
 
-    def behind(self, columns: Sequence[str], names: Sequence[str], backwards: bool) -> str:
+    def sorts_after(self, columns: Sequence[str], names: Sequence[str], backwards: bool) -> str:
         """Return the condition that ``columns`` sort after the named parameters, or before them if ``backwards``."""
         sign = "<" if backwards else ">"
-        if self.rows:
+        if self.supports_row_comparison:
             return f"({', '.join(columns)}){sign}({', '.join(f':{name}' for name in names)})"
         first, *columns = columns
         condition = f"{first}{sign}:{names[0]}"
         return (
-            f"({condition} OR {first}=:{names[0]} AND {self.behind(columns, names[1:], backwards)})"
+            f"({condition} OR {first}=:{names[0]} AND {self.sorts_after(columns, names[1:], backwards)})"
             if columns
-            else (condition)
+            else condition
         )
 
     def values(self, parameters: Mapping[str, Any]) -> dict[str, Any]:

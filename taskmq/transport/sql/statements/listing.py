@@ -99,7 +99,7 @@ class Listings:
         while True:
             condition, after = "", {}
             if start is not None:
-                condition = f" AND {self._dialect.behind(order, names, backwards)}"
+                condition = f" AND {self._dialect.sorts_after(order, names, backwards)}"
                 after = dict(zip(names, start, strict=True))
             text = f"{statement}{condition} ORDER BY {ordered} LIMIT :piece"
             rows = self._query(text, queue_id=self._queue_id, piece=chunk, **parameters, **after)

@@ -69,17 +69,17 @@ class ParkedStatements:
 
     namespace: str
 
-    def _query(self, statement: str, /, **parameters: Any) -> list[tuple[Any, ...]]:
+    def query(self, statement: str, /, **parameters: Any) -> list[tuple[Any, ...]]:
         """Run a statement and return all rows."""
         raise NotImplementedError
 
-    def _execute(self, statement: str, /, **parameters: Any) -> None:
+    def execute(self, statement: str, /, **parameters: Any) -> None:
         """Run a statement that returns no rows."""
         raise NotImplementedError
 
-    def _query_later(self, statement: str, /, **parameters: Any) -> Callable[[], Sequence[Sequence[Any]]]:
+    def query_later(self, statement: str, /, **parameters: Any) -> Callable[[], Sequence[Sequence[Any]]]:
         """Run a query whose rows are needed only after ``send`` or the commit, so that it shares their round trip."""
-        rows = self._query(statement, **parameters)
+        rows = self.query(statement, **parameters)
         return lambda: rows
 
     def send(self) -> None:
@@ -94,50 +94,50 @@ class ParkedStatements:
     def write_limits(self, running: Mapping[str, int], rows: Sequence[ParkedRow]) -> None:
         for key in running:
             for statement in DELETE_LIMITS:
-                self._execute(statement, namespace=self.namespace, key=key)
+                self.execute(statement, namespace=self.namespace, key=key)
         waiting = {row.limit_key for row in rows}
         for key, count in running.items():
             if count or key in waiting:
-                self._execute(INSERT_LIMIT, namespace=self.namespace, key=key, running=count)
+                self.execute(INSERT_LIMIT, namespace=self.namespace, key=key, running=count)
         for row in rows:
-            self._execute(INSERT_PARKED, namespace=self.namespace, **row._asdict())
+            self.execute(INSERT_PARKED, namespace=self.namespace, **row._asdict())
 
     def owing(self, queue_id: int) -> list[tuple[int, str, int]]:
-        return [(handler_id, key, n) for handler_id, key, n in self._query(OWING, queue=queue_id)]
+        return [(handler_id, key, n) for handler_id, key, n in self.query(OWING, queue=queue_id)]
 
     def load_rates(self, keys: Sequence[str]) -> list[RateRow]:
-        return [RateRow(*row) for row in self._query(LOAD_RATES, namespace=self.namespace, keys=keys)]
+        return [RateRow(*row) for row in self.query(LOAD_RATES, namespace=self.namespace, keys=keys)]
 
     def write_rates(self, keys: Sequence[str], rows: Sequence[RateRow]) -> None:
         for key in keys:
-            self._execute(DELETE_RATES, namespace=self.namespace, key=key)
+            self.execute(DELETE_RATES, namespace=self.namespace, key=key)
         for row in rows:
-            self._execute(INSERT_RATE, namespace=self.namespace, **row._asdict())
+            self.execute(INSERT_RATE, namespace=self.namespace, **row._asdict())
 
     def opening(self, queue_id: int, now: int, limit: int) -> list[tuple[int, Limit]]:
-        rows = self._query(OPENING, queue=queue_id, now=now, limit=limit)
+        rows = self.query(OPENING, queue=queue_id, now=now, limit=limit)
         return [(handler_id, with_terms(key, text)) for handler_id, key, text in rows]
 
     def next_token(self, names: Sequence[str]) -> Callable[[], int | None]:
-        rows = self._query_later(OPENS_AT, namespace=self.namespace, names=names)
+        rows = self.query_later(OPENS_AT, namespace=self.namespace, names=names)
         return lambda: rows()[0][0]
 
     def forget_rates(self, keys: Sequence[str], now: int) -> None:
         for key in keys:
-            self._execute(FORGET_RATES, namespace=self.namespace, key=key, now=now)
+            self.execute(FORGET_RATES, namespace=self.namespace, key=key, now=now)
 
     def flush_rates(self) -> None:
-        self._execute(FLUSH_RATES, namespace=self.namespace)
+        self.execute(FLUSH_RATES, namespace=self.namespace)
 
     def parked_fronts(self, counts: Mapping[ParkedList, int]) -> dict[ParkedList, ParkedFront]:
-        answers = [self._query_later(FIRST_TURNS, **_list_values(*at), limit=count) for at, count in counts.items()]
+        answers = [self.query_later(FIRST_TURNS, **_list_values(*at), limit=count) for at, count in counts.items()]
         if answers:
             self.send()
         fronts = {
             at: ParkedFront([ParkedTurn(*row) for row in rows()], []) for at, rows in zip(counts, answers, strict=True)
         }
         tasks = [
-            (front, self._query_later(FIRST_OF_LANE, **_list_values(*at), lane=lane, limit=count))
+            (front, self.query_later(FIRST_OF_LANE, **_list_values(*at), lane=lane, limit=count))
             for at, front in fronts.items()
             for lane, count in Counter(turn.lane for turn in front.turns).items()
         ]
@@ -149,7 +149,7 @@ class ParkedStatements:
 
     def last_turns(self, lanes: Sequence[ParkedLane]) -> list[int | None]:
         answers = [
-            self._query_later(LAST_TURN, lane=lane, **_list_values(handler_id, limit))
+            self.query_later(LAST_TURN, lane=lane, **_list_values(handler_id, limit))
             for lane, handler_id, limit in lanes
         ]
         if answers:
@@ -157,5 +157,5 @@ class ParkedStatements:
         return [rows()[0][0] for rows in answers]
 
     def first_parked(self, lane: int) -> Key | None:
-        rows = self._query(FIRST_PARKED, lane=lane)
+        rows = self.query(FIRST_PARKED, lane=lane)
         return tuple(rows[0]) if rows else None

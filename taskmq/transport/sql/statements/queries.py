@@ -177,93 +177,103 @@ def tasks_by_id(query: Callable[..., Sequence[Sequence[Any]]], task_ids: Sequenc
 
 
 class Queries:
-    """Queries on one connection. ``query`` runs a statement in the engine's syntax and returns all rows."""
+    """Reads committed data on one connection, without locks. ``run`` takes a statement in the engine's syntax."""
 
     def __init__(
-        self, query: Callable[[str, dict[str, Any]], Sequence[Sequence[Any]]], dialect: Dialect, namespace: str
+        self, run: Callable[[str, dict[str, Any]], Sequence[Sequence[Any]]], dialect: Dialect, namespace: str
     ) -> None:
-        self._run = query
-        self._dialect = dialect
+        self._run = run
+        self.dialect = dialect
         self._namespace = namespace
-        self._steps = dialect.steps
 
-    def _query(self, statement: str, /, **parameters: Any) -> Sequence[Sequence[Any]]:
-        values = self._dialect.values({"namespace": self._namespace, **parameters})
-        return self._run(self._dialect.text(statement), values)
+    def query(self, statement: str, /, **parameters: Any) -> Sequence[Sequence[Any]]:
+        """Run portable SQL, in which ``:namespace`` is always defined, and return all rows."""
+        values = self.dialect.values({"namespace": self._namespace, **parameters})
+        return self._run(self.dialect.text(statement), values)
 
     def _dicts(self, statement: str, **parameters: Any) -> list[Row]:
-        return as_rows(self._query(statement, **parameters))
+        return as_rows(self.query(statement, **parameters))
 
     def queue_configs(self, names: Sequence[str]) -> dict[str, StoredConfig]:
         """Return the settings of those of these queues that have been configured."""
-        return stored_configs(self._query(QUEUE_CONFIGS, names=names))
+        return stored_configs(self.query(QUEUE_CONFIGS, names=names))
 
     def by_id(self, task_ids: Sequence[str]) -> list[Row]:
         """Return the tasks with these ids, finished or not."""
-        return tasks_by_id(self._query, task_ids) if task_ids else []
+        return tasks_by_id(self.query, task_ids) if task_ids else []
 
     def unreported(self, queues: Sequence[str], limit: int) -> list[str]:
         """Return the ids of aborted tasks that have not been reported."""
-        return [row[0] for row in self._query(aborted.UNREPORTED_IDS, queues=queues, limit=limit)] if queues else []
+        return [row[0] for row in self.query(aborted.UNREPORTED_IDS, queues=queues, limit=limit)] if queues else []
 
     def find(self, params: Find, now: int) -> tuple[list[Row], str | None]:
-        return find(self._query, self._dialect, params, now)
+        """Return one page of tasks and its cursor."""
+        return find(self.query, self.dialect, params, now)
 
     def waiting(self, queues: Sequence[str], after: int, limit: int) -> list[Row]:
-        rows = self._query(transfer.WAITING, queues=queues, after=after, limit=limit)
+        """Return the waiting tasks of these queues in ``seq`` order, for ``statements.transfer``."""
+        rows = self.query(transfer.WAITING, queues=queues, after=after, limit=limit)
         return [dict(zip(transfer.NAMES, row, strict=True)) for row in rows]
 
     def newest(self) -> int:
-        newest: int = self._query(purge.NEWEST)[0][0]
+        """Return the highest seq of an unfinished task, or 0 if there is none."""
+        newest: int = self.query(purge.NEWEST)[0][0]
         return newest
 
     def in_wait(self, queue: str, partition: str | None, until: int) -> list[int]:
-        return purge.waiting_seqs(self._query, queue, partition, until)
+        """Return some seqs, up to ``until``, of a queue's or partition's waiting tasks. Empty means none are left."""
+        return purge.waiting_seqs(self.query, queue, partition, until)
 
     def held_by(self, worker: str) -> list[Row]:
+        """Return the tasks that a worker or session holds, in the format of ``by_id``."""
         return self._dicts(
             f"{TASKS} WHERE q.namespace=:namespace AND t.state={RUNNING} AND t.worker=:worker", worker=worker
         )
 
     def keyed(self, queue: str, keys: Sequence[str], now: int) -> dict[str, Keyed]:
-        rows = self._query(self._dialect.keyed or KEYED, queue=queue, keys=keys, now=now) if keys else ()
+        """Return the holders of these idempotency keys."""
+        rows = self.query(self.dialect.keyed or KEYED, queue=queue, keys=keys, now=now) if keys else ()
         return {key: Keyed(task_id, digest) for key, task_id, digest in rows}
 
     def handler_ids(self, queues: Sequence[str], pairs: Collection[tuple[str, str]]) -> list[int]:
-        rows = self._query(HANDLERS, names=queues)
+        """Return the ids of these (handler, version) pairs in these queues."""
+        rows = self.query(HANDLERS, names=queues)
         return [handler_id for handler_id, name, version in rows if (name, version) in pairs]
 
     def queues_with(self, handler: str, now: int) -> list[str]:
-        return [row[0] for row in self._query(QUEUES_WITH, handler=handler, now=now)]
+        """Return the queues in which a task of this handler is ready or may be due."""
+        return [row[0] for row in self.query(QUEUES_WITH, handler=handler, now=now)]
 
     def queue_names(self) -> list[str]:
-        return [row[0] for row in self._query(QUEUE_NAMES)]
+        """Return the sorted names of all queues."""
+        return [row[0] for row in self.query(QUEUE_NAMES)]
 
     def stats(self, queues: Sequence[str], now: int) -> list[QueueStats]:
+        """Return statistics for the named queues, or for all queues, ordered by name."""
         queue_filter = " AND q.name IN @names" if queues else ""
         names: dict[str, Any] = {"names": queues} if queues else {}
         counts: dict[int, Counts] = {}
         handlers: dict[int, dict[str, int]] = {}
-        for table in self._dialect.counts:
-            for queue_id, kind, priority, count in self._query(_counts(table, queue_filter), **names):
+        for table in self.dialect.counts:
+            for queue_id, kind, priority, count in self.query(_counts(table, queue_filter), **names):
                 _add(counts.setdefault(queue_id, {}), (kind, priority), count)
-            for queue_id, name, count in self._query(_by_handler(table, queue_filter), **names):
+            for queue_id, name, count in self.query(_by_handler(table, queue_filter), **names):
                 _add(handlers.setdefault(queue_id, {}), name, count)
-        misplaced = [row[0] for row in self._query(_misplaced_queues(queue_filter), now=now, **names)]
+        misplaced = [row[0] for row in self.query(_misplaced_queues(queue_filter), now=now, **names)]
         for at in range(0, len(misplaced), QUEUES_PER_COUNT):
             chunk = misplaced[at : at + QUEUES_PER_COUNT]
             chunk += [0] * (
                 QUEUES_PER_COUNT - len(chunk)
             )  # pad with an unused id so that the statement text is constant
             queue_parameters = {f"queue{index}": queue_id for index, queue_id in enumerate(chunk)}
-            for queue_id, kind, priority, count in self._query(
+            for queue_id, kind, priority, count in self.query(
                 COUNT_MISPLACED, now=now, most=MAX_COUNTED, **queue_parameters
             ):
                 _add(counts.setdefault(queue_id, {}), (kind, priority), count)
         oldest: dict[int, dict[int, int]] = {}
         waiting = [
-            *self._query(_next_in_turn(queue_filter), **names),
-            *self._query(_overdue_since(queue_filter), now=now, **names),
+            *self.query(_next_in_turn(queue_filter), **names),
+            *self.query(_overdue_since(queue_filter), now=now, **names),
         ]
         for queue_id, priority, since in waiting:
             if priority is not None and since is not None:
@@ -271,11 +281,12 @@ class Queries:
                 ages[priority] = max(now - since, ages.get(priority, 0))
         return [
             queue_stats(row, counts.get(row[0], {}), handlers.get(row[0], {}), oldest.get(row[0], {}))
-            for row in self._query(_queues(queue_filter), now=now, **names)
+            for row in self.query(_queues(queue_filter), now=now, **names)
         ]
 
     def line(self, params: Line, now: int) -> tuple[list[Row], str | None]:
-        refs, after = Listings(self._query, self._dialect, params.queue).line(params, now)
+        """Return one page of a queue's tasks in one state, and its cursor."""
+        refs, after = Listings(self.query, self.dialect, params.queue).line(params, now)
         if not refs:
             return [], after
         ended = params.state is TaskState.FAILED
@@ -292,96 +303,117 @@ class Queries:
         limit: int | None = None,
         by: Order = "code",
     ) -> list[PartitionInfo]:
-        listings = Listings(self._query, self._dialect, queue)
+        """Return the live partitions, or only those in ``codes``, ordered by code or turn."""
+        listings = Listings(self.query, self.dialect, queue)
         return list(listings.partitions(codes, stopped, after, limit, by))
 
     def workers(self, now: int) -> list[str]:
-        return [row[0] for row in self._query(WORKERS, now=now)]
+        """Return the rows of the live workers as JSON."""
+        return [row[0] for row in self.query(WORKERS, now=now)]
 
     def samples(self, slots: Sequence[int]) -> dict[int, str]:
-        return {row[0]: row[1] for row in self._query(SAMPLES, slots=slots)} if slots else {}
+        """Return the samples in these slots."""
+        return {row[0]: row[1] for row in self.query(SAMPLES, slots=slots)} if slots else {}
 
     def checkpoints(self, task_ids: Sequence[str], key: str | None) -> Sequence[Sequence[str]]:
+        """Return task id, key and data of these tasks' values, or only of those with ``key``."""
         if key is None:
-            return self._query(checkpoints.LOAD, ids=task_ids)
-        return self._query(checkpoints.LOAD_ONE, ids=task_ids, name=key)
+            return self.query(checkpoints.LOAD, ids=task_ids)
+        return self.query(checkpoints.LOAD_ONE, ids=task_ids, name=key)
 
     def checkpoint_owners(self, task_ids: Sequence[str]) -> dict[str, bool]:
-        return {row[0]: bool(row[1]) for row in self._query(checkpoints.OWNERS_AMONG, ids=task_ids)}
+        """Return whether each task exists, for those of these tasks that have values."""
+        return {row[0]: bool(row[1]) for row in self.query(checkpoints.OWNERS_AMONG, ids=task_ids)}
 
     def checkpoint_owners_after(self, after: str, limit: int) -> dict[str, bool]:
-        return {row[0]: bool(row[1]) for row in self._query(checkpoints.OWNERS_AFTER, after=after, limit=limit)}
+        """Return the same for the next tasks that have values, in id order, across all namespaces."""
+        return {row[0]: bool(row[1]) for row in self.query(checkpoints.OWNERS_AFTER, after=after, limit=limit)}
 
     def limits(self, keys: Sequence[str]) -> list[LimitInfo]:
+        """Return the limit keys that have running or parked tasks, or only ``keys``."""
         key_filter, parameters = (" AND limit_key IN @keys", {"keys": keys}) if keys else ("", {})
-        rows = self._query(LIMITS.format(wanted=key_filter), **parameters)
+        rows = self.query(LIMITS.format(wanted=key_filter), **parameters)
         return [LimitInfo(key=key, running=running, parked=int(parked)) for key, running, parked in rows]
 
     def booked(self, keys: Sequence[str], now: int) -> list[RateRow]:
+        """Return the bookings and windows that have not ended, of these keys or of all."""
         key_filter, parameters = (" AND limit_key IN @keys", {"keys": keys}) if keys else ("", {})
-        return [RateRow(*row) for row in self._query(BOOKED.format(wanted=key_filter), now=now, **parameters)]
+        return [RateRow(*row) for row in self.query(BOOKED.format(wanted=key_filter), now=now, **parameters)]
 
     def next_token(self, queues: Sequence[str]) -> int | None:
-        opens_at: int | None = self._query(OPENS_AT, names=queues)[0][0]
+        """Return when the next rate token becomes available for a parked task of these queues."""
+        opens_at: int | None = self.query(OPENS_AT, names=queues)[0][0]
         return opens_at
 
     def spent(self, now: int, limit: int) -> list[str]:
-        return [row[0] for row in self._query(SPENT, now=now, limit=limit)]
+        """Return keys whose rate tokens are all replenished."""
+        return [row[0] for row in self.query(SPENT, now=now, limit=limit)]
 
     def schedules(self, names: Sequence[str]) -> list[ScheduleRow]:
-        return _schedules(self._query(schedules.BY_NAMES, names=names) if names else self._query(schedules.ALL))
+        """Return the named schedules, or all schedules, ordered by name."""
+        return _schedules(self.query(schedules.BY_NAMES, names=names) if names else self.query(schedules.ALL))
 
     def schedule_names(self) -> list[str]:
-        return [row[0] for row in self._query(schedules.NAMES)]
+        """Return the sorted names of all schedules."""
+        return [row[0] for row in self.query(schedules.NAMES)]
 
     def due_schedules(self, now: int, until: int, far: int, limit: int) -> DueSchedules:
         """Return schedules due by ``until`` or after ``far``, and the next due time. An idle poll is one query."""
-        first, last = self._query(schedules.ENDS)[0]
+        first, last = self.query(schedules.ENDS)[0]
         rows: list[ScheduleRow] = []
         if first is not None and first <= until:
-            rows += _schedules(self._query(schedules.DUE, until=until, limit=limit))
+            rows += _schedules(self.query(schedules.DUE, until=until, limit=limit))
         if last is not None and last > far:
-            rows += _schedules(self._query(schedules.FAR, far=far, limit=limit))
-        next_at = first if first is None or first > now else self._query(schedules.NEXT, now=now)[0][0]
+            rows += _schedules(self.query(schedules.FAR, far=far, limit=limit))
+        next_at = first if first is None or first > now else self.query(schedules.NEXT, now=now)[0][0]
         return DueSchedules(now=now, rows=rows[:limit], next_at=next_at)
 
     def stages(self, workflow: str) -> list[Stage]:
-        return [stage(row) for row in self._query(STAGES, workflow=workflow)]
+        """Return the stages of a workflow, the root's first."""
+        return [stage(row) for row in self.query(STAGES, workflow=workflow)]
 
     def stages_between(self, workflow: str, first: int, last: int) -> list[Stage]:
-        rows = self._query(STAGES_BETWEEN, workflow=workflow, first=first, last=last)
+        """Return the root's stage and the stages in this range of steps, in order."""
+        rows = self.query(STAGES_BETWEEN, workflow=workflow, first=first, last=last)
         return sorted(map(stage, rows), key=lambda stored_stage: stored_stage.first)
 
     def stale_workflows(self, now: int, limit: int) -> list[str]:
-        return [row[0] for row in self._query(STALE, now=now, limit=limit)]
+        """Return workflows that are due for a check."""
+        return [row[0] for row in self.query(STALE, now=now, limit=limit)]
 
     def due_places(self, kind: str, now: int) -> list[str]:
-        return [row[0] for row in self._query(due.BY_STEPS.get(kind, kind) if self._steps else kind, now=now)]
+        """Return the namespaces, across the whole database, that the query ``kind`` of ``due.PLACES`` finds."""
+        return [
+            row[0]
+            for row in self.query(due.BY_STEPS.get(kind, kind) if self.dialect.supports_skip_scan else kind, now=now)
+        ]
 
     def allowances(self) -> tuple[Allowance, Allowance]:
-        application_rows = self._query(APPLICATION)
+        """Return the submit and start quotas of the namespace's application, with their current usage."""
+        application_rows = self.query(APPLICATION)
         if not application_rows:
             return Allowance(), Allowance()
         application = application_rows[0][0]
         submits, starts = (
-            allowance_of([QuotaRow(*row) for row in self._query(QUOTAS, names=names)]) for names in (SUBMITS, STARTS)
+            allowance_of([QuotaRow(*row) for row in self.query(QUOTAS, names=names)]) for names in (SUBMITS, STARTS)
         )
-        submits.current = count_tasks(self._query, self._dialect, application, COUNT_QUEUED)
-        starts.current = count_tasks(self._query, self._dialect, application, (COUNT_RUNNING,))
+        submits.current = count_tasks(self.query, self.dialect, application, COUNT_QUEUED)
+        starts.current = count_tasks(self.query, self.dialect, application, (COUNT_RUNNING,))
         return submits, starts
 
     def due(self, now: int, after: str) -> Due:
+        """Return the pending maintenance work. ``after`` is the ``last`` of the previous result."""
         last = ""
-        if self._steps:
-            many = len(self._query(due.SOME_QUEUES, few=due.FEW_QUEUES)) == due.FEW_QUEUES
-            queues = self._query(due.QUEUES_BY_STEPS if many else due.QUEUES, now=now)
+        if self.dialect.supports_skip_scan:
+            many = len(self.query(due.SOME_QUEUES, few=due.FEW_QUEUES)) == due.FEW_QUEUES
+            queues = self.query(due.QUEUES_BY_STEPS if many else due.QUEUES, now=now)
         else:
-            queues = self._query(due.QUEUES_OF_ROUND, now=now, after=after, round=due.QUEUES_PER_ROUND)
-            for (name,) in self._query(due.END_OF_ROUND, after=after, others=due.QUEUES_PER_ROUND - 1):
+            queues = self.query(due.QUEUES_OF_ROUND, now=now, after=after, round=due.QUEUES_PER_ROUND)
+            for (name,) in self.query(due.END_OF_ROUND, after=after, others=due.QUEUES_PER_ROUND - 1):
                 last = name
-        records = due.RECORDS + (due.DELTAS if len(self._dialect.counts) > 1 else "")
+        records = due.RECORDS + (due.DELTAS if len(self.dialect.counts) > 1 else "")
         names = [name for _, name in sorted(queues, key=itemgetter(0))]
-        return Due(names, bool(self._query(records, now=now)[0][0]), last)
+        return Due(names, bool(self.query(records, now=now)[0][0]), last)
 
 
 def _schedules(rows: Sequence[Sequence[Any]]) -> list[ScheduleRow]:

@@ -148,7 +148,7 @@ _BITS = 32
 
 def given_lines(dialect: Dialect) -> str:
     """Return the parameter ``:lines`` as a table for ``ranking_query``."""
-    return f"(SELECT n-(n>>{_BITS}<<{_BITS}) AS n, n>>{_BITS} AS x FROM {dialect.given('lines')}) g"
+    return f"(SELECT n-(n>>{_BITS}<<{_BITS}) AS n, n>>{_BITS} AS x FROM {dialect.number_table('lines')}) g"
 
 
 def _competitor_query(heads: str) -> str:
@@ -170,14 +170,14 @@ _STATE = "(SELECT state FROM taskmq_tasks t ALONG ix_taskmq_tasks_due WHERE t.qu
 
 def _occupancy_query(dialect: Dialect) -> str:
     """Return a query for the ``:queues`` that have tasks, and whether each has rare state."""
-    least = f"SELECT n, {_STATE.format('ASC')} AS least_state FROM {dialect.given('queues')} {_ONCE}"
+    least = f"SELECT n, {_STATE.format('ASC')} AS least_state FROM {dialect.number_table('queues')} {_ONCE}"
     return f"""SELECT n, least_state<{READY} OR {_STATE.format("DESC")}>{READY} OR flows>0 OR {ANY_EXPIRY}
   FROM ({least}) l CROSS JOIN taskmq_queues q WHERE least_state IS NOT NULL AND q.queue_id=n"""
 
 
 def _with_heads(dialect: Dialect, lines: str) -> str:
     turns = f"SELECT x, {_TURN} AS head FROM rare {_ITS_QUEUE} WHERE flows>0"
-    return f"""WITH rare(x) AS (SELECT n FROM {dialect.given("queues")}),
+    return f"""WITH rare(x) AS (SELECT n FROM {dialect.number_table("queues")}),
 competing AS ({_competitor_query(f"SELECT x, {_HEAD} AS head FROM {lines}")} UNION ALL {_competitor_query(turns)})"""
 
 
@@ -193,7 +193,8 @@ def ranking_query(dialect: Dialect, lines: str, *, first_only: bool) -> str:
     )
     return f"""{_with_heads(dialect, lines)}
 SELECT * FROM (SELECT name, CASE WHEN {_PARKED} THEN 0 ELSE {earliest_timer} END AS moment,
-    coalesce({first_expiry(partial=dialect.steps)}, {NEVER}) AS expiry, -1 AS band, 0.0 AS service, 0.0 AS top
+    coalesce({first_expiry(partial=dialect.supports_skip_scan)}, {NEVER}) AS expiry,
+    -1 AS band, 0.0 AS service, 0.0 AS top
   FROM rare {_ITS_QUEUE} {_ONCE}) r WHERE moment<{NEVER} OR expiry<{NEVER}
 UNION ALL {_FIRST if first_only else _ALL}
 """
@@ -231,7 +232,7 @@ class QueueRanker:
         self._dialect = dialect
         self._namespace = namespace
         self._subscriptions: dict[tuple[str, ...], SubscriptionIds] = {}
-        self._standing = ranking_query(dialect, given_lines(dialect), first_only=dialect.steps)
+        self._standing = ranking_query(dialect, given_lines(dialect), first_only=dialect.supports_skip_scan)
 
     def names(self, query: Query, names: Sequence[str], *, accepts_all_tasks: bool) -> Sequence[str]:
         """Return the queues that determine whether and when there is work, or all of them if there are few."""
@@ -245,7 +246,9 @@ class QueueRanker:
         subscription = self._numbers(query, names)
         while True:
             newest, candidates = (
-                self._step(query, subscription) if self._dialect.steps else self._scan_pages(query, subscription)
+                self._step(query, subscription)
+                if self._dialect.supports_skip_scan
+                else self._scan_pages(query, subscription)
             )
             if (newer := self._caught_up(query, subscription, newest)) is subscription:
                 break
@@ -268,7 +271,7 @@ class QueueRanker:
             )
         ]
         first = [QueueRank(row.band, row.service, row.name, row.top) for row in rows if row.is_line]
-        if not self._dialect.steps:
+        if not self._dialect.supports_skip_scan:
             first = in_turn(line[:3] for line in first)
         return build_ranking(first, [row for row in rows if not row.is_line], maximum)
 
@@ -323,7 +326,7 @@ class QueueRanker:
     def _pack(self, handlers: dict[int, int], candidates: dict[str, set[int]]) -> dict[str, str]:
         """Pack the ids of ``queues`` and ``lines`` as parameters."""
         return {
-            kind: self._dialect.pack_given(
+            kind: self._dialect.pack_number_table(
                 (handlers[n] << _BITS) + n if kind == "lines" else n for n in sorted(numbers)
             )
             for kind, numbers in candidates.items()

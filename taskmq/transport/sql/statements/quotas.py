@@ -58,18 +58,18 @@ class QuotaStatements:
     namespace: str
     dialect: ClassVar[Dialect]
 
-    def _query(self, statement: str, /, **parameters: Any) -> Sequence[tuple[Any, ...]]:
+    def query(self, statement: str, /, **parameters: Any) -> Sequence[tuple[Any, ...]]:
         raise NotImplementedError
 
-    def _execute(self, statement: str, /, **parameters: Any) -> None:
+    def execute(self, statement: str, /, **parameters: Any) -> None:
         raise NotImplementedError
 
     def lock_quotas(self, names: Sequence[str]) -> list[QuotaRow]:
-        rows = self._query(QUOTAS + self.dialect.lock, namespace=self.namespace, names=names)
+        rows = self.query(QUOTAS + self.dialect.lock, namespace=self.namespace, names=names)
         return [QuotaRow(*row) for row in rows]
 
     def count_tasks(self, application: str, kinds: Sequence[int]) -> int:
-        return count_tasks(self._query, self.dialect, application, kinds)
+        return count_tasks(self.query, self.dialect, application, kinds)
 
     def book_quota(self, row: QuotaRow, booked: int) -> None:
-        self._execute(BOOK, application=row.application_id, name=row.name, booked=booked)
+        self.execute(BOOK, application=row.application_id, name=row.name, booked=booked)

@@ -40,30 +40,30 @@ class ScheduleStatements:
     dialect: ClassVar[Dialect]
     new_schedule_text: ClassVar[str] = NEW
 
-    def _query(self, statement: str, /, **parameters: Any) -> Sequence[tuple[Any, ...]]:
+    def query(self, statement: str, /, **parameters: Any) -> Sequence[tuple[Any, ...]]:
         raise NotImplementedError
 
-    def _execute(self, statement: str, /, **parameters: Any) -> None:
+    def execute(self, statement: str, /, **parameters: Any) -> None:
         raise NotImplementedError
 
     def lock_schedules(self, names: Sequence[str]) -> dict[str, int]:
-        rows = self._query(REVISIONS + self.dialect.lock, namespace=self.namespace, names=names)
+        rows = self.query(REVISIONS + self.dialect.lock, namespace=self.namespace, names=names)
         return {row[0]: row[1] for row in rows}
 
     def add_schedule(self, row: ScheduleRow) -> None:
-        self._execute(self.new_schedule_text, versions=row.versions, **self._values(row))
+        self.execute(self.new_schedule_text, versions=row.versions, **self._values(row))
 
     def write_schedule(self, row: ScheduleRow) -> None:
-        self._execute(WRITE, **self._values(row))
+        self.execute(WRITE, **self._values(row))
         if row.versions:
-            self._execute(WRITE_VERSIONS, namespace=self.namespace, name=row.name, versions=row.versions)
+            self.execute(WRITE_VERSIONS, namespace=self.namespace, name=row.name, versions=row.versions)
 
     def _values(self, row: ScheduleRow) -> dict[str, Any]:
         state = {"name": row.name, "queue": row.queue, "revision": row.revision, "due_at": row.due_at}
         return {"namespace": self.namespace, "body": row.state, **state}
 
     def delete_schedule(self, name: str) -> None:
-        self._execute(DELETE, namespace=self.namespace, name=name)
+        self.execute(DELETE, namespace=self.namespace, name=name)
 
     def flush_schedules(self) -> None:
-        self._execute(FLUSH, namespace=self.namespace)
+        self.execute(FLUSH, namespace=self.namespace)

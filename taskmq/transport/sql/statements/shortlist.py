@@ -51,7 +51,7 @@ UNION ALL (SELECT 'urgent', queue_id, 1, NULL {urgent} LIMIT 1) UNION ALL {NEWES
 
 def count_restricted(dialect: Dialect) -> str:
     """Return a query that counts the ``:queues`` that have a limit or a rate."""
-    queues = f"{dialect.given('queues')} CROSS JOIN taskmq_queues q LOOKUP q.queue_id=n"
+    queues = f"{dialect.number_table('queues')} CROSS JOIN taskmq_queues q LOOKUP q.queue_id=n"
     return f"SELECT count(*) FROM {queues} WHERE NOT ({IS_UNLIMITED})"
 
 

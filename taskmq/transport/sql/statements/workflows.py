@@ -76,20 +76,20 @@ class StageStatements(ParkedStatements):
 
     def stage_of(self, workflow: str, number: int) -> Stage | None:
         """Return a step's stage without locking it. Only its immutable fields are reliable."""
-        rows = self._query(STAGE_OF, namespace=self.namespace, workflow=workflow, number=number)
+        rows = self.query(STAGE_OF, namespace=self.namespace, workflow=workflow, number=number)
         return stage(rows[0]) if rows else None
 
     def lock_stages(self, workflow: str, firsts: Iterable[int]) -> list[Stage]:
         """Lock, in order, and return the stages that begin with these steps."""
         parameters = {"namespace": self.namespace, "workflow": workflow, "firsts": sorted(set(firsts))}
-        return [stage(row) for row in self._query(STAGES_AT + self.dialect.lock, **parameters)]
+        return [stage(row) for row in self.query(STAGES_AT + self.dialect.lock, **parameters)]
 
     def add_stages(self, workflow: str, stages: Iterable[Stage], look_at: int) -> None:
         """Insert stages."""
         for new in stages:
             opens = msgspec.json.encode(new.opens).decode() if new.opens else None
             values = {"first": new.first, "last": new.last, "size": new.size, "waits": new.waits}
-            self._execute(
+            self.execute(
                 ADD,
                 namespace=self.namespace,
                 workflow=workflow,
@@ -103,28 +103,28 @@ class StageStatements(ParkedStatements):
         """Update the mutable fields of stages."""
         for changed_stage in stages:
             values = {"first": changed_stage.first, "size": changed_stage.size, "waits": changed_stage.waits}
-            self._execute(WRITE, namespace=self.namespace, workflow=workflow, **values)
+            self.execute(WRITE, namespace=self.namespace, workflow=workflow, **values)
 
     def schedule_review(self, workflow: str, when: int) -> None:
         """Set the time of a workflow's next check."""
-        self._execute(SET_CHECK_TIME, namespace=self.namespace, workflow=workflow, look_at=when)
+        self.execute(SET_CHECK_TIME, namespace=self.namespace, workflow=workflow, look_at=when)
 
     def advance_review(self, workflow: str, when: int) -> None:
         """Move the next check of a workflow forward to this time, unless it is earlier already."""
-        self._execute(ADVANCE_REVIEW, namespace=self.namespace, workflow=workflow, look_at=when)
+        self.execute(ADVANCE_REVIEW, namespace=self.namespace, workflow=workflow, look_at=when)
 
     def forget_workflow(self, workflow: str | None) -> None:
         """Delete the stages of one workflow, or of all workflows for None."""
         if workflow is None:
-            self._execute(FORGET_ALL, namespace=self.namespace)
+            self.execute(FORGET_ALL, namespace=self.namespace)
         else:
-            self._execute(FORGET, namespace=self.namespace, workflow=workflow)
+            self.execute(FORGET, namespace=self.namespace, workflow=workflow)
 
     # ── ranges of steps still to open, stored as stages with a negated ``first`` ──
 
     def left_to_open(self, workflow: str) -> tuple[int, int] | None:
         """Return a range of steps that are runnable but not yet opened."""
-        rows = self._query(STEPS_TO_OPEN, namespace=self.namespace, workflow=workflow)
+        rows = self.query(STEPS_TO_OPEN, namespace=self.namespace, workflow=workflow)
         return (-rows[0][0], rows[0][1]) if rows else None
 
     def leave_to_open(self, workflow: str, first: int, last: int) -> None:
@@ -133,31 +133,31 @@ class StageStatements(ParkedStatements):
 
     def take_to_open(self, workflow: str, first: int) -> None:
         """Remove a recorded range of steps that is about to be opened."""
-        self._execute(DROP, namespace=self.namespace, workflow=workflow, firsts=[-first])
+        self.execute(DROP, namespace=self.namespace, workflow=workflow, firsts=[-first])
 
     # ── tasks ──
 
     def waiting_steps(self, first: str, last: str, limit: int) -> list[WaitingTask]:
         """Return the waiting steps in this range of ids, in order."""
-        return [WaitingTask(*row) for row in self._query(WAITING, first=first, last=last, limit=limit)]
+        return [WaitingTask(*row) for row in self.query(WAITING, first=first, last=last, limit=limit)]
 
     def waiting_root(self, task_id: str) -> WaitingTask | None:
         """Return the task if it is waiting for its workflow to finish."""
-        rows = self._query(ROOT, root=task_id, namespace=self.namespace)
+        rows = self.query(ROOT, root=task_id, namespace=self.namespace)
         return WaitingTask(*rows[0]) if rows else None
 
     def open_tasks(self, seqs: Sequence[int], now: int) -> None:
         """Make waiting steps due, each after its own delay."""
-        self._execute(OPEN, seqs=seqs, now=now)
+        self.execute(OPEN, seqs=seqs, now=now)
 
     def open_in_line(self, seq: int, now: int) -> None:
         """Like ``open_tasks``, for a task that blocks an ordered partition from within its ready list."""
-        self._execute(OPEN_IN_LINE, seq=seq, now=now)
+        self.execute(OPEN_IN_LINE, seq=seq, now=now)
 
     def write_body(self, seq: int, body: str) -> None:
         """Replace a task's body."""
-        self._execute(WRITE_BODY, seq=seq, body=body)
+        self.execute(WRITE_BODY, seq=seq, body=body)
 
     def relabel(self, seq: int, lane: int, handler_id: int, version: str | None, body: str) -> None:
         """Move a task to another version of its handler and that version's ready list, and replace its body."""
-        self._execute(RELABEL, seq=seq, lane=lane, handler_id=handler_id, version=version, body=body)
+        self.execute(RELABEL, seq=seq, lane=lane, handler_id=handler_id, version=version, body=body)

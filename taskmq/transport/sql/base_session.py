@@ -6,7 +6,7 @@ exists.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, ClassVar
 
@@ -125,7 +125,7 @@ DELETE_QUEUE = tuple(
 )
 
 
-class SharedStatements(StageStatements, ScheduleStatements, QuotaStatements, CheckpointStatements):
+class BaseSession(StageStatements, ScheduleStatements, QuotaStatements, CheckpointStatements):
     """A session mixin with the statements that are not on the hot path."""
 
     dialect: ClassVar[Dialect]
@@ -138,9 +138,15 @@ class SharedStatements(StageStatements, ScheduleStatements, QuotaStatements, Che
     also_of_namespace: ClassVar[tuple[str, ...]] = ()
     """Statements that delete from an engine's additional tables."""
 
-    def _count(self, statement: str, /, **parameters: Any) -> int:
+    def count(self, statement: str, /, **parameters: Any) -> int:
         """Run a statement and return the number of rows changed."""
         raise NotImplementedError
+
+    def _bind(self, statement: str, parameters: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:
+        """Return a portable statement and its parameters in the form that the driver takes."""
+        values = self.dialect.values(parameters)
+        values["namespace"] = self.namespace
+        return self.dialect.text(statement), values
 
     def expect(self, expected: Expected) -> None:
         """Do nothing. By default, rows are read when they are needed."""
@@ -156,108 +162,108 @@ class SharedStatements(StageStatements, ScheduleStatements, QuotaStatements, Che
     # ── settings ──
 
     def queue_configs(self, names: Sequence[str]) -> dict[str, StoredConfig]:
-        return stored_configs(self._query(QUEUE_CONFIGS, namespace=self.namespace, names=names))
+        return stored_configs(self.query(QUEUE_CONFIGS, namespace=self.namespace, names=names))
 
     def configure(self, queue_id: int, stored: StoredConfig) -> None:
-        self._execute(CONFIGURE.format(same=self.dialect.same), queue=queue_id, **config_columns(stored))
+        self.execute(CONFIGURE.format(same=self.dialect.null_safe_equals), queue=queue_id, **config_columns(stored))
 
     def rerun(self, seq: int, body: str, max_attempts: int) -> None:
-        self._execute(RERUN, seq=seq, body=body, max_attempts=max_attempts)
+        self.execute(RERUN, seq=seq, body=body, max_attempts=max_attempts)
 
     def with_tag(self, seqs: Sequence[int], tag: str) -> set[int]:
-        return {seq for seq, tags in self._query(aborted.TAGS, seqs=seqs) if tags and tag in msgspec.json.decode(tags)}
+        return {seq for seq, tags in self.query(aborted.TAGS, seqs=seqs) if tags and tag in msgspec.json.decode(tags)}
 
     def mark_reported(self, task_ids: Sequence[str]) -> None:
-        self._execute(aborted.MARK_REPORTED, ids=task_ids)
+        self.execute(aborted.MARK_REPORTED, ids=task_ids)
 
     def flow_ids(self, queue_id: int) -> list[int]:
-        return [row[0] for row in self._query(FLOW_IDS, queue=queue_id)]
+        return [row[0] for row in self.query(FLOW_IDS, queue=queue_id)]
 
     def seqs_of(self, queue_id: int, lanes: Sequence[int]) -> list[int]:
-        seqs = [row[0] for state in (DUE, RUNNING) for row in self._query(SEQS_OF_QUEUE.format(state), queue=queue_id)]
+        seqs = [row[0] for state in (DUE, RUNNING) for row in self.query(SEQS_OF_QUEUE.format(state), queue=queue_id)]
         for start in range(0, len(lanes), _CHUNK_SIZE):
             chunk = lanes[start : start + _CHUNK_SIZE]
             seqs += [
-                row[0] for state in (READY, PARKED) for row in self._query(SEQS_OF_LANES.format(state), lanes=chunk)
+                row[0] for state in (READY, PARKED) for row in self.query(SEQS_OF_LANES.format(state), lanes=chunk)
             ]
         return sorted(seqs)
 
     def rekey(self, seqs: Sequence[int], aging_us: int) -> None:
         for start in range(0, len(seqs), _CHUNK_SIZE):
-            self._count(REKEY, aging=aging_us, seqs=seqs[start : start + _CHUNK_SIZE])
+            self.count(REKEY, aging=aging_us, seqs=seqs[start : start + _CHUNK_SIZE])
 
     def close(self, queue_id: int) -> None:
-        self._execute(CLOSE, queue=queue_id)
+        self.execute(CLOSE, queue=queue_id)
 
     def pause(self, queue: str, paused: bool) -> None:
-        self._execute(self.pause_text, namespace=self.namespace, name=queue, paused=int(paused))
+        self.execute(self.pause_text, namespace=self.namespace, name=queue, paused=int(paused))
 
     # ── queries ──
 
     def tasks_by_id(self, task_ids: Sequence[str]) -> list[Row]:
-        return tasks_by_id(partial(self._query, namespace=self.namespace), task_ids)
+        return tasks_by_id(partial(self.query, namespace=self.namespace), task_ids)
 
     # ── retention ──
 
     def take_old_records(self, now: int, limit: int) -> list[Record]:
-        return self._take(self._query(OLD_RECORDS + self.dialect.skip, now=now, limit=limit))
+        return self._take(self.query(OLD_RECORDS + self.dialect.skip, now=now, limit=limit))
 
     def take_records(self, task_ids: Sequence[str]) -> list[Record]:
-        return self._take(self._query(RECORDS + self.dialect.lock, ids=task_ids, namespace=self.namespace))
+        return self._take(self.query(RECORDS + self.dialect.lock, ids=task_ids, namespace=self.namespace))
 
     def _take(self, rows: Sequence[tuple[Any, ...]]) -> list[Record]:
         records = [Record(*row) for row in rows]
         if records:
-            self._execute(DELETE_RECORDS, ids=[record.id for record in records])
+            self.execute(DELETE_RECORDS, ids=[record.id for record in records])
         return records
 
     def delete_old_keys(self, now: int, limit: int) -> int:
-        return self._count(self.delete_keys, now=now, limit=limit)
+        return self.count(self.delete_keys, now=now, limit=limit)
 
     def delete_old_workers(self, now: int) -> None:
-        self._execute(DELETE_WORKERS, now=now)
+        self.execute(DELETE_WORKERS, now=now)
 
     def free_keys(self, rows: Sequence[tuple[int, str, str]]) -> None:
         for queue, key, task in rows:
-            self._execute(FREE_KEYS, queue=queue, key=key, task=task)
+            self.execute(FREE_KEYS, queue=queue, key=key, task=task)
 
     # ── named leases, workers ──
 
     def take_lock(self, name: str, owner: str, now: int, ttl: int) -> bool:
-        return self._count(self.take_lock_text, name=self._scope(name), owner=owner, until=now + ttl, now=now) > 0
+        return self.count(self.take_lock_text, name=self._scope(name), owner=owner, until=now + ttl, now=now) > 0
 
     def drop_lock(self, name: str, owner: str) -> None:
-        self._execute(DROP_LOCK, name=self._scope(name), owner=owner)
+        self.execute(DROP_LOCK, name=self._scope(name), owner=owner)
 
     def _scope(self, name: str) -> str:
         return f"{self.namespace}:{name}"
 
     def write_worker(self, worker_id: str, info: str, until: int) -> None:
-        self._execute(self.write_worker_text, id=worker_id, namespace=self.namespace, info=info, until=until)
+        self.execute(self.write_worker_text, id=worker_id, namespace=self.namespace, info=info, until=until)
 
     def forget_worker(self, worker_id: str) -> None:
-        self._execute(FORGET_WORKER, id=worker_id, namespace=self.namespace)
+        self.execute(FORGET_WORKER, id=worker_id, namespace=self.namespace)
 
     # ── operators ──
 
     def keep_sample(self, slot: int, data: str) -> None:
-        self._execute(self.keep_sample_text, namespace=self.namespace, slot=slot, data=data)
+        self.execute(self.keep_sample_text, namespace=self.namespace, slot=slot, data=data)
 
     def flush_samples(self) -> None:
-        self._execute(FLUSH_SAMPLES, namespace=self.namespace)
+        self.execute(FLUSH_SAMPLES, namespace=self.namespace)
 
     def unfinished(self, task_ids: Sequence[str]) -> dict[str, tuple[int, str]]:
-        rows = self._query(UNFINISHED, ids=task_ids, namespace=self.namespace) if task_ids else []
+        rows = self.query(UNFINISHED, ids=task_ids, namespace=self.namespace) if task_ids else []
         return {task_id: (seq, queue) for task_id, seq, queue in rows}
 
     def request_cancel(self, seq: int) -> None:
-        self._execute(REQUEST_CANCEL, seq=seq)
+        self.execute(REQUEST_CANCEL, seq=seq)
 
     def dead_queues(self, task_ids: Sequence[str]) -> set[str]:
-        return {row[0] for row in self._query(DEAD_QUEUES, ids=task_ids, namespace=self.namespace)}
+        return {row[0] for row in self.query(DEAD_QUEUES, ids=task_ids, namespace=self.namespace)}
 
     def dead_letter(self, task_id: str) -> DeadLetter | None:
-        rows = self._query(DEAD_LETTER + self.dialect.lock, id=task_id, namespace=self.namespace)
+        rows = self.query(DEAD_LETTER + self.dialect.lock, id=task_id, namespace=self.namespace)
         return DeadLetter(*rows[0]) if rows else None
 
     def revive(self, task_id: str, seq: int, queue: QueueRow, position: Position, available_at: int) -> None:
@@ -268,11 +274,11 @@ class SharedStatements(StageStatements, ScheduleStatements, QuotaStatements, Che
             "handler": position.handler_id,
             "available_at": available_at,
         }
-        self._execute(REVIVE, **values, **position_values)
-        self._execute(DELETE_RECORDS, ids=[task_id])
+        self.execute(REVIVE, **values, **position_values)
+        self.execute(DELETE_RECORDS, ids=[task_id])
 
     def held_queues(self, task_ids: Sequence[str]) -> dict[str, tuple[str, str]]:
-        rows = self._query(HELD_PARTITIONS, namespace=self.namespace, ids=task_ids)
+        rows = self.query(HELD_PARTITIONS, namespace=self.namespace, ids=task_ids)
         return {task_id: (queue, code) for task_id, queue, code in rows}
 
     def guard_names(self, names: Sequence[str]) -> None:
@@ -280,25 +286,25 @@ class SharedStatements(StageStatements, ScheduleStatements, QuotaStatements, Che
 
     def delete_queue(self, queue: str) -> bool:
         self.guard_names([queue])
-        rows = self._query(QUEUE_ID + self.dialect.lock, namespace=self.namespace, name=queue)
+        rows = self.query(QUEUE_ID + self.dialect.lock, namespace=self.namespace, name=queue)
         if not rows:
             return True
         queue_id = rows[0][0]
-        if self._query(HAS_TASKS, queue=queue_id):
+        if self.query(HAS_TASKS, queue=queue_id):
             return False
         for table in self.dialect.counts:
-            self._execute(f"DELETE FROM {table} {_COUNTS_OF}", queue=queue_id)
+            self.execute(f"DELETE FROM {table} {_COUNTS_OF}", queue=queue_id)
         for statement in (*DELETE_QUEUE, *self.also_of_queue):
-            self._execute(statement, queue=queue_id)
+            self.execute(statement, queue=queue_id)
         return True
 
     def flush(self) -> None:
-        self.guard_names([row[0] for row in self._query(QUEUE_NAMES, namespace=self.namespace)])
-        self._query(
+        self.guard_names([row[0] for row in self.query(QUEUE_NAMES, namespace=self.namespace)])
+        self.query(
             f"SELECT queue_id FROM taskmq_queues WHERE namespace=:namespace ORDER BY queue_id{self.dialect.lock}",
             namespace=self.namespace,
         )
         for table in self.dialect.counts:
-            self._execute(f"DELETE FROM {table} WHERE {_OF_HANDLERS}", namespace=self.namespace)
+            self.execute(f"DELETE FROM {table} WHERE {_OF_HANDLERS}", namespace=self.namespace)
         for statement in (*FLUSH, *self.also_of_namespace):
-            self._execute(statement, namespace=self.namespace, scope=f"{self.namespace}:")
+            self.execute(statement, namespace=self.namespace, scope=f"{self.namespace}:")
