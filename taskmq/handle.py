@@ -20,7 +20,7 @@ from taskmq._handlers.replay import replay
 from taskmq._handlers.running import about_to_block, about_to_wait
 from taskmq._utils.durations import TEN_YEARS, Duration, seconds
 from taskmq._utils.validation import Key, check_id, check_int
-from taskmq._workflows.runtime import cancel_tasks, steps_of, with_step_results
+from taskmq._workflows.runtime import cancel_tasks, steps_of, with_progress, with_step_results
 from taskmq.errors import (
     ConfigError,
     OutcomeUnknown,
@@ -108,8 +108,11 @@ class Handle(StoreUser, Generic[R]):
         return self.info().state
 
     def status(self) -> TaskStatus:
-        """Return the task's state, progress and result, without its arguments and errors. A route can return this."""
-        return status_of(self._store, self.info())
+        """Return the task's state, progress and result, without its arguments and errors. A route can return this.
+
+        The progress of a workflow is its number of finished steps, out of all its steps.
+        """
+        return status_of(self._store, with_progress(self._store, self.info()))
 
     def cancel(self) -> TaskState:
         """Cancel the task.

@@ -1,14 +1,15 @@
 """Options computed from a task's arguments, as in ``@app.task(limit=lambda account, **_: Limit(account, 1))``.
 
-The function declares the handler parameters that it needs, and may absorb the rest with ``**_``. It receives the same
-values as the handler will: converted, and with defaults applied.
+The function declares the handler parameters that it needs, and may absorb the rest with ``**_``. It receives the
+values converted, and with defaults applied. A step's argument that contains other steps is not known yet: the function
+may name it, but not use it.
 """
 
 from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any
+from typing import Any, NoReturn
 
 from taskmq._utils.annotations import signature_of
 from taskmq.errors import InvalidArgument
@@ -16,6 +17,40 @@ from taskmq.options import check_options
 
 DERIVED = {"key": "key", "limit": "limit", "partition": "partition", "ordered_by": "partition", "debounce": "debounce"}
 """The options that may be given as functions, and the field of the message that each one sets."""
+
+
+class Placeholder:
+    """The base class of stand-ins for the result of a step. Any use of the value raises TypeError."""
+
+    __slots__ = ()
+    __hash__ = object.__hash__
+
+    def __getattr__(self, name: str) -> NoReturn:
+        if name.startswith("_"):
+            raise AttributeError(name)
+        self._reject_use()
+
+    def _reject_use(self) -> NoReturn:
+        raise NotImplementedError
+
+
+for _name in (
+    *("bool", "str", "format", "int", "float", "index", "len", "iter", "getitem", "contains", "call", "eq", "ne"),
+    *("lt", "le", "gt", "ge", "add", "radd", "sub", "rsub", "mul", "rmul", "truediv", "rtruediv", "mod", "neg"),
+    "floordiv",
+):
+    setattr(Placeholder, f"__{_name}__", lambda placeholder, *_: placeholder._reject_use())
+
+
+class _PendingArgument(Placeholder):
+    def __init__(self, name: str) -> None:
+        self._name = name
+
+    def __repr__(self) -> str:
+        return f"<argument {self._name!r}, the result of a step, which is not known yet>"
+
+    def _reject_use(self) -> NoReturn:
+        raise TypeError(f"argument {self._name!r} is the result of a step, which is not known yet")
 
 
 class Derived:
@@ -30,25 +65,26 @@ class Derived:
             raise InvalidArgument(f"{self._subject} must be a synchronous function of the arguments, e.g. lambda to: …")
         self._takes_all = any(parameter.kind is parameter.VAR_KEYWORD for parameter in parameters)
         self._names = frozenset(_names(self._subject, parameters))
+        self._required = self._names & {p.name for p in parameters if p.default is p.empty}
         handler_parameters = _parameters(handler)
         if handler_parameters is None or any(
             parameter.kind is parameter.VAR_KEYWORD for parameter in handler_parameters
         ):
             return  # the handler accepts any keyword
-        lacking = {p.name for p in parameters if p.name in self._names and p.default is p.empty} - {
-            p.name for p in handler_parameters
-        }
+        lacking = self._required - {p.name for p in handler_parameters}
         if lacking:
             raise InvalidArgument(
                 f"{self._subject} takes {', '.join(sorted(lacking))}, which is not a parameter of the handler; it has "
                 f"{', '.join(p.name for p in handler_parameters) or 'none'}"
             )
 
-    def make(self, arguments: Mapping[str, Any]) -> Any:
+    def make(self, arguments: Mapping[str, Any], *, is_step: bool = False) -> Any:
         """Compute the option from the arguments.
 
         Raise InvalidArgument if the function fails or its result is invalid.
         """
+        if is_step:
+            arguments = {**{name: _PendingArgument(name) for name in self._required}, **arguments}
         accepted_arguments = (
             arguments if self._takes_all else {name: arguments[name] for name in self._names if name in arguments}
         )

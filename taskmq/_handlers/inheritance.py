@@ -1,4 +1,4 @@
-"""What a task inherits from the task that has created it."""
+"""The options that children and workflow steps inherit from their parent task, or from ``app.start``."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from taskmq._utils import envelope as codec
 from taskmq._utils.envelope import Envelope
 from taskmq.message import Delivery, Message
-from taskmq.options import check_labels
+from taskmq.options import Fields, check_labels
 from taskmq.queue import Partition
 from taskmq.transport import aborted
 from taskmq.transport.base import Store
@@ -22,10 +22,10 @@ _OWN_HEADERS = frozenset({"http", "traceparent", "tracestate", "baggage", "sentr
 class Heritage(NamedTuple):
     """The options that a task passes on. An ordered partition, a key and a limit are never among them."""
 
-    partition: Partition | None
-    priority: int
-    tags: Sequence[str]
-    headers: Mapping[str, str]
+    partition: Partition | None = None
+    priority: int | None = None
+    tags: Sequence[str] = ()
+    headers: Mapping[str, str] = {}
 
     @classmethod
     def of(cls, store: Store, delivery: Delivery, envelope: Envelope) -> Heritage:
@@ -35,9 +35,26 @@ class Heritage(NamedTuple):
             infos = store.partitions(delivery.queue, [delivery.partition])
             settings: dict[str, Any] = {"weight": infos[0].weight, "max_running": infos[0].max_running} if infos else {}
             partition = Partition(delivery.partition, **settings)
-        tags = [tag for tag in envelope.tags if tag != aborted.TAG]
-        headers = {name: value for name, value in envelope.headers.items() if name not in _OWN_HEADERS}
-        return cls(partition, delivery.priority, tags, headers)
+        return cls(partition, delivery.priority, *_inherited_labels(envelope))
+
+    @classmethod
+    def of_start(cls, fields: Fields) -> Heritage:
+        """Return what the options of ``app.start`` pass on to the steps."""
+        labels = _inherited_labels(Envelope(**fields.envelope))
+        return cls(fields.message.get("partition"), fields.message.get("priority"), *labels)
+
+
+def _inherited_labels(envelope: Envelope) -> tuple[list[str], dict[str, str]]:
+    tags = [tag for tag in envelope.tags if tag != aborted.TAG]
+    return tags, {name: value for name, value in envelope.headers.items() if name not in _OWN_HEADERS}
+
+
+def has_own_priority(priority: int, default_priority: int, *, in_call: bool, in_handler: bool) -> bool:
+    """Return whether a handler or call has chosen its priority.
+
+    A framework with its own default gives every handler a priority, so that default does not count as a choice.
+    """
+    return in_call or priority != default_priority or (in_handler and not default_priority)
 
 
 def inherit(message: Message, heritage: Heritage, *, sets_priority: bool) -> Message:
@@ -45,13 +62,13 @@ def inherit(message: Message, heritage: Heritage, *, sets_priority: bool) -> Mes
 
     Headers are inherited one by one. A debounced message keeps the ordered partition that its key stands for.
     """
-    envelope = codec.decode(message.body)
-    tags, headers = list(envelope.tags or heritage.tags), {**heritage.headers, **envelope.headers}
-    check_labels({"headers": headers, "tags": tags})
+    if heritage.tags or heritage.headers:
+        envelope = codec.decode(message.body)
+        tags, headers = list(envelope.tags or heritage.tags), {**heritage.headers, **envelope.headers}
+        check_labels({"headers": headers, "tags": tags})
+        message = replace(message, tags=tuple(tags), body=codec.encode(replace(envelope, tags=tags, headers=headers)))
     return replace(
         message,
         partition=message.partition or (heritage.partition if message.debounce is None else None),
-        priority=message.priority if sets_priority else heritage.priority,
-        tags=tuple(tags),
-        body=codec.encode(replace(envelope, tags=tags, headers=headers)),
+        priority=message.priority if sets_priority or heritage.priority is None else heritage.priority,
     )

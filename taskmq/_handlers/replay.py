@@ -9,7 +9,7 @@ from typing import Any, cast
 from taskmq._handlers.checkpoint_values import OWN_PREFIXES, RECEIVE, Entry, name_of, parse_entry
 from taskmq._handlers.streams import unseal
 from taskmq._utils.validation import check_text
-from taskmq._workflows.runtime import steps_of
+from taskmq._workflows.runtime import retry_tasks, steps_of
 from taskmq.errors import InvalidArgument, TaskNotFound
 from taskmq.policy.checkpoints import MAX_NAME_BYTES, MESSAGE, REJECTED
 from taskmq.state import TaskInfo, TaskState
@@ -33,7 +33,7 @@ def replay(
         discard(store, task_ids, check_text("from_checkpoint", from_checkpoint, MAX_NAME_BYTES))
     elif start_over and has_checkpoints(store):
         discard(store, task_ids, None)
-    return store.replay(task_ids, queue)
+    return retry_tasks(store, task_ids, queue)
 
 
 def discard(store: Store, task_ids: Sequence[str], from_checkpoint: str | None) -> None:

@@ -26,7 +26,9 @@ from typing import Any, NamedTuple, NoReturn, TypeVar, cast
 import msgspec
 
 from taskmq._diagnostics.blockers import awaits_turn
+from taskmq._handlers.computed_options import Placeholder
 from taskmq._handlers.hooks import Hooks
+from taskmq._handlers.inheritance import Heritage, inherit
 from taskmq._handlers.propagation import Carrier, carried, with_headers
 from taskmq._handlers.signature import Signature
 from taskmq._utils import envelope as codec
@@ -53,10 +55,8 @@ STEP_RETENTION = round(TEN_YEARS * 1e6)
 """The retention of a step, in microseconds. Its record is deleted together with the workflow's."""
 ROOT_ATTEMPTS = 10
 """The retry budget of a root. It runs no user code, so only worker crashes consume attempts."""
-_ROOT_OPTIONS = frozenset(
-    ("queue", "priority", "key", "key_ttl", "key_until", "deadline", "retention", "headers", "tags", "connection")
-)
 _ROOT_ONLY_OPTIONS = ("key", "key_ttl", "key_until", "retention", "connection")
+_ROOT_OPTIONS = frozenset(("queue", "priority", "partition", "deadline", "headers", "tags", *_ROOT_ONLY_OPTIONS))
 
 _TOKEN_PREFIX = re.compile(r"[0-9a-f]{16}/")
 _created = itertools.count()
@@ -72,6 +72,7 @@ class Call:
     * ``depth``: The length of the longest chain of dependencies.
     * ``order``: Its position in the order of creation.
     * ``number``: Its number in ``workflow``, once it belongs to one.
+    * ``sets_priority``: Whether its handler or call has chosen a priority, so that it inherits none.
     """
 
     name: str
@@ -85,6 +86,7 @@ class Call:
     order: int
     number: int = 0
     workflow: str | None = None
+    sets_priority: bool = True
 
     @classmethod
     def of(
@@ -132,11 +134,10 @@ class Call:
         return as_waiting(message) if gated or self.edges else message
 
 
-class Step:
+class Step(Placeholder):
     """A placeholder for the value that a handler will return."""
 
     __slots__ = ("_call", "_optional")
-    __hash__ = object.__hash__
 
     def __init__(self, call: Call, *, optional: bool = False) -> None:
         self._call = call
@@ -145,24 +146,11 @@ class Step:
     def __repr__(self) -> str:
         return f"<Step {self._call.name}>"
 
-    def __getattr__(self, name: str) -> NoReturn:
-        if name.startswith("_"):
-            raise AttributeError(name)
-        _raise_not_known(self)
-
-
-def _raise_not_known(step: Step, *_: Any) -> NoReturn:
-    raise TypeError(
-        f"the result of {step._call.name} is not known yet: pass the step to another step, or return steps from a "
-        "handler that takes it"
-    )
-
-
-for _name in (
-    *("bool", "str", "format", "int", "float", "index", "len", "iter", "getitem", "contains", "call", "eq", "ne"),
-    *("lt", "le", "gt", "ge", "add", "radd", "sub", "rsub", "mul", "rmul", "truediv", "rtruediv", "mod", "neg"),
-):
-    setattr(Step, f"__{_name}__", _raise_not_known)
+    def _reject_use(self) -> NoReturn:
+        raise TypeError(
+            f"the result of {self._call.name} is not known yet: pass the step to another step, or return steps from a "
+            "handler that takes it"
+        )
 
 
 # ── dependencies ─────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -338,6 +326,7 @@ class Plan:
     """The default priority of each handler whose default was 0 in 0.1.0. Keys of that release still match."""
 
     def __init__(self, value: Any, also: Sequence[object] = (), queue: str = "default") -> None:
+        self.heritage = Heritage()
         self._queue = queue
         self._guarded = False
         gaps: list[Gap] = []
@@ -466,7 +455,14 @@ class Plan:
                 piece_stages.append(stages.pop())
             messages = [
                 *opening,
-                *(call.message(workflow, gated=gated, guards=guards) for call in self.calls[begin:end]),
+                *(
+                    inherit(
+                        call.message(workflow, gated=gated, guards=guards),
+                        self.heritage,
+                        sets_priority=call.sets_priority,
+                    )
+                    for call in self.calls[begin:end]
+                ),
             ]
             if headers:
                 messages = [with_headers(message, headers) for message in messages]
@@ -480,6 +476,13 @@ class Plan:
                 raise InvalidArgument(f"start takes no {name}: set it on a step, shop.ship.using({name}=…).step(…)")
         if options.get("key_until") == "started":
             raise InvalidArgument('start takes no key_until="started": set it on a task that starts the workflow')
+        partition = fields.message.get("partition")
+        if partition is not None and partition.ordered:
+            raise InvalidArgument(
+                f"start takes no ordered partition such as {partition.code!r}: set it on a step, "
+                "shop.ship.using(partition=…).step(…)"
+            )
+        self.heritage = Heritage.of_start(fields)
         calls = self._gaps[0].calls if self._gaps else self.calls
         first = calls[0].fields.message if calls else {"queue": self._queue}
         message = fields.over({"queue": first["queue"], "priority": first.get("priority", 0)}).message
@@ -494,8 +497,17 @@ class Plan:
         )
         if root.key is None:
             return root
+        labels = Heritage(tags=self.heritage.tags, headers=self.heritage.headers)
+        keyed_root = self._with_content(root, labels)
+        if labels.tags or labels.headers:  # in earlier releases, steps inherited no labels
+            return msgspec.structs.replace(keyed_root, same=(self._with_content(root, Heritage()).digest(),))
+        return keyed_root
+
+    def _with_content(self, root: Message, labels: Heritage) -> Message:
+        """Return the root with the digests of the whole workflow, whose steps inherit these labels."""
         full_hash, bare = blake2b(digest_size=16), blake2b(digest_size=16)
         for part in self._contents(root):
+            part = inherit(part, labels, sets_priority=True)
             digest = part.digest()
             full_hash.update(digest.encode())
             bare.update((part.bare_digest() if part.may_have_labels else digest).encode())

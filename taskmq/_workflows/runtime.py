@@ -16,14 +16,16 @@ from taskmq._diagnostics.blockers import (
     find_deadlock,
     in_ordered_partition,
 )
+from taskmq._handlers.checkpoint_values import Entry
 from taskmq._handlers.child_outcomes import cancel_generation
 from taskmq._utils.envelope import Place, Returned
 from taskmq._utils.ids import is_step, number_of, step_id, workflow_of
 from taskmq._utils.text import counted
 from taskmq.errors import ConfigError, TaskNotFound
 from taskmq.policy.workflow import Stage, recheck_delay
-from taskmq.state import TaskInfo, TaskState
+from taskmq.state import Progress, TaskInfo, TaskState
 from taskmq.transport.base import Inspect, Store, Unblocking, Workflows
+from taskmq.transport.checkpoints import checkpoints_of, has_checkpoints, stored_values
 from taskmq.transport.markers import supports
 
 log = logging.getLogger("taskmq")
@@ -34,6 +36,8 @@ PAGE = 1000
 ID_LENGTH = 32
 STEPS, START, DEADLOCK = "steps", "start", "deadlock"
 """The reasons for which a task that waits for steps fails: a step, an interrupted start, or a deadlock."""
+REOPENED = "task:reopened"
+"""The key under which a root stores the number of the replay that reopened it for a single step."""
 IN_DEADLOCK = "it is in a deadlock"
 STALLED_AFTER = 30_000_000
 """Microseconds without an active or newly stored step after which an unfinished workflow counts as stalled."""
@@ -158,6 +162,54 @@ def steps_of(store: Store, task: TaskInfo) -> Iterator[TaskInfo]:
             yield with_step_results(store, step)
 
 
+def with_progress(store: Inspect, task: TaskInfo) -> TaskInfo:
+    """Return the task with its finished steps, out of all its steps, as its progress, if it has any steps."""
+    if task.returned is None:
+        return task
+    view = WorkflowView(store, task.returned.workflow)
+    if not view.stages:
+        return task
+    unfinished = view.live_count + sum(stage.size for stage in view.stages[1:] if stage.waits)
+    progress = Progress(float(max(0, view.step_count - unfinished)), float(view.step_count))
+    return msgspec.structs.replace(task, progress=progress)
+
+
+def retry_tasks(store: Inspect, task_ids: Sequence[str], queue: str | None = None) -> list[bool]:
+    """Retry failed tasks as ``Store.replay`` does, and reopen the failed workflows in which they are steps."""
+    retried = store.replay(task_ids, queue)
+    reopen_workflows(store, [task_id for task_id, was_retried in zip(task_ids, retried, strict=True) if was_retried])
+    return retried
+
+
+def reopen_workflows(store: Inspect, retried_ids: Sequence[str]) -> None:
+    """Make the failed workflows of these retried steps wait again, up to the outermost one."""
+    workflows = {workflow_of(task_id) for task_id in retried_ids if is_step(task_id) and number_of(task_id)}
+    if not supports(store, Workflows):
+        return
+    for workflow in sorted(workflows):
+        stages = store.stages(workflow)
+        root = store.get([stages[0].root or ""])[0] if stages else None
+        if root is not None and root.state is TaskState.FAILED and root.reason == STEPS:
+            _reopen(store, root)
+
+
+def _reopen(store: Inspect, root: TaskInfo) -> None:
+    """Retry a root, with a mark that keeps it from retrying its other failed steps."""
+    if has_checkpoints(store):
+        values = stored_values(store, [root.id])[0] | {REOPENED: _reopened_mark(root.replays + 1)}
+        checkpoints_of(store, "reopening a workflow").replace_checkpoints("", {root.id: values})
+    retry_tasks(store, [root.id])
+
+
+def was_reopened(store: Inspect, root_id: str, replays: int) -> bool:
+    """Return whether this replay of a root only follows the retry of a step."""
+    return stored_values(store, [root_id], REOPENED)[0].get(REOPENED) == _reopened_mark(replays)
+
+
+def _reopened_mark(replays: int) -> str:
+    return Entry(msgspec.Raw(b"%d" % replays)).text()
+
+
 def cancel_tasks(
     store: Inspect,
     task_ids: Sequence[str],
@@ -268,6 +320,8 @@ def _finish(store: Inspect, workflows: Workflows, workflow: str) -> None:
 def _recover(store: Inspect, unblocking: Unblocking, root: TaskInfo, view: WorkflowView) -> None:
     """Start the steps behind blocked ones, and wake the root if its workflow is deadlocked or stalled."""
     if root.state is TaskState.FAILED and root.reason in (STEPS, START):  # it has concluded, and waits for a retry
+        if root.reason == STEPS and _has_recovered(root, view):
+            _reopen(store, root)
         return
     ready, recheck = view.review()
     if ready:
@@ -282,6 +336,15 @@ def _recover(store: Inspect, unblocking: Unblocking, root: TaskInfo, view: Workf
             unblocking.wake_root(view.workflow)
     if recheck or (in_ordered_partition(root) and not root.state.terminal):
         unblocking.check_workflow_in(view.workflow, recheck_delay(view.workflow, store.now(), view.step_count))
+
+
+def _has_recovered(root: TaskInfo, view: WorkflowView) -> bool:
+    """Return whether a step of a failed workflow was retried by a caller that did not reopen the workflow."""
+    assert root.returned is not None
+    if view.live_count:
+        return next(view.active_steps(), None) is not None
+    steps = view.read(root.returned.required())
+    return all(step is not None and step.state is TaskState.SUCCEEDED for _, step in steps)
 
 
 def is_stalled(store: Inspect, root: TaskInfo, view: WorkflowView) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import Any, Protocol
 
 from msgspec.structs import replace
@@ -10,9 +11,11 @@ from msgspec.structs import replace
 from taskmq._utils import envelope
 from taskmq._utils.clock import Clock, SystemClock
 from taskmq._utils.durations import Moment
-from taskmq.errors import ConfigError
+from taskmq._workflows.runtime import cancel_tasks
+from taskmq.errors import ConfigError, TransportError
 from taskmq.message import Message
 from taskmq.state import UNKNOWN
+from taskmq.testing.rollbacks import on_rollback
 from taskmq.transport.base import Publish, Receipt, Start, WorkerInfo
 from taskmq.transport.memory.transport import MemoryTransport
 
@@ -70,11 +73,24 @@ class SandboxStore(MemoryTransport):
         return receipts
 
     def publish_within(self, params: Publish, connection: Any) -> list[Receipt]:
-        """Enqueue immediately, because this store cannot know whether the caller's transaction commits."""
-        return self.publish(params)
+        """Enqueue immediately, and drop the tasks again if SQLAlchemy rolls the transaction back."""
+        return self._drop_on_rollback(self.publish(params), connection)
 
     def start_steps(self, params: Start, connection: Any = None) -> list[Receipt]:
-        return super().start_steps(params)
+        receipts = super().start_steps(params)
+        return receipts if connection is None else self._drop_on_rollback(receipts, connection)
+
+    def _drop_on_rollback(self, receipts: list[Receipt], connection: Any) -> list[Receipt]:
+        task_ids = {receipt.id for receipt in receipts if not receipt.duplicate}
+
+        def drop() -> None:
+            with suppress(TransportError):  # the sandbox has ended
+                cancel_tasks(self, list(task_ids))
+                self.purge(list(task_ids))
+            self.published[:] = [message for message in self.published if message.id not in task_ids]
+
+        on_rollback(connection, drop)
+        return receipts
 
     def heartbeat(self, worker: WorkerInfo, ttl: int) -> None:
         if worker.pool == "processes":

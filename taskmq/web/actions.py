@@ -10,7 +10,7 @@ from taskmq._config.queue_settings import SETTINGS, Setting
 from taskmq._handlers import early_start
 from taskmq._utils.text import counted
 from taskmq._utils.validation import check_code, check_id, check_name
-from taskmq._workflows.runtime import cancel_tasks
+from taskmq._workflows.runtime import cancel_tasks, retry_tasks
 from taskmq.control import check_deletable
 from taskmq.errors import InvalidArgument, QueueFull
 from taskmq.queue import QueueConfig
@@ -98,7 +98,7 @@ ACTIONS: Mapping[str, Do] = {
     "pause_schedule": _schedule_paused(True),
     "resume_schedule": _schedule_paused(False),
     "run_schedule": _run_schedule,
-    "retry_task": lambda context, form: context.store.replay(_task(form))[0],
+    "retry_task": lambda context, form: retry_tasks(context.store, _task(form))[0],
     "run_task": lambda context, form: early_start.run_now(context.store, _task(form))[0],
     "cancel_task": lambda context, form: cancel_tasks(context.store, _task(form))[0] is not None,
     "delete_task": lambda context, form: context.store.purge(_task(form)) > 0,
@@ -176,7 +176,7 @@ def _cancel_unfinished(store: Store, task_ids: list[str]) -> int:
 
 
 SELECTION_ACTIONS: Mapping[str, Callable[[Store, list[str]], int]] = {
-    "retry": lambda store, task_ids: sum(store.replay(task_ids)),
+    "retry": lambda store, task_ids: sum(retry_tasks(store, task_ids)),
     "run": lambda store, task_ids: sum(early_start.run_now(store, task_ids)),
     "cancel": _cancel_unfinished,
 }

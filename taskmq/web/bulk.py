@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from taskmq._workflows.purge import purge_tasks
+from taskmq._workflows.runtime import retry_tasks
 from taskmq.transport.base import Store
 from taskmq.web.selection import Batch, Selection, dead, waiting
 
@@ -30,7 +31,7 @@ class BulkAction(NamedTuple):
 
 
 def _replay(store: Store, ids: Sequence[str]) -> int:
-    return sum(store.replay(ids))
+    return sum(retry_tasks(store, ids))
 
 
 def _purge(store: Store, ids: Sequence[str]) -> int:

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from taskmq._protocol import store_api, strict_json
 from taskmq._protocol.strict_json import ITEMS
 from taskmq._utils.ids import is_step
-from taskmq._workflows.runtime import cancel_tasks
+from taskmq._workflows.runtime import cancel_tasks, retry_tasks
 from taskmq.server.authorization import CANCEL, READ, REPLAY
 from taskmq.server.errors import ApiError, invalid, permission_denied
 from taskmq.server.http.endpoint import Call, Reply
@@ -138,7 +138,7 @@ async def replay(call: Call) -> Reply:
     if not any(info is not None and info.state is TaskState.FAILED for info in infos):
         return answer([False] * len(infos))
     queue = None if body.queue is None else (await queue_of(call, body.queue, REPLAY)).queue_id
-    done = await call.on_thread(store.replay, body.ids, queue)
+    done = await call.on_thread(retry_tasks, store, body.ids, queue)
     _notify_change(call, infos)
     if queue is not None:
         call.node.claims.wake(call.identity.environment_id, queue)

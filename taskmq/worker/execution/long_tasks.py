@@ -17,6 +17,7 @@ from taskmq._handlers.checkpoint_values import LAST_PROGRESS, Entry
 from taskmq._handlers.child_outcomes import ChildOutcome, children_of, report
 from taskmq._handlers.children import Children
 from taskmq._handlers.control_flow import Stopped, Suspended
+from taskmq._handlers.inheritance import has_own_priority
 from taskmq._handlers.journal import HAND_BACK, Journal, Pending, renewal_in
 from taskmq._handlers.long_task_runtime import Runtime, in_own_thread
 from taskmq._utils.clock import monotonic
@@ -58,10 +59,13 @@ class AppSpawner:
 
     def sets_priority(self, message: Message) -> bool:
         """Return whether the message's handler or call has chosen its priority."""
-        if message.priority != self._default_priority or isinstance(message, MessageWithPriority):
-            return True
-        handler = self._handlers.get(message.handler)  # a framework with its own default gives every handler a priority
-        return handler is not None and "priority" in handler._task_options and not self._default_priority
+        handler = self._handlers.get(message.handler)
+        return has_own_priority(
+            message.priority,
+            self._default_priority,
+            in_call=isinstance(message, MessageWithPriority),
+            in_handler=handler is not None and "priority" in handler._task_options,
+        )
 
 
 def is_on_loop() -> bool:

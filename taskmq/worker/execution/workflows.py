@@ -22,6 +22,7 @@ from taskmq._diagnostics.blockers import (
     find_deadlock,
     ready_near,
 )
+from taskmq._handlers.inheritance import Heritage
 from taskmq._utils import envelope as codec
 from taskmq._utils.clock import SECOND, monotonic
 from taskmq._utils.envelope import Envelope, Returned
@@ -37,6 +38,7 @@ from taskmq._workflows.runtime import (
     cancel_waiting,
     culprit,
     fill,
+    was_reopened,
     withdraw,
     workflows_in,
 )
@@ -149,6 +151,7 @@ def publish(store: Store, delivery: Delivery, envelope: Envelope, value: Any, wo
     """
     workflows_in(store)
     plan = Plan(value)
+    plan.heritage = Heritage.of(store, delivery, envelope)
     _reject_own_partition(plan, delivery)
     reject_old_workers(store)
     guards = envelope.guards if delivery.deadline_at is None else (*envelope.guards, delivery.id)
@@ -199,7 +202,8 @@ def conclude(store: Store, delivery: Delivery, envelope: Envelope, returned: Ret
     ready = view.review(everything=view.live_count > 0).ready if early is None and supports(store, Unblocking) else []
     failure = None if early or ready else _failure(view, returned)
     if (early or ready or failure) and (replays := _replays(store, delivery)) > returned.replays:
-        _replay_failed(store, workflow)
+        if not was_reopened(store, delivery.id, replays):
+            _replay_failed(store, workflow)
         return _await(delivery, envelope, msgspec.structs.replace(returned, replays=replays))
     if isinstance(early, Dead):
         log.error("task %s (%s) failed permanently (%s): %s", delivery.id, delivery.handler, early.reason, early.error)

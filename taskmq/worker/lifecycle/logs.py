@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 import time
 
+from taskmq._utils.escaping import sanitize
 from taskmq.logs import LOGGERS, JsonFormatter, TextFormatter
 
 log = logging.getLogger("taskmq.worker")
@@ -85,7 +86,18 @@ def format_in_use() -> str | None:
     return _format
 
 
+class _TaskFormatter(TextFormatter):
+    """Ends the first line of a record from a handler with the task's id and handler, unless it has the id already."""
+
+    def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802
+        line, newline, other_lines = super().formatMessage(record).partition("\n")
+        task_id = str(getattr(record, "task_id", ""))
+        if task_id not in line:
+            line += sanitize(f" [task {task_id} {getattr(record, 'handler', '')}".rstrip() + "]")
+        return line + newline + other_lines
+
+
 def _text() -> logging.Formatter:
-    formatter = TextFormatter("%(asctime)s.%(msecs)03dZ %(levelname)-7s %(name)s: %(message)s", "%Y-%m-%dT%H:%M:%S")
+    formatter = _TaskFormatter("%(asctime)s.%(msecs)03dZ %(levelname)-7s %(name)s: %(message)s", "%Y-%m-%dT%H:%M:%S")
     formatter.converter = time.gmtime
     return formatter

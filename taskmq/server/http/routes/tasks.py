@@ -14,7 +14,7 @@ from msgspec import UNSET
 from taskmq._protocol.times import parse_time
 from taskmq._search import Matcher, Scan, search_page
 from taskmq._utils.ids import is_step
-from taskmq._workflows.runtime import cancel_tasks
+from taskmq._workflows.runtime import cancel_tasks, reopen_workflows
 from taskmq.outcome import storable
 from taskmq.server.authorization import CANCEL, READ, REPLAY, Scopes
 from taskmq.server.database import sessions as session_rows
@@ -242,7 +242,8 @@ async def replay(call: Call) -> Reply:
     if info.state is TaskState.CANCELLED:
         await call.on_thread(_forget_cancel, call, info.id)
     call.node.claims.wake(call.identity.environment_id, info.queue)
-    if info.returned is not None:
+    await call.on_thread(reopen_workflows, store, [info.id])
+    if info.returned is not None or is_step(info.id):
         call.node.conclude(call.identity.environment_id)
     return await _reply(call, revived)
 
@@ -274,12 +275,14 @@ async def replay_many(call: Call) -> Reply:
 
     def work() -> dict[str, Any]:
         search = Search(queues=[queue.queue_id], states=[TaskState.FAILED], oldest_first=True, limit=call.body.limit)
-        replayed = sum(
-            store.revive(Revival(task_id=info.id, expected=info.replays)) is not None
+        replayed_ids = [
+            info.id
             for info in islice(read_permitted(search), call.body.limit)
-        )
+            if store.revive(Revival(task_id=info.id, expected=info.replays)) is not None
+        ]
+        reopen_workflows(store, replayed_ids)
         stats = store.stats([queue.queue_id])
-        return {"replayed": replayed, "remaining": stats[0].dead if stats else 0}
+        return {"replayed": len(replayed_ids), "remaining": stats[0].dead if stats else 0}
 
     data = await call.on_thread(work)
     call.node.claims.wake(call.identity.environment_id, queue.queue_id)

@@ -1,0 +1,166 @@
+"""A workflow as one unit of work: inheritance, retries of single steps, and progress."""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+
+import pytest
+
+from taskmq import App, Dead, IdempotencyConflict, InvalidArgument, Limit, Partition, TaskState, current
+from taskmq._workflows.runtime import recover_workflows
+from taskmq.state import Progress
+from taskmq.testing import Sandbox
+from taskmq.testing.signals import TIMEOUT
+from tests.stores import STORES
+from tests.support.waiting import until
+
+
+class Documents:
+    def __init__(self, app):
+        self.app, self.broken_pages, self.calls = app, set(), []
+
+        @app.task
+        def page(number: int) -> int:
+            self.calls.append(number)
+            if number in self.broken_pages:
+                raise Dead("the provider is down")
+            return number
+
+        @app.task
+        def add(numbers: list[int]) -> int:
+            return sum(numbers)
+
+        @app.task
+        def document(pages: int) -> int:
+            return add.step([page.step(number) for number in range(1, pages + 1)])
+
+        self.page, self.add, self.document = page, add, document
+
+
+@pytest.fixture(params=["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-cluster"])
+def stored(request, tmp_path):
+    place = tmp_path / f"q{abs(hash(tmp_path)):x}"
+    place.mkdir()
+    with App("memory://") as app:
+        app._store = STORES[request.param](None, place)
+        yield Documents(app)
+
+
+@pytest.fixture
+def documents():
+    return Documents(App("memory://"))
+
+
+def test_nested_steps_inherit_and_a_retried_step_reopens_every_enclosing_workflow(stored):
+    app, options = stored.app, {"priority": 7, "tags": ["acme"], "headers": {"request": "42"}}
+    stored.broken_pages = {1, 2}
+    root = app.start(stored.document.step(3), partition=Partition("acme", weight=3, max_running=2), **options)
+    with app.worker(concurrency=2):
+        until(lambda: root.state() is TaskState.FAILED)
+        (document,) = root.steps()
+        steps = list(app.handle(document.id).steps())
+        for step in (document, *steps):
+            assert (step.partition, step.priority, step.tags, step.headers) == ("acme", *options.values())
+        assert app.handle(document.id).status().progress == Progress(3, 4)
+
+        stored.broken_pages = set()
+        assert app.handle(steps[0].id).retry()
+        until(lambda: (info := root.info()).replays == 1 and info.state is TaskState.FAILED)
+        assert sorted(stored.calls) == [1, 1, 2, 3]
+
+        assert app.handle(steps[1].id).retry()
+        assert root.result(TIMEOUT) == 6
+        assert root.status().progress == Progress(1, 1)
+
+
+def test_returned_steps_take_turns_with_other_partitions(documents):
+    with Sandbox(documents.app) as sandbox:
+        documents.document.using(partition="big").enqueue(50)
+        documents.app.start(documents.page.step(0), partition="small")
+        sandbox.run()
+    assert documents.calls.index(0) < 3
+
+
+def test_returned_steps_keep_the_settings_of_the_partition_and_carried_headers(documents):
+    app = documents.app
+
+    @app.carry
+    @contextmanager
+    def add_request_id(messages):
+        yield {"request": "42"}
+
+    @app.task
+    def inspect() -> tuple[str, int]:
+        return current().headers["request"], app.partition("other", "acme").info().weight
+
+    @app.task
+    def parent() -> tuple[str, int]:
+        return inspect.using(queue="other").step()
+
+    with Sandbox(app):
+        assert parent.using(partition=Partition("acme", weight=5)).enqueue().result() == ("42", 5)
+
+
+def test_own_options_win_and_an_ordered_partition_and_a_limit_are_not_inherited(documents):
+    app, page = documents.app, documents.page
+
+    @app.task
+    def parent() -> list[int]:
+        return [page.step(1), page.using(priority=0, partition="own", tags=["own"]).step(2)]
+
+    with Sandbox(app):
+        handle = parent.using(partition="!acme", priority=8, tags=["acme"], limit=Limit("api", 1)).enqueue()
+        handle.result()
+        assert [(step.partition, step.priority, step.tags, step.limit) for step in handle.steps()] == [
+            (None, 8, ["acme"], None),
+            ("own", 0, ["own"], None),
+        ]
+        with pytest.raises(InvalidArgument, match="no ordered partition"):
+            app.start(page.step(1), partition="!acme")
+
+
+def test_the_key_of_a_workflow_from_release_1_0_still_matches():
+    app = App("memory://")
+    page = app.task(name="page")(lambda number: number)
+    options = {"key": "once", "priority": 7, "tags": ["acme"], "headers": {"request": "42"}}
+    roots = []
+    app.on("before_enqueue")(roots.append)
+    app.start(page.step(1), **{**options, "key": "template"})
+    digest_of_release = "7d7bcce482a0d3dc5b67347b6d4a44d5"
+    app.store._keys["default", "once"] = (roots[0].id, digest_of_release, None)
+
+    assert app.start(page.step(1), **options).duplicate
+    with pytest.raises(IdempotencyConflict):
+        app.start(page.step(2), **options)
+
+
+def test_inherited_labels_are_not_content_of_a_key(documents):
+    app, page = documents.app, documents.page
+    app.start(page.step(1), key="once", tags=["first"], headers={"request": "1"})
+    assert app.start(page.step(1), key="once", tags=["second"], headers={"request": "2"}).duplicate
+
+
+def test_maintenance_reopens_a_workflow_whose_step_was_retried_directly_in_the_store(documents):
+    app, documents.broken_pages = documents.app, {1}
+    with Sandbox(app) as sandbox:
+        root = app.start(documents.add.step([documents.page.step(1)]))
+        sandbox.run(raise_errors=False)
+        documents.broken_pages = set()
+        app.store.replay([next(root.steps()).id])
+        sandbox.run("2h")
+        recover_workflows(app.store)
+        assert root.result() == 1
+
+
+def test_an_option_function_may_name_but_not_use_an_argument_that_is_a_step(documents):
+    app, page = documents.app, documents.page
+
+    @app.task(partition=lambda customer, number: customer)
+    def store(customer: str, number: int) -> None: ...
+
+    @app.task(partition=lambda number: f"page-{number}")
+    def show(number: int) -> None: ...
+
+    assert [step.partition for step in app.start(store.step("acme", page.step(1))).steps()] == [None, "acme"]
+    with pytest.raises(InvalidArgument, match="'number' is the result of a step"):
+        show.step(page.step(1))
