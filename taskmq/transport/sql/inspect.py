@@ -210,7 +210,9 @@ class SqlInspect(SqlCheckpoints):
     def flush(self) -> None:
         self._engine.write(lambda session: session.flush(), long=True)
         with suppress(ConfigError):  # an older database without these tables
-            self._engine.write(lambda session: session.flush_schedules(), long=True)
+            self._engine.write(
+                lambda session: session.execute("DELETE FROM taskmq_schedules WHERE namespace=:namespace"), long=True
+            )
             self._engine.write(lambda session: session.forget_workflow(None), long=True)
             self._engine.write(lambda session: session.flush_rates(), long=True)
             self._engine.write(lambda session: session.flush_samples(), long=True)

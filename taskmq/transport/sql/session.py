@@ -21,7 +21,6 @@ from taskmq.policy.workflow import Stage
 from taskmq.queue import Limit
 from taskmq.transport.base import Settlement
 from taskmq.transport.queue_config import StoredConfig
-from taskmq.transport.scheduling import ScheduleRow
 from taskmq.transport.sql.checkpoint_session import CheckpointSession
 from taskmq.transport.sql.fast_session import FastSession, PlainPublish, Promise, Unlocked
 from taskmq.transport.sql.rows import (
@@ -533,28 +532,6 @@ class Session(CheckpointSession, Protocol):
 
     def flush(self) -> None:
         """Delete everything of the namespace."""
-        ...
-
-    # ── schedules ──
-
-    def lock_schedules(self, names: Sequence[str]) -> dict[str, int]:
-        """Lock the existing schedules with these names and return their revisions. Call before locking queues."""
-        ...
-
-    def add_schedule(self, row: ScheduleRow) -> None:
-        """Insert a schedule, unless one with its name exists."""
-        ...
-
-    def write_schedule(self, row: ScheduleRow) -> None:
-        """Update a locked schedule. Keep the stored ``versions`` if the row's are empty."""
-        ...
-
-    def delete_schedule(self, name: str) -> None:
-        """Delete a locked schedule."""
-        ...
-
-    def flush_schedules(self) -> None:
-        """Delete all schedules of the namespace."""
         ...
 
     # ── retention, named leases, workers ──

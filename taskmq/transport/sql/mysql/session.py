@@ -52,7 +52,6 @@ from taskmq.transport.sql.rows import (
     partition_values,
 )
 from taskmq.transport.sql.statements.dialect import Dialect
-from taskmq.transport.sql.statements.schedules import NEW_MYSQL
 
 LIMITS, NEW_QUEUES_GUARD = "", "*"
 """The guards for all limits and for queues created after a transaction's snapshot. No queue has these names."""
@@ -65,7 +64,6 @@ class MysqlSession(MysqlCheckpoints):
     delete_keys: ClassVar[str] = statements.DELETE_KEYS
     clock_text: ClassVar[str] = statements.NOW
     write_worker_text: ClassVar[str] = statements.WRITE_WORKER
-    new_schedule_text: ClassVar[str] = NEW_MYSQL
     keep_sample_text: ClassVar[str] = KEEP_SAMPLE_MYSQL
     also_of_queue: ClassVar[tuple[str, ...]] = ()
     also_of_namespace: ClassVar[tuple[str, ...]] = (

@@ -6,44 +6,66 @@ A schedule's row is always locked before any queue.
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from typing import TYPE_CHECKING
+from typing import Any
 
 from taskmq.message import Message
 from taskmq.transport.scheduling import DueSchedules, LookForDue, ScheduleRow, WriteSchedule
+from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.operations.publish import publish
 from taskmq.transport.sql.operations.quotas import of_submits
+from taskmq.transport.sql.session import Session
+from taskmq.transport.sql.statements.queries import Queries
 
-if TYPE_CHECKING:
-    from taskmq.transport.sql.engine import Engine
-    from taskmq.transport.sql.session import Session
-    from taskmq.transport.sql.statements.queries import Queries
+COLUMNS = "name, queue, revision, due_at, versions, body"
+"""The columns in the order of ScheduleRow's fields. ``body`` holds its ``state``."""
+_OF = "WHERE namespace=:namespace AND name"
+REVISIONS = f"SELECT name, revision FROM taskmq_schedules {_OF} IN @names ORDER BY name"
+ADD = f"""
+INSERT INTO taskmq_schedules(namespace, {COLUMNS})
+VALUES (:namespace, :name, :queue, :revision, :due_at, :versions, :body)
+"""
+NEW = f"{ADD} ON CONFLICT DO NOTHING"
+NEW_MYSQL = f"{ADD} ON DUPLICATE KEY UPDATE name=taskmq_schedules.name"
+WRITE = f"UPDATE taskmq_schedules SET queue=:queue, revision=:revision, due_at=:due_at, body=:body {_OF}=:name"
+WRITE_VERSIONS = f"UPDATE taskmq_schedules SET versions=:versions {_OF}=:name"
+DELETE = f"DELETE FROM taskmq_schedules {_OF}=:name"
+
+ALL = f"SELECT {COLUMNS} FROM taskmq_schedules WHERE namespace=:namespace ORDER BY name"
+NAMES = "SELECT name FROM taskmq_schedules WHERE namespace=:namespace ORDER BY name"
+BY_NAMES = f"SELECT {COLUMNS} FROM taskmq_schedules {_OF} IN @names ORDER BY name"
+_DUE = "taskmq_schedules WHERE namespace=:namespace AND due_at"
+ENDS = f"SELECT (SELECT min(due_at) FROM {_DUE} IS NOT NULL), (SELECT max(due_at) FROM {_DUE} IS NOT NULL)"
+NEXT = f"SELECT min(due_at) FROM {_DUE}>:now"
+DUE = f"SELECT {COLUMNS} FROM {_DUE}<=:until ORDER BY due_at LIMIT :limit"
+FAR = f"SELECT {COLUMNS} FROM {_DUE}>:far ORDER BY due_at DESC LIMIT :limit"
 
 
 def write_schedules(session: Session, writes: Sequence[WriteSchedule], enforced: Collection[str] = ()) -> list[bool]:
     """Apply the writes whose revision still matches, and enqueue their messages within the ``enforced`` quotas."""
     quota = of_submits(session, enforced) if any(write.messages for write in writes) else None
-    stored = session.lock_schedules(sorted(write.name for write in writes))
+    stored = _lock(session, sorted(write.name for write in writes))
     new = {write.name: write.row for write in writes if write.seen is None and write.row and write.name not in stored}
+    insert = NEW if session.dialect.supports_on_conflict else NEW_MYSQL
     for added_row in new.values():
-        session.add_schedule(added_row)
-    added = session.lock_schedules(sorted(new)) if new else {}
-    done: list[bool] = []
+        session.execute(insert, versions=added_row.versions, **_values(added_row))
+    added = _lock(session, sorted(new)) if new else {}
+    results: list[bool] = []
     messages: list[Message] = []
     for write in writes:
         row = write.row
         if write.seen is None:
-            fresh = row is not None and added.get(write.name) == row.revision
+            is_applied = row is not None and added.get(write.name) == row.revision
         else:
-            fresh = stored.get(write.name) == write.seen
-            if fresh and row is not None:
-                session.write_schedule(row)
-            elif fresh:
-                session.delete_schedule(write.name)
-        done.append(fresh)
-        messages += write.messages if fresh else ()
+            is_applied = stored.get(write.name) == write.seen
+            if is_applied and row is not None:
+                _update(session, row)
+            elif is_applied:
+                session.execute(DELETE, name=write.name)
+        results.append(is_applied)
+        messages += write.messages if is_applied else ()
     if messages:
         publish(session, messages, quota)
-    return done
+    return results
 
 
 class SqlSchedules:
@@ -54,22 +76,55 @@ class SqlSchedules:
 
     def write_schedules(self, writes: Sequence[WriteSchedule]) -> list[bool]:
         """Apply the writes whose revision still matches, and enqueue their messages."""
-        done = self._engine.write(lambda session: write_schedules(session, writes, self._enforced))
+        results = self._engine.write(lambda session: write_schedules(session, writes, self._enforced))
         queues = {message.queue for write in writes for message in write.messages}
         if queues:
             self._engine.signal(queues)
-        return done
+        return results
 
     def schedules(self, names: Sequence[str] = ()) -> list[ScheduleRow]:
-        return self._engine.read(lambda queries: queries.schedules(names))
+        return _decode(
+            self._engine.read(lambda queries: queries.query(BY_NAMES, names=names) if names else queries.query(ALL))
+        )
 
     def schedule_names(self) -> list[str]:
-        return self._engine.read(lambda queries: queries.schedule_names())
+        return [row[0] for row in self._engine.read(lambda queries: queries.query(NAMES))]
 
     def due_schedules(self, params: LookForDue) -> DueSchedules:
         now = self._engine.clock.now()
 
-        def read_due(queries: Queries) -> DueSchedules:
-            return queries.due_schedules(now, now - params.late, now + params.horizon, params.limit)
+        return self._engine.read(
+            lambda queries: _read_due(queries, now, now - params.late, now + params.horizon, params.limit)
+        )
 
-        return self._engine.read(read_due)
+
+def _lock(session: Session, names: Sequence[str]) -> dict[str, int]:
+    """Lock the existing schedules with these names, and return their revisions."""
+    return dict(session.query(REVISIONS + session.dialect.lock, names=names))
+
+
+def _update(session: Session, row: ScheduleRow) -> None:
+    """Update a locked schedule. Keep the stored ``versions`` if the row's are empty."""
+    session.execute(WRITE, **_values(row))
+    if row.versions:
+        session.execute(WRITE_VERSIONS, name=row.name, versions=row.versions)
+
+
+def _values(row: ScheduleRow) -> dict[str, Any]:
+    return {"name": row.name, "queue": row.queue, "revision": row.revision, "due_at": row.due_at, "body": row.state}
+
+
+def _read_due(queries: Queries, now: int, until: int, far: int, limit: int) -> DueSchedules:
+    """Return schedules due by ``until`` or after ``far``, and the next due time. An idle poll is one query."""
+    first, last = queries.query(ENDS)[0]
+    rows: list[ScheduleRow] = []
+    if first is not None and first <= until:
+        rows += _decode(queries.query(DUE, until=until, limit=limit))
+    if last is not None and last > far:
+        rows += _decode(queries.query(FAR, far=far, limit=limit))
+    next_at = first if first is None or first > now else queries.query(NEXT, now=now)[0][0]
+    return DueSchedules(now=now, rows=rows[:limit], next_at=next_at)
+
+
+def _decode(rows: Sequence[Sequence[Any]]) -> list[ScheduleRow]:
+    return [ScheduleRow(**dict(zip(ScheduleRow.__struct_fields__, row, strict=True))) for row in rows]

@@ -11,12 +11,11 @@ from taskmq.policy.workflow import Stage
 from taskmq.state import TaskState
 from taskmq.transport.base import MAX_COUNTED, Find, LimitInfo, Line, Order, PartitionInfo, QueueStats
 from taskmq.transport.queue_config import StoredConfig
-from taskmq.transport.scheduling import DueSchedules, ScheduleRow
 from taskmq.transport.server_store import Keyed
 from taskmq.transport.sql.constants import COUNT_DEAD, COUNT_QUEUED, COUNT_RUNNING, DUE, IMMEDIATELY, READY, RUNNING
 from taskmq.transport.sql.queue_config import QUEUE_CONFIGS, stored_configs
 from taskmq.transport.sql.rows import Due, QuotaRow, RateRow, Row
-from taskmq.transport.sql.statements import aborted, checkpoints, due, purge, schedules, transfer
+from taskmq.transport.sql.statements import aborted, checkpoints, due, purge, transfer
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import IN_LINE, JOIN_HANDLERS, TASK, any_due, exists
 from taskmq.transport.sql.statements.listing import Listings
@@ -349,25 +348,6 @@ class Queries:
         """Return keys whose rate tokens are all replenished."""
         return [row[0] for row in self.query(SPENT, now=now, limit=limit)]
 
-    def schedules(self, names: Sequence[str]) -> list[ScheduleRow]:
-        """Return the named schedules, or all schedules, ordered by name."""
-        return _schedules(self.query(schedules.BY_NAMES, names=names) if names else self.query(schedules.ALL))
-
-    def schedule_names(self) -> list[str]:
-        """Return the sorted names of all schedules."""
-        return [row[0] for row in self.query(schedules.NAMES)]
-
-    def due_schedules(self, now: int, until: int, far: int, limit: int) -> DueSchedules:
-        """Return schedules due by ``until`` or after ``far``, and the next due time. An idle poll is one query."""
-        first, last = self.query(schedules.ENDS)[0]
-        rows: list[ScheduleRow] = []
-        if first is not None and first <= until:
-            rows += _schedules(self.query(schedules.DUE, until=until, limit=limit))
-        if last is not None and last > far:
-            rows += _schedules(self.query(schedules.FAR, far=far, limit=limit))
-        next_at = first if first is None or first > now else self.query(schedules.NEXT, now=now)[0][0]
-        return DueSchedules(now=now, rows=rows[:limit], next_at=next_at)
-
     def stages(self, workflow: str) -> list[Stage]:
         """Return the stages of a workflow, the root's first."""
         return [stage(row) for row in self.query(STAGES, workflow=workflow)]
@@ -414,10 +394,6 @@ class Queries:
         records = due.RECORDS + (due.DELTAS if len(self.dialect.counts) > 1 else "")
         names = [name for _, name in sorted(queues, key=itemgetter(0))]
         return Due(names, bool(self.query(records, now=now)[0][0]), last)
-
-
-def _schedules(rows: Sequence[Sequence[Any]]) -> list[ScheduleRow]:
-    return [ScheduleRow(**dict(zip(ScheduleRow.__struct_fields__, row, strict=True))) for row in rows]
 
 
 def _add(totals: dict[Any, int], at: Any, count: Any) -> None:
