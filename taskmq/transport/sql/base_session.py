@@ -13,9 +13,7 @@ from typing import Any, ClassVar
 import msgspec
 
 from taskmq.message import Message
-from taskmq.transport.queue_config import StoredConfig
-from taskmq.transport.sql.constants import DUE, FAILED, PARKED, READY, RUNNING, SUCCEEDED
-from taskmq.transport.sql.queue_config import QUEUE_CONFIGS, config_columns, stored_configs
+from taskmq.transport.sql.constants import FAILED, SUCCEEDED
 from taskmq.transport.sql.rows import DeadLetter, InsertTarget, Position, QueueRow, ReadyPrefix, Record, Row
 from taskmq.transport.sql.session import Expected
 from taskmq.transport.sql.statements import aborted
@@ -27,21 +25,7 @@ from taskmq.transport.sql.statements.quotas import QuotaStatements
 from taskmq.transport.sql.statements.workflows import StageStatements
 
 FREE_KEYS = "DELETE FROM taskmq_keys WHERE queue_id=:queue AND idem_key=:key AND task_id=:task"
-CONFIGURE = """
-UPDATE taskmq_queues SET aging_us=:aging_us, weight=:weight, max_running=:max_running, max_queued=:max_queued,
-  hold=:hold, lease_us=:lease_us, paused=:paused, config=:config,
-  level=CASE WHEN rate {same} :rate THEN level END, open_at=CASE WHEN rate {same} :rate THEN open_at END, rate=:rate
-WHERE queue_id=:queue
-"""
 RERUN = "UPDATE taskmq_tasks SET body=:body, max_attempts=:max_attempts WHERE seq=:seq"
-FLOW_IDS = "SELECT flow_id FROM taskmq_flows WHERE queue_id=:queue"
-# Each state has its own index. An UPDATE that scanned them would wait for rows in callers' open transactions.
-SEQS_OF_QUEUE = "SELECT seq FROM taskmq_tasks WHERE queue_id=:queue AND state={}"
-SEQS_OF_LANES = "SELECT seq FROM taskmq_tasks WHERE lane IN #lanes AND state={}"
-REKEY = "UPDATE taskmq_tasks SET aging_us=:aging, rtag=0 WHERE seq IN #seqs"
-_CHUNK_SIZE = 500
-"""Maximum number of ready lists or tasks in one of these statements."""
-CLOSE = "UPDATE taskmq_queues SET max_queued=0 WHERE queue_id=:queue"
 _RECORD = "h.id, h.queue_id, h.idem_key, h.key_mode, h.handler_id, h.priority, h.state"
 OLD_RECORDS = f"""
 SELECT {_RECORD} FROM taskmq_history h WHERE delete_at<=:now ORDER BY delete_at LIMIT :limit
@@ -72,7 +56,6 @@ INSERT INTO taskmq_samples(namespace, slot, data) VALUES (:namespace, :slot, :da
 ON CONFLICT(namespace, slot) DO UPDATE SET data=excluded.data
 """
 KEEP_SAMPLE_MYSQL = "REPLACE INTO taskmq_samples(namespace, slot, data) VALUES (:namespace, :slot, :data)"
-FLUSH_SAMPLES = "DELETE FROM taskmq_samples WHERE namespace=:namespace"
 UNFINISHED = f"""
 SELECT t.id, t.seq, q.name FROM taskmq_tasks t JOIN taskmq_queues q USING (queue_id)
 WHERE t.id IN @ids AND {in_namespace("t")}
@@ -104,24 +87,6 @@ PAUSE = """
 INSERT INTO taskmq_queues(namespace, name, paused) VALUES (:namespace, :name, :paused)
 ON CONFLICT(namespace, name) DO UPDATE SET paused=excluded.paused
 """
-_OF_NAMESPACE = "queue_id IN (SELECT queue_id FROM taskmq_queues WHERE namespace=:namespace)"
-_OF_HANDLERS = f"handler_id IN (SELECT handler_id FROM taskmq_handlers WHERE {_OF_NAMESPACE})"
-FLUSH = (
-    *(
-        f"DELETE FROM taskmq_{table} WHERE {_OF_NAMESPACE}"
-        for table in ("tasks", "flows", "history", "keys", "handlers")
-    ),
-    *(f"DELETE FROM taskmq_{table} WHERE namespace=:namespace" for table in ("workers", "limits", "parked")),
-    "DELETE FROM taskmq_locks WHERE substr(name, 1, length(:namespace)+1)=:scope",
-    "DELETE FROM taskmq_queues WHERE namespace=:namespace",
-)
-QUEUE_ID = "SELECT queue_id FROM taskmq_queues WHERE namespace=:namespace AND name=:name"
-QUEUE_NAMES = "SELECT name FROM taskmq_queues WHERE namespace=:namespace ORDER BY name"
-HAS_TASKS = "SELECT 1 FROM taskmq_tasks WHERE queue_id=:queue LIMIT 1"
-_COUNTS_OF = "WHERE handler_id IN (SELECT handler_id FROM taskmq_handlers WHERE queue_id=:queue)"
-DELETE_QUEUE = tuple(
-    f"DELETE FROM taskmq_{table} WHERE queue_id=:queue" for table in ("flows", "history", "keys", "handlers", "queues")
-)
 
 
 class BaseSession(StageStatements, QuotaStatements, CheckpointStatements):
@@ -133,9 +98,6 @@ class BaseSession(StageStatements, QuotaStatements, CheckpointStatements):
     write_worker_text: ClassVar[str] = WRITE_WORKER
     keep_sample_text: ClassVar[str] = KEEP_SAMPLE
     pause_text: ClassVar[str] = PAUSE
-    also_of_queue: ClassVar[tuple[str, ...]] = ()
-    also_of_namespace: ClassVar[tuple[str, ...]] = ()
-    """Statements that delete from an engine's additional tables."""
 
     def count(self, statement: str, /, **parameters: Any) -> int:
         """Run a statement and return the number of rows changed."""
@@ -160,12 +122,6 @@ class BaseSession(StageStatements, QuotaStatements, CheckpointStatements):
 
     # ── settings ──
 
-    def queue_configs(self, names: Sequence[str]) -> dict[str, StoredConfig]:
-        return stored_configs(self.query(QUEUE_CONFIGS, namespace=self.namespace, names=names))
-
-    def configure(self, queue_id: int, stored: StoredConfig) -> None:
-        self.execute(CONFIGURE.format(same=self.dialect.null_safe_equals), queue=queue_id, **config_columns(stored))
-
     def rerun(self, seq: int, body: str, max_attempts: int) -> None:
         self.execute(RERUN, seq=seq, body=body, max_attempts=max_attempts)
 
@@ -174,25 +130,6 @@ class BaseSession(StageStatements, QuotaStatements, CheckpointStatements):
 
     def mark_reported(self, task_ids: Sequence[str]) -> None:
         self.execute(aborted.MARK_REPORTED, ids=task_ids)
-
-    def flow_ids(self, queue_id: int) -> list[int]:
-        return [row[0] for row in self.query(FLOW_IDS, queue=queue_id)]
-
-    def seqs_of(self, queue_id: int, lanes: Sequence[int]) -> list[int]:
-        seqs = [row[0] for state in (DUE, RUNNING) for row in self.query(SEQS_OF_QUEUE.format(state), queue=queue_id)]
-        for start in range(0, len(lanes), _CHUNK_SIZE):
-            chunk = lanes[start : start + _CHUNK_SIZE]
-            seqs += [
-                row[0] for state in (READY, PARKED) for row in self.query(SEQS_OF_LANES.format(state), lanes=chunk)
-            ]
-        return sorted(seqs)
-
-    def rekey(self, seqs: Sequence[int], aging_us: int) -> None:
-        for start in range(0, len(seqs), _CHUNK_SIZE):
-            self.count(REKEY, aging=aging_us, seqs=seqs[start : start + _CHUNK_SIZE])
-
-    def close(self, queue_id: int) -> None:
-        self.execute(CLOSE, queue=queue_id)
 
     def pause(self, queue: str, paused: bool) -> None:
         self.execute(self.pause_text, namespace=self.namespace, name=queue, paused=int(paused))
@@ -248,9 +185,6 @@ class BaseSession(StageStatements, QuotaStatements, CheckpointStatements):
     def keep_sample(self, slot: int, data: str) -> None:
         self.execute(self.keep_sample_text, namespace=self.namespace, slot=slot, data=data)
 
-    def flush_samples(self) -> None:
-        self.execute(FLUSH_SAMPLES, namespace=self.namespace)
-
     def unfinished(self, task_ids: Sequence[str]) -> dict[str, tuple[int, str]]:
         rows = self.query(UNFINISHED, ids=task_ids, namespace=self.namespace) if task_ids else []
         return {task_id: (seq, queue) for task_id, seq, queue in rows}
@@ -282,28 +216,3 @@ class BaseSession(StageStatements, QuotaStatements, CheckpointStatements):
 
     def guard_names(self, names: Sequence[str]) -> None:
         """Do nothing. By default, enqueueing always takes the queue lock."""
-
-    def delete_queue(self, queue: str) -> bool:
-        self.guard_names([queue])
-        rows = self.query(QUEUE_ID + self.dialect.lock, namespace=self.namespace, name=queue)
-        if not rows:
-            return True
-        queue_id = rows[0][0]
-        if self.query(HAS_TASKS, queue=queue_id):
-            return False
-        for table in self.dialect.counts:
-            self.execute(f"DELETE FROM {table} {_COUNTS_OF}", queue=queue_id)
-        for statement in (*DELETE_QUEUE, *self.also_of_queue):
-            self.execute(statement, queue=queue_id)
-        return True
-
-    def flush(self) -> None:
-        self.guard_names([row[0] for row in self.query(QUEUE_NAMES, namespace=self.namespace)])
-        self.query(
-            f"SELECT queue_id FROM taskmq_queues WHERE namespace=:namespace ORDER BY queue_id{self.dialect.lock}",
-            namespace=self.namespace,
-        )
-        for table in self.dialect.counts:
-            self.execute(f"DELETE FROM {table} WHERE {_OF_HANDLERS}", namespace=self.namespace)
-        for statement in (*FLUSH, *self.also_of_namespace):
-            self.execute(statement, namespace=self.namespace, scope=f"{self.namespace}:")

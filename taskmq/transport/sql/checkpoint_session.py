@@ -43,10 +43,6 @@ class CheckpointSession(Protocol):
         """Delete the values of these deleted tasks, except those that are kept until after ``now``."""
         ...
 
-    def flush_values(self) -> None:
-        """Delete all values of the namespace."""
-        ...
-
     def lock_failed(self, task_ids: Sequence[str]) -> set[str]:
         """Lock and return those of these tasks that are FAILED."""
         ...

@@ -33,7 +33,7 @@ from taskmq.transport.limit_encoding import part
 from taskmq.transport.listing import check_page, check_samples
 from taskmq.transport.sql.constants import ENDED, PARKED, RUNNING
 from taskmq.transport.sql.engine import Engine
-from taskmq.transport.sql.operations import control
+from taskmq.transport.sql.operations import control, queue_admin
 from taskmq.transport.sql.operations.checkpoints import SqlCheckpoints
 from taskmq.transport.sql.rows import Row
 from taskmq.transport.sql.statements import transfer
@@ -181,7 +181,7 @@ class SqlInspect(SqlCheckpoints):
 
     def change_queue(self, queue: str, changes: Mapping[str, Any]) -> QueueConfig:
         reordering.check_changes(self, queue, changes)
-        config = self._engine.write(lambda session: control.change_queue(session, queue, changes))
+        config = self._engine.write(lambda session: queue_admin.change_queue(session, queue, changes))
         self._engine.signal()
         return config
 
@@ -191,7 +191,7 @@ class SqlInspect(SqlCheckpoints):
 
     def delete_queue(self, queue: str) -> bool:
         self._scan_at = 0  # the next maintenance deletes the checkpoints of the queue's tasks
-        return self._engine.write(lambda session: session.delete_queue(queue), long=True)
+        return self._engine.write(lambda session: queue_admin.delete(session, queue), long=True)
 
     def pause_partition(self, queue: str, code: str, paused: bool) -> None:
         self._engine.write(lambda session: control.pause_partition(session, queue, code, paused))
@@ -208,15 +208,7 @@ class SqlInspect(SqlCheckpoints):
         return done
 
     def flush(self) -> None:
-        self._engine.write(lambda session: session.flush(), long=True)
-        with suppress(ConfigError):  # an older database without these tables
-            self._engine.write(
-                lambda session: session.execute("DELETE FROM taskmq_schedules WHERE namespace=:namespace"), long=True
-            )
-            self._engine.write(lambda session: session.forget_workflow(None), long=True)
-            self._engine.write(lambda session: session.flush_rates(), long=True)
-            self._engine.write(lambda session: session.flush_samples(), long=True)
-            self._engine.write(lambda session: session.flush_values(), long=True)
+        queue_admin.flush(self._engine)
 
 
 def _in_wait(queue: str, partition: str | None, until: int, queries: Queries) -> list[int]:

@@ -51,7 +51,7 @@ from taskmq.transport.server_store import (
 from taskmq.transport.sql.constants import COUNT_DEAD, COUNT_RETRYING, DUE, ENDED, FAILED, RATED, RUNNING
 from taskmq.transport.sql.fast_session import Promise
 from taskmq.transport.sql.inspect import SqlInspect
-from taskmq.transport.sql.operations import control, leases, quotas
+from taskmq.transport.sql.operations import control, leases, queue_admin, quotas
 from taskmq.transport.sql.operations.queue_state import QueueState, locked_queues
 from taskmq.transport.sql.operations.reserve import divide_claim, reserve
 from taskmq.transport.sql.operations.settle import Endings
@@ -162,18 +162,13 @@ class SqlServing(SqlInspect):
             (row,) = session.lock_queues([queue])
             config = settings()
             if config is not None:
-                control.configure(session, row, StoredConfig(config))
+                queue_admin.configure(session, row, StoredConfig(config))
 
         self._engine.write(work)
         self._engine.signal()
 
     def close_queue(self, queue: str) -> None:
-
-        def work(session: Session) -> None:
-            for row in session.lock_queues([queue]):
-                session.close(row.queue_id)
-
-        self._engine.write(work)
+        self._engine.write(lambda session: queue_admin.close(session, queue))
 
     def keyed(self, queue: str, keys: Sequence[str]) -> dict[str, Keyed]:
         return self._engine.read(lambda queries: queries.keyed(queue, keys, self._clock.now()))

@@ -20,7 +20,6 @@ from taskmq.policy.order import Key
 from taskmq.policy.workflow import Stage
 from taskmq.queue import Limit
 from taskmq.transport.base import Settlement
-from taskmq.transport.queue_config import StoredConfig
 from taskmq.transport.sql.checkpoint_session import CheckpointSession
 from taskmq.transport.sql.fast_session import FastSession, PlainPublish, Promise, Unlocked
 from taskmq.transport.sql.rows import (
@@ -352,10 +351,6 @@ class Session(CheckpointSession, Protocol):
         """Delete the rate state of those keys whose tokens are all replenished."""
         ...
 
-    def flush_rates(self) -> None:
-        """Delete all rate state of the namespace."""
-        ...
-
     def parked_fronts(self, counts: Mapping[ParkedList, int]) -> dict[ParkedList, ParkedFront]:
         """Return the fronts of these parked lists. ``counts`` has the numbers of turns that will probably be needed."""
         ...
@@ -416,8 +411,8 @@ class Session(CheckpointSession, Protocol):
         """Set the time of a workflow's next check."""
         ...
 
-    def forget_workflow(self, workflow: str | None) -> None:
-        """Delete the stages of one workflow, or of all workflows for None."""
+    def forget_workflow(self, workflow: str) -> None:
+        """Delete the stages of a workflow."""
         ...
 
     def left_to_open(self, workflow: str) -> tuple[int, int] | None:
@@ -470,30 +465,6 @@ class Session(CheckpointSession, Protocol):
 
     # ── operators ──
 
-    def queue_configs(self, names: Sequence[str]) -> dict[str, StoredConfig]:
-        """Return the settings of those of these queues that have been configured."""
-        ...
-
-    def configure(self, queue_id: int, stored: StoredConfig) -> None:
-        """Store settings. A new rate starts with a full bucket."""
-        ...
-
-    def flow_ids(self, queue_id: int) -> list[int]:
-        """Return the ids of all partitions of a queue."""
-        ...
-
-    def seqs_of(self, queue_id: int, lanes: Sequence[int]) -> list[int]:
-        """Return the seqs of all unfinished tasks of a queue whose ready lists are ``lanes``."""
-        ...
-
-    def rekey(self, seqs: Sequence[int], aging_us: int) -> None:
-        """Recompute the tasks' sort keys for this order, and reset the tags of parked tasks to 0."""
-        ...
-
-    def close(self, queue_id: int) -> None:
-        """Reject new tasks for the queue until ``configure`` is called again."""
-        ...
-
     def pause(self, queue: str, paused: bool) -> None:
         """Stop or resume claims from a queue, creating it if necessary."""
         ...
@@ -524,14 +495,6 @@ class Session(CheckpointSession, Protocol):
 
     def held_queues(self, task_ids: Sequence[str]) -> dict[str, tuple[str, str]]:
         """Return the queue and partition, by task id, of those dead tasks that hold their partitions."""
-        ...
-
-    def delete_queue(self, queue: str) -> bool:
-        """Delete the queue and all of its data. Return False if it has unfinished tasks."""
-        ...
-
-    def flush(self) -> None:
-        """Delete everything of the namespace."""
         ...
 
     # ── retention, named leases, workers ──
@@ -570,10 +533,6 @@ class Session(CheckpointSession, Protocol):
 
     def keep_sample(self, slot: int, data: str) -> None:
         """Store a dashboard sample in a slot."""
-        ...
-
-    def flush_samples(self) -> None:
-        """Delete all samples of the namespace."""
         ...
 
 

@@ -41,7 +41,7 @@ from taskmq.transport.sql.constants import RATED
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.fast_session import Notice, Promise
 from taskmq.transport.sql.inspect import SqlInspect, task_info
-from taskmq.transport.sql.operations import control, leases, workflows
+from taskmq.transport.sql.operations import leases, queue_admin, workflows
 from taskmq.transport.sql.operations.fast_path import FastPath
 from taskmq.transport.sql.operations.many_queues import ExtraQueues, select_queues_to_lock
 from taskmq.transport.sql.operations.publish import REJECTIONS, publish
@@ -428,7 +428,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
     def configure_queues(self, queues: Mapping[str, QueueConfig], overwrite: bool = False) -> dict[str, list[str]]:
         if not queues:
             return {}
-        stored_configs = self._engine.read(lambda queries: queries.queue_configs(list(queues)))
+        stored_configs = self._engine.read(lambda queries: queue_admin.read_configs(queries, list(queues)))
         if overwrite or stored_configs.keys() != queues.keys():
             allowed = reordering.allowed_settings(self, queues, overwrite)
             stored_configs = {name: StoredConfig(config) for name, config in allowed.items()}
@@ -445,10 +445,10 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
     ) -> dict[str, StoredConfig]:
         """Store the settings of unconfigured queues, or of all with ``overwrite``. Return those left unchanged."""
         rows = {row.name: row for row in session.lock_queues(list(queues))}
-        stored_configs = {} if overwrite else session.queue_configs(list(queues))
+        stored_configs = {} if overwrite else queue_admin.read_configs(session, list(queues))
         for name, config in queues.items():
             if name not in stored_configs:
-                control.configure(session, rows[name], StoredConfig(config))
+                queue_admin.configure(session, rows[name], StoredConfig(config))
         return stored_configs
 
     def follow_apps(self, queues: Mapping[str, QueueConfig]) -> list[Difference]:
@@ -462,11 +462,11 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
     def _follow(self, session: Session, queues: Mapping[str, QueueConfig], in_use: set[str]) -> list[Difference]:
         differences: list[Difference] = []
         rows = {row.name: row for row in session.lock_queues(list(queues))}
-        stored_configs = session.queue_configs(list(queues))
+        stored_configs = queue_admin.read_configs(session, list(queues))
         for name, declared in queues.items():
             stored, queue_differences = follow(name, declared, stored_configs.get(name), name in in_use)
             if stored != stored_configs.get(name):
-                control.configure(session, rows[name], stored)
+                queue_admin.configure(session, rows[name], stored)
             differences += queue_differences
         return differences
 

@@ -20,6 +20,7 @@ from taskmq.transport.base import Wait
 from taskmq.transport.registry import open_schema, open_store
 from taskmq.transport.sql.mysql import drivers
 from taskmq.transport.sql.networked import timeouts
+from taskmq.transport.sql.operations.queue_admin import read_configs
 from taskmq.transport.sql.postgresql import pipeline
 from taskmq.transport.sql.session import Session
 from tests.support.waiting import until
@@ -229,7 +230,7 @@ def test_frozen_process_loses_lock(side: Side, place: str) -> None:
         rows = session.lock_queues(["q"])
         locked.set()
         assert proceed.wait(20)
-        return len(session.queue_configs([row.name for row in rows]))
+        return len(read_configs(session, [row.name for row in rows]))
 
     with (
         closing(open_store(side.url(place, read_timeout="3"))) as frozen,

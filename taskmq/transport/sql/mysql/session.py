@@ -65,10 +65,6 @@ class MysqlSession(MysqlCheckpoints):
     clock_text: ClassVar[str] = statements.NOW
     write_worker_text: ClassVar[str] = statements.WRITE_WORKER
     keep_sample_text: ClassVar[str] = KEEP_SAMPLE_MYSQL
-    also_of_queue: ClassVar[tuple[str, ...]] = ()
-    also_of_namespace: ClassVar[tuple[str, ...]] = (
-        "DELETE FROM taskmq_guards WHERE namespace=:namespace AND name NOT IN ('', '*')",
-    )
     next_due_text: ClassVar[str] = NEXT_DUE
     statements: ClassVar[Statements] = statements
 

@@ -3,23 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any
 
 from taskmq._utils.ids import is_step
 from taskmq.policy.claim import UNPARTITIONED
 from taskmq.policy.order import sort_key
-from taskmq.queue import QueueConfig
 from taskmq.state import TaskState
 from taskmq.transport.limit_encoding import part
-from taskmq.transport.queue_config import StoredConfig, change
 from taskmq.transport.sql.constants import CANCELLED, COUNT_DEAD, COUNT_READY, FAILED, KEY_WITH_TTL, RUNNING
 from taskmq.transport.sql.operations.idempotency import expired_keys, holders_of
 from taskmq.transport.sql.operations.leases import drop
-from taskmq.transport.sql.operations.limit_state import LimitState
 from taskmq.transport.sql.operations.queue_state import QueueState, locked_queues
 from taskmq.transport.sql.operations.retention import forget
 from taskmq.transport.sql.operations.workflows import count_again
-from taskmq.transport.sql.rows import DeadLetter, KeyRow, PartitionRow, Position, QueueRow, TaskRow
+from taskmq.transport.sql.rows import DeadLetter, KeyRow, PartitionRow, Position, TaskRow
 from taskmq.transport.sql.session import Session
 from taskmq.transport.transfer import MOVED, MOVED_ERROR
 
@@ -137,25 +133,6 @@ def lift_hold(queue_state: QueueState, code: str | None, task_id: str) -> None:
     if partition is not None and partition.held_by == task_id:
         partition.held_by, partition.dirty = None, True
         queue_state.update_eligibility(partition)
-
-
-def change_queue(session: Session, queue: str, changes: Mapping[str, Any]) -> QueueConfig:
-    """Change only the given settings of a queue."""
-    (row,) = session.lock_queues([queue])
-    previous_config = session.queue_configs([queue]).get(queue) or StoredConfig(QueueConfig(paused=bool(row.paused)))
-    stored = change(previous_config, changes)
-    configure(session, row, stored)
-    return stored.config
-
-
-def configure(session: Session, row: QueueRow, stored: StoredConfig) -> None:
-    """Store the settings of a locked queue, and sort its tasks if the order has changed."""
-    if stored.config.aging_us != row.aging_us:
-        queue_state = QueueState(session, row, LimitState(session))
-        queue_state.reorder(stored.config.aging_us)
-        queue_state.flush()
-        queue_state.limits.flush()
-    session.configure(row.queue_id, stored)
 
 
 def purge(session: Session, task_ids: Sequence[str]) -> int:

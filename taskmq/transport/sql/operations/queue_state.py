@@ -37,6 +37,7 @@ from taskmq.transport.sql.constants import (
     READY,
 )
 from taskmq.transport.sql.operations.limit_state import LimitState
+from taskmq.transport.sql.operations.reordering import partition_ids, rekey, unfinished_seqs
 from taskmq.transport.sql.rows import CountRow, DueTask, Entry, PartitionRow, QueueRow, TaskRow
 from taskmq.transport.sql.session import Session
 
@@ -363,8 +364,8 @@ class QueueState:
     def reorder(self, aging_us: int) -> None:
         """Sort all tasks by the new order, and reset the turns of partitions (model.md §4)."""
         session = self.session
-        flow_ids = session.flow_ids(self.row.queue_id)
-        session.rekey(session.seqs_of(self.row.queue_id, [*self.lanes(), *flow_ids]), aging_us)
+        flow_ids = partition_ids(session, self.row.queue_id)
+        rekey(session, unfinished_seqs(session, self.row.queue_id, [*self.lanes(), *flow_ids]), aging_us)
         self.row.aging_us = aging_us
         self.plain.tag, self.plain.dirty = 0, True
         for start in range(0, len(flow_ids), session.batch):
@@ -400,7 +401,7 @@ class QueueState:
         if not tasks and not blocked:
             return 0
         if stale := [task.seq for task in tasks if task.aging_us != row.aging_us]:  # enqueued while the order changed
-            session.rekey(stale, row.aging_us)
+            rekey(session, stale, row.aging_us)
             keyed = {task.seq: task for task in session.tasks_by_seq(stale)}
             tasks = [task._replace(s1=new.s1, s2=new.s2) if (new := keyed.get(task.seq)) else task for task in tasks]
         self.has_backlog = len(tasks) >= limit and tasks[-1].due_at == IMMEDIATELY

@@ -27,7 +27,6 @@ READ = "SELECT name, data FROM taskmq_checkpoints WHERE task_id=:id AND name IN 
 LOAD_ONE = f"{LOAD} AND name=:name"
 CLEAR = f"DELETE {_OF_TASKS} AND name<>'{COMPLETED}'"
 DELETE_ORPHANS = "DELETE FROM taskmq_checkpoints WHERE task_id IN @ids AND coalesce(keep_until, 0)<=:now"
-FLUSH = "DELETE FROM taskmq_checkpoints WHERE namespace=:namespace"
 # One statement reads both tables, because a task moves between them.
 _WITH_EXISTENCE = """
 SELECT c.task_id, coalesce((SELECT 1 FROM taskmq_tasks t WHERE t.id=c.task_id),
@@ -107,9 +106,6 @@ class CheckpointStatements:
 
     def delete_orphaned_values(self, task_ids: Sequence[str], now: int) -> None:
         self.execute(DELETE_ORPHANS, ids=task_ids, now=now)
-
-    def flush_values(self) -> None:
-        self.execute(FLUSH, namespace=self.namespace)
 
     def lock_failed(self, task_ids: Sequence[str]) -> set[str]:
         rows = self.query(FAILED_AMONG + self.dialect.lock, ids=task_ids, namespace=self.namespace)

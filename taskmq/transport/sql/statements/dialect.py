@@ -42,6 +42,7 @@ class Dialect:
     * ``supports_skip_scan``: whether the engine can skip-scan partial indexes from queue to queue (skip_scan.py).
     * ``supports_on_conflict``: whether INSERT has ON CONFLICT and RETURNING. Otherwise it has ON DUPLICATE KEY UPDATE.
     * ``keyed``: a query for the holders of ``:keys`` in a queue, if the portable query gets a bad plan.
+    * ``extra_flush``: statements that delete a namespace's rows from tables that only this engine has.
     """
 
     value: Callable[[str], str]
@@ -59,6 +60,7 @@ class Dialect:
     supports_on_conflict: bool = True
     counts: tuple[str, ...] = ("taskmq_counts",)
     keyed: str | None = None
+    extra_flush: tuple[str, ...] = ()
     in_number_list: Callable[[str], str] | None = None
     index_hint: Callable[[str], str] = lambda name: ""
     lookup: str = r"\1 \2 \3 ON \4"

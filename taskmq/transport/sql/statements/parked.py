@@ -56,7 +56,6 @@ FROM taskmq_queues q {JOIN_HANDLERS} WHERE q.namespace=:namespace AND q.name IN 
 """
 SPENT = "SELECT limit_key FROM taskmq_rates WHERE namespace=:namespace AND n=0 AND moment<=:now LIMIT :limit"
 FORGET_RATES = f"{DELETE_RATES} AND (n=0 OR n>1) AND moment<=:now"
-FLUSH_RATES = "DELETE FROM taskmq_rates WHERE namespace=:namespace"
 
 
 def _list_values(handler_id: int, limit: Limit) -> dict[str, Any]:
@@ -125,9 +124,6 @@ class ParkedStatements:
     def forget_rates(self, keys: Sequence[str], now: int) -> None:
         for key in keys:
             self.execute(FORGET_RATES, namespace=self.namespace, key=key, now=now)
-
-    def flush_rates(self) -> None:
-        self.execute(FLUSH_RATES, namespace=self.namespace)
 
     def parked_fronts(self, counts: Mapping[ParkedList, int]) -> dict[ParkedList, ParkedFront]:
         answers = [self.query_later(FIRST_TURNS, **_list_values(*at), limit=count) for at, count in counts.items()]

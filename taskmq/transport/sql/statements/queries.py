@@ -10,10 +10,8 @@ from taskmq.policy.quota import STARTS, SUBMITS, Allowance
 from taskmq.policy.workflow import Stage
 from taskmq.state import TaskState
 from taskmq.transport.base import MAX_COUNTED, Find, LimitInfo, Line, Order, PartitionInfo, QueueStats
-from taskmq.transport.queue_config import StoredConfig
 from taskmq.transport.server_store import Keyed
 from taskmq.transport.sql.constants import COUNT_DEAD, COUNT_QUEUED, COUNT_RUNNING, DUE, IMMEDIATELY, READY, RUNNING
-from taskmq.transport.sql.queue_config import QUEUE_CONFIGS, stored_configs
 from taskmq.transport.sql.rows import Due, QuotaRow, RateRow, Row
 from taskmq.transport.sql.statements import aborted, checkpoints, due, purge, transfer
 from taskmq.transport.sql.statements.dialect import Dialect
@@ -192,10 +190,6 @@ class Queries:
 
     def _dicts(self, statement: str, **parameters: Any) -> list[Row]:
         return as_rows(self.query(statement, **parameters))
-
-    def queue_configs(self, names: Sequence[str]) -> dict[str, StoredConfig]:
-        """Return the settings of those of these queues that have been configured."""
-        return stored_configs(self.query(QUEUE_CONFIGS, names=names))
 
     def by_id(self, task_ids: Sequence[str]) -> list[Row]:
         """Return the tasks with these ids, finished or not."""

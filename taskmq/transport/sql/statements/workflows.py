@@ -42,7 +42,6 @@ ORDER BY look_at LIMIT :limit
 """
 DROP = f"DELETE FROM taskmq_stages WHERE {_OF} AND first IN #firsts"
 FORGET = f"DELETE FROM taskmq_stages WHERE {_OF}"
-FORGET_ALL = "DELETE FROM taskmq_stages WHERE namespace=:namespace"
 
 _WAITING = "SELECT t.seq, t.id, t.state, t.lane, q.name FROM taskmq_tasks t JOIN taskmq_queues q USING (queue_id)"
 _IN_WAIT = f"(t.state={DUE} AND t.due_at>={UNKNOWN} OR t.state={READY} AND t.retry_at>={UNKNOWN})"
@@ -113,12 +112,9 @@ class StageStatements(ParkedStatements):
         """Move the next check of a workflow forward to this time, unless it is earlier already."""
         self.execute(ADVANCE_REVIEW, namespace=self.namespace, workflow=workflow, look_at=when)
 
-    def forget_workflow(self, workflow: str | None) -> None:
-        """Delete the stages of one workflow, or of all workflows for None."""
-        if workflow is None:
-            self.execute(FORGET_ALL, namespace=self.namespace)
-        else:
-            self.execute(FORGET, namespace=self.namespace, workflow=workflow)
+    def forget_workflow(self, workflow: str) -> None:
+        """Delete the stages of a workflow."""
+        self.execute(FORGET, workflow=workflow)
 
     # ── ranges of steps still to open, stored as stages with a negated ``first`` ──
 

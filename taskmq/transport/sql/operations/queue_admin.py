@@ -1,0 +1,118 @@
+"""Configure, close and delete queues, and delete everything of a namespace."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from taskmq.errors import ConfigError
+from taskmq.queue import QueueConfig
+from taskmq.transport.queue_config import StoredConfig, change
+from taskmq.transport.sql.engine import Engine
+from taskmq.transport.sql.operations.limit_state import LimitState
+from taskmq.transport.sql.operations.queue_state import QueueState
+from taskmq.transport.sql.queue_config import QUEUE_CONFIGS, config_columns, stored_configs
+from taskmq.transport.sql.rows import QueueRow
+from taskmq.transport.sql.session import Session
+from taskmq.transport.sql.statements.queries import QUEUE_NAMES, Queries
+
+CONFIGURE = """
+UPDATE taskmq_queues SET aging_us=:aging_us, weight=:weight, max_running=:max_running, max_queued=:max_queued,
+  hold=:hold, lease_us=:lease_us, paused=:paused, config=:config,
+  level=CASE WHEN rate {same} :rate THEN level END, open_at=CASE WHEN rate {same} :rate THEN open_at END, rate=:rate
+WHERE queue_id=:queue
+"""
+CLOSE = "UPDATE taskmq_queues SET max_queued=0 WHERE queue_id=:queue"
+_OF_NAMESPACE = "queue_id IN (SELECT queue_id FROM taskmq_queues WHERE namespace=:namespace)"
+_OF_HANDLERS = f"handler_id IN (SELECT handler_id FROM taskmq_handlers WHERE {_OF_NAMESPACE})"
+FLUSH = (
+    *(
+        f"DELETE FROM taskmq_{table} WHERE {_OF_NAMESPACE}"
+        for table in ("tasks", "flows", "history", "keys", "handlers")
+    ),
+    *(f"DELETE FROM taskmq_{table} WHERE namespace=:namespace" for table in ("workers", "limits", "parked")),
+    "DELETE FROM taskmq_locks WHERE substr(name, 1, length(:namespace)+1)=:scope",
+    "DELETE FROM taskmq_queues WHERE namespace=:namespace",
+)
+LATER_TABLES = ("taskmq_schedules", "taskmq_stages", "taskmq_rates", "taskmq_samples", "taskmq_checkpoints")
+"""The tables that an older database may lack."""
+LOCK_ALL = "SELECT queue_id FROM taskmq_queues WHERE namespace=:namespace ORDER BY queue_id"
+QUEUE_ID = "SELECT queue_id FROM taskmq_queues WHERE namespace=:namespace AND name=:name"
+HAS_TASKS = "SELECT 1 FROM taskmq_tasks WHERE queue_id=:queue LIMIT 1"
+_COUNTS_OF = "WHERE handler_id IN (SELECT handler_id FROM taskmq_handlers WHERE queue_id=:queue)"
+DELETE_QUEUE = tuple(
+    f"DELETE FROM taskmq_{table} WHERE queue_id=:queue" for table in ("flows", "history", "keys", "handlers", "queues")
+)
+
+
+def read_configs(source: Session | Queries, names: Sequence[str]) -> dict[str, StoredConfig]:
+    """Return the settings of those of these queues that have been configured."""
+    return stored_configs(source.query(QUEUE_CONFIGS, names=names))
+
+
+def change_queue(session: Session, queue: str, changes: Mapping[str, Any]) -> QueueConfig:
+    """Change only the given settings of a queue."""
+    (row,) = session.lock_queues([queue])
+    previous_config = read_configs(session, [queue]).get(queue) or StoredConfig(QueueConfig(paused=bool(row.paused)))
+    stored = change(previous_config, changes)
+    configure(session, row, stored)
+    return stored.config
+
+
+def configure(session: Session, row: QueueRow, stored: StoredConfig) -> None:
+    """Store the settings of a locked queue, and sort its tasks if the order has changed.
+
+    A new rate starts with a full bucket.
+    """
+    if stored.config.aging_us != row.aging_us:
+        queue_state = QueueState(session, row, LimitState(session))
+        queue_state.reorder(stored.config.aging_us)
+        queue_state.flush()
+        queue_state.limits.flush()
+    statement = CONFIGURE.format(same=session.dialect.null_safe_equals)
+    session.execute(statement, queue=row.queue_id, **config_columns(stored))
+
+
+def close(session: Session, queue: str) -> None:
+    """Reject new tasks for the queue until it is configured again."""
+    for row in session.lock_queues([queue]):
+        session.execute(CLOSE, queue=row.queue_id)
+
+
+def delete(session: Session, queue: str) -> bool:
+    """Delete the queue and all of its data. Return False if it has unfinished tasks."""
+    session.guard_names([queue])
+    rows = session.query(QUEUE_ID + session.dialect.lock, name=queue)
+    if not rows:
+        return True
+    queue_id = rows[0][0]
+    if session.query(HAS_TASKS, queue=queue_id):
+        return False
+    for table in session.dialect.counts:
+        session.execute(f"DELETE FROM {table} {_COUNTS_OF}", queue=queue_id)
+    for statement in DELETE_QUEUE:
+        session.execute(statement, queue=queue_id)
+    return True
+
+
+def flush(engine: Engine) -> None:
+    """Delete everything of the namespace."""
+    engine.write(_flush_queues, long=True)
+    with suppress(ConfigError):  # an older database without these tables
+        for table in LATER_TABLES:
+            engine.write(partial(_flush_table, table=table), long=True)
+
+
+def _flush_queues(session: Session) -> None:
+    session.guard_names([row[0] for row in session.query(QUEUE_NAMES)])
+    session.query(LOCK_ALL + session.dialect.lock)
+    for table in session.dialect.counts:
+        session.execute(f"DELETE FROM {table} WHERE {_OF_HANDLERS}")
+    for statement in (*FLUSH, *session.dialect.extra_flush):
+        session.execute(statement, scope=f"{session.namespace}:")
+
+
+def _flush_table(session: Session, table: str) -> None:
+    session.execute(f"DELETE FROM {table} WHERE namespace=:namespace")
