@@ -21,7 +21,6 @@ from taskmq.transport.sql.statements.checkpoints import CheckpointStatements
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import in_namespace
 from taskmq.transport.sql.statements.queries import tasks_by_id
-from taskmq.transport.sql.statements.quotas import QuotaStatements
 from taskmq.transport.sql.statements.workflows import StageStatements
 
 FREE_KEYS = "DELETE FROM taskmq_keys WHERE queue_id=:queue AND idem_key=:key AND task_id=:task"
@@ -89,7 +88,7 @@ ON CONFLICT(namespace, name) DO UPDATE SET paused=excluded.paused
 """
 
 
-class BaseSession(StageStatements, QuotaStatements, CheckpointStatements):
+class BaseSession(StageStatements, CheckpointStatements):
     """A session mixin with the statements that are not on the hot path."""
 
     dialect: ClassVar[Dialect]

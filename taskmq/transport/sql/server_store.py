@@ -94,7 +94,7 @@ class SqlServing(SqlInspect):
         self._enforced = frozenset(quotas)
 
     def allowances(self) -> tuple[Allowance, Allowance]:
-        return self._engine.read(lambda queries: queries.allowances())
+        return self._engine.read(quotas.read_allowances)
 
     def steps(self, session: str, steps: Sequence[Step]) -> list[StepResult]:
         return self.steps_of_all([(session, steps)])[0]

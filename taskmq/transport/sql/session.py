@@ -5,7 +5,7 @@ once against ``Session``. Statements take and return simple values and the recor
 own SQL and number of round trips. Every read that a decision depends on happens under the lock that ``lock_queues``
 takes.
 
-To prevent deadlocks, locks are always taken in this order: ``lock_quotas``, ``guard_names``, queues by id,
+To prevent deadlocks, locks are always taken in this order: quotas, schedules, ``guard_names``, queues by id,
 ``load_limits``, everything else. A queue's tasks, partitions and counts change only under its lock. The exceptions
 (enqueueing on a ``shared`` engine, and retention) write rows that no other transaction waits for.
 """
@@ -39,7 +39,6 @@ from taskmq.transport.sql.rows import (
     PartitionRow,
     Position,
     QueueRow,
-    QuotaRow,
     RateRow,
     ReadyPrefix,
     Record,
@@ -369,20 +368,6 @@ class Session(CheckpointSession, Protocol):
 
     def write_turns(self, rows: Sequence[tuple[int, int]]) -> None:
         """Store the (seq, tag) of parked tasks."""
-        ...
-
-    # ── quotas of a server's applications ──
-
-    def lock_quotas(self, names: Sequence[str]) -> list[QuotaRow]:
-        """Lock and return the application's quotas with these names. Call this before taking any other lock."""
-        ...
-
-    def count_tasks(self, application: str, kinds: Sequence[int]) -> int:
-        """Return the number of an application's tasks of these kinds, across its namespaces."""
-        ...
-
-    def book_quota(self, row: QuotaRow, booked: int) -> None:
-        """Store the time until which a rate quota is booked."""
         ...
 
     # ── workflows: workflows.py ──

@@ -18,11 +18,24 @@ from collections.abc import Collection, Sequence
 from taskmq._utils.text import counted
 from taskmq.policy import key_rate
 from taskmq.policy.quota import STARTS, SUBMITS, Allowance
+from taskmq.queue import Rate
 from taskmq.transport.server_store import QuotaReached
 from taskmq.transport.sql.constants import COUNT_QUEUED, COUNT_RUNNING
 from taskmq.transport.sql.rows import QuotaRow
 from taskmq.transport.sql.session import Session
-from taskmq.transport.sql.statements.quotas import allowance_of
+from taskmq.transport.sql.statements.fragments import JOIN_HANDLERS
+from taskmq.transport.sql.statements.queries import Queries
+
+# These tables belong to the server (server/database/tables.py). Namespace names are passed between statements instead
+# of joined, because on MySQL the two sets of tables have different collations.
+_OF = "FROM taskmq_environments e JOIN taskmq_namespaces n ON n.namespace_id=e.namespace_id WHERE"
+APPLICATION = f"SELECT n.application_id {_OF} e.environment_id=:namespace"
+QUOTAS = f"""
+SELECT application_id, name, most, per_us, burst, booked FROM taskmq_quotas
+WHERE application_id=({APPLICATION}) AND name IN @names AND most IS NOT NULL ORDER BY name
+"""
+NAMESPACES = f"SELECT e.environment_id {_OF} n.application_id=:application"
+BOOK = "UPDATE taskmq_quotas SET booked=:booked WHERE application_id=:application AND name=:name"
 
 
 class Quota:
@@ -32,13 +45,13 @@ class Quota:
         self._session = session
         self._rows = rows
         self._kinds = kinds
-        self._allowance = allowance_of(rows)
+        self._allowance = _allowance_of(rows)
         self._counted = self._allowance.most is None
 
     def free(self, now: int) -> int:
         """Return how many more tasks are allowed. The result may be negative."""
         if not self._counted:
-            self._allowance.current = self._session.count_tasks(self._rows[0].application_id, self._kinds)
+            self._allowance.current = _count_tasks(self._session, self._rows[0].application_id, self._kinds)
             self._counted = True
         return self._allowance.free(now)
 
@@ -51,7 +64,9 @@ class Quota:
         self._allowance.take(count, now)
         for row in self._rows:
             if row.per_us is not None:
-                self._session.book_quota(row, self._allowance.booked)
+                self._session.execute(
+                    BOOK, application=row.application_id, name=row.name, booked=self._allowance.booked
+                )
 
     def submit(self, count: int, now: int) -> None:
         """Record ``count`` submitted tasks, or raise QuotaReached if they do not fit."""
@@ -75,8 +90,8 @@ def _lock_quota(
     session: Session, enforced: Collection[str], names: Sequence[str], kinds: Sequence[int]
 ) -> Quota | None:
     enforced_names = [name for name in names if name in enforced]
-    rows = session.lock_quotas(enforced_names) if enforced_names else ()
-    return Quota(session, rows, kinds) if rows else None
+    rows = session.query(QUOTAS + session.dialect.lock, names=enforced_names) if enforced_names else ()
+    return Quota(session, [QuotaRow(*row) for row in rows], kinds) if rows else None
 
 
 def _quota_error(allowance: Allowance, count: int, now: int) -> QuotaReached:
@@ -91,3 +106,44 @@ def _quota_error(allowance: Allowance, count: int, now: int) -> QuotaReached:
     return QuotaReached(
         f"the application has reached its submit rate of {rate}", "submit_rate", burst, count, wait=wait
     )
+
+
+def read_allowances(queries: Queries) -> tuple[Allowance, Allowance]:
+    """Return the submit and start quotas of the namespace's application, with their current usage."""
+    application_rows = queries.query(APPLICATION)
+    if not application_rows:
+        return Allowance(), Allowance()
+    application = application_rows[0][0]
+    submits, starts = (
+        _allowance_of([QuotaRow(*row) for row in queries.query(QUOTAS, names=names)]) for names in (SUBMITS, STARTS)
+    )
+    submits.current = _count_tasks(queries, application, COUNT_QUEUED)
+    starts.current = _count_tasks(queries, application, (COUNT_RUNNING,))
+    return submits, starts
+
+
+def _count_tasks(source: Session | Queries, application: str, kinds: Sequence[int]) -> int:
+    """Return the number of an application's tasks of these kinds, across its namespaces."""
+    namespaces = [row[0] for row in source.query(NAMESPACES, application=application)]
+    return sum(
+        int(source.query(_count_query(table, kinds), namespaces=namespaces)[0][0]) for table in source.dialect.counts
+    )
+
+
+def _count_query(table: str, kinds: Sequence[int]) -> str:
+    return f"""
+SELECT coalesce(sum(c.n), 0)
+FROM taskmq_queues q {JOIN_HANDLERS} JOIN {table} c LOOKUP c.handler_id=h.handler_id
+WHERE q.namespace IN @namespaces AND c.kind IN ({", ".join(map(str, kinds))})
+"""
+
+
+def _allowance_of(rows: Sequence[QuotaRow]) -> Allowance:
+    """Combine the limit and the rate in these rows into an ``Allowance``, without counting tasks."""
+    allowance = Allowance()
+    for row in rows:
+        if row.per_us is None:
+            allowance.most = row.most
+        else:
+            allowance.rate, allowance.booked = Rate(count=row.most, per=row.per_us / 1e6, burst=row.burst), row.booked
+    return allowance

@@ -6,19 +6,17 @@ from collections.abc import Callable, Collection, Sequence
 from operator import itemgetter
 from typing import Any
 
-from taskmq.policy.quota import STARTS, SUBMITS, Allowance
 from taskmq.policy.workflow import Stage
 from taskmq.state import TaskState
 from taskmq.transport.base import MAX_COUNTED, Find, LimitInfo, Line, Order, PartitionInfo, QueueStats
 from taskmq.transport.server_store import Keyed
-from taskmq.transport.sql.constants import COUNT_DEAD, COUNT_QUEUED, COUNT_RUNNING, DUE, IMMEDIATELY, READY, RUNNING
-from taskmq.transport.sql.rows import Due, QuotaRow, RateRow, Row
+from taskmq.transport.sql.constants import COUNT_DEAD, DUE, IMMEDIATELY, READY, RUNNING
+from taskmq.transport.sql.rows import Due, RateRow, Row
 from taskmq.transport.sql.statements import aborted, checkpoints, due, purge, transfer
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import IN_LINE, JOIN_HANDLERS, TASK, any_due, exists
 from taskmq.transport.sql.statements.listing import Listings
 from taskmq.transport.sql.statements.parked import OPENS_AT, SPENT
-from taskmq.transport.sql.statements.quotas import APPLICATION, QUOTAS, allowance_of, count_tasks
 from taskmq.transport.sql.statements.search import BY_ID, HISTORY, TASKS, as_rows, find
 from taskmq.transport.sql.statements.stats import OVERDUE, RETRY_IN_LINE, RETRY_OVERDUE, Counts, queue_stats
 from taskmq.transport.sql.statements.workflows import STAGES, STAGES_BETWEEN, STALE, stage
@@ -361,19 +359,6 @@ class Queries:
             row[0]
             for row in self.query(due.BY_STEPS.get(kind, kind) if self.dialect.supports_skip_scan else kind, now=now)
         ]
-
-    def allowances(self) -> tuple[Allowance, Allowance]:
-        """Return the submit and start quotas of the namespace's application, with their current usage."""
-        application_rows = self.query(APPLICATION)
-        if not application_rows:
-            return Allowance(), Allowance()
-        application = application_rows[0][0]
-        submits, starts = (
-            allowance_of([QuotaRow(*row) for row in self.query(QUOTAS, names=names)]) for names in (SUBMITS, STARTS)
-        )
-        submits.current = count_tasks(self.query, self.dialect, application, COUNT_QUEUED)
-        starts.current = count_tasks(self.query, self.dialect, application, (COUNT_RUNNING,))
-        return submits, starts
 
     def due(self, now: int, after: str) -> Due:
         """Return the pending maintenance work. ``after`` is the ``last`` of the previous result."""
