@@ -17,7 +17,6 @@ from taskmq.transport.sql.constants import FAILED, SUCCEEDED
 from taskmq.transport.sql.rows import DeadLetter, InsertTarget, Position, QueueRow, ReadyPrefix, Record, Row
 from taskmq.transport.sql.session import Expected
 from taskmq.transport.sql.statements import aborted
-from taskmq.transport.sql.statements.checkpoints import CheckpointStatements
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import in_namespace
 from taskmq.transport.sql.statements.queries import tasks_by_id
@@ -88,7 +87,7 @@ ON CONFLICT(namespace, name) DO UPDATE SET paused=excluded.paused
 """
 
 
-class BaseSession(StageStatements, CheckpointStatements):
+class BaseSession(StageStatements):
     """A session mixin with the statements that are not on the hot path."""
 
     dialect: ClassVar[Dialect]
@@ -114,6 +113,13 @@ class BaseSession(StageStatements, CheckpointStatements):
     def cached_prefix(self, lane: int) -> ReadyPrefix | None:
         """Return None. By default, no rows are cached."""
         return None
+
+    def announce_completion(self, task_id: str) -> None:
+        """Do nothing. By default, the completion's row is enough."""
+
+    def is_completing(self, task_id: str) -> bool:
+        """Return False. By default no other transaction is open during this one."""
+        return False
 
     def insert_target(self, message: Message) -> InsertTarget | None:
         """Return None. Engines with concurrent writers use ``plain`` instead."""

@@ -20,7 +20,6 @@ from taskmq.policy.order import Key
 from taskmq.policy.workflow import Stage
 from taskmq.queue import Limit
 from taskmq.transport.base import Settlement
-from taskmq.transport.sql.checkpoint_session import CheckpointSession
 from taskmq.transport.sql.fast_session import FastSession, PlainPublish, Promise, Unlocked
 from taskmq.transport.sql.rows import (
     ClaimedTask,
@@ -66,7 +65,7 @@ class Expected(NamedTuple):
     """Whether a claim may take several tasks of an ordered partition."""
 
 
-class Session(CheckpointSession, Protocol):
+class Session(Protocol):
     """The statements of one transaction. A statement given an empty list sends nothing."""
 
     namespace: str
@@ -446,6 +445,16 @@ class Session(CheckpointSession, Protocol):
 
     def relabel(self, seq: int, lane: int, handler_id: int, version: str | None, body: str) -> None:
         """Move a task to another version of its handler and that version's ready list, and replace its body."""
+        ...
+
+    # ── completing a task in the caller's transaction (operations/completion.py) ──
+
+    def announce_completion(self, task_id: str) -> None:
+        """Make ``is_completing`` true in other transactions once this one has inserted the task's completion."""
+        ...
+
+    def is_completing(self, task_id: str) -> bool:
+        """Return True if an open transaction has added the task's completion. It may also be True after the commit."""
         ...
 
     # ── operators ──

@@ -16,23 +16,24 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, ClassVar
+from typing import Any, ClassVar, cast
 
 import msgspec
 from msgspec.structs import astuple
 
 from taskmq.message import Message
+from taskmq.policy.checkpoints import COMPLETED
 from taskmq.policy.order import Key
 from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import part
 from taskmq.transport.sql.base_session import KEEP_SAMPLE_MYSQL
 from taskmq.transport.sql.fast_session import FastSession, PlainPublish, Promise, Unlocked
 from taskmq.transport.sql.mysql import statements
-from taskmq.transport.sql.mysql.checkpoints import MysqlCheckpoints
 from taskmq.transport.sql.mysql.dialect import DIALECT, NEXT_DUE, numbers, records, seq_table
 from taskmq.transport.sql.mysql.drivers import MysqlCursor, Parameters
 from taskmq.transport.sql.mysql.packet import Sent
-from taskmq.transport.sql.networked.session import Statements
+from taskmq.transport.sql.networked.session import NetworkedSession, Statements
+from taskmq.transport.sql.operations.checkpoint_values import read_values
 from taskmq.transport.sql.operations.publish import publish_plain
 from taskmq.transport.sql.rows import (
     RARELY_SET,
@@ -51,13 +52,14 @@ from taskmq.transport.sql.rows import (
     TaskUpdate,
     partition_values,
 )
+from taskmq.transport.sql.session import OwnTransactions, Session
 from taskmq.transport.sql.statements.dialect import Dialect
 
 LIMITS, NEW_QUEUES_GUARD = "", "*"
 """The guards for all limits and for queues created after a transaction's snapshot. No queue has these names."""
 
 
-class MysqlSession(MysqlCheckpoints):
+class MysqlSession(NetworkedSession):
     """One transaction. ``begin`` has the statements that open it, and ``held`` overrides its time in tests."""
 
     dialect: ClassVar[Dialect] = DIALECT
@@ -67,6 +69,8 @@ class MysqlSession(MysqlCheckpoints):
     keep_sample_text: ClassVar[str] = KEEP_SAMPLE_MYSQL
     next_due_text: ClassVar[str] = NEXT_DUE
     statements: ClassVar[Statements] = statements
+    own: OwnTransactions
+    """Runs other transactions on the same server."""
 
     def __init__(
         self, cursor: MysqlCursor, namespace: str, begin: Sequence[str], fixed_time: int | None = None
@@ -378,6 +382,17 @@ class MysqlSession(MysqlCheckpoints):
     def move(self, seqs: Sequence[int], state: int) -> None:
         if seqs:
             self._defer(statements.MOVE.format(seq_table(seqs)), (state,))
+
+    # ── completions ──
+
+    def is_completing(self, task_id: str) -> bool:
+        """Look for the row with a dirty read on another connection. A locking read would wait for the transaction."""
+
+        def read(session: Session) -> bool:
+            cast(MysqlSession, session)._defer(statements.UNCOMMITTED)
+            return bool(read_values(session, task_id, [COMPLETED]))
+
+        return self.own.read_committed(read)
 
     # ── idempotency keys, named leases ──
 

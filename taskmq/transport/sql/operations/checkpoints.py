@@ -36,11 +36,14 @@ from taskmq.state import UNKNOWN
 from taskmq.transport.checkpoints import Sent
 from taskmq.transport.sql.constants import DUE, FAILED, RUNNING
 from taskmq.transport.sql.engine import Engine
+from taskmq.transport.sql.operations.checkpoint_values import add_value, read_values, save_values, write_values
 from taskmq.transport.sql.operations.completion import OTHER_DATABASE, complete
 from taskmq.transport.sql.operations.queue_state import QueueState, locked_queues
 from taskmq.transport.sql.operations.settle import held_tasks
 from taskmq.transport.sql.rows import TaskRow
 from taskmq.transport.sql.session import Session
+from taskmq.transport.sql.statements.fragments import in_namespace
+from taskmq.transport.sql.statements.queries import Queries
 
 log = logging.getLogger("taskmq")
 
@@ -51,6 +54,32 @@ SCAN_INTERVAL = 60 * SECOND
 SCAN_PAGE = 500
 MOVE_GRACE = 3600 * SECOND
 """How long values that were moved here are kept if their task does not follow."""
+
+_OF_TASKS = "FROM taskmq_checkpoints WHERE task_id IN @ids AND namespace=:namespace"
+LOAD = f"SELECT task_id, name, data {_OF_TASKS}"
+LOAD_ONE = f"{LOAD} AND name=:name"
+CLEAR = f"DELETE {_OF_TASKS} AND name<>'{COMPLETED}'"
+DELETE_ORPHANS = "DELETE FROM taskmq_checkpoints WHERE task_id IN @ids AND coalesce(keep_until, 0)<=:now"
+# One statement reads both tables, because a task moves between them.
+_WITH_EXISTENCE = """
+SELECT c.task_id, coalesce((SELECT 1 FROM taskmq_tasks t WHERE t.id=c.task_id),
+  (SELECT 1 FROM taskmq_history h WHERE h.id=c.task_id), 0)
+FROM (SELECT DISTINCT task_id FROM taskmq_checkpoints WHERE {}) c
+"""
+OWNERS_AMONG = _WITH_EXISTENCE.format("task_id IN @ids")
+OWNERS_AFTER = _WITH_EXISTENCE.format("task_id>:after ORDER BY task_id LIMIT :limit")
+FAILED_AMONG = (
+    f"SELECT h.id FROM taskmq_history h WHERE h.id IN @ids AND h.state+0={FAILED} AND {in_namespace('h')} ORDER BY h.id"
+)
+MAKE_DUE = """
+UPDATE taskmq_tasks SET due_at=:now, available_at=:now, retry_at=CASE WHEN retry_at>:now THEN :now ELSE retry_at END
+WHERE seq=:seq
+"""
+RENEW_BUDGET = (
+    "UPDATE taskmq_tasks SET attempts=0, blamed=0, expiries=0 "
+    f"WHERE seq=:seq AND id=:id AND epoch=:epoch AND state+0={RUNNING}"
+)
+DELETE_VALUE = "DELETE FROM taskmq_checkpoints WHERE task_id=:id AND name=:name AND namespace=:namespace"
 
 
 class SqlCheckpoints:
@@ -93,7 +122,7 @@ class SqlCheckpoints:
     def load_checkpoints(self, task_ids: Sequence[str], key: str | None = None) -> list[dict[str, str]]:
         """Return the values of each task."""
         values_by_task: dict[str, dict[str, str]] = {task_id: {} for task_id in task_ids}
-        for task_id, name, data in self._engine.read(lambda queries: queries.checkpoints(task_ids, key)):
+        for task_id, name, data in self._engine.read(lambda queries: _load(queries, task_ids, key)):
             values_by_task[task_id][name] = data
         return [values_by_task[task_id] for task_id in task_ids]
 
@@ -135,7 +164,7 @@ class SqlCheckpoints:
     def forget_predecessors(self, task_ids: Sequence[str], connection: Any) -> None:
         """Delete the values that deleted tasks have left under these ids, before new tasks take the ids."""
         with suppress(ConfigError):  # an older database without the table
-            owners = self._engine.read(lambda queries: queries.checkpoint_owners(task_ids))
+            owners = self._engine.read(lambda queries: _owners(queries, OWNERS_AMONG, ids=task_ids))
             orphans = sorted(task_id for task_id, exists in owners.items() if not exists)
             if orphans and connection is not None:
                 self._engine.within(connection, (), lambda session: _delete_unowned(session, orphans))
@@ -146,7 +175,9 @@ class SqlCheckpoints:
         """Delete the values of each of these tasks that no longer exists."""
         if task_ids:
             with suppress(ConfigError):  # an older database without the table
-                self._delete_orphans(self._engine.read(lambda queries: queries.checkpoint_owners(task_ids)), UNKNOWN)
+                self._delete_orphans(
+                    self._engine.read(lambda queries: _owners(queries, OWNERS_AMONG, ids=task_ids)), UNKNOWN
+                )
 
     def _scan_checkpoints(self) -> bool:
         """Deliver the outbox, and delete the values of deleted tasks in the next page of the table.
@@ -159,7 +190,9 @@ class SqlCheckpoints:
             return False
         owners: dict[str, bool] = {}
         with suppress(ConfigError):  # an older database without the table
-            owners = self._engine.read(lambda queries: queries.checkpoint_owners_after(self._scan_after, SCAN_PAGE))
+            owners = self._engine.read(
+                lambda queries: _owners(queries, OWNERS_AFTER, after=self._scan_after, limit=SCAN_PAGE)
+            )
         self._delete_orphans(owners, now)
         if len(owners) < SCAN_PAGE:
             self._scan_after, self._scan_at = "", now + SCAN_INTERVAL
@@ -169,18 +202,33 @@ class SqlCheckpoints:
 
     def _delete_orphans(self, owners: Mapping[str, bool], now: int) -> None:
         if deleted := sorted(task_id for task_id, exists in owners.items() if not exists and task_id != OUTBOX):
-            self._engine.write(lambda session: session.delete_orphaned_values(deleted, now), long=True)
+            self._engine.write(lambda session: session.execute(DELETE_ORPHANS, ids=deleted, now=now), long=True)
+
+
+def _load(queries: Queries, task_ids: Sequence[str], key: str | None) -> Sequence[Sequence[str]]:
+    """Return task id, key and data of these tasks' values, or only of those with ``key``."""
+    return queries.query(LOAD, ids=task_ids) if key is None else queries.query(LOAD_ONE, ids=task_ids, name=key)
+
+
+def _owners(queries: Queries, statement: str, **parameters: Any) -> dict[str, bool]:
+    """Return whether each task exists, for the tasks with values that the statement selects."""
+    return {task_id: bool(exists) for task_id, exists in queries.query(statement, **parameters)}
+
+
+def _lock_failed(session: Session, task_ids: Sequence[str]) -> set[str]:
+    """Lock and return those of these tasks that are FAILED."""
+    return {row[0] for row in session.query(FAILED_AMONG + session.dialect.lock, ids=task_ids)}
 
 
 def _delete_unowned(session: Session, task_ids: Sequence[str]) -> None:
     if orphans := sorted(set(task_ids) - session.known_ids(task_ids)):
-        session.delete_orphaned_values(orphans, session.now())
+        session.execute(DELETE_ORPHANS, ids=orphans, now=session.now())
 
 
 def _save(session: Session, delivery: Delivery, values: Mapping[str, str]) -> Callable[[], bool]:
     if RENEWED in values:
-        session.renew_budget(delivery)
-    return session.save_values(delivery, values)
+        session.execute(RENEW_BUDGET, seq=delivery.token or 0, id=delivery.id, epoch=delivery.epoch)
+    return save_values(session, delivery, values)
 
 
 def _add_for_caller(session: Session, delivery: Delivery, values: Mapping[str, str]) -> None:
@@ -194,7 +242,7 @@ def _add_for_caller(session: Session, delivery: Delivery, values: Mapping[str, s
         is_held = session.caller.own.read_committed(
             lambda own_session: held_tasks(own_session, [delivery])[0] is not None
         )
-        is_saved = is_held and all(session.add_value(delivery.id, key, data) for key, data in values.items())
+        is_saved = is_held and all(add_value(session, delivery.id, key, data) for key, data in values.items())
     if not is_saved:
         raise LeaseLost(delivery.id)
 
@@ -211,26 +259,26 @@ def _send(session: Session, task_id: str, key: str, data: str, *, inserted: bool
             for task in session.tasks_by_seq([seq], lock=True):  # it may have finished in the meantime
                 sent, is_awaited = _store_message(session, task_id, key, data, task.epoch, inserted=inserted)
                 return sent, queue if is_awaited and _end_delay(session, queue_states[queue], task) else None
-    if session.lock_failed([task_id]):
+    if _lock_failed(session, [task_id]):
         return _store_message(session, task_id, key, data, 0, inserted=inserted)[0], None
     if session.unfinished([task_id]):  # it was retried in the meantime
         return _send(session, task_id, key, data, inserted=inserted)
     if not session.tasks_by_id([task_id]):
         return Sent("missing"), None
-    return _earlier(session, task_id, key, session.read_values(task_id, [key])) or Sent("finished"), None
+    return _earlier(session, task_id, key, read_values(session, task_id, [key])) or Sent("finished"), None
 
 
 def _store_message(
     session: Session, task_id: str, key: str, data: str, epoch: int, *, inserted: bool
 ) -> tuple[Sent, bool]:
     """Store a message for a locked task. Return the result, and whether the task is suspended on the message."""
-    values = session.read_values(task_id, keys_for_sending(key))
+    values = read_values(session, task_id, keys_for_sending(key))
     if not inserted and (earlier := _earlier(session, task_id, key, values)) is not None:
         return earlier, False
     writes = accept_message(key, data, values) or ({key: data} if inserted else None)
     if writes is None:
         return Sent("full"), False
-    session.write_values(task_id, writes)
+    write_values(session, task_id, writes)
     return Sent("stored"), wakes(writes, values, epoch)
 
 
@@ -239,7 +287,7 @@ def _earlier(session: Session, task_id: str, key: str, values: Mapping[str, str]
     earlier_key = earlier_message(key, values)
     if earlier_key is None:
         return None
-    return Sent("exists", values.get(earlier_key) or session.read_values(task_id, [earlier_key]).get(earlier_key))
+    return Sent("exists", values.get(earlier_key) or read_values(session, task_id, [earlier_key]).get(earlier_key))
 
 
 def _send_for_caller(session: Session, task_id: str, key: str, data: str) -> Sent:
@@ -248,7 +296,7 @@ def _send_for_caller(session: Session, task_id: str, key: str, data: str) -> Sen
         return _send(session, task_id, key, data)[0]
 
     def read(source: Session) -> tuple[bool | None, dict[str, str], Sent | None]:
-        values = source.read_values(task_id, keys_for_sending(key))
+        values = read_values(source, task_id, keys_for_sending(key))
         is_open = source.unfinished([task_id]) or [row["state"] == FAILED for row in source.tasks_by_id([task_id])]
         return any(is_open) if is_open else None, values, _earlier(source, task_id, key, values)
 
@@ -262,15 +310,15 @@ def _send_for_caller(session: Session, task_id: str, key: str, data: str) -> Sen
     if accept_message(key, data, values) is None:
         return Sent("full")
     inserted = not key.startswith(POST) and key not in values
-    if inserted and not session.add_value(task_id, key, data):
+    if inserted and not add_value(session, task_id, key, data):
         return session.caller.own.read_committed(read)[2] or read(session)[2] or Sent("conflict")
-    session.add_value(OUTBOX, new_id(), msgspec.json.encode([task_id, key, data, inserted]).decode(), UNKNOWN)
+    add_value(session, OUTBOX, new_id(), msgspec.json.encode([task_id, key, data, inserted]).decode(), UNKNOWN)
     return Sent("stored")
 
 
 def _deliver(session: Session, name: str, row: str) -> str | None:
     """Deliver one message of the outbox. Return its task's queue if the task has become due."""
-    if not session.delete_value(OUTBOX, name):
+    if not session.count(DELETE_VALUE, id=OUTBOX, name=name):
         return None
     task_id, key, data, inserted = msgspec.json.decode(row)
     sent, queue = _send(session, task_id, key, data, inserted=inserted)
@@ -296,7 +344,7 @@ def _end_delay(session: Session, queue_state: QueueState, task: TaskRow) -> bool
     if task.state == RUNNING or not now < max(task.available_at, task.retry_at or 0) < UNKNOWN:
         return False
     if task.state == DUE:
-        session.make_due(task.seq, now)
+        session.execute(MAKE_DUE, seq=task.seq, now=now)
         queue_state.flush_partitions()
         queue_state.row.due_at = now
         queue_state.promote(now, session.batch)
@@ -312,8 +360,8 @@ def _end_delay(session: Session, queue_state: QueueState, task: TaskRow) -> bool
 
 def _replace(session: Session, values: Mapping[str, Mapping[str, str]]) -> None:
     task_ids = sorted(values)
-    failed, existing_ids = session.lock_failed(task_ids), session.known_ids(task_ids)
+    failed, existing_ids = _lock_failed(session, task_ids), session.known_ids(task_ids)
     chosen = [task_id for task_id in task_ids if task_id in failed or task_id not in existing_ids]
-    session.clear_values(chosen)
+    session.execute(CLEAR, ids=chosen)
     for task_id in chosen:
-        session.write_values(task_id, values[task_id], None if task_id in existing_ids else session.now() + MOVE_GRACE)
+        write_values(session, task_id, values[task_id], None if task_id in existing_ids else session.now() + MOVE_GRACE)

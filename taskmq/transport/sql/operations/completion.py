@@ -17,9 +17,12 @@ from taskmq.errors import InvalidArgument, LeaseLost
 from taskmq.message import Delivery
 from taskmq.outcome import Ack
 from taskmq.policy.checkpoints import COMPLETED
-from taskmq.transport.sql.constants import RUNNING
+from taskmq.transport.sql.constants import COMPLETING, RUNNING
+from taskmq.transport.sql.operations.checkpoint_values import add_value, read_values
 from taskmq.transport.sql.rows import TaskRow
 from taskmq.transport.sql.session import Session
+
+MARK_COMPLETING = f"UPDATE taskmq_tasks SET started_at=coalesce(started_at, :now), started={COMPLETING} WHERE seq=:seq"
 
 RECHECK_DELAY = 1_000_000
 """Microseconds by which an expired lease is extended while the task's completion is neither committed nor undone."""
@@ -34,18 +37,18 @@ class Undecided(Enum):
 
 def complete(session: Session, delivery: Delivery, result: str) -> None:
     """Add a completion in the caller's transaction. Raise LeaseLost, so that it is undone, if it must not count."""
-    added = session.add_completion(delivery.id, result)
+    session.announce_completion(delivery.id)
+    added = add_value(session, delivery.id, COMPLETED, result)
 
     def mark(own_session: Session) -> bool:
         own_session.prefetch_time()
         tasks = own_session.tasks_by_seq([delivery.token or 0], lock=True)
         if [(task.state, task.epoch, task.id) for task in tasks] != [(RUNNING, delivery.epoch, delivery.id)]:
             return False
-        if own_session.shared and not own_session.is_completing(
-            delivery.id
-        ):  # another database can have taskmq's tables too
+        # Another database can have taskmq's tables too.
+        if own_session.shared and not own_session.is_completing(delivery.id):
             raise InvalidArgument(OTHER_DATABASE)
-        own_session.mark_completing(tasks[0].seq, own_session.now())
+        own_session.execute(MARK_COMPLETING, seq=tasks[0].seq, now=own_session.now())
         return True
 
     holds_lease = mark(session) if session.caller is None else session.caller.own.write(mark)
@@ -56,7 +59,7 @@ def complete(session: Session, delivery: Delivery, result: str) -> None:
 def completion_of(session: Session, task: TaskRow) -> Ack | Undecided | None:
     """Return the success that a marked and locked task has committed, or None if its transaction was rolled back."""
     is_open = session.is_completing(task.id)  # read this first, so that a commit between the two reads is not missed
-    result = session.read_values(task.id, [COMPLETED]).get(COMPLETED)
+    result = read_values(session, task.id, [COMPLETED]).get(COMPLETED)
     if result is None:
         return Undecided.OPEN if is_open else None
     return Ack(None if result == "null" else result.encode())

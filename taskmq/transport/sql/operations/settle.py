@@ -37,6 +37,7 @@ from taskmq.transport.sql.constants import (
     RUNNING,
     SUCCEEDED,
 )
+from taskmq.transport.sql.operations.checkpoint_values import read_values, write_values
 from taskmq.transport.sql.operations.completion import Undecided, completion_of
 from taskmq.transport.sql.operations.queue_state import QueueState
 from taskmq.transport.sql.operations.workflows import Opened, count_ends, let_go, promote_opened
@@ -200,8 +201,8 @@ class Endings:
     def _suspend(self, task: TaskRow, outcome: Suspend) -> Defer:
         """Record what a task waits for, and return its delay. The queue's lock keeps messages out meanwhile."""
         message_keys = [key for key in outcome.key.split("\n") if is_write_once(key)]
-        arrived = message_keys and self.session.read_values(task.id, message_keys)
-        self.session.write_values(task.id, {SUSPENDED: suspension(task.epoch, outcome.key)})
+        arrived = message_keys and read_values(self.session, task.id, message_keys)
+        write_values(self.session, task.id, {SUSPENDED: suspension(task.epoch, outcome.key)})
         return Defer(0 if arrived else outcome.delay)
 
     def _relabel(self, task: TaskRow, outcome: Leave) -> None:

@@ -25,6 +25,7 @@ the caller's transaction, see operations/publish_in_transaction.py.
 
 from __future__ import annotations
 
+import hashlib
 import random
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, ClassVar
@@ -38,9 +39,8 @@ from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import part, with_terms
 from taskmq.transport.sql.constants import DUE, READY
 from taskmq.transport.sql.fast_session import FastSession, Notice, PlainPublish, Promise, Unlocked
-from taskmq.transport.sql.networked.session import SLOTS, Statements
+from taskmq.transport.sql.networked.session import SLOTS, NetworkedSession, Statements
 from taskmq.transport.sql.postgresql import prefetch_statements, statements
-from taskmq.transport.sql.postgresql.checkpoints import PgCheckpoints
 from taskmq.transport.sql.postgresql.dialect import DIALECT, NEXT_DUE, integers
 from taskmq.transport.sql.postgresql.fast_statements import PlainStatements
 from taskmq.transport.sql.postgresql.pipeline import NotSent, Parameters, PipelineConnection, Sent
@@ -78,13 +78,17 @@ def _json(rows: Sequence[msgspec.Struct | dict[str, Any]]) -> str:
     return msgspec.json.encode(rows).decode()
 
 
+def _completion_lock(task_id: str) -> int:
+    return int.from_bytes(hashlib.blake2b(task_id.encode(), digest_size=8, person=b"taskmq").digest(), signed=True)
+
+
 def key_columns(rows: Sequence[KeyRow]) -> Parameters:
     """Convert rows to the column arrays that WRITE_KEYS takes."""
     queues, keys, tasks, digests, ends = zip(*sorted(rows), strict=True)
     return (integers(queues), list(keys), list(tasks), list(digests), integers(ends))
 
 
-class PgSession(PlainStatements, PgCheckpoints):
+class PgSession(PlainStatements, NetworkedSession):
     """One transaction. ``begin`` has the statements that open it, and ``held`` overrides its time in tests."""
 
     dialect: ClassVar[Dialect] = DIALECT
@@ -518,6 +522,15 @@ class PgSession(PlainStatements, PgCheckpoints):
             else:
                 cache.clear()
             self._defer(statements.MOVE, (state, integers(seqs)))
+
+    # ── completions ──
+
+    def announce_completion(self, task_id: str) -> None:
+        """Take an advisory lock for the task, because other transactions cannot see an uncommitted row."""
+        self.execute(statements.LOCK_COMPLETION, key=_completion_lock(task_id))
+
+    def is_completing(self, task_id: str) -> bool:
+        return bool(self.query(statements.IS_COMPLETION_LOCKED, key=_completion_lock(task_id)))
 
     # ── idempotency keys ──
 

@@ -340,6 +340,8 @@ ADD_KEYS = f"{WRITE_KEYS}ON CONFLICT DO NOTHING"
 # Delete by ctid only. Without statistics, a self-join scans all keys for each key, and a second condition makes each
 # batch scan all expired keys. The rows are therefore locked instead of rechecked, and a key that is being taken again
 # is skipped.
+LOCK_COMPLETION = "SELECT pg_advisory_xact_lock_shared(:key::bigint)"
+IS_COMPLETION_LOCKED = "SELECT 1 WHERE NOT pg_try_advisory_xact_lock(:key::bigint)"
 DELETE_KEYS = """
 DELETE FROM taskmq_keys WHERE ctid = ANY(ARRAY(SELECT ctid FROM taskmq_keys
   WHERE expires_at IS NOT NULL AND expires_at<=:now ORDER BY expires_at LIMIT :limit FOR UPDATE SKIP LOCKED))

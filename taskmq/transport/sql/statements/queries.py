@@ -12,7 +12,7 @@ from taskmq.transport.base import MAX_COUNTED, Find, LimitInfo, Line, Order, Par
 from taskmq.transport.server_store import Keyed
 from taskmq.transport.sql.constants import COUNT_DEAD, DUE, IMMEDIATELY, READY, RUNNING
 from taskmq.transport.sql.rows import Due, RateRow, Row
-from taskmq.transport.sql.statements import aborted, checkpoints, due, purge, transfer
+from taskmq.transport.sql.statements import aborted, due, purge, transfer
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import IN_LINE, JOIN_HANDLERS, TASK, any_due, exists
 from taskmq.transport.sql.statements.listing import Listings
@@ -305,20 +305,6 @@ class Queries:
     def samples(self, slots: Sequence[int]) -> dict[int, str]:
         """Return the samples in these slots."""
         return {row[0]: row[1] for row in self.query(SAMPLES, slots=slots)} if slots else {}
-
-    def checkpoints(self, task_ids: Sequence[str], key: str | None) -> Sequence[Sequence[str]]:
-        """Return task id, key and data of these tasks' values, or only of those with ``key``."""
-        if key is None:
-            return self.query(checkpoints.LOAD, ids=task_ids)
-        return self.query(checkpoints.LOAD_ONE, ids=task_ids, name=key)
-
-    def checkpoint_owners(self, task_ids: Sequence[str]) -> dict[str, bool]:
-        """Return whether each task exists, for those of these tasks that have values."""
-        return {row[0]: bool(row[1]) for row in self.query(checkpoints.OWNERS_AMONG, ids=task_ids)}
-
-    def checkpoint_owners_after(self, after: str, limit: int) -> dict[str, bool]:
-        """Return the same for the next tasks that have values, in id order, across all namespaces."""
-        return {row[0]: bool(row[1]) for row in self.query(checkpoints.OWNERS_AFTER, after=after, limit=limit)}
 
     def limits(self, keys: Sequence[str]) -> list[LimitInfo]:
         """Return the limit keys that have running or parked tasks, or only ``keys``."""

@@ -1,0 +1,62 @@
+"""Read and write the values of a long task (policy/checkpoints.py).
+
+An older database may lack the table ``taskmq_checkpoints``. Only the statements that use it then fail.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+
+from taskmq.message import Delivery
+from taskmq.policy.checkpoints import is_write_once
+from taskmq.transport.sql.constants import RUNNING
+from taskmq.transport.sql.session import Session
+
+_INTO = "INTO taskmq_checkpoints(task_id, name, namespace, data, keep_until)"
+# The +0 stops planners from scanning the index of running tasks.
+LEASED_TASK = f"FROM taskmq_tasks t WHERE t.seq=:seq AND t.id=:id AND t.epoch=:epoch AND t.state+0={RUNNING}"
+INSERT_IF_HELD = f"INSERT {_INTO} SELECT t.id, :name, :namespace, :data, NULL {LEASED_TASK}"
+INSERT = f"INSERT {_INTO} VALUES (:id, :name, :namespace, :data, :keep_until)"
+_REPLACE = " ON CONFLICT(task_id, name) DO UPDATE SET data=excluded.data"
+_KEEP = " ON CONFLICT(task_id, name) DO UPDATE SET data=taskmq_checkpoints.data"
+READ = "SELECT name, data FROM taskmq_checkpoints WHERE task_id=:id AND name IN @names AND namespace=:namespace"
+_REPLACE_MYSQL = " ON DUPLICATE KEY UPDATE data=VALUES(data)"
+_KEEP_MYSQL = " ON DUPLICATE KEY UPDATE data=data"
+INSERT_IF_ABSENT = f"{INSERT} ON CONFLICT DO NOTHING"
+INSERT_IF_ABSENT_MYSQL = INSERT.replace("INSERT", "INSERT IGNORE")
+LOCK_IF_HELD_MYSQL = f"SELECT 1 {LEASED_TASK} FOR UPDATE"
+
+
+def read_values(session: Session, task_id: str, keys: Sequence[str]) -> dict[str, str]:
+    """Return those of these values that the task has."""
+    return dict(session.query(READ, id=task_id, names=keys))
+
+
+def write_values(session: Session, task_id: str, values: Mapping[str, str], keep_until: int | None = None) -> None:
+    """Store values. Until ``keep_until`` they are kept even if the task does not exist."""
+    statement = INSERT + (_REPLACE if session.dialect.supports_on_conflict else _REPLACE_MYSQL)
+    for key, data in values.items():
+        session.execute(statement, id=task_id, name=key, data=data, keep_until=keep_until)
+
+
+def add_value(session: Session, task_id: str, key: str, data: str, keep_until: int | None = None) -> bool:
+    """Insert a value. Return False if the key has one, after waiting for a transaction that has inserted it."""
+    statement = INSERT_IF_ABSENT if session.dialect.supports_on_conflict else INSERT_IF_ABSENT_MYSQL
+    return session.count(statement, id=task_id, name=key, data=data, keep_until=keep_until) > 0
+
+
+def save_values(session: Session, delivery: Delivery, values: Mapping[str, str]) -> Callable[[], bool]:
+    """Store values if the delivery holds its task. The result says whether it did, after the transaction."""
+    holder = {"seq": delivery.token or 0, "id": delivery.id, "epoch": delivery.epoch}
+    results = []
+    if session.dialect.supports_on_conflict:
+        for key, data in values.items():
+            on_conflict = _KEEP if is_write_once(key) else _REPLACE
+            statement = f"{INSERT_IF_HELD}{session.dialect.lock}{on_conflict} RETURNING 1"
+            results.append(session.query_later(statement, **holder, name=key, data=data))
+    else:
+        results.append(session.query_later(LOCK_IF_HELD_MYSQL, **holder))  # an unchanged row would count as not written
+        for key, data in values.items():
+            on_conflict = _KEEP_MYSQL if is_write_once(key) else _REPLACE_MYSQL
+            session.execute(INSERT_IF_HELD + on_conflict, **holder, name=key, data=data)
+    return lambda: all(rows() for rows in results)
