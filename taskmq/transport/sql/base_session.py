@@ -10,13 +10,10 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, ClassVar
 
-import msgspec
-
 from taskmq.message import Message
 from taskmq.transport.sql.constants import FAILED, SUCCEEDED
 from taskmq.transport.sql.rows import DeadLetter, InsertTarget, Position, QueueRow, ReadyPrefix, Record, Row
 from taskmq.transport.sql.session import Expected
-from taskmq.transport.sql.statements import aborted
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import in_namespace
 from taskmq.transport.sql.statements.queries import tasks_by_id
@@ -129,12 +126,6 @@ class BaseSession(StageStatements):
 
     def rerun(self, seq: int, body: str, max_attempts: int) -> None:
         self.execute(RERUN, seq=seq, body=body, max_attempts=max_attempts)
-
-    def with_tag(self, seqs: Sequence[int], tag: str) -> set[int]:
-        return {seq for seq, tags in self.query(aborted.TAGS, seqs=seqs) if tags and tag in msgspec.json.decode(tags)}
-
-    def mark_reported(self, task_ids: Sequence[str]) -> None:
-        self.execute(aborted.MARK_REPORTED, ids=task_ids)
 
     def pause(self, queue: str, paused: bool) -> None:
         self.execute(self.pause_text, namespace=self.namespace, name=queue, paused=int(paused))

@@ -34,6 +34,7 @@ from taskmq.transport.listing import check_page, check_samples
 from taskmq.transport.sql.constants import ENDED, PARKED, RUNNING
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.operations import control, queue_admin
+from taskmq.transport.sql.operations.aborted import mark_reported, unreported_ids
 from taskmq.transport.sql.operations.checkpoints import SqlCheckpoints
 from taskmq.transport.sql.rows import Row
 from taskmq.transport.sql.statements import transfer
@@ -100,12 +101,12 @@ class SqlInspect(SqlCheckpoints):
         return done
 
     def aborted(self, queues: Sequence[str], limit: int) -> list[TaskInfo]:
-        ids = self._engine.read(lambda queries: queries.unreported(queues, limit))
+        ids = self._engine.read(lambda queries: unreported_ids(queries, queues, limit))
         return [info for info in self.get(ids) if info is not None] if ids else []
 
     def mark_reported(self, task_ids: Sequence[str]) -> None:
         if task_ids:
-            self._engine.write(lambda session: session.mark_reported(task_ids))
+            self._engine.write(lambda session: mark_reported(session, task_ids))
 
     def purge(self, task_ids: Sequence[str]) -> int:
         done = self._engine.write(lambda session: control.purge(session, task_ids), long=True)

@@ -431,14 +431,6 @@ class Session(Protocol):
         """Replace a task's body and retry budget."""
         ...
 
-    def with_tag(self, seqs: Sequence[int], tag: str) -> set[int]:
-        """Return the seqs of those unfinished tasks that have the tag."""
-        ...
-
-    def mark_reported(self, task_ids: Sequence[str]) -> None:
-        """Give unreported tasks their normal deletion time."""
-        ...
-
     def write_body(self, seq: int, body: str) -> None:
         """Replace a task's body."""
         ...

@@ -37,6 +37,7 @@ from taskmq.transport.sql.constants import (
     RUNNING,
     SUCCEEDED,
 )
+from taskmq.transport.sql.operations.aborted import seqs_to_report
 from taskmq.transport.sql.operations.checkpoint_values import read_values, write_values
 from taskmq.transport.sql.operations.completion import Undecided, completion_of
 from taskmq.transport.sql.operations.queue_state import QueueState
@@ -360,7 +361,7 @@ class Endings:
 
     def _hold_unreported(self) -> None:
         """Postpone the deletion of the aborted tasks that must be reported."""
-        tagged = self.session.with_tag([task.seq for task, _ in self._aborted], aborted.TAG)
+        tagged = seqs_to_report(self.session, [task.seq for task, _ in self._aborted])
         for task, ending in self._aborted:
             if task.seq in tagged:
                 if ending.delete_at is None and task.state == FAILED:

@@ -12,7 +12,7 @@ from taskmq.transport.base import MAX_COUNTED, Find, LimitInfo, Line, Order, Par
 from taskmq.transport.server_store import Keyed
 from taskmq.transport.sql.constants import COUNT_DEAD, DUE, IMMEDIATELY, READY, RUNNING
 from taskmq.transport.sql.rows import Due, RateRow, Row
-from taskmq.transport.sql.statements import aborted, due, purge, transfer
+from taskmq.transport.sql.statements import due, purge, transfer
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import IN_LINE, JOIN_HANDLERS, TASK, any_due, exists
 from taskmq.transport.sql.statements.listing import Listings
@@ -192,10 +192,6 @@ class Queries:
     def by_id(self, task_ids: Sequence[str]) -> list[Row]:
         """Return the tasks with these ids, finished or not."""
         return tasks_by_id(self.query, task_ids) if task_ids else []
-
-    def unreported(self, queues: Sequence[str], limit: int) -> list[str]:
-        """Return the ids of aborted tasks that have not been reported."""
-        return [row[0] for row in self.query(aborted.UNREPORTED_IDS, queues=queues, limit=limit)] if queues else []
 
     def find(self, params: Find, now: int) -> tuple[list[Row], str | None]:
         """Return one page of tasks and its cursor."""
