@@ -36,6 +36,7 @@ from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.operations import control, queue_admin
 from taskmq.transport.sql.operations.aborted import mark_reported, unreported_ids
 from taskmq.transport.sql.operations.checkpoints import SqlCheckpoints
+from taskmq.transport.sql.operations.purge import SqlPurge
 from taskmq.transport.sql.rows import Row
 from taskmq.transport.sql.statements import transfer
 from taskmq.transport.sql.statements.queries import Queries
@@ -48,7 +49,7 @@ _decode_worker = msgspec.json.Decoder(WorkerInfo).decode
 _decode_progress = msgspec.json.Decoder(Progress).decode
 
 
-class SqlInspect(SqlCheckpoints):
+class SqlInspect(SqlPurge, SqlCheckpoints):
     """``Inspect`` over the tables."""
 
     def __init__(self, engine: Engine) -> None:
@@ -73,16 +74,6 @@ class SqlInspect(SqlCheckpoints):
         self._engine.signal()
         ended = {info.id: info.state for info in self.get([i for i in task_ids if i not in states]) if info}
         return [states.get(task_id) or ended.get(task_id) for task_id in task_ids]
-
-    def cancel_waiting(self, queue: str, partition: str | None = None) -> int:
-        until = self._engine.read(lambda queries: queries.newest())
-        done = 0
-        while seqs := self._engine.read(partial(_in_wait, queue, partition, until), long=True):
-            for at in range(0, len(seqs), self._engine.batch):
-                chunk = seqs[at : at + self._engine.batch]
-                done += self._engine.write(partial(control.cancel_waiting, queue=queue, seqs=chunk))
-                self._engine.signal([queue])
-        return done
 
     def waiting(self, queues: Sequence[str], batch: int = BATCH) -> Iterator[Sequence[Message]]:
         after = 0
@@ -210,10 +201,6 @@ class SqlInspect(SqlCheckpoints):
 
     def flush(self) -> None:
         queue_admin.flush(self._engine)
-
-
-def _in_wait(queue: str, partition: str | None, until: int, queries: Queries) -> list[int]:
-    return queries.in_wait(queue, partition, until)
 
 
 def _read_waiting(queues: Sequence[str], after: int, limit: int, queries: Queries) -> list[Row]:

@@ -32,14 +32,8 @@ def cancel(session: Session, task_ids: Sequence[str]) -> dict[str, TaskState]:
             if task.state == RUNNING:
                 session.request_cancel(task.seq)
                 states[task.id] = TaskState.RUNNING
-        states.update((task.id, TaskState.CANCELLED) for task in _drop_waiting(session, queue_states, tasks))
+        states.update((task.id, TaskState.CANCELLED) for task in drop_waiting(session, queue_states, tasks))
     return states
-
-
-def cancel_waiting(session: Session, queue: str, seqs: Sequence[int]) -> int:
-    """Cancel those of these tasks of a queue that are still waiting, and return the count."""
-    with locked_queues(session, [queue], new=False) as queue_states:
-        return len(_drop_waiting(session, queue_states, session.tasks_by_seq(seqs)))
 
 
 def let_go(session: Session, task_ids: Sequence[str]) -> int:
@@ -47,10 +41,10 @@ def let_go(session: Session, task_ids: Sequence[str]) -> int:
     locations = session.unfinished(task_ids)
     with locked_queues(session, {queue for _, queue in locations.values()}, new=False) as queue_states:
         tasks = session.tasks_by_seq([seq for seq, _ in locations.values()])
-        return len(_drop_waiting(session, queue_states, tasks, reason=MOVED, error=MOVED_ERROR))
+        return len(drop_waiting(session, queue_states, tasks, reason=MOVED, error=MOVED_ERROR))
 
 
-def _drop_waiting(
+def drop_waiting(
     session: Session, queue_states: Mapping[str, QueueState], tasks: Sequence[TaskRow], **why: str
 ) -> list[TaskRow]:
     """Cancel and return those of these tasks that are waiting."""

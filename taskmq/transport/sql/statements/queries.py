@@ -12,7 +12,7 @@ from taskmq.transport.base import MAX_COUNTED, Find, LimitInfo, Line, Order, Par
 from taskmq.transport.server_store import Keyed
 from taskmq.transport.sql.constants import COUNT_DEAD, DUE, IMMEDIATELY, READY, RUNNING
 from taskmq.transport.sql.rows import Due, RateRow, Row
-from taskmq.transport.sql.statements import due, purge, transfer
+from taskmq.transport.sql.statements import due, transfer
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import IN_LINE, JOIN_HANDLERS, TASK, any_due, exists
 from taskmq.transport.sql.statements.listing import Listings
@@ -201,15 +201,6 @@ class Queries:
         """Return the waiting tasks of these queues in ``seq`` order, for ``statements.transfer``."""
         rows = self.query(transfer.WAITING, queues=queues, after=after, limit=limit)
         return [dict(zip(transfer.NAMES, row, strict=True)) for row in rows]
-
-    def newest(self) -> int:
-        """Return the highest seq of an unfinished task, or 0 if there is none."""
-        newest: int = self.query(purge.NEWEST)[0][0]
-        return newest
-
-    def in_wait(self, queue: str, partition: str | None, until: int) -> list[int]:
-        """Return some seqs, up to ``until``, of a queue's or partition's waiting tasks. Empty means none are left."""
-        return purge.waiting_seqs(self.query, queue, partition, until)
 
     def held_by(self, worker: str) -> list[Row]:
         """Return the tasks that a worker or session holds, in the format of ``by_id``."""

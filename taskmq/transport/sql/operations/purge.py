@@ -1,0 +1,89 @@
+"""Cancel all waiting tasks of a queue or partition, in no particular order.
+
+The queries use the ready lists of the queue's handlers and partitions, and the index of delayed tasks. Filtering by
+queue alone would scan all tasks in the store.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from functools import partial
+
+from taskmq.transport.sql.constants import DUE, PARKED, READY
+from taskmq.transport.sql.engine import Engine
+from taskmq.transport.sql.operations.control import drop_waiting
+from taskmq.transport.sql.operations.queue_state import locked_queues
+from taskmq.transport.sql.session import Session
+from taskmq.transport.sql.statements.queries import Queries
+
+MAX_TASKS = 10_000
+"""Maximum number of tasks that one query returns."""
+PARTITIONS_PER_QUERY = 1000
+"""Number of partitions that one query covers."""
+
+NEWEST = "SELECT coalesce(max(seq), 0) FROM taskmq_tasks"
+_HANDLERS = """
+SELECT handler_id FROM taskmq_handlers h JOIN taskmq_queues q USING (queue_id)
+WHERE q.namespace=:namespace AND q.name=:queue
+"""
+_QUEUE = "queue_id=(SELECT queue_id FROM taskmq_queues WHERE namespace=:namespace AND name=:queue)"
+_PARTITION = f"SELECT code, flow_id FROM taskmq_flows WHERE {_QUEUE} AND code=:code"
+_PARTITIONS = f"SELECT code, flow_id FROM taskmq_flows WHERE {_QUEUE} AND code>:after ORDER BY code LIMIT :limit"
+# The +0 stops planners from scanning the index on seq.
+_OLD = "seq+0<=:until LIMIT :limit"
+_DELAYED = f"SELECT seq FROM taskmq_tasks WHERE {_QUEUE} AND state={DUE} AND {{}}{_OLD}"
+_IN_READY_LISTS = tuple(
+    f"SELECT seq FROM taskmq_tasks WHERE lane IN #lanes AND state={state} AND {_OLD}" for state in (READY, PARKED)
+)
+
+
+class SqlPurge:
+    """``SupportsPurge`` for the SQL store."""
+
+    _engine: Engine
+
+    def cancel_waiting(self, queue: str, partition: str | None = None) -> int:
+        """Cancel the tasks that are waiting now, in batches, and return the count."""
+        newest_seq = self._engine.read(lambda queries: queries.query(NEWEST))[0][0]
+        cancelled_count = 0
+        while seqs := self._engine.read(
+            lambda queries: _waiting_seqs(queries, queue, partition, newest_seq), long=True
+        ):
+            for start in range(0, len(seqs), self._engine.batch):
+                chunk = seqs[start : start + self._engine.batch]
+                cancelled_count += self._engine.write(partial(_cancel_batch, queue=queue, seqs=chunk))
+                self._engine.signal([queue])
+        return cancelled_count
+
+
+def _cancel_batch(session: Session, queue: str, seqs: Sequence[int]) -> int:
+    """Cancel those of these tasks of a queue that are still waiting, and return the count."""
+    with locked_queues(session, [queue], new=False) as queue_states:
+        return len(drop_waiting(session, queue_states, session.tasks_by_seq(seqs)))
+
+
+def _waiting_seqs(queries: Queries, queue: str, code: str | None, until: int) -> list[int]:
+    """Return some seqs, up to ``until``, of a queue's or partition's waiting tasks. Empty means none are left."""
+    seqs: list[int] = []
+    for lanes in _lanes(queries, queue, code):
+        for statement in _IN_READY_LISTS:
+            seqs += [row[0] for row in queries.query(statement, lanes=lanes, until=until, limit=MAX_TASKS)]
+        if len(seqs) >= MAX_TASKS:
+            return seqs
+    values = {} if code is None else {"code": code}
+    delayed_rows = queries.query(
+        _DELAYED.format("" if code is None else "code=:code AND "), queue=queue, until=until, limit=MAX_TASKS, **values
+    )
+    return seqs + [row[0] for row in delayed_rows]
+
+
+def _lanes(queries: Queries, queue: str, code: str | None) -> Iterator[list[int]]:
+    """Yield the queue's ready-list ids in batches."""
+    if code is not None:
+        yield [row[1] for row in queries.query(_PARTITION, queue=queue, code=code)]
+        return
+    yield [-row[0] for row in queries.query(_HANDLERS, queue=queue)]
+    after = ""
+    while rows := queries.query(_PARTITIONS, queue=queue, after=after, limit=PARTITIONS_PER_QUERY):
+        yield [row[1] for row in rows]
+        after = rows[-1][0]
