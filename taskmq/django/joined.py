@@ -14,7 +14,7 @@ from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.sqlite.connection import SqliteEngine
 from taskmq.transport.sql.sqlite.dialect import DIALECT, query_runner
 from taskmq.transport.sql.sqlite.errors import map_errors
-from taskmq.transport.sql.statements.queries import Queries
+from taskmq.transport.sql.statements.queries import Queries, tasks_by_id
 from taskmq.transport.sql.transport import SqlTransport
 
 T = TypeVar("T")
@@ -39,7 +39,7 @@ class _ServerView(SqlTransport):
         missing = [task_id for task_id, info in zip(task_ids, committed, strict=True) if info is None]
         if not missing:
             return committed
-        rows = self._engine.within(self._connection, (), lambda session: session.tasks_by_id(missing))
+        rows = self._engine.within(self._connection, (), lambda session: tasks_by_id(session.query, missing))
         uncommitted_tasks = {row["id"]: task_info(row, self.now()) for row in rows}
         return [info or uncommitted_tasks.get(task_id) for task_id, info in zip(task_ids, committed, strict=True)]
 

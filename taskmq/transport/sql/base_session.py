@@ -7,16 +7,14 @@ exists.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from functools import partial
 from typing import Any, ClassVar
 
 from taskmq.message import Message
 from taskmq.transport.sql.constants import FAILED, SUCCEEDED
-from taskmq.transport.sql.rows import DeadLetter, InsertTarget, Position, QueueRow, ReadyPrefix, Record, Row
+from taskmq.transport.sql.rows import DeadLetter, InsertTarget, Position, QueueRow, ReadyPrefix, Record
 from taskmq.transport.sql.session import Expected
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import in_namespace
-from taskmq.transport.sql.statements.queries import tasks_by_id
 from taskmq.transport.sql.statements.workflows import StageStatements
 
 FREE_KEYS = "DELETE FROM taskmq_keys WHERE queue_id=:queue AND idem_key=:key AND task_id=:task"
@@ -51,10 +49,6 @@ INSERT INTO taskmq_samples(namespace, slot, data) VALUES (:namespace, :slot, :da
 ON CONFLICT(namespace, slot) DO UPDATE SET data=excluded.data
 """
 KEEP_SAMPLE_MYSQL = "REPLACE INTO taskmq_samples(namespace, slot, data) VALUES (:namespace, :slot, :data)"
-UNFINISHED = f"""
-SELECT t.id, t.seq, q.name FROM taskmq_tasks t JOIN taskmq_queues q USING (queue_id)
-WHERE t.id IN @ids AND {in_namespace("t")}
-"""
 REQUEST_CANCEL = "UPDATE taskmq_tasks SET cancel_requested=1 WHERE seq=:seq"
 DEAD_QUEUES = f"""
 SELECT DISTINCT q.name FROM taskmq_history h JOIN taskmq_queues q USING (queue_id)
@@ -130,11 +124,6 @@ class BaseSession(StageStatements):
     def pause(self, queue: str, paused: bool) -> None:
         self.execute(self.pause_text, namespace=self.namespace, name=queue, paused=int(paused))
 
-    # ── queries ──
-
-    def tasks_by_id(self, task_ids: Sequence[str]) -> list[Row]:
-        return tasks_by_id(partial(self.query, namespace=self.namespace), task_ids)
-
     # ── retention ──
 
     def take_old_records(self, now: int, limit: int) -> list[Record]:
@@ -180,10 +169,6 @@ class BaseSession(StageStatements):
 
     def keep_sample(self, slot: int, data: str) -> None:
         self.execute(self.keep_sample_text, namespace=self.namespace, slot=slot, data=data)
-
-    def unfinished(self, task_ids: Sequence[str]) -> dict[str, tuple[int, str]]:
-        rows = self.query(UNFINISHED, ids=task_ids, namespace=self.namespace) if task_ids else []
-        return {task_id: (seq, queue) for task_id, seq, queue in rows}
 
     def request_cancel(self, seq: int) -> None:
         self.execute(REQUEST_CANCEL, seq=seq)

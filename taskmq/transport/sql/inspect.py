@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 from typing import Any, TypeVar
 
 import msgspec
 
 from taskmq._utils import envelope as codec
 from taskmq.errors import ConfigError
-from taskmq.message import Message
 from taskmq.queue import QueueConfig
 from taskmq.state import Progress, TaskInfo, TaskState, state_in_wait
 from taskmq.transport import reordering
@@ -37,11 +35,8 @@ from taskmq.transport.sql.operations import control, queue_admin
 from taskmq.transport.sql.operations.aborted import mark_reported, unreported_ids
 from taskmq.transport.sql.operations.checkpoints import SqlCheckpoints
 from taskmq.transport.sql.operations.purge import SqlPurge
-from taskmq.transport.sql.rows import Row
-from taskmq.transport.sql.statements import transfer
-from taskmq.transport.sql.statements.queries import Queries
+from taskmq.transport.sql.operations.transfer import SqlTransfer
 from taskmq.transport.task_info import envelope_fields
-from taskmq.transport.transfer import BATCH
 
 T = TypeVar("T")
 _decode_tags = msgspec.json.Decoder(list[str]).decode
@@ -49,7 +44,7 @@ _decode_worker = msgspec.json.Decoder(WorkerInfo).decode
 _decode_progress = msgspec.json.Decoder(Progress).decode
 
 
-class SqlInspect(SqlPurge, SqlCheckpoints):
+class SqlInspect(SqlTransfer, SqlPurge, SqlCheckpoints):
     """``Inspect`` over the tables."""
 
     def __init__(self, engine: Engine) -> None:
@@ -74,17 +69,6 @@ class SqlInspect(SqlPurge, SqlCheckpoints):
         self._engine.signal()
         ended = {info.id: info.state for info in self.get([i for i in task_ids if i not in states]) if info}
         return [states.get(task_id) or ended.get(task_id) for task_id in task_ids]
-
-    def waiting(self, queues: Sequence[str], batch: int = BATCH) -> Iterator[Sequence[Message]]:
-        after = 0
-        while rows := self._engine.read(partial(_read_waiting, list(queues), after, batch), long=True):
-            now, after = self._clock.now(), rows[-1]["seq"]
-            yield [transfer.message(row, now) for row in rows]
-
-    def let_go(self, task_ids: Sequence[str]) -> int:
-        done = self._engine.write(lambda session: control.let_go(session, task_ids))
-        self._engine.signal()
-        return done
 
     def replay(self, task_ids: Sequence[str], queue: str | None = None) -> list[bool]:
         done = self._engine.write(lambda session: control.replay(session, task_ids, queue))
@@ -201,10 +185,6 @@ class SqlInspect(SqlPurge, SqlCheckpoints):
 
     def flush(self) -> None:
         queue_admin.flush(self._engine)
-
-
-def _read_waiting(queues: Sequence[str], after: int, limit: int, queries: Queries) -> list[Row]:
-    return queries.waiting(queues, after, limit)
 
 
 def _or_none(decode: Callable[[Any], T], text: str | bytes | None) -> T | None:

@@ -52,6 +52,7 @@ from taskmq.transport.sql.constants import COUNT_DEAD, COUNT_RETRYING, DUE, ENDE
 from taskmq.transport.sql.fast_session import Promise
 from taskmq.transport.sql.inspect import SqlInspect
 from taskmq.transport.sql.operations import control, leases, queue_admin, quotas
+from taskmq.transport.sql.operations.lookup import locate_unfinished
 from taskmq.transport.sql.operations.queue_state import QueueState, locked_queues
 from taskmq.transport.sql.operations.reserve import divide_claim, reserve
 from taskmq.transport.sql.operations.settle import Endings
@@ -207,7 +208,7 @@ class _Steps:
         if claims or not only_starts or not rows_lock:
             return self.run(calls, claims)
         self._session.prefetch_time()
-        locations = self._session.unfinished(sorted({step.task_id for _, steps in calls for step in steps}))
+        locations = locate_unfinished(self._session, sorted({step.task_id for _, steps in calls for step in steps}))
         rows = self._session.tasks_by_seq(sorted(seq for seq, _ in locations.values()), lock=True)
         leased_tasks = self._index_leased(rows, {owner for owner, _ in calls})
         self._now = self._session.now()
@@ -221,7 +222,7 @@ class _Steps:
     def run(self, calls: Sequence[NamespaceSteps], claims: Sequence[Reserve]) -> Answers:
         """Apply every session's steps and then the claims, and return the results."""
         ids = sorted({step.task_id for _, steps in calls for step in steps})
-        locations = self._session.unfinished(ids) if ids else {}
+        locations = locate_unfinished(self._session, ids) if ids else {}
         self._queues.update(queue for _, queue in locations.values())
         names = self._queues.union(*(claim.queues for claim in claims))
         if not names:
@@ -360,7 +361,7 @@ def _lease_end(task: TaskRow, now: int, lease: int, timeout: int | None) -> int:
 
 def _keep(session: Session, owner: str, items: Sequence[Keep], reserve: int, longest: int) -> list[Kept]:
     session.prefetch_time()
-    locations = session.unfinished(sorted({item.task_id for item in items}))
+    locations = locate_unfinished(session, sorted({item.task_id for item in items}))
     rows = {row.id: row for row in session.tasks_by_seq(sorted(seq for seq, _ in locations.values()), lock=True)}
     now = session.now()
     renewals: dict[int, Renewal] = {}
@@ -409,7 +410,7 @@ def _exceeded_limit(task: TaskRow, now: int, timeout: int | None) -> Literal["ti
 def _withdraw(session: Session, task_ids: Sequence[str]) -> dict[str, TaskState]:
     states = control.cancel(session, task_ids)
     running = [task_id for task_id, state in states.items() if state is TaskState.RUNNING]
-    locations = session.unfinished(running)
+    locations = locate_unfinished(session, running)
     if not locations:
         return states
     with locked_queues(session, {queue for _, queue in locations.values()}) as queue_states:

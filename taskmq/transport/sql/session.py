@@ -42,7 +42,6 @@ from taskmq.transport.sql.rows import (
     ReadyPrefix,
     Record,
     Renewal,
-    Row,
     Success,
     TaskRow,
     TaskUpdate,
@@ -453,14 +452,6 @@ class Session(Protocol):
 
     def pause(self, queue: str, paused: bool) -> None:
         """Stop or resume claims from a queue, creating it if necessary."""
-        ...
-
-    def tasks_by_id(self, task_ids: Sequence[str]) -> list[Row]:
-        """Return tasks in any state as this transaction sees them, as rows for ``inspect.task_info``."""
-        ...
-
-    def unfinished(self, task_ids: Sequence[str]) -> dict[str, tuple[int, str]]:
-        """Return the seq and queue name of each unfinished task."""
         ...
 
     def request_cancel(self, seq: int) -> None:

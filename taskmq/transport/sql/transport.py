@@ -55,6 +55,7 @@ from taskmq.transport.sql.operations.settle import settle
 from taskmq.transport.sql.operations.workflows import Opened
 from taskmq.transport.sql.server_store import SqlServing
 from taskmq.transport.sql.session import Expected, Session
+from taskmq.transport.sql.statements.queries import tasks_by_id
 from taskmq.transport.sql.statements.queue_ranking import QueueRanker
 
 T = TypeVar("T")
@@ -157,7 +158,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
                 return publish(session, messages)
             except REJECTIONS as rejection:
                 if isinstance(rejection, IdempotencyConflict):  # the key's holder may be uncommitted
-                    rows = session.tasks_by_id(sorted(set(rejection.holders.values())))
+                    rows = tasks_by_id(session.query, sorted(set(rejection.holders.values())))
                     rejection.tasks = {row["id"]: task_info(row, session.now()) for row in rows}
                 return rejection  # raising it here would roll back to a savepoint, past other users of the connection
 

@@ -38,12 +38,13 @@ from taskmq.transport.sql.constants import DUE, FAILED, RUNNING
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.operations.checkpoint_values import add_value, read_values, save_values, write_values
 from taskmq.transport.sql.operations.completion import OTHER_DATABASE, complete
+from taskmq.transport.sql.operations.lookup import locate_unfinished
 from taskmq.transport.sql.operations.queue_state import QueueState, locked_queues
 from taskmq.transport.sql.operations.settle import held_tasks
 from taskmq.transport.sql.rows import TaskRow
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.fragments import in_namespace
-from taskmq.transport.sql.statements.queries import Queries
+from taskmq.transport.sql.statements.queries import Queries, tasks_by_id
 
 log = logging.getLogger("taskmq")
 
@@ -252,7 +253,7 @@ def _send(session: Session, task_id: str, key: str, data: str, *, inserted: bool
 
     ``inserted`` means that a caller's transaction has already added the message's own row.
     """
-    location = session.unfinished([task_id]).get(task_id)
+    location = locate_unfinished(session, [task_id]).get(task_id)
     if location is not None:
         seq, queue = location
         with locked_queues(session, [queue], seqs=[seq], new=False) as queue_states:
@@ -261,9 +262,9 @@ def _send(session: Session, task_id: str, key: str, data: str, *, inserted: bool
                 return sent, queue if is_awaited and _end_delay(session, queue_states[queue], task) else None
     if _lock_failed(session, [task_id]):
         return _store_message(session, task_id, key, data, 0, inserted=inserted)[0], None
-    if session.unfinished([task_id]):  # it was retried in the meantime
+    if locate_unfinished(session, [task_id]):  # it was retried in the meantime
         return _send(session, task_id, key, data, inserted=inserted)
-    if not session.tasks_by_id([task_id]):
+    if not tasks_by_id(session.query, [task_id]):
         return Sent("missing"), None
     return _earlier(session, task_id, key, read_values(session, task_id, [key])) or Sent("finished"), None
 
@@ -297,7 +298,9 @@ def _send_for_caller(session: Session, task_id: str, key: str, data: str) -> Sen
 
     def read(source: Session) -> tuple[bool | None, dict[str, str], Sent | None]:
         values = read_values(source, task_id, keys_for_sending(key))
-        is_open = source.unfinished([task_id]) or [row["state"] == FAILED for row in source.tasks_by_id([task_id])]
+        is_open = locate_unfinished(source, [task_id]) or [
+            row["state"] == FAILED for row in tasks_by_id(source.query, [task_id])
+        ]
         return any(is_open) if is_open else None, values, _earlier(source, task_id, key, values)
 
     is_open, values, earlier = session.caller.own.read_committed(read)
@@ -329,7 +332,7 @@ def _deliver(session: Session, name: str, row: str) -> str | None:
 
 def _end_delay_of(session: Session, task_id: str) -> str | None:
     """Make a task due now. Return its queue, or None if it was not delayed."""
-    location = session.unfinished([task_id]).get(task_id)
+    location = locate_unfinished(session, [task_id]).get(task_id)
     if location is None:
         return None
     seq, queue = location

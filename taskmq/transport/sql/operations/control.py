@@ -12,17 +12,17 @@ from taskmq.transport.limit_encoding import part
 from taskmq.transport.sql.constants import CANCELLED, COUNT_DEAD, COUNT_READY, FAILED, KEY_WITH_TTL, RUNNING
 from taskmq.transport.sql.operations.idempotency import expired_keys, holders_of
 from taskmq.transport.sql.operations.leases import drop
+from taskmq.transport.sql.operations.lookup import locate_unfinished
 from taskmq.transport.sql.operations.queue_state import QueueState, locked_queues
 from taskmq.transport.sql.operations.retention import forget
 from taskmq.transport.sql.operations.workflows import count_again
 from taskmq.transport.sql.rows import DeadLetter, KeyRow, PartitionRow, Position, TaskRow
 from taskmq.transport.sql.session import Session
-from taskmq.transport.transfer import MOVED, MOVED_ERROR
 
 
 def cancel(session: Session, task_ids: Sequence[str]) -> dict[str, TaskState]:
     """Cancel waiting tasks and ask running ones to stop. Return the new state of each unfinished task."""
-    waiting = session.unfinished(task_ids)
+    waiting = locate_unfinished(session, task_ids)
     if not waiting:
         return {}
     states: dict[str, TaskState] = {}
@@ -34,14 +34,6 @@ def cancel(session: Session, task_ids: Sequence[str]) -> dict[str, TaskState]:
                 states[task.id] = TaskState.RUNNING
         states.update((task.id, TaskState.CANCELLED) for task in drop_waiting(session, queue_states, tasks))
     return states
-
-
-def let_go(session: Session, task_ids: Sequence[str]) -> int:
-    """Mark those of these tasks that are waiting as moved to another store, and return the count."""
-    locations = session.unfinished(task_ids)
-    with locked_queues(session, {queue for _, queue in locations.values()}, new=False) as queue_states:
-        tasks = session.tasks_by_seq([seq for seq, _ in locations.values()])
-        return len(drop_waiting(session, queue_states, tasks, reason=MOVED, error=MOVED_ERROR))
 
 
 def drop_waiting(

@@ -8,10 +8,12 @@ from taskmq.message import Message
 from taskmq.transport.debouncing import UNTIL_STARTED, Collapsed, Holder
 from taskmq.transport.sql.constants import CANCELLED, KEY_UNTIL_END
 from taskmq.transport.sql.operations.idempotency import At
+from taskmq.transport.sql.operations.lookup import locate_unfinished
 from taskmq.transport.sql.operations.queue_state import QueueState
 from taskmq.transport.sql.operations.removal import remove_from_queue
 from taskmq.transport.sql.rows import Ending, KeyRow, TaskRow
 from taskmq.transport.sql.session import Session
+from taskmq.transport.sql.statements.queries import tasks_by_id
 
 
 class KeyHolders:
@@ -24,7 +26,7 @@ class KeyHolders:
         self._queues = queues
         started = {self._at(message) for message in messages if message.key_until == "started"}
         rows = [row for row in keys if row.expires_at == UNTIL_STARTED or (row.queue_id, row.idem_key) in started]
-        locations = session.unfinished([row.task_id for row in rows]) if rows else {}
+        locations = locate_unfinished(session, [row.task_id for row in rows]) if rows else {}
         tasks = session.tasks_by_seq([seq for seq, _ in locations.values()]) if locations else ()
         self._tasks: dict[str, TaskRow] = {task.id: task for task in tasks if task.key_mode == KEY_UNTIL_END}
         self._keys = {(row.queue_id, row.idem_key): row for row in rows if row.task_id in self._tasks}
@@ -39,7 +41,9 @@ class KeyHolders:
     def collapse(self, messages: Sequence[Message], existing_ids: Collection[str], now: int) -> Collapsed:
         """Match the debounced messages with the holders of their keys."""
         unclaimed = [task.id for task in self._tasks.values() if not task.epoch]
-        created = {row["id"]: row["created_at"] for row in self._session.tasks_by_id(unclaimed)} if unclaimed else {}
+        created = (
+            {row["id"]: row["created_at"] for row in tasks_by_id(self._session.query, unclaimed)} if unclaimed else {}
+        )
 
         def holder_of(message: Message) -> Holder | None:
             if (row := self._keys.get(self._at(message))) is None:

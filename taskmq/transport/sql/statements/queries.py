@@ -12,7 +12,7 @@ from taskmq.transport.base import MAX_COUNTED, Find, LimitInfo, Line, Order, Par
 from taskmq.transport.server_store import Keyed
 from taskmq.transport.sql.constants import COUNT_DEAD, DUE, IMMEDIATELY, READY, RUNNING
 from taskmq.transport.sql.rows import Due, RateRow, Row
-from taskmq.transport.sql.statements import due, transfer
+from taskmq.transport.sql.statements import due
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import IN_LINE, JOIN_HANDLERS, TASK, any_due, exists
 from taskmq.transport.sql.statements.listing import Listings
@@ -196,11 +196,6 @@ class Queries:
     def find(self, params: Find, now: int) -> tuple[list[Row], str | None]:
         """Return one page of tasks and its cursor."""
         return find(self.query, self.dialect, params, now)
-
-    def waiting(self, queues: Sequence[str], after: int, limit: int) -> list[Row]:
-        """Return the waiting tasks of these queues in ``seq`` order, for ``statements.transfer``."""
-        rows = self.query(transfer.WAITING, queues=queues, after=after, limit=limit)
-        return [dict(zip(transfer.NAMES, row, strict=True)) for row in rows]
 
     def held_by(self, worker: str) -> list[Row]:
         """Return the tasks that a worker or session holds, in the format of ``by_id``."""

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 from taskmq._utils.durations import Moment
@@ -10,7 +11,14 @@ from taskmq.message import Message, Origin
 from taskmq.queue import Partition
 from taskmq.transport.limit_encoding import part
 from taskmq.transport.sql.constants import RUNNING
-from taskmq.transport.transfer import key_fields, tags_of
+from taskmq.transport.sql.engine import Engine
+from taskmq.transport.sql.operations.control import drop_waiting
+from taskmq.transport.sql.operations.lookup import locate_unfinished
+from taskmq.transport.sql.operations.queue_state import locked_queues
+from taskmq.transport.sql.rows import Row
+from taskmq.transport.sql.session import Session
+from taskmq.transport.sql.statements.queries import Queries
+from taskmq.transport.transfer import BATCH, MOVED, MOVED_ERROR, key_fields, tags_of
 
 COLUMNS = (
     *("seq", "id", "handler", "version", "body", "priority", "available_at", "code", "pweight", "pmax", "key_mode"),
@@ -27,7 +35,38 @@ ORDER BY t.seq LIMIT :limit
 NAMES = (*COLUMNS, "queue", "key", "digest", "until")
 
 
-def message(row: Mapping[str, Any], now: int) -> Message:
+class SqlTransfer:
+    """``SupportsTransfer`` for the SQL store."""
+
+    _engine: Engine
+
+    def waiting(self, queues: Sequence[str], batch: int = BATCH) -> Iterator[Sequence[Message]]:
+        after = 0
+        while rows := self._engine.read(partial(_read_waiting, list(queues), after, batch), long=True):
+            now, after = self._engine.clock.now(), rows[-1]["seq"]
+            yield [_to_message(row, now) for row in rows]
+
+    def let_go(self, task_ids: Sequence[str]) -> int:
+        moved_count = self._engine.write(lambda session: _mark_moved(session, task_ids))
+        self._engine.signal()
+        return moved_count
+
+
+def _read_waiting(queues: Sequence[str], after: int, limit: int, queries: Queries) -> list[Row]:
+    """Return the waiting tasks of these queues in ``seq`` order."""
+    rows = queries.query(WAITING, queues=queues, after=after, limit=limit)
+    return [dict(zip(NAMES, row, strict=True)) for row in rows]
+
+
+def _mark_moved(session: Session, task_ids: Sequence[str]) -> int:
+    """Mark those of these tasks that are waiting as moved to another store, and return the count."""
+    locations = locate_unfinished(session, task_ids)
+    with locked_queues(session, {queue for _, queue in locations.values()}, new=False) as queue_states:
+        tasks = session.tasks_by_seq([seq for seq, _ in locations.values()])
+        return len(drop_waiting(session, queue_states, tasks, reason=MOVED, error=MOVED_ERROR))
+
+
+def _to_message(row: Mapping[str, Any], now: int) -> Message:
     """Return the message that recreates a task. ``row`` is keyed by NAMES."""
     return Message(
         id=row["id"],
