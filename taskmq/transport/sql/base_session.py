@@ -44,11 +44,6 @@ ON CONFLICT(namespace, id) DO UPDATE SET info=excluded.info, expires_at=excluded
 """
 FORGET_WORKER = "DELETE FROM taskmq_workers WHERE id=:id AND namespace=:namespace"
 DELETE_WORKERS = "DELETE FROM taskmq_workers WHERE expires_at<=:now"
-KEEP_SAMPLE = """
-INSERT INTO taskmq_samples(namespace, slot, data) VALUES (:namespace, :slot, :data)
-ON CONFLICT(namespace, slot) DO UPDATE SET data=excluded.data
-"""
-KEEP_SAMPLE_MYSQL = "REPLACE INTO taskmq_samples(namespace, slot, data) VALUES (:namespace, :slot, :data)"
 REQUEST_CANCEL = "UPDATE taskmq_tasks SET cancel_requested=1 WHERE seq=:seq"
 DEAD_QUEUES = f"""
 SELECT DISTINCT q.name FROM taskmq_history h JOIN taskmq_queues q USING (queue_id)
@@ -85,7 +80,6 @@ class BaseSession(StageStatements):
     delete_keys: ClassVar[str] = DELETE_KEYS
     take_lock_text: ClassVar[str] = TAKE_LOCK
     write_worker_text: ClassVar[str] = WRITE_WORKER
-    keep_sample_text: ClassVar[str] = KEEP_SAMPLE
     pause_text: ClassVar[str] = PAUSE
 
     def count(self, statement: str, /, **parameters: Any) -> int:
@@ -166,9 +160,6 @@ class BaseSession(StageStatements):
         self.execute(FORGET_WORKER, id=worker_id, namespace=self.namespace)
 
     # ── operators ──
-
-    def keep_sample(self, slot: int, data: str) -> None:
-        self.execute(self.keep_sample_text, namespace=self.namespace, slot=slot, data=data)
 
     def request_cancel(self, seq: int) -> None:
         self.execute(REQUEST_CANCEL, seq=seq)

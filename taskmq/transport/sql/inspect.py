@@ -28,13 +28,14 @@ from taskmq.transport.base import (
     WorkerInfo,
 )
 from taskmq.transport.limit_encoding import part
-from taskmq.transport.listing import check_page, check_samples
+from taskmq.transport.listing import check_page
 from taskmq.transport.sql.constants import ENDED, PARKED, RUNNING
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.operations import control, queue_admin
 from taskmq.transport.sql.operations.aborted import mark_reported, unreported_ids
 from taskmq.transport.sql.operations.checkpoints import SqlCheckpoints
 from taskmq.transport.sql.operations.purge import SqlPurge
+from taskmq.transport.sql.operations.samples import SqlSamples
 from taskmq.transport.sql.operations.transfer import SqlTransfer
 from taskmq.transport.task_info import envelope_fields
 
@@ -44,7 +45,7 @@ _decode_worker = msgspec.json.Decoder(WorkerInfo).decode
 _decode_progress = msgspec.json.Decoder(Progress).decode
 
 
-class SqlInspect(SqlTransfer, SqlPurge, SqlCheckpoints):
+class SqlInspect(SqlSamples, SqlTransfer, SqlPurge, SqlCheckpoints):
     """``Inspect`` over the tables."""
 
     def __init__(self, engine: Engine) -> None:
@@ -123,15 +124,6 @@ class SqlInspect(SqlTransfer, SqlPurge, SqlCheckpoints):
 
     def quick_checkup(self) -> list[Finding]:
         return self._engine.checkup()
-
-    def keep_sample(self, slot: int, data: str) -> None:
-        check_samples([slot], data)
-        self._engine.write(lambda session: session.keep_sample(slot, data))
-
-    def samples(self, slots: Sequence[int]) -> list[str | None]:
-        check_samples(slots)
-        samples_by_slot = self._engine.read(lambda queries: queries.samples(slots))
-        return [samples_by_slot.get(slot) for slot in slots]
 
     def limits(self, keys: Sequence[str] = ()) -> list[LimitInfo]:
         infos_by_key = {info.key: info for info in self._engine.read(lambda queries: queries.limits(keys), long=True)}

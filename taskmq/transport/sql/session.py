@@ -508,10 +508,6 @@ class Session(Protocol):
         """Remove a worker's row."""
         ...
 
-    def keep_sample(self, slot: int, data: str) -> None:
-        """Store a dashboard sample in a slot."""
-        ...
-
 
 class OwnTransactions(Protocol):
     """Runs the store's own transactions alongside the caller's."""

@@ -26,7 +26,6 @@ from taskmq.policy.checkpoints import COMPLETED
 from taskmq.policy.order import Key
 from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import part
-from taskmq.transport.sql.base_session import KEEP_SAMPLE_MYSQL
 from taskmq.transport.sql.fast_session import FastSession, PlainPublish, Promise, Unlocked
 from taskmq.transport.sql.mysql import statements
 from taskmq.transport.sql.mysql.dialect import DIALECT, NEXT_DUE, numbers, records, seq_table
@@ -66,7 +65,6 @@ class MysqlSession(NetworkedSession):
     delete_keys: ClassVar[str] = statements.DELETE_KEYS
     clock_text: ClassVar[str] = statements.NOW
     write_worker_text: ClassVar[str] = statements.WRITE_WORKER
-    keep_sample_text: ClassVar[str] = KEEP_SAMPLE_MYSQL
     next_due_text: ClassVar[str] = NEXT_DUE
     statements: ClassVar[Statements] = statements
     own: OwnTransactions

@@ -155,7 +155,6 @@ KEYED = """
 SELECT idem_key, task_id, digest FROM taskmq_keys k JOIN taskmq_queues q USING (queue_id)
 WHERE q.namespace=:namespace AND q.name=:queue AND idem_key IN @keys AND (expires_at IS NULL OR expires_at>:now)
 """
-SAMPLES = "SELECT slot, data FROM taskmq_samples WHERE namespace=:namespace AND slot IN #slots"
 WORKERS = "SELECT info FROM taskmq_workers WHERE namespace=:namespace AND expires_at>:now ORDER BY id"
 
 
@@ -283,10 +282,6 @@ class Queries:
     def workers(self, now: int) -> list[str]:
         """Return the rows of the live workers as JSON."""
         return [row[0] for row in self.query(WORKERS, now=now)]
-
-    def samples(self, slots: Sequence[int]) -> dict[int, str]:
-        """Return the samples in these slots."""
-        return {row[0]: row[1] for row in self.query(SAMPLES, slots=slots)} if slots else {}
 
     def limits(self, keys: Sequence[str]) -> list[LimitInfo]:
         """Return the limit keys that have running or parked tasks, or only ``keys``."""
