@@ -38,11 +38,6 @@ ON CONFLICT(name) DO UPDATE SET owner=excluded.owner, expires_at=excluded.expire
 WHERE taskmq_locks.owner=excluded.owner OR taskmq_locks.expires_at<=:now
 """
 DROP_LOCK = "DELETE FROM taskmq_locks WHERE name=:name AND owner=:owner"
-WRITE_WORKER = """
-INSERT INTO taskmq_workers(id, namespace, info, expires_at) VALUES (:id, :namespace, :info, :until)
-ON CONFLICT(namespace, id) DO UPDATE SET info=excluded.info, expires_at=excluded.expires_at
-"""
-FORGET_WORKER = "DELETE FROM taskmq_workers WHERE id=:id AND namespace=:namespace"
 DELETE_WORKERS = "DELETE FROM taskmq_workers WHERE expires_at<=:now"
 REQUEST_CANCEL = "UPDATE taskmq_tasks SET cancel_requested=1 WHERE seq=:seq"
 DEAD_QUEUES = f"""
@@ -79,7 +74,6 @@ class BaseSession(StageStatements):
     dialect: ClassVar[Dialect]
     delete_keys: ClassVar[str] = DELETE_KEYS
     take_lock_text: ClassVar[str] = TAKE_LOCK
-    write_worker_text: ClassVar[str] = WRITE_WORKER
     pause_text: ClassVar[str] = PAUSE
 
     def count(self, statement: str, /, **parameters: Any) -> int:
@@ -152,12 +146,6 @@ class BaseSession(StageStatements):
 
     def _scope(self, name: str) -> str:
         return f"{self.namespace}:{name}"
-
-    def write_worker(self, worker_id: str, info: str, until: int) -> None:
-        self.execute(self.write_worker_text, id=worker_id, namespace=self.namespace, info=info, until=until)
-
-    def forget_worker(self, worker_id: str) -> None:
-        self.execute(FORGET_WORKER, id=worker_id, namespace=self.namespace)
 
     # ── operators ──
 

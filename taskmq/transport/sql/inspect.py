@@ -25,7 +25,6 @@ from taskmq.transport.base import (
     Order,
     PartitionInfo,
     QueueStats,
-    WorkerInfo,
 )
 from taskmq.transport.limit_encoding import part
 from taskmq.transport.listing import check_page
@@ -37,15 +36,15 @@ from taskmq.transport.sql.operations.checkpoints import SqlCheckpoints
 from taskmq.transport.sql.operations.purge import SqlPurge
 from taskmq.transport.sql.operations.samples import SqlSamples
 from taskmq.transport.sql.operations.transfer import SqlTransfer
+from taskmq.transport.sql.operations.workers import SqlWorkers
 from taskmq.transport.task_info import envelope_fields
 
 T = TypeVar("T")
 _decode_tags = msgspec.json.Decoder(list[str]).decode
-_decode_worker = msgspec.json.Decoder(WorkerInfo).decode
 _decode_progress = msgspec.json.Decoder(Progress).decode
 
 
-class SqlInspect(SqlSamples, SqlTransfer, SqlPurge, SqlCheckpoints):
+class SqlInspect(SqlWorkers, SqlSamples, SqlTransfer, SqlPurge, SqlCheckpoints):
     """``Inspect`` over the tables."""
 
     def __init__(self, engine: Engine) -> None:
@@ -138,11 +137,6 @@ class SqlInspect(SqlSamples, SqlTransfer, SqlPurge, SqlCheckpoints):
                     info = replace(info, booked_until=row.booked)
                 infos_by_key[row.limit_key] = info
         return [infos_by_key[key] for key in sorted(infos_by_key)]
-
-    def workers(self) -> list[WorkerInfo]:
-        infos = self._engine.read(lambda queries: queries.workers(self._clock.now()))
-        workers = [_or_none(_decode_worker, info) for info in infos]
-        return [worker for worker in workers if worker is not None]
 
     def queue_names(self) -> list[str]:
         return self._engine.read(lambda queries: queries.queue_names())

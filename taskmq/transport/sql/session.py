@@ -500,14 +500,6 @@ class Session(Protocol):
         """Release a named lease."""
         ...
 
-    def write_worker(self, worker_id: str, info: str, until: int) -> None:
-        """Store a worker's row. ``info`` is JSON."""
-        ...
-
-    def forget_worker(self, worker_id: str) -> None:
-        """Remove a worker's row."""
-        ...
-
 
 class OwnTransactions(Protocol):
     """Runs the store's own transactions alongside the caller's."""

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import asdict, replace
+from dataclasses import replace
 from functools import partial
 from typing import Any, Protocol, TypeVar
-
-import msgspec
 
 from taskmq._utils.ids import is_step
 from taskmq.errors import ConfigError, IdempotencyConflict, RequestRejected, TaskMQError
@@ -32,7 +30,6 @@ from taskmq.transport.base import (
     Settlement,
     Start,
     Wait,
-    WorkerInfo,
 )
 from taskmq.transport.group_commit import Group, GroupCall
 from taskmq.transport.queue_config import Difference, StoredConfig, config_drift, follow
@@ -413,18 +410,6 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
 
     def unlock(self, name: str, owner: str) -> None:
         self._engine.write(lambda session: session.drop_lock(name, owner))
-
-    def heartbeat(self, worker: WorkerInfo, ttl: int) -> None:
-
-        def write(session: Session) -> None:
-            now = session.now()
-            info = msgspec.json.encode(asdict(replace(worker, seen_at=now))).decode()
-            session.write_worker(worker.id, info, now + ttl)
-
-        self._engine.write(write, renewal=True)
-
-    def forget(self, worker_id: str) -> None:
-        self._engine.write(lambda session: session.forget_worker(worker_id))
 
     def configure_queues(self, queues: Mapping[str, QueueConfig], overwrite: bool = False) -> dict[str, list[str]]:
         if not queues:

@@ -64,7 +64,6 @@ class MysqlSession(NetworkedSession):
     dialect: ClassVar[Dialect] = DIALECT
     delete_keys: ClassVar[str] = statements.DELETE_KEYS
     clock_text: ClassVar[str] = statements.NOW
-    write_worker_text: ClassVar[str] = statements.WRITE_WORKER
     next_due_text: ClassVar[str] = NEXT_DUE
     statements: ClassVar[Statements] = statements
     own: OwnTransactions

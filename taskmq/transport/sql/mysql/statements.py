@@ -231,10 +231,6 @@ ON DUPLICATE KEY UPDATE owner=IF(owner=VALUES(owner) OR expires_at<=%(now)s, VAL
   expires_at=IF(owner=VALUES(owner), VALUES(expires_at), expires_at)
 """
 HOLDER = "SELECT owner FROM taskmq_locks WHERE name=%s"
-WRITE_WORKER = """
-INSERT INTO taskmq_workers(id, namespace, info, expires_at) VALUES (:id, :namespace, :info, :until)
-ON DUPLICATE KEY UPDATE info=VALUES(info), expires_at=VALUES(expires_at)
-"""
 DELETE_KEYS = """
 DELETE FROM taskmq_keys WHERE expires_at IS NOT NULL AND expires_at<=:now ORDER BY expires_at LIMIT :limit
 """

@@ -155,7 +155,6 @@ KEYED = """
 SELECT idem_key, task_id, digest FROM taskmq_keys k JOIN taskmq_queues q USING (queue_id)
 WHERE q.namespace=:namespace AND q.name=:queue AND idem_key IN @keys AND (expires_at IS NULL OR expires_at>:now)
 """
-WORKERS = "SELECT info FROM taskmq_workers WHERE namespace=:namespace AND expires_at>:now ORDER BY id"
 
 
 HANDLERS = f"""
@@ -278,10 +277,6 @@ class Queries:
         """Return the live partitions, or only those in ``codes``, ordered by code or turn."""
         listings = Listings(self.query, self.dialect, queue)
         return list(listings.partitions(codes, stopped, after, limit, by))
-
-    def workers(self, now: int) -> list[str]:
-        """Return the rows of the live workers as JSON."""
-        return [row[0] for row in self.query(WORKERS, now=now)]
 
     def limits(self, keys: Sequence[str]) -> list[LimitInfo]:
         """Return the limit keys that have running or parked tasks, or only ``keys``."""
