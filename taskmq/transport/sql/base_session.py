@@ -32,12 +32,6 @@ DELETE_KEYS = """
 DELETE FROM taskmq_keys WHERE (queue_id, idem_key) IN (SELECT queue_id, idem_key FROM taskmq_keys
   WHERE expires_at IS NOT NULL AND expires_at<=:now ORDER BY expires_at LIMIT :limit)
 """
-TAKE_LOCK = """
-INSERT INTO taskmq_locks(name, owner, expires_at) VALUES (:name, :owner, :until)
-ON CONFLICT(name) DO UPDATE SET owner=excluded.owner, expires_at=excluded.expires_at
-WHERE taskmq_locks.owner=excluded.owner OR taskmq_locks.expires_at<=:now
-"""
-DROP_LOCK = "DELETE FROM taskmq_locks WHERE name=:name AND owner=:owner"
 DELETE_WORKERS = "DELETE FROM taskmq_workers WHERE expires_at<=:now"
 REQUEST_CANCEL = "UPDATE taskmq_tasks SET cancel_requested=1 WHERE seq=:seq"
 DEAD_QUEUES = f"""
@@ -73,7 +67,6 @@ class BaseSession(StageStatements):
 
     dialect: ClassVar[Dialect]
     delete_keys: ClassVar[str] = DELETE_KEYS
-    take_lock_text: ClassVar[str] = TAKE_LOCK
     pause_text: ClassVar[str] = PAUSE
 
     def count(self, statement: str, /, **parameters: Any) -> int:
@@ -135,17 +128,6 @@ class BaseSession(StageStatements):
     def free_keys(self, rows: Sequence[tuple[int, str, str]]) -> None:
         for queue, key, task in rows:
             self.execute(FREE_KEYS, queue=queue, key=key, task=task)
-
-    # ── named leases, workers ──
-
-    def take_lock(self, name: str, owner: str, now: int, ttl: int) -> bool:
-        return self.count(self.take_lock_text, name=self._scope(name), owner=owner, until=now + ttl, now=now) > 0
-
-    def drop_lock(self, name: str, owner: str) -> None:
-        self.execute(DROP_LOCK, name=self._scope(name), owner=owner)
-
-    def _scope(self, name: str) -> str:
-        return f"{self.namespace}:{name}"
 
     # ── operators ──
 

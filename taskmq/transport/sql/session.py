@@ -492,14 +492,6 @@ class Session(Protocol):
         """Delete workers whose heartbeat has expired."""
         ...
 
-    def take_lock(self, name: str, owner: str, now: int, ttl: int) -> bool:
-        """Acquire or renew a named lease. Return False if another owner holds it."""
-        ...
-
-    def drop_lock(self, name: str, owner: str) -> None:
-        """Release a named lease."""
-        ...
-
 
 class OwnTransactions(Protocol):
     """Runs the store's own transactions alongside the caller's."""

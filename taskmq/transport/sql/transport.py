@@ -41,6 +41,7 @@ from taskmq.transport.sql.inspect import SqlInspect, task_info
 from taskmq.transport.sql.operations import leases, queue_admin, workflows
 from taskmq.transport.sql.operations.fast_path import FastPath
 from taskmq.transport.sql.operations.many_queues import ExtraQueues, select_queues_to_lock
+from taskmq.transport.sql.operations.named_leases import SqlNamedLeases
 from taskmq.transport.sql.operations.publish import REJECTIONS, publish
 from taskmq.transport.sql.operations.publish_in_transaction import publish_in_caller_transaction
 from taskmq.transport.sql.operations.queue_state import locked_queues
@@ -68,7 +69,7 @@ def _empty_claim() -> Reserved:
     return Reserved(deliveries=[])
 
 
-class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
+class SqlTransport(SqlServing, SqlSchedules, SqlNamedLeases, SqlInspect):
     """A store in a SQL database."""
 
     limitations: Mapping[str, str] = {}
@@ -402,14 +403,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
     def wake(self) -> None:
         self._engine.wake()
 
-    # ── named leases, workers, settings ──
-
-    def lock(self, name: str, owner: str, ttl: int) -> bool:
-        # Not on the connection for renewals: a frozen worker can hold the row, and renewals must never wait for it.
-        return self._engine.write(lambda session: session.take_lock(name, owner, session.now(), ttl))
-
-    def unlock(self, name: str, owner: str) -> None:
-        self._engine.write(lambda session: session.drop_lock(name, owner))
+    # ── settings ──
 
     def configure_queues(self, queues: Mapping[str, QueueConfig], overwrite: bool = False) -> dict[str, list[str]]:
         if not queues:

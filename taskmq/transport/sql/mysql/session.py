@@ -391,7 +391,7 @@ class MysqlSession(NetworkedSession):
 
         return self.own.read_committed(read)
 
-    # ── idempotency keys, named leases ──
+    # ── idempotency keys ──
 
     def find_keys(self, pairs: Sequence[tuple[int, str]]) -> list[KeyRow]:
         if not pairs:
@@ -405,11 +405,6 @@ class MysqlSession(NetworkedSession):
     def write_keys(self, rows: Sequence[KeyRow]) -> None:
         if rows:
             self._insert(statements.WRITE_KEYS, sorted(rows))
-
-    def take_lock(self, name: str, owner: str, now: int, ttl: int) -> bool:
-        scope = self._scope(name)
-        self._defer(statements.TAKE_LOCK, {"name": scope, "owner": owner, "until": now + ttl, "now": now})
-        return self._rows(statements.HOLDER, (scope,)) == [(owner,)]
 
 
 def _placeholder(value: Any) -> str:

@@ -225,12 +225,6 @@ MOVE = "UPDATE {} STRAIGHT_JOIN taskmq_tasks t FORCE INDEX (PRIMARY) ON t.seq=r.
 FIND_KEYS = "SELECT queue_id, idem_key, task_id, digest, expires_at FROM taskmq_keys WHERE "
 WRITE_KEYS = "INSERT INTO taskmq_keys(queue_id, idem_key, task_id, digest, expires_at) VALUES {}"
 ADD_KEYS = WRITE_KEYS.replace("INSERT", "INSERT IGNORE")
-TAKE_LOCK = """
-INSERT INTO taskmq_locks(name, owner, expires_at) VALUES (%(name)s, %(owner)s, %(until)s)
-ON DUPLICATE KEY UPDATE owner=IF(owner=VALUES(owner) OR expires_at<=%(now)s, VALUES(owner), owner),
-  expires_at=IF(owner=VALUES(owner), VALUES(expires_at), expires_at)
-"""
-HOLDER = "SELECT owner FROM taskmq_locks WHERE name=%s"
 DELETE_KEYS = """
 DELETE FROM taskmq_keys WHERE expires_at IS NOT NULL AND expires_at<=:now ORDER BY expires_at LIMIT :limit
 """
