@@ -429,7 +429,7 @@ def _withdraw(session: Session, task_ids: Sequence[str]) -> dict[str, TaskState]
 
 def _revive(session: Session, revival: Revival) -> bool:
     session.prefetch_time()
-    dead = session.dead_letter(revival.task_id)
+    dead = control.lock_dead_letter(session, revival.task_id)
     now = session.now()
     # the step may still have unfinished dependencies
     early = dead is not None and is_step(revival.task_id) and dead.state != FAILED
@@ -463,7 +463,12 @@ def _revive_later(session: Session, queue_state: QueueState, task_id: str, dead:
     if partition is not queue_state.plain:
         partition.n_wait, partition.dirty = partition.n_wait + 1, True
     queue_state.count(handler_id, dead.priority, into=COUNT_RETRYING)
-    session.revive(
-        task_id, seq, queue_state.row, Position(queue_state.lane_of(partition, handler_id), DUE, handler_id), at
+    control.move_from_history(
+        session,
+        task_id,
+        seq,
+        queue_state.row,
+        Position(queue_state.lane_of(partition, handler_id), DUE, handler_id),
+        at,
     )
     session.update_tasks([TaskUpdate(DUE, at, None, at, None, 0, 0, 0, None, seq)])

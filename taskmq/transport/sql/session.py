@@ -24,7 +24,6 @@ from taskmq.transport.sql.fast_session import FastSession, PlainPublish, Promise
 from taskmq.transport.sql.rows import (
     ClaimedTask,
     CountRow,
-    DeadLetter,
     DueTask,
     Ending,
     Entry,
@@ -36,11 +35,9 @@ from taskmq.transport.sql.rows import (
     ParkedList,
     ParkedRow,
     PartitionRow,
-    Position,
     QueueRow,
     RateRow,
     ReadyPrefix,
-    Record,
     Renewal,
     Success,
     TaskRow,
@@ -426,10 +423,6 @@ class Session(Protocol):
         """Like ``open_tasks``, for a task that blocks an ordered partition from within its ready list."""
         ...
 
-    def rerun(self, seq: int, body: str, max_attempts: int) -> None:
-        """Replace a task's body and retry budget."""
-        ...
-
     def write_body(self, seq: int, body: str) -> None:
         """Replace a task's body."""
         ...
@@ -454,42 +447,10 @@ class Session(Protocol):
         """Stop or resume claims from a queue, creating it if necessary."""
         ...
 
-    def request_cancel(self, seq: int) -> None:
-        """Ask a running task to stop."""
-        ...
-
-    def dead_queues(self, task_ids: Sequence[str]) -> set[str]:
-        """Return the queues of those of these tasks that are dead letters, without locking them."""
-        ...
-
-    def dead_letter(self, task_id: str) -> DeadLetter | None:
-        """Lock and return a finished task's record."""
-        ...
-
-    def revive(self, task_id: str, seq: int, queue: QueueRow, position: Position, available_at: int) -> None:
-        """Move a task from the history back to a queue, with a new retry budget."""
-        ...
-
-    def held_queues(self, task_ids: Sequence[str]) -> dict[str, tuple[str, str]]:
-        """Return the queue and partition, by task id, of those dead tasks that hold their partitions."""
-        ...
-
-    # ── retention, named leases, workers ──
-
-    def take_old_records(self, now: int, limit: int) -> list[Record]:
-        """Delete finished tasks past their retention, and return those that this transaction deleted."""
-        ...
-
-    def take_records(self, task_ids: Sequence[str]) -> list[Record]:
-        """Delete these finished tasks, and return those that this transaction deleted."""
-        ...
+    # ── retention ──
 
     def delete_old_keys(self, now: int, limit: int) -> int:
         """Delete expired idempotency keys and return the count."""
-        ...
-
-    def delete_old_workers(self, now: int) -> None:
-        """Delete workers whose heartbeat has expired."""
         ...
 
 

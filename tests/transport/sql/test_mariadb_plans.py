@@ -22,12 +22,12 @@ from taskmq.queue import QueueConfig
 from taskmq.testing.mariadb_server import MariadbServer, mariadb_server
 from taskmq.transport.base import Store
 from taskmq.transport.registry import open_store
-from taskmq.transport.sql.base_session import OLD_RECORDS
 from taskmq.transport.sql.mysql import statements
 from taskmq.transport.sql.mysql.connection import connect
 from taskmq.transport.sql.mysql.dialect import COUNTS, DIALECT, NEXT_DUE, records, seq_table
 from taskmq.transport.sql.mysql.drivers import MysqlCursor
 from taskmq.transport.sql.mysql.settings import Settings
+from taskmq.transport.sql.operations.retention import OLD_RECORDS
 from taskmq.transport.sql.statements.due import RECORDS
 from taskmq.transport.sql.statements.fragments import claimable
 from tests.sizes import size

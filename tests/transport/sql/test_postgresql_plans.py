@@ -25,7 +25,7 @@ from taskmq.queue import QueueConfig
 from taskmq.testing.sql_servers import PostgresServer, postgres_server
 from taskmq.transport.base import Store
 from taskmq.transport.registry import open_store
-from taskmq.transport.sql.base_session import OLD_RECORDS
+from taskmq.transport.sql.operations.retention import OLD_RECORDS
 from taskmq.transport.sql.postgresql import fast_statements, prefetch_statements, statements
 from taskmq.transport.sql.postgresql.dialect import COUNTS, DIALECT, NEXT_DUE
 from taskmq.transport.sql.postgresql.plain_enqueue import plain_enqueue

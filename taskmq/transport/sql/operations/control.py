@@ -9,15 +9,40 @@ from taskmq.policy.claim import UNPARTITIONED
 from taskmq.policy.order import sort_key
 from taskmq.state import TaskState
 from taskmq.transport.limit_encoding import part
-from taskmq.transport.sql.constants import CANCELLED, COUNT_DEAD, COUNT_READY, FAILED, KEY_WITH_TTL, RUNNING
+from taskmq.transport.sql.constants import CANCELLED, COUNT_DEAD, COUNT_READY, FAILED, KEY_WITH_TTL, RUNNING, SUCCEEDED
 from taskmq.transport.sql.operations.idempotency import expired_keys, holders_of
 from taskmq.transport.sql.operations.leases import drop
 from taskmq.transport.sql.operations.lookup import locate_unfinished
 from taskmq.transport.sql.operations.queue_state import QueueState, locked_queues
-from taskmq.transport.sql.operations.retention import forget
+from taskmq.transport.sql.operations.retention import DELETE_RECORDS, delete_records
 from taskmq.transport.sql.operations.workflows import count_again
-from taskmq.transport.sql.rows import DeadLetter, KeyRow, PartitionRow, Position, TaskRow
+from taskmq.transport.sql.rows import DeadLetter, KeyRow, PartitionRow, Position, QueueRow, TaskRow
 from taskmq.transport.sql.session import Session
+from taskmq.transport.sql.statements.fragments import in_namespace
+
+REQUEST_CANCEL = "UPDATE taskmq_tasks SET cancel_requested=1 WHERE seq=:seq"
+DEAD_QUEUES = f"""
+SELECT DISTINCT q.name FROM taskmq_history h JOIN taskmq_queues q USING (queue_id)
+WHERE h.id IN @ids AND h.state={FAILED} AND {in_namespace("h")}
+"""
+DEAD_LETTER = f"""
+SELECT seq, available_at, q.name, h.queue_id, code, pweight, pmax, priority, handler_id, handler, version,
+  limit_key, limit_n, idem_key, key_mode, digest, state, replays
+FROM taskmq_history h JOIN taskmq_queues q USING (queue_id) WHERE h.id=:id AND h.state<>{SUCCEEDED}
+  AND {in_namespace("h")}
+"""
+REVIVE = """
+INSERT INTO taskmq_tasks(seq, id, queue_id, state, lane, priority, aging_us, available_at, code, pweight, pmax, epoch,
+  max_attempts, replays, created_at, retention, handler, handler_id, version, limit_key, limit_n, idem_key, key_mode,
+  digest, tags, attempt_log, body)
+SELECT :seq, id, :queue, :state, :lane, priority, :aging, :available_at, code, pweight, pmax, epoch, max_attempts,
+  replays+1, created_at, retention, handler, :handler, version, limit_key, limit_n, idem_key, key_mode, digest,
+  tags, attempt_log, body FROM taskmq_history WHERE id=:id
+"""
+HELD_PARTITIONS = f"""
+SELECT held_by, q.name, f.code FROM taskmq_history h JOIN taskmq_flows f ON f.queue_id=h.queue_id AND f.code=h.code
+JOIN taskmq_queues q ON q.queue_id=h.queue_id WHERE h.id IN @ids AND held_by=h.id AND {in_namespace("h")}
+"""
 
 
 def cancel(session: Session, task_ids: Sequence[str]) -> dict[str, TaskState]:
@@ -30,7 +55,7 @@ def cancel(session: Session, task_ids: Sequence[str]) -> dict[str, TaskState]:
         tasks = session.tasks_by_seq([seq for seq, _ in waiting.values()])  # some may have finished in the meantime
         for task in tasks:
             if task.state == RUNNING:
-                session.request_cancel(task.seq)
+                session.execute(REQUEST_CANCEL, seq=task.seq)
                 states[task.id] = TaskState.RUNNING
         states.update((task.id, TaskState.CANCELLED) for task in drop_waiting(session, queue_states, tasks))
     return states
@@ -51,14 +76,14 @@ def drop_waiting(
 
 def replay(session: Session, task_ids: Sequence[str], queue: str | None) -> list[bool]:
     """Requeue dead letters in ``queue`` or their original queue. Return False for each task that is not dead."""
-    original_queues = session.dead_queues(task_ids)
+    original_queues = {row[0] for row in session.query(DEAD_QUEUES, ids=task_ids)}
     # create the target only if there is a task to replay
     _lock(session, original_queues if queue is None or not original_queues else {*original_queues, queue})
     return [_replay(session, task_id, queue) for task_id in task_ids]
 
 
 def _replay(session: Session, task_id: str, queue: str | None) -> bool:
-    dead = session.dead_letter(task_id)
+    dead = lock_dead_letter(session, task_id)
     if dead is None or dead.state != FAILED:
         return False
     target = queue or dead.queue
@@ -79,6 +104,30 @@ def _replay(session: Session, task_id: str, queue: str | None) -> bool:
     return True
 
 
+def lock_dead_letter(session: Session, task_id: str) -> DeadLetter | None:
+    """Lock and return the record of a task that has finished without success."""
+    rows = session.query(DEAD_LETTER + session.dialect.lock, id=task_id)
+    return DeadLetter(*rows[0]) if rows else None
+
+
+def move_from_history(
+    session: Session, task_id: str, seq: int, queue: QueueRow, position: Position, available_at: int
+) -> None:
+    """Move a task's row from the history back to a queue, with a new retry budget."""
+    session.execute(
+        REVIVE,
+        id=task_id,
+        seq=seq,
+        queue=queue.queue_id,
+        aging=queue.aging_us,
+        lane=position.lane,
+        state=position.state,
+        handler=position.handler_id,
+        available_at=available_at,
+    )
+    session.execute(DELETE_RECORDS, ids=[task_id])
+
+
 def enter_again(
     session: Session, queue_state: QueueState, task_id: str, dead: DeadLetter, seq: int, available_at: int
 ) -> None:
@@ -93,7 +142,8 @@ def enter_again(
     key = (*sort_key(queue_state.row.aging_us, dead.priority, available_at, seq), handler_id)
     queue_state.count(handler_id, dead.priority, into=COUNT_READY)
     state = queue_state.enter(partition, key, dead.pweight, dead.pmax, limit)
-    session.revive(
+    move_from_history(
+        session,
         task_id,
         seq,
         queue_state.row,
@@ -123,14 +173,12 @@ def lift_hold(queue_state: QueueState, code: str | None, task_id: str) -> None:
 
 def purge(session: Session, task_ids: Sequence[str]) -> int:
     """Delete the records of finished tasks, and release any partitions that they hold."""
-    held_partitions = session.held_queues(task_ids)
+    held_partitions = {task_id: (queue, code) for task_id, queue, code in session.query(HELD_PARTITIONS, ids=task_ids)}
     if held_partitions:
         with locked_queues(session, {queue for queue, _ in held_partitions.values()}) as queue_states:
             for task_id, (queue, code) in held_partitions.items():
                 lift_hold(queue_states[queue], code, task_id)
-    records = session.take_records(task_ids)
-    forget(session, records)
-    return len(records)
+    return delete_records(session, task_ids)
 
 
 def pause_partition(session: Session, queue: str, code: str, paused: bool) -> None:
@@ -152,7 +200,7 @@ def release_partition(session: Session, queue: str, code: str) -> bool:
         partition = _partition(queue_state, code)
         if partition is None or partition.held_by is None:
             return False
-        dead = session.dead_letter(partition.held_by)
+        dead = lock_dead_letter(session, partition.held_by)
         task_id, partition.held_by, partition.dirty = partition.held_by, None, True
         if dead is not None:
             queue_state.count(dead.handler_id, dead.priority, out=COUNT_DEAD)

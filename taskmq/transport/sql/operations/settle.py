@@ -45,6 +45,8 @@ from taskmq.transport.sql.operations.workflows import Opened, count_ends, let_go
 from taskmq.transport.sql.rows import Ending, Success, TaskRow, TaskUpdate
 from taskmq.transport.sql.session import Session
 
+RERUN = "UPDATE taskmq_tasks SET body=:body, max_attempts=:max_attempts WHERE seq=:seq"
+
 _STATE_OF = {code: state for state, code in CODE_OF.items()}
 
 
@@ -165,7 +167,7 @@ class Endings:
         elif isinstance(outcome, Defer) and self.receipt is not None:
             self.log(task, "defer", again_at=again_at)
         if isinstance(outcome, Rerun) and forced is None:
-            self.session.rerun(task.seq, outcome.body.decode(), outcome.max_attempts)
+            self.session.execute(RERUN, seq=task.seq, body=outcome.body.decode(), max_attempts=outcome.max_attempts)
         if type(outcome) is Await and forced is None:
             self.session.write_body(task.seq, outcome.body.decode())
             waits = let_go(self.session, outcome.workflow, self.now, self.opened)
