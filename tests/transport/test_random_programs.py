@@ -17,7 +17,7 @@ from taskmq.testing.machine import machine
 from taskmq.transport.base import Store
 from taskmq.transport.redis.transport import RedisTransport
 from taskmq.transport.registry import open_store
-from taskmq.transport.sql.statements import due
+from taskmq.transport.sql.operations import due
 from taskmq.transport.sql.statements.queue_ranking import QueueRanker
 from tests.sizes import size
 from tests.stores import STORES

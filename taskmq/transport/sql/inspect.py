@@ -35,6 +35,7 @@ from taskmq.transport.sql.operations.aborted import mark_reported, unreported_id
 from taskmq.transport.sql.operations.checkpoints import SqlCheckpoints
 from taskmq.transport.sql.operations.purge import SqlPurge
 from taskmq.transport.sql.operations.samples import SqlSamples
+from taskmq.transport.sql.operations.stats import read_stats
 from taskmq.transport.sql.operations.transfer import SqlTransfer
 from taskmq.transport.sql.operations.workers import SqlWorkers
 from taskmq.transport.task_info import envelope_fields
@@ -90,7 +91,7 @@ class SqlInspect(SqlWorkers, SqlSamples, SqlTransfer, SqlPurge, SqlCheckpoints):
         return done
 
     def stats(self, queues: Sequence[str] = ()) -> list[QueueStats]:
-        return self._engine.read(lambda queries: queries.stats(queues, self._clock.now()), long=True)
+        return self._engine.read(lambda queries: read_stats(queries, queues, self._clock.now()), long=True)
 
     def line(self, params: Line) -> Found:
         now = self._clock.now()

@@ -19,7 +19,7 @@ import msgspec
 from msgspec.structs import replace
 
 from taskmq._utils.ids import is_step
-from taskmq.errors import ConfigError, TransportUnavailable
+from taskmq.errors import TransportUnavailable
 from taskmq.outcome import Ack, Dead, Defer, Retry, Yield
 from taskmq.policy.claim import UNPARTITIONED
 from taskmq.policy.lease import MAX_ATTEMPTS
@@ -52,6 +52,7 @@ from taskmq.transport.sql.constants import COUNT_DEAD, COUNT_RETRYING, DUE, ENDE
 from taskmq.transport.sql.fast_session import Promise
 from taskmq.transport.sql.inspect import SqlInspect
 from taskmq.transport.sql.operations import control, leases, queue_admin, quotas
+from taskmq.transport.sql.operations.due import namespaces_with_due_work
 from taskmq.transport.sql.operations.lookup import locate_unfinished
 from taskmq.transport.sql.operations.queue_state import QueueState, locked_queues
 from taskmq.transport.sql.operations.reserve import divide_claim, reserve
@@ -59,7 +60,6 @@ from taskmq.transport.sql.operations.settle import Endings
 from taskmq.transport.sql.operations.workflows import count_again, promote_opened
 from taskmq.transport.sql.rows import DeadLetter, Position, Renewal, TaskRow, TaskUpdate
 from taskmq.transport.sql.session import Session
-from taskmq.transport.sql.statements.due import DUE_NAMESPACES
 
 LOST = Refusal("lost")
 Answers = tuple[list[list[StepResult]], list[Promise[Reserved]]]
@@ -83,13 +83,7 @@ class SqlServing(SqlInspect):
     """The application's quotas that are enforced."""
 
     def due_places(self) -> set[str]:
-        namespaces: set[str] = set()
-        for kind in DUE_NAMESPACES:
-            with suppress(ConfigError):  # an older database without this table
-                namespaces.update(
-                    self._engine.read(lambda queries, kind=kind: queries.due_places(kind, self._clock.now()))  # type: ignore[misc]
-                )
-        return namespaces
+        return namespaces_with_due_work(self._engine)
 
     def enforce_quotas(self, quotas: Collection[str]) -> None:
         self._enforced = frozenset(quotas)

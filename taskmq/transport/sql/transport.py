@@ -39,6 +39,7 @@ from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.fast_session import Notice, Promise
 from taskmq.transport.sql.inspect import SqlInspect, task_info
 from taskmq.transport.sql.operations import leases, queue_admin, workflows
+from taskmq.transport.sql.operations.due import read_due_work
 from taskmq.transport.sql.operations.fast_path import FastPath
 from taskmq.transport.sql.operations.many_queues import ExtraQueues, select_queues_to_lock
 from taskmq.transport.sql.operations.named_leases import SqlNamedLeases
@@ -359,7 +360,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlNamedLeases, SqlInspect):
         limit = params.limit or self._engine.batch
         promoted = reaped = 0
         has_more = False
-        due = self._engine.read(lambda queries: queries.due(self._clock.now(), self._maintenance_cursor))
+        due = self._engine.read(lambda queries: read_due_work(queries, self._clock.now(), self._maintenance_cursor))
         maintain_queue = partial(leases.maintain_queue, limit=limit, reap_until=params.reap_until)
         for queue in due.queues:
             done = self._engine.write(partial(maintain_queue, queue=queue))

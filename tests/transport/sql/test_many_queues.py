@@ -18,7 +18,8 @@ from taskmq.testing.clock import FakeClock
 from taskmq.testing.sql_fill import SqliteFile, fill_queues
 from taskmq.transport.base import Maintain, Maintained, Reserve, Settle, Settlement, Store, Wait
 from taskmq.transport.registry import open_schema, open_store
-from taskmq.transport.sql.statements import due, queue_ranking
+from taskmq.transport.sql.operations import due
+from taskmq.transport.sql.statements import queue_ranking
 from taskmq.transport.sql.transport import SqlTransport
 from tests.stores import STORES
 from tests.transport.sql.helpers import acknowledge, claim, message, publish, publish_all

@@ -27,8 +27,8 @@ from taskmq.transport.sql.mysql.connection import connect
 from taskmq.transport.sql.mysql.dialect import COUNTS, DIALECT, NEXT_DUE, records, seq_table
 from taskmq.transport.sql.mysql.drivers import MysqlCursor
 from taskmq.transport.sql.mysql.settings import Settings
+from taskmq.transport.sql.operations.due import RECORDS
 from taskmq.transport.sql.operations.retention import OLD_RECORDS
-from taskmq.transport.sql.statements.due import RECORDS
 from taskmq.transport.sql.statements.fragments import claimable
 from tests.sizes import size
 from tests.transport.sql.helpers import churn, claim, message, publish_all

@@ -25,12 +25,12 @@ from taskmq.queue import QueueConfig
 from taskmq.testing.sql_servers import PostgresServer, postgres_server
 from taskmq.transport.base import Store
 from taskmq.transport.registry import open_store
+from taskmq.transport.sql.operations.due import RECORDS
 from taskmq.transport.sql.operations.retention import OLD_RECORDS
 from taskmq.transport.sql.postgresql import fast_statements, prefetch_statements, statements
 from taskmq.transport.sql.postgresql.dialect import COUNTS, DIALECT, NEXT_DUE
 from taskmq.transport.sql.postgresql.plain_enqueue import plain_enqueue
 from taskmq.transport.sql.postgresql.settings import PLANS
-from taskmq.transport.sql.statements.due import RECORDS
 from taskmq.transport.sql.statements.fragments import claimable
 from tests.sizes import size
 from tests.transport.sql.helpers import churn, message, publish_all, work_off

@@ -3,22 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from operator import itemgetter
 from typing import Any
 
 from taskmq.policy.workflow import Stage
 from taskmq.state import TaskState
-from taskmq.transport.base import MAX_COUNTED, Find, LimitInfo, Line, Order, PartitionInfo, QueueStats
+from taskmq.transport.base import Find, LimitInfo, Line, Order, PartitionInfo
 from taskmq.transport.server_store import Keyed
-from taskmq.transport.sql.constants import COUNT_DEAD, DUE, IMMEDIATELY, READY, RUNNING
-from taskmq.transport.sql.rows import Due, RateRow, Row
-from taskmq.transport.sql.statements import due
+from taskmq.transport.sql.constants import RUNNING
+from taskmq.transport.sql.rows import RateRow, Row
 from taskmq.transport.sql.statements.dialect import Dialect
-from taskmq.transport.sql.statements.fragments import IN_LINE, JOIN_HANDLERS, TASK, any_due, exists
+from taskmq.transport.sql.statements.fragments import IN_LINE, JOIN_HANDLERS, TASK, any_due
 from taskmq.transport.sql.statements.listing import Listings
 from taskmq.transport.sql.statements.parked import OPENS_AT, SPENT
 from taskmq.transport.sql.statements.search import BY_ID, HISTORY, TASKS, as_rows, find
-from taskmq.transport.sql.statements.stats import OVERDUE, RETRY_IN_LINE, RETRY_OVERDUE, Counts, queue_stats
 from taskmq.transport.sql.statements.workflows import STAGES, STAGES_BETWEEN, STALE, stage
 
 
@@ -36,105 +33,6 @@ _LISTED = {
     (True, True): _without(HISTORY, "body", "result", "traceback", "attempt_log") + _OF_IDS,
 }
 """The query for a listing's tasks, keyed by (brief, finished)."""
-
-
-def _counts(table: str, queue_filter: str) -> str:
-    return f"""SELECT h.queue_id, kind, priority, sum(n) FROM taskmq_queues q {JOIN_HANDLERS}
-  JOIN {table} c LOOKUP c.handler_id=h.handler_id
-  WHERE q.namespace=:namespace{queue_filter} GROUP BY 1, 2, 3"""
-
-
-def _by_handler(table: str, queue_filter: str) -> str:
-    return f"""SELECT h.queue_id, h.name, sum(n) FROM taskmq_queues q {JOIN_HANDLERS}
-  JOIN {table} c LOOKUP c.handler_id=h.handler_id
-  WHERE q.namespace=:namespace{queue_filter} AND kind<{COUNT_DEAD} GROUP BY 1, 2"""
-
-
-# The stored counts follow the stored state. Two kinds of task are therefore counted separately, each from a dedicated
-# index: due tasks that are not promoted yet, and tasks in a ready list whose retry delay has not ended.
-_OVERDUE = f"taskmq_tasks t ALONG ix_taskmq_tasks_due WHERE t.state={DUE} AND t.due_at<=:now"
-_IN_LINE_TO_RETRY = f"""taskmq_tasks t ALONG ix_taskmq_tasks_retry
-WHERE t.retry_at IS NOT NULL AND t.state={READY} AND t.retry_at>:now"""
-
-
-def _misplaced_queues(queue_filter: str) -> str:
-    """Return a query for the queues that have such tasks."""
-    has = exists("{} AND t.queue_id=q.queue_id")
-    condition = f"({has.format(_OVERDUE)} OR {has.format(_IN_LINE_TO_RETRY)})"
-    return f"SELECT q.queue_id FROM taskmq_queues q WHERE q.namespace=:namespace{queue_filter} AND {condition}"
-
-
-def _count_query(kind: str, which: str, index: int) -> str:
-    sample = f"SELECT queue_id, lane, priority FROM {which} AND t.queue_id=:queue{index} LIMIT :most"
-    return f"SELECT queue_id, {kind} AS kind, priority, count(*) AS n FROM ({sample}) s GROUP BY 1, 2, 3"
-
-
-QUEUES_PER_COUNT = 10
-"""Number of queues whose misplaced tasks one statement counts."""
-COUNT_MISPLACED = " UNION ALL ".join(
-    _count_query(kind, which, index)
-    for index in range(QUEUES_PER_COUNT)
-    for kind, which in (
-        (f"CASE WHEN lane IS NULL THEN {OVERDUE} ELSE {RETRY_OVERDUE} END", _OVERDUE),
-        (f"{RETRY_IN_LINE}", _IN_LINE_TO_RETRY),
-    )
-)
-
-
-# Select the first task of each priority in each ready list and serving order. An aging queue has only one of each. The
-# task rows are not joined, because PostgreSQL would scan all tasks if its statistics showed an empty table.
-def _next_in_turn(queue_filter: str) -> str:
-    return f"""
-WITH RECURSIVE
-wanted AS (SELECT q.queue_id, q.aging_us FROM taskmq_queues q WHERE q.namespace=:namespace{queue_filter}),
-levels(s1) AS (SELECT 0 UNION ALL SELECT s1+1 FROM levels WHERE s1<9),
-heads(queue_id, seq) AS (
-  SELECT w.queue_id, (SELECT t.seq FROM taskmq_tasks t WHERE t.lane=-h.handler_id AND t.state={READY}
-    AND t.s1=levels.s1 ORDER BY t.s1, t.s2, t.seq LIMIT 1)
-  FROM wanted w JOIN taskmq_handlers h LOOKUP h.queue_id=w.queue_id CROSS JOIN levels WHERE w.aging_us=0
-  UNION ALL
-  SELECT w.queue_id, (SELECT f.hseq FROM taskmq_flows f WHERE f.queue_id=w.queue_id AND f.elig=1 AND f.h1=levels.s1
-    ORDER BY f.h1, f.k2, f.k3, f.code LIMIT 1) FROM wanted w CROSS JOIN levels WHERE w.aging_us=0
-  UNION ALL
-  SELECT w.queue_id, (SELECT t.seq FROM taskmq_tasks t WHERE t.lane=-h.handler_id AND t.state={READY}
-    ORDER BY t.s1, t.s2, t.seq LIMIT 1)
-  FROM wanted w JOIN taskmq_handlers h LOOKUP h.queue_id=w.queue_id WHERE w.aging_us>0
-  UNION ALL
-  SELECT w.queue_id, (SELECT f.hseq FROM taskmq_flows f WHERE f.queue_id=w.queue_id AND f.elig=1
-    ORDER BY f.h1, f.k2, f.k3, f.code LIMIT 1) FROM wanted w WHERE w.aging_us>0)
-SELECT queue_id, (SELECT t.priority FROM taskmq_tasks t WHERE t.seq=heads.seq),
-  (SELECT coalesce(t.retry_at, t.available_at) FROM taskmq_tasks t WHERE t.seq=heads.seq)
-FROM heads WHERE seq IS NOT NULL
-"""
-
-
-def _overdue_since(queue_filter: str) -> str:
-    """Select queue, priority and due time of tasks that the next claim would make ready (memory/records.py)."""
-    task = f"FROM {_OVERDUE} AND t.queue_id=q.queue_id ORDER BY t.due_at, t.seq LIMIT 1"
-    since = f"CASE WHEN t.due_at={IMMEDIATELY} THEN t.available_at ELSE t.due_at END"
-    block = """FROM taskmq_flows f WHERE f.queue_id=q.queue_id AND f.blocked_until IS NOT NULL AND f.blocked_until<=:now
-  ORDER BY f.blocked_until, f.blocked_seq LIMIT 1"""
-    head = (
-        f"SELECT t.priority FROM taskmq_tasks t WHERE t.lane=f.flow_id AND t.state={READY} ORDER BY t.s1, t.s2, t.seq"
-    )
-    queues = f"q.namespace=:namespace{queue_filter}"
-    return f"""
-SELECT q.queue_id, (SELECT t.priority {task}), (SELECT {since} {task}) FROM taskmq_queues q WHERE {queues}
-UNION ALL
-SELECT q.queue_id, (SELECT ({head} LIMIT 1) {block}), (SELECT f.blocked_until {block})
-FROM taskmq_queues q WHERE {queues}
-UNION ALL
-SELECT t.queue_id, t.priority, min(t.due_at) FROM taskmq_queues q
-JOIN taskmq_tasks t LOOKUP (t.queue_id=q.queue_id AND t.state={RUNNING} AND t.due_at<=:now)
-WHERE {queues} GROUP BY 1, 2
-"""
-
-
-def _queues(queue_filter: str) -> str:
-    return f"""
-SELECT q.queue_id, name, config, paused, served, flows, CASE WHEN open_at>:now THEN open_at END
-FROM taskmq_queues q WHERE q.namespace=:namespace{queue_filter} ORDER BY name
-"""
 
 
 QUEUE_NAMES = "SELECT name FROM taskmq_queues WHERE namespace=:namespace ORDER BY name"
@@ -219,42 +117,6 @@ class Queries:
         """Return the sorted names of all queues."""
         return [row[0] for row in self.query(QUEUE_NAMES)]
 
-    def stats(self, queues: Sequence[str], now: int) -> list[QueueStats]:
-        """Return statistics for the named queues, or for all queues, ordered by name."""
-        queue_filter = " AND q.name IN @names" if queues else ""
-        names: dict[str, Any] = {"names": queues} if queues else {}
-        counts: dict[int, Counts] = {}
-        handlers: dict[int, dict[str, int]] = {}
-        for table in self.dialect.counts:
-            for queue_id, kind, priority, count in self.query(_counts(table, queue_filter), **names):
-                _add(counts.setdefault(queue_id, {}), (kind, priority), count)
-            for queue_id, name, count in self.query(_by_handler(table, queue_filter), **names):
-                _add(handlers.setdefault(queue_id, {}), name, count)
-        misplaced = [row[0] for row in self.query(_misplaced_queues(queue_filter), now=now, **names)]
-        for at in range(0, len(misplaced), QUEUES_PER_COUNT):
-            chunk = misplaced[at : at + QUEUES_PER_COUNT]
-            chunk += [0] * (
-                QUEUES_PER_COUNT - len(chunk)
-            )  # pad with an unused id so that the statement text is constant
-            queue_parameters = {f"queue{index}": queue_id for index, queue_id in enumerate(chunk)}
-            for queue_id, kind, priority, count in self.query(
-                COUNT_MISPLACED, now=now, most=MAX_COUNTED, **queue_parameters
-            ):
-                _add(counts.setdefault(queue_id, {}), (kind, priority), count)
-        oldest: dict[int, dict[int, int]] = {}
-        waiting = [
-            *self.query(_next_in_turn(queue_filter), **names),
-            *self.query(_overdue_since(queue_filter), now=now, **names),
-        ]
-        for queue_id, priority, since in waiting:
-            if priority is not None and since is not None:
-                ages = oldest.setdefault(queue_id, {})
-                ages[priority] = max(now - since, ages.get(priority, 0))
-        return [
-            queue_stats(row, counts.get(row[0], {}), handlers.get(row[0], {}), oldest.get(row[0], {}))
-            for row in self.query(_queues(queue_filter), now=now, **names)
-        ]
-
     def line(self, params: Line, now: int) -> tuple[list[Row], str | None]:
         """Return one page of a queue's tasks in one state, and its cursor."""
         refs, after = Listings(self.query, self.dialect, params.queue).line(params, now)
@@ -310,28 +172,3 @@ class Queries:
     def stale_workflows(self, now: int, limit: int) -> list[str]:
         """Return workflows that are due for a check."""
         return [row[0] for row in self.query(STALE, now=now, limit=limit)]
-
-    def due_places(self, kind: str, now: int) -> list[str]:
-        """Return the namespaces, across the whole database, that the query ``kind`` of ``due.PLACES`` finds."""
-        return [
-            row[0]
-            for row in self.query(due.BY_STEPS.get(kind, kind) if self.dialect.supports_skip_scan else kind, now=now)
-        ]
-
-    def due(self, now: int, after: str) -> Due:
-        """Return the pending maintenance work. ``after`` is the ``last`` of the previous result."""
-        last = ""
-        if self.dialect.supports_skip_scan:
-            many = len(self.query(due.SOME_QUEUES, few=due.FEW_QUEUES)) == due.FEW_QUEUES
-            queues = self.query(due.QUEUES_BY_STEPS if many else due.QUEUES, now=now)
-        else:
-            queues = self.query(due.QUEUES_OF_ROUND, now=now, after=after, round=due.QUEUES_PER_ROUND)
-            for (name,) in self.query(due.END_OF_ROUND, after=after, others=due.QUEUES_PER_ROUND - 1):
-                last = name
-        records = due.RECORDS + (due.DELTAS if len(self.dialect.counts) > 1 else "")
-        names = [name for _, name in sorted(queues, key=itemgetter(0))]
-        return Due(names, bool(self.query(records, now=now)[0][0]), last)
-
-
-def _add(totals: dict[Any, int], at: Any, count: Any) -> None:
-    totals[at] = totals.get(at, 0) + int(count)

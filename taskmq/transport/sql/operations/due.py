@@ -8,7 +8,15 @@ rounds if there are many. Claims process the timers of their own queues in any c
 
 from __future__ import annotations
 
+from contextlib import suppress
+from functools import partial
+from operator import itemgetter
+
+from taskmq.errors import ConfigError
+from taskmq.transport.sql.engine import Engine
+from taskmq.transport.sql.rows import Due
 from taskmq.transport.sql.statements.fragments import BLOCK, LEASE, NEVER, TASK, first, first_expiry, in_namespace
+from taskmq.transport.sql.statements.queries import Queries
 from taskmq.transport.sql.statements.skip_scan import steps
 
 FEW_QUEUES = 100
@@ -18,30 +26,30 @@ QUEUES_PER_ROUND = 1250
 SOME_QUEUES = "SELECT queue_id FROM taskmq_queues WHERE namespace=:namespace LIMIT :few"
 
 _WAITING = ("later", "leased", "blocked", "late")
-_STEPS = f"WITH RECURSIVE {', '.join(map(steps, _WAITING))}".replace(":steps", str(NEVER))
+_SKIP_SCANS = f"WITH RECURSIVE {', '.join(map(steps, _WAITING))}".replace(":steps", str(NEVER))
 _WAITING_QUEUES = " UNION ".join(f"SELECT x FROM {name}" for name in _WAITING)
 _MATCHED_QUEUES = f"({_WAITING_QUEUES}) s CROSS JOIN taskmq_queues q LOOKUP q.queue_id=s.x"
 # Avoid EXISTS, for which PostgreSQL might read everything that is due in any queue.
 _HAS_ENDED = " OR ".join(f"{first(kind)}<=:now" for kind in (TASK, LEASE, BLOCK))
 _IS_DUE = f"({_HAS_ENDED} OR {first_expiry(partial=True)}<=:now)"
-_IS_DUE_WITHOUT_STEPS = f"({_HAS_ENDED} OR {first_expiry(partial=False)}<=:now)"
+_IS_DUE_WITHOUT_SKIP_SCAN = f"({_HAS_ENDED} OR {first_expiry(partial=False)}<=:now)"
 _NEXT = "FROM taskmq_queues ALONG uq_taskmq_queues_name WHERE namespace=:namespace AND name>:after ORDER BY name"
 
 QUEUES = f"SELECT queue_id, name FROM taskmq_queues q WHERE namespace=:namespace AND {_IS_DUE}"
-QUEUES_OF_ROUND = f"SELECT * FROM (SELECT queue_id, name {_NEXT} LIMIT :round) q WHERE {_IS_DUE_WITHOUT_STEPS}"
-QUEUES_BY_STEPS = f"""
-{_STEPS} SELECT q.queue_id, name FROM {_MATCHED_QUEUES} WHERE {in_namespace("q")} AND {_IS_DUE}
+QUEUES_OF_ROUND = f"SELECT * FROM (SELECT queue_id, name {_NEXT} LIMIT :round) q WHERE {_IS_DUE_WITHOUT_SKIP_SCAN}"
+QUEUES_BY_SKIP_SCAN = f"""
+{_SKIP_SCANS} SELECT q.queue_id, name FROM {_MATCHED_QUEUES} WHERE {in_namespace("q")} AND {_IS_DUE}
 """
 """Select the queues with an expired lease, delay or block, or a task that did not start in time."""
 END_OF_ROUND = f"SELECT name {_NEXT} LIMIT 1 OFFSET :others"
 
 DUE_NAMESPACES = (
-    f"SELECT DISTINCT namespace FROM taskmq_queues q WHERE {_IS_DUE_WITHOUT_STEPS}",
+    f"SELECT DISTINCT namespace FROM taskmq_queues q WHERE {_IS_DUE_WITHOUT_SKIP_SCAN}",
     "SELECT DISTINCT namespace FROM taskmq_schedules WHERE due_at IS NOT NULL",
     "SELECT DISTINCT namespace FROM taskmq_stages WHERE look_at IS NOT NULL",
 )
 """Select the namespaces that have such queues, schedules, or workflows."""
-BY_STEPS = {DUE_NAMESPACES[0]: f"{_STEPS} SELECT DISTINCT namespace FROM {_MATCHED_QUEUES} WHERE {_IS_DUE}"}
+BY_SKIP_SCAN = {DUE_NAMESPACES[0]: f"{_SKIP_SCANS} SELECT DISTINCT namespace FROM {_MATCHED_QUEUES} WHERE {_IS_DUE}"}
 """Replacements for ``DUE_NAMESPACES`` queries on engines that can skip-scan."""
 
 RECORDS = """
@@ -50,3 +58,33 @@ SELECT EXISTS (SELECT 1 FROM taskmq_history WHERE delete_at<=:now)
   OR EXISTS (SELECT 1 FROM taskmq_workers WHERE expires_at<=:now)
 """
 DELTAS = "  OR EXISTS (SELECT 1 FROM taskmq_count_deltas WHERE slot>=16)"
+
+
+def read_due_work(queries: Queries, now: int, after: str) -> Due:
+    """Return the pending maintenance work. ``after`` is the ``last`` of the previous result."""
+    last = ""
+    if queries.dialect.supports_skip_scan:
+        has_many_queues = len(queries.query(SOME_QUEUES, few=FEW_QUEUES)) == FEW_QUEUES
+        queues = queries.query(QUEUES_BY_SKIP_SCAN if has_many_queues else QUEUES, now=now)
+    else:
+        queues = queries.query(QUEUES_OF_ROUND, now=now, after=after, round=QUEUES_PER_ROUND)
+        for (name,) in queries.query(END_OF_ROUND, after=after, others=QUEUES_PER_ROUND - 1):
+            last = name
+    records = RECORDS + (DELTAS if len(queries.dialect.counts) > 1 else "")
+    names = [name for _, name in sorted(queues, key=itemgetter(0))]
+    return Due(names, bool(queries.query(records, now=now)[0][0]), last)
+
+
+def namespaces_with_due_work(engine: Engine) -> set[str]:
+    """Return the namespaces, across the whole database, that have due timers, schedules or workflows."""
+
+    def read(queries: Queries, statement: str) -> list[str]:
+        if queries.dialect.supports_skip_scan:
+            statement = BY_SKIP_SCAN.get(statement, statement)
+        return [row[0] for row in queries.query(statement, now=engine.clock.now())]
+
+    namespaces: set[str] = set()
+    for statement in DUE_NAMESPACES:
+        with suppress(ConfigError):  # an older database without this table
+            namespaces.update(engine.read(partial(read, statement=statement)))
+    return namespaces

@@ -1,0 +1,205 @@
+"""Read the statistics of queues."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
+
+from taskmq._utils.validation import MAX_PRIORITY
+from taskmq.queue import QueueConfig
+from taskmq.transport.base import MAX_COUNTED, QueueStats
+from taskmq.transport.sql.constants import (
+    COUNT_DEAD,
+    COUNT_READY,
+    COUNT_RETRYING,
+    COUNT_RUNNING,
+    COUNT_SCHEDULED,
+    DUE,
+    IMMEDIATELY,
+    READY,
+    RUNNING,
+)
+from taskmq.transport.sql.queue_config import decode_config
+from taskmq.transport.sql.statements.fragments import JOIN_HANDLERS, exists
+from taskmq.transport.sql.statements.queries import Queries
+
+OVERDUE, RETRY_OVERDUE, RETRY_IN_LINE = 10, 11, 12
+"""Count kinds, in addition to those in constants.py, for tasks whose stored state lags behind the clock.
+
+They are: first due but not promoted, due for a retry but not promoted, and in a ready list but still delayed.
+"""
+
+Counts = dict[tuple[int, int], int]
+"""A queue's task counts by (kind, priority)."""
+
+
+def _counts(table: str, queue_filter: str) -> str:
+    return f"""SELECT h.queue_id, kind, priority, sum(n) FROM taskmq_queues q {JOIN_HANDLERS}
+  JOIN {table} c LOOKUP c.handler_id=h.handler_id
+  WHERE q.namespace=:namespace{queue_filter} GROUP BY 1, 2, 3"""
+
+
+def _by_handler(table: str, queue_filter: str) -> str:
+    return f"""SELECT h.queue_id, h.name, sum(n) FROM taskmq_queues q {JOIN_HANDLERS}
+  JOIN {table} c LOOKUP c.handler_id=h.handler_id
+  WHERE q.namespace=:namespace{queue_filter} AND kind<{COUNT_DEAD} GROUP BY 1, 2"""
+
+
+# The stored counts follow the stored state. Two kinds of task are therefore counted separately, each from a dedicated
+# index: due tasks that are not promoted yet, and tasks in a ready list whose retry delay has not ended.
+_OVERDUE = f"taskmq_tasks t ALONG ix_taskmq_tasks_due WHERE t.state={DUE} AND t.due_at<=:now"
+_IN_LINE_TO_RETRY = f"""taskmq_tasks t ALONG ix_taskmq_tasks_retry
+WHERE t.retry_at IS NOT NULL AND t.state={READY} AND t.retry_at>:now"""
+
+
+def _misplaced_queues(queue_filter: str) -> str:
+    """Return a query for the queues that have such tasks."""
+    has = exists("{} AND t.queue_id=q.queue_id")
+    condition = f"({has.format(_OVERDUE)} OR {has.format(_IN_LINE_TO_RETRY)})"
+    return f"SELECT q.queue_id FROM taskmq_queues q WHERE q.namespace=:namespace{queue_filter} AND {condition}"
+
+
+def _count_query(kind: str, which: str, index: int) -> str:
+    sample = f"SELECT queue_id, lane, priority FROM {which} AND t.queue_id=:queue{index} LIMIT :most"
+    return f"SELECT queue_id, {kind} AS kind, priority, count(*) AS n FROM ({sample}) s GROUP BY 1, 2, 3"
+
+
+QUEUES_PER_COUNT = 10
+"""Number of queues whose misplaced tasks one statement counts."""
+COUNT_MISPLACED = " UNION ALL ".join(
+    _count_query(kind, which, index)
+    for index in range(QUEUES_PER_COUNT)
+    for kind, which in (
+        (f"CASE WHEN lane IS NULL THEN {OVERDUE} ELSE {RETRY_OVERDUE} END", _OVERDUE),
+        (f"{RETRY_IN_LINE}", _IN_LINE_TO_RETRY),
+    )
+)
+
+
+# Select the first task of each priority in each ready list and serving order. An aging queue has only one of each. The
+# task rows are not joined, because PostgreSQL would scan all tasks if its statistics showed an empty table.
+def _next_in_turn(queue_filter: str) -> str:
+    return f"""
+WITH RECURSIVE
+wanted AS (SELECT q.queue_id, q.aging_us FROM taskmq_queues q WHERE q.namespace=:namespace{queue_filter}),
+levels(s1) AS (SELECT 0 UNION ALL SELECT s1+1 FROM levels WHERE s1<9),
+heads(queue_id, seq) AS (
+  SELECT w.queue_id, (SELECT t.seq FROM taskmq_tasks t WHERE t.lane=-h.handler_id AND t.state={READY}
+    AND t.s1=levels.s1 ORDER BY t.s1, t.s2, t.seq LIMIT 1)
+  FROM wanted w JOIN taskmq_handlers h LOOKUP h.queue_id=w.queue_id CROSS JOIN levels WHERE w.aging_us=0
+  UNION ALL
+  SELECT w.queue_id, (SELECT f.hseq FROM taskmq_flows f WHERE f.queue_id=w.queue_id AND f.elig=1 AND f.h1=levels.s1
+    ORDER BY f.h1, f.k2, f.k3, f.code LIMIT 1) FROM wanted w CROSS JOIN levels WHERE w.aging_us=0
+  UNION ALL
+  SELECT w.queue_id, (SELECT t.seq FROM taskmq_tasks t WHERE t.lane=-h.handler_id AND t.state={READY}
+    ORDER BY t.s1, t.s2, t.seq LIMIT 1)
+  FROM wanted w JOIN taskmq_handlers h LOOKUP h.queue_id=w.queue_id WHERE w.aging_us>0
+  UNION ALL
+  SELECT w.queue_id, (SELECT f.hseq FROM taskmq_flows f WHERE f.queue_id=w.queue_id AND f.elig=1
+    ORDER BY f.h1, f.k2, f.k3, f.code LIMIT 1) FROM wanted w WHERE w.aging_us>0)
+SELECT queue_id, (SELECT t.priority FROM taskmq_tasks t WHERE t.seq=heads.seq),
+  (SELECT coalesce(t.retry_at, t.available_at) FROM taskmq_tasks t WHERE t.seq=heads.seq)
+FROM heads WHERE seq IS NOT NULL
+"""
+
+
+def _overdue_since(queue_filter: str) -> str:
+    """Select queue, priority and due time of tasks that the next claim would make ready (memory/records.py)."""
+    task = f"FROM {_OVERDUE} AND t.queue_id=q.queue_id ORDER BY t.due_at, t.seq LIMIT 1"
+    since = f"CASE WHEN t.due_at={IMMEDIATELY} THEN t.available_at ELSE t.due_at END"
+    block = """FROM taskmq_flows f WHERE f.queue_id=q.queue_id AND f.blocked_until IS NOT NULL AND f.blocked_until<=:now
+  ORDER BY f.blocked_until, f.blocked_seq LIMIT 1"""
+    head = (
+        f"SELECT t.priority FROM taskmq_tasks t WHERE t.lane=f.flow_id AND t.state={READY} ORDER BY t.s1, t.s2, t.seq"
+    )
+    queues = f"q.namespace=:namespace{queue_filter}"
+    return f"""
+SELECT q.queue_id, (SELECT t.priority {task}), (SELECT {since} {task}) FROM taskmq_queues q WHERE {queues}
+UNION ALL
+SELECT q.queue_id, (SELECT ({head} LIMIT 1) {block}), (SELECT f.blocked_until {block})
+FROM taskmq_queues q WHERE {queues}
+UNION ALL
+SELECT t.queue_id, t.priority, min(t.due_at) FROM taskmq_queues q
+JOIN taskmq_tasks t LOOKUP (t.queue_id=q.queue_id AND t.state={RUNNING} AND t.due_at<=:now)
+WHERE {queues} GROUP BY 1, 2
+"""
+
+
+def _queues(queue_filter: str) -> str:
+    return f"""
+SELECT q.queue_id, name, config, paused, served, flows, CASE WHEN open_at>:now THEN open_at END
+FROM taskmq_queues q WHERE q.namespace=:namespace{queue_filter} ORDER BY name
+"""
+
+
+def read_stats(queries: Queries, queues: Sequence[str], now: int) -> list[QueueStats]:
+    """Return statistics for the named queues, or for all queues, ordered by name."""
+    queue_filter = " AND q.name IN @names" if queues else ""
+    names: dict[str, Any] = {"names": queues} if queues else {}
+    counts: dict[int, Counts] = {}
+    handlers: dict[int, dict[str, int]] = {}
+    for table in queries.dialect.counts:
+        for queue_id, kind, priority, count in queries.query(_counts(table, queue_filter), **names):
+            _add(counts.setdefault(queue_id, {}), (kind, priority), count)
+        for queue_id, name, count in queries.query(_by_handler(table, queue_filter), **names):
+            _add(handlers.setdefault(queue_id, {}), name, count)
+    misplaced = [row[0] for row in queries.query(_misplaced_queues(queue_filter), now=now, **names)]
+    for at in range(0, len(misplaced), QUEUES_PER_COUNT):
+        chunk = misplaced[at : at + QUEUES_PER_COUNT]
+        chunk += [0] * (QUEUES_PER_COUNT - len(chunk))  # an unused id keeps the statement text constant
+        queue_parameters = {f"queue{index}": queue_id for index, queue_id in enumerate(chunk)}
+        for queue_id, kind, priority, count in queries.query(
+            COUNT_MISPLACED, now=now, most=MAX_COUNTED, **queue_parameters
+        ):
+            _add(counts.setdefault(queue_id, {}), (kind, priority), count)
+    oldest: dict[int, dict[int, int]] = {}
+    waiting = [
+        *queries.query(_next_in_turn(queue_filter), **names),
+        *queries.query(_overdue_since(queue_filter), now=now, **names),
+    ]
+    for queue_id, priority, since in waiting:
+        if priority is not None and since is not None:
+            ages = oldest.setdefault(queue_id, {})
+            ages[priority] = max(now - since, ages.get(priority, 0))
+    return [
+        _queue_stats(row, counts.get(row[0], {}), handlers.get(row[0], {}), oldest.get(row[0], {}))
+        for row in queries.query(_queues(queue_filter), now=now, **names)
+    ]
+
+
+def _add(totals: dict[Any, int], at: Any, count: Any) -> None:
+    totals[at] = totals.get(at, 0) + int(count)
+
+
+def _queue_stats(row: Sequence[Any], counts: Counts, handlers: dict[str, int], oldest: dict[int, int]) -> QueueStats:
+    """Build the statistics. ``row`` is (queue_id, name, config, paused, served, flows, next_start_at)."""
+    _, name, config, paused, served, partitions, next_start_at = row
+
+    def total(kind: int) -> int:
+        return sum(count for (counted_kind, _), count in counts.items() if counted_kind == kind)
+
+    by_priority = {}
+    for priority in range(MAX_PRIORITY, -1, -1):
+        waiting = (COUNT_READY, OVERDUE, RETRY_OVERDUE)
+        ready = sum(counts.get((kind, priority), 0) for kind in waiting) - counts.get((RETRY_IN_LINE, priority), 0)
+        if ready:
+            by_priority[priority] = ready
+    settings = decode_config(config) if config else QueueConfig()
+    return QueueStats(
+        name=name,
+        config=replace(settings, paused=bool(paused)),
+        scheduled=total(COUNT_SCHEDULED) - total(OVERDUE),
+        ready=sum(by_priority.values()),
+        running=total(COUNT_RUNNING),
+        retrying=total(COUNT_RETRYING) - total(RETRY_OVERDUE) + total(RETRY_IN_LINE),
+        dead=total(COUNT_DEAD),
+        by_priority=by_priority,
+        by_handler={handler: count for handler, count in sorted(handlers.items()) if count},
+        partitions=partitions,
+        oldest_ready_age=max(oldest.values(), default=None),
+        oldest=oldest,
+        lagging=max(total(OVERDUE) + total(RETRY_OVERDUE), total(RETRY_IN_LINE)) >= MAX_COUNTED,
+        served=served,
+        next_start_at=next_start_at,
+    )
