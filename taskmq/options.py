@@ -11,6 +11,7 @@ from typing import Any, Literal, TypedDict
 from taskmq._celery_terms import advice_for_option
 from taskmq._utils.durations import Duration, Moment, microseconds, to_moment
 from taskmq._utils.envelope import RetryWire
+from taskmq._utils.option_functions import OptionFunction
 from taskmq._utils.validation import (
     Key,
     as_text,
@@ -141,13 +142,13 @@ class TaskOptions(TypedDict, total=False):
     soft_timeout_error: type[Exception]
     expires: Duration
     retention: Duration
-    limit: Limit | Callable[..., Limit | None]
-    partition: Key | Partition | Callable[..., Key | Partition | None]
-    ordered_by: Key | Callable[..., Key | None]
-    key: Key | Callable[..., Key | None]
+    limit: Limit | OptionFunction[Limit | None]
+    partition: Key | Partition | OptionFunction[Key | Partition | None]
+    ordered_by: Key | OptionFunction[Key | None]
+    key: Key | OptionFunction[Key | None]
     key_ttl: Duration
     key_until: Literal["retention", "finished", "started"]
-    debounce: Debounce | Callable[..., Debounce | None]
+    debounce: Debounce | OptionFunction[Debounce | None]
     pool: Pool
 
 

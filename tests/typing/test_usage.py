@@ -22,9 +22,9 @@ def test_usage_type_checks_exactly_as_written() -> None:
 
 def test_pyright_agrees(tmp_path: Path) -> None:
     """Pyright accepts the schedules and workflows of the manual, and refuses what is marked as wrong."""
-    rules = {"typeCheckingMode": "standard", "reportUnnecessaryTypeIgnoreComment": "error"}
+    rules = {"typeCheckingMode": "standard", "reportUnnecessaryTypeIgnoreComment": "error", "strict": ["strict.py"]}
     (tmp_path / "pyrightconfig.json").write_text(json.dumps(rules))
-    for name in ("schedules.py", "workflows.py", "sandbox.py", "batches.py", "long_tasks.py"):
+    for name in ("schedules.py", "workflows.py", "sandbox.py", "batches.py", "long_tasks.py", "strict.py"):
         shutil.copy(HERE / name, tmp_path)
     command = [sys.executable, "-m", "pyright", "--pythonpath", sys.executable, "--project", str(tmp_path)]
     done = subprocess.run(command, capture_output=True, text=True, check=False)

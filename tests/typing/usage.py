@@ -58,7 +58,7 @@ def bill(account: str, copies: int = 1) -> int:
     return copies
 
 
-app.task(limit=lambda account: "one")  # type: ignore[arg-type, return-value]
+app.task(limit=lambda account: "one")  # type: ignore[arg-type]
 app.task(key=7.5)  # type: ignore[call-overload]
 
 # A handler is a Task of its parameters and result, with options and without.
