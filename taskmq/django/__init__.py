@@ -8,6 +8,6 @@ Add it to your settings::
 Then run ``python manage.py taskmq worker``. ``TaskmqBackend`` lists the available ``OPTIONS``.
 """
 
-from taskmq.django.backend import TaskmqBackend
+from taskmq.django.backend import TaskmqBackend, as_handler, get_app
 
-__all__ = ["TaskmqBackend"]
+__all__ = ["TaskmqBackend", "as_handler", "get_app"]

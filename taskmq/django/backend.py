@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from functools import cached_property
-from typing import Any
+from typing import Any, cast
 
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
@@ -16,6 +16,8 @@ from django.utils import timezone
 from django.utils.module_loading import import_string
 
 from taskmq._config.sources import configured_value
+from taskmq._utils.validation import short
+from taskmq.app import App
 from taskmq.django.app import DjangoApp
 from taskmq.django.database import IN_MEMORY, store_url
 from taskmq.django.deferred import after_commit
@@ -25,6 +27,7 @@ from taskmq.django.framework import (
     Task,
     TaskResult,
     TaskResultDoesNotExist,
+    task_backends,
     task_enqueued,
 )
 from taskmq.django.mapping import info_of_message, to_priority, to_result
@@ -34,7 +37,7 @@ from taskmq.django.task import TaskmqTask
 from taskmq.django.testing import running_tests
 from taskmq.django.values import normalize_arguments
 from taskmq.errors import ConfigError, InvalidArgument, TaskNotFound
-from taskmq.task import default_name
+from taskmq.task import BoundTask, default_name
 from taskmq.transport.registry import open_schema
 
 _TASK_DEFAULTS = ("retry", "timeout", "expires", "retention")
@@ -187,3 +190,31 @@ class TaskmqBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no typ
     def _store_alias(self) -> str | None:
         """The alias of the database that is the store, or None if a URL is configured."""
         return None if "url" in self._settings or configured_value("url") else self._database
+
+
+def get_app(alias: str = "default") -> App:
+    """Return the taskmq app of a backend in ``TASKS``. Raise ConfigError if the backend is not taskmq's."""
+    backend = task_backends[alias]
+    if not isinstance(backend, TaskmqBackend):
+        raise ConfigError(
+            f"TASKS[{alias!r}] is a {type(backend).__name__}: set its BACKEND to taskmq.django.TaskmqBackend"
+        )
+    return backend.app
+
+
+def as_handler(task: Any) -> BoundTask[..., Any]:
+    """Return the taskmq handler of a Django task, which takes options for one call and can be a workflow step.
+
+    For example::
+
+        as_handler(send_receipt).using(partition="customer-7").enqueue(order)
+        get_app().start(as_handler(send_receipt).step(as_handler(place_order).step(cart)))
+
+    Raises:
+        InvalidArgument: ``task`` is not a Django task.
+        ConfigError: The task's backend is not taskmq's.
+
+    """
+    if not isinstance(task, Task):
+        raise InvalidArgument(f"{short(task)} is not a Django task: pass a function that Django's @task decorates")
+    return cast("BoundTask[..., Any]", get_app(task.backend)._as_task(task))

@@ -789,3 +789,17 @@ def test_each_new_connection_asks_django_for_the_password(site, monkeypatch):
     settings |= {"USER": "rotated", "PASSWORD": "token-2"}
     assert "token-1" not in url
     assert PostgresSettings(url).password() == {"user": "rotated", "password": "token-2"}
+
+
+def test_django_task_takes_options_for_one_call_and_is_a_workflow_step(backend: Settings, tasks: Any) -> None:
+    from taskmq.django import as_handler, get_app
+
+    with backend(url="memory://") as app, Sandbox(app) as sandbox:
+        add = as_handler(tasks.add)
+        single = add.using(partition="customer-7").enqueue(1)
+        workflow = get_app().start(add.step(add.step(1), 10))
+        assert single.info().partition == "customer-7"
+        sandbox.run()
+        assert (tasks.add.get_result(single.id).return_value, workflow.result()) == (2, 12)
+        with pytest.raises(TaskMQError, match="is not a Django task"):
+            as_handler(print)
