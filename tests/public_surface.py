@@ -22,6 +22,7 @@ PACKAGE = Path(__file__).parents[1] / "taskmq"
 
 MODULES = [
     "taskmq",
+    "taskmq.alembic",
     "taskmq.celery",
     "taskmq.client",
     "taskmq.control",

@@ -35,7 +35,7 @@ ADDED = ("taskmq_push_targets", "taskmq_quotas", "taskmq_connections")
 """Tables that older releases do not need. They have no step number and are created wherever they are missing."""
 
 
-def _plan(to: int | None, engine: str, collation: str = "") -> Plan:
+def server_plan(to: int | None, engine: str, collation: str = "") -> Plan:
     """Return the migration plan up to step ``to``."""
     steps = STEPS[:to]
     table_statements = read_script(Path(__file__).parent, engine, collation)
@@ -84,7 +84,7 @@ class Status(NamedTuple):
 
 
 def _steps(url: str, to: int | None = None) -> Schema:
-    return open_schema(url, partial(_plan, to))
+    return open_schema(url, partial(server_plan, to))
 
 
 def status(url: str) -> Status:

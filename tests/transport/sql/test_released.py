@@ -18,7 +18,7 @@ from taskmq.state import TaskState
 from taskmq.testing.mariadb_server import mariadb_server
 from taskmq.transport.base import Maintain
 from taskmq.transport.registry import open_schema, open_store
-from taskmq.transport.sql.mysql.migrate import MARIADB, MYSQL
+from taskmq.transport.sql.schema.migrations import COLLATIONS
 from taskmq.transport.sql.statements.queue_ranking import QueueRanker
 from tests.server.databases import KINDS, database, shape
 from tests.server.test_command_line import server
@@ -53,7 +53,7 @@ def released(request: pytest.FixtureRequest, tmp_path: Path) -> str:
         for statement in (FOLDER / name).read_text().removesuffix(";\n").split(";\n")
     ]
     if request.param == "mariadb" and mariadb_server().is_mysql:
-        statements = [statement.replace(MARIADB, MYSQL) for statement in statements]
+        statements = [statement.replace(COLLATIONS["mariadb"], COLLATIONS["mysql"]) for statement in statements]
     with closing(Database(url)) as made, made.write() as connection:
         for statement in (*statements, *NUMBERS[request.param]):
             connection.exec_driver_sql(statement)

@@ -17,11 +17,9 @@ from taskmq.transport.sql.mysql.connection import connect, is_mariadb
 from taskmq.transport.sql.mysql.drivers import MysqlCursor
 from taskmq.transport.sql.mysql.errors import CONFLICTS, map_errors, number
 from taskmq.transport.sql.mysql.settings import Settings
-from taskmq.transport.sql.schema.migrations import LOCK, TRIES, Fill, MakePlan, Migrator
+from taskmq.transport.sql.schema.migrations import COLLATIONS, LOCK, TRIES, Fill, MakePlan, Migrator, missing_names
 from taskmq.transport.sql.schema.plan import store_plan
 
-MARIADB, MYSQL = "utf8mb4_nopad_bin", "utf8mb4_0900_bin"
-"""Each server's name for the collation that compares bytes."""
 _DEADLOCK = 1213
 _DONE = frozenset({1060, 1061, 1091, 1826, 3822})
 """Errors meaning that a column, index or constraint already exists, or that there is none to drop."""
@@ -49,12 +47,7 @@ class MysqlBackend:
         return row[0] if row else None
 
     def lacks(self, names: Iterable[str]) -> list[str]:
-        index_query = (
-            "SELECT 1 FROM information_schema.statistics WHERE table_schema=DATABASE() AND"  # each table has a key
-        )
-        return [
-            name for name in names if self.query(f"{index_query} '{name}' IN (table_name, index_name) LIMIT 1") is None
-        ]
+        return missing_names("mysql", self.query, names)
 
     def together(self, statements: Sequence[str]) -> None:
         """Run statements one by one, retrying each that cannot get its locks quickly."""
@@ -98,5 +91,5 @@ def open_migrator(url: str, make_plan: MakePlan = store_plan) -> Migrator:
             yield MysqlBackend(cursor, driver.error)
 
     with closing(connect(settings)) as connection:
-        collation = MARIADB if is_mariadb(connection) else MYSQL
+        collation = COLLATIONS["mariadb" if is_mariadb(connection) else "mysql"]
     return Migrator(backend, make_plan("mysql", collation))

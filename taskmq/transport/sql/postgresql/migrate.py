@@ -14,7 +14,7 @@ from taskmq.transport.sql.postgresql.connection import plain_connection
 from taskmq.transport.sql.postgresql.errors import map_errors
 from taskmq.transport.sql.postgresql.pipeline import is_pooled
 from taskmq.transport.sql.postgresql.settings import Settings
-from taskmq.transport.sql.schema.migrations import LOCK, TRIES, Fill, MakePlan, Migrator
+from taskmq.transport.sql.schema.migrations import LOCK, TRIES, Fill, MakePlan, Migrator, missing_names
 from taskmq.transport.sql.schema.plan import store_plan
 
 PASSES, PAUSE = 2400, 0.05
@@ -44,9 +44,7 @@ class PgBackend:
         return row[0] if row else None
 
     def lacks(self, names: Iterable[str]) -> list[str]:
-        broken = "SELECT 1 FROM pg_index WHERE NOT indisvalid AND indexrelid"  # left by an interrupted CREATE INDEX
-        existence_query = "SELECT to_regclass('{0}') WHERE NOT EXISTS ({1}=to_regclass('{0}'))"
-        return [name for name in names if self.query(existence_query.format(name, broken)) is None]
+        return missing_names("postgresql", self.query, names)
 
     def together(self, statements: Sequence[str]) -> None:
         """Run statements in one transaction, which rolls back and retries if it cannot get its locks quickly."""

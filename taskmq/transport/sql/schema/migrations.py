@@ -39,6 +39,22 @@ FOREIGN_TABLES = (("taskmq_messages", "taskmq_jobs"), ("messages", "jobs", "idem
 """The tables of taskmq-py, on a database server and in a SQLite file."""
 PAGE = 1000
 """Rows that one backfill transaction updates. They stay locked for a few hundredths of a second."""
+COLLATIONS = {"mariadb": "utf8mb4_nopad_bin", "mysql": "utf8mb4_0900_bin"}
+"""Each server's name for the collation that compares bytes."""
+_EXISTS = {
+    "sqlite": "SELECT 1 FROM sqlite_master WHERE name='{0}'",
+    # An interrupted CREATE INDEX leaves an invalid index.
+    "postgresql": "SELECT 1 WHERE to_regclass('{0}') IS NOT NULL AND NOT EXISTS "
+    "(SELECT 1 FROM pg_index WHERE NOT indisvalid AND indexrelid=to_regclass('{0}'))",
+    # Every table has a key, so this view lists all tables.
+    "mysql": "SELECT 1 FROM information_schema.statistics "
+    "WHERE table_schema=DATABASE() AND '{0}' IN (table_name, index_name) LIMIT 1",
+}
+
+
+def missing_names(engine: str, query: Callable[[str], Any], names: Iterable[str]) -> list[str]:
+    """Return the tables and indexes among ``names`` that do not exist. ``query`` returns a query's first value."""
+    return [name for name in names if query(_EXISTS[engine].format(name)) is None]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -53,6 +69,11 @@ class Fill:
     missing: str
     key: str = "seq"
     start: int | str = 0
+
+    @property
+    def statement(self) -> str:
+        """The whole backfill as one statement."""
+        return f"UPDATE {self.table} SET {self.assignments} WHERE {self.missing}"
 
     def pages(self, query: Callable[[str], Any]) -> Iterator[str]:
         """Yield a condition for each page of rows to backfill. ``query`` returns the first value of a query.
@@ -253,7 +274,7 @@ class Migrator:
             script += [f"-- {step.version}: {step.title}", *plan.make(step.tables), *step.statements]
             for fill in step.fills:
                 script.append(f"-- along {fill.key}, a few thousand rows at a time:")
-                script.append(f"UPDATE {fill.table} SET {fill.assignments} WHERE {fill.missing}")
+                script.append(fill.statement)
             for statement in step.alone:
                 script += ["-- outside of a transaction:", statement]
             script.append(plan.done(step))

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
-from taskmq.transport.sql.schema.migrations import Fill, Migrator, others_tasks
+from taskmq.transport.sql.schema.migrations import Fill, Migrator, missing_names, others_tasks
 from taskmq.transport.sql.schema.plan import store_plan
 from taskmq.transport.sql.sqlite.writer import Turnstile
 
@@ -30,8 +30,7 @@ class SqliteBackend:
         return row[0] if row else None
 
     def lacks(self, names: Iterable[str]) -> list[str]:
-        existing_names = {name for (name,) in self._connection.execute("SELECT name FROM sqlite_master")}
-        return [name for name in names if name not in existing_names]
+        return missing_names("sqlite", self.query, names)
 
     def together(self, statements: Sequence[str]) -> None:
         for statement in statements:
@@ -45,7 +44,7 @@ class SqliteBackend:
         self.together([statement])
 
     def fill(self, fill: Fill) -> None:
-        self.together([f"UPDATE {fill.table} SET {fill.assignments} WHERE {fill.missing}"])
+        self.together([fill.statement])
 
 
 def make_tables(connection: sqlite3.Connection, turnstile: Turnstile) -> None:
