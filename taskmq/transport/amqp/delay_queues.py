@@ -37,7 +37,7 @@ class DelayQueues:
 
     def __init__(self, names: Names, directory: QueueRegistry, clock: BrokerClock) -> None:
         self._clock = clock
-        self._directory = directory
+        self._queue_registry = directory
         self._names = names
         self._declared_steps = 0
 
@@ -68,7 +68,7 @@ class DelayQueues:
     def _create(self, top: int) -> None:
         if top >= self._declared_steps:
             steps = [self._names.later(step) for step in range(self._declared_steps, top + 1)]
-            self._directory.make(steps, partial(self._declare, top), partial(_write_steps, top + 1))
+            self._queue_registry.make(steps, partial(self._declare, top), partial(_write_steps, top + 1))
             self._declared_steps = top + 1
 
     def _declare(self, top: int, channel: Channel) -> Steps[None]:

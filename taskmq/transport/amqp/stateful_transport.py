@@ -121,7 +121,7 @@ class StatefulAmqpTransport(AmqpTransport):
         self._finish([SettleResult(message, message.task, TaskState.CANCELLED) for message in duplicates])
         return [message for message in messages if message not in duplicates]
 
-    def _remember(self, results: Sequence[SettleResult]) -> None:
+    def _record_outcomes(self, results: Sequence[SettleResult]) -> None:
         for result in results:
             if result.state is None and result.held.shown and result.task.copy is None:
                 result.task.copy = 0
@@ -232,7 +232,9 @@ class StatefulAmqpTransport(AmqpTransport):
 
     def _count_dead_letters(self) -> dict[str, int]:
         with self._translated_errors():
-            queues = [self._names.dead(name) for name, entry in self._directory.read().queues.items() if entry.dead]
+            queues = [
+                self._names.dead(name) for name, entry in self._queue_registry.read().queues.items() if entry.dead
+            ]
             return counts(self._working, queues)
 
     def _record_lost(self) -> None:

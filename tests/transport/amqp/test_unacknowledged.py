@@ -83,7 +83,7 @@ def test_a_claim_that_fails_costs_no_other_task(kit: RealTime, monkeypatch: pyte
     kit.claim()
     kit.publish("B")
     with monkeypatch.context() as patch:
-        patch.setattr(store, "_watch", _lost)
+        patch.setattr(store, "_guard_suspects", _lost)
         with pytest.raises(OutcomeUnknown):
             kit.reserve(2)
     assert kit.soon(1) == ["B"]
@@ -196,8 +196,8 @@ def _deaths(kit: RealTime) -> int:
 
 def test_worker_crashes_poison_ordered_task(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
     """The task keeps its position while losses are counted. Then the next one runs, and a replay resets the count."""
-    monkeypatch.setattr("taskmq.transport.amqp.transport.MAX_BLAMED", 2)
-    monkeypatch.setattr("taskmq.transport.amqp.transport.ORDERED_GUARD_THRESHOLD", 0)
+    monkeypatch.setattr("taskmq.transport.amqp.crash_detection.MAX_BLAMED", 2)
+    monkeypatch.setattr("taskmq.transport.amqp.crash_detection.ORDERED_GUARD_THRESHOLD", 0)
     kit.publish("A", "B", partition="!a")
     for _ in range(2):
         assert kit.lose() == ["A"]

@@ -1,0 +1,177 @@
+"""Combine the tasks from ready lists (``claims.py``) and ordered partitions (``shards.py``) into one claim."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+
+import msgspec
+
+from taskmq.errors import OutcomeUnknown
+from taskmq.message import Delivery
+from taskmq.policy.lease import DIED, POISON
+from taskmq.transport.amqp import policies, settle
+from taskmq.transport.amqp.buffers import ReceivedMessage
+from taskmq.transport.amqp.delay_queues import remaining_delay
+from taskmq.transport.amqp.records import UNREADABLE, delivery
+from taskmq.transport.amqp.rpc import Steps
+from taskmq.transport.amqp.settle import SettleResult
+from taskmq.transport.amqp.settling import AmqpSettling
+from taskmq.transport.amqp.shards import CLAIM_BITS, ShardMessage
+from taskmq.transport.amqp.topology import HandlerVersion
+from taskmq.transport.base import (
+    Reserve,
+    Reserved,
+)
+
+log = logging.getLogger("taskmq.amqp")
+
+SHARD_SYNC_TIMEOUT = 5.0
+"""The maximum number of seconds that an empty claim waits for the connections of shards."""
+
+
+class AmqpReserving(AmqpSettling):
+    """The methods of ``AmqpTransport`` that claim tasks."""
+
+    _last_claimed: dict[tuple[str, int], int]
+    """When the last claimed task became ready, by queue and priority."""
+    _rounds_up_ordered_share: bool
+    """Alternates, so that claims of an odd size favour each kind of task in turn."""
+
+    def reserve(self, params: Reserve) -> Reserved:
+        accepts, now = self._handler_filter(params), self.now()
+        with self._translated_errors():
+            self._claims.subscribe(params.queues)
+            messages, has_more = self._take(params, accepts)
+        runnable, results = [], []
+        unsettled = messages
+        try:
+            for message in messages:
+                message.worker = params.worker
+                result = self._check_claimable(message, accepts, now)
+                if result is None:
+                    runnable.append(message)
+                else:
+                    results.append(result)
+            runnable = self._without_duplicates(runnable)
+            unsettled = [*runnable, *(result.held for result in results)]
+            self._apply_results(results, now)
+            unsettled = runnable
+            self._guard_suspects(runnable, now)
+        except BaseException:
+            self._finish([SettleResult(message, message.task, back=True) for message in unsettled])
+            raise
+        if runnable:
+            last = runnable[-1].task
+            self._last_claimed[last.queue, 0 if last.partition else last.priority] = last.available_at
+        deliveries = [self._make_delivery(message, params, now) for message in runnable]
+        return Reserved(deliveries=deliveries, more=has_more or bool(results), next_due=self._next_due())
+
+    def _without_duplicates(self, messages: list[ReceivedMessage]) -> list[ReceivedMessage]:
+        """Drop duplicate messages. Without a state database, duplicates cannot be detected."""
+        return messages
+
+    def _take(self, params: Reserve, accepts: Callable[[HandlerVersion], bool]) -> tuple[list[ReceivedMessage], bool]:
+        """Return tasks in priority order, and whether more may be available.
+
+        At equal priority, half of the tasks come from ordered partitions as long as both kinds are available.
+        """
+        queues, limit = params.queues, params.limit
+
+        def reads_ready_list(pair: HandlerVersion) -> bool:
+            return accepts(pair) and self._has_handler(params.worker, pair[0])
+
+        self._shards.ask()
+        with self._claims.lock:
+            best = self._shards.best(queues, accepts)
+        messages: list[ReceivedMessage] = []
+        has_more = False
+        if best is not None:
+            self._rounds_up_ordered_share = not self._rounds_up_ordered_share
+            with self._claims.lock:
+                messages += self._shards.take(queues, (limit + self._rounds_up_ordered_share) // 2, accepts)
+        if len(messages) < limit:
+            try:
+                plain, has_more = self._claims.take(queues, limit - len(messages), reads_ready_list, best or 0)
+            except BaseException:
+                # Shards have their own connections. If those survive, the partitions would stay busy forever.
+                self._finish([SettleResult(message, message.task, back=True) for message in messages])
+                raise
+            messages += plain
+        return messages + self._take_ordered(params, accepts, limit - len(messages)), has_more
+
+    def _take_ordered(
+        self, params: Reserve, accepts: Callable[[HandlerVersion], bool], limit: int
+    ) -> list[ReceivedMessage]:
+        """Fill the remaining slots from ordered partitions."""
+        if not limit or not self._shards.serve_any(params.queues):
+            return []
+        with self._claims.lock:
+            messages = self._shards.take(params.queues, limit, accepts)
+        if not messages and limit == params.limit:
+            self._sync_shards(params.queues)
+            with self._claims.lock:
+                messages = self._shards.take(params.queues, limit, accepts)
+        return [*messages]
+
+    def _sync_shards(self, queues: Sequence[str]) -> None:
+        """Wait for the shard messages that the broker has already sent. A new worker connects to the shards first."""
+
+        def work(_: object) -> Steps[None]:
+            yield partial(self._shards.after_all, queues)
+
+        with suppress(OutcomeUnknown):
+            self._working.ask(work, SHARD_SYNC_TIMEOUT, own_channel=False)
+
+    def _handler_filter(self, params: Reserve) -> Callable[[HandlerVersion], bool]:
+        """Return a predicate for the (handler, version) pairs that this claim accepts."""
+        accepted_pairs = None if params.handlers is None else frozenset(params.handlers)
+        without = frozenset(params.without)
+        return lambda pair: pair not in without and (accepted_pairs is None or pair in accepted_pairs)
+
+    def _check_claimable(
+        self, message: ReceivedMessage, accepts: Callable[[HandlerVersion], bool], now: int
+    ) -> SettleResult | None:
+        """Return how to settle a task that this claim must not start, or None if the task may start."""
+        task = message.task
+        if task.reason == UNREADABLE:
+            return settle.dead(
+                message, now, UNREADABLE, f"a message in {message.source} is not a task: enqueue with taskmq"
+            )
+        if task.expires_at is not None and task.expires_at <= now:
+            return settle.expired(message, now)
+        if isinstance(message, ShardMessage):
+            return settle.dead(message, now, POISON, DIED) if self._is_poison(message, now) else None
+        if task.broker_due is not None:
+            if early := remaining_delay(task, message.arrived_at):
+                log.error("a policy with message-ttl released task %s early; %s", task.id, policies.EXEMPTION)
+                return SettleResult(
+                    message, msgspec.structs.replace(task, released_early=True, available_at=now + early)
+                )
+            task.broker_due, task.released_early = None, False
+        if task.later:
+            return SettleResult(message, msgspec.structs.replace(task, later=0, available_at=now + task.later))
+        if not accepts((task.handler, task.version)):
+            return SettleResult(message, task, moves=True)
+        return None
+
+    def _make_delivery(self, message: ReceivedMessage, params: Reserve, now: int) -> Delivery:
+        claims = (
+            (message.returns << CLAIM_BITS) + message.claims - 1
+            if isinstance(message, ShardMessage)
+            else message.returns
+        )
+        new_delivery = delivery(message.task, claims, message)
+        config = self._claims.config(message.task.queue)
+        new_delivery.lease = params.lease if config.lease_us is None else config.lease_us
+        new_delivery.lease_until = now + new_delivery.lease
+        message.epoch = new_delivery.epoch
+        return new_delivery
+
+    def _next_due(self) -> int | None:
+        with self._claims.lock:
+            due = self._shards.due()
+        return None if due is None else self.now() + round((due - time.monotonic()) * 1e6)

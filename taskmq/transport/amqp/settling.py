@@ -1,0 +1,190 @@
+"""Apply outcomes in the broker, and renew leases. ``settle.py`` computes each task's new state."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable, Sequence
+
+from taskmq.message import Delivery
+from taskmq.outcome import Yield
+from taskmq.policy.lease import DIED, MAX_ATTEMPTS
+from taskmq.state import TaskState
+from taskmq.transport.amqp import settle
+from taskmq.transport.amqp.buffers import ReceivedMessage, by_channel
+from taskmq.transport.amqp.connection import OutgoingMessage
+from taskmq.transport.amqp.crash_detection import AmqpCrashDetection
+from taskmq.transport.amqp.records import MILLISECOND, StoredTask, outgoing_message
+from taskmq.transport.amqp.settle import SettleResult
+from taskmq.transport.amqp.shards import ShardMessage, Shards
+from taskmq.transport.amqp.topology import HandlerVersion
+from taskmq.transport.base import (
+    Extend,
+    Renewed,
+    Settle,
+    WorkerInfo,
+)
+
+log = logging.getLogger("taskmq.amqp")
+
+
+class AmqpSettling(AmqpCrashDetection):
+    """The methods of ``AmqpTransport`` that settle and extend deliveries."""
+
+    _shards: Shards
+    _workers: dict[str, WorkerInfo]
+
+    def settle(self, params: Settle) -> list[bool]:
+        now, replies, results = self.now(), [], []
+        self._verify_connections(settlement.delivery for settlement in params.items)
+        for settlement in params.items:
+            message: ReceivedMessage = settlement.delivery.token
+            is_held = settle.holds(message, settlement.delivery) and self._owns(message)
+            replies.append(is_held)
+            if is_held:
+                message.open = False
+                result = settle.end(message, settlement, now, message.worker)
+                if type(settlement.outcome) is Yield and not self._has_handler(message.worker, message.task.handler):
+                    result.moves = True
+                results.append(result)
+        try:
+            self._apply_results(results, now)
+        except BaseException:
+            for result in results:
+                result.held.open = True
+            raise
+        return replies
+
+    def extend(self, params: Extend) -> list[Renewed]:
+        now, replies, last_attempts = self.now(), [], []
+        self._verify_connections(renewal.delivery for renewal in params.items)
+        for renewal in params.items:
+            message: ReceivedMessage = renewal.delivery.token
+            is_held = settle.holds(message, renewal.delivery) and self._owns(message)
+            replies.append(Renewed(now + renewal.delivery.lease if is_held else None))
+            if is_held and renewal.started and not message.marked and message.task.attempt >= message.task.max_attempts:
+                last_attempts.append(message)
+        self._leave_guards(
+            [
+                (message, settle.dead(message, now, MAX_ATTEMPTS, DIED).task, self._names.dead(message.task.queue))
+                for message in last_attempts
+            ]
+        )
+        for message in last_attempts:
+            message.marked = True
+        return replies
+
+    def _has_handler(self, worker: str, handler: str) -> bool:
+        row = self._workers.get(worker)
+        return row is None or not row.handlers or handler in row.handlers
+
+    def _verify_connections(self, deliveries: Iterable[Delivery]) -> None:
+        """Detect whether the broker has closed the connections of these deliveries, as it does after a suspension.
+
+        The main connection stands for all while it is up. Once it is lost, each shard's own connection is checked.
+        """
+        self._working.verify_alive()
+        if not self._working.is_up:
+            self._shards.verify_alive(
+                [claimed.token for claimed in deliveries if isinstance(claimed.token, ShardMessage)]
+            )
+
+    def _owns(self, message: ReceivedMessage) -> bool:
+        """Return whether the broker still considers the message delivered to this process."""
+        connected = self._working.is_up and message.generation == self._working.generation
+        if isinstance(message, ShardMessage):
+            with self._claims.lock:
+                return message.shard.owns(message) and (connected or message.guard is None)
+        return connected
+
+    def _apply_results(self, results: Sequence[SettleResult], now: int) -> None:
+        """Record outcomes and publish follow-up messages, and only then acknowledge the original messages."""
+        self._record_outcomes(results)
+        tasks: list[tuple[StoredTask, HandlerVersion | None]] = []
+        dead_letters: list[OutgoingMessage] = []
+        for result in results:
+            task, message = result.task, result.held
+            if result.state is TaskState.FAILED and task.kept(TaskState.FAILED):
+                dead_letters.append(self._dead_letter_message(task))
+            if (
+                result.state is not None
+                or isinstance(message, ShardMessage)
+                or (result.back and not result.moves and message.guard is None)
+            ):
+                continue
+            result.back = False
+            tasks.append((task, (task.handler, task.version) if result.moves else self._reserved_pair(message)))
+        if dead_letters:
+            with self._translated_errors():
+                self._queue_registry.have(
+                    dead={result.task.queue for result in results if result.state is TaskState.FAILED}
+                )
+        if tasks or dead_letters:
+            rejected: list[OutgoingMessage] = []
+            self._send(tasks, now, dead_letters, rejected)
+            if rejected:
+                self._send_to_full_queues(rejected, results)
+        self._finish(results)
+
+    def _send_to_full_queues(self, rejected: Sequence[OutgoingMessage], results: Sequence[SettleResult]) -> None:
+        """Handle retries and dead letters whose queues are at a policy's length limit.
+
+        A worker must not wait for room, because only workers make room. The delay queues hold such messages instead. If
+        they are full too, the original message is returned and the task runs again.
+        """
+        unsent = [message for message in rejected if message.exchange]
+        with self._translated_errors():
+            detours = [self._delay_queues.detour(message) for message in rejected if not message.exchange]
+            self._sending.publish(detours, unsent)
+        ids = {message.properties.message_id for message in unsent}
+        for result in results:
+            if result.task.id in ids:
+                log.warning("RabbitMQ's queues are at their length limit, so task %s runs again", result.task.id)
+                result.task, result.state, result.back = result.held.task, None, True
+
+    def _record_outcomes(self, results: Sequence[SettleResult]) -> None:
+        """Record the outcomes of finished tasks. Does nothing without a state database."""
+
+    def _dead_letter_message(self, task: StoredTask) -> OutgoingMessage:
+        retention_ms = str(task.kept(TaskState.FAILED) // MILLISECOND)
+        return outgoing_message(task, self._names.dead(task.queue), expiration=retention_ms)
+
+    def _finish(self, results: Sequence[SettleResult]) -> None:
+        acks: list[ReceivedMessage] = []
+        requeued: list[ReceivedMessage] = []
+        with self._claims.lock:
+            for result in results:
+                message = result.held
+                if not isinstance(message, ShardMessage):
+                    (requeued if result.back else acks).append(message)
+                elif message.shard.owns(message):
+                    if message.notice is not None:
+                        self._working.do(self._withdraw_notice, message.notice)
+                        message.notice = None
+                    if result.state is None:
+                        message.task, message.open = result.task, True
+                        message.shard.release(message, result.delay)
+                    else:
+                        acks.append(message)
+        if acks or requeued:
+            self._working.do(self._acknowledge, acks, requeued)
+
+    def _acknowledge(self, acks: Sequence[ReceivedMessage], requeued: Sequence[ReceivedMessage]) -> None:
+        """Acknowledge ``acks`` and requeue ``requeued``. Runs on the I/O thread."""
+        self._shards.end([message for message in acks if isinstance(message, ShardMessage)])
+        connection = self._working
+        if connection.channel is None:
+            return
+        acks = [message for message in acks if message.generation == connection.generation]
+        requeued = [message for message in requeued if message.generation == connection.generation]
+        connection.acks.finish([message.guard for message in acks if message.guard is not None])
+        for tracker, tags in by_channel(
+            message for message in acks if message.guard is None and not isinstance(message, ShardMessage)
+        ):
+            tracker.finish(tags)
+        for tracker, tags in by_channel(message for message in requeued if message.guard is None):
+            tracker.give_back(tags)
+        for message in requeued:
+            if message.guard is not None:
+                connection.acks.drop(message.guard)  # the original message was already acknowledged
+        for message in (*acks, *requeued):
+            message.guard = None  # otherwise losing the shard would reject the guard a second time
