@@ -10,7 +10,7 @@ import logging
 import random
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import lru_cache, partial
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -26,8 +26,16 @@ from taskmq.policy.schedule import Decision, Definition, State, Version
 from taskmq.state import TaskInfo
 from taskmq.transport import batching
 from taskmq.transport.base import Store, WorkerInfo
+from taskmq.transport.markers import supports
 from taskmq.transport.named_leases import record_deletion
-from taskmq.transport.scheduling import LookForDue, ScheduleRow, WriteSchedule, scheduling
+from taskmq.transport.scheduling import (
+    LookForDue,
+    ScheduleRow,
+    ScheduleTable,
+    TransactionalSchedules,
+    WriteSchedule,
+    scheduling,
+)
 
 log = logging.getLogger("taskmq.schedule")
 
@@ -118,12 +126,17 @@ Change = Callable[[policy.Schedule | None, int], policy.Schedule | None]
 """A function from the current schedule and time to the new schedule, or to None for no change."""
 
 
-def change(store: Store, name: str, apply_change: Change) -> policy.Schedule | None:
+def change(store: Store, name: str, apply_change: Change, connection: Any = None) -> policy.Schedule | None:
     """Change a schedule, retrying on conflicts, and return it. The next poll computes its next tick.
 
-    Raise InvalidArgument if the stored schedule is damaged.
+    With ``connection``, the change is part of its transaction. Raise InvalidArgument if the stored schedule is damaged.
     """
-    schedules = scheduling(store)
+    if connection is None:
+        schedules: ScheduleTable = scheduling(store)
+    elif supports(store, TransactionalSchedules):
+        schedules = store.schedules_within(connection)
+    else:
+        raise InvalidArgument(f"connection= requires a SQL store; {store.name} cannot join your transaction")
     for _ in range(MAX_TRIES):
         stored = next(map(read, schedules.schedules([name])), None)
         now = store.now()

@@ -313,17 +313,41 @@ class App:
     def schedule(self, name: str, /) -> Schedule: ...
     @overload
     def schedule(
-        self, name: str, message: Message, /, *, cron: str, tz: str = "UTC", **options: Unpack[ScheduleOptions]
+        self,
+        name: str,
+        message: Message,
+        /,
+        *,
+        cron: str,
+        tz: str = "UTC",
+        connection: Any = None,
+        **options: Unpack[ScheduleOptions],
     ) -> Schedule: ...
     @overload
     def schedule(
-        self, name: str, message: Message, /, *, every: Duration, **options: Unpack[ScheduleOptions]
+        self,
+        name: str,
+        message: Message,
+        /,
+        *,
+        every: Duration,
+        connection: Any = None,
+        **options: Unpack[ScheduleOptions],
     ) -> Schedule: ...
     @overload
     def schedule(
-        self, name: str, message: Message, /, *, at: datetime, **options: Unpack[ScheduleOptions]
+        self,
+        name: str,
+        message: Message,
+        /,
+        *,
+        at: datetime,
+        connection: Any = None,
+        **options: Unpack[ScheduleOptions],
     ) -> Schedule: ...
-    def schedule(self, name: str, message: Message | None = None, /, **options: Any) -> Schedule:
+    def schedule(
+        self, name: str, message: Message | None = None, /, *, connection: Any = None, **options: Any
+    ) -> Schedule:
         """Return the schedule with this name, creating or updating it first if a message is given.
 
         A schedule created this way stays in the store until it is deleted. Repeating the call changes nothing, and a
@@ -335,6 +359,8 @@ class App:
         Args:
             name: The schedule's name.
             message: The task to enqueue at each tick, as returned by ``task.message(...)``.
+            connection: Store the schedule in this connection's open transaction (SQL stores only). The methods of the
+                returned object find a new schedule only after the commit.
             **options: Exactly one of ``cron`` (optionally with ``tz``), ``every`` and ``at``, plus any
                 ``ScheduleOptions``.
 
@@ -347,12 +373,12 @@ class App:
         from taskmq.schedules import Schedule, make_definition, put, take_trigger
 
         check_name("schedule", name)
-        if message is not None or options:
+        if message is not None or options or connection is not None:
             trigger = take_trigger(options)
             definition = self._with_aborted_tag(
                 make_definition(self._registry.without_handler_key(message), trigger, options)
             )
-            put(self.store, name, definition)
+            put(self.store, name, definition, connection)
             if not isinstance(trigger, Once) and _is_importing():
                 self._created_on_import[name] = definition
         return Schedule(self, name)

@@ -439,7 +439,7 @@ def with_definition(
     return changed
 
 
-def put(store: Store, name: str, definition: Definition) -> None:
+def put(store: Store, name: str, definition: Definition, connection: Any = None) -> None:
     """Create or update a schedule that is not declared in code. Raise InvalidArgument if the name is declared."""
 
     def define(schedule: policy.Schedule | None, now: int) -> policy.Schedule | None:
@@ -447,7 +447,7 @@ def put(store: Store, name: str, definition: Definition) -> None:
             raise InvalidArgument(f"schedule {name!r} is declared in code: change it there, or use another name")
         return with_definition(schedule, name, definition, now)
 
-    change(store, name, define)
+    change(store, name, define, connection)
 
 
 __all__ = ["Block", "DeclareOptions", "Schedule", "ScheduleInfo", "ScheduleOptions", "list_schedules"]

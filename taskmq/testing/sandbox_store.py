@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Protocol
 
 from msgspec.structs import replace
@@ -18,6 +20,7 @@ from taskmq.state import UNKNOWN
 from taskmq.testing.rollbacks import on_rollback
 from taskmq.transport.base import Publish, Receipt, Start, WorkerInfo
 from taskmq.transport.memory.transport import MemoryTransport
+from taskmq.transport.scheduling import ScheduleRow, ScheduleTable, WriteSchedule
 
 INLINE = "sandbox"
 """The name of the worker that runs tasks in the test's own thread."""
@@ -51,6 +54,7 @@ class SandboxStore(MemoryTransport):
     def __init__(self, clock: Clock) -> None:
         super().__init__(clock)
         self.published: list[Message] = []
+        self._schedule_history: dict[str, list[WriteSchedule]] = {}
 
     def imitate(self, url: str) -> None:
         """Reject the features of long tasks that the store at this URL lacks, as that store would."""
@@ -75,6 +79,10 @@ class SandboxStore(MemoryTransport):
     def publish_within(self, params: Publish, connection: Any) -> list[Receipt]:
         """Enqueue immediately, and drop the tasks again if SQLAlchemy rolls the transaction back."""
         return self._drop_on_rollback(self.publish(params), connection)
+
+    def schedules_within(self, connection: Any) -> ScheduleTable:
+        """Change schedules immediately, and restore them if SQLAlchemy rolls the transaction back."""
+        return _RestoredOnRollback(self, self._schedule_history, connection)
 
     def start_steps(self, params: Start, connection: Any = None) -> list[Receipt]:
         receipts = super().start_steps(params)
@@ -140,3 +148,32 @@ def _by_own_clock(message: Message) -> Message:
     if not absolute_times or envelope.decode(message.body).tick is not None:
         return message
     return replace(message, **{name: _OwnMoment(*at) for name, at in absolute_times.items()})
+
+
+class _RestoredOnRollback:
+    """The schedules of a sandbox, as a transaction changes them. ``history`` has each schedule's writes in order."""
+
+    def __init__(self, table: ScheduleTable, history: dict[str, list[WriteSchedule]], connection: Any) -> None:
+        self._table = table
+        self._history = history
+        self._connection = connection
+
+    def schedules(self, names: Sequence[str] = ()) -> list[ScheduleRow]:
+        return self._table.schedules(names)
+
+    def write_schedules(self, writes: Sequence[WriteSchedule]) -> list[bool]:
+        for write in writes:
+            self._history.setdefault(write.name, []).append(write)
+            old_row = next(iter(self._table.schedules([write.name])), None)
+            on_rollback(self._connection, partial(self._undo, write, old_row))
+        return self._table.write_schedules(writes)
+
+    def _undo(self, write: WriteSchedule, old_row: ScheduleRow | None) -> None:
+        """Restore the row as it was before ``write``, which also undoes the later writes."""
+        writes = self._history[write.name]
+        if write in writes:
+            del writes[writes.index(write) :]
+            with suppress(TransportError):  # the sandbox has ended
+                for row in self._table.schedules([write.name]):
+                    undo = WriteSchedule(name=row.name, seen=row.revision, queue=row.queue, row=old_row)
+                    self._table.write_schedules([undo])

@@ -12,7 +12,15 @@ from taskmq.transport.delays import Delays
 from taskmq.transport.markers import require, supports
 from taskmq.transport.purge import SupportsPurge
 from taskmq.transport.queue_config import Difference, FollowsApps, NamesQueues
-from taskmq.transport.scheduling import DueSchedules, LookForDue, ScheduleRow, Scheduling, WriteSchedule
+from taskmq.transport.scheduling import (
+    DueSchedules,
+    LookForDue,
+    ScheduleRow,
+    ScheduleTable,
+    Scheduling,
+    TransactionalSchedules,
+    WriteSchedule,
+)
 from taskmq.transport.transfer import SupportsTransfer
 
 __all__ = [
@@ -28,11 +36,13 @@ __all__ = [
     "QuickCheckup",
     "ReportsAborted",
     "ScheduleRow",
+    "ScheduleTable",
     "Scheduling",
     "Sent",
     "SupportsPurge",
     "SupportsTransfer",
     "Transactional",
+    "TransactionalSchedules",
     "Unblocking",
     "Workflows",
     "WriteSchedule",

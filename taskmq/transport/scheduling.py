@@ -8,7 +8,7 @@ changed the row first. This alone prevents duplicate ticks; no leader or lock is
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Protocol
+from typing import Any, Protocol
 
 import msgspec
 
@@ -69,9 +69,8 @@ class DueSchedules(msgspec.Struct, frozen=True, kw_only=True):
     next_at: int | None
 
 
-@marked_by("write_schedules")
-class Scheduling(Protocol):
-    """A store that keeps schedules. Every operation may raise TransportError."""
+class ScheduleTable(Protocol):
+    """The operations that change a schedule. Each may raise TransportError."""
 
     def write_schedules(self, writes: Sequence[WriteSchedule]) -> list[bool]:
         """Apply writes to distinct schedules. Return False for each write skipped because the revision differed.
@@ -85,12 +84,26 @@ class Scheduling(Protocol):
         """Return the named schedules, or all schedules, ordered by name."""
         ...
 
+
+@marked_by("write_schedules")
+class Scheduling(ScheduleTable, Protocol):
+    """A store that keeps schedules. Every operation may raise TransportError."""
+
     def schedule_names(self) -> list[str]:
         """Return the sorted names of all schedules."""
         ...
 
     def due_schedules(self, params: LookForDue) -> DueSchedules:
         """Return the schedules that must be evaluated now, without changing anything."""
+        ...
+
+
+@marked_by("schedules_within")
+class TransactionalSchedules(Protocol):
+    """A store that can change schedules in the caller's database transaction."""
+
+    def schedules_within(self, connection: Any) -> ScheduleTable:
+        """Return the schedules as the open transaction of ``connection`` reads and writes them."""
         ...
 
 

@@ -33,6 +33,7 @@ from taskmq.task import AsyncCaller
 from taskmq.transport.base import Extend, Maintain, Publish, Receipt, Renewal, Reserve, Settle, Settlement, Start
 from taskmq.transport.checkpoints import Sent
 from taskmq.transport.memory.transport import MemoryTransport
+from taskmq.transport.scheduling import ScheduleTable
 from taskmq.worker.core.attempt import Execution
 from taskmq.worker.execution.blocking_guard import BlockingGuard
 from taskmq.worker.execution.executor import Executor, RunnableApp
@@ -91,6 +92,10 @@ class EagerStore(MemoryTransport):
     def publish_within(self, params: Publish, connection: Any) -> list[Receipt]:
         """Run the tasks now, because this store cannot know whether the caller's transaction commits."""
         return self.publish(params)
+
+    def schedules_within(self, connection: Any) -> ScheduleTable:
+        """Change schedules now, as ``publish_within`` does with tasks."""
+        return self
 
     def start_steps(self, params: Start, connection: Any = None) -> list[Receipt]:
         """Store steps, and run those that are ready."""

@@ -272,3 +272,14 @@ def test_scoped_session_is_that_of_the_calling_task(place):
 
     task_id = asyncio.run(main())
     assert list(work_off(place.app.store)) == [task_id]
+
+
+def test_a_schedule_exists_if_the_transaction_commits(place: Place) -> None:
+    async def main() -> None:
+        for name, ending in (("dropped", "rollback"), ("stored", "commit")):
+            async with session(place) as opened:
+                await place.app.aschedule(name, place.app.ref("h").message(), every=60, connection=opened)
+                await end(opened, ending)
+
+    asyncio.run(main())
+    assert place.app.store.schedule_names() == ["stored"]

@@ -25,7 +25,9 @@ from sqlalchemy.orm import scoped_session, sessionmaker
 
 from taskmq import App, Config, QueueConfig
 from taskmq.errors import IdempotencyConflict, InvalidArgument, QueueFull, TaskMQError
+from taskmq.schedules import list_schedules
 from taskmq.task import Ref
+from taskmq.testing import Sandbox
 from taskmq.testing.mariadb_server import MariadbServer, mariadb_server
 from taskmq.testing.mysqldb import need_mysqldb
 from taskmq.testing.sql_servers import PostgresServer, postgres_server
@@ -407,3 +409,49 @@ def test_age_of_a_task_that_is_not_promoted_yet_counts_from_its_enqueue(place: P
         connection.commit()
     age = place.app.store.stats(["q"])[0].oldest_ready_age
     assert 0 <= age <= place.app.store.now() - handle.info().created_at
+
+
+def stored_intervals(app):
+    return {info.name: info.version.definition.trigger.every // 1_000_000 for info in list_schedules(app.store)}
+
+
+@pytest.mark.parametrize("way", ["driver with dictionaries", "sqlalchemy session"])
+def test_schedule_is_created_and_changed_with_the_transaction(place, way):
+    app, message = place.app, place.send.message()
+    with opened(place, way) as connection:
+        app.schedule("a", message, every=60, connection=connection)
+        connection.rollback()
+        assert stored_intervals(app) == {}
+        for seconds in (60, 60, 120):
+            app.schedule("a", message, every=seconds, connection=connection)
+        connection.commit()
+        app.schedule("a", message, every=180, connection=connection)
+        connection.rollback()
+    assert stored_intervals(app) == {"a": 120}
+
+
+@pytest.mark.parametrize("place", ["postgresql", "mariadb"], indirect=True)
+def test_open_transactions_create_schedules_without_blocking_each_other(place):
+    app, message = place.app, place.send.message()
+    with opened(place, "driver") as first, opened(place, "driver") as second:
+        app.schedule("a", message, every=60, connection=first)
+        app.schedule("b", message, every=60, connection=second)
+        first.commit()
+        second.commit()
+    assert stored_intervals(app) == {"a": 60, "b": 60}
+
+
+def test_schedule_in_a_sandbox_follows_a_rollback_and_other_stores_reject_a_connection():
+    app = App("memory://")
+    message = app.ref("h").message()
+    with pytest.raises(InvalidArgument, match="requires a SQL store"):
+        app.schedule("a", message, every=60, connection=object())
+    with Sandbox(app), OrmSession(sqlalchemy.create_engine("sqlite://")) as session:
+        app.schedule("a", message, every=60, connection=session)
+        session.commit()
+        app.schedule("a", message, every=120, connection=session)
+        app.schedule("a", message, every=180, connection=session)
+        app.schedule("b", message, every=60, connection=session)
+        app.schedule("b", message, every=120, connection=session)
+        session.rollback()
+        assert stored_intervals(app) == {"a": 60}

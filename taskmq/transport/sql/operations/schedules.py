@@ -9,7 +9,7 @@ from collections.abc import Collection, Sequence
 from typing import Any
 
 from taskmq.message import Message
-from taskmq.transport.scheduling import DueSchedules, LookForDue, ScheduleRow, WriteSchedule
+from taskmq.transport.scheduling import DueSchedules, LookForDue, ScheduleRow, ScheduleTable, WriteSchedule
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.operations.publish import publish
 from taskmq.transport.sql.operations.quotas import of_submits
@@ -43,12 +43,13 @@ FAR = f"SELECT {COLUMNS} FROM {_DUE}>:far ORDER BY due_at DESC LIMIT :limit"
 def write_schedules(session: Session, writes: Sequence[WriteSchedule], enforced: Collection[str] = ()) -> list[bool]:
     """Apply the writes whose revision still matches, and enqueue their messages within the ``enforced`` quotas."""
     quota = of_submits(session, enforced) if any(write.messages for write in writes) else None
-    stored = _lock(session, sorted(write.name for write in writes))
-    new = {write.name: write.row for write in writes if write.seen is None and write.row and write.name not in stored}
+    # Locking a missing row would lock a gap in MySQL's REPEATABLE READ, and two such transactions would deadlock.
+    stored = _lock(session, sorted(write.name for write in writes if write.seen is not None))
+    new = {write.name: write.row for write in writes if write.seen is None and write.row}
     insert = NEW if session.dialect.supports_on_conflict else NEW_MYSQL
     for added_row in new.values():
         session.execute(insert, versions=added_row.versions, **_values(added_row))
-    added = _lock(session, sorted(new)) if new else {}
+    added = _lock(session, sorted(new))
     results: list[bool] = []
     messages: list[Message] = []
     for write in writes:
@@ -87,6 +88,9 @@ class SqlSchedules:
             self._engine.read(lambda queries: queries.query(BY_NAMES, names=names) if names else queries.query(ALL))
         )
 
+    def schedules_within(self, connection: Any) -> ScheduleTable:
+        return _CallerSchedules(self._engine, connection)
+
     def schedule_names(self) -> list[str]:
         return [row[0] for row in self._engine.read(lambda queries: queries.query(NAMES))]
 
@@ -98,9 +102,29 @@ class SqlSchedules:
         )
 
 
+class _CallerSchedules:
+    """The schedules in the caller's transaction, which may read from an old snapshot."""
+
+    def __init__(self, engine: Engine, connection: Any) -> None:
+        self._engine = engine
+        self._connection = connection
+        self._has_written = False
+
+    def write_schedules(self, writes: Sequence[WriteSchedule]) -> list[bool]:
+        self._has_written = True
+        return self._engine.within(self._connection, (), lambda session: write_schedules(session, writes))
+
+    def schedules(self, names: Sequence[str] = ()) -> list[ScheduleRow]:
+        def read(session: Session) -> list[ScheduleRow]:
+            lock = session.dialect.lock if self._has_written else ""  # after a conflict, read the newest revision
+            return _decode(session.query(BY_NAMES + lock, names=names) if names else session.query(ALL + lock))
+
+        return self._engine.within(self._connection, (), read)
+
+
 def _lock(session: Session, names: Sequence[str]) -> dict[str, int]:
     """Lock the existing schedules with these names, and return their revisions."""
-    return dict(session.query(REVISIONS + session.dialect.lock, names=names))
+    return dict(session.query(REVISIONS + session.dialect.lock, names=names)) if names else {}
 
 
 def _update(session: Session, row: ScheduleRow) -> None:
