@@ -20,20 +20,20 @@ class RedisCheckpoints(RedisInspect):
     def save_checkpoints(self, delivery: Delivery, values: Mapping[str, str]) -> bool:
         """Store values under the delivery's lease."""
         args = (delivery.id, delivery.epoch, *chain.from_iterable(values.items()))
-        return bool(self._run(SAVE, *args, home=self._home(delivery.queue), idempotent=True))
+        return bool(self._run(SAVE, *args, key_group=self._key_group(delivery.queue), idempotent=True))
 
     def load_checkpoints(self, task_ids: Sequence[str], key: str | None = None) -> list[dict[str, str]]:
         """Return the values of each task."""
         values_by_position: list[dict[str, str]] = [{} for _ in task_ids]
-        for home, positions in self._by_home(task_ids).items():
+        for key_group, positions in self._by_key_group(task_ids).items():
             for position, values in zip(
-                positions, self._values(home, [task_ids[i] for i in positions], key), strict=True
+                positions, self._values(key_group, [task_ids[i] for i in positions], key), strict=True
             ):
                 values_by_position[position] = values
         return values_by_position
 
-    def _values(self, home: str, task_ids: Sequence[str], key: str | None = None) -> list[dict[str, str]]:
-        hashes = [self._at(home).values(task_id) for task_id in task_ids]
+    def _values(self, key_group: str, task_ids: Sequence[str], key: str | None = None) -> list[dict[str, str]]:
+        hashes = [self._keys_in(key_group).values(task_id) for task_id in task_ids]
         if key is not None:
             replies = self._commands([("HGET", name, key) for name in hashes])
             return [{} if data is None else {key: data.decode()} for data in replies]
@@ -44,30 +44,36 @@ class RedisCheckpoints(RedisInspect):
 
     def send_message(self, task_id: str, key: str, data: str) -> Sent:
         """Store a message, and make its task due if it waits for the message."""
-        (home,) = self._homes_of([task_id])
-        if home is None:
+        (key_group,) = self._key_groups_of([task_id])
+        if key_group is None:
             return Sent("missing")
         stem = f"{MESSAGE}{topic_of(key)}{SEPARATOR}" if key.startswith(POST) else ""
-        reply = self._run(SEND, task_id, key, data, companion_of(key), *quota_of(key), stem, home=home, idempotent=True)
+        reply = self._run(
+            SEND, task_id, key, data, companion_of(key), *quota_of(key), stem, key_group=key_group, idempotent=True
+        )
         return Sent(*(word.decode() for word in reply))
 
     def end_delays(self, task_ids: Sequence[str]) -> list[bool]:
         """Make delayed tasks due now, with one call for each."""
         return [
-            home is not None and bool(self._run(END_DELAY, task_id, home=home, idempotent=True))
-            for task_id, home in zip(task_ids, self._homes_of(task_ids), strict=True)
+            key_group is not None and bool(self._run(END_DELAY, task_id, key_group=key_group, idempotent=True))
+            for task_id, key_group in zip(task_ids, self._key_groups_of(task_ids), strict=True)
         ]
 
     def replace_checkpoints(self, queue: str, values: Mapping[str, Mapping[str, str]]) -> None:
         """Replace the values of tasks that are FAILED or do not exist."""
-        for (task_id, task_values), home in zip(values.items(), self._homes_of(list(values)), strict=True):
-            if home is not None or task_values:
-                self._restore(self._home(queue) if home is None else home, task_id, task_values, dead=True)
+        for (task_id, task_values), key_group in zip(values.items(), self._key_groups_of(list(values)), strict=True):
+            if key_group is not None or task_values:
+                self._restore(
+                    self._key_group(queue) if key_group is None else key_group, task_id, task_values, dead=True
+                )
 
-    def _restore(self, home: str, task_id: str, values: Mapping[str, str], *, dead: bool) -> None:
-        self._run(RESTORE, task_id, int(dead), *chain.from_iterable(values.items()), home=home, idempotent=True)
+    def _restore(self, key_group: str, task_id: str, values: Mapping[str, str], *, dead: bool) -> None:
+        self._run(
+            RESTORE, task_id, int(dead), *chain.from_iterable(values.items()), key_group=key_group, idempotent=True
+        )
 
     def _copy_checkpoints(self, task_id: str, source: str, target: str) -> None:
-        """Copy the values of a dead letter to the home that it is about to move to."""
+        """Copy the values of a dead letter to the key group that it is about to move to."""
         if values := self._values(source, [task_id])[0]:
             self._restore(target, task_id, values, dead=False)

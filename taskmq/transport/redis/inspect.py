@@ -41,8 +41,8 @@ DELETE_QUEUE, WORKER = script("delete_queue"), script("worker")
 class RedisInspect:
     """``Inspect`` for Redis.
 
-    A *home* is a group of keys that one script can access. In a cluster, each queue is a home. On a single server, all
-    keys are in the home ``""``.
+    A *key group* is a set of keys that one script can access. In a cluster, each queue has its own, whose name is the
+    keys' hash tag. On a single server, all keys are in the group ``""``.
     """
 
     def __init__(self, runner: Runner, namespace: str, clock: Clock | None) -> None:
@@ -54,63 +54,70 @@ class RedisInspect:
 
     # ── calling scripts ──
 
-    def _call(self, which: Script, *args: Any, home: str) -> ScriptCall:
+    def _call(self, which: Script, *args: Any, key_group: str) -> ScriptCall:
         now = 0 if self._clock is None else self._clock.now()
-        return ScriptCall(which, [self._prefix, now, *args], self._at(home).declared, home)
+        return ScriptCall(which, [self._prefix, now, *args], self._keys_in(key_group).declared, key_group)
 
-    def _run(self, which: Script, *args: Any, home: str, idempotent: bool = False) -> Any:
-        return self._replies([self._call(which, *args, home=home)], idempotent=idempotent)[0]
+    def _run(self, which: Script, *args: Any, key_group: str, idempotent: bool = False) -> Any:
+        return self._replies([self._call(which, *args, key_group=key_group)], idempotent=idempotent)[0]
 
     def _replies(self, calls: Sequence[ScriptCall], *, idempotent: bool = False) -> list[Any]:
         """Run scripts and return their replies."""
         return self._runner.scripts(calls, idempotent=idempotent)
 
-    # ── homes ──
+    # ── key groups ──
 
-    def _home(self, queue: str) -> str:
-        """Return the home of a queue."""
+    def _key_group(self, queue: str) -> str:
+        """Return the key group of a queue."""
         return ""
 
-    def _at(self, home: str) -> Keys:
-        """Return the keys of a home."""
+    def _keys_in(self, key_group: str) -> Keys:
+        """Return the keys of a key group."""
         return self._keys
 
-    def _other_home(self, name: str) -> str:
-        """Return the home of data that belongs to no queue."""
+    def _other_key_group(self, name: str) -> str:
+        """Return the key group of data that belongs to no queue."""
         return ""
 
-    def _homes(self) -> list[str]:
-        """Return all homes."""
+    def _key_groups(self) -> list[str]:
+        """Return all key groups."""
         return [""]
 
-    def _homes_of(self, task_ids: Sequence[str]) -> list[str | None]:
-        """Return the home of each task, or None for a task known not to exist."""
+    def _key_groups_of(self, task_ids: Sequence[str]) -> list[str | None]:
+        """Return the key group of each task, or None for a task known not to exist."""
         return [""] * len(task_ids)
 
-    def _by_home(self, task_ids: Sequence[str]) -> dict[str, list[int]]:
-        """Group the positions of these ids by home."""
+    def _by_key_group(self, task_ids: Sequence[str]) -> dict[str, list[int]]:
+        """Group the positions of these ids by key group."""
         positions: dict[str, list[int]] = {}
-        for at, home in enumerate(self._homes_of(task_ids)):
-            if home is not None:
-                positions.setdefault(home, []).append(at)
+        for at, key_group in enumerate(self._key_groups_of(task_ids)):
+            if key_group is not None:
+                positions.setdefault(key_group, []).append(at)
         return positions
 
-    def _each_home(
+    def _run_per_key_group(
         self, which: Script, first: Sequence[Any], task_ids: Sequence[str], missing: Any, *, idempotent: bool = False
     ) -> list[Any]:
-        """Run a script with the ids of each home, and return one result per id.
+        """Run a script with the ids of each key group, and return one result per id.
 
         A script that stops early because the records are large is called again with the remaining ids.
         """
-        by_home = self._by_home(task_ids)
+        by_key_group = self._by_key_group(task_ids)
         results = [missing] * len(task_ids)
-        while by_home:
-            calls = [self._call(which, *first, *(task_ids[i] for i in at), home=home) for home, at in by_home.items()]
-            replies = dict(zip(by_home, self._replies(calls, idempotent=idempotent), strict=True))
-            for home, reply in replies.items():
-                for i, result in zip(by_home[home], reply, strict=False):
+        while by_key_group:
+            calls = [
+                self._call(which, *first, *(task_ids[i] for i in at), key_group=key_group)
+                for key_group, at in by_key_group.items()
+            ]
+            replies = dict(zip(by_key_group, self._replies(calls, idempotent=idempotent), strict=True))
+            for key_group, reply in replies.items():
+                for i, result in zip(by_key_group[key_group], reply, strict=False):
                     results[i] = result
-            by_home = {home: unanswered for home, at in by_home.items() if (unanswered := at[len(replies[home]) :])}
+            by_key_group = {
+                key_group: unanswered
+                for key_group, at in by_key_group.items()
+                if (unanswered := at[len(replies[key_group]) :])
+            }
         return results
 
     def _commands(self, commands: Sequence[Any]) -> list[Any]:
@@ -129,8 +136,8 @@ class RedisInspect:
 
     def _records(self, task_ids: Sequence[str]) -> list[Record | None]:
         task_records: list[Record | None] = [None] * len(task_ids)
-        for home, positions in self._by_home(task_ids).items():
-            keys = self._at(home)
+        for key_group, positions in self._by_key_group(task_ids).items():
+            keys = self._keys_in(key_group)
             for at in range(0, len(positions), PAGE_SIZE):
                 page = positions[at : at + PAGE_SIZE]
                 encoded_records = self._runner.command("MGET", *(keys.task(task_ids[i]) for i in page))
@@ -160,7 +167,7 @@ class RedisInspect:
         ]
 
     def _at_queue(self, queue: str) -> Keys:
-        return self._at(self._home(queue))
+        return self._keys_in(self._key_group(queue))
 
     def _configs(self, queues: Sequence[str]) -> dict[str, QueueConfig]:
         if not queues:
@@ -172,12 +179,12 @@ class RedisInspect:
         """Cancel waiting tasks and ask running ones to stop."""
         if not task_ids:
             return []
-        letters = [letter.decode() for letter in self._each_home(CANCEL, ("",), task_ids, b"")]
+        letters = [letter.decode() for letter in self._run_per_key_group(CANCEL, ("",), task_ids, b"")]
         return [None if not letter else records.ENDED.get(letter, TaskState.RUNNING) for letter in letters]
 
     def replay(self, task_ids: Sequence[str], queue: str | None = None) -> list[bool]:
         """Requeue dead letters with a new retry budget and a new position."""
-        return [reply == 49 for reply in self._each_home(REPLAY, (queue or "",), task_ids, 48)]
+        return [reply == 49 for reply in self._run_per_key_group(REPLAY, (queue or "",), task_ids, 48)]
 
     def aborted(self, queues: Sequence[str], limit: int) -> list[TaskInfo]:
         """Return unreported tasks of these queues."""
@@ -188,16 +195,18 @@ class RedisInspect:
 
     def mark_reported(self, task_ids: Sequence[str]) -> None:
         """Give unreported tasks their normal deletion time."""
-        self._each_home(REPORTED, (), list(dict.fromkeys(task_ids)), 0, idempotent=True)
+        self._run_per_key_group(REPORTED, (), list(dict.fromkeys(task_ids)), 0, idempotent=True)
 
     def purge(self, task_ids: Sequence[str]) -> int:
         """Delete the records of finished tasks."""
-        return sum(self._each_home(PURGE, (), list(dict.fromkeys(task_ids)), 0, idempotent=True))
+        return sum(self._run_per_key_group(PURGE, (), list(dict.fromkeys(task_ids)), 0, idempotent=True))
 
     def watch(self, task_id: str, timeout: float) -> bool:
         """Block until the task has finished or been deleted."""
-        (home,) = self._homes_of([task_id])
-        return home is None or self._task_watcher.watch(self._at(home).task(task_id), timeout, _has_ended)
+        (key_group,) = self._key_groups_of([task_id])
+        return key_group is None or self._task_watcher.watch(
+            self._keys_in(key_group).task(task_id), timeout, _has_ended
+        )
 
     # ── queues ──
 
@@ -211,7 +220,9 @@ class RedisInspect:
         if not names:
             self._runner.command("PING")
         now = self.now()
-        results = self._replies([self._call(STATS, name, home=self._home(name)) for name in names], idempotent=True)
+        results = self._replies(
+            [self._call(STATS, name, key_group=self._key_group(name)) for name in names], idempotent=True
+        )
         return [_stats(name, reply, now) for name, reply in zip(names, results, strict=True) if reply]
 
     def change_queue(self, queue: str, changes: Mapping[str, Any]) -> QueueConfig:
@@ -238,25 +249,27 @@ class RedisInspect:
 
     def _revise(self, queue: str, revised: Callable[[bytes], StoredConfig]) -> StoredConfig:
         """Update a queue's settings by compare-and-swap, retrying if another client changes them."""
-        home = self._home(queue)
+        key_group = self._key_group(queue)
         while True:
             stored = self._runner.command("GET", self._at_queue(queue).of_queue("conf", queue)) or b""
             after = revised(stored)
             if after == records.stored_config(stored):
                 return after
-            if self._run(CONFIGURE, "change", queue, records.conf(*after), stored, home=home, idempotent=True) == [
-                b"1"
-            ]:
+            if self._run(
+                CONFIGURE, "change", queue, records.conf(*after), stored, key_group=key_group, idempotent=True
+            ) == [b"1"]:
                 return after
 
     def pause_queue(self, queue: str, paused: bool) -> None:
         """Stop or resume claims from a queue."""
-        self._run(CONFIGURE, "pause" if paused else "resume", queue, "", home=self._home(queue), idempotent=True)
+        self._run(
+            CONFIGURE, "pause" if paused else "resume", queue, "", key_group=self._key_group(queue), idempotent=True
+        )
 
     def delete_queue(self, queue: str) -> bool:
         """Delete a queue that has no unfinished tasks."""
         while True:
-            reply = self._run(DELETE_QUEUE, queue, home=self._home(queue), idempotent=True)
+            reply = self._run(DELETE_QUEUE, queue, key_group=self._key_group(queue), idempotent=True)
             if reply != 1:
                 return bool(reply)
 
@@ -280,15 +293,17 @@ class RedisInspect:
 
     def pause_partition(self, queue: str, code: str, paused: bool) -> None:
         """Stop or resume claims from a partition."""
-        self._run(PARTITION, "pause" if paused else "resume", queue, code, home=self._home(queue), idempotent=True)
+        self._run(
+            PARTITION, "pause" if paused else "resume", queue, code, key_group=self._key_group(queue), idempotent=True
+        )
 
     def release_partition(self, queue: str, code: str) -> bool:
         """Retry the dead head of a held partition."""
-        return bool(self._run(PARTITION, "release", queue, code, home=self._home(queue)))
+        return bool(self._run(PARTITION, "release", queue, code, key_group=self._key_group(queue)))
 
     def skip_head(self, queue: str, code: str) -> bool:
         """Let an ordered partition continue without its head."""
-        return bool(self._run(PARTITION, "skip", queue, code, home=self._home(queue)))
+        return bool(self._run(PARTITION, "skip", queue, code, key_group=self._key_group(queue)))
 
     # ── the rest ──
 
@@ -296,8 +311,8 @@ class RedisInspect:
         """Return the limit keys that have running or parked tasks or used tokens."""
         infos_by_key: dict[bytes, LimitInfo] = {}
         now = self.now()
-        for home in self._homes():
-            at = self._at(home)
+        for key_group in self._key_groups():
+            at = self._keys_in(key_group)
             limit_keys = {key.encode() for key in keys}
             if not keys:
                 limit_keys.update(self._runner.command("ZRANGE", at.limits, 0, -1))
@@ -318,11 +333,11 @@ class RedisInspect:
                     )
         return [infos_by_key[key] for key in sorted(infos_by_key)]
 
-    def _parked(self, queues: Sequence[str]) -> list[tuple[str, str, bytes]]:
+    def _parked_sets(self, queues: Sequence[str]) -> list[tuple[str, str, bytes]]:
         """Return (queue, unique name, key) for each set of parked tasks of these queues, sorted."""
         parked_sets = []
-        for home in {self._home(queue) for queue in queues}:
-            at = self._at(home)
+        for key_group in {self._key_group(queue) for queue in queues}:
+            at = self._keys_in(key_group)
             limits = self._runner.command("ZRANGE", at.limits, 0, -1)
             replies = self._commands([("MGET", at.limit(key), at.rated(key)) for key in limits])
             for key, both in zip(limits, replies, strict=True):
@@ -333,7 +348,7 @@ class RedisInspect:
 
     def workers(self) -> list[WorkerInfo]:
         """Return the live workers."""
-        rows = self._run(WORKER, "list", home=self._other_home(WORKERS), idempotent=True)
+        rows = self._run(WORKER, "list", key_group=self._other_key_group(WORKERS), idempotent=True)
         live_workers = [
             replace(msgspec.json.decode(row, type=WorkerInfo), seen_at=int(seen))
             for seen, row in zip(rows[::2], rows[1::2], strict=True)

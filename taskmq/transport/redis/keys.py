@@ -57,12 +57,12 @@ _OWN_KEY = re.compile(
 )
 
 
-def lock_home(name: str) -> str:
+def lock_key_group(name: str) -> str:
     """Return the hash tag of a named lease."""
     return f"*lock:{name}"
 
 
-def workflow_home(workflow: str) -> str:
+def workflow_key_group(workflow: str) -> str:
     """Return the hash tag of a workflow."""
     return f"*flow:{workflow}"
 
@@ -73,12 +73,12 @@ def namespace_prefix(prefix: str, namespace: str) -> str:
 
 
 class Keys:
-    """Builds the keys that are accessed without a script, for a single server or for one ``home`` in a cluster."""
+    """Builds the keys that are accessed without a script, for a single server or for one ``key_group`` in a cluster."""
 
-    def __init__(self, prefix: str, home: str = "") -> None:
+    def __init__(self, prefix: str, key_group: str = "") -> None:
         self.prefix = prefix.encode()
-        self._home = home
-        self._start = f"{prefix}{{{home}}}:".encode() if home else self.prefix
+        self._key_group = key_group
+        self._start = f"{prefix}{{{key_group}}}:".encode() if key_group else self.prefix
         self.queues = self.prefix + b"queues"
         self.seq = self._start + b"seq"
         self.tagged = self._start + b"tagged"
@@ -89,7 +89,7 @@ class Keys:
         )
         self.looks = self._start + b"looks"
         self.samples = self._start + b"samples"
-        self.declared: tuple[bytes, ...] = (self._start + b"state", self._start + b"nothing") if home else ()
+        self.declared: tuple[bytes, ...] = (self._start + b"state", self._start + b"nothing") if key_group else ()
         """The keys passed to scripts. In a cluster, these are one that selects the slot and one that never exists."""
         self.index = b"%s{%s}:queues" % (self.prefix, self.queues)
         """A name that hashes to the slot of the queue index. It is not itself a stored key."""
@@ -120,7 +120,7 @@ class Keys:
 
     def of_queue(self, structure: str, queue: str) -> bytes:
         """Return the key of a per-queue structure, such as state, conf, flows or done."""
-        return self._start + (structure if self._home else f"{structure}:{queue}").encode()
+        return self._start + (structure if self._key_group else f"{structure}:{queue}").encode()
 
     def of_spec(self, structure: str, spec: int, queue: str) -> bytes:
         """Return the key of a queue's per-spec structure: line or turns."""
@@ -139,7 +139,7 @@ class Keys:
         return self._named_key("parked", queue, f"{spec}:{n}:".encode() + key)
 
     def _named_key(self, structure: str, queue: str, name: bytes) -> bytes:
-        owner = structure if self._home else f"{structure}:{len(queue.encode())}:{queue}"
+        owner = structure if self._key_group else f"{structure}:{len(queue.encode())}:{queue}"
         return self._start + owner.encode() + b":" + name
 
     def limit(self, key: str | bytes) -> bytes:

@@ -246,13 +246,15 @@ class RedisListings(RedisInspect):
     def keep_sample(self, slot: int, data: str) -> None:
         """Store a dashboard sample in a slot."""
         check_samples([slot], data)
-        self._runner.command("HSET", self._at(self._other_home(WORKERS)).samples, slot, data)
+        self._runner.command("HSET", self._keys_in(self._other_key_group(WORKERS)).samples, slot, data)
 
     def samples(self, slots: Sequence[int]) -> list[str | None]:
         """Return the samples in these slots."""
         check_samples(slots)
         encoded_samples = (
-            self._runner.command("HMGET", self._at(self._other_home(WORKERS)).samples, *slots) if slots else []
+            self._runner.command("HMGET", self._keys_in(self._other_key_group(WORKERS)).samples, *slots)
+            if slots
+            else []
         )
         return [None if text is None else text.decode() for text in encoded_samples]
 

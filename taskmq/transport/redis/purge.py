@@ -28,7 +28,7 @@ class RedisPurge(RedisSearch):
         """Cancel ready tasks until the lists are empty or begin mostly with tasks that the script skips."""
         cancelled = 0
         while True:
-            batch_count = int(self._run(EMPTY, queue, last, BATCH, home=self._home(queue)))
+            batch_count = int(self._run(EMPTY, queue, last, BATCH, key_group=self._key_group(queue)))
             cancelled += batch_count
             if batch_count <= BATCH // 2:
                 return cancelled

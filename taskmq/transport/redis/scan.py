@@ -128,7 +128,7 @@ class TaskScan:
         waits, maybe_ready = self._states & WAITING, self._states & WAITING - {TaskState.SCHEDULED}
         parts: list[tuple[object, Callable[[ScanCursor | None], Iterator[Entry[ScanCursor]]]]] = [
             (waits, self._due_soon),
-            (maybe_ready, self._parked),
+            (maybe_ready, self._scan_parked),
             (maybe_ready, self._in_ready_list),
             (maybe_ready, self._in_aging_ready_list),
             (maybe_ready, self._in_partitions),
@@ -159,9 +159,11 @@ class TaskScan:
             for structure in ("delayed", "retries")
         ]
 
-    def _parked(self, start: ScanCursor | None) -> Iterator[Entry[ScanCursor]]:
+    def _scan_parked(self, start: ScanCursor | None) -> Iterator[Entry[ScanCursor]]:
         """Scan the tasks that wait for a slot of a limit."""
-        return self._one_by_one(self._store._parked([queue.name for queue in self._queues if queue.limited]), start)
+        return self._one_by_one(
+            self._store._parked_sets([queue.name for queue in self._queues if queue.limited]), start
+        )
 
     def _in_ready_list(self, start: ScanCursor | None) -> Iterator[Entry[ScanCursor]]:
         """Scan the ready lists of strict queues, merging all priorities by acceptance order."""

@@ -11,7 +11,7 @@ from taskmq.transport.redis.inspect import RedisInspect
 from taskmq.transport.scheduling import DueSchedules, LookForDue, ScheduleRow
 
 LocatedSchedule = tuple[str, ScheduleRow]
-"""A schedule, and the home in which it was found."""
+"""A schedule, and the key group in which it was found."""
 
 
 class RedisSchedules(RedisInspect):
@@ -19,45 +19,47 @@ class RedisSchedules(RedisInspect):
 
     def schedules(self, names: Sequence[str] = ()) -> list[ScheduleRow]:
         """Return the named schedules, or all schedules."""
-        homes = self._homes()
-        names_by_home: list[list[bytes]] = [[name.encode() for name in names]] * len(homes)
+        key_groups = self._key_groups()
+        names_by_key_group: list[list[bytes]] = [[name.encode() for name in names]] * len(key_groups)
         if not names:
-            names_by_home = self._commands([("HKEYS", self._at(home).schedules) for home in homes])
-        return sorted(self._read_schedules(zip(homes, names_by_home, strict=True)), key=lambda row: row.name)
+            names_by_key_group = self._commands(
+                [("HKEYS", self._keys_in(key_group).schedules) for key_group in key_groups]
+            )
+        return sorted(self._read_schedules(zip(key_groups, names_by_key_group, strict=True)), key=lambda row: row.name)
 
     def schedule_names(self) -> list[str]:
         """Return the names of all schedules."""
-        replies = self._commands([("HKEYS", self._at(home).schedules) for home in self._homes()])
+        replies = self._commands([("HKEYS", self._keys_in(key_group).schedules) for key_group in self._key_groups()])
         return sorted({name.decode() for names in replies for name in names})
 
     def due_schedules(self, params: LookForDue) -> DueSchedules:
         """Return the schedules that must be evaluated now."""
-        now, homes = self.now(), self._homes()
-        if len(homes) > 1:  # in a cluster, most queues have no schedules
-            existence = self._commands([("EXISTS", self._at(home).ticks) for home in homes])
-            homes = [home for home, has_ticks in zip(homes, existence, strict=True) if has_ticks]
+        now, key_groups = self.now(), self._key_groups()
+        if len(key_groups) > 1:  # in a cluster, most queues have no schedules
+            existence = self._commands([("EXISTS", self._keys_in(key_group).ticks) for key_group in key_groups])
+            key_groups = [key_group for key_group, has_ticks in zip(key_groups, existence, strict=True) if has_ticks]
         commands: list[Command] = []
-        for home in homes:
-            command = "ZRANGEBYSCORE", self._at(home).ticks
+        for key_group in key_groups:
+            command = "ZRANGEBYSCORE", self._keys_in(key_group).ticks
             commands += [
                 (*command, "-inf", now - params.late, "LIMIT", 0, params.limit),
                 (*command, f"({now + params.horizon}", "+inf", "LIMIT", 0, params.limit),
                 (*command, f"({now}", "+inf", "WITHSCORES", "LIMIT", 0, 1),
             ]
         replies = self._commands(commands)
-        due = [(home, [*replies[3 * i], *replies[3 * i + 1]]) for i, home in enumerate(homes)]
+        due = [(key_group, [*replies[3 * i], *replies[3 * i + 1]]) for i, key_group in enumerate(key_groups)]
         rows = sorted(self._read_schedules(due), key=lambda row: row.due_at or 0)
         next_at = min((int(float(reply[1])) for reply in replies[2::3] if reply), default=None)
         return DueSchedules(now=now, rows=rows[: params.limit], next_at=next_at)
 
-    def _read_schedules(self, names_by_home: Iterable[tuple[str, Sequence[bytes]]]) -> list[ScheduleRow]:
-        """Return the existing schedules with these names in these homes.
+    def _read_schedules(self, names_by_key_group: Iterable[tuple[str, Sequence[bytes]]]) -> list[ScheduleRow]:
+        """Return the existing schedules with these names in these key groups.
 
         The versions are read after the state. If the schedule changes in between, its revision is stale and a later
         write is rejected.
         """
-        requests = [(home, list(names)) for home, names in names_by_home if names]
-        pairs = [(self._at(home), names) for home, names in requests]
+        requests = [(key_group, list(names)) for key_group, names in names_by_key_group if names]
+        pairs = [(self._keys_in(key_group), names) for key_group, names in requests]
         replies = self._commands(
             list(
                 chain.from_iterable(
@@ -66,9 +68,9 @@ class RedisSchedules(RedisInspect):
             )
         )
         located_rows = []
-        for i, (home, names) in enumerate(requests):
+        for i, (key_group, names) in enumerate(requests):
             encoded_rows = zip(names, replies[2 * i], replies[2 * i + 1], strict=True)
-            located_rows += [(home, _row(*text)) for text in encoded_rows if None not in text]
+            located_rows += [(key_group, _row(*text)) for text in encoded_rows if None not in text]
         return self._locate_schedules(located_rows)
 
     def _locate_schedules(self, located_rows: list[LocatedSchedule]) -> list[ScheduleRow]:

@@ -96,7 +96,7 @@ class RedisSearch(RedisTagIndex):
             for structure in ("delayed", "retries"):
                 yield from self._ids(keys.of_queue(structure, queue))
             state = self._state(queue)
-            for _, _, key in self._parked([queue]) if state.limited else ():
+            for _, _, key in self._parked_sets([queue]) if state.limited else ():
                 yield from self._ids(key)
             for spec in range(1, state.specs + 1) if not params.partition else ():  # "" selects unpartitioned tasks
                 yield from self._ids(keys.of_spec("line", spec, queue))

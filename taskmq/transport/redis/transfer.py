@@ -50,4 +50,4 @@ class RedisTransfer(RedisSearch):
         return [record.message(i, holders.get(i), now) for i, record in records_by_id.items()]
 
     def let_go(self, task_ids: Sequence[str]) -> int:
-        return sum(map(int, self._each_home(CANCEL, (_MOVED_OUTCOME,), task_ids, 0))) if task_ids else 0
+        return sum(map(int, self._run_per_key_group(CANCEL, (_MOVED_OUTCOME,), task_ids, 0))) if task_ids else 0

@@ -64,7 +64,7 @@ from taskmq.transport.redis.checkpoints import RedisCheckpoints
 from taskmq.transport.redis.client.runner import OnServer, Runner
 from taskmq.transport.redis.client.scripts import ScriptCall, script
 from taskmq.transport.redis.inspect import CONFIGURE, WORKER
-from taskmq.transport.redis.keys import WORKERS, lock_home
+from taskmq.transport.redis.keys import WORKERS, lock_key_group
 from taskmq.transport.redis.purge import RedisPurge
 from taskmq.transport.redis.receipts import is_rejection, receipts
 from taskmq.transport.redis.schedules import RedisSchedules, schedule_args
@@ -88,9 +88,9 @@ QUEUES_PER_BATCH = 50
 """Number of queues maintained in one round trip."""
 
 PUBLISH, RESERVE, SETTLE, EXTEND = script("publish"), script("reserve"), script("settle"), script("extend")
-TIDY, HAS_WORK, LOCK, SCHEDULE = script("tidy"), script("has_work"), script("lock"), script("schedule")
+MAINTAIN, HAS_WORK, LOCK, SCHEDULE = script("maintain"), script("has_work"), script("lock"), script("schedule")
 PUBLISH_STAGED = script("publish_staged")
-SUBSCRIBE, SET_HAS_WORK, UNTIDY = script("subscribe"), script("set_has_work"), script("untidy")
+SUBSCRIBE, SET_HAS_WORK, NEEDS_MAINTENANCE = script("subscribe"), script("set_has_work"), script("needs_maintenance")
 
 
 class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisTransfer, RedisPurge):
@@ -121,7 +121,7 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisTran
         self._tidied = 0
         self._claim_limit = sys.maxsize
         """How many tasks of the size last claimed fit into ``max_batch_bytes``."""
-        self._untidy: list[str] = []
+        self._queues_with_more_work: list[str] = []
         self._catch_up_rounds = 0
 
     # ── the hot path ──
@@ -133,10 +133,13 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisTran
         return until_stored(partial(publish, messages), messages, self._restart_timeout) if messages else []
 
     def _publish_staged(self, messages: Sequence[Message]) -> list[Receipt]:
-        """Store a large batch, whose queues must have the same home."""
-        home = self._home(messages[0].queue)
+        """Store a large batch, whose queues must have the same key group."""
+        key_group = self._key_group(messages[0].queue)
         reply = staging.publish_staged(
-            self._runner, self._at(home), messages, lambda args: self._run(PUBLISH_STAGED, *args, home=home)
+            self._runner,
+            self._keys_in(key_group),
+            messages,
+            lambda args: self._run(PUBLISH_STAGED, *args, key_group=key_group),
         )
         return receipts(messages, reply)
 
@@ -144,7 +147,7 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisTran
         """Combine concurrent ``publish`` calls into one script. If it is rejected, run each call separately."""
         if self._publish_alone(calls[0]) if len(calls) == 1 else self._publish_as_one(calls):
             return
-        scripts = [self._call(PUBLISH, *records.batch(call.request), home="") for call in calls]
+        scripts = [self._call(PUBLISH, *records.batch(call.request), key_group="") for call in calls]
         for call, reply in zip(calls, self._replies(scripts), strict=True):
             try:
                 call.answer(receipts(call.request, reply))
@@ -158,7 +161,7 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisTran
             return False
         now = 0 if self._clock is None else self._clock.now()
         command = records.pack_enqueue(message, PUBLISH.function, self._prefix, now)
-        reply = None if command is None else runner.packed(command)
+        reply = None if command is None else runner.send_packed(command)
         if type(reply) is not list:
             return False
         call.answer(receipts(call.request, reply) if reply else [Receipt(message.id, False)])
@@ -169,7 +172,7 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisTran
         together = [message for call in calls for message in call.request]
         if len(together) > PUBLISH_BATCH or staging.needs_staging(together):
             return False
-        reply = self._run(PUBLISH, *records.batch(together), home="")
+        reply = self._run(PUBLISH, *records.batch(together), key_group="")
         if is_rejection(reply):
             return False
         remaining_receipts = receipts(together, reply)
@@ -180,15 +183,15 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisTran
 
     def reserve(self, params: Reserve) -> Reserved:
         """Claim the next tasks by the claim rule."""
-        return self._read_claim(params, self._run(RESERVE, *self._reserve_args(params), home=""))
+        return self._read_claim(params, self._run(RESERVE, *self._reserve_args(params), key_group=""))
 
     def _read_claim(self, params: Reserve, reply: Sequence[bytes]) -> Reserved:
         """Decode a claim's reply, repeating the claim if the server does not know the digest of its queues."""
         if reply[0] == b"?":
             self._subscribe(params.queues)
-            reply = self._run(RESERVE, *self._reserve_args(params), home="")
+            reply = self._run(RESERVE, *self._reserve_args(params), key_group="")
             if reply[0] == b"?":
-                reply = self._run(RESERVE, *self._claim_args(params, params.limit), *params.queues, home="")
+                reply = self._run(RESERVE, *self._claim_args(params, params.limit), *params.queues, key_group="")
         return self._adapt_claim_limit(params, decode_claim(reply))
 
     def _adapt_claim_limit(self, params: Reserve, claimed: Reserved) -> Reserved:
@@ -201,7 +204,7 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisTran
 
     def _subscribe(self, queues: Sequence[str]) -> None:
         """Send the queue names to the server. A full server may evict them immediately, and calls then include them."""
-        self._run(SUBSCRIBE, self._digest_of(queues), *queues, home="", idempotent=True)
+        self._run(SUBSCRIBE, self._digest_of(queues), *queues, key_group="", idempotent=True)
 
     def _digest_of(self, queues: Sequence[str]) -> str:
         """Return the digest of these queues. The last one is cached, as comparing is much faster than hashing."""
@@ -245,7 +248,7 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisTran
         """Settle deliveries in order."""
         if not params.items:
             return []
-        return self._read_settle(params.items, self._run(SETTLE, *records.settlements(params.items), home=""))
+        return self._read_settle(params.items, self._run(SETTLE, *records.settlements(params.items), key_group=""))
 
     def _read_settle(self, items: Sequence[Settlement], reply: bytes) -> list[bool]:
         if len(reply) > len(items):
@@ -258,8 +261,8 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisTran
             return [], self.reserve(reserve)
         settled, claimed = self._replies(
             [
-                self._call(SETTLE, *records.settlements(settle.items), home=""),
-                self._call(RESERVE, *self._reserve_args(reserve), home=""),
+                self._call(SETTLE, *records.settlements(settle.items), key_group=""),
+                self._call(RESERVE, *self._reserve_args(reserve), key_group=""),
             ]
         )
         return self._read_settle(settle.items, settled), self._read_claim(reserve, claimed)
@@ -269,7 +272,7 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisTran
         if not params.items:
             return []
         args = [arg for item in params.items for arg in renewal(item)]
-        return [decode_renewal(reply) for reply in self._run(EXTEND, *args, home="", idempotent=True)]
+        return [decode_renewal(reply) for reply in self._run(EXTEND, *args, key_group="", idempotent=True)]
 
     # ── housekeeping ──
 
@@ -280,32 +283,32 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisTran
         """
         limit, reap_until = params.limit or BATCH, _optional_time(params.reap_until)
         promoted = reaped = deleted = 0
-        names, self._untidy = list(dict.fromkeys(self._untidy)), []
+        names, self._queues_with_more_work = list(dict.fromkeys(self._queues_with_more_work)), []
         if not names or self._catch_up_rounds == CATCH_UP_ROUNDS:
-            names, self._catch_up_rounds = list(dict.fromkeys([*names, *self._next_to_tidy()])), 0
+            names, self._catch_up_rounds = list(dict.fromkeys([*names, *self._next_to_maintain()])), 0
         else:
             self._catch_up_rounds += 1
             if params.limit is None:
                 names *= max(1, CATCH_UP_SCRIPTS // len(names))
         for at in range(0, len(names), QUEUES_PER_BATCH):
             batch = names[at : at + QUEUES_PER_BATCH]
-            calls = [self._call(TIDY, name, limit, reap_until, home=self._home(name)) for name in batch]
+            calls = [self._call(MAINTAIN, name, limit, reap_until, key_group=self._key_group(name)) for name in batch]
             for name, done in zip(batch, self._replies(calls, idempotent=True), strict=True):
                 promoted, reaped, deleted = promoted + done[0], reaped + done[1], deleted + done[3]
                 if done[4] == 1:
-                    self._untidy.append(name)
-        has_more = bool(self._untidy) or deleted >= limit
+                    self._queues_with_more_work.append(name)
+        has_more = bool(self._queues_with_more_work) or deleted >= limit
         return Maintained(promoted=promoted, reaped=reaped, deleted=deleted, more=has_more)
 
-    def _next_to_tidy(self) -> list[str]:
+    def _next_to_maintain(self) -> list[str]:
         start = self._tidied
         count, names = self._needing_maintenance(start, QUEUES_PER_ROUND)
         self._tidied = start + QUEUES_PER_ROUND if count == QUEUES_PER_ROUND else 0
-        return self._next_to_tidy() if start and not count else names
+        return self._next_to_maintain() if start and not count else names
 
     def _needing_maintenance(self, start: int, count: int) -> tuple[int, list[str]]:
         """Return the number of queues in this range of the index, and those that may need maintenance."""
-        queue_count, *names = self._run(UNTIDY, start, start + count - 1, home="", idempotent=True)
+        queue_count, *names = self._run(NEEDS_MAINTENANCE, start, start + count - 1, key_group="", idempotent=True)
         return queue_count, [name.decode() for name in names]
 
     def wait(self, params: Wait) -> bool:
@@ -319,11 +322,13 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisTran
 
     def _has_work(self, params: Wait) -> Any:
         if len(params.queues) >= self.many:
-            reply = self._run(SET_HAS_WORK, *left_out(params), self._digest_of(params.queues), home="", idempotent=True)
+            reply = self._run(
+                SET_HAS_WORK, *left_out(params), self._digest_of(params.queues), key_group="", idempotent=True
+            )
             if reply[0] != b"?":
                 return reply
             self._subscribe(params.queues)
-        return self._run(HAS_WORK, *left_out(params), *params.queues, home="", idempotent=True)
+        return self._run(HAS_WORK, *left_out(params), *params.queues, key_group="", idempotent=True)
 
     def wake(self) -> None:
         """Make every blocked ``wait`` return now."""
@@ -338,18 +343,22 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisTran
 
     def _schedule_call(self, write: WriteSchedule) -> ScriptCall:
         tasks = records.batch(write.messages) if write.messages else ()
-        home = self._home(write.queue if write.row is None else write.row.queue)
-        return self._call(SCHEDULE, *schedule_args(write.name, write.seen, write.row), *tasks, home=home)
+        key_group = self._key_group(write.queue if write.row is None else write.row.queue)
+        return self._call(SCHEDULE, *schedule_args(write.name, write.seen, write.row), *tasks, key_group=key_group)
 
     # ── named leases, workers, settings ──
 
     def lock(self, name: str, owner: str, ttl: int) -> bool:
         """Acquire or renew a named lease."""
-        return bool(self._run(LOCK, "lock", name, owner, ttl, home=self._other_home(lock_home(name)), idempotent=True))
+        return bool(
+            self._run(
+                LOCK, "lock", name, owner, ttl, key_group=self._other_key_group(lock_key_group(name)), idempotent=True
+            )
+        )
 
     def unlock(self, name: str, owner: str) -> None:
         """Release a named lease."""
-        self._run(LOCK, "unlock", name, owner, home=self._other_home(lock_home(name)), idempotent=True)
+        self._run(LOCK, "unlock", name, owner, key_group=self._other_key_group(lock_key_group(name)), idempotent=True)
 
     def heartbeat(self, worker: WorkerInfo, ttl: int) -> None:
         """Write the worker's row."""
@@ -359,13 +368,13 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisTran
             worker.id,
             msgspec.json.encode(asdict(worker)),
             ttl,
-            home=self._other_home(WORKERS),
+            key_group=self._other_key_group(WORKERS),
             idempotent=True,
         )
 
     def forget(self, worker_id: str) -> None:
         """Remove a worker's row."""
-        self._run(WORKER, "forget", worker_id, home=self._other_home(WORKERS), idempotent=True)
+        self._run(WORKER, "forget", worker_id, key_group=self._other_key_group(WORKERS), idempotent=True)
 
     def configure_queues(self, queues: Mapping[str, QueueConfig], overwrite: bool = False) -> dict[str, list[str]]:
         """Store the settings of queues that were never configured, and return the differences."""
@@ -376,7 +385,7 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisTran
         reordered = {name: config for name, config in queues.items() if config.aging_us != stored[name].aging_us}
         allowed = {**queues, **reordering.allowed_settings(self, reordered, overwrite)}
         calls = [
-            self._call(CONFIGURE, mode, name, records.conf(config), home=self._home(name))
+            self._call(CONFIGURE, mode, name, records.conf(config), key_group=self._key_group(name))
             for name, config in allowed.items()
         ]
         drift: dict[str, list[str]] = {}

@@ -63,7 +63,7 @@ class TaskWatcher:
 
     def _listen(self, key: bytes, deadline: float, ended: Ended) -> bool:
         server = self._runner.server_of(key)
-        with server.listening() as connection:
+        with server.push_connection() as connection:
             _query(server, connection, "CLIENT", "TRACKING", "ON")
             while not ended(_query(server, connection, "GETRANGE", key, 0, 0)):
                 remaining_seconds = deadline - time.monotonic()

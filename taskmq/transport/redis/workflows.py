@@ -15,7 +15,7 @@ from taskmq.transport.reconnect import until_stored
 from taskmq.transport.redis import records
 from taskmq.transport.redis.client.scripts import script
 from taskmq.transport.redis.inspect import RedisInspect
-from taskmq.transport.redis.keys import WORKFLOWS, workflow_home
+from taskmq.transport.redis.keys import WORKFLOWS, workflow_key_group
 from taskmq.transport.redis.receipts import receipts
 
 START, OPEN, UNBLOCK = script("start"), script("open"), script("unblock")
@@ -42,25 +42,25 @@ class RedisWorkflows(RedisInspect):
 
         def store() -> list[Receipt]:
             args = [params.workflow, next_review(params.workflow, self.now()), *keyed, len(params.stages), *stages]
-            reply = self._run(START, *args, *records.batch(params.messages), home="", idempotent=True)
+            reply = self._run(START, *args, *records.batch(params.messages), key_group="", idempotent=True)
             return receipts(params.messages[: len(reply)] if len(reply) == 1 else params.messages, reply)
 
         return until_stored(store, params.messages, self._restart_timeout)
 
     def stages(self, workflow: str) -> list[Stage]:
         """Return the stages of a workflow."""
-        keys = self._at(self._other_home(workflow_home(workflow)))
+        keys = self._keys_in(self._other_key_group(workflow_key_group(workflow)))
         of, counts = (keys.workflow(structure, workflow) for structure in ("stages", "waits"))
         members, fields = self._runner.commands([("ZRANGE", of, 0, -1), ("HGETALL", counts)])
         return _stages(members, dict(zip(fields[::2], fields[1::2], strict=True)))
 
     def has_workflows(self) -> bool:
         """Return whether any workflow is stored."""
-        return bool(self._runner.command("EXISTS", self._at(self._other_home(WORKFLOWS)).looks))
+        return bool(self._runner.command("EXISTS", self._keys_in(self._other_key_group(WORKFLOWS)).looks))
 
     def stages_between(self, workflow: str, first: int, last: int) -> list[Stage]:
         """Return the root's stage and the stages in this range of steps."""
-        keys = self._at(self._other_home(workflow_home(workflow)))
+        keys = self._keys_in(self._other_key_group(workflow_key_group(workflow)))
         stage_members = self._runner.command("ZRANGEBYSCORE", keys.workflow("stages", workflow), first, last)
         members = {number: member for member in stage_members if int(number := member.partition(b":")[0]) >= first}
         fields = [b"root", *(prefix + number for number in (b"0", *members) for prefix in (b"", b"s"))]
@@ -70,7 +70,7 @@ class RedisWorkflows(RedisInspect):
 
     def open_steps(self, workflow: str) -> bool:
         """Open runnable steps that were not opened yet."""
-        return bool(self._run(OPEN, workflow, home="", idempotent=True))
+        return bool(self._run(OPEN, workflow, key_group="", idempotent=True))
 
     def unblock_stages(self, workflow: str, firsts: Sequence[int]) -> None:
         """Open the stages that begin with these steps, whatever they still wait for."""
@@ -84,16 +84,22 @@ class RedisWorkflows(RedisInspect):
         self._unblock(workflow, ["root"])
 
     def _unblock(self, workflow: str, arguments: Sequence[int | str]) -> None:
-        self._run(UNBLOCK, workflow, *arguments, home=self._other_home(workflow_home(workflow)), idempotent=True)
+        self._run(
+            UNBLOCK,
+            workflow,
+            *arguments,
+            key_group=self._other_key_group(workflow_key_group(workflow)),
+            idempotent=True,
+        )
 
     def check_workflow_in(self, workflow: str, delay: int) -> None:
         """Move the next check of a workflow forward."""
-        looks = self._at(self._other_home(WORKFLOWS)).looks
+        looks = self._keys_in(self._other_key_group(WORKFLOWS)).looks
         self._runner.command("ZADD", looks, "XX", "LT", self.now() + delay, workflow)
 
     def stale_workflows(self, limit: int) -> list[str]:
         """Return the workflows that are due for a check, and postpone their next check."""
-        now, key = self.now(), self._at(self._other_home(WORKFLOWS)).looks
+        now, key = self.now(), self._keys_in(self._other_key_group(WORKFLOWS)).looks
         workflow_ids = self._runner.command("ZRANGEBYSCORE", key, "-inf", now, "LIMIT", 0, limit)
         stale = [workflow.decode() for workflow in workflow_ids]
         if stale:
@@ -103,10 +109,10 @@ class RedisWorkflows(RedisInspect):
 
     def forget_workflow(self, workflow: str) -> None:
         """Delete the stages of a workflow."""
-        keys = self._at(self._other_home(workflow_home(workflow)))
+        keys = self._keys_in(self._other_key_group(workflow_key_group(workflow)))
         workflow_keys = [keys.workflow(structure, workflow) for structure in ("stages", "waits", "seen")]
         self._runner.commands(
-            [("UNLINK", *workflow_keys), ("ZREM", self._at(self._other_home(WORKFLOWS)).looks, workflow)]
+            [("UNLINK", *workflow_keys), ("ZREM", self._keys_in(self._other_key_group(WORKFLOWS)).looks, workflow)]
         )
 
     def _open_rest(self, items: Sequence[Settlement]) -> None:

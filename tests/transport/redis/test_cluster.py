@@ -334,7 +334,7 @@ def test_late_move_cleanup_keeps_newer_record(store: RedisClusterTransport) -> N
     _interrupted(store, task_id, "q1", "leave")
     assert store.settle(Settle(items=[Settlement(claim(store, 1, "q1")[0], Dead("failed", "E: again"), 0)])) == [True]
     assert store.replay([task_id], "q0") == [True]
-    store._run(script("depart"), "q0", task_id, "", 0, home="q0")  # the first one's last step, at last
+    store._run(script("depart"), "q0", task_id, "", 0, key_group="q0")  # the first one's last step, at last
     assert [delivery.id for delivery in claim(store, 9, "q0", "q1")] == [task_id]
 
 
@@ -357,7 +357,7 @@ def test_move_markers_persist_until_cleanup(store: RedisClusterTransport, clock:
         task_id = _dead(store, "q0")
         assert store.replay([task_id], "q1") == [True]
         assert settle(store, claim(store, 1, "q1")) == [True]
-        return store._at("q1").of_queue(f"moved:{task_id}", "q1")
+        return store._keys_in("q1").of_queue(f"moved:{task_id}", "q1")
 
     mark = move()
     assert store._runner.command("PTTL", mark) == -1
@@ -589,7 +589,7 @@ def test_claim_returns_tasks_despite_one_failed_master(store: RedisClusterTransp
     """A claim that fails on one master between looking and claiming does not lose what the others gave."""
     for queue in QUEUES:
         publish(store, queue)
-    each = store._cluster.each
+    each = store._cluster.run_each
 
     def fail(calls: Any, **options: Any) -> list[Any]:
         answers = each(calls, **options)
@@ -597,7 +597,7 @@ def test_claim_returns_tasks_despite_one_failed_master(store: RedisClusterTransp
             answers[0] = TransportUnavailable("gone")
         return answers
 
-    store._cluster.each = fail  # type: ignore[method-assign]
+    store._cluster.run_each = fail  # type: ignore[method-assign]
     assert len(claim(store, 12, *QUEUES)) == 11
 
 
@@ -736,7 +736,7 @@ def die_with_an_end(store: Any, most: int) -> list[str]:
         return instead
 
     def bring_found(looks: Any, replies: Any) -> None:
-        for name in ("_run", "_each_home", "_commands"):
+        for name in ("_run", "_run_per_key_group", "_commands"):
             setattr(store, name, until_death(name, getattr(store, name)))
         bring(looks, replies)
 

@@ -1,4 +1,4 @@
-"""Virtual time is rebased near its limit without changing the serving order (``lua/tidy.lua``)."""
+"""Virtual time is rebased near its limit without changing the serving order (``lua/maintain.lua``)."""
 
 from __future__ import annotations
 

@@ -71,7 +71,7 @@ class Bundle(NamedTuple):
 
     slot: int
     commands: Sequence[Command]
-    packed: bytes | None
+    send_packed: bytes | None
 
 
 Request = ScriptCall | Bundle
@@ -88,7 +88,7 @@ class Backoff:
         self._tries = 0
         self._sent_on = False
 
-    def over(self) -> bool:
+    def has_expired(self) -> bool:
         """Return whether to give up."""
         return self._tries >= TRIES or time.monotonic() >= self._end
 
@@ -180,9 +180,9 @@ class Cluster:
 
     def scripts(self, calls: Sequence[ScriptCall], *, idempotent: bool = False) -> list[Any]:
         """Run scripts, each in the slot of its keys, and return their replies. Order is kept within a slot."""
-        return list(all_or_error(self.each(calls, idempotent=idempotent)))
+        return list(all_or_error(self.run_each(calls, idempotent=idempotent)))
 
-    def each(self, requests: Sequence[Request], *, idempotent: bool = False, optional: int = 0) -> list[Any]:
+    def run_each(self, requests: Sequence[Request], *, idempotent: bool = False, optional: int = 0) -> list[Any]:
         """Run scripts and bundles. A failure is returned in place of its reply, because the others have run.
 
         The last ``optional`` requests are not retried with backoff if other requests have a reply.
@@ -257,7 +257,7 @@ class Cluster:
                     wait = wait or backs_off
             waiting = retried_steps
             enough = wait and len(waiting) < len(steps) and all(step in optional for step in waiting)
-            if waiting and (enough or pauses.over()):
+            if waiting and (enough or pauses.has_expired()):
                 break
             if waiting:
                 pauses.next(wait=wait)

@@ -119,7 +119,7 @@ class Server:
             self._cached_scripts.update(call.script.name for call in calls)
         return replies
 
-    def packed(self, command: bytes) -> Any:
+    def send_packed(self, command: bytes) -> Any:
         """Send a packed call of a writing function and return its reply, which may be an error.
 
         Returns None without sending until an earlier script has shown that the server supports and permits functions.
@@ -205,7 +205,7 @@ class Server:
         self.put(connection)
 
     @contextmanager
-    def listening(self) -> Iterator[Any]:
+    def push_connection(self) -> Iterator[Any]:
         """Yield a new RESP3 connection, on which the server can push messages."""
         if self._closed:
             raise TransportError("this store is closed")

@@ -40,7 +40,7 @@ def exchange(redacted_url: str, connection: Any, commands: Sequence[Piece]) -> l
 def send(redacted_url: str, connection: Any, commands: Sequence[Piece]) -> None:
     """Send commands together."""
     try:
-        connection.send_packed_command([_packed(connection, commands)], check_health=False)
+        connection.send_packed_command([_pack_commands(connection, commands)], check_health=False)
     except (ConnectionLost, TimedOut, OSError) as error:
         raise OutcomeUnknown(f"{redacted_url}: the connection was lost: {error}") from error
 
@@ -73,7 +73,7 @@ def packed_ahead(commands: Sequence[Command]) -> bytes | None:
     return None if _pack is None else b"".join([_pack(tuple(command)) for command in commands])
 
 
-def _packed(connection: Any, commands: Sequence[Piece]) -> bytes:
+def _pack_commands(connection: Any, commands: Sequence[Piece]) -> bytes:
     """Pack commands, using hiredis directly to avoid the driver's extra pass over the arguments."""
     if _pack is None:
         return b"".join(

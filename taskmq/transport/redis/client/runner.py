@@ -90,4 +90,4 @@ class OnServer(OneServer):
     def __init__(self, server: Server) -> None:
         super().__init__(server)
         self.scripts = server.scripts
-        self.packed = server.packed
+        self.send_packed = server.send_packed

@@ -28,7 +28,7 @@ _FOLDER = resources.files("taskmq.transport.redis") / "lua"
 
 LIBRARY = "taskmq_"
 """The prefix of the library name in all versions."""
-_READING = frozenset(("has_work", "stats", "untidy"))
+_READING = frozenset(("has_work", "stats", "needs_maintenance"))
 _GROWING = frozenset(("index_tags", "publish", "publish_staged", "schedule", "send", "start"))
 
 
@@ -50,13 +50,13 @@ class Script(NamedTuple):
 class ScriptCall(NamedTuple):
     """A call of a script.
 
-    In a cluster, ``keys`` select the slot (include/base.lua), and ``home`` is the owner of that slot.
+    In a cluster, ``keys`` select the slot (include/base.lua), and ``key_group`` is the owner of that slot.
     """
 
     script: Script
     args: Sequence[Any]
     keys: tuple[bytes, ...] = ()
-    home: str = ""
+    key_group: str = ""
 
 
 class Library(NamedTuple):

@@ -48,8 +48,8 @@ class Peek(NamedTuple):
 class Peeks:
     """The peeks of one store object. Remembers which queues are simple, and their servers' clock offsets."""
 
-    def __init__(self, at: Callable[[str], Keys], clock: Clock | None) -> None:
-        self._at = at
+    def __init__(self, keys_in: Callable[[str], Keys], clock: Clock | None) -> None:
+        self._keys_in = keys_in
         self._clock = clock
         self._lines: dict[str, int] = {}
         self._cached_peeks: dict[tuple[str, int, int, bool], Peek] = {}
@@ -72,7 +72,7 @@ class Peeks:
         return peek
 
     def _peek_ready_lists(self, queue: str, n: int, lines: int, *, with_clock: bool) -> Peek:
-        keys = self._at(queue)
+        keys = self._keys_in(queue)
         in_line = [keys.of_spec("line", spec, queue) for spec in range(1, lines + 1)]
         commands: list[Command] = [
             ["MGET", *(keys.of_queue(structure, queue) for structure in ("conf", "state", "served"))],

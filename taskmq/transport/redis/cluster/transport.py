@@ -145,33 +145,33 @@ class RedisClusterTransport(ClusterWorkflows):
         self._cluster = runner
         self._counted = {}
         self._keys_of: dict[str, Keys] = {}
-        self._peeks = Peeks(self._at, clock)
+        self._peeks = Peeks(self._keys_in, clock)
         self._indexed: set[str] = set()
         """Queues that this object has found in the index of queues or added to it."""
         self._queue_of: dict[str, str] = {}
         self._before: dict[str, str] = {}
         """The previous generation of the cache. Evicting single entries from the front of a dict would be slow."""
 
-    # ── homes ──
+    # ── key groups ──
 
-    def _home(self, queue: str) -> str:
+    def _key_group(self, queue: str) -> str:
         if "{" in queue or "}" in queue:
             raise ConfigError(f"queue {queue!r} has a brace, which Redis Cluster reads as a hash tag")
         return queue
 
-    def _other_home(self, name: str) -> str:
+    def _other_key_group(self, name: str) -> str:
         return name
 
-    def _at(self, home: str) -> Keys:
-        keys = self._keys_of.get(home)
+    def _keys_in(self, key_group: str) -> Keys:
+        keys = self._keys_of.get(key_group)
         if keys is None:
-            keys = self._keys_of[home] = Keys(self._prefix, home)
+            keys = self._keys_of[key_group] = Keys(self._prefix, key_group)
         return keys
 
-    def _homes(self) -> list[str]:
+    def _key_groups(self) -> list[str]:
         return self.queue_names()
 
-    def _homes_of(self, task_ids: Sequence[str]) -> list[str | None]:
+    def _key_groups_of(self, task_ids: Sequence[str]) -> list[str | None]:
         recent, before = self._queue_of, self._before
         remembered = {
             i: queue for i, task_id in enumerate(task_ids) if (queue := recent.get(task_id) or before.get(task_id))
@@ -180,7 +180,7 @@ class RedisClusterTransport(ClusterWorkflows):
         moved_copies: set[tuple[int, str]] = set()  # copies that are moving or have moved; used only as a last resort
         for _ in range(2):
             dead = [(i, queue) for i, (queue, state) in locations.items() if state == DEAD]
-            dead_records = self._commands([("GET", self._at(queue).task(task_ids[i])) for i, queue in dead])
+            dead_records = self._commands([("GET", self._keys_in(queue).task(task_ids[i])) for i, queue in dead])
             moved_copies |= {
                 of for of, text in zip(dead, dead_records, strict=True) if text is None or records.moves(text)
             }
@@ -196,7 +196,7 @@ class RedisClusterTransport(ClusterWorkflows):
         self, task_ids: Sequence[str], candidates: Sequence[tuple[int, str]]
     ) -> dict[int, tuple[str, bytes]]:
         """Return queue and state of each task found. A moving task is in two queues, and is dead in the source."""
-        states = self._commands([("GETRANGE", self._at(queue).task(task_ids[i]), 0, 0) for i, queue in candidates])
+        states = self._commands([("GETRANGE", self._keys_in(queue).task(task_ids[i]), 0, 0) for i, queue in candidates])
         locations: dict[int, tuple[str, bytes]] = {}
         for (i, queue), state in zip(candidates, states, strict=True):
             if state and (i not in locations or state != DEAD):
@@ -225,21 +225,21 @@ class RedisClusterTransport(ClusterWorkflows):
     def _run_each(self, requests: Sequence[Asked], *, idempotent: bool = False, optional: int = 0) -> list[Any]:
         """Return the replies, with errors in place of those that failed (cluster.py)."""
         makes = {
-            request.home
+            request.key_group
             for request in requests
             if isinstance(request, ScriptCall) and request.script.writes and request.script is not RESERVE
         }
         self._add_to_index(makes - self._indexed)
-        replies = self._cluster.each(requests, idempotent=idempotent, optional=optional)
+        replies = self._cluster.run_each(requests, idempotent=idempotent, optional=optional)
         begun: set[str] = set()
         woken: dict[str, int] = {}
         for i, (request, reply) in enumerate(zip(requests, replies, strict=True)):
             if isinstance(request, ScriptCall) and not isinstance(reply, Exception):
                 replies[i], count, new = reply
                 if count:
-                    woken[request.home] = count
+                    woken[request.key_group] = count
                 if new:
-                    begun.add(request.home)
+                    begun.add(request.key_group)
         if begun:
             self._add_to_index(begun)
         if woken:
@@ -270,7 +270,7 @@ class RedisClusterTransport(ClusterWorkflows):
     def _publish_together(self, calls: Sequence[GroupCall[Sequence[Message], list[Receipt]]]) -> None:
         parts = [(call, queue, part) for call in calls for queue, part in _by_queue(call.request).items()]
         scripts = [
-            self._call(PUBLISH, *records.batch([call.request[i] for i in part]), home=self._home(queue))
+            self._call(PUBLISH, *records.batch([call.request[i] for i in part]), key_group=self._key_group(queue))
             for call, queue, part in parts
         ]
         replies = iter(self._run_each(scripts, idempotent=True))
@@ -307,7 +307,7 @@ class RedisClusterTransport(ClusterWorkflows):
     def publish(self, params: Publish) -> list[Receipt]:
         """Store the messages, atomically for each queue."""
         for message in params.messages:
-            self._home(message.queue)
+            self._key_group(message.queue)
         if staging.needs_staging(params.messages):
             return self._receipts_by_queue(
                 params.messages,
@@ -355,21 +355,21 @@ class RedisClusterTransport(ClusterWorkflows):
 
     def _settle_calls(self, settle: Settle, parts: Mapping[str, Sequence[int]]) -> list[ScriptCall]:
         return [
-            self._call(SETTLE, *records.settlements([settle.items[i] for i in part]), home=self._home(queue))
+            self._call(SETTLE, *records.settlements([settle.items[i] for i in part]), key_group=self._key_group(queue))
             for queue, part in parts.items()
         ]
 
     def _first_step(self, params: Reserve, queue: str, n: int, *, alone: bool = False, simple: bool = True) -> Peek:
         """Return the first step of a claim: a peek at the queue, or the claim itself if it is the only queue."""
         if simple and not alone and params.takes_all:
-            peek = self._peeks.simple(self._home(queue), n)
+            peek = self._peeks.simple(self._key_group(queue), n)
             if peek is not None:
                 return peek
         return Peek(queue, self._claim_call(params, queue, n, "" if alone else "peek"), 0)
 
     def _claim_call(self, params: Reserve, queue: str, n: int, plan: str, batch: str = "") -> ScriptCall:
         args = [*self._claim_args(params, n, plan=plan, batch=batch), queue]
-        return self._call(RESERVE, *args, home=self._home(queue))
+        return self._call(RESERVE, *args, key_group=self._key_group(queue))
 
     def _claim(self, params: Reserve, looks: Sequence[Peek], replies: Sequence[Any]) -> Reserved:
         if len(looks) == 1:
@@ -464,7 +464,9 @@ class RedisClusterTransport(ClusterWorkflows):
         """Renew leases and mark started tasks."""
         parts = _by_queue([item.delivery for item in params.items])
         calls = [
-            self._call(EXTEND, *(arg for i in part for arg in renewal(params.items[i])), home=self._home(queue))
+            self._call(
+                EXTEND, *(arg for i in part for arg in renewal(params.items[i])), key_group=self._key_group(queue)
+            )
             for queue, part in parts.items()
         ]
         return _spread(parts, (map(decode_renewal, reply) for reply in self._replies(calls, idempotent=True)))
@@ -485,26 +487,26 @@ class RedisClusterTransport(ClusterWorkflows):
 
     def _move_schedule(self, write: WriteSchedule) -> bool:
         """Move a schedule to the slot of another queue, in its new version."""
-        row, home, name = write.row, self._home(write.queue), write.name
+        row, key_group, name = write.row, self._key_group(write.queue), write.name
         assert row is not None
         leaving = replace(row, revision=row.revision ^ 1, due_at=self.now() + UNFINISHED_MOVE, state="", versions="")
-        if self._run(SCHEDULE, *schedule_args(name, write.seen, leaving), home=home) == 0:
+        if self._run(SCHEDULE, *schedule_args(name, write.seen, leaving), key_group=key_group) == 0:
             return False
-        versions = row.versions or self._runner.command("HGET", self._at(home).versions, name).decode()
+        versions = row.versions or self._runner.command("HGET", self._keys_in(key_group).versions, name).decode()
         arrival = replace(write, seen=None, row=replace(row, versions=versions))
         moved = super().write_schedules([arrival]) == [True]
-        self._run(SCHEDULE, *schedule_args(name, leaving.revision, None), home=home)
+        self._run(SCHEDULE, *schedule_args(name, leaving.revision, None), key_group=key_group)
         return moved
 
     def _locate_schedules(self, located_rows: list[LocatedSchedule]) -> list[ScheduleRow]:
         """Return the schedules found. A moving schedule is reported at its source until it has arrived."""
         rows: list[ScheduleRow] = []
-        for home, row in located_rows:
-            if row.queue != home:
-                if self._runner.command("HEXISTS", self._at(self._home(row.queue)).schedules, row.name):
-                    self._run(SCHEDULE, *schedule_args(row.name, row.revision, None), home=home)
+        for key_group, row in located_rows:
+            if row.queue != key_group:
+                if self._runner.command("HEXISTS", self._keys_in(self._key_group(row.queue)).schedules, row.name):
+                    self._run(SCHEDULE, *schedule_args(row.name, row.revision, None), key_group=key_group)
                     continue
-                row = replace(row, queue=home)
+                row = replace(row, queue=key_group)
             rows.append(row)
         return rows
 
@@ -522,10 +524,10 @@ class RedisClusterTransport(ClusterWorkflows):
 
         def poll() -> tuple[bool, float | None]:
             self._runner.commands(
-                [("SET", self._at(self._home(q)).of_queue("waiting", q), 1, "PX", waiting_ms) for q in queues]
+                [("SET", self._keys_in(self._key_group(q)).of_queue("waiting", q), 1, "PX", waiting_ms) for q in queues]
             )
             replies = self._replies(
-                [self._call(HAS_WORK, *exclusions, q, home=self._home(q)) for q in queues], idempotent=True
+                [self._call(HAS_WORK, *exclusions, q, key_group=self._key_group(q)) for q in queues], idempotent=True
             )
             dues = [int(due) for _, due in replies if due]
             return any(work for work, _ in replies), (min(dues) - self.now()) / 1e6 if dues else None
@@ -537,32 +539,32 @@ class RedisClusterTransport(ClusterWorkflows):
     def replay(self, task_ids: Sequence[str], queue: str | None = None) -> list[bool]:
         """Requeue dead letters with a new retry budget and a new position."""
         replies: list[bool] = []
-        homes = self._homes_of(task_ids)
-        for home, group in groupby(zip(homes, task_ids, strict=True), key=itemgetter(0)):
+        key_groups = self._key_groups_of(task_ids)
+        for key_group, group in groupby(zip(key_groups, task_ids, strict=True), key=itemgetter(0)):
             ids = [task_id for _, task_id in group]
-            if home is None:
+            if key_group is None:
                 replies += [False] * len(ids)
-            elif queue and queue != home:
-                replies += [self._move(task_id, home, queue) for task_id in ids]
+            elif queue and queue != key_group:
+                replies += [self._move(task_id, key_group, queue) for task_id in ids]
             else:
-                reply = self._each_home(REPLAY, ("",), ids, 48)
+                reply = self._run_per_key_group(REPLAY, ("",), ids, 48)
                 replies += [
-                    self._move(task_id, home, home) if status == 50 else status == 49
+                    self._move(task_id, key_group, key_group) if status == 50 else status == 49
                     for task_id, status in zip(ids, reply, strict=True)
                 ]
         self._deliver_notes_in(task_ids)
         return replies
 
-    def _move(self, task_id: str, home: str, queue: str) -> bool:
+    def _move(self, task_id: str, key_group: str, queue: str) -> bool:
         """Replay a dead letter into another queue, or continue an earlier move that was interrupted."""
-        reply = self._run(DEPART, home, task_id, self._home(queue), "", home=home, idempotent=True)
+        reply = self._run(DEPART, key_group, task_id, self._key_group(queue), "", key_group=key_group, idempotent=True)
         if not reply:
             return False
         target, record, log, life, end = reply
         to = target.decode()
-        self._copy_checkpoints(task_id, home, to)
-        arrived = self._run(ARRIVE, to, task_id, record, log, life, end, home=to, idempotent=True)
-        self._run(DEPART, home, task_id, "", life, home=home, idempotent=True)
+        self._copy_checkpoints(task_id, key_group, to)
+        arrived = self._run(ARRIVE, to, task_id, record, log, life, end, key_group=to, idempotent=True)
+        self._run(DEPART, key_group, task_id, "", life, key_group=key_group, idempotent=True)
         self._remember(to, (task_id,))
         return bool(arrived) or self.replay([task_id], queue)[0]  # an earlier move was completed; now replay
 
@@ -572,7 +574,7 @@ class RedisClusterTransport(ClusterWorkflows):
         if is_deleted:
             self._indexed.discard(queue)
             self._runner.command("ZREM", self._keys.queues, queue)
-            at = self._at(queue)
+            at = self._keys_in(queue)
             if self._runner.command("GETRANGE", at.of_queue("state", queue), 0, 0) or self._runner.command(
                 "EXISTS", at.schedules
             ):

@@ -22,11 +22,11 @@ from taskmq.transport.base import PUBLISH_BATCH, Maintain, Maintained, Publish, 
 from taskmq.transport.redis.client.cluster import Bundle, slot_of
 from taskmq.transport.redis.client.pipeline import Command
 from taskmq.transport.redis.client.scripts import script
-from taskmq.transport.redis.keys import WORKFLOWS, workflow_home
+from taskmq.transport.redis.keys import WORKFLOWS, workflow_key_group
 from taskmq.transport.redis.transport import RedisTransport
 from taskmq.transport.redis.workflows import stage_args
 
-COUNT, LET = script("count"), script("let")
+COUNT, RELEASE_WAITING_TASKS = script("count"), script("release_waiting_tasks")
 
 
 class ClusterWorkflows(RedisTransport):
@@ -80,7 +80,7 @@ class ClusterWorkflows(RedisTransport):
             self._advance(workflow, ())
 
     def _add_stages(self, params: Start) -> None:
-        keys, workflow = self._at(workflow_home(params.workflow)), params.workflow
+        keys, workflow = self._keys_in(workflow_key_group(params.workflow)), params.workflow
         waits, commands = keys.workflow("waits", workflow), []
         for stage in params.stages:
             first, last, size, ends, opens, root = stage_args(stage)
@@ -89,7 +89,7 @@ class ClusterWorkflows(RedisTransport):
                 commands.append(("HSETNX", waits, "root", root))
             else:
                 commands.append(("ZADD", keys.workflow("stages", workflow), last, f"{first}:{last}:{opens}"))
-        self._runner.command("ZADD", self._at(WORKFLOWS).looks, "NX", next_review(workflow, self.now()), workflow)
+        self._runner.command("ZADD", self._keys_in(WORKFLOWS).looks, "NX", next_review(workflow, self.now()), workflow)
         self._commands(commands)
 
     def open_steps(self, workflow: str) -> bool:
@@ -99,23 +99,25 @@ class ClusterWorkflows(RedisTransport):
 
     def wake_root(self, workflow: str) -> None:
         """Make the task that waits for the workflow due."""
-        root = self._runner.command("HGET", self._at(workflow_home(workflow)).workflow("waits", workflow), "root")
+        root = self._runner.command(
+            "HGET", self._keys_in(workflow_key_group(workflow)).workflow("waits", workflow), "root"
+        )
         if root:
-            self._each_home(LET, (), [root.decode()], 0, idempotent=True)
+            self._run_per_key_group(RELEASE_WAITING_TASKS, (), [root.decode()], 0, idempotent=True)
 
     def _advance(self, workflow: str, events: Sequence[str]) -> None:
         """Deliver events to a workflow, and open the steps that became runnable."""
         done = b""
         while True:
             runnable_ranges, root, blocks = self._run(
-                COUNT, workflow, done, *events, home=workflow_home(workflow), idempotent=True
+                COUNT, workflow, done, *events, key_group=workflow_key_group(workflow), idempotent=True
             )
             if blocks:
                 self.check_workflow_in(workflow, 0)
             for ids in _pages(workflow, runnable_ranges.decode()):
-                self._each_home(LET, (), ids, 0, idempotent=True)
+                self._run_per_key_group(RELEASE_WAITING_TASKS, (), ids, 0, idempotent=True)
             if root and not runnable_ranges:
-                self._each_home(LET, (), [root.decode()], 0, idempotent=True)
+                self._run_per_key_group(RELEASE_WAITING_TASKS, (), [root.decode()], 0, idempotent=True)
             if not runnable_ranges:
                 return
             done, events = runnable_ranges, ()
@@ -127,7 +129,7 @@ class ClusterWorkflows(RedisTransport):
         queues = {item.delivery.queue for item in items if is_step(item.delivery.id) or type(item.outcome) is Await}
         looks = {}
         for queue in queues:
-            keys = self._at(self._home(queue))
+            keys = self._keys_in(self._key_group(queue))
             key = keys.of_queue("ends", queue)
             counted = self._counted.pop(key, None)
             commands: list[Command] = [("HDEL", key, *counted)] if counted else []
@@ -144,7 +146,7 @@ class ClusterWorkflows(RedisTransport):
 
     def _deliver_notes(self, queues: Iterable[str]) -> None:
         """Deliver these queues' notes to their workflows, and delete them."""
-        keys = [self._at(self._home(queue)).of_queue("ends", queue) for queue in queues]
+        keys = [self._keys_in(self._key_group(queue)).of_queue("ends", queue) for queue in queues]
         notes_by_key = dict(zip(keys, self._commands([("HKEYS", key) for key in keys]), strict=True))
         self._take(notes_by_key)
         self._commands([("HDEL", key, *notes) for key, notes in notes_by_key.items() if notes])
@@ -158,7 +160,7 @@ class ClusterWorkflows(RedisTransport):
                 workflow = kind[1:] or workflow_of(task_id)
                 number = 0 if kind[1:] else number_of(task_id)
                 if number == 0 and not kind[1:]:  # a root has finished, but some steps may not have
-                    self._runner.command("ZADD", self._at(WORKFLOWS).looks, "XX", self.now(), workflow)
+                    self._runner.command("ZADD", self._keys_in(WORKFLOWS).looks, "XX", self.now(), workflow)
                     continue
                 order = (int(life), "" if kind == "r" else kind)  # a replay precedes the step's next outcome
                 events.setdefault(workflow, []).append((*order, f"{number}:{life}:{kind[0]}"))
@@ -169,7 +171,9 @@ class ClusterWorkflows(RedisTransport):
         """Run one bounded round of maintenance, and deliver the pending notes of all queues."""
         done = super().maintain(params)
         queues = self.queue_names()
-        noted = self._commands([("EXISTS", self._at(self._home(queue)).of_queue("ends", queue)) for queue in queues])
+        noted = self._commands(
+            [("EXISTS", self._keys_in(self._key_group(queue)).of_queue("ends", queue)) for queue in queues]
+        )
         self._deliver_notes([queue for queue, has_notes in zip(queues, noted, strict=True) if has_notes])
         return done
 
@@ -187,7 +191,7 @@ class ClusterWorkflows(RedisTransport):
     def _deliver_notes_in(self, task_ids: Sequence[str]) -> None:
         steps = [task_id for task_id in task_ids if is_step(task_id)]
         if steps:
-            self._deliver_notes({home for home in self._homes_of(steps) if home is not None})
+            self._deliver_notes({key_group for key_group in self._key_groups_of(steps) if key_group is not None})
 
 
 def _waits(message: Message) -> bool:

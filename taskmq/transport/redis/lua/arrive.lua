@@ -5,7 +5,7 @@
 -- reply  1, or 0 if it had already arrived
 -- moved:<id>  the replay count of the last arrival. It is kept as long as the source record may exist, and has no
 --             TTL so that the server never evicts it
--- moved       ZSET of these ids by the time when they can be deleted (tidy.lua, delete_queue.lua)
+-- moved       ZSET of these ids by the time when they can be deleted (maintain.lua, delete_queue.lua)
 
 local life = tonumber(ARGV[7]) + 1
 local local_task, moved = load_task(ARGV[4]), redis.call('GET', shared_prefix .. 'moved:' .. ARGV[4])

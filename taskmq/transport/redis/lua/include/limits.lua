@@ -20,7 +20,7 @@
 --                  with `seen`; after the last "\n", its sliding windows, each as "size,period,starts,last "
 -- returning:<q>    ZSET of "terms\0key\0spec" for these lists, like `owing`
 -- opening:<q>      the same for lists that await a token, by the time when it becomes available
--- booked           ZSET of the keys by the time when all their tokens are replenished, for listings and tidy.lua
+-- booked           ZSET of the keys by the time when all their tokens are replenished, for listings and maintain.lua
 --
 -- While a parked list is not empty, its tags grow by TURN_STEP in each round and stay far below 2^53. Once they exceed
 -- 2^49, a task that higher priorities have overtaken for that long may precede them once.

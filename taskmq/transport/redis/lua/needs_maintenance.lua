@@ -1,4 +1,4 @@
--- Find the queues of a single server in which tidy.lua may have work. Read-only.
+-- Find the queues of a single server in which maintain.lua may have work. Read-only.
 --
 -- ARGV   3, 4 the first and last position in the queue index
 -- reply  the number of queues in that range, then the names of those that need maintenance
