@@ -71,7 +71,7 @@ class Bundle(NamedTuple):
 
     slot: int
     commands: Sequence[Command]
-    send_packed: bytes | None
+    packed: bytes | None
 
 
 Request = ScriptCall | Bundle
