@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from taskmq._config.app_config import Config
     from taskmq._handlers.context import Context, current
     from taskmq._handlers.control_flow import Dead, Defer, RetryLater
+    from taskmq._handlers.resources import Resource
     from taskmq._workflows.builder import ended, failed, optional
     from taskmq.app import App
     from taskmq.debounce import Debounce
@@ -89,6 +90,7 @@ __all__ = [
     "QueueFull",
     "Rate",
     "RequestRejected",
+    "Resource",
     "ResultTimeout",
     "Retry",
     "RetryLater",

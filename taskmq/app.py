@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 import threading
-from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from functools import partial
 from types import MappingProxyType, TracebackType
@@ -21,6 +21,7 @@ from taskmq._handlers import task_log
 from taskmq._handlers.extension import Extension
 from taskmq._handlers.hooks import Event, Hook, Hooks
 from taskmq._handlers.propagation import Carrier, carried, with_headers
+from taskmq._handlers.resources import Resource, Resources
 from taskmq._publishing import prepare, publish, publish_in_chunks
 from taskmq._registry import BATCHING, Registry, wrapped_options
 from taskmq._utils.durations import Duration
@@ -96,6 +97,7 @@ class App:
         self._extensions: list[Extension] = []
         self._carriers: tuple[Carrier, ...] = ()
         self._registry = Registry()
+        self._resources = Resources()
         self._typed = typed_by(self._registry.handlers)
         self._created_on_import: dict[str, Definition] = {}
         self._store: Store | None = None
@@ -131,6 +133,7 @@ class App:
 
     def close(self) -> None:
         """Close the store if it is open. A closed app cannot be used again."""
+        self._resources.close()
         with self._lock:
             self._closed = True
             store, self._store = self._store, None
@@ -218,6 +221,27 @@ class App:
 
         """
         return ref(self, name, options)
+
+    @overload
+    def resource(self, function: Callable[[], AsyncIterator[R]], /) -> Resource[R]: ...
+    @overload
+    def resource(self, function: Callable[[], Iterator[R]], /) -> Resource[R]: ...
+    def resource(self, function: Callable[[], Any], /) -> Resource[Any]:
+        """Register a generator, plain or async, that yields a value which the tasks of one process share.
+
+        Each process that runs handlers opens the resources before its first claim, and closes them in reverse order
+        after its last task. If one fails to open, the worker exits with the error. Handlers call ``client.get()``::
+
+            @app.resource
+            async def client() -> AsyncIterator[httpx.AsyncClient]:
+                async with httpx.AsyncClient() as http_client:
+                    yield http_client
+
+        Raises:
+            InvalidArgument: ``function`` is not a generator function.
+
+        """
+        return self._resources.add(function)
 
     def on(self, event: Event) -> Callable[[H], H]:
         """Return a decorator that registers a hook for an event.

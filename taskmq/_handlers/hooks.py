@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
-from contextvars import copy_context
+from contextvars import ContextVar, copy_context
 from inspect import isawaitable
 from typing import Any, Literal, get_args
 
@@ -20,6 +20,7 @@ Event = Literal["worker_start", "worker_stop", "before_enqueue", "before_run", "
 Hook = Callable[..., Any]
 
 _log = logging.getLogger("taskmq.hooks")
+_start_failures: ContextVar[list[str]] = ContextVar("taskmq.start_failures")
 
 
 class Hooks:
@@ -59,6 +60,16 @@ class Hooks:
         remaining_hooks = self.call((event, *args))
         if remaining_hooks is not None:
             (run or run_alone)(remaining_hooks)
+
+    def fire_worker_start(self, worker: object, run: Callable[[RemainingHooks], object]) -> list[str]:
+        """Call the ``worker_start`` hooks, and return a problem for ``doctor`` for each one that has raised."""
+        problems: list[str] = []
+        token = _start_failures.set(problems)
+        try:
+            self.fire("worker_start", worker, run=run)
+        finally:
+            _start_failures.reset(token)
+        return problems
 
     def call(self, *events: tuple[Any, ...]) -> RemainingHooks | None:
         """Call the hooks of these events, each a tuple of name and arguments, until one returns an awaitable.
@@ -107,6 +118,9 @@ def _log_failure(event: str, hook: Hook, error: BaseException) -> None:
     if isinstance(error, KeyboardInterrupt) and threading.current_thread() is threading.main_thread():
         raise error
     _log.error("a hook of %s failed: %r", event, hook, exc_info=error)
+    if event == "worker_start":
+        name = getattr(hook, "__qualname__", type(hook).__name__)
+        _start_failures.get([]).append(f"runs although its worker_start hook {name} raised {type(error).__name__}")
 
 
 def run_alone(coroutine: RemainingHooks) -> None:

@@ -6,8 +6,10 @@ outcome. Only the worker's threads and the clock are replaced, by the test's thr
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any, ParamSpec, TypeVar, cast, overload
 
+from taskmq._handlers.resources import Resource, Scope
 from taskmq._utils.clock import SystemClock
 from taskmq._utils.durations import TEN_YEARS, Duration, microseconds
 from taskmq._utils.validation import short
@@ -42,22 +44,27 @@ class Sandbox:
         app: The app under test.
         replay: Whether to suspend long tasks after every stored value. Their handlers then run again from the top,
             which exposes code that works only if it runs once.
+        resources: Values that replace the app's resources, as in ``{client: fake_client}``.
 
     Raises:
-        InvalidArgument: If ``app`` is not an ``App``.
+        InvalidArgument: If ``app`` is not an ``App``, or a key of ``resources`` is not one of its resources.
         TaskMQError: If the sandbox is entered twice, or used outside its ``with`` block.
 
     """
 
-    def __init__(self, app: App, *, replay: bool = False) -> None:
+    def __init__(self, app: App, *, replay: bool = False, resources: Mapping[Resource[Any], object] = {}) -> None:
         if not isinstance(app, App):
             raise InvalidArgument(f"{short(app)} is not an App")
+        for resource in resources:
+            if resource not in app._resources.declared:
+                raise InvalidArgument(f"{short(resource)} is not a resource of this app: define it with @app.resource")
         self._app = app
+        self._resources = Scope(app._resources, resources)
         self._clock = FakeClock(SystemClock().now())
         self._store = SandboxStore(self._clock)
         if not app.config.eager:
             self._store.imitate(app.config.url)
-        self._worker = self._store.inline = InlineWorker(app, self._store, replay=replay)
+        self._worker = self._store.inline = InlineWorker(app, self._store, self._resources, replay=replay)
         self._published = Published(app.handlers)
         self._before: tuple[Store | None, bool] | None = None
         self._used = False
@@ -70,6 +77,7 @@ class Sandbox:
         self._worker.register()
         self._before = self._app._store, self._app._closed
         self._take()
+        self._resources.activate()
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -40,6 +40,10 @@ class Problems:
         """Describe the problems that have lasted for a few seconds."""
         return [_describe(problem) for problem in self._older_than(REPORT_AFTER)]
 
+    def for_doctor(self, hook_problems: Sequence[str]) -> list[str]:
+        """Describe the current problems and the first failed start hook, which does not affect the probes."""
+        return [*self.current(), *(_describe(Problem(text, 0.0)) for text in hook_problems[:1])]
+
     def needing_restart(self) -> list[str]:
         """Describe the problems for which the worker should be restarted."""
         problems = self._older_than(RESTART_AFTER) if self._has_contact() else []

@@ -19,17 +19,28 @@ if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
 
     from taskmq._handlers.context import Context
+    from taskmq._handlers.resources import Scope
 
 log = logging.getLogger("taskmq.worker")
 
 
 class BlockingGuard:
-    """The checks that run before a handler waits. ``queues`` are the names and patterns that the worker serves."""
+    """The checks that run before a handler waits. ``queues`` are the names and patterns that the worker serves.
 
-    def __init__(self, worker: str, queues: Collection[str], loop: Callable[[], AbstractEventLoop]) -> None:
+    A handler's context also reaches its worker's event loop and resources through this object.
+    """
+
+    def __init__(
+        self,
+        worker: str,
+        queues: Collection[str],
+        loop: Callable[[], AbstractEventLoop],
+        resources: Scope | None = None,
+    ) -> None:
         self.worker = worker
         self._queues = queues
-        self._loop = loop
+        self.loop = loop
+        self.resources = resources
         self._warned: set[tuple[str, str]] = set()
 
     def may_block(self, call: str, instead: str) -> None:
@@ -39,7 +50,7 @@ class BlockingGuard:
         from asyncio import _get_running_loop
 
         running = _get_running_loop()
-        if running is not None and running is self._loop():
+        if running is not None and running is self.loop():
             raise TaskMQError(
                 f"{call} in a coroutine would stop the worker's event loop, and all coroutines with it: {instead}"
             )

@@ -183,7 +183,10 @@ class EagerStore(MemoryTransport):
         """Run one attempt. Return its outcome, and the exception that must reach the caller, if any."""
         self.extend(Extend(items=[Renewal(delivery, started=True)]))
         with self._event_loop() as loop:
-            executor = _Executor(self._app, loop, self._report)
+            resources, task = self._app._resources.scope_for_caller(), self._app.handlers.get(delivery.handler)
+            if task is not None and (task.is_coroutine or task.can_be_cancelled) and resources.needs_loop:
+                resources.open_async(loop())
+            executor = _Executor(self._app, BlockingGuard(IN_CALLER, (), loop, resources), self._report)
             if self._caller is not None:
                 self._caller.on_cancel = partial(executor.cancel, delivery)
                 if self._caller.is_cancelled:
@@ -230,10 +233,8 @@ class _WithStore:
 class _Executor(Executor):
     """An executor for one attempt. It keeps the handler's exception, and has no other worker to leave a task to."""
 
-    def __init__(
-        self, app: RunnableApp, loop: Callable[[], AbstractEventLoop], report: Callable[[Delivery, Progress], None]
-    ) -> None:
-        super().__init__(app, loop, None, report, BlockingGuard(IN_CALLER, (), loop))
+    def __init__(self, app: RunnableApp, host: BlockingGuard, report: Callable[[Delivery, Progress], None]) -> None:
+        super().__init__(app, host.loop, None, report, host)
         self.runtime.store = lambda: app.store  # even if the real app follows a framework's transactions
         self.runtime.transaction = lambda: None
         if not cast(EagerStore, app.store).has_senders:  # the children of an applied task run in its temporary store

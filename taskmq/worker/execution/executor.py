@@ -54,6 +54,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from taskmq._handlers.hooks import Hooks, RemainingHooks
+    from taskmq._handlers.resources import Resources
     from taskmq.transport.base import Store
 
 log = logging.getLogger("taskmq.worker")
@@ -73,6 +74,7 @@ class RunnableApp(Publisher, Protocol):
     """The part of App that the executor uses."""
 
     hooks: Hooks
+    _resources: Resources
 
     @property
     def handlers(self) -> Mapping[str, Task[..., Any]]: ...

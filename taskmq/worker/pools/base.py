@@ -69,6 +69,10 @@ class Pool:
         """Notify threaded handlers whose timeout has passed at ``now``. Called on the heartbeat thread."""
         self._executor.overdue(now)
 
+    def hook_problems(self) -> list[str]:
+        """Describe the ``worker_start`` hooks that have raised in child processes."""
+        return []
+
     def process_ids(self) -> dict[str, int]:
         """Return the ids of the processes that run tasks, by task id, unless that is the worker's own process."""
         return {}

@@ -22,6 +22,7 @@ from dataclasses import dataclass
 from threading import Lock
 from typing import TYPE_CHECKING, Any, NoReturn
 
+from taskmq._handlers.resources import Scope
 from taskmq._utils import system
 from taskmq._utils.clock import monotonic
 from taskmq.app import App
@@ -131,15 +132,22 @@ class ChildMain:
             self._send(protocol.frame(protocol.Failed(describe(error), trace(error))))
             return 1
         mark_records()
-        waits = BlockingGuard(hello.worker, hello.queues, self._loop)
+        resources = Scope(app._resources)
+        try:
+            resources.open_all(self._loop)
+        except ConfigError as error:
+            self._send(protocol.frame(protocol.Failed(str(error), trace(error), "open its resources")))
+            return 1
+        waits = BlockingGuard(hello.worker, hello.queues, self._loop, resources)
         self._executor = Executor(app, self._loop, report=self._report, host=waits, pool="processes")
         me = ChildWorker(app, hello.worker, os.getpid(), hello.index)
-        app.hooks.fire("worker_start", me, run=self._loop.run)
+        hook_problems = app.hooks.fire_worker_start(me, self._loop.run)
         # Imported before the app, so this starts a native thread even after gevent's monkey patching.
         start_new_thread(self._read, (messages,))
-        self._send(protocol.frame(protocol.Ready(sorted(app.handlers), system.resident_memory())))
+        self._send(protocol.frame(protocol.Ready(sorted(app.handlers), system.resident_memory(), hook_problems)))
         self._work()
         app.hooks.fire("worker_stop", me, run=self._loop.run)
+        resources.close()
         self._loop.stop(1.0)
         return 0
 

@@ -136,6 +136,12 @@ class ProcessesPool(Pool):
 
         self._supervisor.fork_server = ForkServer(partial(main, loaded_app=app), before_fork)
 
+    def hook_problems(self) -> list[str]:
+        """Describe the ``worker_start`` hooks that have raised in the latest child of each worker slot."""
+        return [
+            problem for slot in self._supervisor.slots for problem in self._supervisor.hook_problems.get(slot.index, ())
+        ]
+
     def process_ids(self) -> dict[str, int]:
         """Return the ids of the children by the ids of the tasks that they have been running for a while."""
         children, started_before = [slot.child for slot in self._supervisor.slots], monotonic() - LISTED_AFTER
@@ -353,7 +359,7 @@ class ProcessesPool(Pool):
             elif type(message) is protocol.Ready:
                 self._supervisor.ready(slot, child, message)
             elif type(message) is protocol.Failed:
-                log.error("a child process cannot import the app: %s\n%s", message.error, message.traceback)
+                log.error("a child process cannot %s: %s\n%s", message.action, message.error, message.traceback)
                 self._supervisor.startup_error = message.error
         if count:
             self._dispatch.learn(time / count, count)

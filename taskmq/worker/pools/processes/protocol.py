@@ -114,13 +114,15 @@ class Ready(msgspec.Struct, array_like=True, tag=0):
 
     handlers: list[str]
     memory: int
+    hook_problems: list[str] = []
 
 
 class Failed(msgspec.Struct, array_like=True, tag=1):
-    """The child could not import the app."""
+    """The child could not start."""
 
     error: str
     traceback: str
+    action: str = "import the app"
 
 
 class Ended(msgspec.Struct, array_like=True, tag=2):

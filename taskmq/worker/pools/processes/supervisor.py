@@ -65,6 +65,7 @@ class Supervisor:
     ) -> None:
         self.slots = [Slot(index) for index in range(len(queue.running))]
         self.startup_error = ""
+        self.hook_problems: dict[int, list[str]] = {}
         queue.slots = 0  # until the first child is ready
         self._queue = queue
         self._executor = executor
@@ -199,6 +200,7 @@ class Supervisor:
     def ready(self, slot: Slot, child: ChildState, message: protocol.Ready) -> None:
         """Record that a child has imported the app."""
         child.ready = True
+        self.hook_problems[slot.index] = message.hook_problems
         slot.failures, self.startup_error = 0, ""
         took = monotonic() - child.process.started_at
         log.debug("child %d is ready after %.2f s", child.process.pid, took)
