@@ -125,7 +125,7 @@ class Shutdown:
             if isinstance(job.outcome, Retry | Dead):  # a long task's stored values may excuse the attempt
                 job.outcome = shutdown_outcome(self._runtime, job.delivery)
             task = job.delivery.id, job.delivery.handler
-            if isinstance(job.outcome, Dead):
-                log.error("task %s (%s) failed permanently (max_attempts): its last attempt is still running", *task)
-            else:
+            if not isinstance(job.outcome, Dead):
                 log.warning("task %s (%s) is still running and was handed back", *task)
+            elif self._pool.runs_in_process:  # otherwise the failure is logged when the killed child has exited
+                log.error("task %s (%s) failed permanently (max_attempts): its last attempt is still running", *task)

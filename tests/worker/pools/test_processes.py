@@ -715,6 +715,14 @@ def test_death_by_shutdown_calls_the_dead_hook_once(crew: MakeCrew, pool: str, c
     assert one.wire.drained()[1:] == [["dead", handle.id]]
 
 
+def test_death_by_shutdown_is_logged_once(crew: MakeCrew, caplog: pytest.LogCaptureFixture) -> None:
+    project = crew()
+    project.tasks.wait.using(retry=Retry(max_attempts=1)).enqueue("stuck")
+    with project.worker(grace=0):
+        project.wire.wait()
+    assert caplog.text.count("failed permanently") == 1
+
+
 @pytest.mark.parametrize("end", ["timeout", "crash", "shutdown"])
 def test_subprocesses_end_with_their_handler(crew: MakeCrew, end: str) -> None:
     one = crew()
