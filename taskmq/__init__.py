@@ -28,11 +28,13 @@ if TYPE_CHECKING:
     from taskmq._handlers.context import Context, current
     from taskmq._handlers.control_flow import Dead, Defer, RetryLater
     from taskmq._handlers.resources import Resource
+    from taskmq._utils.annotations import Encrypted
     from taskmq._workflows.builder import ended, failed, optional
     from taskmq.app import App
     from taskmq.debounce import Debounce
     from taskmq.errors import (
         ConfigError,
+        EncryptionError,
         IdempotencyConflict,
         InvalidArgument,
         LeaseLost,
@@ -75,6 +77,8 @@ __all__ = [
     "Dead",
     "Debounce",
     "Defer",
+    "Encrypted",
+    "EncryptionError",
     "Event",
     "Handle",
     "IdempotencyConflict",
@@ -128,6 +132,7 @@ _MODULES = (
     "debounce",
     "_handlers.control_flow",
     "_workflows.builder",
+    "_utils.annotations",
     "worker.worker",
 )
 """The modules that define the public names. The worker is last, so that producers never import it."""

@@ -120,7 +120,7 @@ class Registry:
     def without_handler_key(self, message: Any) -> Any:
         """Remove the handler's idempotency key from a schedule's message, so that every tick creates a task."""
         task = self.handlers.get(message.handler) if isinstance(message, Message) else None
-        return message if task is None else task.keyless(message)
+        return message if task is None else task._for_schedule(message)
 
 
 def _make_task(app: Publisher, function: Callable[..., Any], options: TaskOptions) -> Task[..., Any]:

@@ -98,7 +98,7 @@ class App:
         self._carriers: tuple[Carrier, ...] = ()
         self._registry = Registry()
         self._resources = Resources()
-        self._typed = typed_by(self._registry.handlers)
+        self._typed = typed_by(self._registry.handlers, self.config._keyring)
         self._created_on_import: dict[str, Definition] = {}
         self._store: Store | None = None
         self._closed = False
@@ -548,10 +548,8 @@ class App:
         plan = Plan(value, also, DEFAULT_QUEUE if DEFAULT_QUEUE in queues else min(queues))
         plan.raised_priorities = self._raised_priorities
         receipt, queue = plan.start(self._enqueue_store, options, self.hooks, self._carriers)
-        decode = decoder(value)
-        return Handle(
-            self.store, receipt.id, queue, duplicate=receipt.duplicate, typed=lambda info: decode(info.result)
-        )
+        typed = typed_by({}, self.config._keyring, decoder(value))
+        return Handle(self.store, receipt.id, queue, duplicate=receipt.duplicate, typed=typed)
 
     # ── inspection and control ───────────────────────────────────────────────────────────────────────────────────────
 

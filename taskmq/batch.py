@@ -14,8 +14,9 @@ import msgspec
 
 from taskmq._handlers.computed_options import Derived
 from taskmq._handlers.signature import Signature
-from taskmq._utils.annotations import resolved_annotations, signature_of
+from taskmq._utils.annotations import Encrypted, resolved_annotations, signature_of
 from taskmq._utils.durations import Duration, seconds
+from taskmq._utils.field_types import is_encrypted
 from taskmq._utils.validation import check_int
 from taskmq.errors import InvalidArgument
 from taskmq.options import TaskOptions
@@ -91,7 +92,7 @@ class _BatchHandler(Task[[T], R], Generic[T, R]):
     @cached_property
     def signature(self) -> ItemSignature:
         """The compiled signature of one item."""
-        return ItemSignature(self.name, self.prototype)
+        return ItemSignature(self.name, self.prototype, self._app.config._keyring)
 
     def decode_call(self, args: msgspec.Raw, kwargs: msgspec.Raw) -> tuple[list[Any], dict[str, Any]]:
         """Decode one task's item as a batch of one."""
@@ -186,7 +187,8 @@ def _element(annotation: Any) -> Any:
     """Return the type of the elements of a list annotation, or Any."""
     arguments = typing.get_args(annotation)
     if typing.get_origin(annotation) is typing.Annotated:
-        return _element(arguments[0])
+        element = _element(arguments[0])
+        return typing.Annotated[element, Encrypted] if is_encrypted((annotation,)) else element
     return arguments[0] if len(arguments) == 1 or arguments[1:] == (...,) else Any
 
 

@@ -5,6 +5,7 @@ TaskMQError
 ├── InvalidArgument             (also ValueError) an argument is invalid or out of range
 │   └── PayloadTooLarge         the arguments, result or headers exceed their size limit
 ├── IdempotencyConflict         the key is used by a task with different content; nothing was stored
+├── EncryptionError             (also ConfigError and InvalidArgument) a key is missing, or a ciphertext was changed
 ├── QueueFull                   the queue has reached ``max_queued``; nothing was stored
 ├── UnknownHandler              this app has no handler with that name
 ├── TaskNotFound                the task was never enqueued, or its retention has passed
@@ -46,6 +47,10 @@ class ConfigError(TaskMQError):
 
 class InvalidArgument(TaskMQError, ValueError):
     """An argument is invalid or out of range. Nothing was stored."""
+
+
+class EncryptionError(InvalidArgument, ConfigError):
+    """A value cannot be encrypted or decrypted: its key is missing, or its ciphertext was changed."""
 
 
 class PayloadTooLarge(InvalidArgument):

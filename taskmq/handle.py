@@ -10,11 +10,14 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeVar, cast
 from uuid import UUID
 
+from msgspec.structs import replace
+
 from taskmq._async import StoreUser, async_iterator_variant, async_variant, run_in_thread, under_async_to_sync
 from taskmq._celery_terms import celery_attribute
 from taskmq._diagnostics.explain import why
 from taskmq._handlers import early_start, messages, stored_log, streams
 from taskmq._handlers.checkpoint_listing import list_checkpoints, status_of
+from taskmq._handlers.encryption import NO_KEYS, Keyring
 from taskmq._handlers.messages import Outgoing
 from taskmq._handlers.replay import replay
 from taskmq._handlers.running import about_to_block, about_to_wait
@@ -89,6 +92,10 @@ class Handle(StoreUser, Generic[R]):
     def queue(self, name: str) -> None:
         self._queue = name
 
+    @property
+    def _keyring(self) -> Keyring:
+        return self._typed.keyring if isinstance(self._typed, _TypedBy) else NO_KEYS
+
     def info(self) -> TaskInfo:
         """Return the task's current record."""
         return find_task(self._store, self.id)
@@ -112,7 +119,8 @@ class Handle(StoreUser, Generic[R]):
 
         The progress of a workflow is its number of finished steps, out of all its steps.
         """
-        return status_of(self._store, with_progress(self._store, self.info()))
+        status = status_of(self._store, with_progress(self._store, self.info()))
+        return replace(status, result=self._keyring.decrypt_value(status.result))
 
     def cancel(self) -> TaskState:
         """Cancel the task.
@@ -172,7 +180,7 @@ class Handle(StoreUser, Generic[R]):
             ConfigError: The store does not keep checkpoints.
 
         """
-        self._send(Outgoing.message(name, value), connection)
+        self._send(Outgoing.message(name, value, self._keyring), connection)
 
     def post(self, topic: str, value: object = None, key: Key | None = None, *, connection: Any = None) -> None:
         """Append a message to a topic, from which each ``current().receive(name, topic=topic)`` takes the next.
@@ -190,7 +198,7 @@ class Handle(StoreUser, Generic[R]):
             ConfigError: The store does not keep checkpoints.
 
         """
-        self._send(Outgoing.post(topic, value, key), connection)
+        self._send(Outgoing.post(topic, value, key, self._keyring), connection)
 
     def _send(self, outgoing: Outgoing, connection: Any) -> None:
         handlers = self._typed.handlers if isinstance(self._typed, _TypedBy) else {}
@@ -426,6 +434,8 @@ class StreamFollower:
             self._event_at = now if events else self._event_at
             is_idle = now - self._event_at > streams.IDLE_AFTER
             self.pause = streams.MAX_POLL_INTERVAL if is_idle else streams.POLL_INTERVAL
+            decrypt = self._handle._keyring.decrypt_value
+            events = [replace(event, value=decrypt(event.value)) for event in events]
             return None if self._is_finished and not events else events
         return []
 
@@ -458,18 +468,24 @@ class Decoding(Protocol):
         ...
 
 
-def typed_by(handlers: Mapping[str, Decoding]) -> Callable[[TaskInfo], Any]:
-    """Return a function that converts a task's result to its annotated type, if its handler is in ``handlers``."""
-    return _TypedBy(handlers)
+def typed_by(
+    handlers: Mapping[str, Decoding], keyring: Keyring = NO_KEYS, decode: Callable[[Any], Any] = lambda result: result
+) -> Callable[[TaskInfo], Any]:
+    """Return a function that decrypts a task's result, and converts it by its handler or else with ``decode``."""
+    return _TypedBy(handlers, keyring, decode)
 
 
 class _TypedBy:
-    def __init__(self, handlers: Mapping[str, Decoding]) -> None:
+    def __init__(self, handlers: Mapping[str, Decoding], keyring: Keyring, decode: Callable[[Any], Any]) -> None:
         self.handlers = handlers
+        self.keyring = keyring
+        self._decode = decode
 
     def __call__(self, info: TaskInfo) -> Any:
         handler = self.handlers.get(info.handler)
-        return info.result if handler is None else handler.decode_result(info.result)
+        if handler is None:
+            return self._decode(self.keyring.decrypt_value(info.result))
+        return handler.decode_result(info.result)
 
 
 def _of_result(decode: Callable[[Any], Any]) -> Callable[[TaskInfo], Any]:

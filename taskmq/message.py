@@ -142,7 +142,7 @@ class Message(msgspec.Struct, Generic[R_co], frozen=True, kw_only=True, omit_def
         now = self.run_after == Moment(0, relative=True)
         content = (
             (self.handler, self.version) if self.version else self.handler,
-            self.body,
+            codec.without_ciphertext(self.body),
             self.priority,
             None if now else self.run_after,
             (partition.code, partition.weight, partition.max_running) if partition else None,

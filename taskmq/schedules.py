@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Literal, Protocol, TypedDict, get_args
@@ -20,7 +20,7 @@ from taskmq._utils import envelope as codec
 from taskmq._utils.annotations import signature_of
 from taskmq._utils.durations import Duration, as_datetime, microseconds, to_moment
 from taskmq._utils.validation import check_name, short
-from taskmq.errors import InvalidArgument, ScheduleNotFound
+from taskmq.errors import EncryptionError, InvalidArgument, ScheduleNotFound
 from taskmq.handle import Handle, typed_by
 from taskmq.message import Message
 from taskmq.options import refuse_unknown
@@ -171,8 +171,8 @@ class Declaration:
             pass
         values = [*args, *kwargs.values()]
         if values and all(type(value) in _SCALARS for value in values):  # others may need types defined further down
-            with self._named_in_errors():
-                Signature(self.task.name, self.task.prototype).encode(args, kwargs)
+            with self._named_in_errors(), suppress(EncryptionError):  # a worker reports the missing key when it starts
+                Signature(self.task.name, self.task.prototype, self.task._app.config._keyring).encode(args, kwargs)
 
     @property
     def name(self) -> str:
@@ -183,7 +183,7 @@ class Declaration:
     def __call__(self) -> Definition:
         with self._named_in_errors():
             message = self.task.message(*self.options.get("args", ()), **self.options.get("kwargs", {}))
-            return make_definition(self.task.keyless(message), self.trigger, _schedule_options(self.options))
+            return make_definition(self.task._for_schedule(message), self.trigger, _schedule_options(self.options))
 
     @contextmanager
     def _named_in_errors(self) -> Iterator[None]:

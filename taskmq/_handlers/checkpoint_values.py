@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import lru_cache, partial
+from functools import lru_cache
 from typing import Any, TypedDict, cast
 
 import msgspec
 
 from taskmq._handlers.conversion import Converter, decode_any
+from taskmq._handlers.encryption import NO_KEYS, Keyring
 from taskmq._handlers.signature import encode_value, return_annotation
-from taskmq._utils.envelope import decode_value
+from taskmq._utils.envelope import decode_value, without_ciphertext
 from taskmq._utils.nesting import retry_with_empty_stack
 from taskmq._utils.validation import check_text, short
 from taskmq.errors import InvalidArgument, PayloadTooLarge
@@ -120,9 +121,11 @@ def check_entry(text: str) -> Entry:
     return entry
 
 
-def encode(subject: str, value: Any, converter: Converter = UNTYPED, limit: int = MAX_VALUE_BYTES) -> msgspec.Raw:
+def encode(
+    subject: str, value: Any, converter: Converter = UNTYPED, limit: int = MAX_VALUE_BYTES, keyring: Keyring = NO_KEYS
+) -> msgspec.Raw:
     """Encode a value as JSON. Raise InvalidArgument if that is impossible or the value is too large."""
-    data = encode_value(converter, value, f"{subject} cannot be stored as JSON")
+    data = encode_value(converter, value, f"{subject} cannot be stored as JSON", keyring)
     if len(data) > limit:
         raise PayloadTooLarge(
             f"{subject} is {len(data):,} bytes, and the limit is {limit:,}: "
@@ -175,9 +178,12 @@ def _record_type(fields: tuple[tuple[str, Any], ...]) -> Any:
 
 
 def same_value(first: msgspec.Raw, second: msgspec.Raw) -> bool:
-    """Return whether two JSON documents are equal apart from the order of their keys."""
-    canonical = partial(msgspec.json.encode, order="sorted")
-    return first == second or canonical(decode_any(first)) == canonical(decode_any(second))
+    """Return whether two JSON documents are equal apart from the order of their keys and their encrypted values."""
+    return first == second or _canonical(first) == _canonical(second)
+
+
+def _canonical(data: msgspec.Raw) -> bytes:
+    return without_ciphertext(msgspec.json.encode(decode_any(data), order="sorted"))
 
 
 def converter_for(annotation: Any) -> Converter:

@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from typing import Any, NoReturn
 
+from taskmq._handlers.encryption import HIDDEN_DETAILS, Keyring
 from taskmq._utils.annotations import signature_of
 from taskmq.errors import InvalidArgument
 from taskmq.options import check_options
@@ -78,11 +80,16 @@ class Derived:
                 f"{', '.join(p.name for p in handler_parameters) or 'none'}"
             )
 
-    def make(self, arguments: Mapping[str, Any], *, is_step: bool = False) -> Any:
+    def make(self, arguments: Mapping[str, Any], *, is_step: bool = False, is_secret: bool = False) -> Any:
         """Compute the option from the arguments.
 
-        Raise InvalidArgument if the function fails or its result is invalid.
+        Raise InvalidArgument if the function fails or its result is invalid. With ``is_secret``, the error has no
+        details, because they could quote an encrypted argument.
         """
+        if is_secret:
+            with suppress(InvalidArgument):
+                return self.make(arguments, is_step=is_step)
+            raise InvalidArgument(f"{self._subject} cannot be computed from these arguments; {HIDDEN_DETAILS}")
         if is_step:
             arguments = {**{name: _PendingArgument(name) for name in self._required}, **arguments}
         accepted_arguments = (
@@ -99,6 +106,17 @@ class Derived:
             return check_options({self._option: value}).message[DERIVED[self._option]]
         except InvalidArgument as error:
             raise InvalidArgument(f"{self._subject}: {error}") from None
+
+
+def reject_revealed(handler: str, options: Mapping[str, Any], arguments: bytes, keyring: Keyring) -> None:
+    """Raise InvalidArgument if a computed option, which is stored as plaintext, contains an encrypted argument."""
+    for name, option in options.items():
+        text = getattr(option, "code", None) or getattr(option, "key", option)
+        if isinstance(text, str) and keyring.is_revealed(arguments, text.removeprefix("!")):
+            raise InvalidArgument(
+                f"the {name} of {handler} would store an encrypted argument as plaintext: compute it from another "
+                "argument, or from a keyed hash"
+            )
 
 
 def _parameters(function: Callable[..., Any]) -> list[inspect.Parameter] | None:

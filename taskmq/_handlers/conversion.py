@@ -40,9 +40,10 @@ class Converter:
     ``typed`` is False for ``Any`` and ``object``. ``named`` is set if values have to be tagged with their class.
     """
 
-    __slots__ = ("decode", "encode", "named", "typed")
+    __slots__ = ("annotation", "decode", "encode", "named", "typed")
 
     def __init__(self, annotation: Any) -> None:
+        self.annotation = annotation
         self.typed = annotation is not Any and annotation is not object
         self.named: TaggedCodec | None = None
         self.encode: Callable[[Any], bytes] = encode

@@ -15,6 +15,7 @@ from taskmq._handlers.checkpoint_listing import last_progress
 from taskmq._handlers.checkpoint_values import CURSOR
 from taskmq._handlers.children import Children, ResultsWait
 from taskmq._handlers.control_flow import permanent, permanent_errors
+from taskmq._handlers.encryption import reject_read_annotation
 from taskmq._handlers.journal import Journal
 from taskmq._handlers.long_task_runtime import Runtime
 from taskmq._handlers.steps import Step
@@ -398,7 +399,7 @@ class LongTaskMethods:
         journal.check_active()
         journal.checkpoints()
         with permanent_errors():
-            journal.emit(values.encode("the event", value, limit=MAX_EVENT_BYTES))
+            journal.emit(values.encode("the event", value, limit=MAX_EVENT_BYTES, keyring=journal.runtime.keyring))
 
     async def aemit(self, value: object) -> None:
         """Async variant of ``emit``."""
@@ -466,17 +467,19 @@ class StepOptions:
 def _cursor(journal: Journal, name: str, default: Any, kind: Any) -> Any:
     with permanent_errors():
         key = values.key_of(CURSOR, "cursor", name)
+        reject_read_annotation(f"cursor {name!r}", kind)
     journal.check_active()
     data = journal.cursor(key)
     if data is None:
         journal.check_room(key)
         return default
+    data = journal.runtime.keyring.decrypt(data)
     return values.decode_like(data, default) if kind is None else values.decode(data, values.converter_for(kind))
 
 
 def _advance(journal: Journal, name: str, value: object) -> None:
     with permanent_errors():
         key = values.key_of(CURSOR, "cursor", name)
-        data = values.encode(f"the value of cursor {name!r}", value)
+        data = values.encode(f"the value of cursor {name!r}", value, keyring=journal.runtime.keyring)
     journal.check_active()
     journal.advance(key, data)

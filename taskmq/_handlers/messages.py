@@ -10,6 +10,7 @@ import msgspec
 
 from taskmq._handlers import checkpoint_values as values
 from taskmq._handlers.checkpoint_values import RECEIVE, Entry, parse_entry
+from taskmq._handlers.encryption import NO_KEYS, Keyring
 from taskmq._utils.ids import new_id
 from taskmq._utils.validation import Key, as_text, check_key, short
 from taskmq.errors import InvalidArgument, MessageConflict, TaskFinished, TaskNotFound
@@ -36,19 +37,24 @@ class Outgoing(NamedTuple):
     advice: str
 
     @classmethod
-    def message(cls, name: str, value: Any) -> Outgoing:
+    def message(cls, name: str, value: Any, keyring: Keyring = NO_KEYS) -> Outgoing:
         """Return a message for ``receive(name)``."""
         key, label = values.key_of(MESSAGE, "message", name), f"message {name!r}"
-        return cls(key, values.encode(label, value), label, "use a new name for a new message")
+        return cls(key, values.encode(label, value, keyring=keyring), label, "use a new name for a new message")
 
     @classmethod
-    def post(cls, topic: str, value: Any, key: Key | None) -> Outgoing:
+    def post(cls, topic: str, value: Any, key: Key | None, keyring: Keyring = NO_KEYS) -> Outgoing:
         """Return a message for a topic. Without a key it gets a random one, so that the store call may be repeated."""
         stem = values.key_of(POST, "topic", topic)
         text = None if key is None else check_key("the key of a post", as_text(key))
         digest = new_id() if text is None else hashlib.blake2b(text.encode(), digest_size=16).hexdigest()
         label = f"a post to topic {topic!r}" + ("" if text is None else f" with the key {short(text)}")
-        return cls(f"{stem}{SEPARATOR}{digest}", values.encode(label, value), label, "use a new key for a new post")
+        return cls(
+            f"{stem}{SEPARATOR}{digest}",
+            values.encode(label, value, keyring=keyring),
+            label,
+            "use a new key for a new post",
+        )
 
 
 def check_recipient(store: object, task: TaskInfo, key: str, batch_handlers: Container[str] = ()) -> None:

@@ -27,9 +27,11 @@ from taskmq._celery_terms import advice_for_option
 from taskmq._handlers.conversion import Converter, base_value, changes, lower_first, parts, schema_of, to_builtins
 from taskmq._handlers.conversion import decode_any as _decode_any
 from taskmq._handlers.conversion import encode as _encode
+from taskmq._handlers.encryption import HIDDEN_DETAILS, NO_KEYS, Keyring, reject_beside_steps
 from taskmq._handlers.unwrap import may_fit
 from taskmq._utils.annotations import annotations_of, innermost, resolved_annotations, signature_of
-from taskmq._utils.envelope import EMPTY_ARGS, EMPTY_KWARGS
+from taskmq._utils.envelope import CIPHERTEXT, EMPTY_ARGS, EMPTY_KWARGS
+from taskmq._utils.field_types import has_encrypted_part
 from taskmq._utils.validation import short
 from taskmq.errors import InvalidArgument
 
@@ -51,9 +53,13 @@ class Parameter:
     * ``atoms``: The types whose values need no check, because they arrive unchanged.
     """
 
-    __slots__ = ("_classes", "_encode", "_fix", "_keyword_parameters", "_subject", "_typed", "atoms", "decode")
+    __slots__ = (
+        *("_annotation", "_classes", "_encode", "_fix", "_keyring", "_keyword_parameters", "_subject", "_typed"),
+        *("atoms", "decode"),
+    )
 
-    def __init__(self, name: str, handler: str, annotation: Any) -> None:
+    def __init__(self, name: str, handler: str, annotation: Any, keyring: Keyring = NO_KEYS) -> None:
+        self._annotation, self._keyring = annotation, keyring
         converter = Converter(annotation)
         self._encode, self.decode, self._keyword_parameters = converter.encode, converter.decode, converter.named
         self._typed = converter.typed
@@ -78,6 +84,17 @@ class Parameter:
             raise InvalidArgument(f"{self._subject} cannot be sent as JSON: {error}") from error
         if type(value) not in self.atoms:  # atoms are always valid
             self._check(value, data)
+            if self._classes:  # the object may belong to a subclass that has encrypted fields
+                return self._keyring.encrypt(data, value)
+        return data
+
+    def encode_with_gaps(self, value: Any) -> bytes:
+        """Encode a value whose steps have been cut out. It is checked when their results have been filled in."""
+        try:
+            data = _encode(value)
+        except _ENCODE_ERRORS as error:
+            raise InvalidArgument(f"{self._subject} cannot be sent as JSON: {error}") from error
+        reject_beside_steps(self._subject, data, value, self._annotation)
         return data
 
     def parse(self, text: str) -> Any:
@@ -115,6 +132,37 @@ class Parameter:
             raise InvalidArgument(f"{self._subject}: {problem}")
 
 
+class EncryptedParameter(Parameter):
+    """A parameter that is encrypted as a whole or in part. Its errors never quote the value."""
+
+    __slots__ = ()
+
+    def __init__(self, name: str, handler: str, annotation: Any, keyring: Keyring) -> None:
+        super().__init__(name, handler, annotation, keyring)
+        self.atoms = frozenset()
+
+    def encode(self, value: Any) -> bytes:
+        """Encode a value as JSON, and encrypt it. Raise InvalidArgument if it does not match the annotation."""
+        try:
+            data = self._encode(value)
+            self._check(value, data)
+        except _ENCODE_ERRORS:
+            pass  # the error is raised below, so that it has no context with the value
+        else:
+            return self._keyring.encrypt(data, value, self._annotation)
+        raise self._mismatch()
+
+    def explain(self, data: msgspec.Raw | bytes) -> None:
+        """Raise InvalidArgument, naming the parameter, if this JSON does not match the annotation."""
+        with suppress(Exception):  # a class that validates itself may raise anything
+            self.decode(data)
+            return
+        raise self._mismatch() from None
+
+    def _mismatch(self) -> InvalidArgument:
+        return InvalidArgument(f"{self._subject} does not match its type; {HIDDEN_DETAILS}")
+
+
 class _Movable:
     """A positional parameter in a call to which a decorator adds arguments.
 
@@ -124,6 +172,7 @@ class _Movable:
 
     def __init__(self, parameter: Parameter) -> None:
         self._parameter = parameter
+        self.encode_with_gaps = parameter.encode_with_gaps
 
     def encode(self, value: Any) -> bytes:
         try:
@@ -149,17 +198,22 @@ class Signature:
     If ``function`` is None, the handler is unknown and any JSON data is accepted.
     """
 
-    def __init__(self, handler: str, function: Callable[..., Any] | None) -> None:
+    def __init__(self, handler: str, function: Callable[..., Any] | None, keyring: Keyring = NO_KEYS) -> None:
         self._handler = handler
+        self.keyring = keyring
         self._function = function
         self._signature = _signature(function)
         hints = resolved_annotations(function) if function is not None else {}
+        encrypted_names = {name for name, hint in hints.items() if has_encrypted_part(hint)}
+        self._encrypts_arguments = bool(encrypted_names - {"return"})
+        self._encrypts_result = "return" in encrypted_names
         self._positional: list[Parameter] = []
         self._keyword_parameters: dict[str, Parameter] = {}
         self._variadic: Parameter | None = None
         self._rest_named: Parameter | None = None
         for name, parameter in self._signature.parameters.items():
-            compiled = Parameter(name, handler, hints.get(name, Any))
+            kind = EncryptedParameter if name in encrypted_names else Parameter
+            compiled = kind(name, handler, hints.get(name, Any), keyring)
             if parameter.kind is parameter.VAR_POSITIONAL:
                 self._variadic = compiled
             elif parameter.kind is parameter.VAR_KEYWORD:
@@ -173,7 +227,7 @@ class Signature:
         self._complete = next((n for n, (missing, _) in enumerate(self._after) if not missing), sys.maxsize)
         self._decode_all: Callable[[msgspec.Raw], tuple[Any, ...]] | None = None
         self._decode_plain: Callable[[bytes], Any] | None = None
-        if self._complete == len(self._positional) and self._variadic is None:
+        if self._complete == len(self._positional) and self._variadic is None and not encrypted_names:
             self._make_decoders(hints)
         self._result = Converter(hints.get("return", Any))
         self._result_error = f"the result of {self._handler} cannot be sent as JSON"
@@ -191,7 +245,10 @@ class Signature:
                 forbid_unknown_fields=True,
                 gc=False,
             )
-            self._decode_plain = Converter(plain).decode
+            self._decode_plain = decode = Converter(plain).decode
+            if not all(any(hint is atom for atom in (*_ATOMS, float)) for hint in positional_hints):
+                # An object could be ciphertext. None has no ``args``, which leads to the slow path.
+                self._decode_plain = lambda body: None if body.find(b'"$encrypted"') >= 0 else decode(body)
 
     @cached_property
     def mark(self) -> str:
@@ -234,7 +291,7 @@ class Signature:
 
     def encode(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[msgspec.Raw, msgspec.Raw]:
         """Encode the arguments of a call as a JSON array and a JSON object."""
-        is_shown = self._bind(args, kwargs)
+        is_shown = self._bind(args, kwargs) or self._reject_moved_secrets(args)
         wire_args, wire_kwargs = EMPTY_ARGS, EMPTY_KWARGS
         if args:
             wire_args = msgspec.Raw(b"[%b]" % b",".join([p.encode(value) for p, value in self._pairs(args, is_shown)]))
@@ -246,16 +303,26 @@ class Signature:
         self, args: Sequence[Any], kwargs: Mapping[str, Any], gaps: Collection[int | str]
     ) -> tuple[msgspec.Raw, msgspec.Raw]:
         """Encode a call whose ``gaps`` (positions or names) await step results. They are checked once filled in."""
-        is_shown = self._bind(args, kwargs)
+        is_shown = self._bind(args, kwargs) or self._reject_moved_secrets(args)
         by_position = [
-            _encode_open(self._handler, value) if at in gaps else parameter.encode(value)
+            parameter.encode_with_gaps(value) if at in gaps else parameter.encode(value)
             for at, (parameter, value) in enumerate(self._pairs(args, is_shown))
         ]
         by_name = [
-            b"%b:%b" % (_encode(name), _encode_open(self._handler, value)) if name in gaps else self._item(name, value)
+            b"%b:%b" % (_encode(name), self._by_name(name).encode_with_gaps(value))
+            if name in gaps
+            else self._item(name, value)
             for name, value in kwargs.items()
         ]
         return msgspec.Raw(b"[%b]" % b",".join(by_position)), msgspec.Raw(b"{%b}" % b",".join(by_name))
+
+    def _reject_moved_secrets(self, args: Sequence[Any]) -> bool:
+        """Raise InvalidArgument if it is unknown which positional arguments to encrypt. Otherwise return False."""
+        if args and self._encrypts_arguments:
+            raise InvalidArgument(
+                f"{self._handler} has encrypted parameters and a decorator that adds arguments: pass all by name"
+            )
+        return False
 
     def plain_args(self, body: bytes) -> tuple[Any, ...] | None:
         """Decode a body that has only a full set of positional arguments. Return None if ``decode`` is needed."""
@@ -268,13 +335,23 @@ class Signature:
             return None
 
     def decode(self, args: msgspec.Raw, kwargs: msgspec.Raw) -> tuple[list[Any], dict[str, Any]]:
-        """Decode the positional and keyword arguments for the handler."""
+        """Decode the positional and keyword arguments for the handler. Raise EncryptionError if a key is missing."""
+        if self._encrypts_result:  # the handler must not run if its result cannot be stored
+            self.keyring.require_key()
+        if CIPHERTEXT.search(args) or CIPHERTEXT.search(kwargs):
+            return self._decode_encrypted(self.keyring.decrypt(args), self.keyring.decrypt(kwargs))
         if self._decode_all is not None and kwargs is EMPTY_KWARGS:
             try:
                 return list(self._decode_all(args)), {}
             except Exception:  # decode them one by one to get a proper error
                 return self._decode_each(args, kwargs)
         return self._decode_each(args, kwargs)
+
+    def _decode_encrypted(self, args: msgspec.Raw, kwargs: msgspec.Raw) -> tuple[list[Any], dict[str, Any]]:
+        """Decode decrypted arguments. They may be the encrypted results of steps, for parameters that are plain."""
+        with suppress(InvalidArgument):
+            return self._decode_each(args, kwargs)
+        raise InvalidArgument(f"the arguments do not match {self._handler}{self._signature}; {HIDDEN_DETAILS}")
 
     def _decode_each(self, args: msgspec.Raw, kwargs: msgspec.Raw) -> tuple[list[Any], dict[str, Any]]:
         raw_args, raw_kwargs = self._parts(args, kwargs)
@@ -303,6 +380,8 @@ class Signature:
 
     def by_name(self, args: msgspec.Raw, kwargs: msgspec.Raw, gaps: Collection[int | str] = ()) -> dict[str, Any]:
         """Decode arguments by parameter name, omitting those with gaps and flattening ``**kwargs``."""
+        if self._encrypts_arguments or self.keyring is not NO_KEYS:
+            args, kwargs = self.keyring.decrypt(args), self.keyring.decrypt(kwargs)
         raw_args, raw_kwargs = self._parts(args, kwargs)
         pairs = enumerate(self._pairs(raw_args, self._bind(raw_args, raw_kwargs)))
         values = [_GAP if at in gaps else parameter.decode(raw) for at, (parameter, raw) in pairs]
@@ -330,10 +409,18 @@ class Signature:
         """Encode a handler's result as JSON, or return None for None. A wrong return annotation is not an error."""
         if value is None:
             return None
-        return encode_value(self._result, value, self._result_error)
+        if type(value) in _ATOMS and not self._encrypts_result:
+            return _encode_plain(self._result, value, self._result_error)
+        return encode_value(self._result, value, self._result_error, self.keyring)
+
+    @property
+    def result_annotation(self) -> Any:
+        """The handler's return annotation, or Any."""
+        return self._result.annotation
 
     def decode_result(self, value: Any) -> Any:
         """Convert a stored result to the annotated return type, or return it unchanged if it does not match."""
+        value = self.keyring.decrypt_value(value)
         try:
             return self._result.decode(_encode(value))
         except Exception:  # a class that validates itself may raise anything
@@ -379,13 +466,6 @@ class Signature:
             raise InvalidArgument(f"argument name {name!r} of {self._handler} is not valid Unicode: {error}") from None
 
 
-def _encode_open(handler: str, value: Any) -> bytes:
-    try:
-        return _encode(value)
-    except _ENCODE_ERRORS as error:
-        raise InvalidArgument(f"an argument of {handler} cannot be sent as JSON: {error}") from error
-
-
 # ── compiling ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
@@ -396,8 +476,20 @@ def _signature(function: Callable[..., Any] | None) -> inspect.Signature:
         return _ANYTHING
 
 
-def encode_value(converter: Converter, value: Any, error_prefix: str) -> bytes:
-    """Encode a value as JSON, or raise InvalidArgument with a message that begins with ``error_prefix``."""
+def encode_value(converter: Converter, value: Any, error_prefix: str, keyring: Keyring = NO_KEYS) -> bytes:
+    """Encode and encrypt a value, or raise InvalidArgument with a message that begins with ``error_prefix``."""
+    if not keyring.may_encrypt(value, converter.annotation):
+        return _encode_plain(converter, value, error_prefix)
+    try:
+        data = _encode_plain(converter, value, error_prefix)
+    except InvalidArgument:
+        if has_encrypted_part(converter.annotation):
+            raise InvalidArgument(f"{error_prefix}; {HIDDEN_DETAILS}") from None
+        raise
+    return keyring.encrypt(data, value, converter.annotation)
+
+
+def _encode_plain(converter: Converter, value: Any, error_prefix: str) -> bytes:
     try:
         data = converter.encode(value)
     except _ENCODE_ERRORS as error:

@@ -14,11 +14,13 @@ from taskmq._handlers import checkpoint_values as values
 from taskmq._handlers.checkpoint_values import BACKOFF, STEP, Entry
 from taskmq._handlers.control_flow import permanent, permanent_errors
 from taskmq._handlers.conversion import lower_first
+from taskmq._handlers.encryption import HIDDEN_DETAILS
 from taskmq._handlers.journal import Journal, enclosing_steps
 from taskmq._handlers.step_failures import is_failure
 from taskmq._handlers.waits import Sleep
 from taskmq._utils.clock import SECOND
 from taskmq._utils.envelope import decode_value
+from taskmq._utils.field_types import has_encrypted_part
 from taskmq._utils.validation import short
 from taskmq.errors import ConfigError, InvalidArgument, TransportError
 from taskmq.policy.retry import Retry
@@ -66,17 +68,22 @@ class Step:
         entry = self.journal.get(self.key)
         if entry is None:
             self.journal.check_room(self.key)
+            if has_encrypted_part(self._converter.annotation):  # the function must not run if its result would be lost
+                self.journal.runtime.keyring.require_key()
             return NO_RESULT
+        data = self.journal.runtime.keyring.decrypt(entry.value)
         try:
-            return self._converter.decode(entry.value)
+            return self._converter.decode(data)
         except Exception as error:  # a class that validates itself may raise anything
             if not entry.checked:
-                return decode_value(entry.value)
+                return decode_value(data)
+            cause = error if data is entry.value else None
+            details = HIDDEN_DETAILS if cause is None else lower_first(cause)
             message = (
                 f"the stored result of checkpoint {self.name!r} no longer matches its function's return type: "
-                f"{lower_first(error)}. Give new fields a default value, and retry the task"
+                f"{details}. Give new fields a default value, and retry the task"
             )
-            raise permanent(InvalidArgument(message)) from error
+            raise permanent(InvalidArgument(message)) from cause
 
     def backoff(self) -> Sleep | None:
         """Return the wait before the next try, if the last failure has a backoff that suspends the task."""
@@ -97,11 +104,13 @@ class Step:
     def store(self, result: Any, connection: Any) -> Any:
         """Store the function's result, and return it as later runs will get it."""
         try:
-            data = values.encode(f"the result of checkpoint {self.name!r}", result, self._converter)
+            keyring = self.journal.runtime.keyring
+            data = values.encode(f"the result of checkpoint {self.name!r}", result, self._converter, keyring=keyring)
+            plaintext = keyring.decrypt(data)
             try:
-                result, is_checked = self._converter.decode(data), True
+                result, is_checked = self._converter.decode(plaintext), True
             except Exception:  # the annotation is wrong, which is no reason to lose the result
-                result, is_checked = decode_value(data), False
+                result, is_checked = decode_value(plaintext), False
             self.journal.put(self.key, Entry(data, checked=is_checked), self.journal.transaction(connection))
         except (InvalidArgument, ConfigError) as error:
             self.journal.fail(error)

@@ -17,6 +17,7 @@ from taskmq._handlers import checkpoint_values as values
 from taskmq._handlers.checkpoint_values import RECEIVE, SLEEP, Entry, name_of, parse_entry
 from taskmq._handlers.control_flow import permanent, permanent_errors
 from taskmq._handlers.conversion import lower_first
+from taskmq._handlers.encryption import HIDDEN_DETAILS, reject_read_annotation
 from taskmq._handlers.journal import HAND_BACK, Journal, Pending
 from taskmq._utils.clock import SECOND, SystemClock
 from taskmq._utils.durations import TEN_YEARS, Duration, microseconds
@@ -149,6 +150,7 @@ class Receive(Wait):
     ) -> None:
         with permanent_errors():
             super().__init__(journal, values.key_of(RECEIVE, "message", name), timeout, until)
+            reject_read_annotation(f"message {name!r}", kind)
         self._name = name
         self._type = kind
         self._message: Entry | None = None
@@ -197,13 +199,16 @@ class Receive(Wait):
     def _convert(self, message: Entry, advice: str) -> Any:
         if message.timed_out:
             raise TimeoutError(f"message {self._name!r} did not arrive in time")
+        data = self.journal.runtime.keyring.decrypt(message.value)
         if self._type is None:
-            return values.decode(message.value, values.UNTYPED)
+            return values.decode(data, values.UNTYPED)
         try:
-            return values.converter_for(self._type).decode(message.value)
+            return values.converter_for(self._type).decode(data)
         except Exception as error:  # a class that validates itself may raise anything
-            text = f"message {self._name!r} does not match its type: {lower_first(error)}; {advice}"
-            raise permanent(InvalidArgument(text)) from error
+            cause = error if data is message.value else None
+            details = HIDDEN_DETAILS if cause is None else lower_first(cause)
+            text = f"message {self._name!r} does not match its type: {details}; {advice}"
+            raise permanent(InvalidArgument(text)) from cause
 
 
 class TopicReceive(Receive):

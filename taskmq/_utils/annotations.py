@@ -7,12 +7,18 @@ only for type checkers, or defined further down. Reading such an annotation in t
 from __future__ import annotations
 
 import inspect
+import re
 import sys
 import types
 import typing
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
+
+
+class Encrypted:
+    """Marks a parameter, field or result that is stored only in encrypted form: ``Annotated[str, Encrypted]``."""
+
 
 if sys.version_info >= (3, 14):
     from annotationlib import Format, get_annotations
@@ -49,7 +55,8 @@ def resolved_annotations(function: Callable[..., Any], scope: dict[str, Any] | N
         try:
             hints.update(typing.get_type_hints(holder, scope, include_extras=True))
         except Exception:  # evaluating an annotation may raise anything; the parameter is then an unannotated one
-            continue
+            if re.search(r"\bEncrypted\b", str(annotation)):  # an unknown type is no reason to store plaintext
+                hints[name] = typing.Annotated[Any, Encrypted]
     return hints
 
 

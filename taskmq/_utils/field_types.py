@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from taskmq._utils.annotations import resolved_annotations
+from taskmq._utils.annotations import Encrypted, resolved_annotations
 
 _WRAPPERS = (typing.Annotated, typing.Required, typing.NotRequired)
 
@@ -61,8 +61,49 @@ def has_positions(annotations: tuple[Any, ...]) -> bool:
 _WITHOUT_FIELDS = (Any, ..., object, str, int, float, bool, bytes, type(None))
 
 
-def _alternatives(annotations: tuple[Any, ...]) -> list[Any]:
-    """Expand unions, and remove aliases and wrappers such as ``Annotated``."""
+def is_encrypted(annotations: tuple[Any, ...]) -> bool:
+    """Return whether one of these annotations, or a member of its union, is marked as ``Encrypted``."""
+    metadata: list[Any] = []
+    _alternatives(annotations, metadata)
+    return any(item is Encrypted or isinstance(item, Encrypted) for item in metadata)
+
+
+def has_encrypted_keys(annotations: tuple[Any, ...]) -> bool:
+    """Return whether one of these annotations is a mapping with encrypted keys, which is encrypted as a whole."""
+    origins = ((typing.get_origin(member), typing.get_args(member)[:1]) for member in _alternatives(annotations))
+    return any(
+        isinstance(origin, type) and issubclass(origin, Mapping) and is_encrypted(keys) for origin, keys in origins
+    )
+
+
+def has_encrypted_part(annotation: Any, *, in_classes: bool = True) -> bool:
+    """Return whether an annotation is marked as ``Encrypted`` at any depth. A TypedDict does not count as a class."""
+    try:
+        return _has_encrypted_part(annotation, in_classes)
+    except TypeError:  # an annotation can contain unhashable metadata
+        return _has_encrypted_part.__wrapped__(annotation, in_classes)
+
+
+@lru_cache(maxsize=1024)
+def _has_encrypted_part(annotation: Any, in_classes: bool) -> bool:
+    pending, visited = [annotation], {}
+    while pending:
+        part = pending.pop()
+        if id(part) in visited:
+            continue
+        visited[id(part)] = part
+        if is_encrypted((part,)):
+            return True
+        for alternative in _alternatives((part,)):
+            origin = typing.get_origin(alternative) or alternative
+            pending += typing.get_args(alternative)
+            if isinstance(origin, type) and (in_classes or typing.is_typeddict(origin)):
+                pending += (hint for _, hint in _fields(origin).values())
+    return False
+
+
+def _alternatives(annotations: tuple[Any, ...], metadata: list[Any] | None = None) -> list[Any]:
+    """Expand unions, and remove aliases and wrappers such as ``Annotated``, whose extras are added to ``metadata``."""
     pending, alternatives, aliases = list(annotations), [], set()
     while pending:
         annotation = pending.pop()
@@ -71,8 +112,13 @@ def _alternatives(annotations: tuple[Any, ...]) -> list[Any]:
             pending += typing.get_args(annotation)
         elif origin in _WRAPPERS:
             pending.append(typing.get_args(annotation)[0])
+            if metadata is not None:
+                metadata += typing.get_args(annotation)[1:]
         elif isinstance(annotation, typing.NewType):
             pending.append(annotation.__supertype__)
+        elif type(origin).__name__ == "TypeAliasType":  # a generic alias, such as Secret[str]
+            pending.append(origin)
+            alternatives.append(annotation)
         elif type(annotation).__name__ != "TypeAliasType":
             alternatives.append(annotation)
         elif annotation not in aliases:  # an alias can refer to itself
@@ -97,5 +143,7 @@ def _fields(cls: type) -> Mapping[int | str, tuple[str, Any]]:
     else:
         keys = {name: name for name in hints}
         for name, field in getattr(cls, "model_fields", {}).items():  # pydantic
+            if name not in hints or isinstance(hints[name], typing.TypeVar):  # pydantic has resolved it
+                hints[name] = field.rebuild_annotation()
             keys |= dict.fromkeys(filter(None, (field.alias, field.serialization_alias)), name)
     return {key: (name, hints.get(name, Any)) for key, name in keys.items()}

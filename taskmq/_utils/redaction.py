@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from taskmq._utils.annotations import resolved_annotations, signature_of
+from taskmq._utils.envelope import CIPHERTEXT_KEY
 from taskmq._utils.field_types import has_positions, part_of
 
 HIDE = re.compile(r"passw|secret|token|api[-_]?key|authorization|credential|private[-_]?key", re.IGNORECASE)
@@ -73,6 +74,8 @@ def redacted(
     """
     if not isinstance(value, dict | list):
         return value
+    if isinstance(value, dict) and value.keys() == {CIPHERTEXT_KEY}:
+        return mask
     if depth == MAX_DEPTH:
         return None if mask is None else OMITTED
 

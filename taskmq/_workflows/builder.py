@@ -27,6 +27,7 @@ import msgspec
 
 from taskmq._diagnostics.blockers import awaits_turn
 from taskmq._handlers.computed_options import Placeholder
+from taskmq._handlers.encryption import reject_beside_steps
 from taskmq._handlers.hooks import Hooks
 from taskmq._handlers.inheritance import Heritage, inherit
 from taskmq._handlers.propagation import Carrier, carried, with_headers
@@ -318,19 +319,23 @@ def decoder(value: Any) -> Callable[[Any], Any]:
 class Plan:
     """A workflow that is not stored yet: the numbered steps that ``value`` and ``also`` depend on.
 
-    ``queue`` is the root's queue if there are no steps. Raises InvalidArgument for a value that has neither steps nor
+    ``queue`` is the root's queue if there are no steps, and ``annotation`` the declared type of the value.
+
+    Raises InvalidArgument for a value that has neither steps nor
     an empty group, for a step that was started before, and for too many steps.
     """
 
     raised_priorities: Mapping[str, int] = {}
     """The default priority of each handler whose default was 0 in 0.1.0. Keys of that release still match."""
 
-    def __init__(self, value: Any, also: Sequence[object] = (), queue: str = "default") -> None:
+    def __init__(self, value: Any, also: Sequence[object] = (), queue: str = "default", annotation: Any = Any) -> None:
         self.heritage = Heritage()
         self._queue = queue
         self._guarded = False
         gaps: list[Gap] = []
-        self._value = msgspec.Raw(msgspec.json.encode(_cut(value, (), gaps)))
+        remainder = _cut(value, (), gaps)
+        self._value = msgspec.Raw(msgspec.json.encode(remainder))
+        reject_beside_steps("the value of the workflow", bytes(self._value), remainder, annotation)
         self._gaps = gaps
         if not gaps and not _has_empty_group(value):
             raise InvalidArgument(f"start takes a step, such as shop.fetch.step(7), not {short(value)}")

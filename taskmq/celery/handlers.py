@@ -23,7 +23,9 @@ from msgspec.structs import replace
 from taskmq._handlers.context import Context, current
 from taskmq._handlers.control_flow import Dead, Defer, RetryLater
 from taskmq._utils import envelope as codec
+from taskmq._utils.annotations import resolved_annotations
 from taskmq._utils.django_connections import close_django_connections
+from taskmq._utils.field_types import has_encrypted_part
 from taskmq.app import App
 from taskmq.celery import broker, control, transactions
 from taskmq.celery.apps import reports_aborted
@@ -37,6 +39,7 @@ from taskmq.celery.messages import (
     may_repeat,
     valid_name,
 )
+from taskmq.errors import ConfigError
 from taskmq.message import Message
 from taskmq.options import TaskOptions
 from taskmq.outcome import Dead as DeadOutcome
@@ -96,6 +99,8 @@ class Handlers:
         for task in list(self._celery.tasks.values()):
             options = self._options(task, task.time_limit or hard, soft_limits and (task.soft_time_limit or soft))
             name = valid_name(task.name)
+            if any(map(has_encrypted_part, resolved_annotations(task.run).values())):
+                raise ConfigError(f"Celery stores the values of {task.name} as plaintext: use @app.task for Encrypted")
             if options != self._registered_options.get(name):
                 if name in self.tasks:
                     self._app._registry.unregister(self._app.handlers[name])

@@ -1,9 +1,11 @@
-"""``taskmq task``: list, show, cancel, retry and run tasks, and send them messages."""
+"""``taskmq task``: list, show, cancel, retry, delete and run tasks, and send them messages."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from itertools import islice
+from typing import Any
 
 import click
 
@@ -11,6 +13,7 @@ from taskmq._handlers import messages
 from taskmq._search import full_id
 from taskmq._utils.durations import TEN_YEARS, seconds
 from taskmq._workflows.runtime import cancel_tasks
+from taskmq.app import App
 from taskmq.cli.checkpoints import parse_value, show_task, start_over_option
 from taskmq.cli.completion import complete_handlers, complete_queues
 from taskmq.cli.errors import OK
@@ -24,9 +27,11 @@ from taskmq.cli.formatters import (
     replay_outcomes,
     run_now_outcomes,
 )
-from taskmq.cli.output import RowLimit, json_option
+from taskmq.cli.output import RowLimit, echo_json, json_option
 from taskmq.cli.partition import intended_code
 from taskmq.cli.target import Target, opened_app, opened_store, target_options
+from taskmq.cli.terminal import echo
+from taskmq.control import TaskQuery
 from taskmq.handle import find_task
 from taskmq.state import TaskState
 from taskmq.transport.queue_config import queue_names
@@ -34,7 +39,7 @@ from taskmq.transport.queue_config import queue_names
 
 @click.group("task")
 def command() -> None:
-    """List, show, cancel, retry, run and send messages to tasks.
+    """List, show, cancel, retry, delete, run and send messages to tasks.
 
     An ID may be shortened to six or more of its digits, if only one task has them. Use its last digits, because ids
     begin with a timestamp.
@@ -54,55 +59,86 @@ def _time(ctx: click.Context, param: click.Parameter, text: str | None) -> datet
     return parsed if parsed.tzinfo else parsed.replace(tzinfo=UTC)
 
 
+_FILTERS = (
+    click.option("--queue", metavar="NAME", shell_complete=complete_queues, help="Filter by queue."),
+    click.option(
+        "--state",
+        "states",
+        multiple=True,
+        type=click.Choice(TaskState, case_sensitive=False),
+        help="Filter by state. Repeatable.",
+    ),
+    click.option("--handler", metavar="NAME", shell_complete=complete_handlers, help="Filter by handler."),
+    click.option("--partition", metavar="CODE", help='Filter by partition. An ordered partition starts with "!".'),
+    click.option("--tag", metavar="TAG", help="Filter by tag."),
+    click.option(
+        "--search", metavar="TEXT", help="Filter by literal text in arguments, errors or tags, or part of an id."
+    ),
+    click.option(
+        "--since", metavar="TIME", callback=_time, help="Enqueued since: a duration ago (2h), or an ISO time."
+    ),
+    click.option("--until", metavar="TIME", callback=_time, help="Enqueued before this time, in the same form."),
+)
+
+
+def _filter_options(function: Callable[..., Any]) -> Callable[..., Any]:
+    for option in reversed(_FILTERS):
+        function = option(function)
+    return function
+
+
+def _matching_tasks(app: App, states: tuple[TaskState, ...], partition: str | None, **filters: Any) -> TaskQuery:
+    if partition is not None:
+        queue = filters["queue"]
+        partition = intended_code(app.store, [queue] if queue else queue_names(app.store), partition)
+    return app.tasks(state=states, partition=partition, **filters)
+
+
 @command.command("list")
 @target_options
-@click.option("--queue", metavar="NAME", shell_complete=complete_queues, help="Filter by queue.")
-@click.option(
-    "--state",
-    "states",
-    multiple=True,
-    type=click.Choice(TaskState, case_sensitive=False),
-    help="Filter by state. Repeatable.",
-)
-@click.option("--handler", metavar="NAME", shell_complete=complete_handlers, help="Filter by handler.")
-@click.option("--partition", metavar="CODE", help='Filter by partition. An ordered partition starts with "!".')
-@click.option("--tag", metavar="TAG", help="Filter by tag.")
-@click.option("--search", metavar="TEXT", help="Filter by literal text in arguments, errors or tags, or part of an id.")
-@click.option("--since", metavar="TIME", callback=_time, help="Enqueued since: a duration ago (2h), or an ISO time.")
-@click.option("--until", metavar="TIME", callback=_time, help="Enqueued before this time, in the same form.")
+@_filter_options
 @click.option("--limit", metavar="N", type=RowLimit(), default=50, show_default=True, help="Show at most N tasks.")
 @json_option
-def list_tasks(
-    target: Target,
-    queue: str | None,
-    states: tuple[TaskState, ...],
-    handler: str | None,
-    partition: str | None,
-    tag: str | None,
-    search: str | None,
-    since: datetime | None,
-    until: datetime | None,
-    limit: int,
-    as_json: bool,
-) -> None:
+def list_tasks(target: Target, limit: int, as_json: bool, **filters: Any) -> None:
     """List the tasks that match all filters, newest first."""
     with opened_app(target) as app:
-        if partition is not None:
-            partition = intended_code(app.store, [queue] if queue else queue_names(app.store), partition)
-        tasks = app.tasks(
-            queue=queue,
-            state=states,
-            handler=handler,
-            partition=partition,
-            tag=tag,
-            search=search,
-            since=since,
-            until=until,
-        )
-        if search is None or as_json:
+        tasks = _matching_tasks(app, **filters)
+        if filters["search"] is None or as_json:
             echo_tasks(islice(tasks, limit), as_json, app.store)
         else:
             echo_matches(islice(tasks, limit), app.handlers)
+
+
+@command.command("delete")
+@target_options
+@_filter_options
+@click.option("--cancel", "cancels", is_flag=True, help="First cancel the matching tasks that are unfinished.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@json_option
+def delete(target: Target, cancels: bool, yes: bool, as_json: bool, **filters: Any) -> None:
+    """Delete the finished tasks that match all filters.
+
+    Their arguments, results, logs, checkpoints and keys are deleted too. Unfinished tasks remain, and so do the steps
+    whose results an unfinished or failed workflow needs.
+    """
+    if not any(filters.values()):
+        raise click.UsageError("pass at least one filter, such as --tag TAG, or --until 0s for all tasks")
+    with opened_app(target) as app:
+        tasks = _matching_tasks(app, **filters)
+        if not yes:
+            click.confirm("Delete all matching finished tasks permanently?", abort=True, err=True)
+        if cancels:
+            tasks.cancel_all()
+        deleted = 0
+        while count := tasks.purge_all():  # deleting a failed workflow releases its steps
+            deleted += count
+        remaining = sum(map(len, tasks.pages()))
+    if as_json:
+        echo_json({"deleted": deleted, "remaining": remaining})
+    else:
+        echo(f"deleted: {deleted:,}")
+        if remaining:
+            echo(f"remaining: {remaining:,}, unfinished or needed by a workflow; taskmq task list shows them")
 
 
 @command.command("show")

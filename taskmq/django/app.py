@@ -31,7 +31,7 @@ from taskmq.django.testing import running_tests
 from taskmq.django.transactions import AtomicTransaction
 from taskmq.django.zones import project_zone, zone_for
 from taskmq.errors import ConfigError, TaskNotFound
-from taskmq.handle import Handle
+from taskmq.handle import Handle, typed_by
 from taskmq.message import Message
 from taskmq.options import PublishOptions
 from taskmq.policy.schedule import Cron, Definition
@@ -257,7 +257,7 @@ class DjangoApp(App):
             return [Handle(self.store, receipt.id, queue, receipt.duplicate)]
 
         steps = (call.message(workflow, gated=False, guards=()) for call in plan.calls)
-        return self._defer(start, [plan._root(workflow, options)], lambda info: decode(info.result), steps)[0]
+        return self._defer(start, [plan._root(workflow, options)], typed_by({}, self.config._keyring, decode), steps)[0]
 
     def _matching_old_keys(self, message: Message) -> Message:
         """Make the message's idempotency key match a task from a release whose default priority was 0."""

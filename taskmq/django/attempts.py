@@ -15,6 +15,8 @@ from asgiref.sync import AsyncToSync, ThreadSensitiveContext, sync_to_async
 from django.db import connections
 
 from taskmq._handlers.context import IN_CALLER, Context
+from taskmq._handlers.encryption import NO_KEYS, Keyring
+from taskmq._handlers.running import current_context
 from taskmq._utils.annotations import signature_of
 from taskmq.app import App
 from taskmq.django.framework import Task, TaskContext, task_backends, task_finished, task_started
@@ -40,7 +42,7 @@ def handler_of(task: Task, backend: str) -> Callable[..., Any]:
     def run(*args: Any, **kwargs: Any) -> Any:
         info = _running.get()
         assert info is not None, "the before_run hook has failed"
-        return function(TaskContext(task_result=to_result(info, task, backend)), *args, **kwargs)
+        return function(TaskContext(task_result=to_result(info, task, backend, _keyring())), *args, **kwargs)
 
     signature = signature_of(function)
     run.__signature__ = signature.replace(parameters=list(signature.parameters.values())[1:])  # type: ignore[attr-defined]
@@ -137,7 +139,7 @@ class _Attempts:
         )
 
     def _send_signal(self, signal: Any, info: TaskInfo) -> None:
-        signal.send(self._sender, task_result=to_result(info, self._tasks[info.handler], self._backend))
+        signal.send(self._sender, task_result=to_result(info, self._tasks[info.handler], self._backend, _keyring()))
 
     @cached_property
     def _sender(self) -> type:
@@ -183,3 +185,8 @@ def _with_outcome(info: TaskInfo, outcome: Ack | Dead) -> TaskInfo:
 
 def _now() -> int:
     return time_ns() // 1000
+
+
+def _keyring() -> Keyring:
+    """Return the keys of the worker that runs the current task."""
+    return getattr(getattr(current_context.get(None), "_runtime", None), "keyring", NO_KEYS)

@@ -36,7 +36,7 @@ from taskmq.django.sqlite import configured_mode
 from taskmq.django.task import TaskmqTask
 from taskmq.django.testing import running_tests
 from taskmq.django.values import normalize_arguments
-from taskmq.errors import ConfigError, InvalidArgument, TaskNotFound
+from taskmq.errors import ConfigError, EncryptionError, InvalidArgument, TaskNotFound
 from taskmq.task import BoundTask, default_name
 from taskmq.transport.registry import open_schema
 
@@ -154,7 +154,7 @@ class TaskmqBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no typ
             if type(error) is not InvalidArgument:
                 raise
             raise ArgumentTypeError(str(error)) from error
-        result = to_result(info_of_message(message), task, self.alias)
+        result = to_result(info_of_message(message), task, self.alias, app.config._keyring)
         (handle,) = app.enqueue_many([message])
 
         def announce() -> None:
@@ -177,7 +177,9 @@ class TaskmqBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no typ
             info, tasks = self.app.get(result_id), tasks_for(self.alias)
             if info.handler not in tasks and isinstance(imported_task := import_string(info.handler), Task):
                 register(imported_task, imported_task.backend)
-            return to_result(info, tasks[info.handler], self.alias)
+            return to_result(info, tasks[info.handler], self.alias, self.app.config._keyring)
+        except EncryptionError:
+            raise
         except (TaskNotFound, InvalidArgument, ImportError, KeyError) as error:
             raise TaskResultDoesNotExist(result_id) from error
 

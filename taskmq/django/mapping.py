@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 
+from taskmq._handlers.encryption import NO_KEYS, Keyring
 from taskmq._utils.envelope import decode
 from taskmq.django.framework import Task, TaskError, TaskResult, TaskResultStatus
 from taskmq.django.values import return_value
@@ -72,8 +73,11 @@ def _copy_task(task: Task, changes: dict[str, Any]) -> Task:
     return copy
 
 
-def to_result(info: TaskInfo, task: Task, backend: str) -> TaskResult:
+def to_result(info: TaskInfo, task: Task, backend: str, keyring: Keyring) -> TaskResult:
     """Convert a task's record to Django's TaskResult for the definition ``task``."""
+    if keyring is not NO_KEYS:
+        args, kwargs, value = keyring.decrypt_value([info.args, info.kwargs, info.result])
+        info = msgspec.structs.replace(info, args=args, kwargs=kwargs, result=value)
     changes: dict[str, object] = {"queue_name": info.queue, "backend": backend}
     if info.priority != to_priority(task.priority):
         changes["priority"] = from_priority(info.priority)

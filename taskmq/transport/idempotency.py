@@ -128,7 +128,9 @@ def _content_fields(task: TaskInfo | Message) -> dict[str, Any]:
         envelope = codec.decode(task.body)
         args, kwargs = codec.decode_value(envelope.args), codec.decode_value(envelope.kwargs)
         code = None if task.partition is None else task.partition.code
-    facts["arguments"] = msgspec.json.encode((args, kwargs))  # in Python 1, 1.0 and True are equal
+    facts["arguments"] = codec.without_ciphertext(
+        msgspec.json.encode((args, kwargs))
+    )  # in Python 1, 1.0 and True are equal
     return facts | {
         "priority": task.priority,
         "partition": code,

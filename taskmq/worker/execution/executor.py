@@ -36,7 +36,7 @@ from taskmq._utils.clock import SECOND, monotonic
 from taskmq._utils.envelope import Envelope, Misfit
 from taskmq._workflows.builder import has_steps
 from taskmq._workflows.runtime import ROOT, STEPS, WorkflowsUnsupported
-from taskmq.errors import ConfigError, InvalidArgument, PayloadTooLarge, TaskMQError, TransportError
+from taskmq.errors import ConfigError, EncryptionError, InvalidArgument, PayloadTooLarge, TaskMQError, TransportError
 from taskmq.message import BatchDelivery, Delivery
 from taskmq.outcome import Outcome
 from taskmq.policy.retry import Retry
@@ -114,6 +114,7 @@ class Executor:
         self._host = host
         self._misfit_wait = round(app.config.misfit_wait_s * SECOND)
         self.runtime = Runtime(lambda: app.store, lambda name, value: self._encode_result(app.handlers[name], value))
+        self.runtime.keyring = app.config._keyring
         self.runtime.spawner = long_tasks.AppSpawner(
             self.runtime,
             lambda message: app.enqueue_many([message])[0].id,
@@ -510,7 +511,8 @@ class Executor:
             data = self._encode_result(attempt.task, result)
         except InvalidArgument as error:  # no retry: it would repeat the side effects and fail again
             if has_steps(result):
-                stored = workflows.keep_publishing(self._app, attempt.delivery, attempt.envelope, result)
+                annotation = attempt.task.signature.result_annotation
+                stored = workflows.keep_publishing(self._app, attempt.delivery, attempt.envelope, result, annotation)
                 return Pause(self._after_storing_steps, attempt, stored, handler=False)
             log.error(
                 "task %s (%s) failed permanently (result): %s", attempt.delivery.id, attempt.delivery.handler, error
@@ -583,6 +585,8 @@ class Executor:
 
         The task waits for ``misfit_wait`` (an hour by default), counted from the first mismatch.
         """
+        if isinstance(error, EncryptionError):
+            return self._retry_for_key(task, delivery, error)
         now = delivery.lease_until - delivery.lease  # the store's time at the claim
         last = envelope.misfit
         until = last.until if last is not None and last.epoch == delivery.epoch - 1 else now + self._misfit_wait
@@ -593,6 +597,13 @@ class Executor:
             self._host.worker if self._host else "", outcome.storable(str(error))[:MAX_MISFIT], until, delivery.epoch
         )
         return outcome.Leave(version, codec.encode(msgspec.structs.replace(envelope, misfit=misfit)), misfit)
+
+    def _retry_for_key(self, task: Task[..., Any], delivery: Delivery, error: EncryptionError) -> Outcome | Pause:
+        """Retry a task whose values this worker cannot decrypt or encrypt. Another worker may have the key."""
+        log.error("task %s (%s) cannot run, attempt %d: %s", delivery.id, delivery.handler, delivery.attempt, error)
+        delay = max(INTERNAL_ERROR_DELAY, task.retry.delay(delivery.attempt, self._rng))
+        ended = retry_or_dead(delivery, delay, describe(error), "")
+        return self._dead_unstarted(delivery, ended) if isinstance(ended, outcome.Dead) else ended
 
     def _unusable(self, delivery: Delivery, error: InvalidArgument) -> Outcome | Pause:
         """Fail a task whose arguments no worker can use."""

@@ -128,7 +128,9 @@ def arguments(store: Store, delivery: Delivery, envelope: Envelope) -> Arguments
     return Arguments(*wire)
 
 
-async def keep_publishing(app: HasStore, delivery: Delivery, envelope: Envelope, value: Any) -> Await:
+async def keep_publishing(
+    app: HasStore, delivery: Delivery, envelope: Envelope, value: Any, annotation: Any = Any
+) -> Await:
     """Retry ``publish`` for up to one lease while the store fails, to avoid running the handler again."""
     import asyncio
 
@@ -136,7 +138,7 @@ async def keep_publishing(app: HasStore, delivery: Delivery, envelope: Envelope,
     outage = Outage(f"storing the steps of task {delivery.id}", MIN_RETRY_DELAY, MAX_RETRY_DELAY)
     while True:
         try:
-            return await in_thread(publish, app, delivery, envelope, value, workflow)
+            return await in_thread(publish, app, delivery, envelope, value, workflow, annotation)
         except TransportError as error:
             remaining_seconds = until - monotonic()
             if remaining_seconds <= 0 or not error.retryable:
@@ -144,13 +146,15 @@ async def keep_publishing(app: HasStore, delivery: Delivery, envelope: Envelope,
             await asyncio.sleep(outage.failed(error, at_most=remaining_seconds))
 
 
-def publish(store: Store, delivery: Delivery, envelope: Envelope, value: Any, workflow: str) -> Await:
+def publish(
+    store: Store, delivery: Delivery, envelope: Envelope, value: Any, workflow: str, annotation: Any = Any
+) -> Await:
     """Store the steps that a handler returned as ``workflow``, and return the outcome of its task.
 
     This raises the same errors as ``app.start``, and is safe to repeat.
     """
     workflows_in(store)
-    plan = Plan(value)
+    plan = Plan(value, annotation=annotation)
     plan.heritage = Heritage.of(store, delivery, envelope)
     _reject_own_partition(plan, delivery)
     reject_old_workers(store)

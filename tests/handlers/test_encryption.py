@@ -1,0 +1,324 @@
+"""Values that are annotated as Encrypted, wherever they travel."""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import dataclass
+from enum import Enum
+from typing import TYPE_CHECKING, Annotated, Any, NamedTuple, TypedDict
+from uuid import UUID
+
+import msgspec
+import pydantic
+import pytest
+from cryptography.fernet import Fernet
+
+from taskmq import (
+    App,
+    ConfigError,
+    Debounce,
+    Encrypted,
+    EncryptionError,
+    IdempotencyConflict,
+    InvalidArgument,
+    Retry,
+    TaskFailed,
+    TaskState,
+    current,
+)
+from taskmq.testing import Sandbox
+from taskmq.testing.signals import TIMEOUT
+from tests.stores import STORES
+from tests.support.waiting import until
+
+if TYPE_CHECKING:
+    pass
+
+KEY, OTHER_KEY = Fernet.generate_key().decode(), Fernet.generate_key().decode()
+SECRET = "ada-has-a-cold"
+Secret = Annotated[str, Encrypted]
+
+
+@dataclass
+class Patient:
+    number: int
+    name: Secret
+
+
+@dataclass
+class Doctor:
+    number: int
+
+
+@dataclass
+class Consultant(Doctor):
+    name: Secret = ""
+
+
+class Model(pydantic.BaseModel):
+    full_name: Secret = pydantic.Field(alias="fullName")
+    patients: list[Patient] = []
+
+
+class Names(pydantic.RootModel[list[Secret]]):
+    pass
+
+
+class Row(msgspec.Struct, array_like=True, tag=True):
+    number: int
+    name: Secret
+
+
+class Pair(NamedTuple):
+    number: int
+    name: Secret
+
+
+class Form(TypedDict):
+    number: int
+    name: Secret
+
+
+class Diagnosis(Enum):
+    COLD = "cold"
+
+
+@pytest.fixture
+def app():
+    with App("memory://", encryption_keys=[KEY]) as app:
+        yield app
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (Secret, SECRET),
+        (Secret | None, SECRET),
+        (Annotated[Any, Encrypted], {SECRET: [1]}),
+        (Annotated[Doctor | Patient, Encrypted], Patient(1, SECRET)),
+        (Doctor | Patient, Patient(1, SECRET)),
+        (UUID | Secret, SECRET),
+        (list[Secret], [SECRET, SECRET]),
+        (set[Secret], {SECRET}),
+        (tuple[int, Secret], (1, SECRET)),
+        (dict[str, list[Patient]], {"ward": [Patient(1, SECRET)]}),
+        (dict[Secret, int], {SECRET: 1}),
+        (Model, Model(fullName=SECRET, patients=[Patient(1, SECRET)])),
+        (Names, Names([SECRET])),
+        (Row, Row(1, SECRET)),
+        (Pair, Pair(1, SECRET)),
+        (Form, {"number": 1, "name": SECRET}),
+        ("Annotated[Sized, Encrypted]", SECRET),
+    ],
+    ids=str,
+)
+def test_arguments_and_results_arrive_unchanged_and_are_stored_encrypted(app, annotation, value):
+    def echo(value):
+        return value
+
+    echo.__annotations__ = {"value": annotation, "return": annotation}
+    task = app.task(echo)
+    with Sandbox(app) as sandbox:
+        for handle in (task.enqueue(value), task.enqueue(value=value)):
+            assert handle.result() == value
+            assert SECRET not in repr(handle.info())
+        sandbox.assert_enqueued(task, value)
+    assert task.apply(value) == value
+
+
+def test_only_the_annotated_field_is_encrypted_even_in_a_subclass_or_an_untyped_result(app):
+    @app.task
+    def refer(doctor: Doctor):
+        return {"patients": [Patient(doctor.number, SECRET)]}
+
+    with Sandbox(app):
+        handle = refer.enqueue(Consultant(7, SECRET))
+        assert handle.result() == handle.status().result == {"patients": [{"number": 7, "name": SECRET}]}
+        assert handle.info().result["patients"][0]["number"] == 7
+        assert SECRET not in repr(handle.info())
+
+
+@pytest.mark.parametrize("store", ["sqlite", "postgresql", "redis"])
+def test_no_feature_stores_or_logs_plaintext(store, tmp_path, caplog):
+    caplog.set_level(logging.DEBUG, "taskmq")
+    place = tmp_path / f"q{abs(hash(tmp_path)):x}"
+    place.mkdir()
+    app = App("memory://", encryption_keys=[KEY], task_log=True)
+    app._store = STORES[store](None, place)
+
+    @app.task
+    def echo(text: Secret) -> Secret:
+        return text
+
+    @app.task
+    def measure(texts: Any) -> int:
+        return len("".join(texts))
+
+    @app.task
+    def fan_out(text: Secret) -> Annotated[list[str], Encrypted]:
+        return [echo.step(text), echo.step(echo.step(text))]
+
+    @app.batch(size=2, wait=0)
+    def echo_all(texts: Annotated[list[str], Encrypted]) -> list[Secret]:
+        return texts
+
+    @app.task(debounce=lambda number, **_: Debounce(str(number), wait=0.05))
+    def latest(number: int, text: Secret) -> Secret:
+        return text
+
+    def look_up() -> Secret:
+        return SECRET
+
+    @app.task
+    def treat() -> list[Secret]:
+        task = current()
+        name = task.checkpoint("name", look_up)
+        patient = task.checkpoint("patient", lambda: Patient(1, name))
+        task.advance("position", Patient(2, name))
+        task.emit(Patient(3, name))
+        (reply,) = task.results([task.spawn("child", echo.message(name))])
+        visitor = task.receive("visitor", type=Patient)
+        return [name, patient["name"], task.cursor("position", type=Patient).name, reply, visitor.name]
+
+    with app, app.worker():
+        app.schedule("nightly", echo.message(SECRET), every="1d")
+        treatment = treat.enqueue()
+        treatment.send("visitor", Patient(4, SECRET))
+        treatment.send("visitor", Patient(4, SECRET))
+        workflow = app.start([echo.step(SECRET), measure.step(fan_out.step(SECRET))], key="once")
+        assert treatment.result(TIMEOUT) == [SECRET] * 5
+        assert [event.value["name"] for event in treatment.events()][:1] == [SECRET]
+        assert workflow.result(TIMEOUT) == app.handle(workflow.id).result() == [SECRET, 2 * len(SECRET)]
+        handles = [echo_all.enqueue(SECRET), echo_all.enqueue(SECRET), latest.enqueue(1, SECRET)]
+        assert [handle.result(TIMEOUT) for handle in handles] == [SECRET] * 3
+        assert not list(app.tasks(search=SECRET))
+        task_ids = [task.id for task in app.tasks()]
+        stored = repr([app.store.get(task_ids), app.store.load_checkpoints(task_ids), app.store.schedules()]).encode()
+        if store == "sqlite":
+            stored = b"".join(path.read_bytes() for path in place.rglob("*") if path.is_file())
+    assert b"$encrypted" in stored
+    assert SECRET.encode() not in stored
+    assert SECRET not in caplog.text
+
+
+def clinic(url, *keys):
+    app, calls = App(url, encryption_keys=list(keys)), []
+
+    @app.task(name="record", retry=Retry(max_attempts=1))
+    def record(text: Annotated[Any, Encrypted]) -> None:
+        calls.append(text)
+
+    return app, record, calls
+
+
+@pytest.mark.parametrize("keys", [(), (OTHER_KEY,)], ids=["none", "other"])
+def test_a_worker_without_the_key_never_calls_the_handler_and_rotation_works(keys, tmp_path):
+    url = f"sqlite:///{tmp_path}/tasks.db"
+    producer, record, _ = clinic(url, KEY)
+    with producer:
+        retried, failed = record.using(retry=Retry(max_attempts=100)).enqueue(SECRET), record.enqueue(SECRET)
+        app, _, calls = clinic(url, *keys)
+        with app, app.worker():
+            until(lambda: retried.info().attempts and failed.state() is TaskState.FAILED)
+        assert calls == []
+        assert "TASKMQ_ENCRYPTION_KEYS" in failed.info().error
+        assert failed.retry()
+        retried.run_now()
+        app, _, calls = clinic(url, OTHER_KEY, KEY)
+        with app, app.worker():
+            until(lambda: calls == [SECRET, SECRET])
+
+
+def test_a_changed_ciphertext_never_reaches_even_an_untyped_handler(app):
+    _, record, _ = clinic("memory://", KEY)
+    (ciphertext,) = msgspec.json.decode(record.message(SECRET).body)["args"]
+    untyped = app.task(name="untyped", retry=Retry(max_attempts=1))(lambda value: value)
+    assert untyped.apply(ciphertext) == SECRET
+    with pytest.raises(TaskFailed, match="ciphertext was changed"):
+        untyped.apply({"$encrypted": ciphertext["$encrypted"][:-8] + "AAAAAAAA"})
+
+
+def test_keys_are_checked_without_being_shown(monkeypatch):
+    with pytest.raises(EncryptionError, match="no encryption key"):
+        clinic("memory://")[1].enqueue(SECRET)
+    monkeypatch.setenv("TASKMQ_ENCRYPTION_KEYS", f"{KEY}, {OTHER_KEY}")
+    assert App("memory://").config.encryption_keys == (KEY, OTHER_KEY)
+    for keys in ([KEY, KEY[1:]], KEY):
+        with pytest.raises(ConfigError, match=r"key 2 is not 32 bytes|must be a list") as raised:
+            App("memory://", encryption_keys=keys)
+        assert KEY[1:] not in str(raised.value)
+
+
+def test_a_handler_whose_result_cannot_be_encrypted_is_not_called():
+    app, calls = App("memory://"), []
+
+    @app.task
+    def look_up() -> Secret:
+        calls.append(1)
+        return SECRET
+
+    with pytest.raises(TaskFailed, match="no encryption key"):
+        look_up.apply()
+    assert calls == []
+
+
+def test_an_encrypted_value_is_not_content_of_a_key_but_changes_a_schedule(app):
+    @app.task
+    def record(number: int, text: Secret) -> None: ...
+
+    record.using(key="once").enqueue(1, SECRET)
+    assert record.using(key="once", tags=["again"]).enqueue(1, "other").duplicate
+    with pytest.raises(IdempotencyConflict):
+        record.using(key="once").enqueue(2, SECRET)
+    app.start(record.step(1, SECRET), key="workflow")
+    assert app.start(record.step(1, SECRET), key="workflow").duplicate
+
+    for text, version in ((SECRET, 1), (SECRET, 1), ("other", 2)):
+        assert app.schedule("nightly", record.message(1, text), every="1d").info().version.number == version
+
+
+def test_errors_and_computed_options_do_not_reveal_plaintext(app, caplog):
+    @app.task
+    def diagnose(diagnosis: Annotated[Diagnosis, Encrypted]) -> None: ...
+
+    @app.task(key=lambda text: f"mail:{text}")
+    def keyed(text: Secret) -> None: ...
+
+    @app.task(partition=lambda text: {}[text])
+    def routed(text: Secret) -> None: ...
+
+    @app.task(partition=lambda text: str(len(text)))
+    def echo(text: Secret) -> Secret:
+        return text
+
+    @app.task
+    def join(texts: Annotated[list[str], Encrypted]) -> None: ...
+
+    @app.task
+    def plain(diagnosis: Diagnosis) -> None: ...
+
+    for call in (
+        lambda: diagnose.enqueue(SECRET),
+        lambda: keyed.enqueue(SECRET),
+        lambda: routed.enqueue(SECRET),
+        lambda: join.step([echo.step("x"), SECRET]),
+        lambda: app.start([echo.step("x"), Patient(1, SECRET)]),
+    ):
+        with pytest.raises(InvalidArgument, match="encrypted") as raised:
+            call()
+        assert SECRET not in f"{raised.value} {raised.value.__context__}"
+
+    with Sandbox(app) as sandbox:
+        handle = app.start(plain.step(echo.step(SECRET)))
+        sandbox.run(raise_errors=False)
+        assert "details are hidden" in handle.info().error
+        assert SECRET not in repr(list(app.tasks())) + caplog.text
+
+
+def test_a_type_that_the_sender_cannot_know_is_rejected(app):
+    @app.task
+    def wait() -> None:
+        current().receive("name", type=Secret)
+
+    with pytest.raises(InvalidArgument, match="use a dataclass or model"):
+        wait.apply()
