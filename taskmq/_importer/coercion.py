@@ -138,12 +138,12 @@ class Cells:
                 if self._first_year is None or (self._order is None and _HYPHENATED.match(cell.strip())):
                     raise _AmbiguousCell(_SHORT_YEAR_ERROR if self._first_year is None else f"pass {_ORDER}") from None
                 return self._read(full_date, annotation, point)
-            found = self._parse_local(cell, annotation)
-            if found is None and _DAY_NUMBER.fullmatch(cell) and _is_day(annotation):
+            parsed_value = self._parse_local(cell, annotation)
+            if parsed_value is None and _DAY_NUMBER.fullmatch(cell) and _is_day(annotation):
                 raise msgspec.ValidationError(_DAY_NUMBER_ERROR) from None
-            if found is None:
+            if parsed_value is None:
                 raise
-            return found
+            return parsed_value
         if isinstance(value, datetime) and _DAY_NUMBER.fullmatch(cell):
             raise msgspec.ValidationError(_DAY_NUMBER_ERROR)
         if isinstance(value, datetime) and _BARE_DATE.fullmatch(cell):

@@ -40,7 +40,7 @@ Time = Annotated[str, Meta(min_length=20, max_length=32, extra_json_schema={"for
 FreeJson = Annotated[Any, Meta(extra_json_schema={"description": "any JSON value"})]
 TraceParent = Annotated[str, Meta(pattern=_TRACE)]
 Count = Annotated[int, Meta(ge=1, le=MAX_COUNT)]
-Later = Annotated[int, Meta(ge=0, le=TEN_YEARS_MS)]
+DelayMs = Annotated[int, Meta(ge=0, le=TEN_YEARS_MS)]
 Positive = Annotated[int, Meta(ge=1, le=TEN_YEARS_MS)]
 Keep = Annotated[int, Meta(ge=0, le=365 * DAY_MS)]
 

@@ -15,10 +15,10 @@ from taskmq._protocol.fields import (
     DAY_MS,
     WEEK_MS,
     Count,
+    DelayMs,
     FreeJson,
     Id,
     Keep,
-    Later,
     Name,
     Positive,
     Text255,
@@ -78,7 +78,7 @@ class Submit(TaskFields, forbid_unknown_fields=True, kw_only=True):
     """A task to submit."""
 
     available_at: Time | UnsetType = UNSET
-    delay_ms: Later | UnsetType = UNSET
+    delay_ms: DelayMs | UnsetType = UNSET
     expires_at: Time | UnsetType = UNSET
     deadline: Time | UnsetType = UNSET
     key_ttl_ms: Keep | UnsetType = UNSET

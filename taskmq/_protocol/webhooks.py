@@ -16,7 +16,7 @@ def new_secret() -> str:
     return PREFIX + base64.b64encode(secrets.token_bytes(32)).decode()
 
 
-def signed(message_id: str, timestamp: int, body: bytes, signed_with: Iterable[str]) -> dict[str, str]:
+def signature_headers(message_id: str, timestamp: int, body: bytes, signed_with: Iterable[str]) -> dict[str, str]:
     """Return a message's headers, with one signature per secret. ``timestamp`` is in seconds since the epoch."""
     content = b"%b.%d.%b" % (message_id.encode(), timestamp, body)
     return {

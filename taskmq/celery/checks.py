@@ -44,7 +44,7 @@ def error(check: str, text: str, fix: str) -> Finding:
     return Finding(check=f"celery {check}", level="error", text=text, fix=fix)
 
 
-def _warning(check: str, text: str, fix: str) -> Finding:
+def _make_warning(check: str, text: str, fix: str) -> Finding:
     return Finding(check=f"celery {check}", level="warning", text=text, fix=fix)
 
 
@@ -72,7 +72,7 @@ def findings(celery_app: Any, app: App) -> Iterator[Finding]:
         yield from check(celery_app)
     if not reports_aborted(app):
         text = "this store does not report cancelled tasks or lost workers, so their chords and error links never fire"
-        yield _warning("store", text, "use PostgreSQL, MySQL, SQLite or Redis directly as the store")
+        yield _make_warning("store", text, "use PostgreSQL, MySQL, SQLite or Redis directly as the store")
 
 
 def _setup(celery_app: Any) -> Iterator[Finding]:
@@ -82,7 +82,7 @@ def _setup(celery_app: Any) -> Iterator[Finding]:
         yield error("version", f"Celery {celery.__version__} is not supported", fix)
     if not uses_taskmq(celery_app):
         fix = f'to move, import taskmq.celery next to the app and set broker_url = "{BROKER_URL}"'
-        yield _warning("broker", "the app does not use taskmq yet, so no store was checked", fix)
+        yield _make_warning("broker", "the app does not use taskmq yet, so no store was checked", fix)
     if conf.task_protocol != 2:
         yield error("protocol", f"task_protocol is {conf.task_protocol}", "set task_protocol = 2")
     if str(conf.result_backend).startswith("rpc"):
@@ -91,7 +91,7 @@ def _setup(celery_app: Any) -> Iterator[Finding]:
     types = serialization.registry.name_to_type
     if names := _tasks(celery_app, lambda task: types.get(task.serializer) not in accepted):
         fix = "add the serializer to accept_content if you trust every sender, or use JSON"
-        yield _warning("accept_content", f"accept_content rejects the serializer of {names}", fix)
+        yield _make_warning("accept_content", f"accept_content rejects the serializer of {names}", fix)
 
 
 def _settings(celery_app: Any) -> Iterator[Finding]:
@@ -103,7 +103,7 @@ def _settings(celery_app: Any) -> Iterator[Finding]:
         if name == "broker_read_url" and celery_app.conf.broker_read_url == celery_app.conf.broker_write_url:
             continue
         effect, fix = REPORTED_SETTINGS.get(name, ("taskmq does not know it", "check whether the project needs it"))
-        yield _warning("events" if "event" in name else "settings", f"{name} has no effect: {effect}", fix)
+        yield _make_warning("events" if "event" in name else "settings", f"{name} has no effect: {effect}", fix)
 
 
 def _libraries(celery_app: Any) -> Iterator[Finding]:
@@ -114,11 +114,13 @@ def _libraries(celery_app: Any) -> Iterator[Finding]:
         is_used = module in sys.modules or str(conf.beat_scheduler).startswith(module)
         if is_used and not conf.get(setting) and not uses_results:
             text = f"{library} keeps its data in the broker, which is no longer Redis"
-            yield _warning("libraries", text, f"set {setting} to the URL of a Redis server")
+            yield _make_warning("libraries", text, f"set {setting} to the URL of a Redis server")
     if "flower" in sys.modules:
-        yield _warning("events", "there are no Celery events, so Flower shows nothing", "use `taskmq web`")
+        yield _make_warning("events", "there are no Celery events, so Flower shows nothing", "use `taskmq web`")
     if any(celery_app.user_options.values()):
-        yield _warning("options", "`taskmq worker` does not take the app's user_options", "use environment variables")
+        yield _make_warning(
+            "options", "`taskmq worker` does not take the app's user_options", "use environment variables"
+        )
 
 
 def _worker(celery_app: Any) -> Iterator[Finding]:
@@ -135,10 +137,10 @@ def _worker(celery_app: Any) -> Iterator[Finding]:
             fix = "move its code to on_failure, or to the signals task_failure and task_revoked"
             yield error("request", f"a custom {attribute} is not used: {names}", fix)
     for name in filter(_has_receivers, UNSENT_SIGNALS):
-        yield _warning("signals", f"the signal {name} is not sent", UNSENT_SIGNALS[name])
+        yield _make_warning("signals", f"the signal {name} is not sent", UNSENT_SIGNALS[name])
     if not system.PRELOAD.available and (names := _names(filter(_has_receivers, ("celeryd_init", "worker_init")))):
         text = f"child processes are not forked on this platform, so each also sends {names}"
-        yield _warning("signals", text, "move work that must happen once to worker_ready")
+        yield _make_warning("signals", text, "move work that must happen once to worker_ready")
     if conf.worker_direct:
         yield error("routing", "worker_direct is set", "remove it, and give each worker its own queue with --queues")
 
@@ -176,7 +178,7 @@ def _schedules(celery_app: Any) -> Iterator[Finding]:
         yield error("beat", text, fix)
     elif kind == "database" or celery_app.conf.beat_schedule:
         fix = "stop celery beat; set taskmq_beat = False wherever schedules must not run"
-        yield _warning("beat", "workers run the schedules, in every environment", fix)
+        yield _make_warning("beat", "workers run the schedules, in every environment", fix)
 
 
 def _behaviour(celery_app: Any) -> Iterator[Finding]:
@@ -187,10 +189,12 @@ def _behaviour(celery_app: Any) -> Iterator[Finding]:
             yield error("rate_limit", f"{name} has rate_limit {task.rate_limit!r}: {invalid}", 'write it like "10/m"')
     if names := _tasks(celery_app, lambda task: task.rate_limit):
         text = f"the rate_limit of {names} holds for all workers together, not for each"
-        yield _warning("rate_limit", text, "multiply it by the number of workers")
+        yield _make_warning("rate_limit", text, "multiply it by the number of workers")
     default_limit = celery_app.conf.task_soft_time_limit or celery_app.conf.task_time_limit
     if names := _tasks(celery_app, lambda task: task.soft_time_limit or task.time_limit or default_limit):
-        yield _warning("time limits", f"the time limits of {names} need the pool processes", "keep the default pool")
+        yield _make_warning(
+            "time limits", f"the time limits of {names} need the pool processes", "keep the default pool"
+        )
     if names := _tasks(celery_app, lambda task: not may_repeat(celery_app, task)):
         text = f"a stopping worker waits only for its grace period, and then fails the tasks without acks_late: {names}"
-        yield _warning("shutdown", text, "set --grace above the time of the longest task")
+        yield _make_warning("shutdown", text, "set --grace above the time of the longest task")

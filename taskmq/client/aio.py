@@ -53,7 +53,7 @@ class AsyncClient(Configured):
             try:
                 async with self._http.stream(**attempts.request()) as response:
                     chunks = [attempts.in_time(chunk) async for chunk in response.aiter_bytes()]
-                    return attempts.answer(response, b"".join(chunks))
+                    return attempts.parse_response(response, b"".join(chunks))
             except FAILURES as failure:
                 await asyncio.sleep(attempts.pause_after(failure))
 

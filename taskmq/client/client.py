@@ -81,7 +81,7 @@ class Client(Configured):
                     body = b"".join(map(attempts.in_time, response.iter_bytes()))
                 if self._http.is_closed:  # closed by another thread; the pool misses a connection that was being opened
                     response.extensions["network_stream"].close()
-                return attempts.answer(response, body)
+                return attempts.parse_response(response, body)
             except FAILURES as failure:
                 time.sleep(attempts.pause_after(failure))
 

@@ -118,7 +118,7 @@ class OpenSocket:
         self._closing = asyncio.ensure_future(self._link.close())
 
 
-class Link:
+class Connection:
     """A reconnecting connection. ``send`` is thread-safe; ``run`` belongs to the reader thread.
 
     Args:

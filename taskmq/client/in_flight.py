@@ -52,7 +52,7 @@ class InFlightTasks:
         self._send = send
         self._tasks: dict[Token, InFlightTask] = {}
         self._starts, self._ends = Batches(send), Batches(send)
-        self.unsaid = 0
+        self.unsent_count = 0
         """Number of outcomes that are held back to be sent with the next ones."""
         self.unbegun = 0
         """Number of deliveries put on ``queue`` for which no worker slot has called ``may_begin``."""
@@ -64,7 +64,7 @@ class InFlightTasks:
         """Count the deliveries that use or will use a worker slot. Unconfirmed results do not count."""
         return sum(entry.result is None for entry in self._tasks.values()) + len(self._lost_running)
 
-    def named(self) -> list[Message]:
+    def delivery_ids(self) -> list[Message]:
         """Return the task id and epoch of every delivery."""
         return [delivery_fields(token) for token in self._tasks]
 
@@ -108,7 +108,7 @@ class InFlightTasks:
         If ``alone`` is false, the outcome is held back and sent with others by ``say``.
         """
         self._lost_running.discard(entry)
-        self.unsaid += 1
+        self.unsent_count += 1
         if self.is_held(entry) and entry.result is None:
             entry.execution.say_rest()
             entry.result = result
@@ -118,7 +118,7 @@ class InFlightTasks:
 
     def say(self) -> None:
         """Send the pending outcomes."""
-        self.unsaid = 0
+        self.unsent_count = 0
         self._ends.go()
 
     # ── server messages ──

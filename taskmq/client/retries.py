@@ -91,7 +91,7 @@ class Attempts(Generic[T]):
             raise httpx2.ReadTimeout("the response exceeded the timeout")
         return chunk
 
-    def answer(self, response: httpx2.Response, content: bytes) -> T:
+    def parse_response(self, response: httpx2.Response, content: bytes) -> T:
         """Return the value of a response, or raise its error."""
         self._status = response.status_code
         return _read(self._call, response.status_code, response.headers, content)

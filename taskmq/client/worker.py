@@ -31,7 +31,7 @@ from taskmq._handlers.control_flow import Dead
 from taskmq._utils.clock import monotonic
 from taskmq.client.aio import AsyncClient
 from taskmq.client.client import Client
-from taskmq.client.connection import Final, Link
+from taskmq.client.connection import Connection, Final
 from taskmq.client.execution import Execution, finish
 from taskmq.client.in_flight import InFlightTasks
 from taskmq.errors import ConfigError
@@ -96,7 +96,7 @@ class Worker:
         for name, function in (handlers or {}).items():
             self._handlers[name if isinstance(name, tuple) else (name, "v1")] = function
         self._lock = threading.RLock()
-        self._link = Link(client, self._lock, self._hello, self._on_welcome, self._on_message)
+        self._link = Connection(client, self._lock, self._hello, self._on_welcome, self._on_message)
         self._in_flight = InFlightTasks(self._link.send, self._lock)
         self._session: str | None = None
         self._claim: int | None = None
@@ -246,7 +246,7 @@ class Worker:
         }
         with self._lock:
             if self._session is not None:
-                hello["resume"] = {"session_id": self._session, "deliveries": self._in_flight.named()}
+                hello["resume"] = {"session_id": self._session, "deliveries": self._in_flight.delivery_ids()}
         return hello
 
     def _on_welcome(self, welcome: dict[str, Any], sent: float) -> None:
@@ -308,7 +308,7 @@ class Worker:
                 continue
             with self._lock:
                 last_heartbeat = monotonic()
-                self._link.send({"type": "renew", "items": self._in_flight.named()})
+                self._link.send({"type": "renew", "items": self._in_flight.delivery_ids()})
 
     def _slot(self) -> None:
         """Run one execution after another."""
@@ -321,7 +321,7 @@ class Worker:
             message = {}
             with self._lock:
                 begins = self._in_flight.may_begin(entry)
-                if self._in_flight.unsaid and not self._in_flight.unbegun and self._link.socket is not None:
+                if self._in_flight.unsent_count and not self._in_flight.unbegun and self._link.socket is not None:
                     self._link.socket.call_later(BATCH_DELAY, self._flush_outcomes)
             if begins:
                 message = finish(task, lambda f=function, e=entry.execution: self._run(f, e))  # type: ignore[misc]
@@ -332,7 +332,7 @@ class Worker:
     def _flush_outcomes(self) -> None:
         """Send outcomes and claim again, unless more tasks are about to run, so that a burst is sent as one batch."""
         with self._lock:
-            if self._in_flight.unsaid and (not self._in_flight.unbegun or self._stopping.is_set()):
+            if self._in_flight.unsent_count and (not self._in_flight.unbegun or self._stopping.is_set()):
                 self._in_flight.say()
                 self._claim_more()
 

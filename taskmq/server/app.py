@@ -75,7 +75,7 @@ class Application:
         if self.node.closing:
             return
         self.node.closing = True
-        self.node.changes.notify_all()
+        self.node.task_waiters.notify_all()
         grace_seconds = self.node.settings.grace if grace is None else grace
         await asyncio.gather(self.hub.shutdown(grace_seconds), self.pushes.stop(grace_seconds))
 
@@ -106,7 +106,7 @@ class WorkerSocket:
             await send({"type": "websocket.accept", "subprotocol": SUBPROTOCOL, "headers": headers})
             await connection.serve()
         finally:
-            self._hub.left(connection)
+            self._hub.unregister(connection)
 
     async def _open(self, scope: Scope, receive: Receive, send: Send) -> Connection:
         """Create the connection and count it against all connection limits. Raise an error to reject the upgrade."""
@@ -114,13 +114,13 @@ class WorkerSocket:
         token, identity = await self._check(scope, peer)
         application_id = None if identity is None else identity.application_id
         connection = Connection(hub, receive, send, token, peer, application_id)
-        hub.joined(connection)
+        hub.register(connection)
         if identity is not None:
             try:
-                connection.place = await hub.places.take(identity)
+                connection.slot_id = await hub.connection_slots.take(identity)
                 hub.node.check_open()
             except BaseException:
-                hub.left(connection)
+                hub.unregister(connection)
                 raise
         return connection
 

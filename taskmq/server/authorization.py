@@ -103,7 +103,7 @@ class Authorizer:
         if not self.allows_all(scopes):
             operation(_read_only(self._store, self._store.get, check))
 
-    def redacted(self, task: TaskInfo, *, sent: bool = False) -> TaskInfo:
+    def redact(self, task: TaskInfo, *, sent: bool = False) -> TaskInfo:
         """Return a task without the data that the token may not read. Blocking.
 
         ``sent`` says that the caller has just sent this task's content, which is then left in.

@@ -12,7 +12,7 @@ never wait here, and nothing waits if there is no light application.
 
 No call starves, and a hung call blocks no others: the next bulk call waits at most a time proportional to its size, and
 no call waits more than a second in total. Turns rotate over applications and kinds of work, so that many producers
-cannot crowd out their own workers. *Urgent* calls never wait. These are the starts and finishes of tasks with a time
+cannot starve their own workers. *Urgent* calls never wait. These are the starts and finishes of tasks with a time
 limit, which the wait could cause to fail.
 """
 

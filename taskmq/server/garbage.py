@@ -26,7 +26,7 @@ class FullCollections:
         self._thresholds = gc.get_threshold()
 
     @contextmanager
-    def postponed(self) -> Iterator[None]:
+    def postpone(self) -> Iterator[None]:
         """Prevent automatic full collections until the last of the overlapping blocks has ended."""
         now = time.monotonic()
         if not self._holders:

@@ -56,7 +56,7 @@ class Node(Resources):
         self.documents = documents
         self.schedules = Schedules(self.stores, settings.node)
         self.workflows = Workflows(self.stores, settings.node)
-        self.changes = TaskWaiters()
+        self.task_waiters = TaskWaiters()
         self.submits = SubmitGroups(self)
         self.tokens = Tokens(self._look_up, settings.request_rate, settings.request_burst)
         self.shared = False
@@ -155,7 +155,7 @@ class Node(Resources):
         end = time.monotonic() + CATCH_UP_SECONDS
         try:
             behind = await self._maintain(environment_id)
-            self.changes.notify(await self.on_behalf(environment_id, "sweep", self.workflows.tidy, environment_id))
+            self.task_waiters.notify(await self.on_behalf(environment_id, "sweep", self.workflows.tidy, environment_id))
             has_more = True
             while has_more:
                 ticks = await self.on_behalf(environment_id, "sweep", self.schedules.poll, environment_id)
@@ -179,7 +179,7 @@ class Node(Resources):
         try:
             while environment_id in self._ended_steps:
                 self._ended_steps.discard(environment_id)
-                self.changes.notify(
+                self.task_waiters.notify(
                     await self.on_behalf(environment_id, "steps", self.workflows.conclude, environment_id)
                 )
         except (TaskMQError, TimeoutError, RuntimeError) as error:
@@ -197,7 +197,7 @@ class Node(Resources):
         self.shared = tenants.has_several(connection)
 
     def _due_places(self, any_environment: str) -> set[str]:
-        return self.stores.of(any_environment).due_places()
+        return self.stores.of(any_environment).namespaces_with_due_work()
 
     async def _maintain(self, environment_id: str) -> bool:
         """Run one round of maintenance, and return whether work remains."""

@@ -23,7 +23,7 @@ class KnownQuotas:
         self._database = database
         self._stores = stores
         self._in_force: Mapping[str, InForce] = {}
-        self.kept = False
+        self.has_tables = False
         """Whether the database has the quota tables."""
         stores.on_open = self._read_for_new_store
 
@@ -40,8 +40,8 @@ class KnownQuotas:
         return self.bound(environment_id)
 
     def _read(self, connection: Connection, environment_id: str | None = None) -> dict[str, InForce]:
-        self.kept = self.kept or quota_rows.has_tables(connection)
-        return quota_rows.in_force(connection, environment_id) if self.kept else {}
+        self.has_tables = self.has_tables or quota_rows.has_tables(connection)
+        return quota_rows.in_force(connection, environment_id) if self.has_tables else {}
 
     def bound(self, environment_id: str) -> Collection[str]:
         """Return the names of the quotas of an environment's application."""
@@ -54,7 +54,7 @@ class KnownQuotas:
             in_force.application_id == application_id and name in in_force.names for in_force in self._in_force.values()
         )
 
-    def sharing(self, environment_id: str) -> list[str]:
+    def environments_sharing_quota(self, environment_id: str) -> list[str]:
         """Return the environments in which a task may start when a task of this environment finishes."""
         in_force = self._in_force.get(environment_id)
         if in_force is None or "max_running" not in in_force.names:

@@ -70,9 +70,9 @@ class Server(uvicorn.Server):
 
     def _drain(self) -> None:
         if self._draining is None:
-            self._draining = asyncio.create_task(self._drained())
+            self._draining = asyncio.create_task(self._wait_until_drained())
 
-    async def _drained(self) -> None:
+    async def _wait_until_drained(self) -> None:
         try:
             await self._application.drain()
         finally:

@@ -53,7 +53,7 @@ class SubmitGroups:
             timer.cancel()
             waiting.pop(done, None)
 
-    def waiting(self, environment_id: str) -> int:
+    def waiting_count(self, environment_id: str) -> int:
         """Return the number of an environment's submits that wait for a group."""
         return len(self._waiting.get(environment_id, ()))
 
@@ -64,7 +64,7 @@ class SubmitGroups:
         futures: list[asyncio.Future[None]] = []
         try:
             while waiting:
-                async with resources.precedence.turn(identity.application_id, "submits", len(waiting)):
+                async with resources.bulk_throttle.turn(identity.application_id, "submits", len(waiting)):
                     futures = list(islice(waiting, MAX_GROUP))
                     try:
                         await resources.on_behalf(environment_id, "http", work, [waiting.pop(f) for f in futures])

@@ -132,11 +132,11 @@ class StoreMachine(RuleBasedStateMachine):
         self.ids: list[str] = []
         self.held: list[tuple[Delivery, Delivery]] = []
 
-    def both(self, verb: Callable[[Store], Any]) -> Any:
+    def both(self, operation: Callable[[Store], Any]) -> Any:
         """Run an operation on both stores, assert that the results are equal, and return the result."""
-        want, actual = verb(self.model), verb(self.store)
-        assert actual == want, f"\n got {actual}\nwant {want}"
-        return want
+        expected, actual = operation(self.model), operation(self.store)
+        assert actual == expected, f"\n got {actual}\nwant {expected}"
+        return expected
 
     @initialize(
         settings=st.fixed_dictionaries(dict.fromkeys(QUEUES, configs)), plain=st.sampled_from([False, False, True])
@@ -153,7 +153,7 @@ class StoreMachine(RuleBasedStateMachine):
             batch = [{**content, "queue": batch[0]["queue"]} for content in batch]
         messages = [self._message(content) for content in batch]
 
-        def verb(store: Store) -> Any:
+        def operation(store: Store) -> Any:
             try:
                 return store.publish(Publish(messages=messages))
             except IdempotencyConflict as conflict:
@@ -161,7 +161,7 @@ class StoreMachine(RuleBasedStateMachine):
             except QueueFull as full:
                 return (full.queue, full.max_queued, full.queued)
 
-        self.both(verb)
+        self.both(operation)
         self.ids += [message.id for message in messages]
 
     def _message(self, content: dict[str, Any]) -> Message:
@@ -215,13 +215,13 @@ class StoreMachine(RuleBasedStateMachine):
         params = Reserve(queues=queues, limit=n, worker="w2", lease=LEASE, handlers=can, runs=False, batches=batches)
         self._compare_claims(queues, self.model.reserve(params), self.store.reserve(params))
 
-    def _compare_claims(self, queues: list[str], want: Reserved, actual: Reserved) -> None:
-        answers = [[_plain(delivery) for delivery in side.deliveries] for side in (actual, want)]
+    def _compare_claims(self, queues: list[str], expected: Reserved, actual: Reserved) -> None:
+        answers = [[_plain(delivery) for delivery in side.deliveries] for side in (actual, expected)]
         assert answers[0] == answers[1], f"\n got {answers[0]}\nwant {answers[1]}"
-        assert actual.more == want.more
-        if want.deliveries == [] and actual.next_due != want.next_due:
+        assert actual.more == expected.more
+        if expected.deliveries == [] and actual.next_due != expected.next_due:
             assert actual.next_due in self._next_dues(queues)
-        self.held += zip(want.deliveries, actual.deliveries, strict=True)
+        self.held += zip(expected.deliveries, actual.deliveries, strict=True)
 
     def _next_dues(self, names: list[str]) -> set[int | None]:
         """Return the acceptable values of ``next_due``, with or without the rates of queues that have nothing ready."""
@@ -236,8 +236,8 @@ class StoreMachine(RuleBasedStateMachine):
     @rule(picks=st.lists(st.tuples(st.integers(0, 30), outcomes), min_size=1, max_size=5))
     def settle(self, picks: list[tuple[int, Outcome]]) -> None:
         """Settle some of the claimed deliveries, including stale ones."""
-        want, actual = self._settlements(picks)
-        assert self.store.settle(actual) == self.model.settle(want)
+        expected, actual = self._settlements(picks)
+        assert self.store.settle(actual) == self.model.settle(expected)
 
     @rule(
         picks=st.lists(st.tuples(st.integers(0, 30), outcomes), min_size=1, max_size=5),
@@ -249,9 +249,9 @@ class StoreMachine(RuleBasedStateMachine):
         self, picks: list[tuple[int, Outcome]], queues: list[str], n: int, without: tuple[tuple[str, str], ...]
     ) -> None:
         """Settle and claim in one call, without runs, as workers do."""
-        want, actual = self._settlements(picks)
+        expected, actual = self._settlements(picks)
         params = Reserve(queues=queues, limit=n, worker="w1", lease=LEASE, runs=False, without=without)
-        expected_results, want_claim = self.model.settle_and_reserve(want, params)
+        expected_results, want_claim = self.model.settle_and_reserve(expected, params)
         results, claim = self.store.settle_and_reserve(actual, params)
         assert results == expected_results
         self._compare_claims(queues, want_claim, claim)
@@ -259,8 +259,8 @@ class StoreMachine(RuleBasedStateMachine):
     @rule()
     def ack_all(self) -> None:
         """Acknowledge everything in claim order."""
-        want, actual = self._settlements([(index, Ack()) for index in range(len(self.held))])
-        assert self.store.settle(actual) == self.model.settle(want)
+        expected, actual = self._settlements([(index, Ack()) for index in range(len(self.held))])
+        assert self.store.settle(actual) == self.model.settle(expected)
         self.held.clear()
 
     def _settlements(self, picks: list[tuple[int, Outcome]]) -> tuple[Settle, Settle]:
@@ -288,10 +288,10 @@ class StoreMachine(RuleBasedStateMachine):
     def save_checkpoints(self, index: int, keys: set[str]) -> None:
         """Store values under a claimed delivery, which may be stale."""
         if self.held and has_checkpoints(self.store):
-            want, actual = self.held[index % len(self.held)]
+            expected, actual = self.held[index % len(self.held)]
             values = dict.fromkeys(sorted(keys), f'{{"value":{index}}}')
             saved = checkpoints_of(self.store, "this rule").save_checkpoints(actual, values)
-            assert saved == self.model.save_checkpoints(want, values)
+            assert saved == self.model.save_checkpoints(expected, values)
 
     @rule(picks=st.lists(st.integers(0, 200), max_size=2), key=st.sampled_from(["message:m", "message:m", "message:n"]))
     def send_messages(self, picks: list[int], key: str) -> None:

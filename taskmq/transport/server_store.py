@@ -1,9 +1,10 @@
 """The store operations that the server needs in addition to ``Transport`` and ``Inspect``.
 
 A library worker holds a lease from the time of the claim. A server's claim is instead a *reservation* (``Reserve`` with
-``reservation=True``): it is short, its expiry consumes no attempt, and it does not permit running the task. ``Begin``
-turns it into a lease and counts as the start. Steps can be repeated. Each step names the epoch and the session that
-holds the task. The session is the ``worker`` of the claim, so a step may arrive on any connection, in any process.
+``reservation=True``): it is short, its expiry consumes no attempt, and it does not permit running the task.
+``StartTask`` turns it into a lease and counts as the start. Steps can be repeated. Each step names the epoch and the
+session that holds the task. The session is the ``worker`` of the claim, so a step may arrive on any connection, in any
+process.
 
 Timestamps and durations are in microseconds.
 """
@@ -25,7 +26,7 @@ from taskmq.transport.base import Find, Found, Reserve, Reserved, Store
 
 
 @dataclass(frozen=True, slots=True)
-class Begin:
+class StartTask:
     """The worker is about to run the task. The lease never extends more than ``timeout`` past this start."""
 
     task_id: str
@@ -35,7 +36,7 @@ class Begin:
 
 
 @dataclass(frozen=True, slots=True)
-class End:
+class FinishTask:
     """The outcome of an attempt. ``digest`` is kept in the history to distinguish a repeat from another outcome.
 
     A Retry finishes a task that has no attempts left. ``progress`` is the final progress, in case no renewal carried
@@ -65,13 +66,13 @@ class Forfeit:
     epoch: int
 
 
-Step = Begin | End | HandBack | Forfeit
+Step = StartTask | FinishTask | HandBack | Forfeit
 NamespaceSteps = tuple[str, Sequence[Step]]
 """A session and the steps that it requests."""
 
 
 @dataclass(frozen=True, slots=True)
-class Begun:
+class StartResult:
     """The task may run as this attempt. ``repeated`` means that it was already started in this epoch."""
 
     attempt: int
@@ -81,7 +82,7 @@ class Begun:
 
 
 @dataclass(frozen=True, slots=True)
-class Ended:
+class FinishResult:
     """The session no longer holds the task. ``released`` lists the rest of its run, which was handed back."""
 
     state: TaskState
@@ -101,7 +102,7 @@ class Refusal:
     why: Literal["lost", "not_started", "not_next"]
 
 
-StepResult = Begun | Ended | Refusal
+StepResult = StartResult | FinishResult | Refusal
 
 Exchanged = tuple[list[list[StepResult]], list[Reserved]]
 """The result of each step of each call, and of each claim."""
@@ -110,7 +111,7 @@ Exchanged = tuple[list[list[StepResult]], list[Reserved]]
 
 
 @dataclass(frozen=True, slots=True)
-class Keep:
+class RenewLease:
     """One delivery that the session still holds."""
 
     task_id: str
@@ -121,7 +122,7 @@ class Keep:
 
 
 @dataclass(frozen=True, slots=True)
-class Kept:
+class RenewResult:
     """The result of a renewal. ``lease_until`` is None if the lease is lost.
 
     ``over`` is set if the task reached its timeout or deadline, in which case the lease was not renewed.
@@ -201,7 +202,7 @@ class Serving(Protocol):
         """Return the store of another namespace that shares these connections. Closing one store closes all."""
         ...
 
-    def due_places(self) -> set[str]:
+    def namespaces_with_due_work(self) -> set[str]:
         """Return all namespaces in which something is due, or may become due without a notification."""
         ...
 
@@ -209,7 +210,7 @@ class Serving(Protocol):
         """Apply one session's steps in order, in one transaction. A rejected step does not affect the others."""
         ...
 
-    def steps_of_all(self, calls: Sequence[NamespaceSteps]) -> list[list[StepResult]]:
+    def steps_of_sessions(self, calls: Sequence[NamespaceSteps]) -> list[list[StepResult]]:
         """Apply the steps of several sessions in one transaction."""
         ...
 
@@ -217,7 +218,7 @@ class Serving(Protocol):
         """Apply the steps and then the claims in one transaction, so that the claims see what the steps released."""
         ...
 
-    def keep(self, session: str, items: Sequence[Keep], *, reserve: int, longest: int) -> list[Kept]:
+    def keep(self, session: str, items: Sequence[RenewLease], *, reserve: int, longest: int) -> list[RenewResult]:
         """Renew a session's tasks: started tasks by their lease, and reserved tasks by ``reserve``.
 
         A reservation never extends more than ``longest`` past its claim, and a lease never extends past the task's
@@ -274,5 +275,11 @@ class ServingStore(Store, Serving, Protocol):
 
 
 # Names of 0.1.0, which third-party stores import.
+Begin = StartTask
+Begun = StartResult
+End = FinishTask
+Ended = FinishResult
+Keep = RenewLease
+Kept = RenewResult
 Call = NamespaceSteps
 Held = HeldDelivery

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from taskmq._workflows.purge import purge_tasks
 from taskmq._workflows.runtime import retry_tasks
 from taskmq.transport.base import Store
-from taskmq.web.selection import Batch, Selection, dead, waiting
+from taskmq.web.selection import Batch, Selection, dead, waiting_batch
 
 
 class BulkAction(NamedTuple):
@@ -45,5 +45,5 @@ def _cancel(store: Store, ids: Sequence[str]) -> int:
 BULK_ACTIONS = {
     "retry": BulkAction("Retry", "Retried", dead, _replay),
     "delete": BulkAction("Delete", "Deleted", dead, _purge),
-    "cancel": BulkAction("Cancel", "Cancelled", waiting, _cancel),
+    "cancel": BulkAction("Cancel", "Cancelled", waiting_batch, _cancel),
 }

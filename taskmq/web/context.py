@@ -83,7 +83,7 @@ class PageContext:
         except (ValueError, OSError, KeyError):
             raise Refused(400, f"tz={name} is not a time zone; use a name such as Europe/Amsterdam") from None
 
-    def asked(self, *names: str) -> dict[str, str]:
+    def query_parameters(self, *names: str) -> dict[str, str]:
         """Return the query parameters. Raise Refused for any that is not in ``names``."""
         parameters = {name: value for name, value in self.request.query.items() if value and name != "tz"}
         unknown = sorted(name for name in parameters if name not in names and not name.startswith("done"))

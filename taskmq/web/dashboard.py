@@ -37,7 +37,7 @@ from taskmq.web.pages.tasks import tasks
 from taskmq.web.pages.workers import workers
 from taskmq.web.pages.workflows import workflow, workflows
 from taskmq.web.rendering import Renderer, static
-from taskmq.web.snapshot import Shared, Snapshot, stopped
+from taskmq.web.snapshot import Shared, Snapshot, stopped_partitions_badge
 from taskmq.web.timeouts import CallTimeouts
 
 if TYPE_CHECKING:
@@ -108,7 +108,9 @@ class Dashboard:
             lambda: examine(app, write=False, quick=True), FINDINGS_INTERVAL, partial(call, "findings")
         )
         self._stopped = Shared(
-            lambda: stopped(app.store, self._snapshots.get()), FINDINGS_INTERVAL, partial(call, "badge")
+            lambda: stopped_partitions_badge(app.store, self._snapshots.get()),
+            FINDINGS_INTERVAL,
+            partial(call, "badge"),
         )
         self.renderer = Renderer(title or app.config.namespace, app.config.url)
 

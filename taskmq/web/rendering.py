@@ -121,30 +121,30 @@ class Renderer:
             "UNKNOWN": UNKNOWN,
         }
 
-    def page(self, look: PageContext, page: Page, error: Exception | None = None) -> Response:
+    def page(self, page_context: PageContext, page: Page, error: Exception | None = None) -> Response:
         """Render a page, or return 304 if only its timestamp differs from the browser's copy."""
-        now, zone = look.now, look.zone
+        now, zone = page_context.now, page_context.zone
         context = {
-            **self._context(look.request, page.title, page.here),
-            "access": look.access,
+            **self._context(page_context.request, page.title, page.here),
+            "access": page_context.access,
             "now": now,
-            "notice": notice(look.request.query),
+            "notice": notice(page_context.request.query),
             "away": None if error is None else str(error).rstrip("."),
-            "unread": look.missing,
+            "unread": page_context.missing,
             "time": lambda us: formatting.clock(us, zone, now),
             "iso": lambda us: formatting.iso(us, zone),
             "ago": lambda us: f"{formatting.span(now - us)} ago",
             "zoned": lambda text: formatting.localize_times(text, zone, now),
             "as_of": AS_OF,
             "zone": getattr(zone, "key", "UTC"),
-            "stopped_badge": look.stopped.get(),
-            "dead": sum(queue.dead for queue in look.snapshot.queues),
+            "stopped_badge": page_context.stopped.get(),
+            "dead": sum(queue.dead for queue in page_context.snapshot.queues),
         }
         html = _templates().get_template(page.template).render({**context, **page.words})
         etag = f'"{hashlib.blake2b(html.encode(errors="replace"), digest_size=12).hexdigest()}"'
         as_of = formatting.clock(now, zone, now)
         headers = {"etag": etag, "taskmq-as-of": as_of}
-        if look.request.headers.get("if-none-match") == etag:
+        if page_context.request.headers.get("if-none-match") == etag:
             return Response(status=304, headers=headers)
         body = html.replace(AS_OF, as_of).encode(errors="replace")
         return Response(status=page.status if error is None else 503, body=body, headers=headers)

@@ -92,7 +92,7 @@ def dead(store: Store, selection: Selection, after: str | None, limit: int) -> B
     return Batch(selected, None if is_past_end else page.cursor)
 
 
-def waiting(store: Store, selection: Selection, after: str | None, limit: int) -> Batch:
+def waiting_batch(store: Store, selection: Selection, after: str | None, limit: int) -> Batch:
     """Return the next waiting tasks, newest first."""
     page = store.find(Find(queue=selection.queue, states=WAITING, after=after, limit=limit, look=MAX_SCANNED))
     return Batch([task.id for task in page.tasks if task.created_at <= selection.until], page.cursor)

@@ -95,7 +95,7 @@ class Shared(Generic[T]):
         self._next = 0.0
 
 
-def stopped(store: Store, snapshot: Snapshot | None) -> str:
+def stopped_partitions_badge(store: Store, snapshot: Snapshot | None) -> str:
     """Return the badge for partitions with a dead head: ``3``, ``50+`` if not all were read, or empty for none."""
     names = [queue.name for queue in (snapshot.queues if snapshot else ()) if queue.partitions]
     partitions: list[PartitionInfo] = []

@@ -21,7 +21,7 @@ from taskmq.client import AsyncClient, AsyncWorker, Client, Dead, Execution, Inv
 from taskmq.client import connection as links
 from taskmq.errors import TransportUnavailable
 from taskmq.server.permissions import Grant
-from taskmq.transport.server_store import End
+from taskmq.transport.server_store import FinishTask
 from tests.server.kit import LOOPBACK, Running, Socket, running
 
 
@@ -188,7 +188,7 @@ def test_finish_is_resent_after_store_error(own: Running, monkeypatch: pytest.Mo
     do, failed = own.store.exchange, threading.Event()
 
     def exchange(calls: Any, claims: Any) -> Any:
-        if not failed.is_set() and any(isinstance(step, End) for _, work in calls for step in work):
+        if not failed.is_set() and any(isinstance(step, FinishTask) for _, work in calls for step in work):
             failed.set()
             raise TransportUnavailable("the store is away")
         return do(calls, claims)

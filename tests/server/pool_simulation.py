@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
-from taskmq.server.claims.scheduler import Accepted, Action, Answer, ClaimPool, Empty, Start
+from taskmq.server.claims.scheduler import Accepted, Action, ClaimPool, Empty, SendTasks, Start
 
 STATEMENT = 0.01
 
@@ -69,7 +69,7 @@ class Node:
                 self.flying[app] = self.flying.get(app, 0) + 1
                 self.most[app] = max(self.most.get(app, 0), self.flying[app])
                 self.at(self.now + STATEMENT, partial(self.complete, action.id))
-            elif isinstance(action, (Answer, Empty)) and self.again:
+            elif isinstance(action, (SendTasks, Empty)) and self.again:
                 self.claim_later(name)
 
     def claim_later(self, name: str) -> None:

@@ -373,7 +373,7 @@ def test_workflow_starts_while_protocol_workers_are_connected(world: World) -> N
     with Socket(world.admin) as socket:
         socket.hello("unused")
         socket.claim(1, "own")
-        world.server.application.hub.shown.clear()
+        world.server.application.hub.heartbeat_times.clear()
         until(lambda: any("unused" in row.handlers for row in own.admin.store.workers()))
         assert own.workflow
 
@@ -401,7 +401,7 @@ def test_long_polls_end_when_the_token_loses_the_queue(world: World, revoke: boo
     node, hub = world.server.application.node, world.server.application.hub
     with ThreadPoolExecutor(len(polls)) as pool:
         waiting = [pool.submit(world.send, token, *poll) for poll in polls]
-        until(lambda: task_id in node.changes._waiting and node.claims._waiters and hub.connections)
+        until(lambda: task_id in node.task_waiters._waiting and node.claims._waiters and hub.connections)
         world.change(token, None if revoke else [Grant(scope, [world.own_id]) for scope in QUEUE_SCOPES])
         assert [poll.result().status_code for poll in waiting] == [401 if revoke else 403] * len(polls)
 

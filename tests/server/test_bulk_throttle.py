@@ -32,13 +32,13 @@ class HeldLoop(asyncio.SelectorEventLoop):
 
 def begins(*calls: Call) -> list[int | None]:
     """When each call begins."""
-    precedence, loop = BulkThrottle(), HeldLoop()
+    throttle, loop = BulkThrottle(), HeldLoop()
     began: list[int | None] = [None] * len(calls)
 
     async def make(index: int, call: Call) -> None:
         async with asyncio.timeout(call.cancelled and call.cancelled / 1000):
             await asyncio.sleep(call.comes / 1000)
-            async with precedence.turn(call.application, call.kind, call.tasks):
+            async with throttle.turn(call.application, call.kind, call.tasks):
                 began[index] = loop.ms
                 await asyncio.sleep(call.takes / 1000)
 

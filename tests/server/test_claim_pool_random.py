@@ -13,12 +13,12 @@ import pytest
 
 from taskmq.server.claims.scheduler import (
     Accepted,
-    Answer,
     Cancelled,
     ClaimPool,
     Empty,
     Error,
     Release,
+    SendTasks,
     Start,
 )
 
@@ -76,7 +76,7 @@ class World:
 
     def gone(self) -> None:
         conn = f"c{self.rng.randrange(self.conns)}"
-        self.pool.gone(self.now, conn)
+        self.pool.remove_connection(self.now, conn)
         for request in [r for r, (c, *_) in self.alive.items() if c == conn]:
             del self.alive[request]
         self.poll()
@@ -125,7 +125,7 @@ class World:
             elif isinstance(action, Release):
                 assert action.id not in self.alive
             else:
-                assert isinstance(action, Answer | Empty | Error | Cancelled)
+                assert isinstance(action, SendTasks | Empty | Error | Cancelled)
                 assert action.id in self.alive, "I2: one answer each, and none for who is gone"
                 _, _, ns, key = self.alive.pop(action.id)
                 if isinstance(action, Empty) and not self.dead:
@@ -213,8 +213,8 @@ class OrphanAnswered(ClaimPool):
 
 
 class ForgetfulOfBudget(ClaimPool):
-    def gone(self, now: float, conn: Any) -> None:
-        ClaimPool.gone(self, now, conn)
+    def remove_connection(self, now: float, conn: Any) -> None:
+        ClaimPool.remove_connection(self, now, conn)
         self._used.pop(conn, None)
 
 

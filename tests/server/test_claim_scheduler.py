@@ -13,13 +13,13 @@ import pytest
 from taskmq.server.claims.driver import AllBut
 from taskmq.server.claims.scheduler import (
     Accepted,
-    Answer,
     Cancelled,
     ClaimPool,
     Empty,
     Error,
     Rejected,
     Release,
+    SendTasks,
     Start,
 )
 from tests.server.pool_simulation import Conn, Node
@@ -147,7 +147,7 @@ def test_task_wakes_claims_that_exclude_other_handlers() -> None:
 def test_partial_claim_marks_queue_empty() -> None:
     pool, (first,) = pool_with("c")
     pool.poll(0.0)
-    assert pool.complete(0.01, first, 1, emptied=True) == [Answer(first, 1)]
+    assert pool.complete(0.01, first, 1, emptied=True) == [SendTasks(first, 1)]
     second = pool.request(0.02, "c", "c", "ns", ["q"], ["h"], False, 1)
     assert isinstance(second, Accepted)
     assert pool.poll(0.02) == []
@@ -186,7 +186,7 @@ def test_u9_wake_retries_parked_claim() -> None:
 
     n.at(0.5, task)
     n.run(1.0)
-    assert n.log == [(0.2, "Start", "c1"), (0.5, "Start", "c1"), (0.51, "Answer", "c1")]
+    assert n.log == [(0.2, "Start", "c1"), (0.5, "Start", "c1"), (0.51, "SendTasks", "c1")]
 
 
 def test_u10_empty_result_racing_wake_is_discarded() -> None:
@@ -230,12 +230,12 @@ def test_identical_claims_are_batched_in_arrival_order() -> None:
     assert pool.poll(0.0) == [Start(a)]
     assert pool.attach_matching(a) == [c, e]
     assert (pool.in_flight, pool.poll(0.0)) == (1, [])
-    pool.gone(0.0, "e")
-    assert pool.complete(0.01, a, 40) == [Answer(a, 40)]
+    pool.remove_connection(0.0, "e")
+    assert pool.complete(0.01, a, 40) == [SendTasks(a, 40)]
     assert pool.complete(0.01, c, 0) == []
     assert pool.complete(0.01, e, 3) == [Release(e, 3)]
     assert pool.poll(0.01) == [Start(b)]
-    assert pool.complete(0.02, b, 1) == [Answer(b, 1)]
+    assert pool.complete(0.02, b, 1) == [SendTasks(b, 1)]
     assert pool.poll(0.02) == []  # c's empty answer is one for d, too
     pool.wake(0.03, "ns", "q")
     assert pool.poll(0.03) == [Start(c)]
@@ -269,7 +269,7 @@ def pool_with(*conns: str, app: str = "A") -> tuple[ClaimPool, list[int]]:
 def test_u13_tasks_of_closed_connection_are_released() -> None:
     pool, (claim,) = pool_with("c1")
     assert pool.poll(0.0) == [Start(claim)]
-    pool.gone(0.005, "c1")
+    pool.remove_connection(0.005, "c1")
     assert pool.complete(0.01, claim, 3) == [Release(claim, 3)]
     assert (pool.in_flight, pool.pending) == (0, 0)
 
@@ -285,7 +285,7 @@ def test_u15_shutdown_cancels_queued_and_finishes_running_claims() -> None:
     pool, ids = pool_with(*"abcdef", app="")
     assert pool.poll(0.0) == [Start(claim) for claim in ids[:4]]
     assert pool.shutdown(0.005) == [Cancelled(claim) for claim in ids[4:]]
-    assert pool.complete(0.01, ids[0], 2) == [Answer(ids[0], 2)]
+    assert pool.complete(0.01, ids[0], 2) == [SendTasks(ids[0], 2)]
     assert pool.complete(0.01, ids[1], 0) == [Empty(ids[1])]
     assert pool.poll(0.01) == []
     assert pool.request(0.02, "g", "g", "ns", ["q"], ["h"], False, 1) == Rejected("SHUTTING_DOWN")
@@ -320,6 +320,6 @@ def test_reconnecting_does_not_bypass_claim_throttle() -> None:
         assert isinstance(answer, Accepted)
         started = pool.poll(0.01 * i)
         assert len(started) == (1 if i < 4 else 0)
-        pool.gone(0.01 * i, "c")
+        pool.remove_connection(0.01 * i, "c")
         if started:
             assert pool.complete(0.01 * i, answer.id, 1) == [Release(answer.id, 1)]

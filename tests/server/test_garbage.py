@@ -15,8 +15,8 @@ def full_collection_count() -> int:
 def test_no_full_collection_runs_until_the_last_block_ends() -> None:
     collections, thresholds = garbage.FullCollections(), gc.get_threshold()
     with ExitStack() as second:
-        with collections.postponed():
-            second.enter_context(collections.postponed())
+        with collections.postpone():
+            second.enter_context(collections.postpone())
         before = full_collection_count()
         lists = [[] for _ in range(500_000)]
         assert full_collection_count() == before
@@ -27,7 +27,7 @@ def test_no_full_collection_runs_until_the_last_block_ends() -> None:
 def test_overlapping_blocks_cannot_postpone_a_collection_forever(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(garbage, "MAX_POSTPONEMENT", -1.0)
     collections = garbage.FullCollections()
-    with collections.postponed():
+    with collections.postpone():
         before = full_collection_count()
-        with collections.postponed():
+        with collections.postpone():
             assert full_collection_count() == before + 1

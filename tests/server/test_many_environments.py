@@ -40,8 +40,8 @@ def test_environments_share_connections_and_nothing_else(kind: str, tmp_path: Pa
         due = Moment(20_000, relative=True)
         task = Message(id=new_id(), queue="q", handler="h", body=b'{"args":[]}', run_after=due)
         stores.of("e7").publish(Publish(messages=[task]))
-        until(stores.of("e3").due_places)
-        assert stores.of("e3").due_places() == {"e7"}
+        until(stores.of("e3").namespaces_with_due_work)
+        assert stores.of("e3").namespaces_with_due_work() == {"e7"}
         assert stores.of("e7").wait(Wait(queues=["q"], timeout=5.0))
         assert not stores.of("e3").wait(Wait(queues=["q"], timeout=0.001))
 

@@ -17,7 +17,7 @@ import pytest
 from click.testing import CliRunner
 from sqlalchemy import select, text
 
-from taskmq._protocol.webhooks import signed
+from taskmq._protocol.webhooks import signature_headers
 from taskmq.cli.main import cli
 from taskmq.errors import ConfigError
 from taskmq.server.database import migrations, tables
@@ -69,7 +69,7 @@ def push(own: Running, url: str, **settings: Any) -> str:
 def test_the_signature_is_that_of_the_specification() -> None:
     """The known answer of Standard Webhooks' own libraries."""
     secret, message = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw", "msg_p5jXN8AQM9LWM0D4loKWxJek"
-    assert signed(message, 1614265330, b'{"test": 2432232314}', [secret]) == {
+    assert signature_headers(message, 1614265330, b'{"test": 2432232314}', [secret]) == {
         "webhook-id": message,
         "webhook-timestamp": "1614265330",
         "webhook-signature": "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=",

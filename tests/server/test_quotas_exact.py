@@ -20,7 +20,7 @@ from taskmq.server.database.quotas import Quotas
 from taskmq.server.quotas import KnownQuotas
 from taskmq.server.stores import Stores
 from taskmq.transport.base import Publish, Reserve
-from taskmq.transport.server_store import Begin, End, QuotaReached
+from taskmq.transport.server_store import FinishTask, QuotaReached, StartTask
 from tests.server.databases import KINDS, database
 
 CLIENTS = 50
@@ -93,10 +93,10 @@ def test_concurrent_requests_never_exceed_quota(place: Place) -> None:
                 most = max(most, held)
                 if not got and started < 30:
                     changed.wait(1)
-            assert all(store.steps(session, [Begin(one.id, one.epoch, 30_000_000) for one in got]))
+            assert all(store.steps(session, [StartTask(one.id, one.epoch, 30_000_000) for one in got]))
             with changed:
                 held -= len(got)  # count before they finish, so that their successors are counted later
-            store.steps(session, [End(one.id, one.epoch, Ack(None), "") for one in got])
+            store.steps(session, [FinishTask(one.id, one.epoch, Ack(None), "") for one in got])
             with changed:
                 changed.notify(len(got) if started < 30 else CLIENTS)
 

@@ -71,7 +71,7 @@ class Group:
     def add(self, key: str, token: str | None = None, **fields: Any) -> None:
         """Send a submit and wait until it has joined the group."""
         self.connections.append(self.send(key, token, **fields))
-        until(lambda: self.own.application.node.submits.waiting(self.own.environment) == len(self.connections))
+        until(lambda: self.own.application.node.submits.waiting_count(self.own.environment) == len(self.connections))
 
     def commit(self) -> tuple[list[int], list[dict[str, Any]]]:
         """Let the group run. Return the status, and the data or error, of each response."""

@@ -30,13 +30,13 @@ def main(url: str, folder: str, clock: str, _lease: str) -> int:
     """Work until a signal comes."""
     clocks.follow(Path(clock))
     from taskmq.client import Client, Worker  # now, because they are to see the clock that can jump
-    from taskmq.client.connection import Link
+    from taskmq.client.connection import Connection
 
     journal = Journal(Path(folder), f"worker-{os.getpid()}")
     finishes: dict[int, list[tuple[str, int]]] = {}
-    say = Link.send
+    say = Connection.send
 
-    def send(self: Link, message: Message) -> int | None:
+    def send(self: Connection, message: Message) -> int | None:
         with self._lock:
             if message["type"] == "finish" and self.socket is not None:
                 plain = msgspec.json.decode(msgspec.json.encode(message))
@@ -67,7 +67,7 @@ def main(url: str, folder: str, clock: str, _lease: str) -> int:
         time.sleep(WORK)
         journal.tell("end", **told)
 
-    Link.send = send  # type: ignore[method-assign]
+    Connection.send = send  # type: ignore[method-assign]
     queues = ("orders", "plain")
     with Client(url) as api:
         Witness(api, queues, THREADS, handlers={f"work.{queue}": work for queue in queues}).run()

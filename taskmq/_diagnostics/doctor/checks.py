@@ -38,7 +38,7 @@ def durability(facts: Facts) -> Iterator[Finding]:
     if not facts.durable or not facts.shared:
         behaviour = "keeps tasks only until this process exits" if not facts.durable else "keeps tasks"
         alone = "" if facts.shared else ", and no other process sees them"
-        yield _warning("durability", f"the store {behaviour}{alone}", "outside of tests, use sqlite:///taskmq.db")
+        yield _make_warning("durability", f"the store {behaviour}{alone}", "outside of tests, use sqlite:///taskmq.db")
 
 
 def clock(facts: Facts) -> Iterator[Finding]:
@@ -46,15 +46,17 @@ def clock(facts: Facts) -> Iterator[Finding]:
     fix = "synchronize it with NTP: times computed on that machine, such as run_after, are off by the same amount"
     local_offset = facts.clock - facts.now
     if abs(local_offset) > MAX_CLOCK_SKEW:
-        yield _warning("clock", f"the clock of this machine is {_off(local_offset)} the store's", fix)
+        yield _make_warning("clock", f"the clock of this machine is {_off(local_offset)} the store's", fix)
     for worker in facts.workers:
         off = worker.clock - worker.seen_at
         if worker.clock and abs(off) > MAX_CLOCK_SKEW:
-            yield _warning("clock", f"the clock of worker {worker.id} on {worker.host} is {_off(off)} the store's", fix)
+            yield _make_warning(
+                "clock", f"the clock of worker {worker.id} on {worker.host} is {_off(off)} the store's", fix
+            )
     task = facts.newest
     if task is not None and _published_at(task) - task.created_at > MAX_CLOCK_SKEW:
         off = _published_at(task) - task.created_at
-        yield _warning("clock", f"the clock of the publisher of task {task.id} was {_off(off)} the store's", fix)
+        yield _make_warning("clock", f"the clock of the publisher of task {task.id} was {_off(off)} the store's", fix)
     marks = {f"worker {worker.id} was seen": worker.seen_at for worker in facts.workers}
     if task is not None:
         marks[f"task {task.id} was enqueued"] = task.created_at
@@ -92,7 +94,7 @@ def without_workers(facts: Facts) -> Iterator[Finding]:
             yield _error("workers", f"{problem}, and no live worker subscribes to it", fix)
         elif queue.scheduled:
             problem = f"{counted(queue.scheduled, 'task is', 'tasks are')} due later in queue {queue.name}"
-            yield _warning("workers", f"{problem}, and no live worker subscribes to it", fix)
+            yield _make_warning("workers", f"{problem}, and no live worker subscribes to it", fix)
 
 
 def handlers(facts: Facts) -> Iterator[Finding]:
@@ -111,14 +113,14 @@ def handlers(facts: Facts) -> Iterator[Finding]:
                 nor = "" if not facts.handlers or name in facts.handlers else ", and neither does this app"
                 yield _error("handlers", f"{problem}, which no live worker of the queue knows{nor}", fix)
             elif facts.handlers and name not in facts.handlers:
-                yield _warning("handlers", f"{problem}, which this app does not know", fix)
+                yield _make_warning("handlers", f"{problem}, which this app does not know", fix)
 
 
 def misfits(facts: Facts) -> Iterator[Finding]:
     """Report workers that skip tasks because the arguments do not match their version of a handler."""
     for worker in facts.workers:
         for name, error in worker.misfits.items():
-            yield _warning(
+            yield _make_warning(
                 "misfits",
                 f"worker {worker.id} on {worker.host} cannot call {name} with the arguments of some tasks, which "
                 f"wait for a worker that can: {error}",
@@ -133,7 +135,7 @@ def paused_queues(facts: Facts) -> Iterator[Finding]:
         waiting = queue.ready + queue.scheduled + queue.retrying
         if queue.config.paused and waiting:
             text = f"queue {queue.name} is paused, and {counted(waiting, 'task waits', 'tasks wait')} in it"
-            yield _warning("paused", text, f"to resume it, run taskmq queue resume {queue.name}", queue.name)
+            yield _make_warning("paused", text, f"to resume it, run taskmq queue resume {queue.name}", queue.name)
 
 
 def backlog(facts: Facts) -> Iterator[Finding]:
@@ -141,7 +143,7 @@ def backlog(facts: Facts) -> Iterator[Finding]:
     for queue in facts.queues:
         age, priority = max(((age, priority) for priority, age in queue.oldest.items()), default=(0, 0))
         if age > LONG_WAIT and not queue.config.paused and facts.workers_of(queue.name):
-            yield _warning(
+            yield _make_warning(
                 "backlog",
                 f"a task of priority {priority} has waited {age // SECOND // 60:,} min in queue {queue.name}, "
                 "although workers serve it",
@@ -158,7 +160,9 @@ def partitions(facts: Facts) -> Iterator[Finding]:
             backlog = counted(_count_waiting(held_partitions), "task")
             problem = f"{_describe_partitions(held_partitions, queue)} stopped at a failed task, with {backlog} behind"
             fix = f"fix the cause, then taskmq partition release (or skip); see taskmq partition list {queue} --stopped"
-            yield _finding("error" if _count_waiting(held_partitions) else "warning", "partitions", problem, fix, queue)
+            yield _make_finding(
+                "error" if _count_waiting(held_partitions) else "warning", "partitions", problem, fix, queue
+            )
         paused = [
             partition for partition in stopped if partition.paused and partition.waiting and partition.held_by is None
         ]
@@ -166,7 +170,7 @@ def partitions(facts: Facts) -> Iterator[Finding]:
             problem = (
                 f"{_describe_partitions(paused, queue)} paused, with {counted(_count_waiting(paused), 'task')} waiting"
             )
-            yield _warning("partitions", problem, f"taskmq partition resume {queue} CODE", queue)
+            yield _make_warning("partitions", problem, f"taskmq partition resume {queue} CODE", queue)
         blocked = [
             partition
             for partition in stopped
@@ -178,7 +182,7 @@ def partitions(facts: Facts) -> Iterator[Finding]:
             problem = (
                 f"{_describe_partitions(blocked, queue)} blocked by a retry or defer for up to {_seconds(longest)} more"
             )
-            yield _warning(
+            yield _make_warning(
                 "partitions", problem, "if that is too long: taskmq partition skip, or a shorter retry cap", queue
             )
 
@@ -191,14 +195,14 @@ def rates(facts: Facts) -> Iterator[Finding]:
         if rate is not None and opens_at is not None and opens_at - facts.now > LONG_BLOCK:
             problem = f"{counted(info.parked, 'task')} with the limit {info.key} must wait for its rate, {rate}"
             next_start = f"the next one may start in {_seconds(opens_at - facts.now)}"
-            yield _warning(
+            yield _make_warning(
                 "rates",
                 f"{problem}; {next_start}",
                 "if that is too long, enqueue with a higher rate or a different key",
             )
 
 
-def housekeeping(facts: Facts) -> Iterator[Finding]:
+def overdue_maintenance(facts: Facts) -> Iterator[Finding]:
     """Report expired leases and partition blocks that maintenance has not cleared."""
     overdue_tasks = [
         task
@@ -235,7 +239,7 @@ def schedules(facts: Facts) -> Iterator[Finding]:
         if info.status == "resting":
             problem = f"schedule {info.name} is inactive: no live worker declares it"
             fix = f"start a worker that does, or run taskmq schedule delete {info.name}; it is deleted after 7 days"
-            yield _warning("schedules", problem, fix)
+            yield _make_warning("schedules", problem, fix)
         elif info.late:
             fix = "start a worker; if one is running, check its log and whether the queue is full (max_queued)"
             yield _error("schedules", f"the tick of schedule {info.name} is overdue and has not been processed", fix)
@@ -251,7 +255,7 @@ def dead_letters(facts: Facts) -> Iterator[Finding]:
     for queue in facts.queues:
         if queue.dead >= DEAD_LETTERS:
             text = f"{counted(queue.dead, 'failed task is', 'failed tasks are')} in queue {queue.name}"
-            yield _warning(
+            yield _make_warning(
                 "dead-letters",
                 text,
                 f"review, then retry or delete them: taskmq dead list --queue {queue.name}",
@@ -269,7 +273,7 @@ def settings(facts: Facts) -> Iterator[Finding]:
         stored_config = stored.get(name)
         for field in config_drift(declared, stored_config, declared.paused) if stored_config is not None else ():
             stored_value, declared_value = getattr(stored_config, field), getattr(declared, field)
-            yield _warning(
+            yield _make_warning(
                 "settings",
                 f"queue {name}: {field} is {stored_value!r} in the store and {declared_value!r} in the app",
                 "change the app's Config, or update the store with taskmq queue configure or a worker's apply_config",
@@ -282,7 +286,7 @@ def leases(facts: Facts) -> Iterator[Finding]:
     short["of the app"] = round(facts.config.lease_s * SECOND)
     for whose, lease in short.items():
         if lease is not None and lease < MIN_SAFE_LEASE * SECOND:
-            yield _warning(
+            yield _make_warning(
                 "lease",
                 f"the lease {whose} is {lease / SECOND:g} s: a worker that pauses for that long loses its tasks",
                 f"use at least {MIN_SAFE_LEASE:g} s; the default is 30 s",
@@ -296,7 +300,7 @@ def timeouts(facts: Facts) -> Iterator[Finding]:
             continue
         pools = {worker.pool for worker in facts.workers if handler.name in worker.handlers} - {"processes"}
         if pools:
-            yield _warning(
+            yield _make_warning(
                 "timeout",
                 f"handler {handler.name} has a timeout but is synchronous, so pool {', '.join(sorted(pools))} "
                 "cannot force it to stop",
@@ -326,7 +330,7 @@ def versions(facts: Facts) -> Iterator[Finding]:
     worker_versions = sorted({worker.version for worker in facts.workers})
     if len(worker_versions) > 1:
         text = f"the live workers run different versions of taskmq: {', '.join(worker_versions)}"
-        yield _warning("versions", text, "this is normal during a deployment; otherwise upgrade the older workers")
+        yield _make_warning("versions", text, "this is normal during a deployment; otherwise upgrade the older workers")
 
 
 def worker_problems(facts: Facts) -> Iterator[Finding]:
@@ -343,7 +347,7 @@ def heartbeats(facts: Facts) -> Iterator[Finding]:
     for worker in facts.workers:
         silent = facts.now - worker.seen_at
         if silent > (worker.idle_poll + lease * 2 / 3) * SECOND:
-            yield _warning(
+            yield _make_warning(
                 "heartbeat",
                 f"worker {worker.id} on {worker.host} was last seen {_seconds(silent)} ago; with a lease of "
                 f"{lease:g} s it should be seen every {lease / 3:g} s",
@@ -362,7 +366,7 @@ CHECKS: tuple[Callable[[Facts], Iterable[Finding]], ...] = (
     backlog,
     partitions,
     rates,
-    housekeeping,
+    overdue_maintenance,
     schedules,
     schedule_health,
     workflows,
@@ -378,16 +382,18 @@ CHECKS: tuple[Callable[[Facts], Iterable[Finding]], ...] = (
 # ── formatting ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _finding(level: Literal["error", "warning"], check: str, text: str, fix: str, queue: str | None = None) -> Finding:
+def _make_finding(
+    level: Literal["error", "warning"], check: str, text: str, fix: str, queue: str | None = None
+) -> Finding:
     return Finding(check=check, level=level, text=text, fix=fix, queue=queue)
 
 
 def _error(check: str, text: str, fix: str) -> Finding:
-    return _finding("error", check, text, fix)
+    return _make_finding("error", check, text, fix)
 
 
-def _warning(check: str, text: str, fix: str, queue: str | None = None) -> Finding:
-    return _finding("warning", check, text, fix, queue)
+def _make_warning(check: str, text: str, fix: str, queue: str | None = None) -> Finding:
+    return _make_finding("warning", check, text, fix, queue)
 
 
 def _off(us: int) -> str:

@@ -13,11 +13,11 @@ def schedule_health(facts: Facts) -> Iterator[Finding]:
     """Yield a warning for each schedule that does not run as its code says."""
     for info in facts.schedules:
         if info.block is not None and info.block.long:
-            yield _warning(f"schedule {info.name} is blocked: {info.block.text}", info.block.fix)
+            yield _make_warning(f"schedule {info.name} is blocked: {info.block.text}", info.block.fix)
         if info.conflict is not None:
-            yield _warning(f"schedule {info.name}: {info.conflict}", CONFLICT_FIX)
+            yield _make_warning(f"schedule {info.name}: {info.conflict}", CONFLICT_FIX)
         if info.removed_from_code:
-            yield _warning(
+            yield _make_warning(
                 f"schedule {info.name} still runs, but the app.schedule() call that created it is no longer in the "
                 "code of any live worker",
                 f"run `taskmq schedule delete {info.name}`; schedules declared with @app.cron(…, args=…) or "
@@ -25,5 +25,5 @@ def schedule_health(facts: Facts) -> Iterator[Finding]:
             )
 
 
-def _warning(text: str, fix: str) -> Finding:
+def _make_warning(text: str, fix: str) -> Finding:
     return Finding(check="schedules", level="warning", text=text, fix=fix)

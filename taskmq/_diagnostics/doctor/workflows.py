@@ -71,7 +71,7 @@ def _deadlocks(store: Store, stopped: Mapping[str, Sequence[PartitionInfo]], lim
             reported_ids.update(wait.task.id for wait in cycle)
             victim = deadlock_victim(cycle).id
             fix = f"a running worker fails task {victim} within about a minute; or taskmq workflow cancel {victim}"
-            yield _finding("error", f"ordered partitions are in a deadlock: {describe_deadlock(cycle)}", fix)
+            yield _make_finding("error", f"ordered partitions are in a deadlock: {describe_deadlock(cycle)}", fix)
 
 
 def _report_stalled(store: Store, roots: Sequence[TaskInfo], limit: int) -> Iterator[Finding]:
@@ -92,12 +92,12 @@ def _report_stalled(store: Store, roots: Sequence[TaskInfo], limit: int) -> Iter
             elif is_stalled(store, root, view):
                 fix = f"start a worker, whose maintenance continues it; or taskmq workflow cancel {root.id}"
                 text = f"workflow {root.id} is unfinished, but none of its steps can run"
-                yield _finding("error", text, fix) if view.is_started() else _report_interrupted(root)
+                yield _make_finding("error", text, fix) if view.is_started() else _report_interrupted(root)
 
 
 def _report_interrupted(root: TaskInfo) -> Finding:
     text = f"workflow {root.id} was not stored completely: its start was interrupted"
-    return _finding("error", text, interrupted_start(root))
+    return _make_finding("error", text, interrupted_start(root))
 
 
 def _report_failed(store: Store, steps: Counter[str], limit: int) -> Iterator[Finding]:
@@ -114,11 +114,11 @@ def _report_failed(store: Store, steps: Counter[str], limit: int) -> Iterator[Fi
     for root, count in failed[:MAX_FAILED_NAMED]:
         text = f"workflow {root.id} has failed, and {counted(count, 'step of it waits', 'steps of it wait')}: "
         fix = f"fix the cause, then taskmq workflow retry {root.id}; or taskmq workflow cancel {root.id}"
-        yield _finding("warning", f"{text}{root.error}", interrupted_start(root) if root.reason == START else fix)
+        yield _make_finding("warning", f"{text}{root.error}", interrupted_start(root) if root.reason == START else fix)
     if unnamed := failed[MAX_FAILED_NAMED:]:
         text = f"{counted(len(unnamed), 'more workflow has', 'more workflows have')} failed with steps that wait"
-        yield _finding("warning", text, "list them: taskmq workflow list --state failed")
+        yield _make_finding("warning", text, "list them: taskmq workflow list --state failed")
 
 
-def _finding(level: Literal["error", "warning"], text: str, fix: str) -> Finding:
+def _make_finding(level: Literal["error", "warning"], text: str, fix: str) -> Finding:
     return Finding(check="workflows", level=level, text=text, fix=fix)

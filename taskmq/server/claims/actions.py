@@ -34,7 +34,7 @@ class Empty:
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class SendTasks:
     """Send the claimed tasks to the worker. The request is finished."""
 
     id: int
@@ -64,4 +64,4 @@ class Cancelled:
     id: int
 
 
-Action = Start | Empty | Answer | Release | Error | Cancelled
+Action = Start | Empty | SendTasks | Release | Error | Cancelled

@@ -31,7 +31,7 @@ from taskmq.server.resources import Resources
 from taskmq.server.workflows import resolve_deliveries
 from taskmq.state import TaskInfo
 from taskmq.transport.base import Reserve, Reserved
-from taskmq.transport.server_store import End, HandBack, Refusal, ServingStore, Step, StepResult
+from taskmq.transport.server_store import FinishTask, HandBack, Refusal, ServingStore, Step, StepResult
 
 log = logging.getLogger("taskmq.server")
 
@@ -87,7 +87,7 @@ class Exchange:
         """Submit a session's steps. ``done`` receives the results, the store's exception, or TimeoutError."""
         self._ask(_BatchRequest(done, session_id, steps, urgent=urgent))
         if urgent:
-            self._resources.precedence.hurry(self._application, "steps")
+            self._resources.bulk_throttle.hurry(self._application, "steps")
 
     def claim(
         self, claims: Callable[[], Sequence[Reserve]], done: Callable[[list[ClaimResult] | Exception], None]
@@ -131,7 +131,7 @@ class Exchange:
         urgent = any(request.urgent for request in (*requests, *self._waiting))
         work = (store, calls, claims)
         try:
-            async with self._resources.precedence.turn(self._application, "steps", tasks, urgent=urgent):
+            async with self._resources.bulk_throttle.turn(self._application, "steps", tasks, urgent=urgent):
                 done, claim_results = await self._resources.on_behalf(self._environment, "steps", _exchange, *work)
         except (TransportError, TimeoutError, RuntimeError) as error:
             for request in requests:
@@ -148,7 +148,7 @@ class Exchange:
                 self._last_claim_size = sum(
                     len(reserved.deliveries) for answers in claim_results for reserved, _ in answers
                 )
-            if any(isinstance(step, End) and is_step(step.task_id) for _, steps in calls for step in steps):
+            if any(isinstance(step, FinishTask) and is_step(step.task_id) for _, steps in calls for step in steps):
                 self._steps_ended(self._environment)
             answers = iter(done), iter(claim_results)
             for request in requests:
@@ -173,7 +173,7 @@ def _exchange(
     results, reserved = store.exchange(calls, [claim for _, claim_group in claims for claim in claim_group])
     pairs = [list(zip(steps, answers, strict=True)) for (_, steps), answers in zip(calls, results, strict=True)]
     lost_task_ids = [
-        step.task_id for answers in pairs for step, result in answers if isinstance(step, End) and result == LOST
+        step.task_id for answers in pairs for step, result in answers if isinstance(step, FinishTask) and result == LOST
     ]
     infos = dict(zip(lost_task_ids, store.get(lost_task_ids), strict=True)) if lost_task_ids else {}
     done = [[(result, infos.get(step.task_id)) for step, result in answers] for answers in pairs]

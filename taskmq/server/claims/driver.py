@@ -24,13 +24,13 @@ from taskmq.server.claims.batcher import ClaimResult, Exchange, hand_back
 from taskmq.server.claims.listener import Listener
 from taskmq.server.claims.scheduler import (
     Accepted,
-    Answer,
     Cancelled,
     ClaimPool,
     Empty,
     Error,
     QueueSet,
     Release,
+    SendTasks,
     Start,
 )
 from taskmq.server.resources import Resources
@@ -180,7 +180,7 @@ class Claims:
                     event.set()
 
     @contextlib.contextmanager
-    def subscribed(self, environment: str, queues: Iterable[str]) -> Iterator[asyncio.Event]:
+    def subscription(self, environment: str, queues: Iterable[str]) -> Iterator[asyncio.Event]:
         """Yield an event that is set whenever tasks may be claimable in these queues."""
         event, lane = asyncio.Event(), (environment, tuple(sorted(queues)))
         self._waiters.setdefault(lane, set()).add(event)
@@ -192,7 +192,7 @@ class Claims:
             if not self._waiters[lane]:
                 del self._waiters[lane]
 
-    def arrived(self, environment: str, queue: str, handlers: Collection[tuple[str, str]] = ()) -> None:
+    def report_arrival(self, environment: str, queue: str, handlers: Collection[tuple[str, str]] = ()) -> None:
         """Report new tasks for these handlers (empty: any) in a queue. Safe to call from any thread."""
         if self._loop is not None:
             with contextlib.suppress(RuntimeError):  # the loop has ended
@@ -209,7 +209,7 @@ class Claims:
 
     def freed(self, environment: str, queues: Collection[str] | None) -> None:
         """Report that tasks have finished in these queues (None: unknown), which may unblock others."""
-        shared = self._resources.quotas.sharing(environment)
+        shared = self._resources.quotas.environments_sharing_quota(environment)
         # Wake only once, because a second wake would make a running claim query again.
         if queues is None or (queues and shared):
             for environment_id in shared or (environment,):
@@ -217,9 +217,9 @@ class Claims:
         elif queues:
             self.wake(environment, *queues, is_certain=False)
 
-    def gone(self, session: str) -> None:
+    def cancel_session(self, session: str) -> None:
         """Cancel the claims of a session whose connection has closed."""
-        self.pool.gone(time.monotonic(), session)
+        self.pool.remove_connection(time.monotonic(), session)
         for request in [r for r, claim in self._claims.items() if claim.session == session]:
             claim = self._claims[request]
             if not claim.future.done():
@@ -233,7 +233,7 @@ class Claims:
         self._act(self.pool.shutdown(time.monotonic()))
         self._poll()
 
-    async def landed(self) -> None:
+    async def wait_until_idle(self) -> None:
         """Wait until no query is running and all undeliverable tasks have been handed back."""
         await until(lambda: not (self.pool.in_flight or self._tasks), 2 * self._resources.settings.store_timeout, 0.005)
 
@@ -269,7 +269,7 @@ class Claims:
                 if claim is not None and claim.found is not None:
                     self.hand_back(claim, claim.found.deliveries)
                 continue
-            if isinstance(action, Answer):
+            if isinstance(action, SendTasks):
                 assert claim.found is not None
                 claim.future.set_result(claim.found.deliveries)
             elif isinstance(action, Empty):

@@ -42,7 +42,7 @@ from dataclasses import dataclass, field
 from itertools import chain
 from typing import Final, Literal
 
-from taskmq.server.claims.actions import Accepted, Action, Answer, Cancelled, Empty, Error, Rejected, Release, Start
+from taskmq.server.claims.actions import Accepted, Action, Cancelled, Empty, Error, Rejected, Release, SendTasks, Start
 
 EPSILON = 1e-9
 """The rounding tolerance at a cycle boundary, in seconds."""
@@ -218,7 +218,7 @@ class ClaimPool:
             if id in self._flying:
                 self._refund(request.conn)
             self._drop(request)
-            return [Answer(id, count)]
+            return [SendTasks(id, count)]
         if self.closing:
             return [self._empty(request)]
         if request.stale:
@@ -255,7 +255,7 @@ class ClaimPool:
             if _concerns(request.key, ns, queue, caps):
                 self._join(request)
 
-    def gone(self, now: float, conn: Hashable) -> None:
+    def remove_connection(self, now: float, conn: Hashable) -> None:
         """Remove a closed connection's request. Its spent budget is kept until the cycle ends."""
         request = self._of_conn.pop(conn, None)
         if request is None:
@@ -295,7 +295,7 @@ class ClaimPool:
 
     @property
     def pending(self) -> int:
-        """The number of requests that have no running query of their own."""
+        """The number of requests for which no query is running."""
         return len(self._requests) - self.in_flight
 
     @property
@@ -460,4 +460,15 @@ def _by_arrival(requests: dict[int, _Request]) -> list[_Request]:
     return sorted(requests.values(), key=_id_of) if requests else []
 
 
-__all__ = ["Accepted", "Action", "Answer", "Cancelled", "ClaimPool", "Empty", "Error", "Rejected", "Release", "Start"]
+__all__ = [
+    "Accepted",
+    "Action",
+    "Cancelled",
+    "ClaimPool",
+    "Empty",
+    "Error",
+    "Rejected",
+    "Release",
+    "SendTasks",
+    "Start",
+]

@@ -53,7 +53,7 @@ class Target(msgspec.Struct, frozen=True):
         """Whether the target has answered 410 for several tasks in a row since it was last set."""
         return self.trouble is not None and self.trouble.paused
 
-    def signing(self, now: int) -> list[str]:
+    def valid_secrets(self, now: int) -> list[str]:
         """Return the secrets that are valid now, newest first."""
         return [entry.secret for entry in self.secrets if entry.until is None or entry.until > now]
 

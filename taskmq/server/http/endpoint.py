@@ -94,9 +94,9 @@ class Call:
         self.identity = _check_permitted(await self.node.tokens.identify(self.token), self.scopes)
 
     def task_objects(self, tasks: Sequence[TaskInfo], *, full: bool = True, sent: bool = False) -> list[dict[str, Any]]:
-        """Serialize tasks with the data that the caller may read (``Authorizer.redacted``). Blocking."""
+        """Serialize tasks with the data that the caller may read (``Authorizer.redact``). Blocking."""
         access = self.access
-        tasks = [access.redacted(access.with_result(task) if full else task, sent=sent) for task in tasks]
+        tasks = [access.redact(access.with_result(task) if full else task, sent=sent) for task in tasks]
         lookup = self.node.lookup(self.identity.environment_id, tasks)
         return [task_object(task, lookup, full=full) for task in tasks]
 
@@ -110,7 +110,7 @@ class Call:
 
     async def submit(self, tasks: int, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run blocking work that stores ``tasks`` tasks, subject to the bulk throttle."""
-        async with self.node.precedence.turn(self.identity.application_id, "submits", tasks):
+        async with self.node.bulk_throttle.turn(self.identity.application_id, "submits", tasks):
             return await self.on_thread(work, *args, **kwargs)
 
     async def make(self, work: Callable[[], T]) -> T:
@@ -162,7 +162,7 @@ class Call:
         if last is not None:
             cursors = Cursors(self.node.cursor_key)
             body["next_cursor"] = cursors.make(last, self.identity.environment_id, filters, time.time())
-        return Reply(body).encoded()
+        return Reply(body).with_encoded_body()
 
 
 @dataclass(slots=True)
@@ -179,7 +179,7 @@ class Reply:
     content_type: str = "application/json"
     stream: AsyncIterator[bytes] | None = None
 
-    def encoded(self) -> Reply:
+    def with_encoded_body(self) -> Reply:
         """Return the reply with its body encoded. Call this on a thread if the data can be large."""
         return Reply(None, self.status, self.headers, strict_json.pack({"data": self.data or {}}))
 
@@ -193,7 +193,7 @@ class Route:
 
     These fields are used only for the OpenAPI document:
 
-    * ``answers``: the type of the data for each status.
+    * ``responses``: the type of the data for each status.
     * ``errors``: error statuses in addition to those implied by the other fields.
     * ``conflicts``: the error codes with status 409.
     * ``streams``: whether the response consists of server-sent events.
@@ -212,7 +212,7 @@ class Route:
     query: Mapping[str, Param] = field(default_factory=dict)
     batch: bool = False
     needs_key: bool = False
-    answers: Mapping[int, type[Any]] = field(default_factory=dict)
+    responses: Mapping[int, type[Any]] = field(default_factory=dict)
     errors: tuple[int, ...] = ()
     conflicts: tuple[str, ...] = ()
     public: bool = False
@@ -294,7 +294,7 @@ class Endpoint:
     async def _large_body(self, environment_id: str) -> AsyncIterator[None]:
         """Limit how many large bodies of one environment are in memory: each can take 25 times its size."""
         async with self._large_bodies.setdefault(environment_id, asyncio.Semaphore(MAX_LARGE_BODIES)):
-            with full_collections.postponed():
+            with full_collections.postpone():
                 yield
 
     async def _read_body(self, route: Route, headers: Mapping[bytes, bytes], receive: Receive) -> bytes | None:

@@ -42,7 +42,7 @@ def document(routes: Sequence[Route]) -> dict[str, Any]:
     routes = [route for route in routes if not route.library]
     kinds: set[type[Any]] = {ErrorEnvelope, BatchItem}
     for route in routes:
-        kinds |= {*route.answers.values(), *([route.body] if route.body else ())}
+        kinds |= {*route.responses.values(), *([route.body] if route.body else ())}
     schemas, components = _schemas(sorted(kinds, key=lambda kind: kind.__name__))
     paths: dict[str, Any] = {}
     for route in routes:
@@ -119,7 +119,7 @@ def _operation(route: Route, schemas: dict[type[Any], Any]) -> dict[str, Any]:
 
 def _responses(route: Route, schemas: dict[type[Any], Any]) -> dict[str, Any]:
     responses: dict[str, Any] = {}
-    for status, kind in route.answers.items():
+    for status, kind in route.responses.items():
         data = {"type": "object", "required": ["data"], "properties": {"data": schemas[kind]}}
         responses[str(status)] = _response("done" if status < 400 else "not done", data, _headers(route, status, kind))
     if route.streams:

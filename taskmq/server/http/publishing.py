@@ -103,7 +103,7 @@ def notify_claims(node: Node, environment_id: str, messages: Sequence[Message]) 
     for message in messages:
         handlers.setdefault(message.queue, set()).add((message.handler, message.version or ""))
     for queue_id, needed in handlers.items():
-        node.claims.arrived(environment_id, queue_id, needed)
+        node.claims.report_arrival(environment_id, queue_id, needed)
     node.metrics.submitted.inc(len(messages))
 
 

@@ -11,7 +11,7 @@ from msgspec import UNSET, Meta, UnsetType
 
 from taskmq._protocol import strict_json
 from taskmq._protocol.codes import MAX_BATCH
-from taskmq._protocol.fields import DAY_MS, PATTERNS, Count, Id, Later, Name, Text255, Text512, Time, without_none
+from taskmq._protocol.fields import DAY_MS, PATTERNS, Count, DelayMs, Id, Name, Text255, Text512, Time, without_none
 from taskmq._protocol.queues import QueueSettings
 from taskmq._protocol.tasks import Submit, TaskFields
 from taskmq.policy.schedule import MAX_CATCH_UP, Misfire, Overlap
@@ -206,7 +206,7 @@ class StepFields(TaskFields, forbid_unknown_fields=True, kw_only=True):
     durations count from when its dependencies are met.
     """
 
-    delay_ms: Later | UnsetType = UNSET
+    delay_ms: DelayMs | UnsetType = UNSET
 
 
 Names = Annotated[list[Name], Meta(max_length=MAX_BATCH)]
@@ -268,7 +268,7 @@ class NarrowToken(msgspec.Struct, forbid_unknown_fields=True):
 class RotateToken(msgspec.Struct, forbid_unknown_fields=True):
     """A rotation. ``overlap_ms`` is how long the old token stays valid."""
 
-    overlap_ms: Later = 0
+    overlap_ms: DelayMs = 0
     expires_at: Time | UnsetType = UNSET
 
 

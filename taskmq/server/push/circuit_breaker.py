@@ -27,7 +27,7 @@ class CircuitBreaker:
         self._pauses = 0
         self._until = 0.0
 
-    def left(self) -> float:
+    def remaining_seconds(self) -> float:
         """Return the seconds until requests may resume."""
         return max(0.0, self._until - time.monotonic())
 
@@ -47,12 +47,12 @@ class CircuitBreaker:
 
     def down(self) -> bool:
         """Start a delay twice as long as the previous one. Return False if a delay is already running."""
-        if self.left():
+        if self.remaining_seconds():
             return False
         self._pauses += 1
-        self.asked(exponential(self._pauses, 1.0, MAX_BACKOFF))
+        self.pause_for(exponential(self._pauses, 1.0, MAX_BACKOFF))
         return True
 
-    def asked(self, seconds: float) -> None:
+    def pause_for(self, seconds: float) -> None:
         """Pause requests for at least this many seconds."""
         self._until = max(self._until, time.monotonic() + seconds)

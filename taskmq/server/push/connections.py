@@ -81,7 +81,7 @@ class TargetConnection:
             elif isinstance(event, h11.ConnectionClosed):
                 raise h11.RemoteProtocolError("closed")
 
-    def again(self) -> bool:
+    def prepare_for_reuse(self) -> bool:
         """Prepare the connection for another request. Return False if it cannot be reused."""
         if self._http.our_state is not h11.DONE or self._http.their_state is not h11.DONE:
             return False
@@ -134,7 +134,7 @@ class TargetPool:
 
     def give_back(self, line: TargetConnection) -> None:
         """Return a connection to the pool after its response, or close it if it cannot be reused."""
-        if line.again():
+        if line.prepare_for_reuse():
             self._idle.append(line)
         else:
             line.close()

@@ -24,7 +24,7 @@ import msgspec
 
 from taskmq._protocol import strict_json
 from taskmq._protocol.times import format_time
-from taskmq._protocol.webhooks import signed
+from taskmq._protocol.webhooks import signature_headers
 from taskmq._utils.clock import SECOND
 from taskmq._utils.ids import new_id
 from taskmq._utils.urls import origin_of
@@ -127,7 +127,7 @@ class Pusher:
     async def stop(self, grace: float) -> None:
         """Stop claiming, and give running requests ``grace`` seconds to finish."""
         self._working.cancel()
-        self._node.claims.gone(self._session.session_id)
+        self._node.claims.cancel_session(self._session.session_id)
         if self._requests:
             await asyncio.wait(self._requests, timeout=grace)
         ending = [self._working, self._keeping, *self._requests]
@@ -142,11 +142,11 @@ class Pusher:
     async def _work(self) -> None:
         await self._retry(self._hub.employ, self._session)
         while True:
-            while pause_seconds := self._breaker.left():
+            while pause_seconds := self._breaker.remaining_seconds():
                 await wait_for(self.notified, pause_seconds)
             while self._free_slots() <= 0:
                 await wait_for(self._session.freed, RETRY_INTERVAL)
-            if not await self._retry(self._claim) and not self._breaker.left():
+            if not await self._retry(self._claim) and not self._breaker.remaining_seconds():
                 self.idle = True
                 self._idled()
                 await self.notified.wait()
@@ -167,7 +167,7 @@ class Pusher:
 
     def _free_slots(self) -> int:
         """Return how many more requests may start. Only one may run while the target is being probed."""
-        if self._breaker.left():
+        if self._breaker.remaining_seconds():
             return 0
         room = min(self._session.room(), self._node.settings.push_requests - self._share.requests)
         return min(room, 1 - len(self._session.held)) if self._breaker.trying else room
@@ -257,7 +257,7 @@ class Pusher:
         """Send a started task, and wait for the response until the attempt or the target's timeout expires."""
         headers, body = message(delivery, queue)
         now = time.time_ns() // 1000
-        headers |= signed(delivery.id, now // SECOND, body, self.target.signing(now))
+        headers |= signature_headers(delivery.id, now // SECOND, body, self.target.valid_secrets(now))
         try:
             async with asyncio.timeout(
                 min(self.target.settings.timeout_ms / 1000, claimed_task.over_at - time.monotonic())
@@ -285,21 +285,21 @@ class Pusher:
 
     async def _apply_verdict(self, verdict: Verdict, task_id: str) -> None:
         """Pause, slow down or resume requests to the target, as its response asks."""
-        self._gone_task_ids = self._gone_task_ids | {task_id} if verdict.gone else set()
+        self._gone_task_ids = self._gone_task_ids | {task_id} if verdict.is_gone else set()
         if len(self._gone_task_ids) >= GONE_THRESHOLD:
             self._gone_task_ids.clear()
-            self._breaker.asked(PAUSE_DELAY)
+            self._breaker.pause_for(PAUSE_DELAY)
             await self._record_status(PAUSED, paused=True)
         elif verdict.throttled:
             if self._breaker.down():
                 await self._record_status("the target answered 429 Too Many Requests")
-        elif verdict.rest is not None:
+        elif verdict.pause_seconds is not None:
             self._breaker.well()
-            self._breaker.asked(verdict.rest)
+            self._breaker.pause_for(verdict.pause_seconds)
             await self._record_status("it has asked for a rest")
         elif not verdict.down:
             self._breaker.well()
-            if self._troubled and not self._breaker.left():
+            if self._troubled and not self._breaker.remaining_seconds():
                 await self._record_status(None)
         elif self._breaker.suspect():
             await self._record_status(verdict.finish["error"]["message"])
@@ -325,7 +325,7 @@ class Pusher:
 
     async def _record_status(self, error: str | None, *, paused: bool = False) -> None:
         """Log and store why nothing is sent. None means that requests have resumed."""
-        pause_seconds, url = self._breaker.left(), self.target.settings.url
+        pause_seconds, url = self._breaker.remaining_seconds(), self.target.settings.url
         self._troubled = error is not None
         if error is None:
             log.info("push to %s has resumed", self._name)

@@ -24,16 +24,16 @@ class Verdict(NamedTuple):
     """The fields of the task's ``finish`` message, and the effect of a response on the target.
 
     ``down``       the response did not come from the target itself
-    ``rest``       the seconds that the target asked for in ``Retry-After``
+    ``pause_seconds``       the seconds that the target asked for in ``Retry-After``
     ``throttled``  the target asked for fewer requests without naming a delay
-    ``gone``       the target rejected the task permanently, and may be gone itself
+    ``is_gone``       the target rejected the task permanently, and may be gone itself
     """
 
     finish: dict[str, Any]
     down: bool = False
-    rest: float | None = None
+    pause_seconds: float | None = None
     throttled: bool = False
-    gone: bool = False
+    is_gone: bool = False
 
 
 def judge(response: TargetResponse) -> Verdict:
@@ -45,10 +45,10 @@ def judge(response: TargetResponse) -> Verdict:
         "message": (response.body or b"").decode("utf-8", "replace")[:MAX_ERROR_BODY],
     }
     if response.status == HTTP_GONE:
-        return Verdict({"outcome": "dead", "error": error, "reason": "gone"}, gone=True)
+        return Verdict({"outcome": "dead", "error": error, "reason": "gone"}, is_gone=True)
     after = retry_after(response.headers.get("retry-after"))
     if after is not None and response.status in DEFER_STATUSES:
-        return Verdict({"outcome": "defer", "delay_ms": round(after * 1000)}, rest=after)
+        return Verdict({"outcome": "defer", "delay_ms": round(after * 1000)}, pause_seconds=after)
     if response.status == TOO_MANY_REQUESTS:
         return Verdict({"outcome": "defer", "delay_ms": 1000}, throttled=True)
     delay_field = {} if after is None else {"delay_ms": round(after * 1000)}

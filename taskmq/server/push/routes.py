@@ -163,21 +163,21 @@ ROUTES = (
     Route(
         operation_id="routes.put",
         method="PUT", path=_PATH, handler=put, summary="Deliver a queue's tasks to a URL", body=PushSettings,
-        answers={201: MadePush, 200: PushObject}, errors=(404,), conflicts=_STATE,
+        responses={201: MadePush, 200: PushObject}, errors=(404,), conflicts=_STATE,
     ),
     Route(
         operation_id="routes.get",
         method="GET", path=_PATH, handler=get, summary="Get a queue's push target",
-        answers={200: PushObject}, errors=(404,), conflicts=_STATE,
+        responses={200: PushObject}, errors=(404,), conflicts=_STATE,
     ),
     Route(
         operation_id="routes.delete",
         method="DELETE", path=_PATH, handler=delete, summary="Remove a queue's push target",
-        answers={200: PushRemoved}, errors=(404,), conflicts=_STATE,
+        responses={200: PushRemoved}, errors=(404,), conflicts=_STATE,
     ),
     Route(
         operation_id="routes.rotate",
         method="POST", path=f"{_PATH}/rotate", handler=rotate, summary="Replace the secret of a queue's deliveries",
-        body=RotateSecret, body_optional=True, answers={201: MadePush}, errors=(404,), conflicts=_STATE,
+        body=RotateSecret, body_optional=True, responses={201: MadePush}, errors=(404,), conflicts=_STATE,
     ),
 )  # fmt: skip

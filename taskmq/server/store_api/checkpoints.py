@@ -15,7 +15,7 @@ from taskmq.server.authorization import READ, REPLAY, SEND
 from taskmq.server.errors import ApiError
 from taskmq.server.http.endpoint import Call, Reply
 from taskmq.server.store_api.consume import held_delivery
-from taskmq.server.store_api.responses import answer, answer_with_items
+from taskmq.server.store_api.responses import answer_with_items, data_reply
 from taskmq.transport.checkpoints import Checkpoints, Sent, checkpoints_of
 
 T = TypeVar("T")
@@ -36,9 +36,9 @@ async def save_checkpoints(call: Call) -> Reply:
     body: store_api.SaveCheckpoints = call.body
     signed_delivery = held_delivery(call, body.token)
     if signed_delivery is None:
-        return answer(False)
+        return data_reply(False)
     delivery, environment = signed_delivery.delivery(), call.identity.environment_id
-    return answer(
+    return data_reply(
         await call.node.on_behalf(
             environment, "steps", _on_store, call, lambda store: store.save_checkpoints(delivery, body.values)
         )
@@ -64,7 +64,7 @@ async def send_message(call: Call) -> Reply:
     body: store_api.SendMessage = call.body
     (info,) = await call.on_thread(call.access.get, SEND, [body.task_id])
     if info is None:
-        return answer(Sent("missing"))
+        return data_reply(Sent("missing"))
     await call.on_thread(check_recipient, call.node.store_of(call.identity), info, body.key)
     sent = await call.on_thread(_on_store, call, lambda store: store.send_message(info.id, body.key, body.data))
     call.node.claims.wake(call.identity.environment_id, info.queue)
@@ -72,7 +72,7 @@ async def send_message(call: Call) -> Reply:
         existing = parse_entry(sent.existing)
         if not existing.timed_out and not same_value(existing.value, parse_entry(body.data).value):
             sent = Sent("conflict")
-    return answer(sent)
+    return data_reply(sent)
 
 
 async def clear_checkpoints(call: Call) -> Reply:
@@ -80,7 +80,7 @@ async def clear_checkpoints(call: Call) -> Reply:
     infos = await call.on_thread(call.access.get, REPLAY, call.body.ids)
     store, task_ids = call.node.store_of(call.identity), [info.id for info in infos if info is not None]
     await call.on_thread(_on_store, call, lambda _: discard(store, task_ids, call.body.from_checkpoint))
-    return answer([info is not None for info in infos])
+    return data_reply([info is not None for info in infos])
 
 
 async def end_delays(call: Call) -> Reply:
@@ -89,4 +89,4 @@ async def end_delays(call: Call) -> Reply:
     ended = await call.on_thread(early_start.run_now, call.node.store_of(call.identity), call.body.ids)
     for queue in {info.queue for info in infos if info is not None}:
         call.node.claims.wake(call.identity.environment_id, queue)
-    return answer(ended)
+    return data_reply(ended)

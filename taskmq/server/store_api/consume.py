@@ -27,7 +27,7 @@ from taskmq.server.metrics import OUTCOME_LABELS
 from taskmq.server.store_api import deliveries
 from taskmq.server.store_api.deliveries import SignedDelivery
 from taskmq.server.store_api.names import as_stored, owner, queues_of
-from taskmq.server.store_api.responses import answer, answer_with_items
+from taskmq.server.store_api.responses import answer_with_items, data_reply
 from taskmq.server.store_api.validation import check_left_body
 from taskmq.server.task_waiters import wait_for
 from taskmq.server.workers.messages import MAX_CLAIM
@@ -62,7 +62,7 @@ async def exchange(call: Call) -> Reply:
     if reserved is not None and sum(len(delivery.body) for delivery in reserved.deliveries) > ENCODE_ON_LOOP:
         response = store_api.Exchanged(settled, replace(reserved, deliveries=strict_json.ITEMS))
         return await call.on_thread(answer_with_items, response, reserved.deliveries)
-    return answer(store_api.Exchanged(settled, reserved))
+    return data_reply(store_api.Exchanged(settled, reserved))
 
 
 async def _settle(call: Call, ended: Sequence[store_api.Ended]) -> list[bool]:
@@ -72,9 +72,9 @@ async def _settle(call: Call, ended: Sequence[store_api.Ended]) -> list[bool]:
             await call.on_thread(_check_left, call, signed_delivery, report.outcome, f"ended[{index}].outcome.body")
     node, environment = call.node, call.identity.environment_id
     store = node.store_of(call.identity)
-    async with node.precedence.turn(call.identity.application_id, "steps", len(items)):
+    async with node.bulk_throttle.turn(call.identity.application_id, "steps", len(items)):
         done = await node.on_behalf(environment, "steps", store.settle, Settle(items=items)) if items else []
-    node.changes.notify(item.delivery.id for item in items)
+    node.task_waiters.notify(item.delivery.id for item in items)
     node.claims.freed(environment, {item.delivery.queue for item in items})
     if any(is_step(item.delivery.id) for item in items):
         node.conclude(environment)
@@ -199,7 +199,7 @@ async def extend(call: Call) -> Reply:
     node, environment = call.node, call.identity.environment_id
     extending = Extend(items=renewals)
     renewed = iter(await node.on_behalf(environment, "vital", node.store_of(call.identity).extend, extending))
-    return answer(
+    return data_reply(
         [Renewed(None) if signed_delivery is None else next(renewed) for signed_delivery in signed_deliveries]
     )
 
@@ -215,12 +215,12 @@ async def wait(call: Call) -> Reply:
     while True:
         await call.reauthenticate()
         queues = list(await queues_of(call, body.queues, CONSUME))
-        with call.node.claims.subscribed(call.identity.environment_id, queues) as notified:  # subscribe first
+        with call.node.claims.subscription(call.identity.environment_id, queues) as notified:  # subscribe first
             poll_request = Wait(queues=queues, timeout=0.0, without=body.without)
             has_work = bool(queues) and await call.on_thread(store.wait, poll_request)
             remaining_seconds = end - clock()
             if has_work or remaining_seconds <= 0 or call.node.closing:
-                return answer(has_work)
+                return data_reply(has_work)
             await wait_for(notified, min(remaining_seconds, POLL_INTERVAL))
 
 
@@ -237,7 +237,7 @@ async def heartbeat(call: Call) -> Reply:
         call.node.store_of(call.identity).heartbeat(row, call.body.ttl)
 
     await call.on_thread(work)
-    return answer(None)
+    return data_reply(None)
 
 
 async def forget(call: Call) -> Reply:
@@ -245,4 +245,4 @@ async def forget(call: Call) -> Reply:
     store = call.node.store_of(call.identity)
     for name in call.body.names:
         await call.on_thread(store.forget, owner(call, name))
-    return answer(None)
+    return data_reply(None)

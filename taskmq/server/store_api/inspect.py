@@ -22,7 +22,7 @@ from taskmq.server.http.params import ID
 from taskmq.server.http.routes.queues import ANY
 from taskmq.server.http.routes.tasks import note_cancel
 from taskmq.server.store_api.names import as_named, queue_of, queues_of, visible_queues
-from taskmq.server.store_api.responses import answer, answer_with_items
+from taskmq.server.store_api.responses import answer_with_items, data_reply
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Line, WorkerInfo
 from taskmq.transport.server_store import Search
@@ -40,9 +40,7 @@ def _encode_with_names(call: Call, infos: Sequence[TaskInfo | None]) -> list[msg
         return replace(info, queue=name, worker=worker, attempts=attempts)
 
     # One at a time, because the encoder holds the GIL.
-    return [
-        None if info is None else msgspec.Raw(strict_json.pack(with_names(access.redacted(info)))) for info in infos
-    ]
+    return [None if info is None else msgspec.Raw(strict_json.pack(with_names(access.redact(info)))) for info in infos]
 
 
 async def get(call: Call) -> Reply:
@@ -60,7 +58,7 @@ async def find(call: Call) -> Reply:
     if queues is None:
         queues = call.access.queues(READ)
     if queues == []:
-        return answer({"tasks": []})
+        return data_reply({"tasks": []})
     search = Search(
         queues=queues,
         states=query.states,
@@ -100,7 +98,7 @@ async def line(call: Call) -> Reply:
     query: Line = call.body.line
     queues = await queues_of(call, [query.queue], READ)
     if not queues:
-        return answer({"tasks": []})
+        return data_reply({"tasks": []})
 
     def work() -> Reply:
         store = call.node.store_of(call.identity)
@@ -128,7 +126,7 @@ async def cancel(call: Call) -> Reply:
         if info is not None and state is TaskState.RUNNING:
             call.workers.cancel(info.worker, info.id, info.epoch, "user")
     _notify_change(call, infos)
-    return answer(states)
+    return data_reply(states)
 
 
 async def replay(call: Call) -> Reply:
@@ -136,7 +134,7 @@ async def replay(call: Call) -> Reply:
     body, store = call.body, call.node.store_of(call.identity)
     infos = await call.on_thread(call.access.get, REPLAY, body.ids)
     if not any(info is not None and info.state is TaskState.FAILED for info in infos):
-        return answer([False] * len(infos))
+        return data_reply([False] * len(infos))
     queue = None if body.queue is None else (await queue_of(call, body.queue, REPLAY)).queue_id
     done = await call.on_thread(retry_tasks, store, body.ids, queue)
     _notify_change(call, infos)
@@ -147,13 +145,13 @@ async def replay(call: Call) -> Reply:
     )
     for queue_id, number in replayed.items():
         await call.note_done("queue.replay", queue_id, {"replayed": number})
-    return answer(done)
+    return data_reply(done)
 
 
 def _notify_change(call: Call, infos: Sequence[TaskInfo | None]) -> None:
     """Notify the waiters of these tasks, and the claims on their queues."""
     existing_tasks = [info for info in infos if info is not None]
-    call.node.changes.notify(info.id for info in existing_tasks)
+    call.node.task_waiters.notify(info.id for info in existing_tasks)
     call.node.claims.wake(call.identity.environment_id, *{info.queue for info in existing_tasks})
     if any(info.returned is not None or is_step(info.id) for info in existing_tasks):
         call.node.conclude(call.identity.environment_id)
@@ -171,7 +169,7 @@ async def stats(call: Call) -> Reply:
         named_stats = [
             dataclasses.replace(queue_stats, name=queues[queue_stats.name].name) for queue_stats in stored_stats
         ]
-        return answer(sorted(named_stats, key=lambda queue_stats: queue_stats.name.encode()))
+        return data_reply(sorted(named_stats, key=lambda queue_stats: queue_stats.name.encode()))
 
     return await call.on_thread(work)
 
@@ -188,7 +186,7 @@ async def partitions(call: Call) -> Reply:
                 queue_id, body.codes, stopped=body.stopped, after=body.after, limit=body.limit, by=body.by
             )
         workers = call.node.worker_names([info.worker for info in partition_infos if info.worker])
-        return answer(
+        return data_reply(
             [
                 dataclasses.replace(info, queue=body.queue, worker=workers.get(info.worker or ""))
                 for info in partition_infos
@@ -204,7 +202,7 @@ async def limits(call: Call) -> Reply:
         raise permission_denied(
             "the token's scope does not cover every queue, and limits belong to all of them: name their keys"
         )
-    return await call.on_thread(lambda: answer(call.node.store_of(call.identity).limits(call.body.names)))
+    return await call.on_thread(lambda: data_reply(call.node.store_of(call.identity).limits(call.body.names)))
 
 
 async def workers(call: Call) -> Reply:
@@ -227,7 +225,7 @@ async def workers(call: Call) -> Reply:
 
     def work() -> Reply:
         visible_workers = [visible_part(worker) for worker in call.node.store_of(call.identity).workers()]
-        return answer(
+        return data_reply(
             sorted((worker for worker in visible_workers if worker is not None), key=lambda worker: worker.id)
         )
 
@@ -236,4 +234,4 @@ async def workers(call: Call) -> Reply:
 
 async def now(call: Call) -> Reply:
     """Return the store's time."""
-    return answer(await call.on_thread(call.node.store_of(call.identity).now))
+    return data_reply(await call.on_thread(call.node.store_of(call.identity).now))

@@ -16,7 +16,7 @@ from taskmq.server.errors import ApiError, as_api_error
 from taskmq.server.http.endpoint import Call, Reply
 from taskmq.server.http.publishing import notify_claims
 from taskmq.server.store_api.names import queue_of
-from taskmq.server.store_api.responses import answer
+from taskmq.server.store_api.responses import data_reply
 from taskmq.transport import external_ids, idempotency
 from taskmq.transport.base import Publish, Receipt
 from taskmq.transport.server_store import QuotaReached, ServingStore
@@ -48,7 +48,7 @@ def _publish(call: Call, messages: Sequence[Message], queues: dict[str, QueueRec
         raise _with_queue_names(as_api_error(conflict), conflict, names, details) from None
     new = [message for message, receipt in zip(stored, receipts, strict=True) if not receipt.duplicate]
     notify_claims(node, call.identity.environment_id, new)
-    return answer(receipts)
+    return data_reply(receipts)
 
 
 def _store(call: Call, store: ServingStore, messages: Sequence[Message]) -> list[Receipt]:

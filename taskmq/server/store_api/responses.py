@@ -9,11 +9,11 @@ from taskmq._protocol import strict_json
 from taskmq.server.http.endpoint import Reply
 
 
-def answer(value: Any) -> Reply:
+def data_reply(value: Any) -> Reply:
     """Return a response with ``value`` as its ``data``."""
     return Reply(raw=strict_json.pack({"data": value}))
 
 
 def answer_with_items(value: Any, items: Iterable[Any]) -> Reply:
-    """Return a response like ``answer``, with a list of possibly large items in place of ``strict_json.ITEMS``."""
+    """Return a response like ``data_reply``, with a list of possibly large items in place of ``strict_json.ITEMS``."""
     return Reply(raw=strict_json.pack_in_parts({"data": value}, items))

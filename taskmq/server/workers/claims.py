@@ -45,9 +45,9 @@ class Claimant(Socket, Protocol):
     token: str | None
     outbound: Outbound
 
-    def answer(self, kind: str, ref: int, fields: dict[str, Any]) -> None: ...
+    def send_reply(self, kind: str, ref: int, fields: dict[str, Any]) -> None: ...
 
-    def answered(self) -> None: ...
+    def count_reply(self) -> None: ...
 
     def fail(self, ref: int, error: BaseException) -> None: ...
 
@@ -69,11 +69,11 @@ async def claim_tasks(
         if session.draining or node.closing:
             raise Draining
         if not queues:
-            connection.answer("empty", ref, {"reason": "no_task", "retry_after_ms": NO_QUEUE_MS})
+            connection.send_reply("empty", ref, {"reason": "no_task", "retry_after_ms": NO_QUEUE_MS})
             return
         await connection.outbound.room.wait()
         if not await _wait_for_capacity(session):
-            connection.answer("empty", ref, {"reason": "no_capacity", "retry_after_ms": 0})
+            connection.send_reply("empty", ref, {"reason": "no_capacity", "retry_after_ms": 0})
             return
         claim = Claim(
             session=session.session_id,
@@ -89,15 +89,15 @@ async def claim_tasks(
     except (Draining, asyncio.CancelledError) as stop:
         if isinstance(stop, asyncio.CancelledError) and not session.draining:
             raise
-        connection.answer("empty", ref, {"reason": "draining", "retry_after_ms": 0})
+        connection.send_reply("empty", ref, {"reason": "draining", "retry_after_ms": 0})
     except ClaimRefused as refusal:
-        connection.answer("error", ref, {"error": _claim_error(str(refusal), node.settings.max_claims)})
+        connection.send_reply("error", ref, {"error": _claim_error(str(refusal), node.settings.max_claims)})
     except (ApiError, TaskMQError, TimeoutError, RuntimeError) as error:
         connection.fail(ref, error)
     else:
         if session.draining or session.connection is not connection:
             node.claims.hand_back(claim, deliveries)
-            connection.answer("empty", ref, {"reason": "draining", "retry_after_ms": 0})
+            connection.send_reply("empty", ref, {"reason": "draining", "retry_after_ms": 0})
         elif deliveries:
             _send(connection, session, ref, claimed_tasks, packed)
         else:
@@ -112,7 +112,7 @@ async def _answer_empty(connection: Claimant, session: Session, message: message
         connection.fail(message.ref, error)
         return
     reason = "paused" if paused else "no_task"
-    connection.answer("empty", message.ref, {"reason": reason, "retry_after_ms": 0})
+    connection.send_reply("empty", message.ref, {"reason": reason, "retry_after_ms": 0})
 
 
 async def _queues(connection: Claimant, session: Session, names: list[str]) -> list[QueueRecord]:
@@ -217,7 +217,7 @@ def _send(
     session.held.update(claimed_tasks)
     for tasks in packed[:-1]:
         connection.outbound.put(b'{"type":"dispatch","ref":%d,"more":true,"tasks":[%b]}' % (ref, b",".join(tasks)))
-    connection.answered()
+    connection.count_reply()
     connection.outbound.put(b'{"type":"dispatch","ref":%d,"tasks":[%b]}' % (ref, b",".join(packed[-1])))
     connection.node.metrics.dispatched.inc(len(claimed_tasks))
 

@@ -71,7 +71,7 @@ class SessionManager(Protocol):
 
     async def welcome(self, connection: Connection, hello: messages.Hello) -> Reply: ...
 
-    def left(self, connection: Connection) -> None: ...
+    def unregister(self, connection: Connection) -> None: ...
 
     async def renew(
         self, session: Session, items: Sequence[messages.Item], progress: dict[tuple[str, int], Progress]
@@ -102,7 +102,7 @@ class Connection:
         self.peer = peer
         self.application_id = application_id
         """The application that owns the connection's token."""
-        self.place: str | None = None
+        self.slot_id: str | None = None
         """The id of its slot among the application's connections (``connection_limits.py``)."""
         self.session: Session | None = None
         self.opened = self.last_message_at = time.monotonic()
@@ -142,11 +142,11 @@ class Connection:
             self._closing = self._closing or Closed(1011, "INTERNAL")
 
     async def _end(self, reader: asyncio.Task[Any], writer: asyncio.Task[Any]) -> None:
-        self.hub.left(self)
+        self.hub.unregister(self)
         for task in (reader, *self._tasks):
             task.cancel()
         if self._closing is not None:
-            await self.outbound.flushed(writer)
+            await self.outbound.wait_until_flushed(writer)
             with contextlib.suppress(Exception):
                 code, reason = self._closing.code, self._closing.reason
                 message = {"type": "websocket.close", "code": code, "reason": reason}
@@ -167,9 +167,9 @@ class Connection:
         """Append a message to the outbound buffer."""
         self.outbound.put(strict_json.pack(message))
 
-    def answer(self, kind: str, ref: int, fields: Reply) -> None:
+    def send_reply(self, kind: str, ref: int, fields: Reply) -> None:
         """Send the final reply to a request. If ``fields`` contains an ``error``, send an error message instead."""
-        self.answered()
+        self.count_reply()
         error = fields.get("error")
         if isinstance(error, ApiError):
             task_fields: Reply = {name: fields[name] for name in ("task_id", "epoch") if name in fields}
@@ -177,7 +177,7 @@ class Connection:
         else:
             self.say({"type": kind, "ref": ref, **fields})
 
-    def answered(self) -> None:
+    def count_reply(self) -> None:
         """Record that a request has received its final reply."""
         self.unanswered -= 1
         self._answered.set()
@@ -188,7 +188,7 @@ class Connection:
         if api_error.code == "INTERNAL":
             log.error("a worker's request failed", exc_info=error)
         task_fields = {name: getattr(message, name, UNSET) for name in ("task_id", "epoch")}
-        self.answer(
+        self.send_reply(
             "error", ref, {"error": api_error, **{n: value for n, value in task_fields.items() if value is not UNSET}}
         )
 
@@ -388,7 +388,7 @@ class Connection:
         lifecycle.count(self.node.metrics, steps, [result for result, _ in results])
         session.stay(steps)
         self._reply(message, replies)
-        self.node.changes.notify(step.task_id for step in steps)
+        self.node.task_waiters.notify(step.task_id for step in steps)
         everywhere = any(claimed_task is None or claimed_task.bound for claimed_task in freed)
         self.hub.freed(session, None if everywhere else queues)
 
@@ -401,15 +401,15 @@ class Connection:
             for reply in replies:
                 task_fields = {"task_id": reply["task_id"], "epoch": reply["epoch"]}
                 done["unknown" if "error" in reply else "items"].append(task_fields)
-            self.answer("released", message.ref, done)
+            self.send_reply("released", message.ref, done)
             return
         assert isinstance(message, (messages.Start, messages.Finish))
         kind = "started" if isinstance(message, messages.Start) else "finished"
         if isinstance(message.items, list):
             items = [_item(reply) for reply in replies]
-            self.answer(kind, message.ref, {"items": items})
+            self.send_reply(kind, message.ref, {"items": items})
         else:
-            self.answer(kind, message.ref, replies[0])
+            self.send_reply(kind, message.ref, replies[0])
 
     # ── renewals and drain ──
 
@@ -424,7 +424,7 @@ class Connection:
         lost = [{"task_id": item.task_id, "epoch": item.epoch} for item in items if item.task_id in denied]
         items = [item for item in items if item.task_id not in denied]
         if not items:
-            self.answer(
+            self.send_reply(
                 "renewed", message.ref, {"lease_ms": lifecycle.DEFAULT_LEASE // 1000, "lost": lost, "cancel": []}
             )
             return
@@ -443,7 +443,7 @@ class Connection:
         except (TaskMQError, TimeoutError, RuntimeError) as error:
             self.fail(ref, error)
         else:
-            self.answer("renewed", ref, fields | {"lost": [*fields["lost"], *lost]})
+            self.send_reply("renewed", ref, fields | {"lost": [*fields["lost"], *lost]})
 
     def _drain(self, session: Session, ref: int) -> None:
         session.draining, session.drain_ref = True, ref
@@ -451,7 +451,7 @@ class Connection:
         self.say({"type": "draining", "ref": ref})
         if self.claiming is not None:
             self.claiming.cancel()
-        self.node.claims.gone(session.session_id)
+        self.node.claims.cancel_session(session.session_id)
         self._spawn(self.hub.give_back_reservations(session))
 
 

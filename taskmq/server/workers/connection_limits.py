@@ -44,7 +44,7 @@ class ConnectionSlots:
         self._slots: dict[str, tuple[str, asyncio.Future[Full | None]]] = {}
         """The environment of each slot, and the database insert, which may still be running."""
 
-    def most(self, free: int) -> int:
+    def application_limit(self, free: int) -> int:
         """Return an application's connection limit on this server while ``free`` slots are unused."""
         settings = self._node.settings
         if settings.connections_per_application is not None:
@@ -68,7 +68,7 @@ class ConnectionSlots:
             with self._node.database.write() as connection:
                 return connections.take(connection, identity.application_id, slot_id, now)
 
-        if not self._node.quotas.kept:
+        if not self._node.quotas.has_tables:
             return None
         return await self._node.on_behalf(identity.environment_id, "http", work)
 
@@ -76,7 +76,7 @@ class ConnectionSlots:
         """Release a slot. If the database write fails, the slot expires a little later."""
         _, entry = self._slots.pop(slot_id)
         await asyncio.wait([entry])
-        if entry.exception() is not None or not self._node.quotas.kept:
+        if entry.exception() is not None or not self._node.quotas.has_tables:
             return
 
         def work() -> None:
@@ -94,5 +94,5 @@ class ConnectionSlots:
             with self._node.database.write() as connection:
                 connections.seen(connection, environments_by_slot, now)
 
-        if environments_by_slot and self._node.quotas.kept:
+        if environments_by_slot and self._node.quotas.has_tables:
             await self._node.on("http", work)

@@ -63,10 +63,10 @@ class Hub:
         self.connections: set[Connection] = set()
         self.sessions: dict[str, Session] = {}
         self.anonymous: Counter[str] = Counter()
-        self.places = ConnectionSlots(node)
+        self.connection_slots = ConnectionSlots(node)
         self._tasks: set[asyncio.Task[Any]] = set()
         self._ticking: asyncio.Task[None] | None = None
-        self.shown: dict[str, float] = {}
+        self.heartbeat_times: dict[str, float] = {}
         """When each environment's worker list last received this node's heartbeat."""
         self._started_at = time.time_ns() // 1000
         node.metrics.gauge("taskmq_worker_connections", "open connections", lambda: len(self.connections))
@@ -94,7 +94,7 @@ class Hub:
 
     def _check_share(self, application_id: str, other_connections: int) -> None:
         """Raise QUOTA_EXCEEDED if an application has used up its share of the node's connections."""
-        limit = self.places.most(self.node.settings.max_connections - other_connections)
+        limit = self.connection_slots.application_limit(self.node.settings.max_connections - other_connections)
         current = sum(connection.application_id == application_id for connection in self.connections)
         if current >= limit and not self._expects_reconnect(application_id):
             raise connection_limit_error(limit, current)
@@ -106,13 +106,13 @@ class Hub:
             for session in self.sessions.values()
         )
 
-    def joined(self, connection: Connection) -> None:
+    def register(self, connection: Connection) -> None:
         """Register an open connection."""
         self.connections.add(connection)
         if connection.token is None:
             self.anonymous[connection.peer] += 1
 
-    def left(self, connection: Connection) -> None:
+    def unregister(self, connection: Connection) -> None:
         """Unregister a connection that is closed or closing. Safe to call more than once."""
         is_registered = connection in self.connections
         self.connections.discard(connection)
@@ -125,12 +125,12 @@ class Hub:
             return
         if session.connection is connection:
             session.connection, session.seen = None, time.monotonic()
-            self.node.claims.gone(session.session_id)
+            self.node.claims.cancel_session(session.session_id)
 
     def _give_back(self, connection: Connection) -> None:
-        slot_id, connection.place = connection.place, None
+        slot_id, connection.slot_id = connection.slot_id, None
         if slot_id is not None:
-            self.spawn(self.places.leave(slot_id))
+            self.spawn(self.connection_slots.leave(slot_id))
 
     async def welcome(self, connection: Connection, hello: messages.Hello) -> dict[str, Any]:
         """Authenticate a hello, create or resume its session, and return the fields of ``welcome``."""
@@ -144,7 +144,7 @@ class Hub:
             self._check_share(identity.application_id, len(self.connections) - 1)
             connection.application_id = identity.application_id
             self._give_back(connection)
-            connection.place = await self.places.take(identity)
+            connection.slot_id = await self.connection_slots.take(identity)
         if connection.token is None:
             self.anonymous[connection.peer] -= 1
         connection.token = token
@@ -211,12 +211,12 @@ class Hub:
         )  # fmt: skip
         await self.node.on_behalf(session.environment_id, "http", self._put, session, hello, None)
         self.sessions[session.session_id] = session
-        self.shown.pop(session.environment_id, None)
+        self.heartbeat_times.pop(session.environment_id, None)
 
     def _supersede(self, session_id: str) -> None:
         for connection in [c for c in self.connections if c.session and c.session.session_id == session_id]:
             connection.close(4001, "SUPERSEDED")
-            self.left(connection)
+            self.unregister(connection)
 
     def _put(self, session: Session, hello: messages.Hello, stored_session: SessionRecord | None) -> None:
         now = time.time_ns() // 1000
@@ -324,7 +324,7 @@ class Hub:
 
     def queues_changed(self, session: Session) -> None:
         """Update the store's worker list at the next periodic check, because the session claims from more queues."""
-        self.shown.pop(session.environment_id, None)
+        self.heartbeat_times.pop(session.environment_id, None)
 
     def cancel(self, session_id: str | None, task_id: str, epoch: int, reason: str) -> None:
         """Send ``cancel`` if the worker is connected to this node. Otherwise its next renewal reports it."""
@@ -395,8 +395,8 @@ class Hub:
             ]:
                 del self.sessions[session.session_id]
             for environment_id in {session.environment_id for session in self._active_sessions()}:
-                if now - self.shown.get(environment_id, float("-inf")) > WORKER_LIST_INTERVAL:
-                    self.shown[environment_id] = now
+                if now - self.heartbeat_times.get(environment_id, float("-inf")) > WORKER_LIST_INTERVAL:
+                    self.heartbeat_times[environment_id] = now
                     self.spawn(self._show(environment_id))
             try:
                 if now - tokens_at > TOKEN_CHECK_INTERVAL:
@@ -405,7 +405,7 @@ class Hub:
                 if now - seen_at > LIVENESS_INTERVAL:
                     seen_at = now
                     await self._note_seen()
-                    await self.places.keep()
+                    await self.connection_slots.keep()
             except (TaskMQError, TimeoutError) as error:
                 log.warning("the periodic session check failed: %s", error)
 
@@ -419,7 +419,7 @@ class Hub:
                 connection.close(1000, "DRAINED")
         elif now - connection.last_message_at > settings.heartbeat_timeout:
             connection.close(1008, "HEARTBEAT_TIMEOUT")
-        if connection.outbound.stalled(now, settings.write_stall):
+        if connection.outbound.is_stalled(now, settings.write_stall):
             connection.close(1008, "SLOW_CONSUMER")
         if session is not None:
             session.room()
@@ -505,7 +505,7 @@ class Hub:
             session.draining = True
             assert session.connection is not None
             session.connection.say({"type": "drain", "reason": "shutdown", "grace_ms": int(grace * 1000)})
-        await self.node.claims.landed()
+        await self.node.claims.wait_until_idle()
         await asyncio.gather(*(self.give_back_reservations(s) for s in sessions), return_exceptions=True)
         await until(lambda: not any(s.held and s.connection is not None for s in sessions), grace, 0.05)
         closing = list(self.connections)

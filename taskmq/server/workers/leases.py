@@ -34,7 +34,7 @@ async def renew(
     fields, overdue_steps = lifecycle.apply_renewals(session, renewals, results, now)
     if overdue_steps:
         await node.on_behalf(environment, "steps", store.steps, session.session_id, overdue_steps)
-        node.changes.notify(step.task_id for step in overdue_steps)
+        node.task_waiters.notify(step.task_id for step in overdue_steps)
     return fields
 
 

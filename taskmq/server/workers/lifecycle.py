@@ -37,15 +37,15 @@ from taskmq.server.workers.messages import FinishItem, Item
 from taskmq.server.workers.session import HeldTask, Session, policy_of, until_of
 from taskmq.state import Progress, TaskInfo, TaskState
 from taskmq.transport.server_store import (
-    Begin,
-    Begun,
-    End,
-    Ended,
+    FinishResult,
+    FinishTask,
     Forfeit,
-    Keep,
-    Kept,
     Refusal,
+    RenewLease,
+    RenewResult,
     ServingStore,
+    StartResult,
+    StartTask,
     Step,
     StepResult,
 )
@@ -58,10 +58,10 @@ BARE_SUCCESS = settle_digest("success", {})
 Reply = dict[str, Any]
 
 
-def begin(session: Session, item: Item) -> Begin:
+def begin(session: Session, item: Item) -> StartTask:
     """Return the store step for a start."""
     claimed_task = session.held.get((item.task_id, item.epoch))
-    return Begin(
+    return StartTask(
         item.task_id,
         item.epoch,
         claimed_task.lease if claimed_task else DEFAULT_LEASE,
@@ -69,12 +69,12 @@ def begin(session: Session, item: Item) -> Begin:
     )
 
 
-def end(session: Session, item: FinishItem, max_result: int) -> End:
+def end(session: Session, item: FinishItem, max_result: int) -> FinishTask:
     """Return the store step for a finish. Raises ApiError if the result is too large or too deeply nested."""
     claimed_task = session.held.get((item.task_id, item.epoch))
     progress = claimed_task.last_progress if claimed_task is not None else None
     if item.outcome == "success" and item.result is None:
-        return End(item.task_id, item.epoch, Ack(None), BARE_SUCCESS, progress)
+        return FinishTask(item.task_id, item.epoch, Ack(None), BARE_SUCCESS, progress)
     result = strict_json.pack(item.result)
     if len(result) > max_result:
         raise too_large("result", max_result, "result")
@@ -90,7 +90,7 @@ def end(session: Session, item: FinishItem, max_result: int) -> End:
         "reason": None if item.reason is UNSET or item.outcome == "success" else item.reason,
         "block_partition": item.block_partition,
     }
-    return End(
+    return FinishTask(
         item.task_id, item.epoch, _outcome(item, claimed_task, result), settle_digest(item.outcome, fields), progress
     )
 
@@ -121,11 +121,11 @@ def _error(item: FinishItem) -> tuple[str | None, str | None]:
     return text, cut_front(item.error.traceback, MAX_TRACEBACK) or None
 
 
-def retry_timeout(item: Keep, claimed_task: HeldTask | None) -> End:
+def retry_timeout(item: RenewLease, claimed_task: HeldTask | None) -> FinishTask:
     """Return the step that ends a timed-out attempt as a retry."""
     failure = {"type": "Timeout", "message": "the attempt took longer than its timeout"}
     outcome = Retry(_next_delay(claimed_task), f"{failure['type']}: {failure['message']}")
-    return End(item.task_id, item.epoch, outcome, settle_digest("timeout", failure))
+    return FinishTask(item.task_id, item.epoch, outcome, settle_digest("timeout", failure))
 
 
 # ── replies ──
@@ -136,11 +136,15 @@ def frees(resources: Resources, session: Session, step: Step, result: StepResult
 
     Finishing a task frees nothing if it has no partition or resource key and its queue has no concurrency limit.
     """
-    if isinstance(result, Begun):
+    if isinstance(result, StartResult):
         return False
-    if resources.quotas.sharing(session.environment_id):
+    if resources.quotas.environments_sharing_quota(session.environment_id):
         return True
-    if not isinstance(step, End) or not isinstance(step.outcome, (Ack, Dead)) or not isinstance(result, Ended):
+    if (
+        not isinstance(step, FinishTask)
+        or not isinstance(step.outcome, (Ack, Dead))
+        or not isinstance(result, FinishResult)
+    ):
         return True
     claimed_task = session.held.get((step.task_id, step.epoch))
     if claimed_task is None or claimed_task.bound or result.released:
@@ -157,9 +161,13 @@ def are_urgent(session: Session, steps: Sequence[Step]) -> bool:
 
 def count(metrics: Metrics, steps: Sequence[Step], results: Sequence[StepResult]) -> None:
     """Update the metrics for the starts and finishes of one message."""
-    metrics.started.inc(sum(isinstance(result, Begun) and not result.repeated for result in results))
+    metrics.started.inc(sum(isinstance(result, StartResult) and not result.repeated for result in results))
     pairs = zip(steps, results, strict=True)
-    ends = Counter(type(step.outcome) for step, result in pairs if isinstance(step, End) and isinstance(result, Ended))
+    ends = Counter(
+        type(step.outcome)
+        for step, result in pairs
+        if isinstance(step, FinishTask) and isinstance(result, FinishResult)
+    )
     for outcome, number in ends.items():
         metrics.finished.labels(OUTCOME_LABELS[outcome]).inc(number)
 
@@ -168,9 +176,9 @@ def apply_result(metrics: Metrics, session: Session, step: Step, result: StepRes
     """Update the session and return the fields of a step's reply, which include ``error`` if the step failed."""
     token = (step.task_id, step.epoch)
     reply: Reply = {"task_id": step.task_id, "epoch": step.epoch}
-    if isinstance(result, Begun):
+    if isinstance(result, StartResult):
         return reply | _start_reply(session, token, result)
-    if isinstance(result, Ended):
+    if isinstance(result, FinishResult):
         session.drop(token)
         for released in result.released:
             session.drop(released)
@@ -178,14 +186,14 @@ def apply_result(metrics: Metrics, session: Session, step: Step, result: StepRes
     if result.why == "lost":
         session.drop(token)
         repeated = None
-        if isinstance(step, End) and info is not None:
+        if isinstance(step, FinishTask) and info is not None:
             repeated = repeated_finish(info, session.session_id, step)
         if repeated is not None:
             return reply | repeated
     return _error_reply(metrics, step, result)
 
 
-def _start_reply(session: Session, token: tuple[str, int], begun: Begun) -> Reply:
+def _start_reply(session: Session, token: tuple[str, int], begun: StartResult) -> Reply:
     remaining_lease = max(0, begun.lease_until - begun.now)
     claimed_task = session.held.get(token)
     if claimed_task is None:
@@ -203,7 +211,7 @@ def _start_reply(session: Session, token: tuple[str, int], begun: Begun) -> Repl
     return reply
 
 
-def _finish_reply(ended: Ended) -> Reply:
+def _finish_reply(ended: FinishResult) -> Reply:
     reply: Reply = {"state": ended.state.value}
     if ended.available_at is not None:
         reply["available_at"] = format_time(ended.available_at)
@@ -229,7 +237,7 @@ def _error_reply(metrics: Metrics, step: Step, refusal: Refusal) -> Reply:
     return {"task_id": step.task_id, "epoch": step.epoch, "error": error}
 
 
-def repeated_finish(info: TaskInfo, session_id: str, step: End) -> Reply | None:
+def repeated_finish(info: TaskInfo, session_id: str, step: FinishTask) -> Reply | None:
     """Return the original reply to a repeated finish, an ALREADY_SETTLED error, or None if it was never settled."""
     for attempt in info.attempts:
         if attempt.epoch == step.epoch and attempt.worker == session_id and attempt.digest is not None:
@@ -257,25 +265,29 @@ def _state_then(info: TaskInfo, epoch: int, outcome: str) -> str:
 # ── renewing ──
 
 
-def renewal_requests(session: Session, items: Sequence[Item], progress: dict[tuple[str, int], Progress]) -> list[Keep]:
+def renewal_requests(
+    session: Session, items: Sequence[Item], progress: dict[tuple[str, int], Progress]
+) -> list[RenewLease]:
     """Return the store's renewal requests for these deliveries."""
     renewals = []
     for item in items:
         claimed_task = session.held.get((item.task_id, item.epoch))
         lease = claimed_task.lease if claimed_task is not None else DEFAULT_LEASE
         timeout = claimed_task.timeout if claimed_task is not None else None
-        renewals.append(Keep(item.task_id, item.epoch, lease, timeout, progress.get((item.task_id, item.epoch))))
+        renewals.append(RenewLease(item.task_id, item.epoch, lease, timeout, progress.get((item.task_id, item.epoch))))
     return renewals
 
 
-def keep(store: ServingStore, session_id: str, renewals: Sequence[Keep], reserve: int) -> tuple[list[Kept], int]:
+def keep(
+    store: ServingStore, session_id: str, renewals: Sequence[RenewLease], reserve: int
+) -> tuple[list[RenewResult], int]:
     """Renew leases, and return the results and the store's time. Blocks."""
     now = store.now()
     return store.keep(session_id, renewals, reserve=reserve, longest=MAX_RESERVATION), now
 
 
 def apply_renewals(
-    session: Session, renewals: Sequence[Keep], results: Sequence[Kept], now: int
+    session: Session, renewals: Sequence[RenewLease], results: Sequence[RenewResult], now: int
 ) -> tuple[Reply, list[Step]]:
     """Return the fields of ``apply_renewals``, and the steps that end attempts past their timeout or deadline."""
     lost: list[Reply] = []

@@ -36,7 +36,7 @@ class Outbound:
             self.room.clear()
         self._filled.set()
 
-    def stalled(self, now: float, timeout: float) -> bool:
+    def is_stalled(self, now: float, timeout: float) -> bool:
         """Return whether the current write has been blocked for more than ``timeout`` seconds."""
         return self._sending and now - self._since > timeout
 
@@ -56,6 +56,6 @@ class Outbound:
             if not self.room.is_set() and len(self._buffer) <= MAX_MESSAGES // 2 and self._bytes <= MAX_BYTES // 2:
                 self.room.set()
 
-    async def flushed(self, writer: asyncio.Task[None]) -> None:
+    async def wait_until_flushed(self, writer: asyncio.Task[None]) -> None:
         """Wait up to one second for the buffer to be written."""
         await until(lambda: writer.done() or not (self._buffer or self._sending), 1.0, 0.005)

@@ -149,7 +149,7 @@ class RequestConnection(Connection):
 
     async def leave(self) -> None:
         """Unregister the connection and cancel its pending requests."""
-        self.hub.left(self)
+        self.hub.unregister(self)
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -247,7 +247,7 @@ async def claim(call: Call) -> Reply:
     connection = _new_connection(call)
     connection.hub.check_room("", call.identity.application_id)
     session = await _open(call, connection)
-    connection.hub.joined(connection)
+    connection.hub.register(connection)
     before = set(session.held)
     claim_message = messages.Claim(type="claim", ref=1, queues=call.body.queues, n=call.body.n)
     waiting = asyncio.create_task(connection.wait(claim_message, call.body.wait_ms / 1000))
@@ -304,31 +304,32 @@ ROUTES = (
     Route(
         operation_id="polling.claim",
         method="POST", path="/v1/worker/claim", handler=claim, summary="Tasks for a worker without a WebSocket",
-        body=WorkerClaim, answers={200: WorkerTasks}, errors=(404,), conflicts=("FAILED_PRECONDITION",),
+        body=WorkerClaim, responses={200: WorkerTasks}, errors=(404,), conflicts=("FAILED_PRECONDITION",),
     ),
     Route(
         operation_id="polling.start",
         method="POST", path="/v1/worker/start", handler=start, summary="Start claimed tasks",
-        body=_body("WorkerStart", messages.Start), answers={200: _response_type("WorkerStarted", replies.StartedItem)},
+        body=_body("WorkerStart", messages.Start),
+        responses={200: _response_type("WorkerStarted", replies.StartedItem)},
         conflicts=_LOST,
     ),
     Route(
         operation_id="polling.renew",
         method="POST", path="/v1/worker/renew", handler=renew, summary="Keep claimed tasks",
         body=_body("WorkerRenew", messages.Renew),
-        answers={200: msgspec.defstruct("WorkerRenewed", _fields(replies.Renewed))}, conflicts=_LOST[:1],
+        responses={200: msgspec.defstruct("WorkerRenewed", _fields(replies.Renewed))}, conflicts=_LOST[:1],
     ),
     Route(
         operation_id="polling.finish",
         method="POST", path="/v1/worker/finish", handler=finish, summary="End started tasks",
         body=_body("WorkerFinish", messages.Finish),
-        answers={200: _response_type("WorkerFinished", replies.FinishedItem)},
+        responses={200: _response_type("WorkerFinished", replies.FinishedItem)},
         conflicts=_LOST,
     ),
     Route(
         operation_id="polling.release",
         method="POST", path="/v1/worker/release", handler=release, summary="Give back tasks that were not started",
         body=_body("WorkerRelease", messages.Release),
-        answers={200: msgspec.defstruct("WorkerReleased", _fields(replies.Released))}, conflicts=_LOST[:1],
+        responses={200: msgspec.defstruct("WorkerReleased", _fields(replies.Released))}, conflicts=_LOST[:1],
     ),
 )  # fmt: skip

@@ -21,7 +21,7 @@ from taskmq.message import Delivery
 from taskmq.policy.retry import Retry
 from taskmq.server.permissions import Identity
 from taskmq.state import Progress
-from taskmq.transport.server_store import End, Step
+from taskmq.transport.server_store import FinishTask, Step
 
 SLACK = 1.5
 """Seconds after a lease expires by which the sweeper has reclaimed the task."""
@@ -114,7 +114,7 @@ class Session:
     def leave(self, steps: Iterable[Step]) -> None:
         """Stop counting the tasks that these steps will finish against the capacity."""
         for step in steps:
-            claimed_task = self.held.get((step.task_id, step.epoch)) if isinstance(step, End) else None
+            claimed_task = self.held.get((step.task_id, step.epoch)) if isinstance(step, FinishTask) else None
             if claimed_task is not None and claimed_task.started:
                 claimed_task.leaving = True
                 self.freed.set()

@@ -108,7 +108,7 @@ def browse(link: BrokerConnection, queue: str, now: int) -> list[StoredTask]:
 
     def see(body: bytes, properties: pika.BasicProperties) -> bool:
         task = _dead_letter(body, properties)
-        expired = (task.ended_at or now) + task.kept(TaskState.FAILED) <= now
+        expired = (task.ended_at or now) + task.retention_for(TaskState.FAILED) <= now
         if not expired:
             dead_letters.append(task)
         return expired

@@ -35,10 +35,10 @@ class ReceivedMessage:
         "epoch",
         "generation",
         "guard",
+        "is_recorded",
         "marked",
         "open",
         "returns",
-        "shown",
         "source",
         "tag",
         "task",
@@ -62,7 +62,7 @@ class ReceivedMessage:
         self.epoch = 0
         self.guard: int | None = None
         self.marked = False
-        self.shown = False
+        self.is_recorded = False
 
 
 def by_channel(messages: Iterable[ReceivedMessage]) -> Iterable[tuple[AckTracker, list[int]]]:

@@ -70,7 +70,7 @@ class AmqpCrashDetection(AmqpPublishing):
         """Return the message, its task as it should be after a crash, and the broker queue for that task."""
         task, deaths = message.task, message.task.deaths + 1
         if deaths >= MAX_BLAMED:
-            return message, settle.dead(message, now, POISON, DIED).task, self._names.dead(task.queue)
+            return message, settle.dead_result(message, now, POISON, DIED).task, self._names.dead(task.queue)
         crashed = msgspec.structs.replace(task, watched=True, deaths=deaths, epoch=task.epoch + message.returns + 1)
         return (
             message,

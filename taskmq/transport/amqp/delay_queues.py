@@ -58,22 +58,22 @@ class DelayQueues:
         top = units.bit_length()
         self._create(top)
         bits = {f"b{step + 1}": True for step in range(top) if units >> step & 1}
-        return outgoing_message(task, ready_list, self._names.later(top), headers=bits)
+        return outgoing_message(task, ready_list, self._names.delay_queue(top), headers=bits)
 
     def detour(self, message: OutgoingMessage) -> OutgoingMessage:
         """Return a message routed through the shortest delay queue, which holds it until its full target has room."""
         self._create(0)
-        return message._replace(exchange=self._names.later(0))
+        return message._replace(exchange=self._names.delay_queue(0))
 
     def _create(self, top: int) -> None:
         if top >= self._declared_steps:
-            steps = [self._names.later(step) for step in range(self._declared_steps, top + 1)]
+            steps = [self._names.delay_queue(step) for step in range(self._declared_steps, top + 1)]
             self._queue_registry.make(steps, partial(self._declare, top), partial(_write_steps, top + 1))
             self._declared_steps = top + 1
 
     def _declare(self, top: int, channel: Channel) -> Steps[None]:
         for step in range(self._declared_steps, top + 1):
-            name, below = self._names.later(step), self._names.later(step - 1) if step else ""
+            name, below = self._names.delay_queue(step), self._names.delay_queue(step - 1) if step else ""
             ttl = 2 ** max(0, step - 1) * UNIT // 1000
             yield partial(
                 channel.exchange_declare,

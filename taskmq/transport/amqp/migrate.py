@@ -48,7 +48,7 @@ class AmqpMigrator:
 
     def status(self) -> SchemaStatus:
         """Return the layout that the namespace has, and the one that this release creates."""
-        with self._connected() as (_, registry):
+        with self._connect() as (_, registry):
             if registry.has_marker(self._names.migrating):
                 layout = 1
             else:
@@ -58,7 +58,7 @@ class AmqpMigrator:
 
     def up(self) -> list[str]:
         """Upgrade and repair the namespace, and return the steps that were applied."""
-        with self._connected() as (link, registry):
+        with self._connect() as (link, registry):
             if not acquire_lock(link, self._names.lock("migration")):
                 raise ConfigError("another taskmq migrate up is running on this namespace; wait for it to finish")
             steps = []
@@ -75,7 +75,7 @@ class AmqpMigrator:
         return [*steps, _UPGRADE]
 
     @contextmanager
-    def _connected(self) -> Iterator[tuple[BrokerConnection, QueueRegistry]]:
+    def _connect(self) -> Iterator[tuple[BrokerConnection, QueueRegistry]]:
         with (
             closing(BrokerConnection(self._settings, "migrate")) as link,
             unsupported.translate_errors(self._settings.user),
@@ -110,7 +110,7 @@ class AmqpMigrator:
 
         def work(channel: Channel) -> Steps[None]:
             yield partial(channel.basic_qos, prefetch_count=0)
-            yield partial(channel.basic_consume, self._names.later(0), lambda *_: None)
+            yield partial(channel.basic_consume, self._names.delay_queue(0), lambda *_: None)
 
         link.ask(work, own_channel=False)
         time.sleep(10 * delay_queues.UNIT / 1e6)  # tasks that had already left the last delay queue arrive meanwhile
@@ -147,12 +147,12 @@ def _move(link: BrokerConnection, source: str, target: str) -> None:
         messages: list[tuple[int, pika.BasicProperties, bytes]] = []
 
         def collect(callback: Callable[[], None]) -> None:
-            def received(_channel: Channel, method: Any, properties: pika.BasicProperties, body: bytes) -> None:
+            def on_message(_channel: Channel, method: Any, properties: pika.BasicProperties, body: bytes) -> None:
                 messages.append((method.delivery_tag, properties, body))
                 if len(messages) == size:
                     channel.basic_cancel(consumer, callback=lambda _: callback())
 
-            consumer = channel.basic_consume(source, received)
+            consumer = channel.basic_consume(source, on_message)
 
         yield publish()
         yield partial(channel.basic_qos, prefetch_count=size)

@@ -10,7 +10,7 @@ from taskmq.transport.amqp.buffers import ReceivedMessage
 from taskmq.transport.amqp.connection import OutgoingMessage
 from taskmq.transport.amqp.delay_queues import DelayQueues
 from taskmq.transport.amqp.inspect import AmqpInspect
-from taskmq.transport.amqp.records import StoredTask, outgoing_message, stored
+from taskmq.transport.amqp.records import StoredTask, outgoing_message, to_stored_task
 from taskmq.transport.amqp.topology import HandlerVersion, ReadyList, shard_of
 from taskmq.transport.base import (
     Capabilities,
@@ -34,7 +34,7 @@ class AmqpPublishing(AmqpInspect):
             return []
         for message in params.messages:
             unsupported.check_message(message, now, keys=self.capabilities.keys)
-        return self._publish([(message, stored(message, now)) for message in params.messages], now)
+        return self._publish([(message, to_stored_task(message, now)) for message in params.messages], now)
 
     def _publish(self, batch: Sequence[tuple[Message, StoredTask]], now: int) -> list[Receipt]:
         self._send([(task, None) for _, task in batch], now)

@@ -138,7 +138,7 @@ class QueueRegistry:
         self._names = names
         self.layout = 1
         """Layout 1, in which the registry's message is never rejected, is assumed until ``read_layout`` is called."""
-        self._known: set[str] = set()
+        self._declared_queues: set[str] = set()
         """Broker queues that are known to be declared and registered."""
         renew_in_forks(self, QueueRegistry._make_lock)
 
@@ -181,7 +181,7 @@ class QueueRegistry:
                 f"tasks; {_REPAIR}"
             ) from error
 
-    def reading(self, channel: Channel) -> Steps[RegistryContents]:
+    def read_steps(self, channel: Channel) -> Steps[RegistryContents]:
         """Read the contents from within another generator."""
         return (yield from self._work(channel, lambda _: False))
 
@@ -254,17 +254,17 @@ class QueueRegistry:
     def _seed(self, channel: Channel) -> Steps[None]:
         yield partial(channel.queue_delete, self._names.directory)  # an earlier attempt may have left one
         self.layout = LAYOUT
-        yield from self._creating(channel, directory=True)
+        yield from self._create_steps(channel, directory=True)
         yield partial(channel.exchange_declare, self._names.layout, "fanout", durable=True)
         yield partial(channel.exchange_declare, self._names.notifications, "fanout", durable=True)
 
-    def _creating(self, channel: Channel, *, directory: bool) -> Steps[None]:
+    def _create_steps(self, channel: Channel, *, directory: bool) -> Steps[None]:
         """Create the worker registry's queue and a fresh canary, and with ``directory`` an empty queue registry."""
         names, publish = self._names, publish_requests(channel)
         messages = [("", names.canary, b"canary", _PERSISTENT)]
-        yield from self._declaring({names.relay: None}, channel)
+        yield from self._declare_steps({names.relay: None}, channel)
         if directory:
-            yield from self._declaring({names.directory: None}, channel)
+            yield from self._declare_steps({names.directory: None}, channel)
             messages.append(("", names.directory, _encode(RegistryContents()), _PERSISTENT))
         yield partial(channel.queue_declare, names.workers, durable=True, arguments=QUORUM)
         yield partial(channel.queue_declare, names.canary, durable=True, arguments=BOUNDED)
@@ -284,7 +284,7 @@ class QueueRegistry:
         except (_RegistryEmpty, _RegistryMissing):
             lost = True
         self.read_layout()
-        self._link.ask(partial(self._creating, directory=lost))
+        self._link.ask(partial(self._create_steps, directory=lost))
         return lost
 
     # ── broker queues ──
@@ -298,9 +298,13 @@ class QueueRegistry:
         for queue in shards:
             for number in range(SHARDS):
                 writes[self._names.shard(queue, number)] = (queue, partial(_write_flag, queue, "shards"))
-        missing = {name: queue for name, (queue, _) in writes.items() if name not in self._known}
+        missing = {name: queue for name, (queue, _) in writes.items() if name not in self._declared_queues}
         # The dead-letter queue comes first, because the others move tasks into it.
-        dead = [queue for queue in sorted({*dead, *missing.values()}) if self._names.dead(queue) not in self._known]
+        dead = [
+            queue
+            for queue in sorted({*dead, *missing.values()})
+            if self._names.dead(queue) not in self._declared_queues
+        ]
         if not missing and not dead:
             return
 
@@ -309,28 +313,28 @@ class QueueRegistry:
             return any(changes + [_write_flag(queue, "dead", contents) for queue in dead])
 
         queues = {**dict.fromkeys(map(self._names.dead, dead)), **missing}
-        self.make(queues, partial(self._declaring, queues), write)
-        self._known.update(queues)
+        self.make(queues, partial(self._declare_steps, queues), write)
+        self._declared_queues.update(queues)
 
     def have_unlisted(self, name: str) -> None:
         """Ensure that a broker queue exists, without registering it. The broker queue must not hold tasks."""
-        if name not in self._known:
-            self.make([name], partial(self._declaring, {name: None}), lambda _: False)
-            self._known.add(name)
+        if name not in self._declared_queues:
+            self.make([name], partial(self._declare_steps, {name: None}), lambda _: False)
+            self._declared_queues.add(name)
 
     def make(self, queues: Collection[str], declare: Declare, write: Callable[[RegistryContents], bool]) -> None:
         """Declare these broker queues durably and register them."""
         new = not self._link.ask(partial(_all_exist, Channel.queue_declare, queues))
         self._change(partial(self._work, edit=write, declare=declare, new=new))
 
-    def restoring(self, channel: Channel, ready_lists: Iterable[ReadyList]) -> Steps[None]:
+    def restore_steps(self, channel: Channel, ready_lists: Iterable[ReadyList]) -> Steps[None]:
         """Declare deleted ready lists again, from within another generator."""
-        yield from self._declaring(
+        yield from self._declare_steps(
             {self._names.ready_list(ready_list): ready_list.queue for ready_list in ready_lists}, channel
         )
         yield from persist_declarations(channel, self._names)
 
-    def _declaring(self, queues: Mapping[str, str | None], channel: Channel) -> Steps[None]:
+    def _declare_steps(self, queues: Mapping[str, str | None], channel: Channel) -> Steps[None]:
         """Declare broker queues. Each value is the queue whose waiting tasks the broker queue holds, if any."""
         for name, queue in queues.items():
             arguments = self._names.arguments(name, queue, self.layout)
@@ -338,7 +342,7 @@ class QueueRegistry:
 
     def forget(self, names: Iterable[str] | None = None) -> None:
         """Remove these broker queues, or all, from the cache because they may have been deleted."""
-        self._known = set() if names is None else self._known - set(names)
+        self._declared_queues = set() if names is None else self._declared_queues - set(names)
 
 
 def _write_ready_list(ready_list: ReadyList, contents: RegistryContents) -> bool:

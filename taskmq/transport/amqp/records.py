@@ -66,7 +66,7 @@ class StoredTask(msgspec.Struct, array_like=True):
     broker_due: int | None = None
     released_early: bool = False
 
-    def kept(self, state: TaskState) -> int:
+    def retention_for(self, state: TaskState) -> int:
         """Return the retention, in microseconds, for a task that finished in ``state``."""
         default = DEFAULT_RETENTION_OK if state is TaskState.SUCCEEDED else DEFAULT_RETENTION_BAD
         return default if self.retention is None else self.retention
@@ -76,7 +76,7 @@ encode = msgspec.msgpack.Encoder().encode
 decode = msgspec.msgpack.Decoder(StoredTask).decode
 
 
-def received(body: bytes, queue: str) -> StoredTask:
+def decode_task(body: bytes, queue: str) -> StoredTask:
     """Decode a task. For a foreign message, return a placeholder task whose argument is the body in Base64."""
     try:
         return decode(body)
@@ -86,7 +86,7 @@ def received(body: bytes, queue: str) -> StoredTask:
         return StoredTask(new_id(), queue, UNREADABLE, placeholder_body, 0, 1, now, now, reason=UNREADABLE)
 
 
-def stored(message: Message, now: int) -> StoredTask:
+def to_stored_task(message: Message, now: int) -> StoredTask:
     """Convert a message to its stored form."""
     return StoredTask(
         message.id,

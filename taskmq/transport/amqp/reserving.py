@@ -57,7 +57,7 @@ class AmqpReserving(AmqpSettling):
                 else:
                     results.append(result)
             runnable = self._without_duplicates(runnable)
-            unsettled = [*runnable, *(result.held for result in results)]
+            unsettled = [*runnable, *(result.message for result in results)]
             self._apply_results(results, now)
             unsettled = runnable
             self._guard_suspects(runnable, now)
@@ -138,13 +138,13 @@ class AmqpReserving(AmqpSettling):
         """Return how to settle a task that this claim must not start, or None if the task may start."""
         task = message.task
         if task.reason == UNREADABLE:
-            return settle.dead(
+            return settle.dead_result(
                 message, now, UNREADABLE, f"a message in {message.source} is not a task: enqueue with taskmq"
             )
         if task.expires_at is not None and task.expires_at <= now:
-            return settle.expired(message, now)
+            return settle.expired_result(message, now)
         if isinstance(message, ShardMessage):
-            return settle.dead(message, now, POISON, DIED) if self._is_poison(message, now) else None
+            return settle.dead_result(message, now, POISON, DIED) if self._is_poison(message, now) else None
         if task.broker_due is not None:
             if early := remaining_delay(task, message.arrived_at):
                 log.error("a policy with message-ttl released task %s early; %s", task.id, policies.EXEMPTION)

@@ -30,12 +30,12 @@ class Settings:
 
     def __init__(self, url: str) -> None:
         parts = urlsplit(url)
-        self.shown = without_secrets(url)
+        self.redacted_url = without_secrets(url)
         options = dict(parse_qsl(parts.query, keep_blank_values=True))
         unknown = sorted(set(options) - set(_OPTIONS))
         if unknown:
-            raise ConfigError(f"{self.shown}: unknown option {unknown[0]!r}; there are {', '.join(_OPTIONS)}")
-        check_files(self.shown, options, _FILES)
+            raise ConfigError(f"{self.redacted_url}: unknown option {unknown[0]!r}; there are {', '.join(_OPTIONS)}")
+        check_files(self.redacted_url, options, _FILES)
         self.state = self._state(options.get("state"))
         self.management = self._management(options.get("management"))
         self.tls = context = self._tls(parts.scheme, options)
@@ -44,7 +44,7 @@ class Settings:
         name, _, password = user.partition(":")
         heartbeat = options.get("heartbeat", str(HEARTBEAT))
         if not heartbeat.isdigit() or not 1 <= int(heartbeat) <= 3600:
-            raise ConfigError(f"{self.shown}: heartbeat={heartbeat} is not a number of seconds from 1 to 3600")
+            raise ConfigError(f"{self.redacted_url}: heartbeat={heartbeat} is not a number of seconds from 1 to 3600")
         self.heartbeat = int(heartbeat)
         self.user = unquote(name) or "guest"
         self.password = unquote(password) or "guest"
@@ -71,17 +71,17 @@ class Settings:
             parts = urlsplit(f"//{host}")
             return parts.hostname or "localhost", parts.port or _PORTS[scheme]
         except ValueError as error:
-            raise ConfigError(f"{self.shown}: {error}") from error
+            raise ConfigError(f"{self.redacted_url}: {error}") from error
 
     def _state(self, url: str | None) -> str | None:
         scheme = scheme_of(url) if url else ""
         if scheme in ("redis", "rediss", "valkey", "unix"):
             raise ConfigError(
-                f"{self.shown}: use this Redis as the store itself: it does everything amqp:// does, and more"
+                f"{self.redacted_url}: use this Redis as the store itself: it does everything amqp:// does, and more"
             )
         if url is not None and scheme not in ("sqlite", "postgresql", "mysql", "mariadb"):
             raise ConfigError(
-                f"{self.shown}: state={without_secrets(url)} must be a sqlite:///, postgresql:// or mysql:// URL"
+                f"{self.redacted_url}: state={without_secrets(url)} must be a sqlite:///, postgresql:// or mysql:// URL"
             )
         return url
 
@@ -92,24 +92,26 @@ class Settings:
         except ValueError:
             valid = False
         if url is not None and not valid:
-            raise ConfigError(f"{self.shown}: management= must be a URL such as https://rabbitmq.example.com:15671")
+            raise ConfigError(
+                f"{self.redacted_url}: management= must be a URL such as https://rabbitmq.example.com:15671"
+            )
         return url
 
     def _tls(self, scheme: str, options: dict[str, str]) -> ssl.SSLContext | None:
         verify = options.get("verify", "verify_peer")
         if verify not in ("verify_peer", "verify_none"):
-            raise ConfigError(f"{self.shown}: verify={verify} must be verify_peer or verify_none")
+            raise ConfigError(f"{self.redacted_url}: verify={verify} must be verify_peer or verify_none")
         if scheme != "amqps":
             for name in (*_FILES, "verify", "server_name_indication"):
                 if name in options:
-                    raise ConfigError(f"{self.shown}: {name} requires TLS; use amqps://")
+                    raise ConfigError(f"{self.redacted_url}: {name} requires TLS; use amqps://")
             return None
         try:
             context = ssl.create_default_context(cafile=options.get("cacertfile"))
             if "certfile" in options:
                 context.load_cert_chain(options["certfile"], options.get("keyfile"))
         except (ssl.SSLError, OSError) as error:
-            raise ConfigError(f"{self.shown}: the certificates cannot be used: {error}") from error
+            raise ConfigError(f"{self.redacted_url}: the certificates cannot be used: {error}") from error
         if verify == "verify_none":
             context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         return context

@@ -35,7 +35,7 @@ class SettleResult:
 
     """
 
-    held: ReceivedMessage
+    message: ReceivedMessage
     task: StoredTask
     state: TaskState | None = None
     result: bytes | None = None
@@ -97,13 +97,13 @@ def _log(task: StoredTask, settlement: Settlement, now: int, worker: str) -> Non
     )
 
 
-def dead(message: ReceivedMessage, now: int, reason: str, error: str) -> SettleResult:
+def dead_result(message: ReceivedMessage, now: int, reason: str, error: str) -> SettleResult:
     """Return the result for a task that fails without another delivery."""
     task = msgspec.structs.replace(message.task, ended_at=now, reason=reason, error=error)
     return SettleResult(message, task, TaskState.FAILED)
 
 
-def expired(message: ReceivedMessage, now: int) -> SettleResult:
+def expired_result(message: ReceivedMessage, now: int) -> SettleResult:
     """Return the result for a task that was not started in time."""
     return SettleResult(message, msgspec.structs.replace(message.task, ended_at=now), TaskState.EXPIRED)
 

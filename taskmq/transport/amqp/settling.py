@@ -50,7 +50,7 @@ class AmqpSettling(AmqpCrashDetection):
             self._apply_results(results, now)
         except BaseException:
             for result in results:
-                result.held.open = True
+                result.message.open = True
             raise
         return replies
 
@@ -65,7 +65,11 @@ class AmqpSettling(AmqpCrashDetection):
                 last_attempts.append(message)
         self._leave_guards(
             [
-                (message, settle.dead(message, now, MAX_ATTEMPTS, DIED).task, self._names.dead(message.task.queue))
+                (
+                    message,
+                    settle.dead_result(message, now, MAX_ATTEMPTS, DIED).task,
+                    self._names.dead(message.task.queue),
+                )
                 for message in last_attempts
             ]
         )
@@ -102,8 +106,8 @@ class AmqpSettling(AmqpCrashDetection):
         tasks: list[tuple[StoredTask, HandlerVersion | None]] = []
         dead_letters: list[OutgoingMessage] = []
         for result in results:
-            task, message = result.task, result.held
-            if result.state is TaskState.FAILED and task.kept(TaskState.FAILED):
+            task, message = result.task, result.message
+            if result.state is TaskState.FAILED and task.retention_for(TaskState.FAILED):
                 dead_letters.append(self._dead_letter_message(task))
             if (
                 result.state is not None
@@ -139,13 +143,13 @@ class AmqpSettling(AmqpCrashDetection):
         for result in results:
             if result.task.id in ids:
                 log.warning("RabbitMQ's queues are at their length limit, so task %s runs again", result.task.id)
-                result.task, result.state, result.back = result.held.task, None, True
+                result.task, result.state, result.back = result.message.task, None, True
 
     def _record_outcomes(self, results: Sequence[SettleResult]) -> None:
         """Record the outcomes of finished tasks. Does nothing without a state database."""
 
     def _dead_letter_message(self, task: StoredTask) -> OutgoingMessage:
-        retention_ms = str(task.kept(TaskState.FAILED) // MILLISECOND)
+        retention_ms = str(task.retention_for(TaskState.FAILED) // MILLISECOND)
         return outgoing_message(task, self._names.dead(task.queue), expiration=retention_ms)
 
     def _finish(self, results: Sequence[SettleResult]) -> None:
@@ -153,7 +157,7 @@ class AmqpSettling(AmqpCrashDetection):
         requeued: list[ReceivedMessage] = []
         with self._claims.lock:
             for result in results:
-                message = result.held
+                message = result.message
                 if not isinstance(message, ShardMessage):
                     (requeued if result.back else acks).append(message)
                 elif message.shard.owns(message):

@@ -41,7 +41,7 @@ from pika.channel import Channel
 from taskmq.transport.amqp.buffers import ReceivedMessage
 from taskmq.transport.amqp.channels import ConsumerChannel
 from taskmq.transport.amqp.connection import BrokerConnection, drop
-from taskmq.transport.amqp.records import received
+from taskmq.transport.amqp.records import decode_task
 from taskmq.transport.amqp.topology import QUORUM, SHARDS, HandlerVersion, Names
 from taskmq.transport.amqp.worker_registry import Waiting
 
@@ -78,7 +78,7 @@ class ShardMessage(ReceivedMessage):
     __slots__ = ("claims", "life", "notice", "shard")
 
     def __init__(self, shard: Shard, tag: int, properties: pika.BasicProperties, body: bytes) -> None:
-        super().__init__(0, tag, properties, received(body, shard.queue), shard.name)
+        super().__init__(0, tag, properties, decode_task(body, shard.queue), shard.name)
         self.shard = shard
         self.life = shard.life
         self.claims = 0

@@ -63,7 +63,7 @@ class Ended(NamedTuple):
     result: bytes | None
     worker: str
     started_at: int | None
-    known: bool
+    has_row: bool
     """Whether the task already has a row."""
 
 
@@ -176,13 +176,13 @@ class StateDatabase:
             "body": encode(task),
         }
 
-    def placed(self, task_ids: Sequence[str]) -> None:
+    def mark_confirmed(self, task_ids: Sequence[str]) -> None:
         """Record that the broker has confirmed these tasks."""
         if task_ids:
             change = update(tasks).where(self._in_namespace, tasks.c.id.in_(task_ids)).values(placed=1)
             self._write(lambda connection: connection.execute(change))
 
-    def unplaced(self) -> list[StoredTask]:
+    def overdue_tasks(self) -> list[StoredTask]:
         """Return the overdue tasks of the outbox. The caller must send them."""
         now = self._now()
         overdue_query = select(tasks.c.id, tasks.c.body).where(
@@ -243,8 +243,8 @@ class StateDatabase:
     def end(self, ended: Sequence[Ended]) -> None:
         """Record the outcomes of these tasks. Repeating the call changes nothing."""
         rows = [(ending, self._end_row(ending)) for ending in ended]
-        new = [row for ending, row in rows if not ending.known]
-        old = [(ending, row) for ending, row in rows if ending.known]
+        new = [row for ending, row in rows if not ending.has_row]
+        old = [(ending, row) for ending, row in rows if ending.has_row]
         try:
             with self._database.write() as connection:
                 if new:
@@ -254,7 +254,7 @@ class StateDatabase:
             self._write(lambda connection: self._end_known(connection, rows))
 
     def _end_row(self, ending: Ended) -> dict[str, Any]:
-        task, retention = ending.task, ending.task.kept(ending.state)
+        task, retention = ending.task, ending.task.retention_for(ending.state)
         row = self._row(task, ending.state) | {
             "placed": 1,
             "copy": task.copy,
@@ -274,7 +274,7 @@ class StateDatabase:
             free = or_(tasks.c.key_finished == 1, and_(tasks.c.state == DELETED, tasks.c.key_until.is_(None)))
             connection.execute(update(tasks).where(*at, free).values(key_hash=None))
 
-    def again(self, task: StoredTask) -> None:
+    def reset_for_replay(self, task: StoredTask) -> None:
         """Reset the row of a replayed task to QUEUED."""
         values = {
             "queue": task.queue,

@@ -17,7 +17,7 @@ from taskmq.transport.amqp import unsupported
 from taskmq.transport.amqp.buffers import ReceivedMessage
 from taskmq.transport.amqp.limitations import WITH_STATE_DB
 from taskmq.transport.amqp.queue_registry import counts
-from taskmq.transport.amqp.records import EVICTED, StoredTask, stored
+from taskmq.transport.amqp.records import EVICTED, StoredTask, to_stored_task
 from taskmq.transport.amqp.settings import Settings
 from taskmq.transport.amqp.settle import SettleResult
 from taskmq.transport.amqp.state_db import Ended, StateDatabase, is_held_back
@@ -87,7 +87,7 @@ class StatefulAmqpTransport(AmqpTransport):
             if not send:
                 raise
             raise OutcomeUnknown(f"{error}; keyed tasks are sent later or on the next enqueue") from error
-        self._state_db.placed(list(send))
+        self._state_db.mark_confirmed(list(send))
         return [
             Receipt(accepted[message.id].id, accepted[message.id].duplicate)
             if message.id in accepted
@@ -101,7 +101,7 @@ class StatefulAmqpTransport(AmqpTransport):
             return
         try:
             self._send([(task, None) for task in tasks], self.now())
-            self._state_db.placed([task.id for task in tasks])
+            self._state_db.mark_confirmed([task.id for task in tasks])
         except TransportError as error:
             log.warning("%d tasks could not be sent and will be retried: %s", len(tasks), error)
 
@@ -123,16 +123,16 @@ class StatefulAmqpTransport(AmqpTransport):
 
     def _record_outcomes(self, results: Sequence[SettleResult]) -> None:
         for result in results:
-            if result.state is None and result.held.shown and result.task.copy is None:
+            if result.state is None and result.message.is_recorded and result.task.copy is None:
                 result.task.copy = 0
         ended = [
             Ended(
                 result.task,
                 result.state,
                 result.result,
-                result.held.worker,
+                result.message.worker,
                 result.started_at,
-                result.held.shown or result.task.copy is not None,
+                result.message.is_recorded or result.task.copy is not None,
             )
             for result in results
             if result.state is not None
@@ -159,13 +159,13 @@ class StatefulAmqpTransport(AmqpTransport):
                 until,
             )
             for item in messages:
-                item.shown = True
+                item.is_recorded = True
         return replies
 
     def maintain(self, params: Maintain) -> Maintained:
         """Send overdue tasks from the outbox, record lost tasks, and delete expired records."""
         super().maintain(params)
-        overdue_tasks = self._state_db.unplaced()
+        overdue_tasks = self._state_db.overdue_tasks()
         self._send_late(overdue_tasks)
         if abs(self.now() - self._lost_checked_at) >= LOST_CHECK_INTERVAL:
             self._record_lost()
@@ -182,7 +182,7 @@ class StatefulAmqpTransport(AmqpTransport):
         for write in writes:
             for message in write.messages:
                 unsupported.check_message(message, now, keys=True, supports_ordered_delays=True)
-                batch[message.id] = msgspec.structs.replace(stored(message, now), copy=0)
+                batch[message.id] = msgspec.structs.replace(to_stored_task(message, now), copy=0)
         done = self._state_db.write_schedules(writes, batch)
         tasks = [
             batch[message.id] for write, done_ in zip(writes, done, strict=True) if done_ for message in write.messages
@@ -273,7 +273,7 @@ class StatefulAmqpTransport(AmqpTransport):
 
     def _with_new_budget(self, task: StoredTask) -> StoredTask:
         task = msgspec.structs.replace(super()._with_new_budget(task), copy=0)
-        self._state_db.again(task)
+        self._state_db.reset_for_replay(task)
         return task
 
     def delete_queue(self, queue: str) -> bool:

@@ -99,7 +99,7 @@ class Names:
         """Return the broker queue that holds a queue's dead letters."""
         return f"{self.prefix}.dead.{queue}"
 
-    def later(self, step: int) -> str:
+    def delay_queue(self, step: int) -> str:
         """Return the name of a delay queue, which is also the name of its exchange."""
         return f"{self.prefix}.later.{step}"
 

@@ -30,21 +30,21 @@ from taskmq.transport.base import Found, Reserve, Reserved
 from taskmq.transport.limit_encoding import part
 from taskmq.transport.queue_config import StoredConfig
 from taskmq.transport.server_store import (
-    Begin,
-    Begun,
-    End,
-    Ended,
     Exchanged,
+    FinishResult,
+    FinishTask,
     Forfeit,
     HandBack,
     HeldDelivery,
-    Keep,
-    Kept,
     Keyed,
     NamespaceSteps,
     Refusal,
+    RenewLease,
+    RenewResult,
     Revival,
     Search,
+    StartResult,
+    StartTask,
     Step,
     StepResult,
 )
@@ -82,7 +82,7 @@ class SqlServing(SqlInspect):
     _enforced: Collection[str] = ()
     """The application's quotas that are enforced."""
 
-    def due_places(self) -> set[str]:
+    def namespaces_with_due_work(self) -> set[str]:
         return namespaces_with_due_work(self._engine)
 
     def enforce_quotas(self, quotas: Collection[str]) -> None:
@@ -92,9 +92,9 @@ class SqlServing(SqlInspect):
         return self._engine.read(quotas.read_allowances)
 
     def steps(self, session: str, steps: Sequence[Step]) -> list[StepResult]:
-        return self.steps_of_all([(session, steps)])[0]
+        return self.steps_of_sessions([(session, steps)])[0]
 
-    def steps_of_all(self, calls: Sequence[NamespaceSteps]) -> list[list[StepResult]]:
+    def steps_of_sessions(self, calls: Sequence[NamespaceSteps]) -> list[list[StepResult]]:
         return self.exchange(calls, ())[0]
 
     def exchange(self, calls: Sequence[NamespaceSteps], claims: Sequence[Reserve]) -> Exchanged:
@@ -105,14 +105,14 @@ class SqlServing(SqlInspect):
             results, reserved = self._engine.write(lambda s: self._steps(s, queues).start(calls, claims))
         except _Conflict:
             results, reserved = self._engine.write(lambda s: self._steps(s, queues).run(calls, claims))
-        if any(not isinstance(step, Begin) for _, steps in calls for step in steps):
+        if any(not isinstance(step, StartTask) for _, steps in calls for step in steps):
             self._engine.signal(queues)
         return results, [promise() for promise in reserved]
 
     def _steps(self, session: Session, queues: set[str]) -> _Steps:
         return _Steps(session, queues, self._enforced, self._rated)
 
-    def keep(self, session: str, items: Sequence[Keep], *, reserve: int, longest: int) -> list[Kept]:
+    def keep(self, session: str, items: Sequence[RenewLease], *, reserve: int, longest: int) -> list[RenewResult]:
         if not items:
             return []
         for _ in range(TRIES):
@@ -171,7 +171,7 @@ class SqlServing(SqlInspect):
 
 def _may_log(step: Step) -> bool:
     """Return whether the step may add an attempt to its task's history."""
-    return isinstance(step, Forfeit) or (isinstance(step, End) and not isinstance(step.outcome, Ack))
+    return isinstance(step, Forfeit) or (isinstance(step, FinishTask) and not isinstance(step.outcome, Ack))
 
 
 def _is_only_reserved(task: TaskRow) -> bool:
@@ -198,7 +198,7 @@ class _Steps:
         Raises _Conflict if a start is not simple after all, because task rows must not be locked before their queues.
         """
         rows_lock = not self._session.shared or self._session.fast is not None
-        only_starts = all(isinstance(step, Begin) for _, steps in calls for step in steps)
+        only_starts = all(isinstance(step, StartTask) for _, steps in calls for step in steps)
         if claims or not only_starts or not rows_lock:
             return self.run(calls, claims)
         self._session.prefetch_time()
@@ -286,17 +286,17 @@ class _Steps:
         task = self._tasks.get((owner, step.task_id, step.epoch))
         if task is None or task.state != RUNNING:
             return LOST
-        if isinstance(step, Begin):
+        if isinstance(step, StartTask):
             return self._begin(endings, task, step)
-        if isinstance(step, End):
+        if isinstance(step, FinishTask):
             return self._end(endings, task, step)
         if isinstance(step, HandBack):
             return self._hand_back(endings, task) if _is_only_reserved(task) else LOST
         return self._forfeit(endings, task)
 
-    def _begin(self, endings: Endings, task: TaskRow, step: Begin) -> StepResult:
+    def _begin(self, endings: Endings, task: TaskRow, step: StartTask) -> StepResult:
         if task.started:
-            return Begun(task.attempts + 1, task.due_at, self._now, repeated=True)
+            return StartResult(task.attempts + 1, task.due_at, self._now, repeated=True)
         if self._too_late(task):
             self._hand_back(endings, task)
             return LOST
@@ -305,9 +305,9 @@ class _Steps:
         task.started, task.started_at = 1, self._now
         task.due_at = _lease_end(task, self._now, step.lease, step.timeout)
         self._renewals.append(Renewal(task.seq, task.due_at, True, None))
-        return Begun(task.attempts + 1, task.due_at, self._now)
+        return StartResult(task.attempts + 1, task.due_at, self._now)
 
-    def _end(self, endings: Endings, task: TaskRow, step: End) -> StepResult:
+    def _end(self, endings: Endings, task: TaskRow, step: FinishTask) -> StepResult:
         if not task.started:
             return Refusal("not_started")
         outcome = step.outcome
@@ -323,21 +323,21 @@ class _Steps:
             self._renewals.append(Renewal(task.seq, task.due_at, True, _text(step.progress)))
         released = tuple((member.id, member.epoch) for member in behind if member.state != RUNNING)
         if task.state in ENDED:
-            return Ended(ENDED[task.state], released=released)
+            return FinishResult(ENDED[task.state], released=released)
         state = TaskState.SCHEDULED if isinstance(outcome, Defer) else TaskState.RETRYING
         delay = outcome.delay if isinstance(outcome, (Retry, Defer)) else 0
-        return Ended(state, self._now + delay, released)
+        return FinishResult(state, self._now + delay, released)
 
     def _hand_back(self, endings: Endings, task: TaskRow) -> StepResult:
         endings.settle(task, Yield(), None)
-        return Ended(ENDED.get(task.state, TaskState.QUEUED))
+        return FinishResult(ENDED.get(task.state, TaskState.QUEUED))
 
     def _forfeit(self, endings: Endings, task: TaskRow) -> StepResult:
         if _is_only_reserved(task):
             return self._hand_back(endings, task)
         task.due_at = self._now
         leases.lose(endings, task, {task.seq}, self._now)
-        return Ended(ENDED.get(task.state, TaskState.RETRYING))
+        return FinishResult(ENDED.get(task.state, TaskState.RETRYING))
 
 
 def _lease_end(task: TaskRow, now: int, lease: int, timeout: int | None) -> int:
@@ -353,24 +353,24 @@ def _lease_end(task: TaskRow, now: int, lease: int, timeout: int | None) -> int:
     return min(ends)
 
 
-def _keep(session: Session, owner: str, items: Sequence[Keep], reserve: int, longest: int) -> list[Kept]:
+def _keep(session: Session, owner: str, items: Sequence[RenewLease], reserve: int, longest: int) -> list[RenewResult]:
     session.prefetch_time()
     locations = locate_unfinished(session, sorted({item.task_id for item in items}))
     rows = {row.id: row for row in session.tasks_by_seq(sorted(seq for seq, _ in locations.values()), lock=True)}
     now = session.now()
     renewals: dict[int, Renewal] = {}
-    results: list[Kept] = []
+    results: list[RenewResult] = []
     for item in items:
         task = rows.get(item.task_id)
         if task is None or (task.state, task.epoch, task.worker) != (RUNNING, item.epoch, owner):
-            results.append(Kept(None))
+            results.append(RenewResult(None))
             continue
         until = _kept_until(task, now, item, reserve, longest)
         progress = None if item.progress is None else _text(item.progress)
         exceeded_limit = _exceeded_limit(task, now, item.timeout)
         if exceeded_limit is None:
             renewals[task.seq] = Renewal(task.seq, until, bool(task.started), progress)
-        results.append(Kept(until, bool(task.started), bool(task.cancel_requested), exceeded_limit))
+        results.append(RenewResult(until, bool(task.started), bool(task.cancel_requested), exceeded_limit))
     session.renew(list(renewals.values()), now)
     if session.shared and renewals:  # the queue is not locked, so check again now that the update holds the rows
         renewed_rows = {row.seq: row for row in session.tasks_by_seq(sorted(renewals))}
@@ -385,7 +385,7 @@ def _text(progress: Progress) -> str:
     return msgspec.json.encode(progress).decode()
 
 
-def _kept_until(task: TaskRow, now: int, item: Keep, reserve: int, longest: int) -> int:
+def _kept_until(task: TaskRow, now: int, item: RenewLease, reserve: int, longest: int) -> int:
     if _is_only_reserved(task):
         return min(now + reserve, longest - (task.batch or 0))
     return _lease_end(task, now, item.lease, item.timeout)

@@ -47,7 +47,7 @@ from taskmq.transport.sql.rows import (
 from taskmq.transport.sql.statements.dialect import Dialect
 
 T = TypeVar("T")
-AddAtOnce = Callable[[Sequence[KeyRow], Sequence[NewTask], Sequence[CountRow]], bool]
+InsertAll = Callable[[Sequence[KeyRow], Sequence[NewTask], Sequence[CountRow]], bool]
 """Inserts keys, tasks and count deltas in one round trip. Returns False, with nothing stored, if they conflict."""
 
 
@@ -470,7 +470,7 @@ class CallerTransaction(Unlocked, Protocol):
     """The statements that run in the caller's transaction (see operations/publish_in_transaction.py)."""
 
     own: OwnTransactions
-    add_at_once: AddAtOnce | None
+    insert_all: InsertAll | None
     on_commit: Callable[[], None] | None
     """A function to call soon after the commit, if the engine can observe the commit."""
 

@@ -20,7 +20,7 @@ class Confirmation(NamedTuple):
 
 def confirm(context: PageContext, action: str) -> Page:
     """Ask for confirmation before cancelling or deleting a task, skipping a head, or deleting a queue."""
-    parameters = context.asked("queue", "code", "task", "back")
+    parameters = context.query_parameters("queue", "code", "task", "back")
     if action in ("cancel_task", "delete_task"):
         confirmation, section = _task(context, action, parameters.get("task", "")), "/tasks"
     elif action == "cancel_workflow":

@@ -38,7 +38,7 @@ class InvalidFields(Exception):
 
 def enqueue(context: PageContext) -> Page:
     """Show the empty form for a handler."""
-    return enqueue_form(context, handler_named(context, context.asked("handler").get("handler", "")), {}, {})
+    return enqueue_form(context, handler_named(context, context.query_parameters("handler").get("handler", "")), {}, {})
 
 
 def handler_named(context: PageContext, name: str) -> Task[..., Any]:
@@ -74,14 +74,14 @@ def _signature_of(task: Task[..., Any]) -> Signature:
         return Signature(task.name, task.names_from)
     except TaskMQError:  # Celery ignores annotations, so they may be types that taskmq cannot convert
 
-        def untyped(*args: Any, **kwargs: Any) -> None: ...
+        def accept_any_arguments(*args: Any, **kwargs: Any) -> None: ...
 
         parameters = signature_of(task.names_from).parameters.values()
-        untyped.__signature__ = inspect.Signature(  # type: ignore[attr-defined]
+        accept_any_arguments.__signature__ = inspect.Signature(  # type: ignore[attr-defined]
             [parameter.replace(annotation=parameter.empty) for parameter in parameters]
         )
-        untyped.__annotations__ = {}
-        return Signature(task.name, untyped)
+        accept_any_arguments.__annotations__ = {}
+        return Signature(task.name, accept_any_arguments)
 
 
 def _describe(parameter: inspect.Parameter, secret: bool) -> str:

@@ -26,7 +26,7 @@ WHICH = ("queue", "handler", "error", "message", "until")
 
 def failures(context: PageContext) -> Page:
     """Show the failure groups of one queue or all queues."""
-    parameters = context.asked("queue", "since")
+    parameters = context.query_parameters("queue", "since")
     queue = context.queue(parameters["queue"]).name if "queue" in parameters else None
     since = number_of(parameters.get("since", "0"), "since", 0, LATEST)
     times = [(f"Since {text}", context.now // MINUTE * MINUTE - length) for text, length in SINCE.items()]
@@ -58,7 +58,7 @@ def preview(context: PageContext, action_name: str) -> Page:
     action = BULK_ACTIONS.get(action_name)
     if action is None:
         raise Refused(404, f"there is no action {action_name}")
-    selection = Selection.of(context.asked(*WHICH), context.now)
+    selection = Selection.of(context.query_parameters(*WHICH), context.now)
     queue = context.queue(selection.queue)
     examples, tasks, about = _sample_selection(context, selection, queue, action_name)
     count_text = f"{'about ' if about else ''}{count(tasks, 'task')}"
@@ -121,7 +121,7 @@ def _retry_effects(context: PageContext, queue: QueueStats, examples: list[TaskI
 
 def first(context: PageContext) -> Page:
     """Show the outcomes of the first retried tasks, and the form for the rest."""
-    parameters = context.asked(*WHICH, "ids", "pace", "at")
+    parameters = context.query_parameters(*WHICH, "ids", "pace", "at")
     selection = Selection.of(parameters, context.now)
     ids = parameters.get("ids", "").split(",")[:FIRST]
     tried = [task for task in context.store.get([task_id for task_id in ids if task_id]) if task is not None]
@@ -147,7 +147,7 @@ def first(context: PageContext) -> Page:
 
 def bulk_progress(context: PageContext, action_name: str) -> Page:
     """Show a bulk action's progress and the form for its next batch, which the page's script submits."""
-    parameters = context.asked(*WHICH, "after", "pace", "sofar")
+    parameters = context.query_parameters(*WHICH, "after", "pace", "sofar")
     action = BULK_ACTIONS.get(action_name)
     if action is None:
         raise Refused(404, f"there is no action {action_name}")

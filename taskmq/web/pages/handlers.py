@@ -26,7 +26,7 @@ class Row(NamedTuple):
 
 def handlers(context: PageContext) -> Page:
     """List the handlers that have run recently, have unfinished tasks, or are defined by the app."""
-    period = context.asked("period").get("period", "hour")
+    period = context.query_parameters("period").get("period", "hour")
     if period not in PERIODS:
         raise Refused(400, f"period must be one of {', '.join(PERIODS)}")
     supported = handler_stats.is_supported(context.store)

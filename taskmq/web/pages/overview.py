@@ -30,7 +30,7 @@ FINDING_LINKS = {
 
 def overview(context: PageContext) -> Page:
     """Show the overview."""
-    parameters = context.asked("sort")
+    parameters = context.query_parameters("sort")
     sort = parameters.get("sort", "turn")
     if sort not in SORTS:
         raise Refused(400, f"sort must be one of {', '.join(SORTS)}")

@@ -33,7 +33,7 @@ def _state(partition: PartitionInfo, context: PageContext) -> State:
 
 def partitions(context: PageContext) -> Page:
     """Show the partitions of one queue."""
-    parameters = context.asked("queue", "code", "after", "turn")
+    parameters = context.query_parameters("queue", "code", "after", "turn")
     names = [queue.name for queue in context.snapshot.queues if queue.partitions]
     name = parameters.get("queue") or (names[0] if names else None)
     if name is None:

@@ -34,7 +34,7 @@ SPANS = {"hours": HOURS, "week": WEEK}
 def queue(context: PageContext, part: str) -> Page:
     """Show one queue."""
     name = queue_in(part)
-    parameters = context.asked("state", "handler", "after", "span")
+    parameters = context.query_parameters("state", "handler", "after", "span")
     stats = context.queue(name)
     state, ring = parameters.get("state", "ready"), SPANS.get(parameters.get("span", "hours"))
     if state not in TABS:
@@ -148,7 +148,7 @@ def _below(counts: list[int], share: float) -> int | None:
 
 def settings(context: PageContext, part: str) -> Page:
     """Show the form for a queue's settings."""
-    context.asked()
+    context.query_parameters()
     queue = context.queue(queue_in(part))
     return settings_form(context, queue, queue.config, {}, None)
 

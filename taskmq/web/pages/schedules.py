@@ -28,7 +28,7 @@ class Row(NamedTuple):
 
 def schedules(context: PageContext) -> Page:
     """Show the schedules."""
-    parameters = context.asked("after")
+    parameters = context.query_parameters("after")
     try:
         infos = list_schedules(context.store)
     except ConfigError as error:

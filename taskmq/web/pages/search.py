@@ -10,7 +10,7 @@ from taskmq.web.http import Response, redirect
 
 def search(context: PageContext) -> Response:
     """Redirect to the task with this id or external id, the queue with this name, or the Tasks page."""
-    text, store = context.asked("q").get("q", "").strip(), context.store
+    text, store = context.query_parameters("q").get("q", "").strip(), context.store
     if text in context.snapshot.by_name:
         return redirect(context.url(queue_path(text)))
     task_id = id_part(text) or ""

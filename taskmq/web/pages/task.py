@@ -40,7 +40,7 @@ class Stretch(NamedTuple):
 
 def task(context: PageContext, task_id: str) -> Page:
     """Show one task."""
-    context.asked()
+    context.query_parameters()
     info = find(context, task_id)
     rules = []
     if not info.state.terminal:

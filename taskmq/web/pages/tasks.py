@@ -27,7 +27,7 @@ MAX_CHOICES = 500
 
 def tasks(context: PageContext) -> Page:
     """List the tasks that match the filters, as far as one bounded scan gets."""
-    parameters = context.asked(*FILTERS, "after", "examined")
+    parameters = context.query_parameters(*FILTERS, "after", "examined")
     filters = {
         name: restore_invisible(parameters[name].strip()) for name in FILTERS if parameters.get(name, "").strip()
     }

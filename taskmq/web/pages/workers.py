@@ -11,7 +11,7 @@ SILENT_AFTER = 15_000_000
 
 def workers(context: PageContext) -> Page:
     """Show the workers."""
-    context.asked()
+    context.query_parameters()
     snapshot = context.snapshot
     variables = {
         "workers": sorted(snapshot.workers, key=lambda worker: (worker.host, worker.id)),

@@ -60,7 +60,7 @@ class Graph(NamedTuple):
 
 def workflows(context: PageContext) -> Page:
     """List the unfinished and failed workflows."""
-    context.asked()
+    context.query_parameters()
     listings = [(queue.name, TaskState.WAITING) for queue in context.snapshot.queues if ROOT in queue.by_handler]
     listings += [(queue.name, TaskState.FAILED) for queue in context.snapshot.queues if queue.dead]
     pages = [
@@ -85,7 +85,7 @@ def workflows(context: PageContext) -> Page:
 
 def workflow(context: PageContext, task_id: str) -> Page:
     """Show one workflow, given the id of its root, one of its steps, or a task whose handler returned steps."""
-    context.asked()
+    context.query_parameters()
     try:
         root = root_of(context.store, find(context, task_id))
         if root.returned is None:

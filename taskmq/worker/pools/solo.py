@@ -1,9 +1,9 @@
 """The solo pool, which runs one task at a time on the fetch loop's own thread.
 
 The fetch loop does not run while a handler does, which is what makes this pool cheap for short tasks. A long task,
-however, must not delay hand-backs past 20 ms or block a shutdown. Once a handler has run for 10 ms, a *deputy* thread
-therefore takes the loop's ``turn`` lock and runs the loop until the handler finishes. The deputy polls while there is
-work and blocks while there is none, so short tasks never pay for waking it.
+however, must not delay hand-backs past 20 ms or block a shutdown. Once a handler has run for 10 ms, a *standby* thread
+therefore takes the loop's ``turn`` lock and runs the loop until the handler finishes. The standby thread polls while
+there is work and blocks while there is none, so short tasks never pay for waking it.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ if TYPE_CHECKING:
     from taskmq.worker.execution.executor import Executor
 
 LONG_RUN = 0.010
-"""Seconds after which a running handler counts as long. This is also the deputy's poll interval."""
+"""Seconds after which a running handler counts as long. This is also the standby thread's poll interval."""
 QUIET_POLLS = 100
-"""The number of idle polls after which the deputy blocks until it is woken."""
+"""The number of idle polls after which the standby thread blocks until it is woken."""
 
 
 class SoloPool(Pool):
@@ -41,8 +41,8 @@ class SoloPool(Pool):
         self._event = AutoResetEvent()
 
     def start(self, services: ThreadSupervisor, fetch: FetchLoop, ended: Callable[[], None]) -> None:
-        """Start the deputy."""
-        services.start("deputy", lambda: self._run_standby(fetch, ended))
+        """Start the standby thread."""
+        services.start("standby", lambda: self._run_standby(fetch, ended))
 
     def serve(self, fetch: FetchLoop) -> None:
         """Alternate between stepping the fetch loop and running the jobs that it claims."""
@@ -84,7 +84,7 @@ class SoloPool(Pool):
             return None
         return job
 
-    # ── the deputy's thread ──
+    # ── the standby thread ──
 
     def _run_standby(self, fetch: FetchLoop, ended: Callable[[], None]) -> None:
         quiet = served = 0

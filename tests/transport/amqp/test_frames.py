@@ -16,7 +16,7 @@ from taskmq.errors import TaskMQError
 from taskmq.testing.rabbitmq_server import GROUP, rabbitmq_server
 from taskmq.transport.amqp.buffers import ReceivedMessage
 from taskmq.transport.amqp.connection import BrokerConnection
-from taskmq.transport.amqp.records import received
+from taskmq.transport.amqp.records import decode_task
 from taskmq.transport.amqp.rpc import Steps
 from taskmq.transport.amqp.settings import Settings
 from taskmq.transport.registry import open_store
@@ -72,7 +72,7 @@ def test_deliveries_parse_at_any_chunk_boundary() -> None:
 def test_requeue_count_is_read_from_headers_of_every_version() -> None:
     """RabbitMQ 4.3 counts all returns in a separate header, from which the epoch is derived."""
     for headers in ({"x-delivery-count": 3}, {"x-acquired-count": 3, "x-delivery-count": 1}):
-        assert ReceivedMessage(0, 1, BasicProperties(headers=headers), received(b"", "q"), "q").returns == 3
+        assert ReceivedMessage(0, 1, BasicProperties(headers=headers), decode_task(b"", "q"), "q").returns == 3
 
 
 def test_tasks_go_over_tls() -> None:

@@ -99,11 +99,11 @@ def test_a_second_message_of_a_task_is_dropped(app: App) -> None:
     task = app.task(name="work", queue="q")(work)
     store = app.store
     assert isinstance(store, StatefulAmqpTransport)
-    sent = store._state_db.placed
-    store._state_db.placed = lambda ids: None  # type: ignore[method-assign]  # the publisher dies before it knows
+    sent = store._state_db.mark_confirmed
+    store._state_db.mark_confirmed = lambda ids: None  # type: ignore[method-assign]  # the publisher dies before it knows
     handle = task.using(key="k").enqueue(1)
     assert task.using(key="k").enqueue(1).id == handle.id
-    store._state_db.placed = sent  # type: ignore[method-assign]
+    store._state_db.mark_confirmed = sent  # type: ignore[method-assign]
     with app.worker(concurrency=2):
         assert going.wait(20)
         last = task.enqueue(2)

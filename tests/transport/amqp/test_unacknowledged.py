@@ -77,7 +77,7 @@ def test_a_claim_that_fails_costs_no_other_task(kit: RealTime, monkeypatch: pyte
     store = kit.store
     assert isinstance(store, StatefulAmqpTransport)
     with monkeypatch.context() as patch:
-        patch.setattr(store._state_db, "placed", lambda ids: None)  # so the next publish sends it again
+        patch.setattr(store._state_db, "mark_confirmed", lambda ids: None)  # so the next publish sends it again
         kit.publish("A", key="k")
         kit.publish("A", key="k")
     kit.claim()

@@ -25,7 +25,7 @@ from taskmq.task import Ref
 from taskmq.testing.mariadb_server import mariadb_server
 from taskmq.testing.sql_servers import postgres_server
 from taskmq.transport.base import Reserve, Settle, Settlement
-from taskmq.transport.server_store import Begin, Keep, ServingStore
+from taskmq.transport.server_store import RenewLease, ServingStore, StartTask
 from tests.sizes import size
 from tests.support.waiting import until
 from tests.transport.sql.blocking_asyncpg import BlockingAsyncpg
@@ -381,8 +381,8 @@ def test_renewal_during_task_update_is_stored(place: Place) -> None:
     place.send.enqueue()
     request = Reserve(queues=["q"], limit=1, worker="session", lease=30_000_000, reservation=True)
     (task,) = store.reserve(request).deliveries
-    store.steps("session", [Begin(task.id, task.epoch, 30_000_000)])
-    keep = Keep(task.id, task.epoch, 60_000_000, None, None)
+    store.steps("session", [StartTask(task.id, task.epoch, 30_000_000)])
+    keep = RenewLease(task.id, task.epoch, 60_000_000, None, None)
     renew = partial(store.keep, "session", [keep], reserve=10_000_000, longest=60_000_000)
     with meeting(place, task.id, renew) as answers:
         assert answers[0][0].lease_until == due_at(place, task.id)

@@ -55,7 +55,7 @@ def _tidy(store: Store) -> None:
     """Housekeeping with nothing to do, for this store and for a server's environments."""
     assert store.maintain(Maintain()) == Maintained()
     assert isinstance(store, SqlTransport)
-    assert store.due_places() == set()
+    assert store.namespaces_with_due_work() == set()
 
 
 @pytest.mark.parametrize("work", [_operations, _empty, _tidy])

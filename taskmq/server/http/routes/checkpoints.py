@@ -61,7 +61,7 @@ async def list_checkpoints(call: Call) -> Reply:
 
     def work() -> Reply:
         checkpoints = checkpoint_listing.list_checkpoints(call.node.store_of(call.identity), info)
-        return Reply({"items": [_serialize(checkpoint) for checkpoint in checkpoints]}).encoded()
+        return Reply({"items": [_serialize(checkpoint) for checkpoint in checkpoints]}).with_encoded_body()
 
     return await call.on_thread(work)
 

@@ -259,7 +259,7 @@ async def purge(call: Call) -> Reply:
         return info.queue == record.queue_id and state_of(info) in states
 
     cancelled = await call.on_thread(_purge, call, selects, work)
-    call.node.changes.notify_all()
+    call.node.task_waiters.notify_all()
     await call.note_done("queue.purge", record.queue_id, {"name": record.name, "cancelled": cancelled})
     return Reply({"cancelled": cancelled})
 

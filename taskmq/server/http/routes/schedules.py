@@ -170,7 +170,7 @@ async def versions(call: Call) -> Reply:
     return await call.on_thread(
         lambda: Reply(
             {"items": [_version(call, stored, readable_version, queues) for readable_version in readable]}
-        ).encoded()
+        ).with_encoded_body()
     )
 
 

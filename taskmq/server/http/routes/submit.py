@@ -84,7 +84,7 @@ def submission_reply(call: Call, queue_id: str, task_id: str, duplicate: bool, *
     """
     node = call.node
     if not duplicate:
-        node.claims.arrived(call.identity.environment_id, queue_id)
+        node.claims.report_arrival(call.identity.environment_id, queue_id)
     info = node.store_of(call.identity).get([task_id])[0]
     if info is None:  # the key has outlived the task's record
         details = {"task_id": task_id}
@@ -92,10 +92,10 @@ def submission_reply(call: Call, queue_id: str, task_id: str, duplicate: bool, *
     call.access.check_queue(SUBMIT, info.queue, "the queue of the existing task")
     (data,) = call.task_objects([info], sent=sent)
     if duplicate:
-        return Reply(data, 200, {"Idempotency-Replayed": "true"}).encoded()
+        return Reply(data, 200, {"Idempotency-Replayed": "true"}).with_encoded_body()
     node.metrics.submitted.inc()
     return _creation_reply(data)
 
 
 def _creation_reply(task: dict[str, Any]) -> Reply:
-    return Reply(task, 201, {"Location": f"/v1/tasks/{task['task_id']}"}).encoded()
+    return Reply(task, 201, {"Location": f"/v1/tasks/{task['task_id']}"}).with_encoded_body()

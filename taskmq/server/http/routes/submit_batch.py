@@ -40,7 +40,7 @@ async def submit_batch(call: Call) -> Reply:
     for item_result in answers:
         if item_result is not None and "error" in item_result:
             item_result["error"]["request_id"] = call.request_id
-    return await call.by_size(Reply({"items": answers}).encoded)
+    return await call.by_size(Reply({"items": answers}).with_encoded_body)
 
 
 def _validate(items: list[Any], answers: Answers) -> dict[int, BatchItem]:

@@ -58,7 +58,7 @@ async def find(call: Call, scopes: Scopes, read_task: TaskReader = _itself) -> T
 
 
 async def _reply(call: Call, info: TaskInfo, headers: dict[str, str] | None = None) -> Reply:
-    return await call.on_thread(lambda: Reply(call.task_objects([info])[0], headers=headers or {}).encoded())
+    return await call.on_thread(lambda: Reply(call.task_objects([info])[0], headers=headers or {}).with_encoded_body())
 
 
 async def get(call: Call) -> Reply:
@@ -74,7 +74,7 @@ async def _wait_for_end(call: Call, info: TaskInfo, seconds: float) -> TaskInfo:
     """Wait until the task has finished or the time is over; raise ApiError as soon as the caller loses access."""
     node, store = call.node, call.node.store_of(call.identity)
     until = time.monotonic() + seconds
-    event = node.changes.listen(info.id)
+    event = node.task_waiters.listen(info.id)
     pause = MIN_POLL_INTERVAL
     try:
         while not node.closing:
@@ -90,7 +90,7 @@ async def _wait_for_end(call: Call, info: TaskInfo, seconds: float) -> TaskInfo:
                 pause = min(MAX_POLL_INTERVAL, pause * 1.5)
         return info
     finally:
-        node.changes.forget(info.id, event)
+        node.task_waiters.forget(info.id, event)
 
 
 async def list_tasks(call: Call) -> Reply:
@@ -132,7 +132,7 @@ async def list_tasks(call: Call) -> Reply:
         if matcher is None:
             page = _page(store, search)
         else:
-            page = search_page(store.search, search, lambda task: matcher(call.access.redacted(task)), SEARCH_SIZE)
+            page = search_page(store.search, search, lambda task: matcher(call.access.redact(task)), SEARCH_SIZE)
         return call.page(call.task_objects(_of_states(page.tasks, query), full=False), page.cursor, filters)
 
     return await call.on_thread(work)
@@ -198,7 +198,7 @@ async def cancel(call: Call) -> Reply:
         raise ApiError("FAILED_PRECONDITION", "the task has already finished", details={"state": state.value})
     if state is TaskState.RUNNING:
         call.workers.cancel(info.worker, info.id, info.epoch, "user")
-    node.changes.notify([info.id])
+    node.task_waiters.notify([info.id])
     node.claims.wake(call.identity.environment_id, info.queue)
     return await _reply(call, await find(call, CANCEL))
 

@@ -40,7 +40,7 @@ async def start(call: Call) -> Reply:
         receipt, queue = plan.start(store, {"key": key, "retention": RETENTION}, Hooks())
         if not receipt.duplicate:
             for name in plan.queues:
-                call.node.claims.arrived(call.identity.environment_id, name)
+                call.node.claims.report_arrival(call.identity.environment_id, name)
         return submission_reply(call, queue, receipt.id, receipt.duplicate)
 
     try:

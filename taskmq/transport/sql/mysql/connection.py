@@ -150,7 +150,10 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
         self._check()
         driver = self.driver
         user = driver_connection(
-            connection, lambda candidate: isinstance(candidate, driver.connection), driver.named, driver.async_drivers
+            connection,
+            lambda candidate: isinstance(candidate, driver.connection),
+            driver.connection_description,
+            driver.async_drivers,
         )
         if user.get_autocommit() and not driver.in_transaction(user):
             raise no_transaction("begin() a transaction, or turn it off")

@@ -99,7 +99,7 @@ class Driver(Protocol):
     error: type[Exception]
     """The base class of the driver's errors, which carry the server's error number and message."""
     connection: type[Any]
-    named: str
+    connection_description: str
     """A description of the driver's connection class, for messages."""
     async_drivers: tuple[str, ...]
     """The packages of async drivers that raise the same errors."""
@@ -146,14 +146,14 @@ class _ProbingReader(io.RawIOBase):
             try:
                 return self._line.recv_into(buffer)
             except TimeoutError as error:  # an errno means that the operating system gave up
-                if error.errno or monotonic() - began >= self.limit or self._failover_detector.gone(began):
+                if error.errno or monotonic() - began >= self.limit or self._failover_detector.should_abandon(began):
                     raise
 
 
 class PyMysql:
     """The PyMySQL adapter."""
 
-    named = "a pymysql.Connection"
+    connection_description = "a pymysql.Connection"
     async_drivers: tuple[str, ...] = ("aiomysql",)
 
     def __init__(self) -> None:
@@ -275,7 +275,7 @@ class PyMysql:
 class MysqlClient:
     """The mysqlclient adapter. It cannot detect transactions, so an autocommit connection counts as having none."""
 
-    named = "a MySQLdb connection"
+    connection_description = "a MySQLdb connection"
     async_drivers: tuple[str, ...] = ()
 
     def __init__(self) -> None:

@@ -77,7 +77,7 @@ class Settings:
             "connect_timeout": wait,
             **{name: value for name, value in options.items() if name not in (*PASSWORD_OPTIONS, *tls.OPTIONS)},
         }
-        place = options.get("unix_socket") or f"{self.parameters['host']}:{self.parameters['port']}"
-        self.server_name = f"database {self.database} on {place}"
+        location = options.get("unix_socket") or f"{self.parameters['host']}:{self.parameters['port']}"
+        self.server_name = f"database {self.database} on {location}"
         address = (self.parameters["host"], self.parameters["port"])
         self.probe = ServerProbe(self.server_name, MYSQL, [] if "unix_socket" in options else [address])

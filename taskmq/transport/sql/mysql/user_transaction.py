@@ -25,7 +25,7 @@ from taskmq.transport.sql.mysql.session import NEW_QUEUES_GUARD, MysqlSession
 from taskmq.transport.sql.mysql.settings import MODE, Settings
 from taskmq.transport.sql.networked.session import LONG_SLOTS
 from taskmq.transport.sql.rows import KeyRow, NewTask
-from taskmq.transport.sql.session import AddAtOnce, OwnTransactions, Session
+from taskmq.transport.sql.session import InsertAll, OwnTransactions, Session
 
 _HARMLESS = frozenset((*MODE.split(","), "STRICT_TRANS_TABLES", "ONLY_FULL_GROUP_BY", "NO_AUTO_CREATE_USER", ""))
 _SET_MODE = "SET SESSION sql_mode=%s"
@@ -65,7 +65,7 @@ class CallerSession(MysqlSession):
         self.own = own_transactions
         self.caller = self
         self.on_commit: Callable[[], None] | None = None
-        self.add_at_once: AddAtOnce | None = None
+        self.insert_all: InsertAll | None = None
 
     def _exchange(self, pending: Sequence[Sent]) -> None:
         for sent in pending:

@@ -339,7 +339,7 @@ class ServerEngine(ABC, Generic[C]):
 
         def record(reserved: Reserved) -> None:
             emptied = claim.takes_all and len(reserved.deliveries) < claim.limit and not reserved.more
-            self._waiters.claimed(
+            self._waiters.record_claim(
                 claim.queues, stamp, reserved.next_due, emptied=emptied, won=bool(reserved.deliveries)
             )
 

@@ -65,7 +65,7 @@ class Rank(NamedTuple):
     service: float
     name: str
     number: int
-    sure: int
+    accepts_all_tasks: int
 
 
 class _Band(NamedTuple):
@@ -215,7 +215,7 @@ class ShortlistRanker(QueueRanker, ABC):
         front = {queue.name: queue for queue in read}
         listed = urgent.union(due, guess.leader, (queue.number for queue in front.values()))
         parameters = self._pack(subscription.handlers, {"queues": listed, "lines": subscription.lines_of(listed)})
-        statement = self._listed if due or not all(queue.sure for queue in read) else self._heads
+        statement = self._listed if due or not all(queue.accepts_all_tasks for queue in read) else self._heads
         rows = [*map(RankingRow._make, self._query(query, statement, **parameters, sure=1))]
         ranks = in_turn(  # use the service counts that selected the rows, even if others have claimed since
             (row.band, front.get(row.name, row).service, row.name)
@@ -235,9 +235,9 @@ class ShortlistRanker(QueueRanker, ABC):
     ) -> Guess:
         """Return an updated guess, given the rows read and the ready lists found."""
         band, busy = guess.band, {rank.name for rank in ranks}
-        if emptied_queues := {queue.number for queue in read if queue.sure and queue.name not in busy}:
+        if emptied_queues := {queue.number for queue in read if queue.accepts_all_tasks and queue.name not in busy}:
             band = self._regroup(subscription, band, band.assumed_empty | emptied_queues)
-        spare = len(emptied_queues) + sum(not queue.sure for queue in read) + EXTRA_ROWS
+        spare = len(emptied_queues) + sum(not queue.accepts_all_tasks for queue in read) + EXTRA_ROWS
         for rank in reversed(ranks):
             if rank.band == band.priority and rank.service == rank.top:
                 return Guess(band, rank.top, frozenset([subscription.id_of[rank.name]]), spare)
@@ -246,7 +246,7 @@ class ShortlistRanker(QueueRanker, ABC):
 
 def _is_conclusive(rank: QueueRank, last: Rank, guess: Guess) -> bool:
     """Return whether a list's rank and top are correct regardless of the queues after the ``last`` row read."""
-    if not last.sure:  # more queues with limits may follow
+    if not last.accepts_all_tasks:  # more queues with limits may follow
         return False
     if rank.band > guess.band.priority:  # all queues above the band are listed
         return True

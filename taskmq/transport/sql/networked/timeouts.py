@@ -54,7 +54,7 @@ class FailoverDetector:
         self._asking = Lock()
         self._silent = self._last_reply = -inf
 
-    def gone(self, since: float) -> bool:
+    def should_abandon(self, since: float) -> bool:
         """Return whether to abandon a connection that has waited ``since`` then. Called every ``PROBE_INTERVAL``."""
         if since <= self._silent < self._last_reply:
             return monotonic() - self._last_reply >= PROBE_INTERVAL / 2

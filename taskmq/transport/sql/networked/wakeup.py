@@ -3,7 +3,7 @@
 Notifications come from this process's commits and, if the server relays them, from other processes. A notification is
 only a hint, so a waiter normally queries the database to see whether anything can be claimed. After a claim that took
 tasks and left none, it skips two of these queries: the first one, and the one after the next notification. A process
-that then loses the task to another one goes back to querying, so idle workers do not crowd at the queue's lock.
+that then loses the task to another one goes back to querying, so idle workers do not contend for the queue's lock.
 """
 
 from __future__ import annotations
@@ -64,7 +64,9 @@ class Waiters:
         """Return a number that grows with each signal for one of these queues."""
         return sum([self._signals.setdefault(name, 0) for name in (None, *queues)])
 
-    def claimed(self, queues: Collection[str], stamp: int, next_due: int | None, *, emptied: bool, won: bool) -> None:
+    def record_claim(
+        self, queues: Collection[str], stamp: int, next_due: int | None, *, emptied: bool, won: bool
+    ) -> None:
         """Record the result of a claim. ``stamp`` is that of its queues from before the claim."""
         self._last_claim = _LastClaim(queues, stamp, next_due or NEVER, won, time.monotonic()) if emptied else None
 

@@ -17,7 +17,7 @@ from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.rows import Due
 from taskmq.transport.sql.statements.fragments import BLOCK, LEASE, NEVER, TASK, first, first_expiry, in_namespace
 from taskmq.transport.sql.statements.queries import Queries
-from taskmq.transport.sql.statements.skip_scan import steps
+from taskmq.transport.sql.statements.skip_scan import skip_scan
 
 FEW_QUEUES = 100
 """Below this number of queues, each queue is checked individually."""
@@ -26,7 +26,7 @@ QUEUES_PER_ROUND = 1250
 SOME_QUEUES = "SELECT queue_id FROM taskmq_queues WHERE namespace=:namespace LIMIT :few"
 
 _WAITING = ("later", "leased", "blocked", "late")
-_SKIP_SCANS = f"WITH RECURSIVE {', '.join(map(steps, _WAITING))}".replace(":steps", str(NEVER))
+_SKIP_SCANS = f"WITH RECURSIVE {', '.join(map(skip_scan, _WAITING))}".replace(":steps", str(NEVER))
 _WAITING_QUEUES = " UNION ".join(f"SELECT x FROM {name}" for name in _WAITING)
 _MATCHED_QUEUES = f"({_WAITING_QUEUES}) s CROSS JOIN taskmq_queues q LOOKUP q.queue_id=s.x"
 # Avoid EXISTS, for which PostgreSQL might read everything that is due in any queue.

@@ -111,7 +111,7 @@ class FastPath:
         return write(send)()
 
     def observe(self, queue_state: QueueState, now: int, *, claimed: bool) -> None:
-        """Note the state in which the general path has left a queue, so that no claim tries the fast path in vain."""
+        """Record the state in which the general path has left a queue, so that claims skip an unusable fast path."""
         row = queue_state.row
         due_soon = queue_state.promoted or (row.due_at is not None and row.due_at <= now + TIMER_HORIZON)
         if row.flows or row.limited or row.rate or row.paused or due_soon or queue_state.freed_keys:

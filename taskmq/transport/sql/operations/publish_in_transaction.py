@@ -52,10 +52,10 @@ def publish_in_caller_transaction(
 ) -> list[Receipt]:
     """Store the messages, all or none. ``final`` means that no later step of the call may have to undo this one."""
     seen = _registered_state(caller, messages)
-    if final and caller.add_at_once and all(row.max_queued is None for row in seen.queues.values()):
+    if final and caller.insert_all and all(row.max_queued is None for row in seen.queues.values()):
         batch = check_batch(messages, _ids(seen.queues), seen.known, holders_of(seen.keys, seen.now), seen.now)
         tasks, deltas, _ = unlocked_rows(batch.accepted, seen.queues, seen.now)
-        if not tasks or caller.add_at_once(batch.keys, tasks, deltas):
+        if not tasks or caller.insert_all(batch.keys, tasks, deltas):
             return batch.receipts
         seen = _registered_state(caller, messages)
     acquired_keys: dict[At, str] = {}

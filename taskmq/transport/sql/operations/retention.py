@@ -1,4 +1,4 @@
-"""Delete finished tasks, together with their counts and any idempotency keys that have no TTL of their own."""
+"""Delete finished tasks, together with their counts and any idempotency keys that have no separate TTL."""
 
 from __future__ import annotations
 

@@ -115,12 +115,12 @@ class PgEngine(ServerEngine[PipelineConnection]):
         connection.exchanger.limit = self.settings.read_timeout
         host, port, address = connection.info.host, connection.info.port, connection.info.hostaddr
         if self.settings.several and address:
-            connection.exchanger.gone = lambda _: self._is_unresponsive((host, port), (address, port))
+            connection.exchanger.should_abandon = lambda _: self._is_unresponsive((host, port), (address, port))
         elif address:  # probe by name, which may resolve elsewhere after a failover
             self._failover_detector = self._failover_detector or FailoverDetector(
                 partial(is_silent, (host, port), PROBE_TIMEOUT)
             )
-            connection.exchanger.gone = self._failover_detector.gone
+            connection.exchanger.should_abandon = self._failover_detector.should_abandon
         return connection
 
     def _is_unresponsive(self, host: tuple[str, int], address: tuple[str, int]) -> bool:

@@ -37,7 +37,7 @@ _POOLER = "08P01"
 _POOLER_OUTAGES = ("server login has been failing", "server conn crashed", "cannot connect", "server connection closed")
 _FULL = frozenset({"53100", "53400", "54000"})
 _CANNOT_GROW = "could not extend file"
-"""The message for a file size limit or an operating system quota, which have no SQLSTATE of their own."""
+"""The message for a file size limit or an operating system quota, which have no dedicated SQLSTATE."""
 _BAD_CONTENT = ("22", "23514")
 """The class of data exceptions, and the violation of a check constraint."""
 _ENCODING = frozenset({"22021", "22P05"})

@@ -33,7 +33,7 @@ MAX_PREPARED = 400
 
 _Prepared = tuple[bytes, tuple[int, ...]]
 """A statement with the types of its parameters."""
-_UNKNOWN, _BIGINT, _DOUBLE, _TEXTS = 0, 20, 701, 1009
+_UNKNOWN, _BIGINT, _DOUBLE, _TEXT_ARRAY = 0, 20, 701, 1009
 """Parameter type OIDs. The server infers the type of a string or NULL."""
 PLACEHOLDER = re.compile(r"%(?:\((\w+)\))?s")
 
@@ -85,7 +85,7 @@ def _bound(value: Any) -> tuple[int, bytes | None]:
     if isinstance(value, float):
         return _DOUBLE, repr(value).encode()
     items = ["NULL" if text is None else '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"' for text in value]
-    return _TEXTS, _bound("{" + ",".join(items) + "}")[1]
+    return _TEXT_ARRAY, _bound("{" + ",".join(items) + "}")[1]
 
 
 _Expected = tuple[Sent, _Prepared | None]
@@ -115,7 +115,7 @@ class Exchanger:
         self._prepared_count = 0
         self.limit = READ_TIMEOUT
         """The read timeout in seconds."""
-        self.gone: Callable[[float], bool] | None = None
+        self.should_abandon: Callable[[float], bool] | None = None
         """Called periodically with the start time of an overdue wait. Returns whether to abandon the connection."""
         self._loader = Transformer(connection)
         self._read_poll = system.poller(self._pgconn.socket)
@@ -223,10 +223,12 @@ class Exchanger:
         began, passed = monotonic(), 0.0
         while passed < self.limit:
             remaining = self.limit - passed
-            if events := poller.poll(1000 * (remaining if self.gone is None else min(remaining, PROBE_INTERVAL))):
+            if events := poller.poll(
+                1000 * (remaining if self.should_abandon is None else min(remaining, PROBE_INTERVAL))
+            ):
                 return events
             passed = monotonic() - began
-            if passed < self.limit and self.gone is not None and self.gone(began):
+            if passed < self.limit and self.should_abandon is not None and self.should_abandon(began):
                 break
         raise psycopg.OperationalError(f"no answer for {monotonic() - began:.1f} s")
 

@@ -113,22 +113,24 @@ class Settings:
         )
         if port and not host.startswith("/"):
             self.server_name += f":{port}"
-        self._places = _addresses(host.split(","), port.split(","))
+        self._addresses_to_try = _addresses(host.split(","), port.split(","))
         self.probe = ServerProbe(
-            self.server_name, POSTGRESQL, [address for address in self._places if not address[0].startswith(("/", "@"))]
+            self.server_name,
+            POSTGRESQL,
+            [address for address in self._addresses_to_try if not address[0].startswith(("/", "@"))],
         )
 
     def prefer(self, host: str, port: int) -> None:
         """Try this host first from now on, because the others may be unresponsive."""
-        self._probe([(host, port), *(address for address in self._places if address != (host, port))])
+        self._probe([(host, port), *(address for address in self._addresses_to_try if address != (host, port))])
 
     def leave(self, host: str, port: int) -> None:
         """Try this host last from now on."""
-        self._probe([*(address for address in self._places if address != (host, port)), (host, port)])
+        self._probe([*(address for address in self._addresses_to_try if address != (host, port)), (host, port)])
 
     def _probe(self, addresses: list[tuple[str, int]]) -> None:
-        if len(addresses) == len(self._places) > 1 and "hostaddr" not in self.parameters:
-            self._places = addresses
+        if len(addresses) == len(self._addresses_to_try) > 1 and "hostaddr" not in self.parameters:
+            self._addresses_to_try = addresses
             hosts, ports = zip(*addresses, strict=True)
             self.parameters = {**self.parameters, "host": ",".join(hosts), "port": ",".join(map(str, ports))}
 

@@ -71,7 +71,7 @@ class _Mirror:
             unsure.pop(queue.number, None)
             if before := ranked.pop(queue.number, None):
                 del order[bisect_left(order, before)]
-            if not queue.sure:
+            if not queue.accepts_all_tasks:
                 unsure[queue.number] = queue
             elif not paused:
                 ranked[queue.number] = queue

@@ -1,7 +1,7 @@
 """Enqueueing in the caller's transaction on PostgreSQL.
 
 The caller's connection may have its own row factory, encoding, search path and statement settings, and an error must
-not abort its transaction. Most enqueues are one script that opens and releases its own savepoint (``add_at_once``).
+not abort its transaction. Most enqueues are one script that opens and releases its own savepoint (``insert_all``).
 Other statements run one by one inside a savepoint, and the search path is restored afterwards.
 """
 
@@ -24,7 +24,7 @@ from taskmq.transport.sql.postgresql.dialect import COUNTS, integers
 from taskmq.transport.sql.postgresql.pipeline import Sent
 from taskmq.transport.sql.postgresql.session import PgSession, key_columns
 from taskmq.transport.sql.rows import CountRow, KeyRow, NewTask
-from taskmq.transport.sql.session import AddAtOnce, OwnTransactions
+from taskmq.transport.sql.session import InsertAll, OwnTransactions
 
 FIND = """
 SELECT current_setting('search_path'), n.nspname, (SELECT oid FROM pg_namespace WHERE nspname=%s) IS NOT NULL
@@ -89,7 +89,7 @@ class CallerSession(PgSession):
         self.caller = self
         self.on_commit: Callable[[], None] | None = None
         self.slots = LONG_SLOTS
-        self.add_at_once: AddAtOnce | None = self._add_at_once
+        self.insert_all: InsertAll | None = self._insert_all
         self._driver = caller
         self._schema = schema
         self._quoted_schema = '"' + schema.replace('"', '""') + '"'
@@ -145,7 +145,7 @@ class CallerSession(PgSession):
         super().append_tasks(rows)
         self._appended = True
 
-    def _add_at_once(self, keys: Sequence[KeyRow], tasks: Sequence[NewTask], counts: Sequence[CountRow]) -> bool:
+    def _insert_all(self, keys: Sequence[KeyRow], tasks: Sequence[NewTask], counts: Sequence[CountRow]) -> bool:
         try:
             ((transaction_id,),) = self._driver.execute_script(self._script(keys, tasks, counts), f"SELECT {_RESULT}")
         except BaseException as error:

@@ -100,7 +100,7 @@ class _Ranking:
             self._lines[row.name][row.band] = row.service
             insort(self._bands.setdefault(row.band, []), (row.service, row.name))
 
-    def found(self, maximum: int) -> QueueRanking:
+    def queue_ranking(self, maximum: int) -> QueueRanking:
         """Return the ranking with the first ``maximum`` queues in serving order."""
         return build_ranking(
             in_turn(self._ends(maximum)), [row for rows in self._timer_rows.values() for row in rows], maximum
@@ -154,6 +154,6 @@ class WatchingRanker(QueueRanker):
             if accepts_all_tasks and (ranking := self._find_ranking(names)):
                 if ranking.schema == query(SCHEMA, {})[0][0]:
                     ranking.refresh(query, self._namespace)
-                    return ranking.found(maximum)
+                    return ranking.queue_ranking(maximum)
                 self._rankings.remove(ranking)
         return super().rank(query, names, maximum, accepts_all_tasks=accepts_all_tasks)

@@ -137,7 +137,7 @@ class SqliteSession(BaseSession):
             "key": message.key or "",
             "now": self._now,
         }
-        row = self._run(statements.ENTRANCE, parameters).fetchone()
+        row = self._run(statements.INSERT_TARGET, parameters).fetchone()
         return None if row is None else InsertTarget(*row)
 
     def lock_later(self, names: Sequence[str]) -> None:

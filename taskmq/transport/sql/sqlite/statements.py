@@ -50,7 +50,7 @@ SELECT queue_id, name, aging_us, weight, served, v, j, utag, ulive, flows, pause
   open_at
 FROM json_each(:names) j CROSS JOIN taskmq_queues q ON q.namespace=:namespace AND q.name=j.value
 """
-ENTRANCE = f"""
+INSERT_TARGET = f"""
 SELECT q.queue_id, aging_us, handler_id
 FROM taskmq_queues q CROSS JOIN taskmq_handlers h ON h.queue_id=q.queue_id AND h.name=:handler AND version=:version
 WHERE namespace=:namespace AND q.name=:queue AND keyed=0 AND max_queued IS NULL AND (flows=0 OR ulive=1)

@@ -41,7 +41,7 @@ from taskmq.transport.sql.statements.fragments import (
     first,
     first_expiry,
 )
-from taskmq.transport.sql.statements.skip_scan import STEPPED, between, steps
+from taskmq.transport.sql.statements.skip_scan import SKIP_SCANS, between, skip_scan
 
 Query = Callable[[str, dict[str, Any]], Sequence[Sequence[Any]]]
 """Runs a statement in the engine's syntax and returns all rows."""
@@ -140,8 +140,8 @@ NEWEST = """SELECT * FROM (SELECT 'newest' AS kind, handler_id, queue_id,
 """Select the newest handler with its queue, because an id may be reused after the queue is deleted."""
 _PAGE = f"""SELECT 'any', queue_id, count(*), NULL FROM (SELECT queue_id FROM taskmq_tasks ALONG ix_taskmq_tasks_due
   WHERE queue_id>:queue_id_above AND queue_id<=:queue_id_last ORDER BY queue_id LIMIT {PAGE}) t GROUP BY queue_id"""
-_STEPS = f"""WITH RECURSIVE {", ".join(steps(name, bounded=True) for name in STEPPED)}
-{"".join(f"SELECT '{name}', x, n, NULL FROM {name} WHERE x IS NOT NULL UNION ALL " for name in STEPPED)}{NEWEST}"""
+_STEPS = f"""WITH RECURSIVE {", ".join(skip_scan(name, bounded=True) for name in SKIP_SCANS)}
+{"".join(f"SELECT '{name}', x, n, NULL FROM {name} WHERE x IS NOT NULL UNION ALL " for name in SKIP_SCANS)}{NEWEST}"""
 _BITS = 32
 """A ready list is passed as one number: its queue id shifted left by this many bits, plus its handler id."""
 

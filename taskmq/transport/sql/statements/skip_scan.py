@@ -7,7 +7,7 @@ from collections.abc import Collection
 from taskmq.transport.sql.constants import PARKED, READY
 from taskmq.transport.sql.statements.fragments import BLOCK, EXPIRY, LEASE, TASK
 
-STEPPED = {
+SKIP_SCANS = {
     "later": ("queue_id", "taskmq_tasks", TASK[2]),
     "leased": ("queue_id", "taskmq_tasks", LEASE[2]),
     "late": ("queue_id", "taskmq_tasks", EXPIRY[2]),
@@ -25,9 +25,9 @@ def between(**columns: Collection[int]) -> dict[str, int]:
     return above | {f"{column}_last": max(numbers, default=0) for column, numbers in columns.items()}
 
 
-def steps(name: str, *, bounded: bool = False) -> str:
+def skip_scan(name: str, *, bounded: bool = False) -> str:
     """Return a recursive CTE with up to ``:steps`` distinct values ``x`` of the index's leading column."""
-    column, source, condition = STEPPED[name]
+    column, source, condition = SKIP_SCANS[name]
     if bounded:
         condition += f" AND {column}<=:{column}_last"
     after = f"(SELECT {column} FROM {source} d WHERE {condition} AND {column}>{{}} ORDER BY {column} LIMIT 1)"
