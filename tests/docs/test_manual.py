@@ -112,7 +112,7 @@ def test_the_examples_print_what_they_say(
     code = "\n".join(blocks(name, "python"))
     says = PRINTS.findall(code)
     page: dict[str, Any] = {"__name__": "page"}
-    exec(code, page)
+    exec(compile(code, name, "exec", dont_inherit=True), page)
     page.get("app", page.get("tasks")).close()
     assert says
     assert capsys.readouterr().out.splitlines() == says
