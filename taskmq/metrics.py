@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from taskmq.app import App
     from taskmq.worker.worker import Worker
 
-STATES = ("scheduled", "ready", "running", "retrying", "dead")
+STATES = ("scheduled", "ready", "running", "retrying", "dead", "waiting")
 
 
 def of_worker(worker: Worker) -> Collector:
@@ -60,7 +60,7 @@ def of_store(
     paused = GaugeMetricFamily("taskmq_queue_paused", "1 if the queue is paused", labels=("queue",))
     for queue in queues:
         for state in STATES:
-            tasks.add_metric((queue.name, state), getattr(queue, state))
+            tasks.add_metric((queue.name, state), queue.counts[state])
         for priority, age in queue.oldest.items():
             oldest.add_metric((queue.name, str(priority)), age / 1e6)
         paused.add_metric((queue.name,), queue.config.paused)

@@ -85,11 +85,7 @@ def queue_json(queue: QueueStats) -> dict[str, Any]:
         "paused": queue.config.paused,
         "order": queue.config.order,
         "weight": queue.config.weight,
-        "ready": queue.ready,
-        "scheduled": queue.scheduled,
-        "running": queue.running,
-        "retrying": queue.retrying,
-        "dead": queue.dead,
+        **queue.counts,
         "partitions": queue.partitions,
         "oldest_ready_seconds": None if age is None else age / 1e6,
         "by_priority": {str(priority): count for priority, count in queue.by_priority.items()},
@@ -224,10 +220,10 @@ def _echo_attempt(attempt: Attempt, ended_at: str) -> None:
 def queue_rows(queues: Sequence[QueueStats]) -> Iterator[tuple[str, ...]]:
     """Yield a row of the status table for each queue."""
     for queue in queues:
-        counts = (queue.ready, queue.scheduled, queue.running, queue.retrying, queue.dead)
+        counts = queue.counts
         yield (
             queue.name,
-            *map(str, counts),
+            *(str(counts[state]) for state in ("ready", "scheduled", "running", "retrying", "dead")),
             duration(queue.oldest_ready_age),
             str(queue.config.weight),
             queue.config.order,

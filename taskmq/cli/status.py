@@ -39,9 +39,10 @@ def command(target: Target, by_priority: bool, watch: bool, interval: float, as_
 
     \b
     ready      can start now
-    scheduled  waiting for its start time or for other steps
+    scheduled  waiting for its start time
     retrying   waiting for its next attempt
     dead       failed permanently (see: taskmq dead --help)
+    waiting    waiting for the steps of a workflow; shown if there are any
     """  # noqa: D301 - click reads the \b
     with opened_store(target) as store:
         _show(store, by_priority, as_json)
@@ -60,8 +61,12 @@ def _show(store: Store, by_priority: bool, as_json: bool) -> None:
     if by_priority:
         _echo_by_priority(queues)
     else:
-        columns = ("queue", *_COUNTS, "oldest", "weight", "order", "state")
-        echo_table(columns, queue_rows(queues), numbers=(*_COUNTS, "oldest", "weight"))
+        columns: tuple[str, ...] = ("queue", *_COUNTS, "oldest", "weight", "order", "state")
+        rows = list(queue_rows(queues))
+        if any(queue.counts["waiting"] for queue in queues):  # last, because scripts select columns by position
+            columns += ("waiting",)
+            rows = [(*row, str(queue.counts["waiting"])) for row, queue in zip(rows, queues, strict=True)]
+        echo_table(columns, rows, numbers=(*_COUNTS, "oldest", "weight", "waiting"))
     echo()
     echo_table(_WORKER, map(_worker_row, workers), numbers=("pid", "slots", "running", "held"))
 

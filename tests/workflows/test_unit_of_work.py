@@ -164,3 +164,20 @@ def test_an_option_function_may_name_but_not_use_an_argument_that_is_a_step(docu
     assert [step.partition for step in app.start(store.step("acme", page.step(1))).steps()] == [None, "acme"]
     with pytest.raises(InvalidArgument, match="'number' is the result of a step"):
         show.step(page.step(1))
+
+
+def test_tasks_that_wait_for_steps_are_counted_as_they_are_listed(stored):
+    app = stored.app
+
+    @app.task
+    def delegate() -> int:
+        return stored.add.step([stored.page.using(queue="idle").step(1)])
+
+    parents = [delegate.enqueue(), delegate.using(partition="acme").enqueue(), delegate.using(partition="!x").enqueue()]
+    app.start(stored.page.using(queue="idle").step(1), queue="default")
+    stored.page.using(delay="1h").enqueue(1)
+    with app.worker(queues="default"):
+        until(lambda: all(parent.state() is TaskState.WAITING for parent in parents))
+    counts = app.queue("default").stats().counts
+    assert counts == {"scheduled": 1, "ready": 0, "running": 0, "retrying": 0, "dead": 0, "waiting": 7}
+    assert len(list(app.tasks(queue="default", state="waiting"))) == 7

@@ -329,6 +329,8 @@ class MemoryInspect(MemoryWorkflows):
             ready=states[TaskState.QUEUED],
             running=states[TaskState.RUNNING],
             retrying=states[TaskState.RETRYING] + returned,
+            waiting_in_scheduled=states[TaskState.WAITING] - returned,
+            waiting_in_retrying=returned,
             dead=dead,
             by_priority=dict(sorted(Counter(task.message.priority for task in ready).items(), reverse=True)),
             by_handler=dict(sorted(Counter(task.message.handler for task in tasks).items())),

@@ -411,7 +411,7 @@ def parked_lines(text: bytes | None) -> Iterator[tuple[str, int, str, int]]:
 
 
 def _stats(name: str, reply: Sequence[Any], now: int) -> QueueStats:
-    conf, numbers, scheduled, running, retrying, dead, oldest, due, counts, specs, lagging = reply
+    conf, numbers, scheduled, running, retrying, dead, oldest, due, counts, specs, lagging, *waiting = reply
     served, flows, next_start = numbers.decode().split(",")
     count = dict(zip((field.decode() for field in counts[::2]), map(int, counts[1::2]), strict=True))
     by_priority = {p: count.get(f"r{p}", 0) + int(due_count) for p, due_count in enumerate(due.split(b","))}
@@ -428,6 +428,8 @@ def _stats(name: str, reply: Sequence[Any], now: int) -> QueueStats:
         ready=unfinished - scheduled - running - retrying,
         running=running,
         retrying=retrying,
+        waiting_in_scheduled=waiting[0],
+        waiting_in_retrying=waiting[1],
         dead=dead,
         by_priority={p: n for p, n in sorted(by_priority.items(), reverse=True) if n},
         by_handler={handler: n for handler, n in sorted(by_handler.items()) if n},

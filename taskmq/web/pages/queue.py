@@ -23,9 +23,17 @@ TABS = {
     "running": TaskState.RUNNING,
     "retrying": TaskState.RETRYING,
     "scheduled": TaskState.SCHEDULED,
+    "waiting": TaskState.WAITING,
     "failed": TaskState.FAILED,
 }
-COLUMNS = {"ready": "Waiting", "running": "Running", "retrying": "Next", "scheduled": "Due", "failed": "Failed"}
+COLUMNS = {
+    "ready": "Waiting",
+    "running": "Running",
+    "retrying": "Next",
+    "scheduled": "Due",
+    "waiting": "Enqueued",
+    "failed": "Failed",
+}
 """The heading of the time column for each tab."""
 PAGE = 50
 SPANS = {"hours": HOURS, "week": WEEK}
@@ -74,7 +82,7 @@ def queue(context: PageContext, part: str) -> Page:
             "charts": charts(context.history.samples(ring), context.now, name, ring),
             "span": parameters.get("span", "hours"),
             "waits": _waits(context, stats),
-            "tabs": {tab: getattr(stats, "dead" if tab == "failed" else tab) for tab in TABS},
+            "tabs": {tab: stats.counts["dead" if tab == "failed" else tab] for tab in TABS},
             "state": state,
             "handler": parameters.get("handler"),
             "tasks": page.tasks,

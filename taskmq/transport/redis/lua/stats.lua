@@ -9,6 +9,7 @@
 --          for each priority, the correction to the ready count in counts:<q>
 --          counts:<q> and specs:<q>
 --          1 if there were too many tasks to count that correction completely
+--          how many of the scheduled, and of the retrying tasks wait for workflow steps
 
 local name = ARGV[3]
 if redis.call('EXISTS', queue_key('state', name)) == 0 then return {} end
@@ -16,6 +17,7 @@ load_queues({name}, true)
 local queue = queues[name]
 local after, until_now = '(' .. int_text(now), int_text(now)
 local function count_between(kind, from, to) return redis.call('ZCOUNT', queue_key(kind, name), from, to) end
+local function count_waiting(kind) return count_between(kind, '8000000000000000', '+inf') end -- UNKNOWN in state.py
 
 -- ── the tasks at the front ──
 
@@ -119,5 +121,6 @@ return {
   count_between('delayed', after, '+inf'), redis.call('ZCARD', queue_key('leases', name)),
   count_between('retries', after, '+inf') + in_place, redis.call('ZCARD', queue_key('dead', name)), concat(since, ','),
   concat(priorities, ','), redis.call('HGETALL', queue_key('counts', name)),
-  redis.call('HGETALL', queue_key('specs', name)), lagging
+  redis.call('HGETALL', queue_key('specs', name)), lagging,
+  count_waiting('delayed'), count_waiting('retries') + count_waiting('inplace')
 }

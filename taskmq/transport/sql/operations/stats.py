@@ -8,6 +8,7 @@ from typing import Any
 
 from taskmq._utils.validation import MAX_PRIORITY
 from taskmq.queue import QueueConfig
+from taskmq.state import UNKNOWN
 from taskmq.transport.base import MAX_COUNTED, QueueStats
 from taskmq.transport.sql.constants import (
     COUNT_DEAD,
@@ -29,6 +30,8 @@ OVERDUE, RETRY_OVERDUE, RETRY_IN_LINE = 10, 11, 12
 
 They are: first due but not promoted, due for a retry but not promoted, and in a ready list but still delayed.
 """
+WAITING_IN_SCHEDULED, WAITING_IN_RETRYING = 13, 14
+"""Count kinds for the tasks that wait for workflow steps, which the stored counts do not distinguish."""
 
 Counts = dict[tuple[int, int], int]
 """A queue's task counts by (kind, priority)."""
@@ -58,6 +61,23 @@ def _misplaced_queues(queue_filter: str) -> str:
     has = exists("{} AND t.queue_id=q.queue_id")
     condition = f"({has.format(_OVERDUE)} OR {has.format(_IN_LINE_TO_RETRY)})"
     return f"SELECT q.queue_id FROM taskmq_queues q WHERE q.namespace=:namespace{queue_filter} AND {condition}"
+
+
+def _waiting_for_steps(queue_filter: str) -> str:
+    """Return a query that counts the WAITING tasks of each queue, from the ends of two indexes."""
+
+    def count(kind: int, tasks: str) -> str:
+        return f"""SELECT q.queue_id, {kind}, (SELECT count(*) FROM {tasks} AND t.queue_id=q.queue_id)
+FROM taskmq_queues q WHERE q.namespace=:namespace{queue_filter}"""
+
+    due = f"taskmq_tasks t ALONG ix_taskmq_tasks_due WHERE t.state={DUE} AND t.due_at>:now"
+    return " UNION ALL ".join(
+        [
+            count(WAITING_IN_SCHEDULED, f"{due} AND t.lane IS NULL"),
+            count(WAITING_IN_RETRYING, f"{due} AND t.lane IS NOT NULL"),
+            count(WAITING_IN_RETRYING, _IN_LINE_TO_RETRY),
+        ]
+    )
 
 
 def _count_query(kind: str, which: str, index: int) -> str:
@@ -153,6 +173,8 @@ def read_stats(queries: Queries, queues: Sequence[str], now: int) -> list[QueueS
             COUNT_MISPLACED, now=now, most=MAX_COUNTED, **queue_parameters
         ):
             _add(counts.setdefault(queue_id, {}), (kind, priority), count)
+    for queue_id, kind, count in queries.query(_waiting_for_steps(queue_filter), now=UNKNOWN - 1, **names):
+        _add(counts.setdefault(queue_id, {}), (kind, 0), count)
     oldest: dict[int, dict[int, int]] = {}
     waiting = [
         *queries.query(_next_in_turn(queue_filter), **names),
@@ -193,6 +215,8 @@ def _queue_stats(row: Sequence[Any], counts: Counts, handlers: dict[str, int], o
         ready=sum(by_priority.values()),
         running=total(COUNT_RUNNING),
         retrying=total(COUNT_RETRYING) - total(RETRY_OVERDUE) + total(RETRY_IN_LINE),
+        waiting_in_scheduled=total(WAITING_IN_SCHEDULED),
+        waiting_in_retrying=total(WAITING_IN_RETRYING),
         dead=total(COUNT_DEAD),
         by_priority=by_priority,
         by_handler={handler: count for handler, count in sorted(handlers.items()) if count},
