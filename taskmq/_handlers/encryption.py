@@ -52,7 +52,7 @@ class Keyring:
             from cryptography.fernet import Fernet, MultiFernet  # imported lazily: it is an optional dependency
         except ImportError as error:
             raise EncryptionError(f"encrypted values need a package: {how_to_install('encryption')}") from error
-        return MultiFernet([Fernet(key) for key in self._keys])
+        return MultiFernet([Fernet(key.replace("+", "-").replace("/", "_")) for key in self._keys])
 
     def require_key(self) -> None:
         """Raise EncryptionError unless this keyring can encrypt."""

@@ -11,7 +11,6 @@ from uuid import UUID
 import msgspec
 import pydantic
 import pytest
-from cryptography.fernet import Fernet
 
 from taskmq import (
     App,
@@ -34,7 +33,7 @@ from tests.support.waiting import until
 if TYPE_CHECKING:
     pass
 
-KEY, OTHER_KEY = Fernet.generate_key().decode(), Fernet.generate_key().decode()
+KEY, OTHER_KEY = "-_" * 21 + "A=", "+/9" * 14 + "A="  # both alphabets of Base64
 SECRET = "ada-has-a-cold"
 Secret = Annotated[str, Encrypted]
 
