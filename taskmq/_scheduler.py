@@ -36,6 +36,7 @@ from taskmq.transport.scheduling import (
     WriteSchedule,
     scheduling,
 )
+from taskmq.transport.traits import traits_of
 
 log = logging.getLogger("taskmq.schedule")
 
@@ -251,7 +252,7 @@ def _decide_rows(
             writes.append((None, WriteSchedule(name=row.name, seen=row.revision, queue=row.queue, row=postponed_row)))
             continue
         size = max(len(version.definition.task.body) for version in stored.schedule.versions)
-        fitting = max(1, min(room, batching.max_batch_bytes(store) // max(1, size)))
+        fitting = max(1, min(room, traits_of(store).max_batch_bytes // max(1, size)))
         try:
             decided = _decide(stored.schedule, now, declared.get(row.name, ()), unfinished, workers, fitting)
         except InvalidArgument as error:  # not written, so it stays due for a machine that knows its zone

@@ -38,6 +38,7 @@ from taskmq.transport.base import AsyncWatch, Store
 from taskmq.transport.checkpoints import checkpoints_of
 from taskmq.transport.markers import supports
 from taskmq.transport.reconnect import RESTART_TIMEOUT
+from taskmq.transport.traits import traits_of
 
 R = TypeVar("R")
 log = logging.getLogger("taskmq")
@@ -423,7 +424,7 @@ class StreamFollower:
         with self._outage:
             store = self._handle._store
             checkpoints, now = checkpoints_of(store, "events()"), time.monotonic()
-            self.substitute = store if getattr(store, "assumes_commit", False) else None
+            self.substitute = store if traits_of(store).assumes_commit else None
             if not self._is_finished and (now >= self._state_due_at or self.substitute is not None):
                 self._check_state(now)
             events = self._reader.read(checkpoints)  # after the state, so that the last events are not missed

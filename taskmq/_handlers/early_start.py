@@ -9,6 +9,7 @@ from taskmq.state import TaskState
 from taskmq.transport.base import Store
 from taskmq.transport.checkpoints import stored_values
 from taskmq.transport.delays import can_end_delays, end_delays
+from taskmq.transport.traits import traits_of
 
 
 def run_now(store: Store, task_ids: Sequence[str]) -> list[bool]:
@@ -16,7 +17,7 @@ def run_now(store: Store, task_ids: Sequence[str]) -> list[bool]:
 
     A task that is suspended in ``sleep`` or ``receive`` is left unchanged, because it would only continue to wait.
     """
-    if getattr(store, "skips_suspended_tasks", False):  # a server applies this rule, so its token need not read tasks
+    if traits_of(store).skips_suspended_tasks:  # a server applies this rule, so its token need not read tasks
         return end_delays(store, task_ids)
     tasks = store.get(task_ids) if can_end_delays(store) else []
     delayed = [task for task in tasks if task is not None and task.state in (TaskState.SCHEDULED, TaskState.RETRYING)]

@@ -30,6 +30,7 @@ from taskmq.message import Delivery
 from taskmq.policy.checkpoints import COMPLETED, MAX_CHECKPOINTS, MAX_TOTAL_BYTES, RENEWED
 from taskmq.transport.base import Store
 from taskmq.transport.checkpoints import Checkpoints, checkpoints_of, joining_of
+from taskmq.transport.traits import traits_of
 
 T = TypeVar("T")
 log = logging.getLogger("taskmq.worker")
@@ -405,7 +406,7 @@ class Journal:
 
     def _require_joining(self, call: str) -> None:
         store = self.open_store()
-        if not (self.runtime.assumes_commit() and getattr(store, "stands_for_sql", True)):
+        if not (self.runtime.assumes_commit() and traits_of(store).stands_for_sql):
             joining_of(store, call)
 
     def _locks_store(self, transaction: Transaction | None) -> bool:

@@ -14,6 +14,7 @@ from taskmq._async import run_in_thread, under_async_to_sync
 from taskmq._handlers.encryption import NO_KEYS
 from taskmq._utils.fork_safety import renew_in_forks
 from taskmq.message import Message
+from taskmq.transport.traits import traits_of
 
 if TYPE_CHECKING:
     from taskmq._handlers.transactions import Transaction
@@ -67,7 +68,7 @@ class Runtime:
         """Returns the framework's open transaction in this thread."""
         self.release_thread: Callable[[], object] = lambda: None
         """Closes the framework's resources in a thread that has run a step."""
-        self.assumes_commit: Callable[[], bool] = lambda: getattr(self.store(), "assumes_commit", False)
+        self.assumes_commit: Callable[[], bool] = lambda: traits_of(self.store()).assumes_commit
         """Returns whether the store is a substitute for tests, which cannot see the handler's transaction."""
         self.draining = self.replays = False
         self.grace = DEFAULT_GRACE

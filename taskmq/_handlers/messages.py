@@ -26,6 +26,7 @@ from taskmq.policy.checkpoints import (
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Inspect
 from taskmq.transport.checkpoints import Sent, checkpoints_of, is_remote, joining_of, stored_values
+from taskmq.transport.traits import traits_of
 
 
 class Outgoing(NamedTuple):
@@ -98,7 +99,7 @@ def send(
     checkpoints, key, data = checkpoints_of(store, "sending a message"), outgoing.key, outgoing.data
     if not is_remote(store) and (task := store.get([task_id])[0]) is not None:
         check_recipient(store, task, key, batch_handlers)
-    if connection is None or (getattr(store, "assumes_commit", False) and getattr(store, "stands_for_sql", True)):
+    if connection is None or (traits_of(store).assumes_commit and traits_of(store).stands_for_sql):
         sent = checkpoints.send_message(task_id, key, Entry(data).text())
     else:
         sent = joining_of(store, "connection=").send_within(task_id, key, Entry(data).text(), connection)

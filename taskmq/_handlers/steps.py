@@ -24,6 +24,7 @@ from taskmq._utils.field_types import has_encrypted_part
 from taskmq._utils.validation import short
 from taskmq.errors import ConfigError, InvalidArgument, TransportError
 from taskmq.policy.retry import Retry
+from taskmq.transport.traits import traits_of
 
 MAX_BACKOFF_IN_SLOT = SECOND
 """The longest backoff of a step for which the task keeps its worker slot."""
@@ -129,7 +130,7 @@ class Step:
             tries = decode_value((journal.get(key) or Entry(msgspec.Raw(b"0"))).value) + 1
             if tries < self._retry.max_attempts and self._retry.retries(error):
                 delay, until, store = self._retry.delay(tries, _random), None, journal.open_store()
-                if delay > MAX_BACKOFF_IN_SLOT and not getattr(store, "skips_sleep", False):
+                if delay > MAX_BACKOFF_IN_SLOT and not traits_of(store).skips_sleep:
                     until = journal.retrying(store.now) + delay
                 self.pause = 0.0 if until is not None or journal.runtime.assumes_commit() else delay / SECOND
                 journal.defer(key, Entry(msgspec.Raw(b"%d" % tries), until=until))

@@ -24,6 +24,7 @@ from taskmq._utils.durations import TEN_YEARS, Duration, microseconds
 from taskmq._utils.validation import check_text, short
 from taskmq.errors import InvalidArgument, TaskMQError
 from taskmq.policy.checkpoints import IS_REJECTED, MAX_NAME_BYTES, MESSAGE, NOT_REJECTED, REJECTED, topic_key
+from taskmq.transport.traits import traits_of
 
 FOREVER = round(TEN_YEARS * SECOND)
 """The delay of a task that waits for a message without a timeout. It then runs again and keeps waiting."""
@@ -130,7 +131,7 @@ class Sleep(Wait):
         end = super()._end(now)
         if end is None:
             raise InvalidArgument(f'{self} needs a duration such as "30m", or until=')
-        return now if getattr(self.journal.open_store(), "skips_sleep", False) else end
+        return now if traits_of(self.journal.open_store()).skips_sleep else end
 
     def _poll(self) -> Pending | None:
         remaining = self._remaining()
@@ -157,7 +158,7 @@ class Receive(Wait):
 
     def _end(self, now: int) -> int | None:
         end = super()._end(now)
-        if getattr(self.journal.open_store(), "has_senders", True):
+        if traits_of(self.journal.open_store()).has_senders:
             return end
         if end is None:
             message = (

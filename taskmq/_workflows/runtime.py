@@ -27,6 +27,7 @@ from taskmq.state import Progress, TaskInfo, TaskState
 from taskmq.transport.base import Inspect, Store, Unblocking, Workflows
 from taskmq.transport.checkpoints import checkpoints_of, has_checkpoints, stored_values
 from taskmq.transport.markers import supports
+from taskmq.transport.traits import traits_of
 
 log = logging.getLogger("taskmq")
 
@@ -49,7 +50,7 @@ class WorkflowsUnsupported(ConfigError):
 
 def workflows_in(store: Inspect) -> Workflows:
     """Return the store's workflow interface. Raise ConfigError if it does not support workflows."""
-    if not supports(store, Workflows) or not getattr(store, "holds_workflows", True):
+    if not supports(store, Workflows) or not traits_of(store).holds_workflows:
         name = getattr(store, "name", type(store).__name__)
         why = getattr(store, "limitations", {}).get("workflows", "it was written for an earlier taskmq, upgrade it")
         raise WorkflowsUnsupported(f"the store {name} does not support workflows: {why}")

@@ -9,11 +9,7 @@ from collections.abc import Iterator, Sequence
 from taskmq.errors import TaskMQError
 from taskmq.message import Message
 from taskmq.transport.base import PUBLISH_BATCH, Transport
-
-
-def max_batch_bytes(store: Transport) -> int:
-    """Return the total size of messages that one publish should not exceed. Most stores set no limit."""
-    return getattr(store, "max_batch_bytes", sys.maxsize)
+from taskmq.transport.traits import traits_of
 
 
 def _sizes(store: Transport, messages: Sequence[Message]) -> list[int]:
@@ -24,7 +20,7 @@ def _sizes(store: Transport, messages: Sequence[Message]) -> list[int]:
 
 def fits(store: Transport, messages: Sequence[Message]) -> bool:
     """Return whether these messages make one batch."""
-    return len(messages) <= PUBLISH_BATCH and sum(_sizes(store, messages)) <= max_batch_bytes(store)
+    return len(messages) <= PUBLISH_BATCH and sum(_sizes(store, messages)) <= traits_of(store).max_batch_bytes
 
 
 def batches(store: Transport, messages: Sequence[Message]) -> Iterator[Sequence[Message]]:
@@ -32,7 +28,7 @@ def batches(store: Transport, messages: Sequence[Message]) -> Iterator[Sequence[
 
     A store with ``stages_batches`` sends a large batch in parts by itself, so only the count applies.
     """
-    limit = sys.maxsize if getattr(store, "stages_batches", False) else max_batch_bytes(store)
+    limit = sys.maxsize if traits_of(store).stages_batches else traits_of(store).max_batch_bytes
     start = size = 0
     for index, message_bytes in enumerate(_sizes(store, messages)):
         size += message_bytes

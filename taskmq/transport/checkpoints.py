@@ -10,6 +10,7 @@ import msgspec
 from taskmq.errors import ConfigError, InvalidArgument
 from taskmq.message import Delivery
 from taskmq.transport.markers import marked_by, supports
+from taskmq.transport.traits import traits_of
 
 
 class Sent(msgspec.Struct, frozen=True):
@@ -82,7 +83,7 @@ class Joining(Protocol):
 
 def has_checkpoints(store: object) -> bool:
     """Return whether the store implements ``Checkpoints``."""
-    return supports(store, Checkpoints) and getattr(store, "keeps_checkpoints", True)
+    return supports(store, Checkpoints) and traits_of(store).keeps_checkpoints
 
 
 def is_remote(store: object) -> bool:
