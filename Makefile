@@ -35,8 +35,10 @@ test: packages check  ## run before each commit: check, the test suite, and type
 	@$(MAKE) --no-print-directory --jobs=3 pytest types-win32 types-darwin
 
 # Each platform has its own cache, and the low priority leaves the processor to the tests that run alongside.
+# The test servers run only on POSIX systems, so errors in them are not reported for Windows.
+types-win32: SKIPPED = --follow-imports silent --exclude 'testing/(guarded|pgbouncer|redis_cluster|servers|mariadb_server|sql_servers)\.py'
 types-win32 types-darwin: types-%: $(VENV)/ready
-	nice $(BIN)/mypy --platform $* --cache-dir .mypy_cache/$* --package taskmq
+	nice $(BIN)/mypy --platform $* --cache-dir .mypy_cache/$* $(SKIPPED) --package taskmq
 
 test-windows: packages $(VENV)/ready  ## run the smoke test and SQLite's conformance suite with Windows' Python under Wine
 	tests/platforms/windows.sh $(BIN)/python $(ARGS)
