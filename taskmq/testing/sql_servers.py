@@ -16,6 +16,7 @@ import shutil
 import subprocess
 import tempfile
 import time
+from abc import ABC, abstractmethod
 from collections import OrderedDict
 from functools import cache
 from pathlib import Path
@@ -27,11 +28,11 @@ from taskmq.testing.servers import skip_or_fail
 
 TIMEOUT = PATIENCE = 60.0
 SCHEMAS = 6
-"""Places at a time."""
+"""The number of test locations that a server keeps."""
 
 
 def programs() -> Path | None:
-    """The folder of the server's programs: of the first on PATH, or Debian's."""
+    """Return the folder of the first PostgreSQL on PATH, or else of Debian's."""
     program = shutil.which("postgres")
     folders = [Path(program).resolve().parent] if program else sorted(Path("/usr/lib/postgresql").glob("*/bin"))
     usable = [folder for folder in folders if (folder / "postgres").exists() and (folder / "initdb").exists()]
@@ -39,7 +40,7 @@ def programs() -> Path | None:
 
 
 def unprivileged() -> dict[str, Any]:
-    """Words for subprocess: as which user a server runs, which refuses to be root."""
+    """Return the ``subprocess`` arguments that run a server as another user, because it refuses to run as root."""
     if os.getuid() != 0:
         return {}
     for name in ("postgres", "nobody"):
@@ -52,25 +53,84 @@ def unprivileged() -> dict[str, Any]:
 
 
 BY_HAND = "tests"
-"""The name of sessions of ``PostgresServer.execute``."""
+"""The application name of the connections from ``PostgresServer.execute``."""
 
 
-class PostgresServer:
+class SqlServer(ABC):
+    """A database server in a private folder, with reusable test locations (schemas or databases)."""
+
+    _process: GuardedProcess
+
+    def __init__(self, folder_prefix: str) -> None:
+        self._owner = os.getpid()
+        self.folder = tempfile.mkdtemp(prefix=folder_prefix, dir="/dev/shm" if os.path.isdir("/dev/shm") else None)
+        self._locations: OrderedDict[str, str] = OrderedDict()
+
+    @property
+    def pid(self) -> int:
+        """The id of the server's process."""
+        return self._process.pid
+
+    @abstractmethod
+    def start(self) -> None:
+        """Start the server, and return when it accepts connections."""
+
+    @abstractmethod
+    def halt(self, *, crash: bool = False) -> None:
+        """Stop the server and keep its data. ``crash`` kills it without a shutdown."""
+
+    def restart(self, *, crash: bool = False) -> None:
+        """Stop the server, gracefully or abruptly, and start it again."""
+        self.halt(crash=crash)
+        self.start()
+
+    def place(self, name: str) -> str:
+        """Return the schema or database for this name. On first use, it has taskmq's tables and no rows."""
+        location = self._locations.get(name)
+        if location is not None:
+            self._locations.move_to_end(name)
+            return location
+        if len(self._locations) < SCHEMAS:
+            location = f"place{len(self._locations)}"
+            self._make(location)
+        else:
+            _, location = self._locations.popitem(last=False)
+            self._wipe(location)
+        self._locations[name] = location
+        return location
+
+    @abstractmethod
+    def _make(self, location: str, /) -> None:
+        """Create a location with taskmq's tables."""
+
+    @abstractmethod
+    def _wipe(self, location: str, /) -> None:
+        """Delete the rows of a location, so that it can be reused."""
+
+    @abstractmethod
+    def _accepts_connections(self) -> bool: ...
+
+    def _wait_until_started(self, product: str, log: Path) -> None:
+        deadline = time.monotonic() + TIMEOUT
+        while not self._accepts_connections():
+            if self._process.poll() is not None or time.monotonic() > deadline:
+                raise RuntimeError(f"{product} does not start: {log.read_text()[-1000:]}")
+            time.sleep(0.02)
+
+
+class PostgresServer(SqlServer):
     """A PostgreSQL server on a unix socket in a private folder. ``follows`` makes it a standby of that server."""
 
     def __init__(self, *, follows: PostgresServer | None = None) -> None:
         folder = programs() or skip_or_fail("PostgreSQL server", "apt-get install postgresql")
-        self._owner = os.getpid()
-        memory = "/dev/shm" if os.path.isdir("/dev/shm") else None
-        self.folder = tempfile.mkdtemp(prefix="taskmq-pg-", dir=memory)
+        super().__init__("taskmq-pg-")
         self._user = unprivileged()
         if self._user:
             os.chown(self.folder, self._user["user"], self._user["group"])
             os.chmod(self.folder, 0o755)
-            folder = self._reachable(folder)
+            folder = self._accessible_programs(folder)
         self._programs = folder
         self._data = f"{self.folder}/data"
-        self._schemas: OrderedDict[str, str] = OrderedDict()
         if follows is None:
             arguments = ["-A", "trust", "-E", "UTF8", "--locale=C", "--no-sync"]
             self._run("initdb", "-D", self._data, "-U", "postgres", *arguments)
@@ -80,8 +140,8 @@ class PostgresServer:
         self.start()
         atexit.register(self.stop)
 
-    def _reachable(self, folder: Path) -> Path:
-        """The programs where the server's user can read them."""
+    def _accessible_programs(self, folder: Path) -> Path:
+        """Return the folder of the programs, after copying them if the server's user cannot run them there."""
         probe = subprocess.run(
             [str(folder / "postgres"), "--version"], capture_output=True, check=False, cwd="/", **self._user
         )
@@ -91,7 +151,7 @@ class PostgresServer:
         return Path(self.folder) / "install" / "bin"
 
     def _run(self, program: str, *arguments: str) -> None:
-        done = subprocess.run(
+        process = subprocess.run(
             [str(self._programs / program), *arguments],
             capture_output=True,
             text=True,
@@ -100,13 +160,13 @@ class PostgresServer:
             env=_environment(),
             **self._user,
         )
-        if done.returncode:
-            raise RuntimeError(f"{program}: {done.stderr[-1000:]}")
+        if process.returncode:
+            raise RuntimeError(f"{program}: {process.stderr[-1000:]}")
 
-    # ── life ──
+    # ── starting and stopping ──
 
     def start(self, *, largest_file: int | None = None) -> None:
-        """Start it, and return when it answers. ``largest_file``: bytes; behind it a disk is as good as full."""
+        """Start the server and wait for it. ``largest_file`` limits file sizes in bytes, to simulate a full disk."""
         log = Path(self.folder) / "log"
         settings = {
             "listen_addresses": "",
@@ -115,7 +175,7 @@ class PostgresServer:
             "shared_buffers": "64MB",
             "max_wal_size": "256MB",
         }
-        arguments = [word for name, value in settings.items() for word in ("-c", f"{name}={value}")]
+        arguments = [argument for name, value in settings.items() for argument in ("-c", f"{name}={value}")]
         with log.open("ab") as out:
             limit = [] if largest_file is None else ["prlimit", f"--fsize={largest_file}"]
             self._process = GuardedProcess(
@@ -128,13 +188,9 @@ class PostgresServer:
                 env=_environment(),
                 **self._user,
             )
-        deadline = time.monotonic() + TIMEOUT
-        while not self._answers():
-            if self._process.poll() is not None or time.monotonic() > deadline:
-                raise RuntimeError(f"PostgreSQL does not start: {log.read_text()[-1000:]}")
-            time.sleep(0.02)
+        self._wait_until_started("PostgreSQL", log)
 
-    def _answers(self) -> bool:
+    def _accepts_connections(self) -> bool:
         import psycopg
 
         try:
@@ -143,31 +199,21 @@ class PostgresServer:
             return False
         return True
 
-    def restart(self, *, crash: bool = False) -> None:
-        """Stop the server, gracefully or abruptly, and start it again."""
-        self.halt(crash=crash)
-        self.start()
-
     def halt(self, *, crash: bool = False) -> None:
-        """Stop it. ``crash``: as if the power had gone."""
+        """Stop the server and keep its data. ``crash`` kills it without a shutdown."""
         if crash:
-            subprocess.run(["kill", "-9", "--", *self._family()], check=False, capture_output=True)
+            subprocess.run(["kill", "-9", "--", *self._process_ids()], check=False, capture_output=True)
         else:
             self._process.send_signal(2)  # SIGINT: fast shutdown
         self._process.wait(TIMEOUT)
         Path(self.folder, ".s.PGSQL.5432").unlink(missing_ok=True)
 
-    @property
-    def pid(self) -> int:
-        """The id of the server's process."""
-        return self._process.pid
-
-    def _family(self) -> list[str]:
+    def _process_ids(self) -> list[str]:
         children = Path(f"/proc/{self._process.pid}/task/{self._process.pid}/children").read_text().split()
         return [str(self._process.pid), *children]
 
     def stop(self) -> None:
-        """End it and remove its folder. Not in a forked child: it is not its server."""
+        """Stop the server and remove its folder. Do nothing in a forked child, which does not own the server."""
         if os.getpid() != self._owner:
             return
         if self._process.poll() is None:
@@ -175,35 +221,20 @@ class PostgresServer:
             self._process.wait(TIMEOUT)
         shutil.rmtree(self.folder, ignore_errors=True)
 
-    # ── places ──
+    # ── test locations ──
 
     def dsn(self, database: str = "postgres") -> str:
-        """For psycopg, as the superuser."""
+        """Return the superuser's connection string for psycopg."""
         return f"host={self.folder} user=postgres dbname={database}"
 
     def url(
         self, schema: str | None = None, *, user: str = "postgres", database: str = "postgres", **parameters: str
     ) -> str:
-        """A URL for it."""
+        """Return a store URL for this server."""
         if schema is not None:
             parameters = {**parameters, "options": f"-csearch_path={schema}"}
         options = "".join(f"&{name}={quote(value)}" for name, value in parameters.items())
         return f"postgresql://{user}@/{database}?host={quote(self.folder)}{options}"
-
-    def place(self, name: str) -> str:
-        """The schema of this place, which is empty when it is first asked for."""
-        schema = self._schemas.get(name)
-        if schema is not None:
-            self._schemas.move_to_end(name)
-            return schema
-        if len(self._schemas) < SCHEMAS:
-            schema = f"place{len(self._schemas)}"
-            self._make(schema)
-        else:
-            _, schema = self._schemas.popitem(last=False)
-            self._wipe(schema)
-        self._schemas[name] = schema
-        return schema
 
     def _make(self, schema: str) -> None:
         from taskmq.transport.registry import open_schema
@@ -225,11 +256,11 @@ class PostgresServer:
             connection.execute("SELECT setval('taskmq_seq', 1, false)")
 
     def numbers(self, count: int) -> str:
-        """A table ``s`` with the numbers ``n`` from 1."""
+        """Return SQL for a table ``s`` with the numbers ``n`` from 1 to ``count``."""
         return f"generate_series(1, {count}) AS s(n)"
 
     def execute(self, statement: str, schema: str = "public") -> list[tuple[Any, ...]]:
-        """Run a statement as the superuser; its rows, if it has any."""
+        """Run a statement as the superuser, and return its rows."""
         import psycopg
 
         options = f"-csearch_path={schema} -capplication_name={BY_HAND}"
@@ -244,5 +275,5 @@ def _environment() -> dict[str, str]:
 
 @cache
 def postgres_server() -> PostgresServer:
-    """The server that the tests of this process share."""
+    """Return the server that the tests of this process share."""
     return PostgresServer()
