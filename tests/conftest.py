@@ -31,14 +31,14 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def pytest_collection_finish() -> None:
-    """Keep the garbage collector from going through all the tests again and again."""
+    """Exclude the collected tests from later garbage collections, which would scan them repeatedly."""
     gc.collect()
     gc.freeze()
 
 
 @pytest.fixture(autouse=True)
-def _modules_of_one_test(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    """A module in a test's own folder is gone with the test: the next one may have another of that name."""
+def _unload_test_modules(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """Unload the modules that a test imported from its temporary folder, because the next test may reuse a name."""
     before, folder = set(sys.modules), str(tmp_path_factory.getbasetemp())
     yield
     for name in sys.modules.keys() - before:

@@ -22,49 +22,49 @@ from taskmq.transport.registry import open_store
 Factory = Callable[[FakeClock, Path], Store]
 
 
-def _redis(clock: FakeClock, place: Path, **options: Any) -> Store:
-    return open_store(redis_server().url(f"{place.name}:", **options), clock=clock)
+def _redis(clock: FakeClock, folder: Path, **options: Any) -> Store:
+    return open_store(redis_server().url(f"{folder.name}:", **options), clock=clock)
 
 
-def _postgresql(clock: FakeClock, place: Path, **options: str) -> Store:
+def _postgresql(clock: FakeClock, folder: Path, **options: str) -> Store:
     server = postgres_server()
-    return open_store(server.url(server.place(str(place)), **options), clock=clock)
+    return open_store(server.url(server.place(str(folder)), **options), clock=clock)
 
 
-def _redis_cluster(clock: FakeClock, place: Path, **options: Any) -> Store:
-    return open_store(redis_cluster().url(f"{place.name}:", **options), clock=clock)
+def _redis_cluster(clock: FakeClock, folder: Path, **options: Any) -> Store:
+    return open_store(redis_cluster().url(f"{folder.name}:", **options), clock=clock)
 
 
-def rabbitmq(clock: FakeClock, place: Path, **options: str) -> Store:
-    """Not one of ``STORES``: it cannot run their common programs."""
-    return open_store(rabbitmq_server().url(**options), namespace=place.name, clock=clock)
+def rabbitmq(clock: FakeClock, folder: Path, **options: str) -> Store:
+    """Open RabbitMQ, which is not in ``STORES`` because it cannot run the programs that they share."""
+    return open_store(rabbitmq_server().url(**options), namespace=folder.name, clock=clock)
 
 
-def remembering(clock: FakeClock, place: Path) -> Store:
-    """RabbitMQ with a state database."""
-    return rabbitmq(clock, place, state=f"sqlite:///{place}/state.db")
+def rabbitmq_with_state(clock: FakeClock, folder: Path) -> Store:
+    """Open RabbitMQ with a state database."""
+    return rabbitmq(clock, folder, state=f"sqlite:///{folder}/state.db")
 
 
-def _plain(clock: FakeClock, place: Path) -> Store:
-    """As a user who may not use functions, so that every script is sent by EVALSHA."""
+def _redis_without_functions(clock: FakeClock, folder: Path) -> Store:
+    """Open Redis as a user who may not use functions, so that every script is sent by EVALSHA."""
     server = redis_server()
-    with closing(Server(Settings(server.url()))) as boss:
-        boss.command("ACL", "SETUSER", "plain", "on", ">plain", "~*", "&*", "+@all", "-function", "-fcall")
-    return open_store(server.url(f"{place.name}:").replace("unix://", "unix://plain:plain@"), clock=clock)
+    with closing(Server(Settings(server.url()))) as admin:
+        admin.command("ACL", "SETUSER", "plain", "on", ">plain", "~*", "&*", "+@all", "-function", "-fcall")
+    return open_store(server.url(f"{folder.name}:").replace("unix://", "unix://plain:plain@"), clock=clock)
 
 
-def _mariadb(clock: FakeClock, place: Path) -> Store:
+def _mariadb(clock: FakeClock, folder: Path) -> Store:
     server = mariadb_server()
-    return open_store(server.url(server.place(str(place))), clock=clock)
+    return open_store(server.url(server.place(str(folder))), clock=clock)
 
 
 STORES: dict[str, Factory] = {
-    "memory": lambda clock, place: open_store("memory://", clock=clock),
-    "sqlite": lambda clock, place: open_store(f"sqlite:///{place}/q.db?synchronous=off", clock=clock),
+    "memory": lambda clock, folder: open_store("memory://", clock=clock),
+    "sqlite": lambda clock, folder: open_store(f"sqlite:///{folder}/q.db?synchronous=off", clock=clock),
     "postgresql": _postgresql,
     "mariadb": _mariadb,
     "redis": _redis,
-    "redis-plain": _plain,
+    "redis-plain": _redis_without_functions,
     "redis-nolua": partial(_redis, lua="off"),
     "redis-cluster": _redis_cluster,
     "redis-cluster-nolua": partial(_redis_cluster, lua="off"),

@@ -16,7 +16,7 @@ def app(monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
     monkeypatch.setenv("TASKMQ_URL", "memory://")
     monkeypatch.delenv("DJANGO_SETTINGS_MODULE", raising=False)
     monkeypatch.setattr(_state, "_on_app_finalizers", set(_state._on_app_finalizers))  # tasks are shared between apps
-    with Celery("proj", broker="taskmq://", backend="cache+memory://") as made:
-        made.conf.update(worker_pool="threads", worker_concurrency=3, result_expires=None)
-        yield made
-        taskmq.celery.app_for(made).close()
+    with Celery("proj", broker="taskmq://", backend="cache+memory://") as celery_app:
+        celery_app.conf.update(worker_pool="threads", worker_concurrency=3, result_expires=None)
+        yield celery_app
+        taskmq.celery.app_for(celery_app).close()

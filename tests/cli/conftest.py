@@ -14,7 +14,7 @@ from tests.cli.project import SHOP, Ran, Taskmq, runner
 
 @pytest.fixture
 def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """An empty working directory."""
+    """Change to an empty working directory, and unset taskmq's environment variables."""
     for name in [name for name in os.environ if name.startswith("TASKMQ_")]:
         monkeypatch.delenv(name)
     monkeypatch.chdir(tmp_path)
@@ -23,7 +23,7 @@ def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def forget_modules(folder: Path) -> None:
-    """Let the next import find the folder's modules as they are then."""
+    """Unload the folder's modules, so that the next import reads their files again."""
     for name, module in list(sys.modules.items()):
         if (getattr(module, "__file__", None) or "").startswith(str(folder)):
             del sys.modules[name]
@@ -31,11 +31,11 @@ def forget_modules(folder: Path) -> None:
 
 @pytest.fixture
 def taskmq(project: Path) -> Taskmq:
-    """Run one command in this process, as a new process would: no app is left from the one before."""
+    """Return a function that runs a command in this process. Each call imports the project again."""
 
-    def run(*words: str, stdin: bytes | str | None = None) -> Ran:
+    def run(*arguments: str, stdin: bytes | str | None = None) -> Ran:
         forget_modules(project)
-        result = runner().invoke(cli, list(words), input=stdin, prog_name="taskmq")
+        result = runner().invoke(cli, list(arguments), input=stdin, prog_name="taskmq")
         return Ran(result.exit_code, result.stdout, result.stderr)
 
     return run
@@ -43,6 +43,6 @@ def taskmq(project: Path) -> Taskmq:
 
 @pytest.fixture
 def shop(project: Path) -> Path:
-    """A project with three handlers on SQLite: shop.send, shop.record and shop.note."""
+    """Create a project with three handlers on SQLite: shop.send, shop.record and shop.note."""
     (project / "shop.py").write_text(SHOP)
     return project

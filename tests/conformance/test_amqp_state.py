@@ -4,11 +4,11 @@ from taskmq.testing.conformance import conformance, scenarios
 from taskmq.testing.rabbitmq_server import GROUP
 from taskmq.transport.amqp.limitations import BROKER_ONLY, WITH_STATE_DB
 from tests.sizes import TEST_ALL
-from tests.stores import remembering
+from tests.stores import rabbitmq_with_state
 
 pytestmark = GROUP
 
-tests = conformance(remembering, limited=WITH_STATE_DB)
+tests = conformance(rabbitmq_with_state, limited=WITH_STATE_DB)
 # make test leaves out the scenarios that test_amqp.py runs without a database.
-repeated = {f"test_{name}" for name in scenarios()} & conformance(remembering, limited=BROKER_ONLY).keys()
+repeated = {f"test_{name}" for name in scenarios()} & conformance(rabbitmq_with_state, limited=BROKER_ONLY).keys()
 globals().update({name: test for name, test in tests.items() if TEST_ALL or name not in repeated})

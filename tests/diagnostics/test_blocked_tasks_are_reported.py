@@ -44,7 +44,7 @@ from taskmq.transport.base import Extend, Finding, Renewal, Reserve, Settle, Set
 from taskmq.worker.execution.executor import Executor
 from taskmq.worker.execution.loop import LoopThread
 from tests.sizes import size
-from tests.stores import STORES, remembering
+from tests.stores import STORES, rabbitmq_with_state
 
 EXAMPLES = int(os.environ.get("TASKMQ_EXAMPLES", "0"))
 QUEUES = ("free", "holding", "narrow")
@@ -440,4 +440,4 @@ def test_every_task_on_rabbitmq_finishes_or_doctor_names_its_blocker(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The same holds for the features that RabbitMQ has."""
-    run_programs(BrokerProgram, remembering, 1, tmp_path, caplog)
+    run_programs(BrokerProgram, rabbitmq_with_state, 1, tmp_path, caplog)

@@ -11,14 +11,14 @@ from tests.server.kit import Running, Socket, running
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
-    """One server for a module's tests; each makes what it needs."""
-    with running(tmp_path_factory.mktemp("server"), request_rate=1e6, request_burst=1_000_000) as made:
-        yield made
+    """Start one server for all tests of a module."""
+    with running(tmp_path_factory.mktemp("server"), request_rate=1e6, request_burst=1_000_000) as started_server:
+        yield started_server
 
 
 @pytest.fixture
 def own(server: Running, request: pytest.FixtureRequest) -> Iterator[Running]:
-    """An environment for one test."""
+    """Create a separate environment on the module's server."""
     name = "".join(c if c.isalnum() else "-" for c in request.node.name)[:100]
     tenant = server.tenant(name)
     yield tenant
@@ -27,14 +27,14 @@ def own(server: Running, request: pytest.FixtureRequest) -> Iterator[Running]:
 
 @pytest.fixture
 def alone(tmp_path: Path) -> Iterator[Running]:
-    """A server for one test, which it may stop."""
-    with running(tmp_path, request_rate=1e6, request_burst=1_000_000) as made:
-        yield made
+    """Start a separate server, which the test may stop."""
+    with running(tmp_path, request_rate=1e6, request_burst=1_000_000) as started_server:
+        yield started_server
 
 
 @pytest.fixture
 def worker(own: Running) -> Iterator[Socket]:
-    """A worker that has said hello."""
+    """Connect a worker and complete its handshake."""
     with Socket(own) as socket:
         assert socket.hello()["type"] == "welcome"
         yield socket
@@ -42,7 +42,7 @@ def worker(own: Running) -> Iterator[Socket]:
 
 @pytest.fixture(scope="module")
 def certificate(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, str]:
-    """Files of a certificate for this machine, and of its key."""
+    """Return the paths of a certificate for 127.0.0.1 and of its key."""
     path = tmp_path_factory.mktemp("tls")
     openssl(path, "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-days", "1",
             "-keyout", "key.pem", "-out", "cert.pem", "-subj", "/CN=127.0.0.1", "-addext",

@@ -21,7 +21,7 @@ from click.testing import CliRunner
 
 from taskmq.cli.main import cli
 from taskmq.cli.server import limits
-from tests.transport.sql.server_faults import own
+from tests.transport.sql.server_faults import private_server
 
 ROOT = Path(__file__).parents[2]
 PLACE = ("--application", "a", "--namespace", "n", "--environment", "e", "--queue", "initial")
@@ -281,8 +281,8 @@ def test_quotas_are_set_and_shown_for_an_application(migrated: Path) -> None:
 
 
 def test_a_server_waits_for_its_database(tmp_path: Path) -> None:
-    side = own("postgresql")
-    where = {"TASKMQ_DATABASE_URL": side.url(side.place())}
+    side = private_server("postgresql")
+    where = {"TASKMQ_DATABASE_URL": side.url(side.new_location())}
     assert run(tmp_path, "migrate", "up", **where)[0] == 0
     side.halt()
     command = [sys.executable, "-m", "taskmq", "server", "--http-addr", "127.0.0.1:0"]

@@ -20,7 +20,7 @@ from taskmq.testing.servers import RedisServer
 from taskmq.transport.passwords import password_source
 from taskmq.transport.registry import open_schema, open_store
 from tests.support.waiting import until
-from tests.transport.sql.server_faults import shared
+from tests.transport.sql.server_faults import shared_server
 
 VARIABLE = "PASSWORD_OF_THIS_TEST"
 
@@ -49,8 +49,8 @@ def account(request: pytest.FixtureRequest) -> Iterator[Account]:
             yield Account(server.url().replace("unix://", "unix://app@"), rotate_redis)
         server.stop()
         return
-    side = shared(request.param)
-    place, user = side.place(), side.secret()
+    side = shared_server(request.param)
+    place, user = side.new_location(), side.create_password_user()
     if request.param == "postgresql":
         change = "ALTER ROLE secret SUPERUSER PASSWORD '{}'"
         close = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename='secret'"

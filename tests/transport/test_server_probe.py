@@ -24,7 +24,7 @@ from taskmq.testing.sql_servers import postgres_server
 from taskmq.transport.registry import open_schema, open_store
 from tests.cli.project import runner
 from tests.transport.redis.helpers import admin, own_server, work_off
-from tests.transport.sql.server_faults import shared
+from tests.transport.sql.server_faults import shared_server
 
 URLS = {
     "Redis or Valkey": "redis://127.0.0.1:{port}",
@@ -114,7 +114,7 @@ def test_tables_of_another_program_are_refused(name: str, tmp_path: Path) -> Non
         with pytest.raises(ConfigError, match=r"q\.db: .*another program"):
             open_store(url)
     else:
-        side = shared(name)
+        side = shared_server(name)
         side.execute("CREATE SCHEMA theirs")
         for table in tables:
             side.execute(f"CREATE TABLE theirs.taskmq_{table}(id int PRIMARY KEY)")

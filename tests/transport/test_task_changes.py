@@ -18,7 +18,7 @@ from taskmq.transport import external_ids
 from taskmq.transport.base import Extend, Maintain, Renewal, Reserve, Settle, Settlement
 from taskmq.worker.core.failure import after_shutdown
 from taskmq.worker.services.aborted import AbortedReporter
-from tests.stores import STORES, remembering
+from tests.stores import STORES, rabbitmq_with_state
 from tests.support.waiting import until
 
 NAMES = ["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-nolua", "redis-cluster"]
@@ -32,7 +32,7 @@ def clock() -> FakeClock:
 @pytest.fixture(params=NAMES)
 def app(request: pytest.FixtureRequest, clock: FakeClock, tmp_path: Path) -> Iterator[App]:
     with closing(App("memory://")) as made:
-        made._store = (STORES | {"rabbitmq": remembering})[request.param](clock, tmp_path)
+        made._store = (STORES | {"rabbitmq": rabbitmq_with_state})[request.param](clock, tmp_path)
         yield made
 
 

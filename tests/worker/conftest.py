@@ -32,13 +32,13 @@ def clock() -> FakeClock:
 
 @pytest.fixture
 def site() -> Iterator[Callable[..., Site]]:
-    """Makes apps; closes them afterwards."""
-    made: list[Site] = []
+    """Return a factory for apps, which are closed after the test."""
+    sites: list[Site] = []
 
     def make(clock: Clock | None = None, **settings: Any) -> Site:
-        made.append(Site(clock, **settings))
-        return made[-1]
+        sites.append(Site(clock, **settings))
+        return sites[-1]
 
     yield make
-    for one in made:
-        one.app.close()
+    for created_site in sites:
+        created_site.app.close()

@@ -34,7 +34,7 @@ from taskmq.testing.clock import FakeClock
 from taskmq.testing.rabbitmq_server import GROUP
 from taskmq.transport.base import Maintain
 from tests.server.suite import SteeredStore, stop_server
-from tests.stores import STORES, remembering
+from tests.stores import STORES, rabbitmq_with_state
 from tests.support.waiting import until
 from tests.worker import batch_handlers
 from tests.worker.conftest import Site
@@ -136,7 +136,7 @@ def test_batches_larger_than_one_server_claim_are_full(app: App, tmp_path: Path)
 
 @GROUP
 def test_rabbitmq_batches_unordered_tasks_and_runs_ordered_ones_alone(app: App, tmp_path: Path) -> None:
-    app._store = remembering(FakeClock(SystemClock().now()), tmp_path)
+    app._store = rabbitmq_with_state(FakeClock(SystemClock().now()), tmp_path)
     task = recording(app, size=5, wait=NEVER_FULL)
     handles = enqueue(task, range(10), app)
     with app.worker(concurrency=2):

@@ -25,7 +25,7 @@ from taskmq.testing.servers import free_port
 from taskmq.transport.registry import open_schema, open_store
 from taskmq.worker.services import health
 from tests.transport.redis.helpers import admin, documented_rules, own_server
-from tests.transport.sql.server_faults import Mariadb, Postgres, own
+from tests.transport.sql.server_faults import Mariadb, Postgres, private_server
 
 SHOP = """
 import os
@@ -77,10 +77,10 @@ def _redis(stack: ExitStack) -> Place:
 
 
 def _postgresql(stack: ExitStack) -> Place:
-    side = own("postgresql")
+    side = private_server("postgresql")
     assert isinstance(side, Postgres)
-    place = side.place()
-    url, user, writer = side.url(place), side.secret(), side.writer(place)
+    place = side.new_location()
+    url, user, writer = side.url(place), side.create_password_user(), side.create_writer(place)
     side.execute(f"GRANT {writer} TO {user}")
     for what, rights in (("TABLES", "SELECT, INSERT, UPDATE, DELETE"), ("SEQUENCES", "USAGE")):
         side.execute(f"ALTER DEFAULT PRIVILEGES IN SCHEMA {place} GRANT {rights} ON {what} TO {writer}")
@@ -114,10 +114,10 @@ def _postgresql(stack: ExitStack) -> Place:
 
 
 def _mariadb(stack: ExitStack) -> Place:
-    side = own("mariadb")
+    side = private_server("mariadb")
     assert isinstance(side, Mariadb)
-    place = side.place()
-    url, user = side.url(place), side.secret()
+    place = side.new_location()
+    url, user = side.url(place), side.create_password_user()
     rights = f"SELECT, INSERT, UPDATE, DELETE ON {place}.*"
     side.execute(f"GRANT {rights} TO {user}@localhost")
 

@@ -14,7 +14,7 @@ from taskmq.message import Message
 from taskmq.outcome import Ack
 from taskmq.testing.servers import redis_server
 from taskmq.transport.base import Publish, Reserve, Settle, Settlement
-from tests.transport.sql.server_faults import shared
+from tests.transport.sql.server_faults import shared_server
 
 
 def life(store: Any) -> None:
@@ -41,8 +41,8 @@ def test_workflows_add_no_sql_to_ordinary_tasks(server: str | None, tmp_path: Pa
         app = App(f"sqlite:///{tmp_path}/q.db")
         app.store._engine._connection.set_trace_callback(sent.append)  # type: ignore[attr-defined]
     else:
-        place = shared(server)
-        app = App(place.url(place.place()))
+        place = shared_server(server)
+        app = App(place.url(place.new_location()))
         note_statements(app.store, sent)
     life(app.store)
     counts = []

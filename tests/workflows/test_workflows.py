@@ -17,7 +17,7 @@ from taskmq.errors import IdempotencyConflict, OutcomeUnknown, TransportUnavaila
 from taskmq.testing.signals import TIMEOUT
 from taskmq.transport.registry import open_schema, open_store
 from tests.stores import STORES
-from tests.transport.sql.server_faults import shared
+from tests.transport.sql.server_faults import shared_server
 
 
 class Shop:
@@ -393,8 +393,8 @@ def _retried(settle: Any) -> Any:
 
 @pytest.mark.parametrize("server", ["postgresql", "mariadb"])
 def test_pre_workflow_database_needs_migration_to_start(server: str) -> None:
-    side = shared(server)
-    place = side.place()
+    side = shared_server(server)
+    place = side.new_location()
     side.execute("DROP TABLE taskmq_stages", place)
     with App(side.url(place)) as app:
 

@@ -15,7 +15,7 @@ from tests.transport.amqp.real_time import RealTime
 @pytest.fixture
 def kit(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[RealTime]:
     """Return a kit for a new namespace. A parameter selects a factory other than the plain broker."""
-    place = tmp_path / f"q{uuid.uuid4().hex[:16]}"
-    place.mkdir()
-    with RealTime(place, getattr(request, "param", rabbitmq)) as made:
-        yield made
+    folder = tmp_path / f"q{uuid.uuid4().hex[:16]}"
+    folder.mkdir()
+    with RealTime(folder, getattr(request, "param", rabbitmq)) as real_time_kit:
+        yield real_time_kit

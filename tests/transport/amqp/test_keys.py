@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from taskmq.testing.rabbitmq_server import GROUP
-from tests.stores import remembering
+from tests.stores import rabbitmq_with_state
 from tests.transport.amqp.real_time import RealTime
 
-pytestmark = [GROUP, pytest.mark.parametrize("kit", [remembering], ids=["sqlite"], indirect=True)]
+pytestmark = [GROUP, pytest.mark.parametrize("kit", [rabbitmq_with_state], ids=["sqlite"], indirect=True)]
 
 
 def test_publish_keeps_a_key_taken_while_its_task_lives(kit: RealTime) -> None:

@@ -19,7 +19,7 @@ from taskmq.testing.rabbitmq_server import GROUP, rabbitmq_server
 from taskmq.transport.amqp.rpc import Steps
 from taskmq.transport.amqp.transport import AmqpTransport
 from taskmq.transport.base import Line, Wait
-from tests.stores import rabbitmq, remembering
+from tests.stores import rabbitmq, rabbitmq_with_state
 from tests.support.waiting import until
 from tests.transport.amqp.real_time import RealTime
 from tests.web.shop import links, opened
@@ -69,7 +69,7 @@ def test_deleted_queue_is_recreated(kit: RealTime) -> None:
     assert kit.soon(1, "q", "other", store=late) == ["C"]
 
 
-@pytest.mark.parametrize("kit", [rabbitmq, remembering], ids=["alone", "state"], indirect=True)
+@pytest.mark.parametrize("kit", [rabbitmq, rabbitmq_with_state], ids=["alone", "state"], indirect=True)
 def test_a_dead_letter_can_be_replayed_into_a_new_queue(kit: RealTime) -> None:
     _die(kit, "A", priority=3)
     _die(kit, "B", partition="!x")

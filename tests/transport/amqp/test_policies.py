@@ -19,7 +19,7 @@ from taskmq.transport.amqp.migrate import AmqpMigrator
 from taskmq.transport.amqp.rpc import get_requests
 from taskmq.transport.base import Find
 from taskmq.transport.registry import open_store
-from tests.stores import rabbitmq, remembering
+from tests.stores import rabbitmq, rabbitmq_with_state
 from tests.support.waiting import until
 from tests.transport.amqp.real_time import RealTime
 
@@ -81,7 +81,7 @@ def test_delivery_limit_survives_many_process_starts_and_dead_letter_listings(un
         assert kit.soon(1, store=other) == ["B"]
 
 
-@pytest.mark.parametrize("factory", [rabbitmq, remembering])
+@pytest.mark.parametrize("factory", [rabbitmq, rabbitmq_with_state])
 def test_task_removed_by_a_policy_becomes_a_dead_letter_that_can_be_replayed(under, factory):
     kit = under("limited", lambda _, place: factory(None, place))  # the broker dates the eviction
     kit.publish("A")

@@ -20,7 +20,7 @@ from taskmq.testing.sql_servers import postgres_server
 from taskmq.transport.amqp.stateful_transport import StatefulAmqpTransport
 from taskmq.transport.amqp.tables import tasks
 from taskmq.transport.registry import open_store
-from tests.stores import remembering
+from tests.stores import rabbitmq_with_state
 from tests.support.waiting import until
 
 pytestmark = GROUP
@@ -140,7 +140,7 @@ def test_redis_is_rejected_as_state_database() -> None:
 
 def test_last_attempt_that_dies_with_its_worker_is_recorded_as_failed(tmp_path: Path) -> None:
     """The broker moves such a task to the dead letters; maintenance records that, so ``result()`` does not wait."""
-    with Kit(remembering, tmp_path) as kit:
+    with Kit(rabbitmq_with_state, tmp_path) as kit:
         kit.publish("last", max_attempts=1)
         until(lambda: kit.claim() == ["last"])
         kit.start("last")

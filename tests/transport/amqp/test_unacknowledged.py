@@ -21,7 +21,7 @@ from taskmq.transport.amqp.stateful_transport import StatefulAmqpTransport
 from taskmq.transport.amqp.topology import ReadyList, shard_of
 from taskmq.transport.amqp.transport import AmqpTransport
 from taskmq.transport.base import Find, Publish, Reserve, Settle, Settlement, Wait
-from tests.stores import remembering
+from tests.stores import rabbitmq_with_state
 from tests.support.waiting import until
 from tests.transport.amqp.real_time import RealTime
 from tests.transport.sql.helpers import message as task_message
@@ -71,7 +71,7 @@ def test_failed_claim_releases_the_ordered_tasks_it_had_taken(kit: RealTime, mon
     assert kit.soon(1) == ["A"]
 
 
-@pytest.mark.parametrize("kit", [remembering], ids=["sqlite"], indirect=True)
+@pytest.mark.parametrize("kit", [rabbitmq_with_state], ids=["sqlite"], indirect=True)
 def test_a_claim_that_fails_costs_no_other_task(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
     """The call hands back the tasks that it would have returned, but not dropped duplicates or running tasks."""
     store = kit.store
@@ -90,7 +90,7 @@ def test_a_claim_that_fails_costs_no_other_task(kit: RealTime, monkeypatch: pyte
     kit.ack("A", "B")
 
 
-@pytest.mark.parametrize("kit", [remembering], ids=["sqlite"], indirect=True)
+@pytest.mark.parametrize("kit", [rabbitmq_with_state], ids=["sqlite"], indirect=True)
 def test_repeating_a_failed_publish_keeps_the_partition_order(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
     first, second = (task_message(partition="!a", key=key) for key in "12")
     with monkeypatch.context() as patch:

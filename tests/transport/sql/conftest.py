@@ -14,19 +14,19 @@ from taskmq.transport.registry import open_store
 
 @pytest.fixture
 def server() -> PostgresServer:
-    """The PostgreSQL of this process."""
+    """Return the PostgreSQL server that the tests of this process share."""
     return postgres_server()
 
 
 @pytest.fixture
 def url(server: PostgresServer) -> str:
-    """An empty place on it."""
+    """Return the URL of an empty store on that server."""
     return server.url(server.place(uuid.uuid4().hex))
 
 
 @pytest.fixture
 def store(url: str) -> Iterator[Store]:
-    """A store in that place."""
+    """Open the store at ``url``."""
     store = open_store(url)
     yield store
     store.close()

@@ -25,7 +25,7 @@ from taskmq.transport.sql.schema.migrations import Plan, Step
 from taskmq.transport.sql.schema.plan import store_plan
 from tests.transport.sql.earlier_schema import MARIADB, POSTGRESQL, EarlierWorker, make_earlier
 from tests.transport.sql.helpers import acknowledge, claim, message, publish_all
-from tests.transport.sql.server_faults import shared
+from tests.transport.sql.server_faults import shared_server
 
 
 @dataclass
@@ -102,7 +102,7 @@ def run(server: Server, place: str, tasks: int, together: int = 30) -> Report:
 
 def main(name: str, tasks: int) -> None:
     """Print what was seen."""
-    server = shared(name).server
+    server = shared_server(name).server
     place = f"online{uuid.uuid4().hex[:8]}"
     kind = "DATABASE" if isinstance(server, MariadbServer) else "SCHEMA"
     server.execute(f"CREATE {kind} {place}")

@@ -22,98 +22,102 @@ from taskmq.transport.sql.postgresql.session import PgSession
 from tests.support.waiting import until
 
 
-class Side(Protocol):
-    """A server, and how one does to it what tests want."""
+class FaultableServer(Protocol):
+    """A database server, with the operations that tests need to inject faults.
+
+    A *location* is a schema on PostgreSQL and a database on MariaDB.
+    """
 
     server: Any
     session: type[Any]
     deadlock: Exception
-    cut: Exception
-    """What the driver raises when a transaction was undone, and when the connection has gone."""
+    """The driver's error for a transaction that the server has rolled back."""
+    connection_lost: Exception
+    """The driver's error for a lost connection."""
 
-    def url(self, place: str, **more: str) -> str:
-        """The store in a place."""
+    def url(self, location: str, **options: str) -> str:
+        """Return the URL of the store in a location."""
         ...
 
-    def place(self) -> str:
-        """An empty place with the schema."""
+    def new_location(self) -> str:
+        """Return a location with taskmq's tables and no rows."""
         ...
 
-    def bare(self) -> str:
-        """A place without the schema."""
+    def location_without_tables(self) -> str:
+        """Return a location that has never been migrated."""
         ...
 
-    def execute(self, statement: str, place: str | None = None) -> list[tuple[Any, ...]]:
-        """Run a statement as the administrator."""
+    def execute(self, statement: str, location: str | None = None) -> list[tuple[Any, ...]]:
+        """Run a statement as the administrator, and return its rows."""
         ...
 
-    def connect(self, place: str) -> Any:
-        """The administrator's transactional connection."""
+    def connect(self, location: str) -> Any:
+        """Open an administrator's connection without autocommit."""
         ...
 
-    def reader(self, place: str) -> str:
-        """A new user who may only read."""
+    def create_reader(self, location: str) -> str:
+        """Create a user who may only read, and return the name."""
         ...
 
-    def writer(self, place: str) -> str:
-        """A new user who may do what a worker needs, and nothing else."""
+    def create_writer(self, location: str) -> str:
+        """Create a user with only the privileges that a worker needs, and return the name."""
         ...
 
-    def secret(self) -> str:
-        """A user whose password is ``right``."""
+    def create_password_user(self) -> str:
+        """Create a user whose password is ``right``, and return the name."""
         ...
 
-    def kill_sessions(self, place: str, count: int) -> None:
-        """End some of the sessions that work in this place."""
+    def kill_sessions(self, location: str, count: int) -> None:
+        """Terminate up to ``count`` random connections of the store in this location."""
         ...
 
     def has_lock_waiter(self) -> bool:
-        """Whether a transaction waits for a lock."""
+        """Return whether a transaction waits for a lock."""
         ...
 
-    def hurry(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        """Let every open transaction count as an old one."""
+    def treat_transactions_as_old(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        """Make the checkup report every open transaction as an old one."""
         ...
 
     def restart(self, *, crash: bool) -> None:
-        """Stop it and start it again."""
+        """Stop the server and start it again."""
         ...
 
     def halt(self) -> None:
-        """Stop it."""
+        """Stop the server."""
         ...
 
     def start(self) -> None:
-        """Start it again."""
+        """Start the server after ``halt``."""
         ...
 
 
 class Postgres:
-    """PostgreSQL."""
+    """``FaultableServer`` for PostgreSQL."""
 
     session = PgSession
     deadlock = psycopg.errors.DeadlockDetected("met")
-    cut = psycopg.OperationalError("the connection was cut")
+    connection_lost = psycopg.OperationalError("the connection was cut")
 
     def __init__(self, server: PostgresServer) -> None:
         self.server = server
         self.start, self.restart, self.halt = server.start, server.restart, server.halt
 
-    def url(self, place: str, **more: str) -> str:
-        return self.server.url(None if place == "nowhere" else place, **more)
+    def url(self, location: str, **options: str) -> str:
+        return self.server.url(None if location == "nowhere" else location, **options)
 
-    def place(self) -> str:
+    def new_location(self) -> str:
         return self.server.place(uuid.uuid4().hex)
 
-    def bare(self) -> str:
+    def location_without_tables(self) -> str:
         self.server.execute("CREATE SCHEMA IF NOT EXISTS nothing_here")
         return "nothing_here"
 
-    def execute(self, statement: str, place: str | None = None) -> list[tuple[Any, ...]]:
-        return self.server.execute(statement, place or "public")
+    def execute(self, statement: str, location: str | None = None) -> list[tuple[Any, ...]]:
+        return self.server.execute(statement, location or "public")
 
-    def connect(self, place: str) -> Any:
-        connection = psycopg.connect(self.server.dsn(), options=f"-csearch_path={place}")
+    def connect(self, location: str) -> Any:
+        connection = psycopg.connect(self.server.dsn(), options=f"-csearch_path={location}")
         connection.execute("SET deadlock_timeout='10s'")  # the other transaction detects the deadlock first
         return connection
 
@@ -124,29 +128,31 @@ class Postgres:
             self.execute(f"{grant} TO {name}")
         return name
 
-    def reader(self, place: str) -> str:
-        return self._role(f"GRANT USAGE ON SCHEMA {place}", f"GRANT SELECT ON ALL TABLES IN SCHEMA {place}")
+    def create_reader(self, location: str) -> str:
+        return self._role(f"GRANT USAGE ON SCHEMA {location}", f"GRANT SELECT ON ALL TABLES IN SCHEMA {location}")
 
-    def writer(self, place: str) -> str:
-        rights = f"GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA {place}"
-        return self._role(f"GRANT USAGE ON SCHEMA {place}", rights, f"GRANT USAGE ON ALL SEQUENCES IN SCHEMA {place}")
+    def create_writer(self, location: str) -> str:
+        rights = f"GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA {location}"
+        return self._role(
+            f"GRANT USAGE ON SCHEMA {location}", rights, f"GRANT USAGE ON ALL SEQUENCES IN SCHEMA {location}"
+        )
 
-    def secret(self) -> str:
+    def create_password_user(self) -> str:
         if not self.execute("SELECT 1 FROM pg_roles WHERE rolname='secret'"):
             self.execute("CREATE ROLE secret LOGIN PASSWORD 'right'")
             rules = Path(self.server.folder, "data", "pg_hba.conf")
             rules.write_text("local all secret scram-sha-256\n" + rules.read_text())
             self.execute("SELECT pg_reload_conf()")
-            until(self._asks, "the server does not ask for the password")
+            until(self._requires_password, "the server does not ask for the password")
         return "secret"
 
-    def _asks(self) -> bool:
+    def _requires_password(self) -> bool:
         with suppress(psycopg.OperationalError):
             psycopg.connect(f"host={self.server.folder} user=secret dbname=postgres").close()
             return False
         return True
 
-    def kill_sessions(self, place: str, count: int) -> None:
+    def kill_sessions(self, location: str, count: int) -> None:
         self.execute(
             "SELECT pg_terminate_backend(pid) FROM (SELECT pid FROM pg_stat_activity WHERE application_name='taskmq' "
             f"ORDER BY random() LIMIT {count}) victims"
@@ -155,71 +161,71 @@ class Postgres:
     def has_lock_waiter(self) -> bool:
         return bool(self.execute("SELECT 1 FROM pg_stat_activity WHERE wait_event_type='Lock'"))
 
-    def hurry(self, monkeypatch: pytest.MonkeyPatch) -> None:
+    def treat_transactions_as_old(self, monkeypatch: pytest.MonkeyPatch) -> None:
         old, immediately = f"secs => {postgresql_checkup.OLD_TRANSACTION}", "secs => 0"
         monkeypatch.setattr(postgresql_checkup, "OLDEST", postgresql_checkup.OLDEST.replace(old, immediately))
 
 
 class Mariadb:
-    """MariaDB."""
+    """``FaultableServer`` for MariaDB."""
 
     session = MysqlSession
     deadlock = pymysql.OperationalError(1213, "Deadlock found when trying to get lock")
-    cut = pymysql.OperationalError(2013, "Lost connection to MySQL server during query")
+    connection_lost = pymysql.OperationalError(2013, "Lost connection to MySQL server during query")
 
     def __init__(self, server: MariadbServer) -> None:
         self.server = server
         self.start, self.restart, self.halt = server.start, server.restart, server.halt
 
-    def url(self, place: str, **more: str) -> str:
-        return self.server.url(more.pop("database", place), **more)
+    def url(self, location: str, **options: str) -> str:
+        return self.server.url(options.pop("database", location), **options)
 
-    def place(self) -> str:
+    def new_location(self) -> str:
         return self.server.place(uuid.uuid4().hex)
 
-    def bare(self) -> str:
+    def location_without_tables(self) -> str:
         self.server.execute("CREATE DATABASE IF NOT EXISTS nothing_here")
         return "nothing_here"
 
-    def execute(self, statement: str, place: str | None = None) -> list[tuple[Any, ...]]:
-        return self.server.execute(statement, place)
+    def execute(self, statement: str, location: str | None = None) -> list[tuple[Any, ...]]:
+        return self.server.execute(statement, location)
 
-    def connect(self, place: str) -> Any:
-        words = {"unix_socket": self.server.socket, "user": "root", "charset": "utf8mb4"}
-        return _Executing(pymysql.connect(**words, database=place))
+    def connect(self, location: str) -> Any:
+        parameters = {"unix_socket": self.server.socket, "user": "root", "charset": "utf8mb4"}
+        return _PsycopgLike(pymysql.connect(**parameters, database=location))
 
-    def _user(self, rights: str, place: str) -> str:
+    def _user(self, rights: str, location: str) -> str:
         name = f"user_{uuid.uuid4().hex[:8]}"
         self.execute(f"CREATE USER {name}@localhost")
-        self.execute(f"GRANT {rights} ON {place}.* TO {name}@localhost")
+        self.execute(f"GRANT {rights} ON {location}.* TO {name}@localhost")
         return name
 
-    def reader(self, place: str) -> str:
-        return self._user("SELECT", place)
+    def create_reader(self, location: str) -> str:
+        return self._user("SELECT", location)
 
-    def writer(self, place: str) -> str:
-        return self._user("SELECT, INSERT, UPDATE, DELETE", place)
+    def create_writer(self, location: str) -> str:
+        return self._user("SELECT, INSERT, UPDATE, DELETE", location)
 
-    def secret(self) -> str:
+    def create_password_user(self) -> str:
         self.execute("CREATE OR REPLACE USER secret@localhost IDENTIFIED BY 'right'")
         return "secret"
 
-    def kill_sessions(self, place: str, count: int) -> None:
-        sessions = f"SELECT id FROM information_schema.processlist WHERE db='{place}' ORDER BY RAND() LIMIT {count}"
+    def kill_sessions(self, location: str, count: int) -> None:
+        sessions = f"SELECT id FROM information_schema.processlist WHERE db='{location}' ORDER BY RAND() LIMIT {count}"
         for (session,) in self.execute(sessions):
-            with suppress(pymysql.Error):  # it has ended by itself
+            with suppress(pymysql.Error):  # the connection has already closed
                 self.execute(f"KILL {session}")
 
     def has_lock_waiter(self) -> bool:
         # not from innodb_trx, whose cache is not refreshed while it is polled
         return bool(self.execute("SHOW GLOBAL STATUS WHERE variable_name='innodb_row_lock_current_waits' AND value>0"))
 
-    def hurry(self, monkeypatch: pytest.MonkeyPatch) -> None:
+    def treat_transactions_as_old(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(mysql_checkup, "OLD_TRANSACTION", 0)
 
 
-class _Executing:
-    """A PyMySQL connection that is spoken to as psycopg's."""
+class _PsycopgLike:
+    """A PyMySQL connection with psycopg's interface."""
 
     def __init__(self, connection: Any) -> None:
         self._connection = connection
@@ -231,38 +237,38 @@ class _Executing:
     def commit(self) -> None:
         self._connection.commit()
 
-    def __enter__(self) -> _Executing:
+    def __enter__(self) -> _PsycopgLike:
         return self
 
     def __exit__(self, *_: object) -> None:
         self._connection.close()
 
 
-def shared(name: str) -> Side:
-    """The server of this name that the tests of this process share."""
+def shared_server(name: str) -> FaultableServer:
+    """Return the server of this kind that the tests of this process share."""
     return Mariadb(mariadb_server()) if name == "mariadb" else Postgres(postgres_server())
 
 
 @cache
-def own(name: str) -> Side:
-    """A server that tests may stop and start."""
+def private_server(name: str) -> FaultableServer:
+    """Return a separate server that tests may stop and start."""
     return Mariadb(MariadbServer()) if name == "mariadb" else Postgres(PostgresServer())
 
 
 @contextmanager
-def lost_commit(side: Side, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """The next COMMIT happens, and its connection ends before the answer."""
-    commit = side.session.commit
+def lost_commit(server: FaultableServer, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """Let the next COMMIT succeed, and close its connection before the response arrives."""
+    commit = server.session.commit
 
-    def cut(session: Any) -> None:
-        monkeypatch.setattr(side.session, "commit", commit)
+    def commit_and_disconnect(session: Any) -> None:
+        monkeypatch.setattr(server.session, "commit", commit)
         commit(session)
         session.committing = True
         connection = getattr(session, "_connection", None) or session._cursor.connection
         connection.close()
-        raise side.cut
+        raise server.connection_lost
 
     with monkeypatch.context():
-        monkeypatch.setattr(side.session, "commit", cut)
+        monkeypatch.setattr(server.session, "commit", commit_and_disconnect)
         yield
-    monkeypatch.setattr(side.session, "commit", commit)
+    monkeypatch.setattr(server.session, "commit", commit)

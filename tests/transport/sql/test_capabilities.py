@@ -13,14 +13,14 @@ from taskmq.transport.base import Reserve, Settle, Settlement, Store
 from taskmq.transport.registry import open_store
 from tests.sizes import size
 from tests.transport.sql.reads import new_place, rows_read
-from tests.transport.sql.server_faults import shared
+from tests.transport.sql.server_faults import shared_server
 
 EACH, BATCH = size(20_000, 100_000), 20
 
 
 @pytest.fixture(scope="module", params=["postgresql", "mariadb"])
 def server(request: pytest.FixtureRequest) -> Server:
-    return shared(request.param).server
+    return shared_server(request.param).server
 
 
 @pytest.fixture(scope="module", params=[False, True], ids=["unpartitioned", "partitioned"])

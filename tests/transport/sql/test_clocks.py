@@ -24,30 +24,32 @@ from taskmq.transport.sql.networked.clock import ServerClock
 from taskmq.transport.sql.postgresql import statements as postgresql
 from tests.support.waiting import until
 from tests.transport.sql.helpers import acknowledge, claim, message, publish, publish_all
-from tests.transport.sql.server_faults import Mariadb, Side, shared
+from tests.transport.sql.server_faults import FaultableServer, Mariadb, shared_server
 
 HOUR = 3_600_000_000
 SECOND = 1_000_000
 
 
 @pytest.fixture(params=["postgresql", "mariadb"])
-def side(request: pytest.FixtureRequest) -> Side:
-    return shared(request.param)
+def side(request: pytest.FixtureRequest) -> FaultableServer:
+    return shared_server(request.param)
 
 
 @pytest.fixture
-def place(side: Side) -> str:
-    return side.place()
+def place(side: FaultableServer) -> str:
+    return side.new_location()
 
 
 @pytest.fixture
-def store(side: Side, place: str) -> Iterator[Store]:
+def store(side: FaultableServer, place: str) -> Iterator[Store]:
     with closing(open_store(side.url(place))) as store:
         yield store
 
 
 @pytest.fixture(params=[HOUR, -HOUR], ids=["ahead", "behind"])
-def wrong(request: pytest.FixtureRequest, side: Side, place: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Store]:
+def wrong(
+    request: pytest.FixtureRequest, side: FaultableServer, place: str, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[Store]:
     """The same store through a process whose idea of the store's time is an hour wrong."""
     with closing(open_store(side.url(place))) as store:
         clock = store._engine.clock  # type: ignore[attr-defined]
@@ -87,7 +89,7 @@ def test_timestamps_use_store_clock(store: Store, wrong: Store, partition: str |
     assert all(before - SECOND < moment < after + SECOND for moment in times)
 
 
-def test_a_lease_begins_after_the_wait_for_its_queue(side: Side, place: str, store: Store) -> None:
+def test_a_lease_begins_after_the_wait_for_its_queue(side: FaultableServer, place: str, store: Store) -> None:
     publish(store)
     found: list[int] = []
     with side.connect(place) as other:
@@ -102,7 +104,7 @@ def test_a_lease_begins_after_the_wait_for_its_queue(side: Side, place: str, sto
     assert found[0] >= released + 5 * SECOND
 
 
-def test_a_lease_is_renewed_while_its_queue_is_locked(side: Side, place: str, store: Store) -> None:
+def test_a_lease_is_renewed_while_its_queue_is_locked(side: FaultableServer, place: str, store: Store) -> None:
     """A process that freezes while holding the queue's lock causes no task to be lost."""
     publish(store)
     items = [Renewal(held, started=True) for held in claim(store)]

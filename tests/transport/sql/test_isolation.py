@@ -30,7 +30,7 @@ from tests.sizes import size
 from tests.support.waiting import until
 from tests.transport.sql.blocking_asyncpg import BlockingAsyncpg
 from tests.transport.sql.helpers import claim, work_off
-from tests.transport.sql.server_faults import Side, shared
+from tests.transport.sql.server_faults import FaultableServer, shared_server
 
 AGAIN = "run that transaction again"
 LEVELS = {
@@ -55,8 +55,8 @@ class Place:
     def __init__(self, level: str) -> None:
         self.level, self.settings = level, LEVELS[level]
         self.kind = level.partition(",")[0]
-        self.side: Side = shared(self.kind)
-        self.place = self.side.place()
+        self.side: FaultableServer = shared_server(self.kind)
+        self.place = self.side.new_location()
         self.app = App(Config(url=self.side.url(self.place)))
         self.store = self.app.store
         self.send = self.ref("q")

@@ -18,7 +18,7 @@ from taskmq.transport.registry import open_store
 from taskmq.transport.sql.constants import DUE, FAILED, READY, SUCCEEDED
 from tests.transport.sql.helpers import message, publish_all
 from tests.transport.sql.reads import new_place, rows_read
-from tests.transport.sql.server_faults import shared
+from tests.transport.sql.server_faults import shared_server
 
 MANY, PARTITIONS = 20_000, 5_000
 LINES, LATER, OTHERS = 1_000_000, 2_000_000, 3_000_000
@@ -57,7 +57,7 @@ STATISTICS = {
 """What PostgreSQL may believe of its tables. Of one that was drained when it looked: many pages without a row."""
 
 
-class Side(NamedTuple):
+class FaultableServer(NamedTuple):
     """A full store, and how much is read while it does something: rows, on SQLite steps of its machine."""
 
     work: Callable[[Callable[[Store], object]], int]
@@ -65,7 +65,7 @@ class Side(NamedTuple):
     """What a row costs at most in these units."""
 
 
-def _sqlite(folder: Path) -> Iterator[Side]:
+def _sqlite(folder: Path) -> Iterator[FaultableServer]:
     file = SqliteFile(str(folder / "q.db"))
     with closing(open_store(file.url(synchronous="off"))) as store:
         _begin(store)
@@ -80,17 +80,17 @@ def _sqlite(folder: Path) -> Iterator[Side]:
             ask(store)
             return 100 * (next(steps) - before)
 
-        yield Side(work, 60)
+        yield FaultableServer(work, 60)
 
 
-def _server(kind: str, statistics: str = "none") -> Iterator[Side]:
-    server: Server = shared(kind).server
+def _server(kind: str, statistics: str = "none") -> Iterator[FaultableServer]:
+    server: Server = shared_server(kind).server
     place = new_place(server)
     with closing(open_store(server.url(place))) as store:
         _begin(store)
     for statement in STATISTICS[statistics]:
         server.execute(statement.format(numbers=server.numbers(MANY)), place)
-    yield Side(lambda ask: sum(rows_read(server, place, ask).values()), 1)
+    yield FaultableServer(lambda ask: sum(rows_read(server, place, ask).values()), 1)
 
 
 def _begin(store: Store) -> None:
@@ -102,7 +102,7 @@ def _begin(store: Store) -> None:
 
 
 @pytest.fixture(scope="module", params=["sqlite", *(f"postgresql-{name}" for name in STATISTICS), "mariadb"])
-def side(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Side]:
+def side(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[FaultableServer]:
     """A queue with 20,000 tasks in line, as many overdue, as many ended, half of them dead, and 5,000 partitions."""
     if request.param == "sqlite":
         yield from _sqlite(tmp_path_factory.mktemp("listings"))
@@ -165,11 +165,11 @@ def _stats(store: Store) -> None:
         "find-dead",
     ],
 )
-def test_listing_reads_index_range(side: Side, ask: Callable[[Store], object], rows: int) -> None:
+def test_listing_reads_index_range(side: FaultableServer, ask: Callable[[Store], object], rows: int) -> None:
     """Each listing reads a few rows for each that it shows, and never more than it may look at."""
     assert 0 < side.work(ask) < rows * side.each
 
 
-def test_an_idle_worker_reads_no_tasks_of_other_queues(side: Side) -> None:
+def test_an_idle_worker_reads_no_tasks_of_other_queues(side: FaultableServer) -> None:
     """Regardless of planner statistics, polling for work reads only the empty ranges of the worker's queue."""
     assert side.work(lambda store: store.wait(Wait(queues=["idle"], timeout=0))) < 100 * side.each

@@ -24,7 +24,7 @@ from taskmq.transport.sql.transport import SqlTransport
 from tests.stores import STORES
 from tests.transport.sql.helpers import acknowledge, claim, message, publish, publish_all
 from tests.transport.sql.reads import OF_QUEUES, new_place, rows_read
-from tests.transport.sql.server_faults import shared
+from tests.transport.sql.server_faults import shared_server
 
 QUEUES = 2000
 
@@ -137,7 +137,7 @@ def test_a_claim_from_thousands_of_queues_opens_a_few(tmp_path: Path, monkeypatc
 
 @pytest.mark.parametrize("name", ["sqlite", "postgresql"])
 def test_scan_of_many_queues_returns_top_ranked(name: str, tmp_path: Path) -> None:
-    server = SqliteFile(str(tmp_path / "q.db")) if name == "sqlite" else shared(name).server
+    server = SqliteFile(str(tmp_path / "q.db")) if name == "sqlite" else shared_server(name).server
     place = "" if name == "sqlite" else server.place(f"look{tmp_path.name}")  # type: ignore[union-attr]
     queues = fill_queues(server, place, "busy", QUEUES, 1)
     asked: list[int] = []
@@ -157,7 +157,7 @@ def test_scan_of_many_queues_returns_top_ranked(name: str, tmp_path: Path) -> No
 
 def test_postgresql_reads_each_queue_a_few_times_when_its_statistics_say_the_tables_are_empty() -> None:
     """Tables that were analyzed while they held only dead rows are planned as one row, however much they grow."""
-    server, count = shared("postgresql").server, 400
+    server, count = shared_server("postgresql").server, 400
     place = new_place(server)
     fill_queues(server, place, "deleted", count, 1)
     for table in ("tasks", "handlers", "counts", "queues"):
@@ -191,7 +191,7 @@ def _rows(engine: Any, statement: str, values: dict[str, Any]) -> list[Any]:
 )
 def test_servers_read_no_other_queues(kind: str, work: Callable[[Store], None]) -> None:
     """Among thousands of queues, task operations and idle maintenance read only a few queue rows."""
-    server = shared(kind).server
+    server = shared_server(kind).server
     place = new_place(server)
     fill_queues(server, place, "other", QUEUES, 1)
     if kind == "postgresql":  # does this itself within a minute; statistics of fewer rows make plans that read them all
@@ -270,7 +270,7 @@ def test_mariadb_housekeeping_rotates_through_queues(tmp_path: Path, monkeypatch
 def test_claims_scan_few_of_many_busy_queues(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Twenty claims read fewer tasks than eight looks at the head of each queue would."""
     monkeypatch.setattr(queue_ranking, "REFRESH_INTERVAL", 3600)
-    server = shared(kind).server
+    server = shared_server(kind).server
     place = new_place(server)
     queues = fill_queues(server, place, "busy", QUEUES, 2)
 

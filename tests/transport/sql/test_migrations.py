@@ -28,19 +28,19 @@ from tests.support.waiting import until
 from tests.transport.sql.earlier_schema import FIRST, MARIADB, POSTGRESQL, EarlierWorker, make_earlier
 from tests.transport.sql.helpers import acknowledge, claim, publish, work_off
 from tests.transport.sql.online_migration import migrator, run
-from tests.transport.sql.server_faults import Side, shared
+from tests.transport.sql.server_faults import FaultableServer, shared_server
 
 TASKS = 1500
 """More than are filled in at a time."""
 
 
 @pytest.fixture(params=["postgresql", "mariadb"])
-def side(request: pytest.FixtureRequest) -> Side:
-    return shared(request.param)
+def side(request: pytest.FixtureRequest) -> FaultableServer:
+    return shared_server(request.param)
 
 
 @pytest.fixture
-def server(side: Side) -> Server:
+def server(side: FaultableServer) -> Server:
     return side.server
 
 
@@ -233,7 +233,7 @@ def test_work_continues_while_a_table_changes(server: Server, empty: str) -> Non
     assert set(range(FIRST + 1, FIRST + 5001)) <= left | set(done), "tasks that are gone"
 
 
-def test_migration_yields_to_active_transactions(side: Side, server: Server, old: str) -> None:
+def test_migration_yields_to_active_transactions(side: FaultableServer, server: Server, old: str) -> None:
     """A change waits at most a second at a time for a table in use, and completes once the table is free."""
     worker = EarlierWorker(server, old)
     with closing(worker.connection):
@@ -249,7 +249,7 @@ def test_migration_yields_to_active_transactions(side: Side, server: Server, old
     assert migrator(server, old).status().found == 2
 
 
-def _waits(side: Side, server: Server) -> bool:
+def _waits(side: FaultableServer, server: Server) -> bool:
     if isinstance(server, MariadbServer):
         return bool(
             server.execute(

@@ -16,29 +16,29 @@ from taskmq.transport.base import Publish
 from taskmq.transport.registry import open_schema, open_store
 from taskmq.transport.sql.postgresql.errors import connection_error
 from tests.transport.sql.helpers import message, publish, work_off, work_off_by_all
-from tests.transport.sql.server_faults import Mariadb, Postgres, Side, own, shared
+from tests.transport.sql.server_faults import FaultableServer, Mariadb, Postgres, private_server, shared_server
 
 
 @pytest.fixture(params=["postgresql", "mariadb"])
-def side(request: pytest.FixtureRequest) -> Side:
-    return shared(request.param)
+def side(request: pytest.FixtureRequest) -> FaultableServer:
+    return shared_server(request.param)
 
 
-def test_wrong_password_is_reported(side: Side) -> None:
-    place, user = side.place(), side.secret()
+def test_wrong_password_is_reported(side: FaultableServer) -> None:
+    place, user = side.new_location(), side.create_password_user()
     with pytest.raises(ConfigError, match="check user, password") as caught:
         open_store(side.url(place, user=f"{user}:wr0ng"))
     assert "wr0ng" not in str(caught.value)
 
 
-def test_missing_database_is_reported(side: Side) -> None:
+def test_missing_database_is_reported(side: FaultableServer) -> None:
     with pytest.raises(ConfigError, match=r"nowhere.*create.*then taskmq migrate up"):
         open_store(side.url("nowhere", database="nowhere"))
 
 
-def test_missing_user_is_reported(side: Side) -> None:
+def test_missing_user_is_reported(side: FaultableServer) -> None:
     with pytest.raises(ConfigError, match="nobody_here"):
-        open_store(side.url(side.place(), user="nobody_here"))
+        open_store(side.url(side.new_location(), user="nobody_here"))
 
 
 @pytest.mark.parametrize("url", ["postgresql://me@/db?host={0}", "mysql://me@host/db?unix_socket={0}/my.sock"])
@@ -97,14 +97,14 @@ def test_invalid_url_is_reported() -> None:
         open_store("mysql://me@host")
 
 
-def test_missing_schema_is_reported(side: Side) -> None:
+def test_missing_schema_is_reported(side: FaultableServer) -> None:
     with pytest.raises(ConfigError, match="run taskmq migrate up"):
-        open_store(side.url(side.bare()))
+        open_store(side.url(side.location_without_tables()))
 
 
 @pytest.mark.parametrize(("version", "words"), [(1, "older: run taskmq migrate up"), (99, "newer taskmq")])
-def test_schema_version_mismatch_is_reported(side: Side, version: int, words: str) -> None:
-    place = side.place()
+def test_schema_version_mismatch_is_reported(side: FaultableServer, version: int, words: str) -> None:
+    place = side.new_location()
     ((right,),) = side.execute("SELECT version FROM taskmq_schema", place)
     side.execute(f"UPDATE taskmq_schema SET version={version}", place)
     try:
@@ -116,9 +116,9 @@ def test_schema_version_mismatch_is_reported(side: Side, version: int, words: st
         side.execute(f"UPDATE taskmq_schema SET version={right}", place)
 
 
-def test_missing_privileges_are_reported(side: Side) -> None:
-    place = side.place()
-    store = open_store(side.url(place, user=side.reader(place)))
+def test_missing_privileges_are_reported(side: FaultableServer) -> None:
+    place = side.new_location()
+    store = open_store(side.url(place, user=side.create_reader(place)))
     with pytest.raises(TransportError, match=r"(INSERT|UPDATE|permission denied).*taskmq_") as caught:
         publish(store)
     if isinstance(side, Postgres):
@@ -130,18 +130,18 @@ def test_missing_privileges_are_reported(side: Side) -> None:
 
 
 def test_inaccessible_postgresql_schema_is_reported() -> None:
-    side = shared("postgresql")
+    side = shared_server("postgresql")
     side.execute("CREATE USER outsider")
-    url = side.url(side.place(), user="outsider")
+    url = side.url(side.new_location(), user="outsider")
     with pytest.raises(ConfigError, match="GRANT USAGE ON SCHEMA"):
         open_store(url)
     with pytest.raises(ConfigError, match="CREATE SCHEMA, or GRANT"):
         open_schema(url).up()
 
 
-def test_documented_privileges_are_sufficient(side: Side) -> None:
-    place = side.place()
-    store = open_store(side.url(place, user=side.writer(place)))
+def test_documented_privileges_are_sufficient(side: FaultableServer) -> None:
+    place = side.new_location()
+    store = open_store(side.url(place, user=side.create_writer(place)))
     store.publish(Publish(messages=[message(key="k"), message("q", "!p")]))
     assert len(work_off(store)) == 2
     assert [finding for finding in store.checkup() if finding.check == "rights"] == []
@@ -149,10 +149,10 @@ def test_documented_privileges_are_sufficient(side: Side) -> None:
 
 
 @contextmanager
-def _replica(side: Side, place: str) -> Iterator[str]:
+def _replica(side: FaultableServer, place: str) -> Iterator[str]:
     """The server takes no writes; the URL of its store."""
     if isinstance(side, Mariadb):
-        user = side.writer(place)
+        user = side.create_writer(place)
         side.execute("SET GLOBAL read_only=1")
         yield side.url(place, user=user)
         side.execute("SET GLOBAL read_only=0")
@@ -169,8 +169,8 @@ def _replica(side: Side, place: str) -> Iterator[str]:
 
 @pytest.mark.parametrize("name", ["postgresql", "mariadb"])
 def test_read_only_replica_is_reported(name: str) -> None:
-    side = own(name)
-    with _replica(side, side.place()) as url:
+    side = private_server(name)
+    with _replica(side, side.new_location()) as url:
         store = open_store(url)
         assert "replica" in [finding.check for finding in store.checkup()]
         assert store.stats() == []
@@ -180,22 +180,22 @@ def test_read_only_replica_is_reported(name: str) -> None:
 
 
 @contextmanager
-def _forced(side: Side, place: str, level: str) -> Iterator[str]:
+def _forced(side: FaultableServer, place: str, level: str) -> Iterator[str]:
     """Change the server's default isolation level, and return a store URL."""
     if isinstance(side, Mariadb):
         side.execute(f"SET GLOBAL TRANSACTION ISOLATION LEVEL {level}")
         yield side.url(place)
         side.execute("SET GLOBAL TRANSACTION ISOLATION LEVEL REPEATABLE READ")
     else:
-        user = side.writer(place)
+        user = side.create_writer(place)
         side.execute(f"ALTER ROLE {user} SET default_transaction_isolation='{level.lower()}'")
         yield side.url(place, user=user)
 
 
 @pytest.mark.parametrize("level", ["REPEATABLE READ", "SERIALIZABLE"])
-def test_a_forced_isolation_level_changes_nothing(side: Side, level: str) -> None:
+def test_a_forced_isolation_level_changes_nothing(side: FaultableServer, level: str) -> None:
     """READ COMMITTED is set by ourselves: two workers get each task once, and wait for nothing again and again."""
-    place = side.place()
+    place = side.new_location()
     with _forced(side, place, level) as url:
         stores = [open_store(url) for _ in range(2)]
         publish(stores[0], 100)
@@ -205,9 +205,9 @@ def test_a_forced_isolation_level_changes_nothing(side: Side, level: str) -> Non
             store.close()
 
 
-def test_names_are_compared_as_bytes(side: Side) -> None:
+def test_names_are_compared_as_bytes(side: FaultableServer) -> None:
     """A, a and a with a blank are three keys, three queues and three partitions, whatever the server's collation is."""
-    store = open_store(side.url(side.place()))
+    store = open_store(side.url(side.new_location()))
     words = ["A", "a", "a ", "ä", "a\u0308", "\\", "'\"%s`"]
     receipts = store.publish(Publish(messages=[message(key=word) for word in words]))
     assert [receipt.duplicate for receipt in receipts] == [False] * len(words)

@@ -24,7 +24,14 @@ from taskmq.transport.base import Finding, Publish, Store, WorkerInfo
 from taskmq.transport.registry import open_schema, open_store
 from tests.support.waiting import until
 from tests.transport.sql.helpers import acknowledge, claim, message, publish, work_off
-from tests.transport.sql.server_faults import Mariadb, Postgres, Side, lost_commit, own, shared
+from tests.transport.sql.server_faults import (
+    FaultableServer,
+    Mariadb,
+    Postgres,
+    lost_commit,
+    private_server,
+    shared_server,
+)
 
 BOTH = ["postgresql", "mariadb"]
 RECOVERY = 5.0
@@ -32,22 +39,22 @@ RECOVERY = 5.0
 
 
 @pytest.fixture(params=BOTH)
-def side(request: pytest.FixtureRequest) -> Side:
-    return shared(request.param)
+def side(request: pytest.FixtureRequest) -> FaultableServer:
+    return shared_server(request.param)
 
 
 @pytest.fixture(params=BOTH)
-def apart(request: pytest.FixtureRequest) -> Side:
+def apart(request: pytest.FixtureRequest) -> FaultableServer:
     """A server that the test may stop."""
-    return own(request.param)
+    return private_server(request.param)
 
 
 # ── goes away ──
 
 
 @pytest.mark.parametrize("crash", [False, True], ids=["stopped", "crashed"])
-def test_a_restart_is_survived(apart: Side, crash: bool) -> None:
-    store = open_store(apart.url(apart.place()))
+def test_a_restart_is_survived(apart: FaultableServer, crash: bool) -> None:
+    store = open_store(apart.url(apart.new_location()))
     receipts = publish(store, 20)
     held = claim(store, 5)
     apart.restart(crash=crash)
@@ -57,8 +64,8 @@ def test_a_restart_is_survived(apart: Side, crash: bool) -> None:
     store.close()
 
 
-def test_a_server_that_is_down_is_an_outage(apart: Side) -> None:
-    store = open_store(apart.url(apart.place(), timeout="0.2"))
+def test_a_server_that_is_down_is_an_outage(apart: FaultableServer) -> None:
+    store = open_store(apart.url(apart.new_location(), timeout="0.2"))
     publish(store)
     apart.halt()
     with pytest.raises(TransportUnavailable):
@@ -69,11 +76,11 @@ def test_a_server_that_is_down_is_an_outage(apart: Side) -> None:
     store.close()
 
 
-def test_a_publish_outlasts_a_restart(apart: Side) -> None:
+def test_a_publish_outlasts_a_restart(apart: FaultableServer) -> None:
     """It meets a server that is down for a moment: it is tried until there is one, and stored once. So is the start of
     a workflow, and the first publish of an app.
     """
-    url = apart.url(apart.place())
+    url = apart.url(apart.new_location())
     with App(url) as app, App(url) as other, ThreadPoolExecutor(3) as pool:
         work, first = (one.task(name="work", queue="q")(lambda: None) for one in (app, other))
         work.enqueue()
@@ -85,9 +92,9 @@ def test_a_publish_outlasts_a_restart(apart: Side) -> None:
         assert len(work_off(app.store)) == 5  # the workflow has a separate one
 
 
-def test_a_worker_continues_after_kills_and_a_crash(apart: Side) -> None:
+def test_a_worker_continues_after_kills_and_a_crash(apart: FaultableServer) -> None:
     """While it works its sessions are ended, then the server crashes: what comes next is done within five seconds."""
-    app = App(Config(url=apart.url(place := apart.place()), lease=0.5))
+    app = App(Config(url=apart.url(place := apart.new_location()), lease=0.5))
 
     @app.task(queue="q")
     def work(n: int) -> int:
@@ -106,8 +113,8 @@ def test_a_worker_continues_after_kills_and_a_crash(apart: Side) -> None:
         assert sorted(handle.result(timeout=RECOVERY) for handle in handles)[:30] == list(range(30))
 
 
-def test_a_worker_starts_whatever_its_name(side: Side) -> None:
-    with App(Config(url=side.url(side.place()), namespace="n" * 64)) as app:
+def test_a_worker_starts_whatever_its_name(side: FaultableServer) -> None:
+    with App(Config(url=side.url(side.new_location()), namespace="n" * 64)) as app:
         work = app.task(name="work", queue="q")(lambda: os.kill(os.getpid(), signal.SIGTERM))
         handle = work.enqueue()
         assert app.worker(queues=["q"], name="w" * 128).run() == 0
@@ -123,8 +130,8 @@ def _tolerating_outages() -> Iterator[None]:
         pass
 
 
-def test_killed_sessions_lose_no_tasks(side: Side) -> None:
-    store = open_store(side.url(place := side.place()))
+def test_killed_sessions_lose_no_tasks(side: FaultableServer) -> None:
+    store = open_store(side.url(place := side.new_location()))
     stop = threading.Event()
     published: list[str] = []
     done: list[str] = []
@@ -158,8 +165,8 @@ def test_killed_sessions_lose_no_tasks(side: Side) -> None:
     store.close()
 
 
-def test_publish_is_retried_after_lost_response(side: Side, monkeypatch: pytest.MonkeyPatch) -> None:
-    store = open_store(side.url(side.place()))
+def test_publish_is_retried_after_lost_response(side: FaultableServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    store = open_store(side.url(side.new_location()))
     with lost_commit(side, monkeypatch):
         (receipt,) = publish(store)
     assert not receipt.duplicate
@@ -167,8 +174,10 @@ def test_publish_is_retried_after_lost_response(side: Side, monkeypatch: pytest.
     store.close()
 
 
-def test_lost_claim_or_settle_response_is_outcome_unknown(side: Side, monkeypatch: pytest.MonkeyPatch) -> None:
-    store = open_store(side.url(side.place()))
+def test_lost_claim_or_settle_response_is_outcome_unknown(
+    side: FaultableServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = open_store(side.url(side.new_location()))
     publish(store, 3)
     with lost_commit(side, monkeypatch), pytest.raises(OutcomeUnknown):
         claim(store, 2)
@@ -184,8 +193,8 @@ def test_lost_claim_or_settle_response_is_outcome_unknown(side: Side, monkeypatc
 # ── meets others ──
 
 
-def test_conflicting_transaction_is_retried(side: Side, monkeypatch: pytest.MonkeyPatch) -> None:
-    store = open_store(side.url(side.place()))
+def test_conflicting_transaction_is_retried(side: FaultableServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    store = open_store(side.url(side.new_location()))
     publish(store)
     commit, failures = side.session.commit, [3]
 
@@ -205,9 +214,9 @@ def test_conflicting_transaction_is_retried(side: Side, monkeypatch: pytest.Monk
     store.close()
 
 
-def test_a_real_deadlock_is_run_again(side: Side) -> None:
+def test_a_real_deadlock_is_run_again(side: FaultableServer) -> None:
     """Another program locks our queues in the wrong order: ours is undone and run again, and the publish is done."""
-    place = side.place()
+    place = side.new_location()
     store = open_store(side.url(place))
     publish(store, queue="a"), publish(store, queue="b")
     batch = [message("a", "!1"), message("b", "!1")]
@@ -225,9 +234,9 @@ def test_a_real_deadlock_is_run_again(side: Side) -> None:
     store.close()
 
 
-def test_heartbeats_continue_when_all_connections_are_busy(side: Side) -> None:
+def test_heartbeats_continue_when_all_connections_are_busy(side: FaultableServer) -> None:
     """A caller that gets no connection in time gets a clear error. Lease renewals have a dedicated connection."""
-    place = side.place()
+    place = side.new_location()
     store = open_store(side.url(place, pool="1", timeout="0.2"))
     publish(store)
     with side.connect(place) as other:
@@ -247,10 +256,12 @@ def test_heartbeats_continue_when_all_connections_are_busy(side: Side) -> None:
 
 
 @pytest.mark.parametrize("held", ["SELECT count(*) FROM taskmq_tasks", "UPDATE taskmq_schema SET version=version"])
-def test_a_transaction_that_was_left_open_is_named(side: Side, held: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    place = side.place()
+def test_a_transaction_that_was_left_open_is_named(
+    side: FaultableServer, held: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    place = side.new_location()
     store = open_store(side.url(place))
-    side.hurry(monkeypatch)
+    side.treat_transactions_as_old(monkeypatch)
     with side.connect(place) as other:
         if "SELECT" in held:
             other.execute("ROLLBACK")
@@ -274,7 +285,7 @@ def _old(store: Store) -> list[Finding]:
 # ── fills up ──
 
 
-def test_a_full_disk_refuses_publishes_whole_and_loses_nothing(apart: Side) -> None:
+def test_a_full_disk_refuses_publishes_whole_and_loses_nothing(apart: FaultableServer) -> None:
     """A publish that finds no room stores nothing and says so; with room again all that was accepted is done.
 
     Mounting a small disk needs privileges, so the server is kept from growing: PostgreSQL by the largest file
@@ -288,7 +299,7 @@ def test_a_full_disk_refuses_publishes_whole_and_loses_nothing(apart: Side) -> N
         grown = (Path(apart.server.folder, "data", "ibdata1").stat().st_size >> 20) + 20
         largest = f"--innodb-data-file-path=ibdata1:12M:autoextend:max:{grown}M"
         apart.server.start("--innodb-file-per-table=0", largest)
-    url = apart.url(apart.bare())
+    url = apart.url(apart.location_without_tables())
     open_schema(url).up()
     accepted: set[str] = set()
     store = open_store(url)

@@ -22,7 +22,7 @@ from taskmq.transport.registry import open_schema, open_store
 from taskmq.transport.sql.postgresql.errors import connection_error
 from tests.support.waiting import until
 from tests.transport.sql.helpers import acknowledge, claim, publish, work_off, work_off_by_all
-from tests.transport.sql.server_faults import own
+from tests.transport.sql.server_faults import private_server
 
 
 @pytest.fixture
@@ -73,8 +73,8 @@ def test_no_session_state_is_left(pooler: Pgbouncer, place: str) -> None:
 
 def test_server_restart_behind_pooler_is_survived() -> None:
     """The pooler and its client connections stay up. An enqueue waits for the server, and nothing is lost."""
-    side = own("postgresql")
-    place, pooler = side.place(), Pgbouncer(side.server)
+    side = private_server("postgresql")
+    place, pooler = side.new_location(), Pgbouncer(side.server)
     with closing(open_store(pooler.url(place, prepared="off"))) as store, ThreadPoolExecutor(1) as pool:
         publish(store, 3)
         held = claim(store, 1)

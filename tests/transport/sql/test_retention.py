@@ -15,7 +15,7 @@ from taskmq.transport.sql.constants import SHARED_BATCH as BATCH
 from tests.sizes import size
 from tests.transport.sql.helpers import churn
 from tests.transport.sql.reads import new_place, rows_read
-from tests.transport.sql.server_faults import shared
+from tests.transport.sql.server_faults import shared_server
 
 FINISHED = size(20_000, 100_000)
 DAY = 86_400_000_000
@@ -23,7 +23,7 @@ DAY = 86_400_000_000
 
 @pytest.fixture(scope="module", params=["postgresql", "mariadb"])
 def server(request: pytest.FixtureRequest) -> Server:
-    return shared(request.param).server
+    return shared_server(request.param).server
 
 
 @pytest.fixture

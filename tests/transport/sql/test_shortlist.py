@@ -24,7 +24,7 @@ from taskmq.transport.sql.operations import many_queues
 from taskmq.transport.sql.statements import queue_ranking
 from taskmq.transport.sql.statements.queue_ranking import PAGE, QueueRanker
 from tests.sizes import size
-from tests.transport.sql.server_faults import shared
+from tests.transport.sql.server_faults import shared_server
 
 EVERY = [f"q{number:02}" for number in range(70)]
 OTHER_QUEUES = EVERY[3::7]
@@ -52,7 +52,7 @@ class StorePair:
     """The model and a database, in which ``worker`` claims and an ``other`` store does everything else."""
 
     def __init__(self, kind: str, place: str) -> None:
-        self.kind, self.server, self.clock = kind, shared(kind).server, FakeClock()
+        self.kind, self.server, self.clock = kind, shared_server(kind).server, FakeClock()
         self.place = self.server.place(place)
         self.url = self.server.url(self.place)
         self.model, self.worker, self.other = (

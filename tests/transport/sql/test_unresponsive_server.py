@@ -25,36 +25,36 @@ from taskmq.transport.sql.postgresql import pipeline
 from taskmq.transport.sql.session import Session
 from tests.support.waiting import until
 from tests.transport.sql.helpers import acknowledge, claim, message, publish, publish_all, work_off
-from tests.transport.sql.server_faults import Mariadb, Side, own, shared
+from tests.transport.sql.server_faults import FaultableServer, Mariadb, private_server, shared_server
 
 
 @pytest.fixture(params=["postgresql", "mariadb"])
-def side(request: pytest.FixtureRequest) -> Side:
-    return shared(request.param)
+def side(request: pytest.FixtureRequest) -> FaultableServer:
+    return shared_server(request.param)
 
 
 @pytest.fixture
-def place(side: Side) -> str:
-    return side.place()
+def place(side: FaultableServer) -> str:
+    return side.new_location()
 
 
-def _connect(side: Side) -> socket.socket:
+def _connect(side: FaultableServer) -> socket.socket:
     server = socket.socket(socket.AF_UNIX)
     server.connect(side.server.socket if isinstance(side, Mariadb) else f"{side.server.folder}/.s.PGSQL.5432")
     return server
 
 
-def _proxy(side: Side) -> SilentProxy:
+def _proxy(side: FaultableServer) -> SilentProxy:
     return SilentProxy(partial(_connect, side))
 
 
 @pytest.fixture
-def proxy(side: Side) -> Iterator[SilentProxy]:
+def proxy(side: FaultableServer) -> Iterator[SilentProxy]:
     with closing(_proxy(side)) as proxy:
         yield proxy
 
 
-def _url(side: Side, place: str, *ports: int, scheme: str = "mariadb", **more: str) -> str:
+def _url(side: FaultableServer, place: str, *ports: int, scheme: str = "mariadb", **more: str) -> str:
     words = {"read_timeout": "1", **more}
     options = "".join(f"&{name}={value}" for name, value in words.items())
     if isinstance(side, Mariadb):
@@ -63,7 +63,7 @@ def _url(side: Side, place: str, *ports: int, scheme: str = "mariadb", **more: s
     return f"postgresql://postgres@{hosts}/postgres?options=-csearch_path%3D{place}{options}"
 
 
-def test_operations_recover_from_dropped_connections(side: Side, place: str, proxy: SilentProxy) -> None:
+def test_operations_recover_from_dropped_connections(side: FaultableServer, place: str, proxy: SilentProxy) -> None:
     with closing(open_store(_url(side, place, proxy.port))) as store:
         publish(store)
         (held,) = claim(store)
@@ -84,7 +84,7 @@ def test_operations_recover_from_dropped_connections(side: Side, place: str, pro
         assert work_off(store) == {receipt.id: 1}
 
 
-def test_worker_recovers_from_dropped_connections(side: Side, place: str, proxy: SilentProxy) -> None:
+def test_worker_recovers_from_dropped_connections(side: FaultableServer, place: str, proxy: SilentProxy) -> None:
     with (
         closing(App(Config(url=_url(side, place, proxy.port), lease=2))) as app,
         closing(App(Config(url=side.url(place)))) as far,
@@ -100,7 +100,7 @@ def test_worker_recovers_from_dropped_connections(side: Side, place: str, proxy:
             assert far.ref(work.name, queue="q").enqueue(2).result(timeout=20) == 2
 
 
-def test_a_host_that_is_gone_is_an_outage(side: Side, place: str, proxy: SilentProxy) -> None:
+def test_a_host_that_is_gone_is_an_outage(side: FaultableServer, place: str, proxy: SilentProxy) -> None:
     with closing(open_store(_url(side, place, proxy.port, connect_timeout="2", timeout="1"))) as store:
         publish(store)
         proxy.forget(permanently=True)
@@ -109,7 +109,7 @@ def test_a_host_that_is_gone_is_an_outage(side: Side, place: str, proxy: SilentP
 
 
 def test_recovered_host_is_used_immediately(
-    side: Side, place: str, proxy: SilentProxy, monkeypatch: pytest.MonkeyPatch
+    side: FaultableServer, place: str, proxy: SilentProxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for module in (timeouts, pipeline, drivers):
         monkeypatch.setattr(module, "PROBE_INTERVAL", 0.02)
@@ -129,9 +129,9 @@ def test_recovered_host_is_used_immediately(
 
 def test_the_second_host_takes_over() -> None:
     """If the first of several PostgreSQL hosts is permanently silent, an enqueue waits for it only once."""
-    side = shared("postgresql")
+    side = shared_server("postgresql")
     with closing(_proxy(side)) as first, closing(_proxy(side)) as second:
-        store = open_store(_url(side, side.place(), first.port, second.port, connect_timeout="2"))
+        store = open_store(_url(side, side.new_location(), first.port, second.port, connect_timeout="2"))
         publish(store)
         first.forget(permanently=True)
         publish(store)
@@ -141,9 +141,9 @@ def test_the_second_host_takes_over() -> None:
 
 
 def test_host_ignoring_new_connections_is_abandoned() -> None:
-    side = shared("postgresql")
+    side = shared_server("postgresql")
     with closing(_proxy(side)) as first, closing(_proxy(side)) as second:
-        url = _url(side, side.place(), first.port, second.port, read_timeout="600", listen="off")
+        url = _url(side, side.new_location(), first.port, second.port, read_timeout="600", listen="off")
         with closing(open_store(url)) as store:
             publish(store)
             before = len(first._pairs)
@@ -156,9 +156,9 @@ def test_host_ignoring_new_connections_is_abandoned() -> None:
 def test_slow_response_from_live_host_is_awaited(monkeypatch: pytest.MonkeyPatch) -> None:
     """The server is probed repeatedly for new connections, and no client switches to another host."""
     monkeypatch.setattr(pipeline, "PROBE_INTERVAL", 0.1)
-    side = shared("postgresql")
+    side = shared_server("postgresql")
     with closing(_proxy(side)) as first, closing(_proxy(side)) as second:
-        url = _url(side, side.place(), first.port, second.port, read_timeout="60", listen="off")
+        url = _url(side, side.new_location(), first.port, second.port, read_timeout="60", listen="off")
         with closing(open_store(url)) as store:
             publish(store)
             before = len(first._pairs)
@@ -173,12 +173,12 @@ def test_slow_response_from_live_host_is_awaited(monkeypatch: pytest.MonkeyPatch
 @pytest.mark.parametrize("name", ["postgresql", "mariadb"])
 def test_failover_behind_fixed_address_is_detected(name: str) -> None:
     """The old primary becomes a replica and keeps its connections. Each operation's first call finds the new one."""
-    old, new = own(name), shared(name)
+    old, new = private_server(name), shared_server(name)
     for side in (old, new):
         side.execute("CREATE SCHEMA moved")
         open_schema(side.url("moved")).up()
         if isinstance(side, Mariadb):  # root may write into a replica
-            side.execute(f"GRANT SELECT, INSERT, UPDATE, DELETE ON moved.* TO {side.secret()}@localhost")
+            side.execute(f"GRANT SELECT, INSERT, UPDATE, DELETE ON moved.* TO {side.create_password_user()}@localhost")
     primary = [old]
     with closing(SilentProxy(lambda: _connect(primary[0]))) as proxy:
         url = _url(old, "moved", proxy.port).replace("root@", "secret:right@")
@@ -193,26 +193,26 @@ def test_failover_behind_fixed_address_is_detected(name: str) -> None:
 
 
 def test_writable_host_is_selected() -> None:
-    replica, primary = own("postgresql"), shared("postgresql")
+    replica, primary = private_server("postgresql"), shared_server("postgresql")
     with (
         _as_replica(replica),
         closing(_proxy(replica)) as first,
         closing(_proxy(primary)) as second,
-        closing(open_store(_url(primary, primary.place(), first.port, second.port))) as store,
+        closing(open_store(_url(primary, primary.new_location(), first.port, second.port))) as store,
     ):
         publish(store)
         assert len(work_off(store)) == 1
 
 
 @contextmanager
-def _as_replica(side: Side) -> Iterator[None]:
+def _as_replica(side: FaultableServer) -> Iterator[None]:
     """It takes no writes, and ends no connection."""
     _take_writes(side, False)
     yield
     _take_writes(side, True)
 
 
-def _take_writes(side: Side, yes: bool) -> None:
+def _take_writes(side: FaultableServer, yes: bool) -> None:
     if isinstance(side, Mariadb):
         side.execute(f"SET GLOBAL read_only={int(not yes)}")
         return
@@ -222,7 +222,7 @@ def _take_writes(side: Side, yes: bool) -> None:
     until(lambda: side.execute("SHOW default_transaction_read_only") == [(value,)], "the setting did not take effect")
 
 
-def test_frozen_process_loses_lock(side: Side, place: str) -> None:
+def test_frozen_process_loses_lock(side: FaultableServer, place: str) -> None:
     """Others can enqueue to a queue that a frozen process has locked, and that process continues afterwards."""
     proceed, locked = threading.Event(), threading.Event()
 
@@ -251,9 +251,9 @@ def test_frozen_process_loses_lock(side: Side, place: str) -> None:
 
 def test_mysqlclient_has_the_same_limit() -> None:
     need_mysqldb()
-    side = shared("mariadb")
+    side = shared_server("mariadb")
     with closing(_proxy(side)) as proxy:
-        store = open_store(_url(side, side.place(), proxy.port, scheme="mariadb+mysqldb", read_timeout="1"))
+        store = open_store(_url(side, side.new_location(), proxy.port, scheme="mariadb+mysqldb", read_timeout="1"))
         publish(store)
         proxy.forget()
         publish(store)
