@@ -52,7 +52,7 @@ class _PendingArgument(Placeholder):
         return f"<argument {self._name!r}, the result of a step, which is not known yet>"
 
     def _reject_use(self) -> NoReturn:
-        raise TypeError(f"argument {self._name!r} is the result of a step, which is not known yet")
+        raise TypeError(f"another step has yet to compute the argument {self._name!r}")
 
 
 class Derived:

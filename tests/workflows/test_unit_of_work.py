@@ -162,7 +162,7 @@ def test_an_option_function_may_name_but_not_use_an_argument_that_is_a_step(docu
     def show(number: int) -> None: ...
 
     assert [step.partition for step in app.start(store.step("acme", page.step(1))).steps()] == [None, "acme"]
-    with pytest.raises(InvalidArgument, match="'number' is the result of a step"):
+    with pytest.raises(InvalidArgument, match="has yet to compute the argument 'number'"):
         show.step(page.step(1))
 
 
