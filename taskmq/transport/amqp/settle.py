@@ -32,6 +32,7 @@ class SettleResult:
         back: Whether the original message is requeued unchanged.
         moves: Whether the task moves to the ready list that is reserved for workers with its handler.
         started_at: When the attempt started, if it did.
+        is_superseded: Whether the outcome was rejected because another delivery of the task has succeeded.
 
     """
 
@@ -43,6 +44,7 @@ class SettleResult:
     back: bool = False
     moves: bool = False
     started_at: int | None = None
+    is_superseded: bool = False
 
 
 def end(message: ReceivedMessage, settlement: Settlement, now: int, worker: str) -> SettleResult:

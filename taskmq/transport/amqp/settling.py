@@ -52,6 +52,11 @@ class AmqpSettling(AmqpCrashDetection):
             for result in results:
                 result.message.open = True
             raise
+        if superseded := [result.message for result in results if result.is_superseded]:
+            return [
+                is_held and settlement.delivery.token not in superseded
+                for is_held, settlement in zip(replies, params.items, strict=True)
+            ]
         return replies
 
     def extend(self, params: Extend) -> list[Renewed]:

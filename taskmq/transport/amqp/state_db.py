@@ -45,6 +45,7 @@ OUTBOX_DELAY = 5_000_000
 MAX_WRITE_ATTEMPTS = 5
 BATCH = 500
 ENDED = [*(state.value for state in TaskState if state.terminal), DELETED]
+_HAS_NOT_SUCCEEDED = tasks.c.state != TaskState.SUCCEEDED.value
 
 
 class Accepted(NamedTuple):
@@ -65,6 +66,11 @@ class Ended(NamedTuple):
     started_at: int | None
     has_row: bool
     """Whether the task already has a row."""
+
+
+def _are_different_deliveries(first: StoredTask, second: StoredTask) -> bool:
+    """Return whether two tasks with one id are deliveries of the same enqueue, and not a task that reuses the id."""
+    return first.created_at == second.created_at and first.epoch != second.epoch
 
 
 class StateDatabase:
@@ -236,12 +242,16 @@ class StateDatabase:
                 values["started_at"] = func.coalesce(tasks.c.started_at, now)
                 if progress is not None:
                     values["progress"] = msgspec.json.encode(progress).decode()
-                connection.execute(update(tasks).where(self._in_namespace, tasks.c.id == task.id).values(values))
+                conditions = self._in_namespace, tasks.c.id == task.id, _HAS_NOT_SUCCEEDED
+                connection.execute(update(tasks).where(*conditions).values(values))
 
         self._write(work)
 
-    def end(self, ended: Sequence[Ended]) -> None:
-        """Record the outcomes of these tasks. Repeating the call changes nothing."""
+    def end(self, ended: Sequence[Ended]) -> set[str]:
+        """Record the outcomes of these tasks. Repeating the call changes nothing.
+
+        Return the ids of the tasks that have already succeeded in another delivery. Their rows are not changed.
+        """
         rows = [(ending, self._end_row(ending)) for ending in ended]
         new = [row for ending, row in rows if not ending.has_row]
         old = [(ending, row) for ending, row in rows if ending.has_row]
@@ -249,9 +259,9 @@ class StateDatabase:
             with self._database.write() as connection:
                 if new:
                     connection.execute(insert(tasks), new)
-                self._end_known(connection, old)
-        except IntegrityError:  # an earlier call succeeded, but its response was lost
-            self._write(lambda connection: self._end_known(connection, rows))
+                return self._end_known(connection, old)
+        except IntegrityError:  # the response to an earlier call was lost, or another delivery has ended
+            return self._write(lambda connection: self._end_known(connection, rows))
 
     def _end_row(self, ending: Ended) -> dict[str, Any]:
         task, retention = ending.task, ending.task.retention_for(ending.state)
@@ -265,14 +275,22 @@ class StateDatabase:
         }
         return row if retention else row | {"state": DELETED}
 
-    def _end_known(self, connection: Connection, rows: Sequence[tuple[Ended, dict[str, Any]]]) -> None:
+    def _end_known(self, connection: Connection, rows: Sequence[tuple[Ended, dict[str, Any]]]) -> set[str]:
+        superseded_ids = set()
         for ending, row in rows:
             at = self._in_namespace, tasks.c.id == ending.task.id
             values = {name: value for name, value in row.items() if name not in ("namespace", "id", "key_finished")}
-            if connection.execute(update(tasks).where(*at).values(values)).rowcount == 0:
-                connection.execute(insert(tasks), [row])
+            if connection.execute(update(tasks).where(*at, _HAS_NOT_SUCCEEDED).values(values)).rowcount == 0:
+                stored_body = connection.scalar(select(tasks.c.body).where(*at))
+                if stored_body is None:
+                    connection.execute(insert(tasks), [row])
+                elif _are_different_deliveries(decode(stored_body), ending.task):
+                    superseded_ids.add(ending.task.id)
+                else:
+                    connection.execute(update(tasks).where(*at).values(values))
             free = or_(tasks.c.key_finished == 1, and_(tasks.c.state == DELETED, tasks.c.key_until.is_(None)))
             connection.execute(update(tasks).where(*at, free).values(key_hash=None))
+        return superseded_ids
 
     def reset_for_replay(self, task: StoredTask) -> None:
         """Reset the row of a replayed task to QUEUED."""

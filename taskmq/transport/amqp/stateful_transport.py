@@ -137,8 +137,10 @@ class StatefulAmqpTransport(AmqpTransport):
             for result in results
             if result.state is not None
         ]
-        if ended:
-            self._state_db.end(ended)
+        superseded_ids = self._state_db.end(ended) if ended else ()
+        for result in results:
+            if result.task.id in superseded_ids:
+                result.state, result.is_superseded = TaskState.SUCCEEDED, True  # the message is only acknowledged
 
     def extend(self, params: Extend) -> list[Renewed]:
         """Renew leases, and record the running tasks in the database."""

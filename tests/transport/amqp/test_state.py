@@ -6,12 +6,13 @@ import threading
 import uuid
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 from sqlalchemy import text, update
 
-from taskmq import App, Retry, TaskState
+from taskmq import App, Retry, TaskState, outcome
 from taskmq.errors import ConfigError, OutcomeUnknown, TaskFailed
 from taskmq.testing.conformance.kit import Kit
 from taskmq.testing.mariadb_server import mariadb_server
@@ -153,3 +154,19 @@ def test_last_attempt_that_dies_with_its_worker_is_recorded_as_failed(tmp_path: 
 
         until(has_failed)
         assert kit.store.get([kit.id("last")])[0].reason == "max_attempts"  # type: ignore[union-attr]
+
+
+@pytest.mark.parametrize("late_outcome", [outcome.Ack(b'"second"'), outcome.Dead("failed", "E: second")])
+def test_success_stands_if_its_acknowledgement_is_lost_and_the_task_runs_again(tmp_path, monkeypatch, late_outcome):
+    with Kit(rabbitmq_with_state, tmp_path) as kit:
+        kit.publish("paid")
+        until(lambda: kit.claim() == ["paid"])
+        finish = kit.store._finish
+        with monkeypatch.context() as patch:  # the broker requeues the message, as after the loss of a node
+            patch.setattr(kit.store, "_finish", lambda results: finish([replace(r, back=True) for r in results]))
+            kit.ack("paid", result="first")
+        until(lambda: kit.claim() == ["paid"])
+        kit.start("paid")
+        assert not kit.settle("paid", late_outcome)
+        assert (kit.state("paid"), kit.info("paid").result) == (TaskState.SUCCEEDED, "first")
+        assert kit.stats().dead == 0
