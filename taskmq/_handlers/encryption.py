@@ -168,7 +168,7 @@ def _scalars_in(data: Any) -> Iterator[str]:
         yield str(data)
 
 
-def reject_beside_steps(subject: str, data: bytes, value: Any, annotation: Any = Any) -> None:
+def reject_secrets_with_steps(subject: str, data: bytes, value: Any, annotation: Any = Any) -> None:
     """Raise InvalidArgument if a value whose steps have been cut out still has data that must be encrypted."""
     if annotation is Any and _is_blank(value):
         return

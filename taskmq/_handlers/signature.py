@@ -27,7 +27,7 @@ from taskmq._celery_terms import advice_for_option
 from taskmq._handlers.conversion import Converter, base_value, changes, lower_first, parts, schema_of, to_builtins
 from taskmq._handlers.conversion import decode_any as _decode_any
 from taskmq._handlers.conversion import encode as _encode
-from taskmq._handlers.encryption import HIDDEN_DETAILS, NO_KEYS, Keyring, reject_beside_steps
+from taskmq._handlers.encryption import HIDDEN_DETAILS, NO_KEYS, Keyring, reject_secrets_with_steps
 from taskmq._handlers.unwrap import may_fit
 from taskmq._utils.annotations import annotations_of, innermost, resolved_annotations, signature_of
 from taskmq._utils.envelope import CIPHERTEXT, EMPTY_ARGS, EMPTY_KWARGS
@@ -94,7 +94,7 @@ class Parameter:
             data = _encode(value)
         except _ENCODE_ERRORS as error:
             raise InvalidArgument(f"{self._subject} cannot be sent as JSON: {error}") from error
-        reject_beside_steps(self._subject, data, value, self._annotation)
+        reject_secrets_with_steps(self._subject, data, value, self._annotation)
         return data
 
     def parse(self, text: str) -> Any:

@@ -27,7 +27,7 @@ import msgspec
 
 from taskmq._diagnostics.blockers import awaits_turn
 from taskmq._handlers.computed_options import Placeholder
-from taskmq._handlers.encryption import reject_beside_steps
+from taskmq._handlers.encryption import reject_secrets_with_steps
 from taskmq._handlers.hooks import Hooks
 from taskmq._handlers.inheritance import Heritage, inherit
 from taskmq._handlers.propagation import Carrier, carried, with_headers
@@ -335,7 +335,7 @@ class Plan:
         gaps: list[Gap] = []
         remainder = _cut(value, (), gaps)
         self._value = msgspec.Raw(msgspec.json.encode(remainder))
-        reject_beside_steps("the value of the workflow", bytes(self._value), remainder, annotation)
+        reject_secrets_with_steps("the value of the workflow", bytes(self._value), remainder, annotation)
         self._gaps = gaps
         if not gaps and not _has_empty_group(value):
             raise InvalidArgument(f"start takes a step, such as shop.fetch.step(7), not {short(value)}")
