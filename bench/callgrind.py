@@ -36,10 +36,10 @@ class Callgrind:
         def meter() -> int:
             _tell(pid, "dump")
             (dump,) = self._folder.glob(f"{pid}.*")
-            found = re.search(r"^totals: (\d+)", dump.read_text(errors="replace"), re.MULTILINE)
+            match = re.search(r"^totals: (\d+)", dump.read_text(errors="replace"), re.MULTILINE)
             dump.unlink()
-            assert found, "valgrind counted nothing"
-            return int(found[1])
+            assert match, "valgrind counted nothing"
+            return int(match[1])
 
         return meter
 
@@ -60,5 +60,5 @@ def callgrind() -> Iterator[Callgrind]:
         yield Callgrind(Path(folder))
 
 
-def _tell(pid: int, *words: str) -> None:
-    subprocess.run(["vgdb", f"--pid={pid}", *words], capture_output=True, check=True, timeout=60)
+def _tell(pid: int, *arguments: str) -> None:
+    subprocess.run(["vgdb", f"--pid={pid}", *arguments], capture_output=True, check=True, timeout=60)

@@ -32,14 +32,14 @@ def main(tasks: int) -> None:
     for store in stores:
         publish(store, 12 * BATCH)
         work_off(store, 12 * BATCH, BATCH, *QUEUES)  # open the connections and load the scripts
-    one, three = alternate([partial(publish, store, tasks) for store in stores], ROUNDS)
-    report("enqueueing in batches of ten", COLUMN, three, ratio=three.over(one))
-    one, three = alternate([partial(work_off, store, tasks, BATCH, *QUEUES) for store in stores], ROUNDS)
-    report("claiming and settling in batches of ten", COLUMN, three, ratio=three.over(one))
+    single_node, three = alternate([partial(publish, store, tasks) for store in stores], ROUNDS)
+    report("enqueueing in batches of ten", COLUMN, three, ratio=three.over(single_node))
+    single_node, three = alternate([partial(work_off, store, tasks, BATCH, *QUEUES) for store in stores], ROUNDS)
+    report("claiming and settling in batches of ten", COLUMN, three, ratio=three.over(single_node))
     for store in stores:
         publish(store, (ROUNDS * CLAIMS + 12) * BATCH)
-    one, three = alternate([partial(claims, store, BATCH, *QUEUES) for store in stores], ROUNDS)
-    report("a claim of ten", COLUMN, three, duration, three.over(one))
+    single_node, three = alternate([partial(claims, store, BATCH, *QUEUES) for store in stores], ROUNDS)
+    report("a claim of ten", COLUMN, three, duration, three.over(single_node))
 
 
 if __name__ == "__main__":

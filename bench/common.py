@@ -69,14 +69,14 @@ def claims(store: Store, n: int, *queues: str) -> float:
     """Return the median seconds of a claim of n tasks. The queue must hold enough tasks for all claims."""
     params = Reserve(queues=queues or ["q"], limit=n, worker="w")
 
-    def one() -> float:
-        held: list[Delivery] = []
-        took = seconds(lambda: held.extend(store.reserve(params).deliveries))
-        assert len(held) == n, f"claimed {len(held)} of {n}"
-        acknowledge(store, held)
+    def time_claim() -> float:
+        deliveries: list[Delivery] = []
+        took = seconds(lambda: deliveries.extend(store.reserve(params).deliveries))
+        assert len(deliveries) == n, f"claimed {len(deliveries)} of {n}"
+        acknowledge(store, deliveries)
         return took
 
-    return statistics.median(one() for _ in range(CLAIMS))
+    return statistics.median(time_claim() for _ in range(CLAIMS))
 
 
 # ── rounds ───────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -153,13 +153,13 @@ def times(value: float) -> str:
 Format = Callable[[float], str]
 
 
-def report(row: str, column: str, figure: Median, shown: Format = rate, ratio: Median | None = None) -> None:
+def report(row: str, column: str, figure: Median, format_figure: Format = rate, ratio: Median | None = None) -> None:
     """Print a cell of a table in ``docs/benchmarks.md``: its row, its column, the figure and its spread.
 
     ``ratio`` is relative to the other side of a comparison. If it is given, the spread is that of the ratio.
     """
-    text = shown(figure) if ratio is None else f"{shown(figure)}, {times(ratio)}"
-    measured, unit = (figure, shown) if ratio is None else (ratio, times)
+    text = format_figure(figure) if ratio is None else f"{format_figure(figure)}, {times(ratio)}"
+    measured, unit = (figure, format_figure) if ratio is None else (ratio, times)
     low, high = map(unit, measured.spread())
     spread = f"{low.removesuffix(high.lstrip('0123456789.,'))} to {high}" if len(measured.rounds) > 1 else ""
     print(f"| {row:<60} | {column:<13} | {text:<20} | {spread:<24} |", flush=True)

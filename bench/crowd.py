@@ -11,7 +11,7 @@ Work = Callable[[], int]
 """A function that does all available work, and returns the number of tasks."""
 
 
-def together(count: int, prepare: Callable[..., Work], words: tuple[Any, ...], fill: Callable[[], None]) -> float:
+def together(count: int, prepare: Callable[..., Work], arguments: tuple[Any, ...], fill: Callable[[], None]) -> float:
     """Return the tasks per second of several processes, from the first one's start to the last one's end.
 
     Each process calls ``prepare(*words)``, which connects and returns its work. When all are prepared, ``fill`` is
@@ -19,7 +19,7 @@ def together(count: int, prepare: Callable[..., Work], words: tuple[Any, ...], f
     """
     context = multiprocessing.get_context("fork")  # spawning takes a second per process
     barrier, results = context.Barrier(count + 1), context.Queue()
-    processes = [context.Process(target=_one, args=(prepare, words, barrier, results)) for _ in range(count)]
+    processes = [context.Process(target=_one, args=(prepare, arguments, barrier, results)) for _ in range(count)]
     for process in processes:
         process.start()
     barrier.wait()
@@ -31,8 +31,8 @@ def together(count: int, prepare: Callable[..., Work], words: tuple[Any, ...], f
     return float(sum(done) / (max(ended) - min(begun)))
 
 
-def _one(prepare: Callable[..., Work], words: tuple[Any, ...], barrier: Any, results: Any) -> None:
-    work = prepare(*words)
+def _one(prepare: Callable[..., Work], arguments: tuple[Any, ...], barrier: Any, results: Any) -> None:
+    work = prepare(*arguments)
     barrier.wait()
     barrier.wait()
     begun = time.monotonic()

@@ -57,24 +57,24 @@ def prepare(store: Store, shape: Shape, queues: int) -> list[str]:
     first = {name: message(name) for name in names}
     fill(store, len(names), lambda i: first[names[i]])
     store.cancel([first[name].id for name in own])
-    each = max(8, 2 * ROUNDS * CLAIMS * BATCH // len(busy))
-    fill(store, each * len(busy), lambda i: shape.task(busy[i // each], dice))
+    tasks_per_queue = max(8, 2 * ROUNDS * CLAIMS * BATCH // len(busy))
+    fill(store, tasks_per_queue * len(busy), lambda i: shape.task(busy[i // tasks_per_queue], dice))
     claim(store, RUNNING, *own)
     return own
 
 
-def _compare(store: str, what: str, queues: int) -> None:
+def _compare(store: str, shape_name: str, queues: int) -> None:
     with closing(_open(store)) as small, closing(_open(store)) as large:
-        many, few = prepare(large, SHAPES[what], queues), prepare(small, SHAPES[what], FEW)
+        many, few = prepare(large, SHAPES[shape_name], queues), prepare(small, SHAPES[shape_name], FEW)
         settle_down(store)
         base, full = alternate([lambda: claims(small, BATCH, *few), lambda: claims(large, BATCH, *many)], ROUNDS)
-    report(f"{what}, relative to ten queues", NAMES[store], full, duration, full.over(base))
+    report(f"{shape_name}, relative to ten queues", NAMES[store], full, duration, full.over(base))
 
 
 def measure(store: str, queues: int) -> None:
     """Measure each shape in separate stores."""
-    for what in SHAPES:
-        _compare(store, what, queues)
+    for shape_name in SHAPES:
+        _compare(store, shape_name, queues)
 
 
 if __name__ == "__main__":

@@ -37,14 +37,14 @@ class Timed:
         self.busy = 0.0
 
     def __getattr__(self, name: str) -> Any:
-        found = getattr(self._store, name)
-        if not callable(found):
-            return found
+        attribute = getattr(self._store, name)
+        if not callable(attribute):
+            return attribute
 
-        def timed(*args: Any, **words: Any) -> Any:
+        def timed(*args: Any, **kwargs: Any) -> Any:
             began = time.perf_counter()
             try:
-                return found(*args, **words)
+                return attribute(*args, **kwargs)
             finally:
                 with self._lock:
                     self.busy += time.perf_counter() - began
@@ -61,7 +61,7 @@ def measure(store: str, tasks: int) -> None:
         app._store = timed
         dashboard = Dashboard(app, access=lambda request: Access("bench", act=True))
 
-        def look(path: str, **query: str) -> None:
+        def request_page(path: str, **query: str) -> None:
             response = dashboard.answer(Request(method="GET", path=path, query=query))
             assert response.status == 200, response.body
 
@@ -81,13 +81,16 @@ def measure(store: str, tasks: int) -> None:
             "workers": ("/workers", {}),
         }
         for row, (path, query) in pages.items():
-            look(path, **query)
-            times = [seconds(lambda path=path, query=query: look(path, **query)) for _ in range(ROUNDS)]  # type: ignore[misc]
+            request_page(path, **query)
+            times = [seconds(lambda path=path, query=query: request_page(path, **query)) for _ in range(ROUNDS)]  # type: ignore[misc]
             report(row, NAMES[store], Median(times), duration)
-        shown = [pages[name] for name in ("overview", "queue", "failures", "partitions", "a waiting task")]
+        viewed_pages = [pages[name] for name in ("overview", "queue", "failures", "partitions", "a waiting task")]
         began, timed.busy = time.perf_counter(), 0.0
         threads = [
-            Thread(target=_view, args=(look, *shown[number % len(shown)], began, EVERY * number / VIEWERS))
+            Thread(
+                target=_view,
+                args=(request_page, *viewed_pages[number % len(viewed_pages)], began, EVERY * number / VIEWERS),
+            )
             for number in range(VIEWERS)
         ]
         for thread in threads:
@@ -99,11 +102,11 @@ def measure(store: str, tasks: int) -> None:
         dashboard.close()
 
 
-def _view(look: Any, path: str, query: dict[str, str], began: float, later: float) -> None:
+def _view(request_page: Any, path: str, query: dict[str, str], began: float, start_delay: float) -> None:
     """Simulate a viewer who arrives some seconds after the first one, and whose page refreshes."""
-    time.sleep(later)
+    time.sleep(start_delay)
     while time.perf_counter() < began + LOOKING:
-        look(path, **query)
+        request_page(path, **query)
         time.sleep(EVERY)
 
 

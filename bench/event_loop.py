@@ -172,24 +172,27 @@ def _readers(caller: Caller) -> Iterator[Case]:
 
 
 def _workers(caller: Caller) -> Iterator[Case]:
-    wanted = {"worker_id": "w", "capabilities": [{"handler": "h"}], "n": 100, "wait_ms": 0}
+    claim_body = {"worker_id": "w", "capabilities": [{"handler": "h"}], "n": 100, "wait_ms": 0}
     claim = {"limit": 100, "worker": "w", "lease": 10**9}
     payload = PAYLOADS["integers"]
     yield (
         "worker/claim, 100 tasks of 256 KiB",
-        caller.request("POST", "/v1/worker/claim", {**wanted, "queues": [caller.filled(payload, 100)]}),
+        caller.request("POST", "/v1/worker/claim", {**claim_body, "queues": [caller.filled(payload, 100)]}),
     )
     patterns = [f"{number:02}" + "*a" * 63 for number in range(64)]
-    yield "worker/claim, 64 long patterns", caller.request("POST", "/v1/worker/claim", {**wanted, "queues": patterns})
+    yield (
+        "worker/claim, 64 long patterns",
+        caller.request("POST", "/v1/worker/claim", {**claim_body, "queues": patterns}),
+    )
     yield (
         "store/exchange, claim 100 tasks of 256 KiB",
         caller.request("POST", "/v1/store/exchange", {"claim": {**claim, "queues": [caller.filled(payload, 100)]}}),
     )
     claim["queues"] = [caller.filled(None, 1000)]
     tokens = [
-        one["token"]
+        delivery["token"]
         for _ in range(10)
-        for one in caller.post("/v1/store/exchange", {"claim": claim})["reserved"]["deliveries"]
+        for delivery in caller.post("/v1/store/exchange", {"claim": claim})["reserved"]["deliveries"]
     ]
     yield (
         "store/extend, 1,000 deliveries",
@@ -204,7 +207,7 @@ def _workers(caller: Caller) -> Iterator[Case]:
     with Socket(caller.server) as socket:
         socket.hello(capacity=1000)
 
-        def asked(**message: Any) -> Callable[[], object]:
+        def socket_request(**message: Any) -> Callable[[], object]:
             socket.ref += 1
             text = compact({"ref": socket.ref, **message}).decode()
 
@@ -216,13 +219,13 @@ def _workers(caller: Caller) -> Iterator[Case]:
 
             return send
 
-        yield "socket claim, 100 tasks of 256 KiB", asked(type="claim", queues=[large], n=100)
+        yield "socket claim, 100 tasks of 256 KiB", socket_request(type="claim", queues=[large], n=100)
         items = [{"task_id": task["task_id"], "epoch": 1} for _ in range(9) for task in socket.claim(100, small)]
-        yield "socket renew, 900 deliveries", asked(type="renew", items=items)
-        yield "socket start, 100 tasks", asked(type="start", items=items[:100])
+        yield "socket renew, 900 deliveries", socket_request(type="renew", items=items)
+        yield "socket start, 100 tasks", socket_request(type="start", items=items[:100])
         results = [{**item, "outcome": "success", "result": PAYLOADS["floats"][:64_000]} for item in items[:4]]
-        yield "socket finish, 1 MiB of floats", asked(type="finish", items=results)
-        yield "socket release, 800 deliveries", asked(type="release", items=items[100:])
+        yield "socket finish, 1 MiB of floats", socket_request(type="finish", items=results)
+        yield "socket release, 800 deliveries", socket_request(type="release", items=items[100:])
 
 
 def main(word: str = "") -> None:

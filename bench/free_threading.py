@@ -48,9 +48,9 @@ def measure(url: str, threads: int) -> str:
 
 def main() -> None:
     url = sys.argv[1] if len(sys.argv) > 1 else "memory://"
-    one, two = measure(url, 1), measure(url, 2)
+    one_thread, two = measure(url, 1), measure(url, 2)
     gil = "on" if getattr(sys, "_is_gil_enabled", lambda: True)() else "off"
-    print(f"GIL {gil}; one thread: {one}; two threads: {two}")
+    print(f"GIL {gil}; one thread: {one_thread}; two threads: {two}")
 
 
 if __name__ == "__main__":

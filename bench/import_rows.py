@@ -97,11 +97,11 @@ def measure(store: str, count: int) -> None:
         ]
     published, imported = (Side(*map(Median, zip(*sides, strict=True))) for sides in zip(*rounds, strict=True))
     baseline = "relative to `enqueue_many()` with keys"
-    for what, ours, theirs in (
+    for label, ours, theirs in (
         (f"rows of a file, {baseline}", imported.rate, published.rate),
         (f"the same in a second of processor time, {baseline}", imported.worked, published.worked),
     ):
-        report(what, NAMES[store], ours, ratio=ours.over(theirs))
+        report(label, NAMES[store], ours, ratio=ours.over(theirs))
     report("memory of the import, at most", NAMES[store], imported.peak, memory)
 
 

@@ -100,8 +100,8 @@ def processor_time(pid: int) -> Meter:
 
     def meter() -> int:
         pids = [pid, *map(int, Path(f"/proc/{pid}/task/{pid}/children").read_text().split())]
-        now = {one: time.clock_gettime_ns((~one << 3) | 2) for one in pids}  # the clock of another process
-        spent = sum(taken - before.get(one, 0) for one, taken in now.items())
+        now = {pid: time.clock_gettime_ns((~pid << 3) | 2) for pid in pids}  # the clock of another process
+        spent = sum(cpu_time - before.get(pid, 0) for pid, cpu_time in now.items())
         before.update(now)
         return spent
 
@@ -143,7 +143,7 @@ def measure(store: str, checkouts: list[Path], *, timed: bool) -> list[Figures]:
 
 def show(store: str, unit: str, sides: list[Figures], accepted: dict[str, float]) -> dict[str, float]:
     """Print and return the figures, each with its ratio to the other checkout's, if any, and to the accepted one."""
-    found = {}
+    counts = {}
     for stretch, whose in sides[0]:
         name = f"{store} {stretch} {whose}"
         line = f"{store:<12} {stretch:<8} {whose:<7}"
@@ -156,8 +156,8 @@ def show(store: str, unit: str, sides: list[Figures], accepted: dict[str, float]
         if name in accepted:
             line += f"  accepted {accepted[name]:.1f}: {lows[0] / accepted[name] - 1:+.1%}"
         print(line, flush=True)
-        found[name] = round(lows[0], 1)
-    return found
+        counts[name] = round(lows[0], 1)
+    return counts
 
 
 @contextmanager
@@ -175,15 +175,15 @@ def main() -> None:
     parser.add_argument("stores", nargs="*", metavar="STORE", help=f"of {', '.join(STORES)}; all if none is named")
     parser.add_argument("--against", metavar="REV", help="a commit to compare this tree with")
     parser.add_argument("--accept", action="store_true", help="keep these counts as the ones to compare with")
-    words = parser.parse_args()
-    if unknown := set(words.stores) - set(STORES):
+    arguments = parser.parse_args()
+    if unknown := set(arguments.stores) - set(STORES):
         parser.error(f"unknown store {', '.join(sorted(unknown))}: there are {', '.join(STORES)}")
     with ExitStack() as stack:
-        checkouts = [HERE, *([stack.enter_context(checkout_of(words.against))] if words.against else [])]
+        checkouts = [HERE, *([stack.enter_context(checkout_of(arguments.against))] if arguments.against else [])]
         accepted: dict[str, float] = json.loads(ACCEPTED.read_text())
-        for store in words.stores or STORES:
+        for store in arguments.stores or STORES:
             accepted |= show(store, "k", measure(store, checkouts, timed=False), accepted)
-            if words.accept:
+            if arguments.accept:
                 ACCEPTED.write_text(json.dumps(accepted, indent=2) + "\n")
             if store in SQL:
                 show(store, "µs", measure(store, checkouts, timed=True), {})

@@ -38,8 +38,8 @@ def fill_up(opened: Store, tasks: int) -> None:
     """Create this many finished tasks, and as many waiting ones."""
     for _ in range(0, tasks, BATCH):
         fill(opened, BATCH, lambda i: message())
-        held = claim(opened, BATCH)
-        ends = [Settlement(delivery, Dead("E: gone") if i % 2 else Ack()) for i, delivery in enumerate(held)]
+        deliveries = claim(opened, BATCH)
+        ends = [Settlement(delivery, Dead("E: gone") if i % 2 else Ack()) for i, delivery in enumerate(deliveries)]
         opened.settle(Settle(items=ends))
     fill(opened, tasks, _waiting)
     fill(opened, 1, lambda i: msgspec.structs.replace(message(), handler="rare"))
@@ -52,9 +52,14 @@ def measure(store: str, tasks: int) -> None:
     opened = open_store(new_url(store))
     fill_up(opened, tasks)
     settle_down(store)
-    for row, look in LOOKS.items():
+    for row, read_listing in LOOKS.items():
         opened.now()
-        report(row, NAMES[store], Median([seconds(lambda look=look: look(opened)) for _ in range(ROUNDS)]), duration)  # type: ignore[misc]
+        report(
+            row,
+            NAMES[store],
+            Median([seconds(lambda read_listing=read_listing: read_listing(opened)) for _ in range(ROUNDS)]),  # type: ignore[misc]
+            duration,
+        )
 
 
 def _line(state: TaskState, **conditions: object) -> Callable[[Store], object]:

@@ -52,10 +52,10 @@ def checkpoint_costs(app: App) -> list[Median]:
 
     @app.task(name="timed")
     def timed(checkpoints: bool) -> float:
-        def one(number: int) -> object:
+        def time_call(number: int) -> object:
             return current().checkpoint(f"step-{number}", str, ARGUMENT) if checkpoints else other.enqueue(ARGUMENT)
 
-        return statistics.median(seconds(partial(one, number)) for number in range(CALLS))
+        return statistics.median(seconds(partial(time_call, number)) for number in range(CALLS))
 
     def run(checkpoints: bool) -> float:
         return timed.enqueue(checkpoints).result()
@@ -85,7 +85,7 @@ def latencies(app: App) -> list[Median]:
 
     def resume() -> float:
         handle = waits.enqueue()
-        while not any(one.waiting for one in handle.checkpoints()):
+        while not any(checkpoint.waiting for checkpoint in handle.checkpoints()):
             time.sleep(IDLE / 10)
         time.sleep(IDLE)
         begun = perf_counter()
@@ -100,8 +100,10 @@ def put_to_sleep(store: Store, count: int) -> None:
     """Suspend this many tasks of the measured queue for a day."""
     for done in range(0, count, 1000):
         fill(store, min(1000, count - done), lambda i: message())
-        while held := claim(store, 1000):
-            store.settle(Settle(items=[Settlement(one, Suspend(DAY, key="sleep:pause")) for one in held]))
+        while deliveries := claim(store, 1000):
+            store.settle(
+                Settle(items=[Settlement(delivery, Suspend(DAY, key="sleep:pause")) for delivery in deliveries])
+            )
 
 
 def claim_time(store: Store) -> float:
@@ -112,7 +114,7 @@ def claim_time(store: Store) -> float:
 
 def compare_with_dbos(tasks: int) -> None:
     """Print the tasks per second of both libraries, each with its producer and worker in one process."""
-    ours, *theirs = alternate([partial(way, tasks) for way in (own_rate, *DBOS_WAYS.values())], 3)
+    ours, *theirs = alternate([partial(measure_rate, tasks) for measure_rate in (own_rate, *DBOS_WAYS.values())], 3)
     for name, rate in zip(DBOS_WAYS, theirs, strict=True):
         report(f"ten steps: DBOS {DBOS.version()}, {name}", NAMES["postgresql"], rate)
         report("ten steps: taskmq, relative to that", NAMES["postgresql"], ours, ratio=ours.over(rate))
@@ -136,16 +138,16 @@ def own_rate(tasks: int) -> float:
             return tasks / seconds(partial(run, tasks))
 
 
-def dbos_rate(way: str, tasks: int) -> float:
+def dbos_rate(mode: str, tasks: int) -> float:
     """Return the same for DBOS, on a new database of the same server."""
     sizes = {"TASKS": str(tasks), "THREADS": str(THREADS), "STEPS": str(STEPS)}
     environment = {**os.environ, **sizes, "URL": new_url("postgresql")}
-    command = [DBOS.python(), "with_dbos.py", way]
+    command = [DBOS.python(), "with_dbos.py", mode]
     done = subprocess.run(command, cwd=HERE, env=environment, check=True, stdout=subprocess.PIPE, text=True)
     return float(done.stdout.split()[-1])
 
 
-DBOS_WAYS: dict[str, Callable[[int], float]] = {way: partial(dbos_rate, way) for way in ("queued", "direct")}
+DBOS_WAYS: dict[str, Callable[[int], float]] = {mode: partial(dbos_rate, mode) for mode in ("queued", "direct")}
 
 if __name__ == "__main__":
     if sys.argv[1:2] == ["dbos"]:

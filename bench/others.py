@@ -23,7 +23,7 @@ WAYS = {"single": "single enqueue", "hundred": "batches of 100", "work": "one wo
 WAYS_OF_SQLITE = WAYS | {"flushed": "single enqueue, flushed to disk"}
 
 
-def fresh_url(store: str, way: str, peer: Peer) -> str:
+def fresh_url(store: str, mode: str, peer: Peer) -> str:
     """Return the URL of an empty store, in which a library may create its tables."""
     if store == "redis":
         redis_of().empty()
@@ -31,7 +31,7 @@ def fresh_url(store: str, way: str, peer: Peer) -> str:
     if store == "rabbitmq":
         return empty_rabbitmq()
     if store == "sqlite":
-        return new_url(store) + ("?synchronous=normal" if peer is OURS and way != "flushed" else "")
+        return new_url(store) + ("?synchronous=normal" if peer is OURS and mode != "flushed" else "")
     server = server_of(store)
     server.execute("DROP SCHEMA public CASCADE")
     server.execute("CREATE SCHEMA public")
@@ -40,27 +40,27 @@ def fresh_url(store: str, way: str, peer: Peer) -> str:
     return url
 
 
-def rate(store: str, way: str, tasks: int, peer: Peer) -> float:
+def rate(store: str, mode: str, tasks: int, peer: Peer) -> float:
     """Return a library's tasks per second."""
-    url = fresh_url(store, way, peer)
-    if way == "work":
+    url = fresh_url(store, mode, peer)
+    if mode == "work":
         return peer.working(url, tasks // peer.pace, partial(settle_down, store))
-    return peer.publishing(way, url, tasks // (peer.pace if way == "hundred" else 10))
+    return peer.publishing(mode, url, tasks // (peer.pace if mode == "hundred" else 10))
 
 
-def measure(store: str, tasks: int, named: set[str]) -> None:
+def measure(store: str, tasks: int, peer_names: set[str]) -> None:
     """Report each library's rate, and how many times as fast taskmq is."""
     versions = {OURS: "taskmq"}
     for peer in PEERS[store]:
-        if not named or peer.name in named:
+        if not peer_names or peer.name in peer_names:
             with left_out(peer.name):
                 versions[peer] = f"{peer.name} {peer.version()}"
-    for way, column in (WAYS_OF_SQLITE if store == "sqlite" else WAYS).items():
-        figures: dict[Peer, list[float]] = {peer: [] for peer in versions if way in peer.ways}
+    for mode, column in (WAYS_OF_SQLITE if store == "sqlite" else WAYS).items():
+        figures: dict[Peer, list[float]] = {peer: [] for peer in versions if mode in peer.ways}
         for _ in range(ROUNDS):
             for peer, rounds in figures.items():
                 with left_out(versions[peer]):
-                    rounds.append(rate(store, way, tasks, peer))
+                    rounds.append(rate(store, mode, tasks, peer))
         ours = Median(figures[OURS])
         for peer, rounds in figures.items():
             if len(rounds) == ROUNDS:

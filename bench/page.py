@@ -62,8 +62,8 @@ class Cell(NamedTuple):
     @property
     def ratio(self) -> float | None:
         """The ratio that follows the figure, if there is one."""
-        found = re.search(r", ([\d.]+) ×", self.text)
-        return float(found[1]) if found else None
+        match = re.search(r", ([\d.]+) ×", self.text)
+        return float(match[1]) if match else None
 
 
 Output = Sequence[Cell | str]
@@ -83,9 +83,9 @@ def parse(line: str) -> Iterator[Cell | str]:
 
 def run(command: str) -> Iterator[Cell | str]:
     """Run a script, show its output, and yield its cells and omissions."""
-    script, *words = command.split()
+    script, *arguments = command.split()
     print(f"== {time.strftime('%H:%M:%S')} python -m bench.{command}", flush=True)
-    program = ["timeout", str(COMMAND_TIMEOUT), sys.executable, "-m", f"bench.{script}", *words]
+    program = ["timeout", str(COMMAND_TIMEOUT), sys.executable, "-m", f"bench.{script}", *arguments]
     with tempfile.TemporaryFile("w+") as errors:
         with subprocess.Popen(program, cwd=ROOT, stdout=subprocess.PIPE, stderr=errors, text=True) as process:
             assert process.stdout is not None
@@ -114,12 +114,12 @@ def versions() -> str:
         "PostgreSQL": postgres and postgres / "postgres",
         "MariaDB": shutil.which("mariadbd") or shutil.which("mariadbd", path="/usr/sbin"),
     }
-    found = [f"Python {platform.python_version()}", f"SQLite {sqlite3.sqlite_version}"]
+    version_texts = [f"Python {platform.python_version()}", f"SQLite {sqlite3.sqlite_version}"]
     for name, program in servers.items():
         if program:
             printed = subprocess.run([program, "--version"], capture_output=True, text=True, check=True).stdout
-            found.append(f"{name} {re.findall(r'[0-9]+[.][0-9.]*[0-9]', printed)[0]}")
-    return ", ".join(found)
+            version_texts.append(f"{name} {re.findall(r'[0-9]+[.][0-9.]*[0-9]', printed)[0]}")
+    return ", ".join(version_texts)
 
 
 # ── writing ──────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -130,7 +130,7 @@ def _cells(output: Output, column: str | None = None) -> list[Cell]:
 
 
 def _table(rows: Sequence[Sequence[str]]) -> str:
-    return "\n".join(f"| {' | '.join(words)} |" for words in [rows[0], ["---"] * len(rows[0]), *rows[1:]])
+    return "\n".join(f"| {' | '.join(cells)} |" for cells in [rows[0], ["---"] * len(rows[0]), *rows[1:]])
 
 
 def section_text(section: Section, output: Output) -> str:
@@ -176,7 +176,7 @@ def summary(comparison: Output, realistic: Output) -> str:
 
 def page_text(outputs: Mapping[str, Output], minutes: float) -> str:
     """Return the page, given the output of each section by its title."""
-    others = [[f"`python -m bench.{script}`", subject] for script, subject in OTHER_BENCHMARKS.items()]
+    other_rows = [[f"`python -m bench.{script}`", subject] for script, subject in OTHER_BENCHMARKS.items()]
     parts = [
         "# Benchmarks",
         summary(outputs[COMPARISON.title], outputs[REALISTIC.title]),
@@ -188,7 +188,7 @@ def page_text(outputs: Mapping[str, Output], minutes: float) -> str:
         LIMITS,
         "## Other benchmarks",
         "These take several minutes each, and are not part of `make bench`.",
-        _table([["command", "measures"], *others]),
+        _table([["command", "measures"], *other_rows]),
     ]
     return "\n\n".join(parts) + "\n"
 
@@ -202,8 +202,8 @@ def chart_text(comparison: Output) -> str:
 
 
 def _with_trial_size(command: str) -> str:
-    *words, size = command.split()
-    return " ".join([*words, str(min(int(size), TRIAL_SIZE))])
+    *arguments, size = command.split()
+    return " ".join([*arguments, str(min(int(size), TRIAL_SIZE))])
 
 
 def main() -> None:

@@ -139,12 +139,12 @@ def parked(watched: Watched, tasks: int, n: int) -> None:
 def main(tasks: int) -> None:
     """Print all figures."""
     watched = Watched()
-    late, full = Moment(LATER * SECOND, relative=True), Limit("full", 1)
+    expiry, full = Moment(LATER * SECOND, relative=True), Limit("full", 1)
     delayed(watched, "due at once, unpartitioned", tasks, lambda i: message(delay=LATER))
     delayed(watched, "due at once, ordered partitions", tasks, lambda i: message(delay=LATER, partition=f"!{i}"))
     delayed(watched, "due at once, 10 ordered", tasks // 10, lambda i: message(delay=LATER, partition=f"!{i % 10}"))
     delayed(watched, "due at once, of a full key", tasks // 10, lambda i: message(delay=LATER, limit=full))
-    delayed(watched, "too late at once", tasks // 10, lambda i: msgspec.structs.replace(message(), expires=late))
+    delayed(watched, "too late at once", tasks // 10, lambda i: msgspec.structs.replace(message(), expires=expiry))
     leases(watched, "unpartitioned", tasks // 10, 100, lambda i: None)
     leases(watched, "ordered partitions", tasks // 10, 100, lambda i: f"!{i}")
     leases(watched, "runs of 100", tasks // 10, 1000, lambda i: f"!{i % 10}")

@@ -32,19 +32,19 @@ def verbs(kind: str, batch: int) -> dict[str, float]:
     """Return each operation's instructions per task."""
     make = KINDS[kind]
     queues = QUEUES if kind == "queues" else QUEUES[:1]
-    held: list[Sequence[Delivery]] = []
+    batches: list[Sequence[Delivery]] = []
 
     def publish() -> None:
         for at in range(CALLS):
             store.publish(Publish(messages=[make(at * batch + i) for i in range(batch)]))
 
     def reserve() -> None:
-        wanted = Reserve(queues=queues, limit=batch, worker="w")
-        held.extend(store.reserve(wanted).deliveries for _ in range(CALLS))
+        claim_params = Reserve(queues=queues, limit=batch, worker="w")
+        batches.extend(store.reserve(claim_params).deliveries for _ in range(CALLS))
 
     def settle() -> None:
-        while held:
-            acknowledge(store, held.pop())
+        while batches:
+            acknowledge(store, batches.pop())
 
     with callgrind() as count:
         server = count.redis()
@@ -54,22 +54,22 @@ def verbs(kind: str, batch: int) -> dict[str, float]:
         reserve()
         settle()
         meter = count.meter(server._process.pid)
-        found = {}
+        counts = {}
         for step in (publish, reserve, settle):
             meter()
             step()
-            found[step.__name__] = meter()
+            counts[step.__name__] = meter()
         store.close()
         server.stop()
-    return {verb: instructions / (CALLS * batch) / 1000 for verb, instructions in found.items()}
+    return {verb: instructions / (CALLS * batch) / 1000 for verb, instructions in counts.items()}
 
 
 def main(kinds: list[str]) -> None:
     """Print the operations of each kind, for batches of 1, 10 and 100."""
     for kind in kinds:
         for batch in (1, 10, 100):
-            found = verbs(kind, batch)
-            print(f"{kind} by {batch:<4}", *(f"{verb} {count:8.1f}" for verb, count in found.items()), flush=True)
+            counts = verbs(kind, batch)
+            print(f"{kind} by {batch:<4}", *(f"{verb} {count:8.1f}" for verb, count in counts.items()), flush=True)
 
 
 if __name__ == "__main__":

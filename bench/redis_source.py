@@ -52,11 +52,11 @@ class Ours:
 
     def work_off(self, prefetch: int, count: int | None = None) -> int:
         reserve, ack = Reserve(queues=["q"], limit=prefetch, worker="w"), Ack()
-        done, held = 0, self._store.reserve(reserve).deliveries
-        while held and (count is None or done < count):
-            done += len(held)
-            settle = Settle(items=[Settlement(delivery, ack) for delivery in held])
-            held = self._store.settle_and_reserve(settle, reserve)[1].deliveries
+        done, deliveries = 0, self._store.reserve(reserve).deliveries
+        while deliveries and (count is None or done < count):
+            done += len(deliveries)
+            settle = Settle(items=[Settlement(delivery, ack) for delivery in deliveries])
+            deliveries = self._store.settle_and_reserve(settle, reserve)[1].deliveries
         return done
 
 
@@ -79,9 +79,9 @@ class Comparison:
         self._url = redis_of().server.url()
         self._checkouts = (None, checkout)
 
-    def row(self, name: str, measure: Any, *words: int) -> None:
+    def row(self, name: str, measure: Any, *arguments: int) -> None:
         """Print a row."""
-        ours, theirs = alternate([partial(measure, checkout, *words) for checkout in self._checkouts], ROUNDS)
+        ours, theirs = alternate([partial(measure, checkout, *arguments) for checkout in self._checkouts], ROUNDS)
         report(name, "taskmq", ours, ratio=ours.over(theirs))
 
     def publish(self, checkout: Path | None, tasks: int, batch: int) -> float:

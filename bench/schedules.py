@@ -48,9 +48,9 @@ def writes(count: int) -> Iterator[WriteSchedule]:
 
 def make_due(store: Store, count: int) -> None:
     """Create this many schedules that are due."""
-    made = list(writes(count))
+    all_writes = list(writes(count))
     for start in range(0, count, BATCH):
-        scheduling(store).write_schedules(made[start : start + BATCH])
+        scheduling(store).write_schedules(all_writes[start : start + BATCH])
 
 
 def decide_all(url: str) -> None:
@@ -77,18 +77,18 @@ def claims_meanwhile(store: str, count: int) -> tuple[float, float]:
         make_due(opened, count)
         fill(opened, 20_000, lambda _: message("w"))
 
-        def one() -> float:
+        def time_claim() -> float:
             time.sleep(CLAIM_EVERY)
             took = time.perf_counter()
-            held = claim(opened, 1, "w")
+            deliveries = claim(opened, 1, "w")
             took = time.perf_counter() - took
-            acknowledge(opened, held)
+            acknowledge(opened, deliveries)
             return took
 
         def beside(work: Future[None]) -> float:
             claims = []
             while not work.done():
-                claims.append(one())
+                claims.append(time_claim())
             work.result()
             return statistics.median(claims)
 

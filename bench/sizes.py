@@ -38,19 +38,24 @@ class Side:
         if store == "sqlite":  # measure the CPU, not the disk
             url += "?synchronous=off"
         subscribed = max(FEW, queues // 5)
-        each = max(1, tasks // queues)
-        sizes = {"idle": (subscribed, 0), "busy": (subscribed, each), "other": (max(0, queues - 2 * subscribed), each)}
+        tasks_per_queue = max(1, tasks // queues)
+        sizes = {
+            "idle": (subscribed, 0),
+            "busy": (subscribed, tasks_per_queue),
+            "other": (max(0, queues - 2 * subscribed), tasks_per_queue),
+        }
         if store == "sqlite" or store in SQL:
             server = SqliteFile(url[len("sqlite:///") :].partition("?")[0]) if store == "sqlite" else server_of(store)
             place = re.findall(r"bench\d+", url)[-1]
             names = {
-                kind: fill_queues(server, place, kind, count, waiting, each) for kind, (count, waiting) in sizes.items()
+                kind: fill_queues(server, place, kind, count, waiting, tasks_per_queue)
+                for kind, (count, waiting) in sizes.items()
             }
             self.store = open_store(url)
         else:
             self.store = open_store(url)
             names = {kind: [f"{kind}{i}" for i in range(count)] for kind, (count, _) in sizes.items()}
-            self._publish(names["idle"], len(names["idle"]) * each, ended=True)
+            self._publish(names["idle"], len(names["idle"]) * tasks_per_queue, ended=True)
             self._publish(names["busy"] + names["other"], tasks, ended=True)
             self._publish(names["busy"] + names["other"], tasks)
         self.idle, self.busy = names["idle"], names["busy"]
@@ -59,11 +64,11 @@ class Side:
     def _publish(self, queues: list[str], tasks: int, *, ended: bool = False) -> None:
         """Enqueue this many tasks, evenly spread over these queues."""
         for at in range(0, len(queues), 100):
-            some = queues[at : at + 100]
-            count = tasks * len(some) // len(queues)
-            fill(self.store, count, lambda i, some=some: message(some[i % len(some)]))  # type: ignore[misc]
+            queue_group = queues[at : at + 100]
+            count = tasks * len(queue_group) // len(queues)
+            fill(self.store, count, lambda i, queue_group=queue_group: message(queue_group[i % len(queue_group)]))  # type: ignore[misc]
             if ended:
-                work_off(self.store, count, 1000, *some)
+                work_off(self.store, count, 1000, *queue_group)
 
 
 def _calls(side: Side) -> dict[str, Callable[[], Iterator[float]]]:
@@ -79,12 +84,12 @@ def _calls(side: Side) -> dict[str, Callable[[], Iterator[float]]]:
         while True:
             if names is not side.busy:
                 fill(store, BATCH, lambda _: message(next(queues) if len(names) > 1 else "one"))
-            held: list[Delivery] = []
-            took = seconds(lambda held=held: held.extend(store.reserve(params).deliveries))  # type: ignore[misc]
-            assert len(held) == BATCH, f"claimed {len(held)}"
-            acknowledge(store, held)  # before the round may end: idle queues have no running tasks
+            deliveries: list[Delivery] = []
+            took = seconds(lambda deliveries=deliveries: deliveries.extend(store.reserve(params).deliveries))  # type: ignore[misc]
+            assert len(deliveries) == BATCH, f"claimed {len(deliveries)}"
+            acknowledge(store, deliveries)  # before the round may end: idle queues have no running tasks
             if names is side.busy:
-                fill(store, BATCH, lambda i, held=held: message(held[i].queue))  # type: ignore[misc]
+                fill(store, BATCH, lambda i, deliveries=deliveries: message(deliveries[i].queue))  # type: ignore[misc]
             yield took
 
     def ack() -> Iterator[float]:
@@ -99,7 +104,7 @@ def _calls(side: Side) -> dict[str, Callable[[], Iterator[float]]]:
             fill(store, 1, lambda _, task=task: task)  # type: ignore[misc]
             yield seconds(lambda task=task: store.cancel([task.id]))  # type: ignore[misc]
 
-    def look() -> Iterator[float]:
+    def poll_idle_queues() -> Iterator[float]:
         while True:
             yield seconds(lambda: store.wait(Wait(queues=side.idle, timeout=0)))
 
@@ -113,7 +118,7 @@ def _calls(side: Side) -> dict[str, Callable[[], Iterator[float]]]:
         "claim ten from one queue": lambda: claims(["one"]),
         "claim ten from 2,000 queues, all others idle": lambda: claims(side.idle),
         "claim ten from 2,000 queues that all have work": lambda: claims(side.busy),
-        "look whether 2,000 idle queues have work": look,
+        "look whether 2,000 idle queues have work": poll_idle_queues,
         "ack one": ack,
         "cancel one": cancel,
         "maintain, with nothing to do": maintain,
@@ -125,9 +130,9 @@ def measure(store: str, tasks: int) -> None:
     sides = Side(store, FEW, min(SMALL, tasks)), Side(store, min(MANY, 10 * tasks), tasks)
     settle_down(store)
     small, large = (_calls(side) for side in sides)
-    for what in small:
-        base, full = alternate([lambda: _median(small[what]()), lambda: _median(large[what]())], ROUNDS)
-        report(f"{what}, relative to a small store", NAMES[store], full, duration, full.over(base))
+    for label in small:
+        base, full = alternate([lambda: _median(small[label]()), lambda: _median(large[label]())], ROUNDS)
+        report(f"{label}, relative to a small store", NAMES[store], full, duration, full.over(base))
         for side in sides:
             QueueControl(side.store, "one").purge()
     run, purged = alternate([lambda: _run(sides[1].store), lambda: _purge(sides[1].store)], 3)

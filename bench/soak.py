@@ -30,9 +30,9 @@ def claim_latency(app: App) -> float:
     times = []
     for _ in range(PROBES):
         app.enqueue_many(app.ref("noop", queue="q", retention=RETENTION).message(1) for _ in range(10))
-        held: list[Delivery] = []
-        times.append(seconds(lambda held=held: held.extend(claim(app.store, 10))))  # type: ignore[misc]
-        acknowledge(app.store, held)
+        deliveries: list[Delivery] = []
+        times.append(seconds(lambda deliveries=deliveries: deliveries.extend(claim(app.store, 10))))  # type: ignore[misc]
+        acknowledge(app.store, deliveries)
     return statistics.median(times)
 
 

@@ -27,9 +27,9 @@ class SourceLibrary:
     """The library's producer and one of its consumers."""
 
     def __init__(self, url: str, checkout: Path, consumer: str = "c") -> None:
-        texts = dict(_SCRIPT.findall((checkout / "scripts.go").read_text()))
+        scripts = dict(_SCRIPT.findall((checkout / "scripts.go").read_text()))
         self._server = Server(Settings(url))
-        self._add, self._get, self._ack = (self._load(texts[name]) for name in ("add", "get", "ack"))
+        self._add, self._get, self._ack = (self._load(scripts[name]) for name in ("add", "get", "ack"))
         self._consumer = consumer
 
     def _load(self, text: str) -> str:

@@ -99,20 +99,20 @@ def empty_rabbitmq() -> str:
 def settle_down(store: str) -> None:
     """Update a database server's statistics and clean up its tables, as it would some time after many changes."""
     if store == "mariadb":
-        places = server_of(store).execute("SHOW DATABASES LIKE 'bench%'")
-        for (place,) in places:
+        databases = server_of(store).execute("SHOW DATABASES LIKE 'bench%'")
+        for (place,) in databases:
             server_of(store).execute("ANALYZE TABLE taskmq_tasks, taskmq_flows", place)
     elif store in SQL:
         server_of(store).execute("VACUUM ANALYZE")
 
 
-def read_words(words: Sequence[str], size: int, known: Collection[str] = NAMES) -> tuple[list[str], int]:
+def read_words(arguments: Sequence[str], size: int, store_names: Collection[str] = NAMES) -> tuple[list[str], int]:
     """Return the stores and the size that a command line names: ``[STORE…] [SIZE]``."""
-    sizes = [int(word) for word in words if word[0].isdigit()]
-    stores = [word for word in words if not word[0].isdigit()]
-    if unknown := [store for store in stores if store not in known]:
-        sys.exit(f"there is no store {', '.join(unknown)}; there are {', '.join(known)}")
-    return stores or [store for store in STORES if store in known], sizes[0] if sizes else size
+    sizes = [int(word) for word in arguments if word[0].isdigit()]
+    stores = [word for word in arguments if not word[0].isdigit()]
+    if unknown := [store for store in stores if store not in store_names]:
+        sys.exit(f"there is no store {', '.join(unknown)}; there are {', '.join(store_names)}")
+    return stores or [store for store in STORES if store in store_names], sizes[0] if sizes else size
 
 
 def each_store(measure: Callable[[str, int], None], size: int) -> None:

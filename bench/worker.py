@@ -23,12 +23,12 @@ def measure(store: str, tasks: int) -> None:
             store, tasks, "--pool", "processes", "--concurrency", "2"
         ),
         "four workers, threads": lambda: work(store, tasks, count=4),
-        "four workers, a queue with `max_running=8`": lambda: work(store, tasks // 20, count=4, most=8),
+        "four workers, a queue with `max_running=8`": lambda: work(store, tasks // 20, count=4, max_running=8),
     }
     figures: dict[str, list[Worked]] = {name: [] for name in ways}
     for _ in range(ROUNDS):
-        for name, way in ways.items():
-            figures[name].append(way())
+        for name, measure_rate in ways.items():
+            figures[name].append(measure_rate())
     for name, rounds in figures.items():
         report(name, NAMES[store], Median([worked.rate for worked in rounds]))
     first = next(iter(figures.values()))

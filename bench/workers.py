@@ -101,10 +101,12 @@ class Worked(NamedTuple):
     memory: Sequence[int]
 
 
-def work(store: str, tasks: int, *options: str, count: int = 1, partitions: int = 0, most: int | None = None) -> Worked:
+def work(
+    store: str, tasks: int, *options: str, count: int = 1, partitions: int = 0, max_running: int | None = None
+) -> Worked:
     """Measure workers that run tasks that do nothing, excluding the first tenth of the tasks.
 
-    ``partitions`` is the number of ordered partitions, or 0 for none. ``most`` is the queue's ``max_running``.
+    ``partitions`` is the number of ordered partitions, or 0 for none. ``max_running`` is the queue's ``max_running``.
     """
     with App(new_url(store)) as app:
         task = app.ref("anoop" if "asyncio" in options else "noop", queue="q")
@@ -113,7 +115,7 @@ def work(store: str, tasks: int, *options: str, count: int = 1, partitions: int 
             refs = [task.using(ordered_by=str(n % partitions)) if partitions else task for n in numbers]
             app.enqueue_many([ref.message(n) for n, ref in zip(numbers, refs, strict=True)])
         queue = app.queue("q")
-        queue.configure(paused=True, max_running=most)
+        queue.configure(paused=True, max_running=max_running)
         with Workers(app, *options, count=count, every=tasks // 10) as workers:
             before = workers.processor()
             queue.resume()

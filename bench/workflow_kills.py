@@ -53,14 +53,14 @@ def run(url: str, members: int) -> str:
             return len(calls)
 
         batch: list[Any] = [app.handlers["member"].step(number) for number in range(members)]
-        whole: Handle[int] = app.start(callback.using(after=ended(*batch)).step())
+        workflow: Handle[int] = app.start(callback.using(after=ended(*batch)).step())
         stored = time.monotonic() - started
         team = [context.Process(target=work, args=(url,), daemon=True) for _ in range(WORKERS)]
         for process in team:
             process.start()
         kills = 0
         with app.worker(queues=["last"]):
-            while not whole.state().terminal:
+            while not workflow.state().terminal:
                 time.sleep(EVERY)
                 team[kills % WORKERS].kill()
                 team[kills % WORKERS] = context.Process(target=work, args=(url,), daemon=True)
@@ -71,7 +71,7 @@ def run(url: str, members: int) -> str:
         for process in team:
             process.kill()
             process.join()
-        good = calls == [0] and whole.result() == 1
+        good = calls == [0] and workflow.result() == 1
     return (
         f"{members:,} members stored in {stored:.0f} s, ended in {took:.0f} s with {kills} kills: "
         f"{'one callback, after the last member' if good else f'WRONG, callbacks saw unfinished members: {calls}'}"

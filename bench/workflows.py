@@ -24,7 +24,7 @@ Publish = Callable[[App, int], None]
 
 def measure(store: str, tasks: int) -> None:
     """Report all three measurements."""
-    with App(new_url(store)) as one, App(new_url(store)) as other:
+    with App(new_url(store)) as plain_app, App(new_url(store)) as other:
 
         def alone(app: App, publish: Publish) -> float:
             publish(app, tasks)
@@ -34,9 +34,11 @@ def measure(store: str, tasks: int) -> None:
             return together(PROCESSES, worker, (app.config.url,), partial(publish, app, tasks))
 
         ways = {"claiming and settling steps": alone, f"the same by {PROCESSES} processes at once": crowd}
-        for name, way in ways.items():
-            if way is alone or one.store.capabilities.shared:
-                plain, batch = alternate([partial(way, one, publish_plain), partial(way, other, start_batch)], ROUNDS)
+        for name, run_tasks in ways.items():
+            if run_tasks is alone or plain_app.store.capabilities.shared:
+                plain, batch = alternate(
+                    [partial(run_tasks, plain_app, publish_plain), partial(run_tasks, other, start_batch)], ROUNDS
+                )
                 report(f"{name}, relative to plain tasks", NAMES[store], batch, ratio=batch.over(plain))
     with App(new_url(store)) as app:
         report("from the last of 100 steps to the callback", NAMES[store], Median(callback_delays(app)), duration)
@@ -60,9 +62,9 @@ def worker(url: str) -> Work:
 
     def work() -> int:
         done = 0
-        while held := claim(store, 10):
-            acknowledge(store, held)
-            done += len(held)
+        while deliveries := claim(store, 10):
+            acknowledge(store, deliveries)
+            done += len(deliveries)
         return done
 
     return work

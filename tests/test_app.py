@@ -45,9 +45,9 @@ def publish(app: App, count: int, **options: Any) -> list[str]:
 def test_public_names_are_those_that_type_checkers_see() -> None:
     tree = ast.parse(Path(taskmq.__file__).read_text())
     imports = [node for node in ast.walk(tree) if isinstance(node, ast.ImportFrom) and "taskmq." in str(node.module)]
-    named = {name.name: import_module(str(node.module)) for node in imports for name in node.names}
-    assert {*named, "__version__"} == {*taskmq.__all__}
-    assert all(getattr(taskmq, name) is getattr(module, name) for name, module in named.items())
+    exports = {name.name: import_module(str(node.module)) for node in imports for name in node.names}
+    assert {*exports, "__version__"} == {*taskmq.__all__}
+    assert all(getattr(taskmq, name) is getattr(module, name) for name, module in exports.items())
 
 
 def test_app_accepts_url_and_settings_instead_of_config() -> None:
@@ -124,14 +124,14 @@ def test_a_closed_app_stays_closed() -> None:
 def test_duplicate_handler_name_is_rejected(app: App) -> None:
 
     @app.task(name="send")
-    def one() -> None: ...
+    def first_handler() -> None: ...
 
     with pytest.raises(ConfigError, match=r"two handlers are named 'send'.*one.*two"):
 
         @app.task(name="send")
         def two() -> None: ...
 
-    assert app.handlers["send"] is one
+    assert app.handlers["send"] is first_handler
 
 
 def test_second_unnamed_partial_is_rejected(app: App) -> None:
@@ -217,10 +217,10 @@ def test_tasks_reads_page_by_page(app: App) -> None:
 
 
 def test_tasks_can_be_filtered(app: App) -> None:
-    one = app.ref("a", queue="q", partition="p", tags=["t"]).enqueue()
+    tagged = app.ref("a", queue="q", partition="p", tags=["t"]).enqueue()
     app.ref("b").enqueue().cancel()
     for condition in ({"queue": "q"}, {"state": "QUEUED"}, {"handler": "a"}, {"partition": "p"}, {"tag": "t"}):
-        assert [task.id for task in app.tasks(**condition)] == [one.id]
+        assert [task.id for task in app.tasks(**condition)] == [tagged.id]
     assert len(list(app.tasks(state=[TaskState.QUEUED, "CANCELLED"]))) == 2
 
 

@@ -85,8 +85,8 @@ def conflict(app: App) -> None:
         app.ref("h", key="k").enqueue(argument)
 
 
-def made(what: Callable[..., object], **fields: Any) -> Callable[[App], object]:
-    return lambda _: what(**fields)
+def made(factory: Callable[..., object], **fields: Any) -> Callable[[App], object]:
+    return lambda _: factory(**fields)
 
 
 def opened(url: Any, **settings: Any) -> Callable[[App], object]:
@@ -147,8 +147,12 @@ REFUSED = [
         for value in (-1, 10, 1.0, 1.5, True, "5", 10**10, None)
     ],
     *[
-        Refused(f"{what.__name__} weight {value!r}", made(what, weight=value, **rest), "weight .* is not an integer")
-        for what, rest in ((QueueConfig, {}), (Partition, {"code": "a"}))
+        Refused(
+            f"{factory.__name__} weight {value!r}",
+            made(factory, weight=value, **required_fields),
+            "weight .* is not an integer",
+        )
+        for factory, required_fields in ((QueueConfig, {}), (Partition, {"code": "a"}))
         for value in (0, -1, 1.5, math.nan, math.inf, 1e308, 1_000_001, True)
     ],
     Refused("more than ten years", using(run_after="3654d"), "run_after '3654d' is not within 0s to 3653d"),
@@ -255,18 +259,21 @@ def test_arguments_accept_any_string(app: App, text: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("one", "other"), [("A", "a"), ("a", "a "), ("é", "e\u0301"), ("ß", "ss"), ("a%", "ab"), ("a_", "ab"), ("*", "a")]
+    ("first_text", "other"),
+    [("A", "a"), ("a", "a "), ("é", "e\u0301"), ("ß", "ss"), ("a%", "ab"), ("a_", "ab"), ("*", "a")],
 )
-def test_keys_and_codes_are_compared_as_bytes(app: App, one: str, other: str) -> None:
-    first, second = (app.ref("h").using(key=text, partition=text, tags=[text]).enqueue().id for text in (one, other))
+def test_keys_and_codes_are_compared_as_bytes(app: App, first_text: str, other: str) -> None:
+    first, second = (
+        app.ref("h").using(key=text, partition=text, tags=[text]).enqueue().id for text in (first_text, other)
+    )
     assert first != second
-    for text, found in ((one, first), (other, second)):
-        assert [task.id for task in app.tasks(partition=text)] == [found]
-        assert [task.id for task in app.tasks(tag=text)] == [found]
+    for text, expected_id in ((first_text, first), (other, second)):
+        assert [task.id for task in app.tasks(partition=text)] == [expected_id]
+        assert [task.id for task in app.tasks(tag=text)] == [expected_id]
 
 
 @pytest.mark.parametrize(
-    "moment",
+    "due_at",
     [
         datetime(2000, 1, 1, tzinfo=UTC),
         datetime.min.replace(tzinfo=UTC),
@@ -274,8 +281,8 @@ def test_keys_and_codes_are_compared_as_bytes(app: App, one: str, other: str) ->
     ],
     ids=["2000", "year 1", "year 1 of an eastern zone"],
 )
-def test_past_due_time_is_ready_immediately(app: App, moment: datetime) -> None:
-    assert app.ref("h").using(run_after=moment).enqueue().state() == "QUEUED"
+def test_past_due_time_is_ready_immediately(app: App, due_at: datetime) -> None:
+    assert app.ref("h").using(run_after=due_at).enqueue().state() == "QUEUED"
 
 
 # ── what only a worker meets ─────────────────────────────────────────────────────────────────────────────────────────
@@ -317,7 +324,7 @@ def long_winded() -> None:
 
 
 @pytest.mark.parametrize(
-    ("function", "told"),
+    ("function", "expected_error"),
     [
         (lambda: object(), "cannot be sent as JSON"),
         (lambda: math.nan, "nan is not a JSON number"),
@@ -329,11 +336,13 @@ def long_winded() -> None:
     ],
     ids=["no JSON", "NaN", "surrogate", "300 kB", "5,000 digits", "__str__ raises", "100 kB of text"],
 )
-def test_unstorable_result_or_error_fails_attempt(app: App, function: Callable[[], object], told: str) -> None:
+def test_unstorable_result_or_error_fails_attempt(
+    app: App, function: Callable[[], object], expected_error: str
+) -> None:
     app.task(name="h")(function)
     task = worked(app, "h")
     assert task.state == "FAILED"
-    assert told in (task.error or "")
+    assert expected_error in (task.error or "")
     assert len(task.error or "") < 2100
     assert len((task.traceback or "").encode()) <= MAX_TRACEBACK
 
@@ -360,8 +369,8 @@ def test_settle_with_wrong_epoch_is_ignored(app: App) -> None:
 
 def test_namespaces_are_isolated(tmp_path: Path) -> None:
     url = f"sqlite:///{tmp_path}/q.db"
-    with App(url) as mine, App(url, namespace="other") as other:
-        handle = mine.ref("h").enqueue()
+    with App(url) as own_app, App(url, namespace="other") as other:
+        handle = own_app.ref("h").enqueue()
         with pytest.raises(TaskNotFound):
             other.get(handle.id)
         assert other.store.cancel([handle.id]) == [None]

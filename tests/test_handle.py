@@ -216,10 +216,10 @@ def test_cancel_returns_state(app: App) -> None:
 
 
 def test_missing_task_raises_task_not_found(app: App) -> None:
-    gone: Handle[Any] = Handle(app.store, ID, "q", duplicate=False)
-    for question in (gone.info, gone.state, gone.cancel, gone.result):
+    missing: Handle[Any] = Handle(app.store, ID, "q", duplicate=False)
+    for method in (missing.info, missing.state, missing.cancel, missing.result):
         with pytest.raises(TaskNotFound, match=ID):
-            question()
+            method()
 
 
 def test_duplicate_returns_handle_of_original(app: App) -> None:
@@ -231,8 +231,8 @@ def test_duplicate_returns_handle_of_original(app: App) -> None:
 
 def test_decode_converts_the_result() -> None:
     with App("memory://") as app, app.worker(queues=["default"], concurrency=1):
-        made = app.task(name="seven")(lambda: 7).enqueue()
-        handle: Handle[str] = Handle(app.store, made.id, "default", duplicate=False, decode=str)
+        created = app.task(name="seven")(lambda: 7).enqueue()
+        handle: Handle[str] = Handle(app.store, created.id, "default", duplicate=False, decode=str)
         assert handle.result(timeout=30) == "7"
 
 

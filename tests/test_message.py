@@ -23,7 +23,7 @@ LADEN = send.using(
 
 
 @pytest.mark.parametrize(
-    ("message", "kept"),
+    ("message", "expected_digest"),
     [
         (send.message(1, a="x"), BARE),
         (LABELLED.message(1, a="x"), "dca00f5b431e2cda604437371668a4bc"),
@@ -31,9 +31,9 @@ LADEN = send.using(
     ],
     ids=["bare", "labelled", "laden"],
 )
-def test_stores_keep_the_digest_that_earlier_versions_compare(message: Message, kept: str) -> None:
+def test_stores_keep_the_digest_that_earlier_versions_compare(message: Message, expected_digest: str) -> None:
     """During a rolling deployment publishers of both versions know one another's keys, whatever labels they send."""
-    assert message.digests()[0] == kept
+    assert message.digests()[0] == expected_digest
 
 
 def test_key_outliving_record_is_stored_without_labels() -> None:

@@ -60,8 +60,8 @@ def test_abandoned_task_of_older_version_does_not_block(
     old = {task.id for task in app.tasks()}
     for _ in range(3):
         assert tick(store, clock) == 1
-        (held,) = store.reserve(Reserve(queues=[queue], limit=5, worker="w", handlers=[(handler, "")])).deliveries
-        store.settle(Settle(items=[Settlement(held, Ack(), 0)]))
+        (delivery,) = store.reserve(Reserve(queues=[queue], limit=5, worker="w", handlers=[(handler, "")])).deliveries
+        store.settle(Settle(items=[Settlement(delivery, Ack(), 0)]))
     assert {task.id for task in app.tasks(state=TaskState.QUEUED)} == old
     assert all(f"no longer waits for task {task_id}" in caplog.text for task_id in old)
 
@@ -157,7 +157,9 @@ def test_task_decorator_works_above_and_below_cron(between: Callable[..., Any], 
     above, below = App("memory://"), App("memory://")
     task = above.task(**options)(between(above.every("1h", name="other")(above.cron("@daily")(bill))))
     below.every("1h", name="other")(below.cron("@daily")(below.task(**options)(bill)))
-    assert {key: one() for key, one in above.declared.items()} == {key: one() for key, one in below.declared.items()}
+    assert {key: define() for key, define in above.declared.items()} == {
+        key: define() for key, define in below.declared.items()
+    }
     assert set(above.handlers.values()) == {task}
     assert App("memory://").task(bill).name in above.handlers
     assert ("taskmq.task.bill" in above.handlers) == (not name)

@@ -86,8 +86,8 @@ def test_one_off_schedule_is_created_idempotently(app: App, clock: FakeClock) ->
         app.schedule("open-pl", task.using(priority=7).message(5), at=NOON + timedelta(hours=1))
     clock.advance(3600)
     decide_due(app.store)
-    (made,) = app.tasks(tag="schedule:open-pl")
-    assert (made.args, made.priority, made.handler) == ([5], 7, "open")
+    (scheduled_task,) = app.tasks(tag="schedule:open-pl")
+    assert (scheduled_task.args, scheduled_task.priority, scheduled_task.handler) == ([5], 7, "open")
     info = app.schedule("open-pl").info()
     assert (info.status, len(info.versions)) == ("over", 1)
 
@@ -117,13 +117,13 @@ def test_manual_run_ignores_pause_and_overlap(app: App) -> None:
     job.pause()
     assert len({job.run().id, job.run().id}) == 2
     past = NOON - timedelta(days=3)
-    made = {job.run(at=past).id for _ in range(2)}
+    task_ids = {job.run(at=past).id for _ in range(2)}
     app.schedule("bill", app.handlers["bill"].message(6), every="1h")
-    assert {job.run(at=past).id} == made
-    (info,) = [app.get(task_id) for task_id in made]
+    assert {job.run(at=past).id} == task_ids
+    (info,) = [app.get(task_id) for task_id in task_ids]
     assert info.tick is not None
     assert info.tick.at == int(past.timestamp() * 1e6)
-    assert [one.by_hand for one in job.info().decisions] == [True] * 3
+    assert [decision.by_hand for decision in job.info().decisions] == [True] * 3
     with pytest.raises(InvalidArgument, match="in the future"):
         job.run(at=NOON + timedelta(hours=1))
 
@@ -145,11 +145,11 @@ def test_declared_schedule_is_manageable_before_worker_starts(app: App) -> None:
 
 
 def refused(app: App, call: Callable[[Any], object]) -> str:
-    with pytest.raises(InvalidArgument) as told:
+    with pytest.raises(InvalidArgument) as caught:
         call(app)
     assert app.store.stats() == []
     assert cast(MemoryTransport, app.store).schedules() == []
-    return str(told.value)
+    return str(caught.value)
 
 
 @pytest.mark.parametrize(
@@ -234,8 +234,8 @@ def test_store_without_schedule_support_rejects_schedules(monkeypatch: pytest.Mo
 
 
 def damage(app: App, name: str) -> None:
-    kept = cast(MemoryTransport, app.store)._schedules
-    kept[name] = replace(kept[name], state="[")
+    stored_rows = cast(MemoryTransport, app.store)._schedules
+    stored_rows[name] = replace(stored_rows[name], state="[")
 
 
 def test_a_damaged_schedule_stops_no_others(app: App, clock: FakeClock, caplog: pytest.LogCaptureFixture) -> None:
@@ -346,7 +346,7 @@ def test_ticks_are_enqueued_as_full_queue_drains(app: App, clock: FakeClock) -> 
         app.store.cancel([oldest.id])
         clock.advance(1)
     assert ran == [int(NOON.timestamp() * 1e6) + minute * 60_000_000 for minute in range(1, 11)]
-    assert {one.outcome for one in job.info().decisions} == {"fired"}
+    assert {decision.outcome for decision in job.info().decisions} == {"fired"}
     decide_due(app.store)
     assert not job.info().late
 
@@ -359,7 +359,7 @@ def test_many_ticks_are_published_in_batches(app: App, clock: FakeClock, monkeyp
     sizes, write = [], MemoryTransport.write_schedules
 
     def seen(store: MemoryTransport, writes: Sequence[WriteSchedule]) -> list[bool]:
-        sizes.append(sum(len(one.messages) for one in writes))
+        sizes.append(sum(len(write.messages) for write in writes))
         return write(store, writes)
 
     monkeypatch.setattr(MemoryTransport, "write_schedules", seen)

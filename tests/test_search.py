@@ -25,11 +25,11 @@ def app(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.Monk
         monkeypatch.setattr(f"taskmq.{module}.SCAN_SIZE", 4)  # so that every search takes several pages
     place = tmp_path / f"s{uuid.uuid4().hex}"
     place.mkdir()
-    with App("memory://") as made:
-        made.clock = FakeClock()
-        made._store = STORES[request.param](made.clock, place)
-        made.task(name="send")(lambda to, password=None, extra=None: None)
-        yield made
+    with App("memory://") as app:
+        app.clock = FakeClock()
+        app._store = STORES[request.param](app.clock, place)
+        app.task(name="send")(lambda to, password=None, extra=None: None)
+        yield app
 
 
 def found(app: App, text: str, **filters: object) -> set[str]:

@@ -16,8 +16,8 @@ ACCOUNT = UUID("12345678-1234-5678-1234-567812345678")
 
 @pytest.fixture
 def app() -> Iterator[App]:
-    with App("memory://") as made:
-        yield made
+    with App("memory://") as app:
+        yield app
 
 
 def test_decorator_accepts_ordered_by(app: App) -> None:
@@ -33,8 +33,8 @@ def test_decorator_accepts_ordered_by(app: App) -> None:
 def test_integer_or_uuid_means_its_string(app: App, value: int | UUID) -> None:
     send = app.ref("h")
     first = send.using(key=value, partition=value, limit=Limit(value, 1)).enqueue()
-    again = send.using(key=str(value), partition=Partition(str(value)), limit=Limit(str(value), 1)).enqueue()
-    assert again.id == first.id
+    repeated = send.using(key=str(value), partition=Partition(str(value)), limit=Limit(str(value), 1)).enqueue()
+    assert repeated.id == first.id
     assert [task.id for task in app.tasks(partition=value)] == [first.id]
     assert app.partition("default", value).info().waiting == 1
     assert send.using(ordered_by=value).enqueue().info().partition == f"!{value}"

@@ -30,10 +30,10 @@ def test_a_route_returns_a_task_as_it_is() -> None:
 
         handle = app.ref("x").using(limit=Limit("a", 2), tags=["t"]).enqueue(1, day="2026-03-01")
         client = TestClient(web)
-        told = client.get(f"/tasks/{handle.id}").json()
-        assert told == msgspec.to_builtins(handle.info())
-        assert (told["state"], told["args"], told["limit"]["key"]) == ("QUEUED", [1], "a")
-        assert client.get(f"/status/{handle.id}").json() == {"task": told, "others": [told]}
+        task_json = client.get(f"/tasks/{handle.id}").json()
+        assert task_json == msgspec.to_builtins(handle.info())
+        assert (task_json["state"], task_json["args"], task_json["limit"]["key"]) == ("QUEUED", [1], "a")
+        assert client.get(f"/status/{handle.id}").json() == {"task": task_json, "others": [task_json]}
         described = client.get("/openapi.json").json()["components"]["schemas"]["TaskInfo"]
-        assert set(described["properties"]) == set(told)
+        assert set(described["properties"]) == set(task_json)
         assert "RUNNING" in described["properties"]["state"]["enum"]

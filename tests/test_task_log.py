@@ -39,10 +39,10 @@ def own_lines(handle) -> list[tuple[int, str]]:
 
 @pytest.fixture
 def app(tmp_path: Path) -> Iterator[App]:
-    with App(f"sqlite:///{tmp_path}/tasks.db?synchronous=off", task_log=True) as made:
-        made.task(name="talk", retry=Retry(max_attempts=20, base=0))(talk)
-        made.task(name="talk_async")(talk_async)
-        yield made
+    with App(f"sqlite:///{tmp_path}/tasks.db?synchronous=off", task_log=True) as app:
+        app.task(name="talk", retry=Retry(max_attempts=20, base=0))(talk)
+        app.task(name="talk_async")(talk_async)
+        yield app
 
 
 @pytest.mark.parametrize("store", ["memory", "sqlite", "redis", "redis-cluster", "postgresql", "mariadb"])
@@ -97,8 +97,8 @@ def test_nothing_is_stored_by_default() -> None:
 
 
 def test_commands_run_a_task_now_and_show_its_log(app: App) -> None:
-    def run(*words: str):
-        return CliRunner().invoke(cli, ["task", *words, "--url", app.config.url])
+    def run(*arguments: str):
+        return CliRunner().invoke(cli, ["task", *arguments, "--url", app.config.url])
 
     handle = app.handlers["talk"].using(delay="1h").enqueue("hello")
     assert run("run", handle.id[-8:]).exit_code == 0

@@ -106,8 +106,13 @@ def _oldest(tools: str, place: Path) -> None:
     """Create an environment with each of taskmq's dependencies at its lower bound."""
     project = tomllib.loads((HOME / "pyproject.toml").read_text())["project"]
     extras = [line for name, lines in project["optional-dependencies"].items() if name != "dev" for line in lines]
-    wanted = map(Requirement, project["dependencies"] + extras)
-    pins = [f"{one.name}=={bound.version}" for one in wanted for bound in one.specifier if bound.operator == ">="]
+    requirements = map(Requirement, project["dependencies"] + extras)
+    pins = [
+        f"{requirement.name}=={bound.version}"
+        for requirement in requirements
+        for bound in requirement.specifier
+        if bound.operator == ">="
+    ]
     _environment(Path(sys.executable), place, f"{HOME}[all]", *pins, *tools.split())
 
 
@@ -116,9 +121,11 @@ def _celery(packages: str, place: Path) -> None:
     _environment(Path(sys.executable), place, f"{HOME}[all]", *packages.split(), *_TOOLS.split())
 
 
-def _environment(python: Path, place: Path, project: str, *more: str) -> None:
+def _environment(python: Path, place: Path, project: str, *pip_arguments: str) -> None:
     subprocess.run([python, "-m", "venv", place / "venv"], check=True)
-    subprocess.run([place / "venv/bin/pip", "install", "-q", "--no-compile", "--editable", project, *more], check=True)
+    subprocess.run(
+        [place / "venv/bin/pip", "install", "-q", "--no-compile", "--editable", project, *pip_arguments], check=True
+    )
 
 
 def _go(package: str, place: Path) -> None:
@@ -202,26 +209,26 @@ VERSIONS = (
 )
 
 
-def main(words: Sequence[str]) -> int:
+def main(arguments: Sequence[str]) -> int:
     """Test the selected versions, and print the result of each."""
     parser = argparse.ArgumentParser(prog="make servers", description=__doc__)
     parser.add_argument("names", nargs="*", help="prefixes of version names (default: all)")
     parser.add_argument("--list", action="store_true", help="list the versions and exit")
     parser.add_argument("-n", default="auto", help="the number of test processes")
-    asked = parser.parse_args(words)
-    chosen = [one for one in VERSIONS if not asked.names or one.name.startswith(tuple(asked.names))]
+    options = parser.parse_args(arguments)
+    chosen = [version for version in VERSIONS if not options.names or version.name.startswith(tuple(options.names))]
     if not chosen:
-        parser.error(f"no version begins with {' or '.join(asked.names)}; there are {', '.join(_names())}")
-    if asked.list:
-        print(*(one.name for one in chosen), sep="\n")
+        parser.error(f"no version begins with {' or '.join(options.names)}; there are {', '.join(_names())}")
+    if options.list:
+        print(*(version.name for version in chosen), sep="\n")
         return 0
-    ends = {one.name: _run(one, asked.n) for one in chosen}
+    ends = {version.name: _run(version, options.n) for version in chosen}
     print(*(f"{name:15} {end}" for name, end in ends.items()), sep="\n")
     return int(any(not end.startswith("passed") for end in ends.values()))
 
 
 def _names() -> list[str]:
-    return [one.name for one in VERSIONS]
+    return [version.name for version in VERSIONS]
 
 
 def _run(version: Version, processes: str) -> str:

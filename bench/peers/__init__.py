@@ -42,14 +42,14 @@ class Peer:
         """Return the Python of the library's environment, which for taskmq is the running one."""
         if not self.packages:
             return sys.executable
-        home = HOME / self.name
-        if not (home / "ready").exists():
-            print(f"making {home}", flush=True)
-            subprocess.run([sys.executable, "-m", "venv", "--clear", home], check=True)
-            pip = [f"{home}/bin/pip", "install", "--quiet", "--disable-pip-version-check"]
+        install_folder = HOME / self.name
+        if not (install_folder / "ready").exists():
+            print(f"making {install_folder}", flush=True)
+            subprocess.run([sys.executable, "-m", "venv", "--clear", install_folder], check=True)
+            pip = [f"{install_folder}/bin/pip", "install", "--quiet", "--disable-pip-version-check"]
             subprocess.run([*pip, *self.packages, "hiredis"], check=True)
-            (home / "ready").touch()
-        return str(home / "bin/python")
+            (install_folder / "ready").touch()
+        return str(install_folder / "bin/python")
 
     @cache  # noqa: B019  # there are ten of them
     def version(self) -> str:
@@ -57,9 +57,9 @@ class Peer:
         code = f"from importlib.metadata import version; print(version({self.name!r}))"
         return self._run([self.python(), "-c", code]).strip()
 
-    def publishing(self, way: str, url: str, tasks: int) -> float:
+    def publishing(self, mode: str, url: str, tasks: int) -> float:
         """Return the tasks per second of enqueueing in one of the modes of ``peer.py``."""
-        return float(self._run(self._publish(way), URL=url, TASKS=str(tasks)).split()[-1])
+        return float(self._run(self._publish(mode), URL=url, TASKS=str(tasks)).split()[-1])
 
     def working(self, url: str, tasks: int, settle_down: Callable[[], None]) -> float:
         """Return the worker's tasks per second, excluding the first tenth of the tasks."""
@@ -82,16 +82,16 @@ class Peer:
 
     def command(self, url: str) -> list[str]:
         """Return the worker's command."""
-        program, *words = self.worker
-        return [str(Path(self.python()).parent / program), *(url if word == "URL" else word for word in words)]
+        program, *arguments = self.worker
+        return [str(Path(self.python()).parent / program), *(url if word == "URL" else word for word in arguments)]
 
-    def _publish(self, way: str) -> list[str]:
+    def _publish(self, mode: str) -> list[str]:
         # Import the module, because some libraries name a handler by its module, which must not be __main__.
-        return [self.python(), "-c", f"from with_{self.name.replace('-', '_')} import publish; publish()", way]
+        return [self.python(), "-c", f"from with_{self.name.replace('-', '_')} import publish; publish()", mode]
 
-    def _run(self, words: Sequence[str], **variables: str) -> str:
+    def _run(self, arguments: Sequence[str], **variables: str) -> str:
         return subprocess.run(
-            words, cwd=HERE, env=environment_with(**variables), check=True, stdout=subprocess.PIPE, text=True
+            arguments, cwd=HERE, env=environment_with(**variables), check=True, stdout=subprocess.PIPE, text=True
         ).stdout
 
 
@@ -110,14 +110,14 @@ class BullMQ(Peer):
     ways = ("work",)
 
     def version(self) -> str:  # type: ignore[override]
-        home = HOME / "bullmq"
-        if not (home / "ready").exists():
-            home.mkdir(parents=True, exist_ok=True)
-            print(f"making {home}", flush=True)
+        install_folder = HOME / "bullmq"
+        if not (install_folder / "ready").exists():
+            install_folder.mkdir(parents=True, exist_ok=True)
+            print(f"making {install_folder}", flush=True)
             npm = ["npm", "install", "--silent", "--no-fund", "--no-audit"]
-            subprocess.run([*npm, "bullmq", "ioredis"], cwd=home, check=True)
-            (home / "ready").touch()
-        return str(json.loads((home / "node_modules/bullmq/package.json").read_text())["version"])
+            subprocess.run([*npm, "bullmq", "ioredis"], cwd=install_folder, check=True)
+            (install_folder / "ready").touch()
+        return str(json.loads((install_folder / "node_modules/bullmq/package.json").read_text())["version"])
 
     def fill(self, environment: dict[str, str]) -> None:
         subprocess.run(["node", f"{HERE}/with_bullmq.js", "fill"], env=environment, check=True)
@@ -180,9 +180,9 @@ PEERS = {
 """The libraries, by store."""
 
 
-def environment_with(**more: str) -> dict[str, str]:
+def environment_with(**variables: str) -> dict[str, str]:
     """Return the environment variables for a library's program."""
-    return {**os.environ, "PYTHONPATH": str(HERE), "NODE_PATH": str(HOME / "bullmq/node_modules"), **more}
+    return {**os.environ, "PYTHONPATH": str(HERE), "NODE_PATH": str(HOME / "bullmq/node_modules"), **variables}
 
 
 def _wait_for(marks: str, worker: subprocess.Popen[bytes], name: str) -> tuple[float, float]:

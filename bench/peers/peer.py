@@ -45,10 +45,10 @@ def threads(send, hundred=None):
 
     if sys.argv[1] == "fill":
         return parts(range(TASKS))
-    way = parts if sys.argv[1] == "hundred" else one_by_one
-    way([ARGUMENT] * WARM)
+    enqueue_all = parts if sys.argv[1] == "hundred" else one_by_one
+    enqueue_all([ARGUMENT] * WARM)
     begun = time.perf_counter()
-    way([ARGUMENT] * TASKS)
+    enqueue_all([ARGUMENT] * TASKS)
     return print(TASKS / (time.perf_counter() - begun))
 
 
@@ -72,10 +72,10 @@ def coroutines(send, start, hundred=None):
         await start()
         if sys.argv[1] == "fill":
             return await parts(range(TASKS))
-        way = one_by_one if sys.argv[1] == "single" else parts
-        await way([ARGUMENT] * WARM)
+        enqueue_all = one_by_one if sys.argv[1] == "single" else parts
+        await enqueue_all([ARGUMENT] * WARM)
         begun = time.perf_counter()
-        await way([ARGUMENT] * TASKS)
+        await enqueue_all([ARGUMENT] * TASKS)
         return print(TASKS / (time.perf_counter() - begun))
 
     asyncio.run(main())

@@ -20,10 +20,10 @@ def among_many(at: Served, tasks: int) -> None:
     """Measure a claim of ten tasks, which are returned immediately."""
     store = at.store()
 
-    def others(i: int) -> Message:
+    def other_message(i: int) -> Message:
         return _message("many", "bench", LATER) if i % 2 else _message("many", "other")
 
-    fill(store, tasks, others)
+    fill(store, tasks, other_message)
     for queue in ("few", "many"):
         fill(store, FEW, lambda i, queue=queue: _message(queue, "bench"))  # type: ignore[misc]
     few, many = alternate([lambda: claims(store, "few"), lambda: claims(store, "many")], ROUNDS)
@@ -38,11 +38,11 @@ def claims(store: ServingStore, queue: str) -> float:
     """Return the median seconds of a claim of ten tasks from this queue."""
     wish = Reserve(queues=[queue], limit=BATCH, worker="w", handlers=(("bench", "v1"),), keys=False, reservation=True)
 
-    def one() -> float:
-        held: list[Delivery] = []
-        took = seconds(lambda: held.extend(store.reserve(wish).deliveries))
-        assert len(held) == BATCH
-        store.steps("w", [HandBack(delivery.id, delivery.epoch) for delivery in held])
+    def time_claim() -> float:
+        deliveries: list[Delivery] = []
+        took = seconds(lambda: deliveries.extend(store.reserve(wish).deliveries))
+        assert len(deliveries) == BATCH
+        store.steps("w", [HandBack(delivery.id, delivery.epoch) for delivery in deliveries])
         return took
 
-    return statistics.median(one() for _ in range(CLAIMS))
+    return statistics.median(time_claim() for _ in range(CLAIMS))

@@ -24,19 +24,19 @@ def rates(at: Served, seconds: int) -> None:
     with at.client() as api:
         queue_id = next(iter(api.list_queues(name="initial"))).queue_id
     served, alone = at.stores.of(at.environment), at.store()
-    for n, most in MOST.items():
+    for n, expected_rate in MOST.items():
 
-        def over(n: int = n, most: int = most) -> float:
-            fill(served, most * (seconds + 2), lambda i: _message(queue_id))
+        def over_sockets(n: int = n, expected_rate: int = expected_rate) -> float:
+            fill(served, expected_rate * (seconds + 2), lambda i: _message(queue_id))
             return asyncio.run(_over_sockets(at, n, seconds))
 
-        def library(n: int = n, most: int = most) -> float:
-            fill(alone, most * seconds, lambda i: _message("q"))
-            return work_off(alone, most * seconds, n)
+        def library(n: int = n, expected_rate: int = expected_rate) -> float:
+            fill(alone, expected_rate * seconds, lambda i: _message("q"))
+            return work_off(alone, expected_rate * seconds, n)
 
-        ours, theirs = alternate([over, library], ROUNDS)
-        what = f"tasks dispatched to {CONNECTIONS} workers, {n} per claim, relative to the library"
-        report(what, at.name, ours, ratio=ours.over(theirs))
+        ours, theirs = alternate([over_sockets, library], ROUNDS)
+        label = f"tasks dispatched to {CONNECTIONS} workers, {n} per claim, relative to the library"
+        report(label, at.name, ours, ratio=ours.over(theirs))
 
 
 def _message(queue: str) -> Message:

@@ -18,11 +18,11 @@ RATES = {"one task a second": 1.0, "100 tasks a second": 100.0}
 def submit_to_start(at: Served, tasks: int) -> None:
     """Measure this many tasks at each rate."""
     with at.client() as api:
-        for what, rate in RATES.items():
-            found = waits(api, tasks if rate == 1.0 else 10 * tasks, rate)
-            report(f"time from submit to start at {what}, median", at.name, Median(found), duration)
-            worst = statistics.quantiles(found, n=100)[98]
-            report(f"time from submit to start at {what}, 99th percentile", at.name, Median([worst]), duration)
+        for label, rate in RATES.items():
+            wait_times = waits(api, tasks if rate == 1.0 else 10 * tasks, rate)
+            report(f"time from submit to start at {label}, median", at.name, Median(wait_times), duration)
+            worst = statistics.quantiles(wait_times, n=100)[98]
+            report(f"time from submit to start at {label}, 99th percentile", at.name, Median([worst]), duration)
 
 
 def waits(api: Client, tasks: int, rate: float) -> list[float]:

@@ -55,13 +55,13 @@ class Served:
         """Return a token for each application, creating missing applications with one queue."""
         grants = [Grant(scope) for scope in (*BOOTSTRAP, *WORKER)]
 
-        def made(connection: Connection, name: str) -> str:
+        def create_application(connection: Connection, name: str) -> str:
             environment_id = tenants.make_scope(connection, name, name, ENVIRONMENT).environment_id
             tenants.make_queue(connection, environment_id, QUEUE)
             return tenants.make_token(connection, environment_id, "bench", grants, None).token
 
         with closing(Database(self.database)) as database, database.write() as connection:
-            return [made(connection, name) for name in applications]
+            return [create_application(connection, name) for name in applications]
 
     @property
     def environment(self) -> str:

@@ -38,9 +38,9 @@ class Worker:
         self._ref += 1
         await self._link.send(json.dumps({"type": kind, "ref": self._ref, **fields}))
         while True:
-            answer: dict[str, Any] = json.loads(await self._link.recv())
-            if answer.get("ref") == self._ref:
-                return answer
+            reply: dict[str, Any] = json.loads(await self._link.recv())
+            if reply.get("ref") == self._ref:
+                return reply
 
     async def round(self, n: int) -> int:
         """Claim, start and finish up to n tasks, and return their number."""
@@ -61,8 +61,8 @@ class Worker:
 
 async def workers(at: Served, count: int, capacity: int) -> list[Worker]:
     """Connect several workers, a few at a time."""
-    found: list[Worker] = []
+    workers: list[Worker] = []
     for start in range(0, count, 20):
-        more = min(20, count - start)
-        found += await asyncio.gather(*(Worker.connected(at, capacity) for _ in range(more)))
-    return found
+        group_size = min(20, count - start)
+        workers += await asyncio.gather(*(Worker.connected(at, capacity) for _ in range(group_size)))
+    return workers

@@ -42,7 +42,10 @@ def batch_rates(at: Served, batches: int) -> None:
     """Compare batch submits with the library's enqueueing. Each client sends ``batches`` batches per round."""
     tasks = CLIENTS * batches * BATCH
     ours, library = alternate(
-        [lambda way=way: tasks / _together(CLIENTS, partial(way, at, batches)) for way in (_batches, _library)],  # type: ignore[misc]
+        [
+            lambda submit=submit: tasks / _together(CLIENTS, partial(submit, at, batches))  # type: ignore[misc]
+            for submit in (_batches, _library)
+        ],
         ROUNDS,
     )
     row = f"tasks submitted in batches of {BATCH} by {CLIENTS} clients, relative to the library"
@@ -94,9 +97,9 @@ def _together(clients: int, work: Callable[[], None]) -> float:
 
 def _post(line: http.client.HTTPConnection, path: str, body: object, headers: dict[str, str]) -> None:
     line.request("POST", path, json.dumps(body).encode(), {"Content-Type": "application/json", **headers})
-    answer = line.getresponse()
-    content = answer.read()
-    assert answer.status in (200, 201), content[:300]
+    response = line.getresponse()
+    content = response.read()
+    assert response.status in (200, 201), content[:300]
 
 
 def _batches(at: Served, count: int) -> None:

@@ -23,16 +23,16 @@ def rate(at: Served, tasks: int) -> None:
         def once() -> float:
             fill(store, tasks, lambda i: Message(id=new_id(), queue=queue_id, handler="idle", version="v1", body=BODY))
             times: list[float] = []
-            over = threading.Event()
+            is_finished = threading.Event()
 
             def idle(_: Execution) -> None:
                 times.append(time.perf_counter())
                 if len(times) == tasks:
-                    over.set()
+                    is_finished.set()
 
             worker = Worker(api, ["initial"], CAPACITY, handlers={"idle": idle})
             worker.start()
-            assert over.wait(120)
+            assert is_finished.wait(120)
             worker.drain(10)
             worker.stop()
             return (tasks - 1) / (times[-1] - times[0])

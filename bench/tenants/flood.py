@@ -45,18 +45,18 @@ class Flood:
 def main(url: str, token: str) -> None:
     """Flood the server, and print the rate."""
     os.nice(10)
-    over, done, submitted = threading.Event(), [0], [0]
+    is_finished, done, submitted = threading.Event(), [0], [0]
     with Client(url, Credentials(token=token), timeout=60) as api:
 
         def produce() -> None:
-            while not over.is_set():
+            while not is_finished.is_set():
                 if submitted[0] - done[0] > AHEAD:
                     time.sleep(0.01)
                     continue
                 items = [
                     {"queue": "initial", "handler": "flood", "payload": ARGUMENT, "key": new_id()} for _ in range(BATCH)
                 ]
-                submitted[0] += sum(not isinstance(made, TaskMQError) for made in api.submit_tasks(items))
+                submitted[0] += sum(not isinstance(result, TaskMQError) for result in api.submit_tasks(items))
 
         def work(_: Execution) -> None:
             done[0] += 1
@@ -72,7 +72,7 @@ def main(url: str, token: str) -> None:
         print("begun", flush=True)
         sys.stdin.read()
         print((done[0] - before) / (time.perf_counter() - began), flush=True)
-        over.set()
+        is_finished.set()
         for producer in producers:
             producer.join()
         worker.stop()

@@ -25,14 +25,14 @@ def during_a_flood(at: Served, elsewhere: Served, tasks: int) -> None:
     yielding: list[float] = []
     with at.client() as api:
         for _ in range(ROUNDS):
-            for flooded, found, rates in ((elsewhere, alone, free), (at, beside, yielding)):
+            for flooded, samples, rates in ((elsewhere, alone, free), (at, beside, yielding)):
                 with Flood(flooded, "flood") as flood:
-                    found.append(_quantiles(waits(api, tasks, RATE)))
+                    samples.append(_quantiles(waits(api, tasks, RATE)))
                 rates.append(flood.rate)
     for number, name in enumerate(("median", "99th percentile")):
-        quiet, busy = (Median([one[number] for one in side]) for side in (alone, beside))
-        what = f"a light application's time to start during a flood, {name}, relative to being alone"
-        report(what, at.name, busy, duration, busy.over(quiet))
+        quiet, busy = (Median([quantiles[number] for quantiles in side]) for side in (alone, beside))
+        label = f"a light application's time to start during a flood, {name}, relative to being alone"
+        report(label, at.name, busy, duration, busy.over(quiet))
     shared = Median(yielding)
     report(
         "throughput of the flooding application, relative to having the server to itself",
@@ -42,5 +42,5 @@ def during_a_flood(at: Served, elsewhere: Served, tasks: int) -> None:
     )
 
 
-def _quantiles(found: list[float]) -> tuple[float, float]:
-    return statistics.median(found), statistics.quantiles(found, n=100)[98]
+def _quantiles(wait_times: list[float]) -> tuple[float, float]:
+    return statistics.median(wait_times), statistics.quantiles(wait_times, n=100)[98]

@@ -34,8 +34,8 @@ def many_applications(at: Served, count: int) -> None:
     grown = (own_memory(at.process.pid) - before) / count
     ten, all_of_them = alternate([lambda: _tasks(line, few), lambda: _tasks(line, many)], ROUNDS)
     line.close()
-    what = f"submitting and running a task over HTTP with {count:,} applications, relative to {FEW}"
-    report(what, at.name, all_of_them, duration, all_of_them.over(ten))
+    label = f"submitting and running a task over HTTP with {count:,} applications, relative to {FEW}"
+    report(label, at.name, all_of_them, duration, all_of_them.over(ten))
     report("server memory per application that has submitted a task", at.name, Median([grown]), memory)
 
 
@@ -48,16 +48,16 @@ def _task(line: http.client.HTTPConnection, token: str) -> None:
     _ask(line, token, "/v1/tasks", TASK)
     claimed = _ask(line, token, "/v1/worker/claim", CLAIM)
     (task,) = claimed["tasks"]
-    held = {"session_id": claimed["session_id"], "task_id": task["task_id"], "epoch": task["epoch"]}
-    _ask(line, token, "/v1/worker/start", held)
-    _ask(line, token, "/v1/worker/finish", {**held, "outcome": "success"})
+    lease = {"session_id": claimed["session_id"], "task_id": task["task_id"], "epoch": task["epoch"]}
+    _ask(line, token, "/v1/worker/start", lease)
+    _ask(line, token, "/v1/worker/finish", {**lease, "outcome": "success"})
 
 
 def _ask(line: http.client.HTTPConnection, token: str, path: str, body: dict[str, Any]) -> dict[str, Any]:
     headers = {"Content-Type": "application/json", "Authorization": f"Bearer {token}", "Idempotency-Key": new_id()}
     line.request("POST", path, json.dumps(body).encode(), headers)
-    answer = line.getresponse()
-    content = answer.read()
-    assert answer.status in (200, 201), content[:300]
+    response = line.getresponse()
+    content = response.read()
+    assert response.status in (200, 201), content[:300]
     data: dict[str, Any] = json.loads(content)["data"]
     return data

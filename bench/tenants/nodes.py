@@ -89,33 +89,33 @@ def _waited(url: str, end: float) -> float:
 
 def _looked(connection: Connection, end: float) -> float:
     """Sample at regular intervals, and count one interval for each session that is waiting."""
-    found = looks = 0
+    waiter_count = looks = 0
     began = time.perf_counter()
     while time.perf_counter() < end:
-        found += int(connection.execute(text(LOCKED[connection.dialect.name])).scalar_one())
+        waiter_count += int(connection.execute(text(LOCKED[connection.dialect.name])).scalar_one())
         connection.rollback()
         looks += 1
         time.sleep(LOOK)
-    return found * (time.perf_counter() - began) / looks
+    return waiter_count * (time.perf_counter() - began) / looks
 
 
 def peak(at: Served) -> None:
     """Compare two applications that flood one server with two that each flood a separate server."""
     costs: list[float] = []
 
-    def measure(*places: Served) -> float:
+    def measure(*servers: Served) -> float:
         with ExitStack() as stack:
-            floods = [stack.enter_context(Flood(place, f"peak{i}")) for i, place in enumerate(places)]
+            floods = [stack.enter_context(Flood(place, f"peak{i}")) for i, place in enumerate(servers)]
             used = processor(at.process.pid)
             time.sleep(SECONDS)
             used = processor(at.process.pid) - used
         total = sum(flood.rate for flood in floods)
-        if places == (at, at):
+        if servers == (at, at):
             costs.append(used / SECONDS / total)
         return total
 
     with at.another() as other:
-        one, two = alternate([lambda: measure(at, at), lambda: measure(at, other)], ROUNDS)
-    report("peak throughput of one server, submitting and running at the same time", at.name, one, rate)
+        one_server, two = alternate([lambda: measure(at, at), lambda: measure(at, other)], ROUNDS)
+    report("peak throughput of one server, submitting and running at the same time", at.name, one_server, rate)
     report("server CPU time per task at peak throughput", at.name, Median(costs), duration)
-    report("peak throughput of two servers, relative to one", at.name, two, ratio=two.over(one))
+    report("peak throughput of two servers, relative to one", at.name, two, ratio=two.over(one_server))

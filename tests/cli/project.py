@@ -42,9 +42,9 @@ def note(text: str) -> None:
 
 def runner() -> CliRunner:
     """One that keeps standard error apart, which click 8.1 has to be told."""
-    made = CliRunner()
-    made.mix_stderr = False
-    return made
+    cli_runner = CliRunner()
+    cli_runner.mix_stderr = False
+    return cli_runner
 
 
 @dataclass(frozen=True)

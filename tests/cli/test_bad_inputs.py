@@ -23,16 +23,16 @@ class Refused(NamedTuple):
     code: int = 2
 
 
-def sent(*words: str) -> tuple[str, ...]:
-    return ("enqueue", "h", *AT, *words)
+def sent(*arguments: str) -> tuple[str, ...]:
+    return ("enqueue", "h", *AT, *arguments)
 
 
-def to_shop(*words: str) -> tuple[str, ...]:
-    return ("enqueue", "shop.send", "--app", "shop", *words)
+def to_shop(*arguments: str) -> tuple[str, ...]:
+    return ("enqueue", "shop.send", "--app", "shop", *arguments)
 
 
-def configured(*words: str) -> tuple[str, ...]:
-    return ("queue", "configure", "q", *AT, *words)
+def configured(*arguments: str) -> tuple[str, ...]:
+    return ("queue", "configure", "q", *AT, *arguments)
 
 
 ROWS = [
@@ -91,8 +91,12 @@ ROWS = [
     Refused("no option", ("status", "--watsh"), "No such option"),
     Refused("no command", ("statsu",), "No such command 'statsu'"),
     *[
-        Refused(f"an invalid id, {' '.join(words)}", (*words, "x", *AT), "'x' is not a task id: expected 6 to 32 hex")
-        for words in (
+        Refused(
+            f"an invalid id, {' '.join(arguments)}",
+            (*arguments, "x", *AT),
+            "'x' is not a task id: expected 6 to 32 hex",
+        )
+        for arguments in (
             ("task", "show"),
             ("task", "cancel"),
             ("task", "retry"),
@@ -131,12 +135,12 @@ def test_a_large_number_stays_exact(taskmq: Taskmq, shop: Path, number: str) -> 
     assert f"[{number}]" in taskmq("task", "show", task_id, *AT).out
 
 
-@pytest.mark.parametrize(("one", "other"), [("A", "a"), ("a", "a "), ("é", "e\u0301"), ("a%", "ab"), ("*", "a")])
-def test_keys_and_codes_are_compared_as_bytes(taskmq: Taskmq, shop: Path, one: str, other: str) -> None:
-    ids = [taskmq(*sent("--key", text, "--partition", text)).out.strip() for text in (one, other)]
+@pytest.mark.parametrize(("first_text", "other"), [("A", "a"), ("a", "a "), ("é", "e\u0301"), ("a%", "ab"), ("*", "a")])
+def test_keys_and_codes_are_compared_as_bytes(taskmq: Taskmq, shop: Path, first_text: str, other: str) -> None:
+    ids = [taskmq(*sent("--key", text, "--partition", text)).out.strip() for text in (first_text, other)]
     assert len(set(ids)) == 2
-    found = taskmq("task", "list", *AT, "--partition", one, "--json").json
-    assert [task["id"] for task in found] == ids[:1]
+    listed_tasks = taskmq("task", "list", *AT, "--partition", first_text, "--json").json
+    assert [task["id"] for task in listed_tasks] == ids[:1]
 
 
 def test_the_same_key_with_other_content_is_a_conflict(taskmq: Taskmq, shop: Path) -> None:
@@ -162,16 +166,18 @@ def no_database() -> None:
 
 
 @pytest.mark.parametrize(
-    ("make", "told"), [(newer_schema, "made by a newer taskmq"), (no_database, "not a SQLite database")]
+    ("make", "expected_error"), [(newer_schema, "made by a newer taskmq"), (no_database, "not a SQLite database")]
 )
-def test_incompatible_database_is_not_modified(taskmq: Taskmq, shop: Path, make: Callable[[], None], told: str) -> None:
+def test_incompatible_database_is_not_modified(
+    taskmq: Taskmq, shop: Path, make: Callable[[], None], expected_error: str
+) -> None:
     """A database of a newer version, or a file that is not a database, gets a one-line error and is not changed."""
     make()
     before = Path("shop.db").read_bytes()
-    for words in (sent(), ("status", *AT), ("worker", "shop:app")):
-        ran = taskmq(*words)
+    for arguments in (sent(), ("status", *AT), ("worker", "shop:app")):
+        ran = taskmq(*arguments)
         assert (ran.code, ran.out) == (2, "")
-        assert told in ran.err.splitlines()[-1]
+        assert expected_error in ran.err.splitlines()[-1]
     assert Path("shop.db").read_bytes() == before
 
 

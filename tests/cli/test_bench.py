@@ -61,7 +61,7 @@ def test_bench_reports_stalled_worker(taskmq: Taskmq, project: Path, monkeypatch
 
 
 @pytest.mark.parametrize(
-    ("words", "told"),
+    ("arguments", "expected_error"),
     [
         (("--tasks", "0"), "0 is not in the range"),
         (("--payload", "1000000"), "1000000 is not in the range"),
@@ -69,7 +69,9 @@ def test_bench_reports_stalled_worker(taskmq: Taskmq, project: Path, monkeypatch
         ((), "no store is configured"),
     ],
 )
-def test_invalid_arguments_are_usage_errors(taskmq: Taskmq, project: Path, words: tuple[str, ...], told: str) -> None:
-    ran = taskmq("bench", *words)
+def test_invalid_arguments_are_usage_errors(
+    taskmq: Taskmq, project: Path, arguments: tuple[str, ...], expected_error: str
+) -> None:
+    ran = taskmq("bench", *arguments)
     assert (ran.code, ran.out, ran.err.count("\n")) == (2, "", 1)
-    assert told in ran.err
+    assert expected_error in ran.err

@@ -18,23 +18,23 @@ RUN = [sys.executable, "-m", "taskmq"]
 COMMANDS = list(main._COMMANDS)
 
 
-def loaded_by(*words: str) -> set[str]:
+def loaded_by(*arguments: str) -> set[str]:
     """The heavy modules that a command loads."""
     code = (
         "import sys\nfrom taskmq.cli.main import cli\n"
-        f"try:\n    cli({list(words)!r})\nexcept SystemExit as end:\n    assert not end.code\n"
+        f"try:\n    cli({list(arguments)!r})\nexcept SystemExit as end:\n    assert not end.code\n"
         f"print(*(name for name in {HEAVY!r} if name in sys.modules), file=sys.stderr)"
     )
     return set(subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stderr.split())
 
 
 @pytest.mark.parametrize(
-    "words",
+    "arguments",
     [("--help",), ("--version",), *((name, "--help") for name in COMMANDS)],
 )
-def test_help_loads_nothing_heavy(project: Path, words: tuple[str, ...]) -> None:
+def test_help_loads_nothing_heavy(project: Path, arguments: tuple[str, ...]) -> None:
     """Asking for help or the version loads no database, worker, event loop or table printer."""
-    assert loaded_by(*words) == set()
+    assert loaded_by(*arguments) == set()
 
 
 def test_status_does_not_import_worker(taskmq: Taskmq, shop: Path) -> None:
@@ -60,7 +60,7 @@ def test_worker_runs_tasks_and_exits_cleanly_on_sigterm(taskmq: Taskmq, shop: Pa
 
 
 @pytest.mark.parametrize(
-    ("words", "told"),
+    ("arguments", "expected_error"),
     [
         (("shop:app", "--app", "shop:app"), "given twice"),
         (("shop:app", "--concurrency", "0"), "concurrency 0"),
@@ -74,20 +74,22 @@ def test_worker_runs_tasks_and_exits_cleanly_on_sigterm(taskmq: Taskmq, shop: Pa
         ((), "no app is configured"),
     ],
 )
-def test_invalid_worker_option_prints_one_line_error(shop: Path, words: tuple[str, ...], told: str) -> None:
+def test_invalid_worker_option_prints_one_line_error(
+    shop: Path, arguments: tuple[str, ...], expected_error: str
+) -> None:
     (shop / "bare.py").write_text("from taskmq import App\napp = App('memory://')\n")
-    ran = subprocess.run([*RUN, "worker", *words], capture_output=True, text=True, timeout=60, check=False)
+    ran = subprocess.run([*RUN, "worker", *arguments], capture_output=True, text=True, timeout=60, check=False)
     assert ran.returncode == 2
-    assert told in ran.stderr.splitlines()[-1]
+    assert expected_error in ran.stderr.splitlines()[-1]
     assert "Traceback" not in ran.stderr
 
 
 def test_root_help_lists_commands_and_exit_codes(taskmq: Taskmq) -> None:
-    bare, told = taskmq(), taskmq("--help")
-    assert (bare.code, told.code) == (0, 0)
-    assert bare.out == told.out
+    bare, help_run = taskmq(), taskmq("--help")
+    assert (bare.code, help_run.code) == (0, 0)
+    assert bare.out == help_run.out
     for word in (*COMMANDS, "Exit codes", "not found"):
-        assert word in told.out
+        assert word in help_run.out
 
 
 def test_unknown_command_prints_one_line_error(taskmq: Taskmq) -> None:

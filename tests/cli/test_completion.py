@@ -12,9 +12,9 @@ import pytest
 from tests.cli.project import URL, Taskmq
 
 
-def proposed(*words: str) -> list[str]:
+def proposed(*arguments: str) -> list[str]:
     """What bash is told for this line, the last word being unfinished."""
-    line = {"COMP_WORDS": " ".join(["taskmq", *words]), "COMP_CWORD": str(len(words))}
+    line = {"COMP_WORDS": " ".join(["taskmq", *arguments]), "COMP_CWORD": str(len(arguments))}
     ran = subprocess.run(
         [sys.executable, "-m", "taskmq"],
         env={**os.environ, **line, "_TASKMQ_COMPLETE": "bash_complete"},

@@ -30,23 +30,23 @@ def code(version: str) -> str:
 
 
 @pytest.fixture
-def asked(project: Path) -> Iterator[Callable[[], str]]:
+def run_task(project: Path) -> Iterator[Callable[[], str]]:
     """Asks the running worker which version of the code it has."""
     (project / "shop.py").write_text(code("one"))
     with App(URL) as app:
         yield lambda: app.ref("shop.version").enqueue().result(timeout=60)
 
 
-def test_changed_code_is_run(project: Path, asked: Callable[[], str], capsys: pytest.CaptureFixture[str]) -> None:
+def test_changed_code_is_run(project: Path, run_task: Callable[[], str], capsys: pytest.CaptureFixture[str]) -> None:
     answers = []
     reloader = Reloader(WORKER, 5.0)
 
     def changes(stop: Event) -> Iterator[list[str]]:
         yield []
-        answers.append(asked())
+        answers.append(run_task())
         (project / "shop.py").write_text(code("two"))
         yield ["shop.py"]
-        answers.append(asked())
+        answers.append(run_task())
 
     reloader.run(changes)
     assert answers == ["one", "two"]
@@ -56,7 +56,7 @@ def test_changed_code_is_run(project: Path, asked: Callable[[], str], capsys: py
 
 
 def test_code_that_cannot_be_imported_waits_for_the_next_change(
-    project: Path, asked: Callable[[], str], capfd: pytest.CaptureFixture[str]
+    project: Path, run_task: Callable[[], str], capfd: pytest.CaptureFixture[str]
 ) -> None:
     """A syntax error is reported once, and the next change recovers from it."""
     answers = []
@@ -72,13 +72,13 @@ def test_code_that_cannot_be_imported_waits_for_the_next_change(
         yield []
         (project / "shop.py").write_text(code("three"))
         yield ["shop.py"]
-        answers.append(asked())
+        answers.append(run_task())
 
     reloader.run(changes)
-    told = capfd.readouterr().err
+    stderr = capfd.readouterr().err
     assert answers == ["three"]
-    assert "SyntaxError" in told
-    assert told.count("the worker has ended with exit code 2; waiting for the next change") == 1
+    assert "SyntaxError" in stderr
+    assert stderr.count("the worker has ended with exit code 2; waiting for the next change") == 1
 
 
 def test_unresponsive_worker_is_killed(
@@ -129,9 +129,9 @@ def test_a_signal_lets_running_tasks_end(taskmq: Taskmq, project: Path, number: 
     assert (task["state"], task["result"]) == ("SUCCEEDED", "done")
 
 
-def line_with(lines: Iterator[str], words: str) -> str:
+def line_with(lines: Iterator[str], fragment: str) -> str:
     """The next line with these words; what comes before it is read over."""
-    return next(line for line in lines if words in line)
+    return next(line for line in lines if fragment in line)
 
 
 def test_missing_watchfiles_prints_install_hint(taskmq: Taskmq, project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -142,7 +142,7 @@ def test_missing_watchfiles_prints_install_hint(taskmq: Taskmq, project: Path, m
 
 
 @pytest.mark.parametrize(
-    ("words", "passed"),
+    ("arguments", "passed"),
     [
         (("shop:app",), ["worker", "shop:app", "--debug", "--grace", "5"]),
         (("--app", "shop", "--grace", "1m"), ["worker", "shop", "--debug", "--grace", "1m"]),
@@ -151,17 +151,17 @@ def test_missing_watchfiles_prints_install_hint(taskmq: Taskmq, project: Path, m
     ],
 )
 def test_other_options_go_to_the_worker(
-    taskmq: Taskmq, project: Path, monkeypatch: pytest.MonkeyPatch, words: tuple[str, ...], passed: list[str]
+    taskmq: Taskmq, project: Path, monkeypatch: pytest.MonkeyPatch, arguments: tuple[str, ...], passed: list[str]
 ) -> None:
     seen: list[list[str]] = []
     monkeypatch.setitem(sys.modules, "watchfiles", type(sys)("watchfiles"))
     monkeypatch.setattr("taskmq.cli.reload.Reloader.run", lambda self, changes: seen.append(self._argv[2:]))
-    assert taskmq("dev", *words).code == 0
+    assert taskmq("dev", *arguments).code == 0
     assert seen == [passed]
 
 
 @pytest.mark.parametrize(
-    ("words", "told"),
+    ("arguments", "expected_error"),
     [
         (("shop", "--app", "shop"), "given twice"),
         ((), "no app is configured"),
@@ -169,7 +169,9 @@ def test_other_options_go_to_the_worker(
         (("shop", "--grace", "soon"), "--grace 'soon' is not a duration"),
     ],
 )
-def test_invalid_arguments_start_no_worker(taskmq: Taskmq, project: Path, words: tuple[str, ...], told: str) -> None:
-    ran = taskmq("dev", *words)
+def test_invalid_arguments_start_no_worker(
+    taskmq: Taskmq, project: Path, arguments: tuple[str, ...], expected_error: str
+) -> None:
+    ran = taskmq("dev", *arguments)
     assert (ran.code, ran.err.count("\n")) == (2, 1)
-    assert told in ran.err
+    assert expected_error in ran.err

@@ -144,7 +144,7 @@ def nothing(place: Place) -> None:
 
 
 def no_permission(place: Place) -> None:
-    place.patch.setattr(diagnostics.os, "access", lambda what, mode: not str(what).endswith(".db"))
+    place.patch.setattr(diagnostics.os, "access", lambda path, mode: not str(path).endswith(".db"))
 
 
 def network_disk(place: Place) -> None:
@@ -495,22 +495,28 @@ def test_injected_fault_is_detected(taskmq: Taskmq, place: Place, fault: Fault) 
     Path("shop.py").write_text(SHOP)
     fault.make(place)
     app = "shop" if fault.url is None else fault.url.removeprefix("app ")
-    words = ("--url", fault.url) if fault.url is not None and app == fault.url else (app,)
+    arguments = ("--url", fault.url) if fault.url is not None and app == fault.url else (app,)
     forget_modules(Path.cwd())
-    found = in_library(words)
-    hits = [one for one in found if one.check == fault.check and re.search(fault.text, one.text)]
-    assert [one.level for one in hits] == [fault.level], found
+    findings = in_library(arguments)
+    hits = [finding for finding in findings if finding.check == fault.check and re.search(fault.text, finding.text)]
+    assert [finding.level for finding in hits] == [fault.level], findings
     assert re.search(fault.fix, hits[0].fix)
     follows = {"damaged_pages": {"store"}, "broken_start": {"backlog"}}.get(fault.make.__name__, set())
-    assert [one for one in found if one.check not in {fault.check, "workers", *follows}] == [], "and nothing else"
-    ran = taskmq("doctor", *words, "--json")
-    told = [one for one in ran.json if one["check"] == fault.check and re.search(fault.text, one["text"])]
-    assert [(one["level"], bool(re.search(fault.fix, one["fix"]))) for one in told] == [(fault.level, True)]
-    assert (ran.code, ran.err) == (1 if any(one.level == "error" for one in found) else 0, "")
+    assert [finding for finding in findings if finding.check not in {fault.check, "workers", *follows}] == [], (
+        "and nothing else"
+    )
+    ran = taskmq("doctor", *arguments, "--json")
+    printed_findings = [
+        finding for finding in ran.json if finding["check"] == fault.check and re.search(fault.text, finding["text"])
+    ]
+    assert [(finding["level"], bool(re.search(fault.fix, finding["fix"]))) for finding in printed_findings] == [
+        (fault.level, True)
+    ]
+    assert (ran.code, ran.err) == (1 if any(finding.level == "error" for finding in findings) else 0, "")
 
 
-def in_library(words: tuple[str, ...]) -> list[Finding]:
-    target = Target(url=words[1]) if len(words) == 2 else Target(app=words[0])
+def in_library(arguments: tuple[str, ...]) -> list[Finding]:
+    target = Target(url=arguments[1]) if len(arguments) == 2 else Target(app=arguments[0])
     try:
         app = open_app(target)
     except ConfigError as error:
@@ -559,7 +565,7 @@ def test_the_app_may_be_given_once(taskmq: Taskmq, project: Path) -> None:
 
 def test_a_short_lease_of_the_app_is_found() -> None:
     with App(Config(url="memory://", lease=1.0)) as app:
-        assert [(one.check, one.level) for one in examine(app)][1:] == [("lease", "warning")]
+        assert [(finding.check, finding.level) for finding in examine(app)][1:] == [("lease", "warning")]
 
 
 def test_delayed_task_is_not_clock_skew(place: Place) -> None:
@@ -584,5 +590,7 @@ def test_incomplete_workflow_start_is_found_past_first_page(place: Place) -> Non
     Plan([step(first) for _ in range(MAX_SCANNED)]).start(place.store(ago=2 * HOUR), {}, Hooks())
     broken_start(place)
     with App(URL) as app:
-        found = [[one.check for one in examine(app, quick=quick)].count("workflows") for quick in (False, True)]
-    assert found == [1, 0]
+        finding_counts = [
+            [finding.check for finding in examine(app, quick=quick)].count("workflows") for quick in (False, True)
+        ]
+    assert finding_counts == [1, 0]

@@ -33,16 +33,16 @@ def test_the_handlers_options_are_the_default(taskmq: Taskmq, shop: Path) -> Non
 
 
 def test_a_key_published_twice_is_one_task(taskmq: Taskmq, shop: Path) -> None:
-    words = ("enqueue", "shop.note", "--app", "shop", "--args", '["t"]', "--key", "k")
-    first, second = taskmq(*words), taskmq(*words)
+    arguments = ("enqueue", "shop.note", "--app", "shop", "--args", '["t"]', "--key", "k")
+    first, second = taskmq(*arguments), taskmq(*arguments)
     assert (second.code, second.out) == (0, first.out)
     assert "already in use" in second.err
     assert len(tasks()) == 1
 
 
 def test_json_output_has_id_queue_and_duplicate(taskmq: Taskmq, shop: Path) -> None:
-    words = ("enqueue", "shop.note", "--app", "shop", "--args", '["t"]', "--key", "k", "--json")
-    (first,), (second,) = taskmq(*words).json, taskmq(*words).json
+    arguments = ("enqueue", "shop.note", "--app", "shop", "--args", '["t"]', "--key", "k", "--json")
+    (first,), (second,) = taskmq(*arguments).json, taskmq(*arguments).json
     assert first == {"id": second["id"], "queue": "default", "duplicate": False}
     assert second["duplicate"] is True
 
@@ -61,7 +61,7 @@ def test_without_app_and_url_the_default_store_is_made(taskmq: Taskmq, project: 
 
 
 @pytest.mark.parametrize(
-    ("code", "words", "told"),
+    ("code", "arguments", "expected_error"),
     [
         (2, (), "Missing argument 'HANDLER'"),
         (2, ("shop.send", "--args", "[1"), "--args is not JSON"),
@@ -80,19 +80,19 @@ def test_without_app_and_url_the_default_store_is_made(taskmq: Taskmq, project: 
     ],
 )
 def test_invalid_argument_enqueues_nothing(
-    taskmq: Taskmq, shop: Path, code: int, words: tuple[str, ...], told: str
+    taskmq: Taskmq, shop: Path, code: int, arguments: tuple[str, ...], expected_error: str
 ) -> None:
-    ran = taskmq("enqueue", "--app", "shop", *words)
+    ran = taskmq("enqueue", "--app", "shop", *arguments)
     assert (ran.code, ran.out) == (code, "")
-    assert told in ran.err
+    assert expected_error in ran.err
     assert ran.err.count("\n") == 1
     assert not tasks()
 
 
 def test_key_conflict_exits_with_1(taskmq: Taskmq, shop: Path) -> None:
-    words = ("enqueue", "shop.note", "--app", "shop", "--key", "k", "--args")
-    taskmq(*words, '["one"]')
-    ran = taskmq(*words, '["two"]')
+    arguments = ("enqueue", "shop.note", "--app", "shop", "--key", "k", "--args")
+    taskmq(*arguments, '["one"]')
+    ran = taskmq(*arguments, '["two"]')
     assert ran.code == 1
     assert "'k'" in ran.err
     assert [task.args for task in tasks()] == [["one"]]

@@ -48,7 +48,7 @@ def test_cells_are_converted_to_annotated_types(taskmq: Taskmq, shop: Path) -> N
 
 
 @pytest.mark.parametrize(
-    ("text", "words"),
+    ("text", "arguments"),
     [
         ("to;n\na;1\n", ()),
         ("People of May;\n;\nTo;N\na;1\n", ()),
@@ -57,15 +57,15 @@ def test_cells_are_converted_to_annotated_types(taskmq: Taskmq, shop: Path) -> N
     ],
 )
 def test_a_header_is_found_by_the_handlers_parameters(
-    taskmq: Taskmq, shop: Path, text: str | bytes, words: tuple[str, ...]
+    taskmq: Taskmq, shop: Path, text: str | bytes, arguments: tuple[str, ...]
 ) -> None:
     """Titles above the header, other separators and other case give the same arguments; options settle the rest."""
-    assert taskmq("enqueue", "shop.send", "--app", "shop", "--from", write("p.csv", text), *words).code == 0
+    assert taskmq("enqueue", "shop.send", "--app", "shop", "--from", write("p.csv", text), *arguments).code == 0
     assert kwargs() == [{"to": "Ż" if isinstance(text, bytes) else "a", "n": 1}]
 
 
 @pytest.mark.parametrize(
-    ("at", "cost", "words", "expected"),
+    ("at", "cost", "arguments", "expected"),
     [
         ("4.3.2026", "1.234,50", (), ("2026-03-04", 1234.5)),
         ("2026/03/04", "1 234,5", (), ("2026-03-04", 1234.5)),
@@ -78,15 +78,15 @@ def test_a_header_is_found_by_the_handlers_parameters(
     ],
 )
 def test_localized_dates_and_numbers_are_parsed(
-    taskmq: Taskmq, shop: Path, at: str, cost: str, words: tuple[str, ...], expected: tuple[str, float]
+    taskmq: Taskmq, shop: Path, at: str, cost: str, arguments: tuple[str, ...], expected: tuple[str, float]
 ) -> None:
     write("c.csv", f"case;activity;at;cost\n1;x;{at};{cost}\n")
-    assert taskmq("enqueue", "shop.record", "--app", "shop", "--from", "c.csv", *words).code == 0
+    assert taskmq("enqueue", "shop.record", "--app", "shop", "--from", "c.csv", *arguments).code == 0
     assert [(task["at"], task["cost"]) for task in kwargs()] == [expected]
 
 
 @pytest.mark.parametrize(
-    ("at", "cost", "told"),
+    ("at", "cost", "expected_error"),
     [
         ("03/04/2026", "1", "at is '03/04/2026': 2026-04-03 or 2026-03-04? Pass --dates day-first or"),
         ("", "1.234", "cost is '1.234': 1.234 or 1234? Pass --decimal point or --decimal comma"),
@@ -95,27 +95,37 @@ def test_localized_dates_and_numbers_are_parsed(
         ("3/4/26", "", "the year has two digits"),
     ],
 )
-def test_ambiguous_cell_is_rejected(taskmq: Taskmq, shop: Path, at: str, cost: str, told: str) -> None:
+def test_ambiguous_cell_is_rejected(taskmq: Taskmq, shop: Path, at: str, cost: str, expected_error: str) -> None:
     write("c.csv", f"case;activity;at;cost\n1;x;{at};{cost}\n")
     ran = taskmq("enqueue", "shop.record", "--app", "shop", "--from", "c.csv")
     assert (ran.code, ran.err.count("\n")) == (2, 1)
-    assert told in ran.err
+    assert expected_error in ran.err
     assert not tasks()
 
 
 @pytest.mark.parametrize(("text", "count"), [("to,n\na,1\nb,2\nTotal,3\n", 3), ("to;n;\n;1;\nSumme:;;\nb;2;\n", 3)])
 def test_totals_row_requires_totals_option(taskmq: Taskmq, shop: Path, text: str, count: int) -> None:
-    words = ("enqueue", "shop.send", "--app", "shop", "--from", write("p.csv", text))
-    assert "may be a sum of the rows above; pass --totals skip or --totals publish" in taskmq(*words).err
-    assert taskmq(*words, "--totals=skip").out == f"published {count - 1}, duplicates 0\n"
-    assert taskmq(*words, "--totals=publish").out == "published 1, duplicates 2\n"
-    assert taskmq(*words[:-1], write("q.csv", "to,n\nTotal,1\nb,2\n")).code == 0
+    arguments = ("enqueue", "shop.send", "--app", "shop", "--from", write("p.csv", text))
+    assert "may be a sum of the rows above; pass --totals skip or --totals publish" in taskmq(*arguments).err
+    assert taskmq(*arguments, "--totals=skip").out == f"published {count - 1}, duplicates 0\n"
+    assert taskmq(*arguments, "--totals=publish").out == "published 1, duplicates 2\n"
+    assert taskmq(*arguments[:-1], write("q.csv", "to,n\nTotal,1\nb,2\n")).code == 0
 
 
 def test_a_dry_run_shows_the_rows_as_understood(taskmq: Taskmq, shop: Path) -> None:
     write("c.csv", "Case;Activity;At;urgency\n1;x;4.3.2026;7\n2;y;;\n3;z;;\n4;z;;\n")
-    words = ("enqueue", "shop.record", "--app", "shop", "--from", "c.csv", "--priority-column", "urgency", "--dry-run")
-    ran = taskmq(*words)
+    arguments = (
+        "enqueue",
+        "shop.record",
+        "--app",
+        "shop",
+        "--from",
+        "c.csv",
+        "--priority-column",
+        "urgency",
+        "--dry-run",
+    )
+    ran = taskmq(*arguments)
     assert ran.code == 0
     assert ran.lines[0].split("\t") == ["argument", "type", "line 2", "line 3", "line 4"]
     assert ran.table == [
@@ -125,7 +135,7 @@ def test_a_dry_run_shows_the_rows_as_understood(taskmq: Taskmq, shop: Path) -> N
         ["at", "datetime.date | None", "2026-03-04", "(default)", "(default)"],
     ]
     assert "c.csv has 4 rows for shop.record; nothing was published" in ran.err
-    assert taskmq(*words, "--json").json[0]["first"][0]["values"]["at"] == "2026-03-04"
+    assert taskmq(*arguments, "--json").json[0]["first"][0]["values"]["at"] == "2026-03-04"
     assert not tasks()
 
 
@@ -190,8 +200,8 @@ def test_column_args_choose_and_rename(taskmq: Taskmq, shop: Path) -> None:
 
 
 def test_options_apply_to_every_row(taskmq: Taskmq, shop: Path) -> None:
-    words = ("enqueue", "shop.send", "--app", "shop", "--from", write("p.csv", PEOPLE))
-    taskmq(*words, "--queue", "bulk", "--priority", "1")
+    arguments = ("enqueue", "shop.send", "--app", "shop", "--from", write("p.csv", PEOPLE))
+    taskmq(*arguments, "--queue", "bulk", "--priority", "1")
     assert {(task.queue, task.priority) for task in tasks()} == {("bulk", 1)}
 
 
@@ -199,9 +209,9 @@ def test_options_apply_to_every_row(taskmq: Taskmq, shop: Path) -> None:
 
 
 def test_the_same_file_again_publishes_nothing(taskmq: Taskmq, shop: Path) -> None:
-    words = ("enqueue", "shop.send", "--app", "shop", "--from", write("p.csv", PEOPLE + "a,1\n"))
-    assert taskmq(*words).out == "published 3, duplicates 0\n"
-    assert taskmq(*words).out == "published 0, duplicates 3\n"
+    arguments = ("enqueue", "shop.send", "--app", "shop", "--from", write("p.csv", PEOPLE + "a,1\n"))
+    assert taskmq(*arguments).out == "published 3, duplicates 0\n"
+    assert taskmq(*arguments).out == "published 0, duplicates 3\n"
     assert len(tasks()) == 3
 
 
@@ -221,19 +231,19 @@ def test_rows_keep_their_keys(taskmq: Taskmq, shop: Path, name: str, text: str, 
 
 def test_an_appended_file_continues(taskmq: Taskmq, shop: Path) -> None:
     """Of a file that has grown only the new rows are published, even if they equal old ones."""
-    words = ("enqueue", "shop.send", "--app", "shop", "--from", write("p.csv", PEOPLE))
-    taskmq(*words)
+    arguments = ("enqueue", "shop.send", "--app", "shop", "--from", write("p.csv", PEOPLE))
+    taskmq(*arguments)
     write("p.csv", PEOPLE + "c,3\na,1\n")
-    assert taskmq(*words).out == "published 2, duplicates 2\n"
+    assert taskmq(*arguments).out == "published 2, duplicates 2\n"
     assert [task.kwargs["to"] for task in tasks()] == ["a", "b", "c", "a"]
 
 
 def test_an_edited_row_is_a_new_row(taskmq: Taskmq, shop: Path) -> None:
     """Editing one row and putting another above it publishes these two, and nothing of the rest."""
-    words = ("enqueue", "shop.send", "--app", "shop", "--from", write("p.csv", PEOPLE))
-    taskmq(*words)
+    arguments = ("enqueue", "shop.send", "--app", "shop", "--from", write("p.csv", PEOPLE))
+    taskmq(*arguments)
     write("p.csv", "to,n\nnew,0\na,1\nb,7\n")
-    assert taskmq(*words).out == "published 2, duplicates 1\n"
+    assert taskmq(*arguments).out == "published 2, duplicates 1\n"
 
 
 @pytest.mark.parametrize(
@@ -246,17 +256,17 @@ def test_a_renamed_file_is_another_source(taskmq: Taskmq, shop: Path, extra: tup
 
 
 def test_more_than_a_batch_is_published_once(taskmq: Taskmq, shop: Path) -> None:
-    words = ("enqueue", "shop.note", "--app", "shop", "--json", "--from")
+    arguments = ("enqueue", "shop.note", "--app", "shop", "--json", "--from")
     write("n.csv", "text\n" + "".join(f"{n % 700}\n" for n in range(2500)))
-    assert taskmq(*words, "n.csv").json == [{"published": 2500, "duplicates": 0}]
-    assert taskmq(*words, "n.csv").json == [{"published": 0, "duplicates": 2500}]
+    assert taskmq(*arguments, "n.csv").json == [{"published": 2500, "duplicates": 0}]
+    assert taskmq(*arguments, "n.csv").json == [{"published": 0, "duplicates": 2500}]
 
 
 def test_interrupted_import_reports_progress_and_resumes(
     taskmq: Taskmq, shop: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Ctrl-C tells how many rows are in; the same command publishes the others, and none of those twice."""
-    words = ("enqueue", "shop.note", "--app", "shop", "--from", "n.csv")
+    arguments = ("enqueue", "shop.note", "--app", "shop", "--from", "n.csv")
     write("n.csv", "text\n" + "".join(f"{n}\n" for n in range(2500)))
     publish = App.enqueue_many
 
@@ -269,10 +279,10 @@ def test_interrupted_import_reports_progress_and_resumes(
     second = RowKeys("n.csv", "shop.note").key(row)
     with monkeypatch.context() as patched:
         patched.setattr(App, "enqueue_many", interrupted)
-        ran = taskmq(*words)
+        ran = taskmq(*arguments)
     assert (ran.code, ran.out) == (130, "")
     assert "interrupted; at least 1,000 rows before were published; running it again continues from there" in ran.err
-    assert taskmq(*words).out == "published 1,500, duplicates 1,000\n"
+    assert taskmq(*arguments).out == "published 1,500, duplicates 1,000\n"
 
 
 def test_spooled_tasks_keep_options_and_order() -> None:
@@ -280,7 +290,7 @@ def test_spooled_tasks_keep_options_and_order() -> None:
     limits = [Limit("user:7", 2), Limit("stripe", rate="100/m")]
     partitions = [Partition("!a", weight=2), Partition("b", max_running=3)]
     options = zip(limits, partitions, strict=True)
-    batch = [(n, task.using(limit=one, partition=other).message(n)) for n, (one, other) in enumerate(options, 2)]
+    batch = [(n, task.using(limit=limit, partition=other).message(n)) for n, (limit, other) in enumerate(options, 2)]
     with closing(Spool()) as spool:
         spool.add(batch)
         spool.add(batch[:1])
@@ -296,8 +306,8 @@ def test_an_import_needs_no_room_for_a_temporary_file(
         raise OSError(28, "No space left on device")
 
     monkeypatch.setattr(Spool, "add", full)
-    words = ("enqueue", "shop.send", "--app", "shop", "--from", write("p.csv", PEOPLE))
-    assert taskmq(*words).out == "published 2, duplicates 0\n"
+    arguments = ("enqueue", "shop.send", "--app", "shop", "--from", write("p.csv", PEOPLE))
+    assert taskmq(*arguments).out == "published 2, duplicates 0\n"
 
 
 # ── faults ───────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -306,7 +316,7 @@ P = "--priority-column=p"
 
 
 @pytest.mark.parametrize(
-    ("name", "text", "words", "told"),
+    ("name", "text", "arguments", "expected_error"),
     [
         ("p.csv", PEOPLE, (P,), "p.csv has no column 'p'; its columns are to, n"),
         ("p.csv", PEOPLE, ("--partition-column=q",), "no column 'q'"),
@@ -346,27 +356,27 @@ P = "--priority-column=p"
     ],
 )
 def test_a_faulty_file_publishes_nothing(
-    taskmq: Taskmq, shop: Path, name: str, text: str | bytes, words: tuple[str, ...], told: str
+    taskmq: Taskmq, shop: Path, name: str, text: str | bytes, arguments: tuple[str, ...], expected_error: str
 ) -> None:
-    ran = taskmq("enqueue", "shop.send", "--app", "shop", "--from", write(name, text), *words)
+    ran = taskmq("enqueue", "shop.send", "--app", "shop", "--from", write(name, text), *arguments)
     assert (ran.code, ran.out) == (2, "")
-    assert told in ran.err
+    assert expected_error in ran.err
     assert ran.err.count("\n") == 1
     assert not tasks()
 
 
 def test_counted_errors_are_not_kept_in_memory(taskmq: Taskmq, shop: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A file whose rows are all wrong takes no more memory than a good one."""
-    kept = []
+    error_counts = []
 
     def count(*_: object) -> None:
         gc.collect()
-        kept.append(sum(type(one) is RowError for one in gc.get_objects()))
+        error_counts.append(sum(type(candidate) is RowError for candidate in gc.get_objects()))
 
     monkeypatch.setattr(Spool, "add", count)
     ran = taskmq("enqueue", "shop.send", "--app", "shop", "--from", write("p.csv", PEOPLE + "c,x\n" * 500))
     assert "495 more rows are wrong" in ran.err
-    assert max(kept) < 100
+    assert max(error_counts) < 100
 
 
 def test_a_missing_file_is_a_usage_error(taskmq: Taskmq, shop: Path) -> None:
@@ -377,19 +387,19 @@ def test_a_missing_file_is_a_usage_error(taskmq: Taskmq, shop: Path) -> None:
 
 def test_invalid_stream_reports_progress_and_resumes(taskmq: Taskmq, shop: Path) -> None:
     """A pipe is published batch by batch; at a fault the count is told, and the corrected stream continues there."""
-    words = ("enqueue", "shop.note", "--app", "shop", "--from", "-", "--format", "jsonl", "--source-id", "night")
+    arguments = ("enqueue", "shop.note", "--app", "shop", "--from", "-", "--format", "jsonl", "--source-id", "night")
     good = "".join(json.dumps({"text": str(n)}) + "\n" for n in range(1500))
-    ran = taskmq(*words, stdin=good + "{oops\n")
+    ran = taskmq(*arguments, stdin=good + "{oops\n")
     assert (ran.code, ran.out) == (1, "")
     assert "line 1,501: not JSON" in ran.err
     assert "1,000 rows before were published" in ran.err
-    assert taskmq(*words, stdin=good).out == "published 500, duplicates 1,000\n"
+    assert taskmq(*arguments, stdin=good).out == "published 500, duplicates 1,000\n"
 
 
 def test_a_file_with_other_options_is_a_conflict(taskmq: Taskmq, shop: Path) -> None:
-    words = ("enqueue", "shop.send", "--app", "shop", "--from", write("p.csv", PEOPLE))
-    taskmq(*words)
-    ran = taskmq(*words, "--priority", "9")
+    arguments = ("enqueue", "shop.send", "--app", "shop", "--from", write("p.csv", PEOPLE))
+    taskmq(*arguments)
+    ran = taskmq(*arguments, "--priority", "9")
     assert ran.code == 1
     assert "p.csv, line 2" in ran.err
     assert "--skip-conflicts" in ran.err
@@ -397,11 +407,11 @@ def test_a_file_with_other_options_is_a_conflict(taskmq: Taskmq, shop: Path) -> 
 
 
 def test_skip_conflicts_leaves_published_rows_as_they_are(taskmq: Taskmq, shop: Path) -> None:
-    words = ("enqueue", "shop.send", "--app", "shop", "--from", "p.csv")
+    arguments = ("enqueue", "shop.send", "--app", "shop", "--from", "p.csv")
     write("p.csv", PEOPLE)
-    taskmq(*words)
+    taskmq(*arguments)
     write("p.csv", PEOPLE + "c,3\n")
-    assert taskmq(*words, "--priority", "9", "--skip-conflicts").out == "published 1, duplicates 2\n"
+    assert taskmq(*arguments, "--priority", "9", "--skip-conflicts").out == "published 1, duplicates 2\n"
     assert [(task.kwargs["to"], task.priority) for task in tasks()] == [("a", 0), ("b", 0), ("c", 9)]
 
 

@@ -33,9 +33,9 @@ def test_progress_is_formatted_for_display(progress: Progress, text: str) -> Non
 def test_task_show_has_progress_limit_and_version(capsys: pytest.CaptureFixture[str]) -> None:
     task = info(progress=Progress(3, 4, "rows"), limit=Limit("user:7", 2), parked=True, version="v2")
     echo_task(task)
-    shown = dict(line.split(None, 1) for line in capsys.readouterr().out.splitlines())
-    assert (shown["progress"], shown["limit"]) == ("3 of 4 (75%): rows", "user:7: 2 at once")
-    assert (shown["parked"], shown["version"]) == ("true", "v2")
+    printed_fields = dict(line.split(None, 1) for line in capsys.readouterr().out.splitlines())
+    assert (printed_fields["progress"], printed_fields["limit"]) == ("3 of 4 (75%): rows", "user:7: 2 at once")
+    assert (printed_fields["parked"], printed_fields["version"]) == ("true", "v2")
     fields = task_json(task)
     assert fields["progress"] == {"done": 3, "total": 4, "note": "rows"}
     assert fields["limit"] == {"key": "user:7", "n": 2}

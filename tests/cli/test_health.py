@@ -41,8 +41,8 @@ def test_probe_distinguishes_liveness_from_readiness(
     monkeypatch.setattr(health, "find_workers", lambda *label: sorted(pids & {*find(*label)}))
     monkeypatch.setattr(health, "PROBE_TIMEOUT", 2.0)
 
-    def told(*words: str) -> tuple[int, str]:
-        ran = taskmq("health", *words)
+    def run_health(*arguments: str) -> tuple[int, str]:
+        ran = taskmq("health", *arguments)
         return ran.code, ran.out + ran.err
 
     with own_server() as server:
@@ -51,17 +51,20 @@ def test_probe_distinguishes_liveness_from_readiness(
             pids.add(worker.pid)
             with App(server.url()) as app:
                 app.ref("shop.leaves_a_fork").enqueue().result(timeout=60)
-            assert (told(), told("--ready")) == ((0, f"alive: {worker.pid}\n"), (0, f"ready: {worker.pid}\n"))
+            assert (run_health(), run_health("--ready")) == (
+                (0, f"alive: {worker.pid}\n"),
+                (0, f"ready: {worker.pid}\n"),
+            )
             for selected in (["--app", "shop"], ["--app", "shop:app", "--name", "mail"], ["--pid", str(worker.pid)]):
-                assert told(*selected) == (0, f"alive: {worker.pid}\n")
+                assert run_health(*selected) == (0, f"alive: {worker.pid}\n")
             for other in (["--app", "blog"], ["--name", "video"], ["--pid", "1"]):
-                assert told(*other) == (1, f"taskmq: no worker here matches {' '.join(other)}\n")
+                assert run_health(*other) == (1, f"taskmq: no worker here matches {' '.join(other)}\n")
             server.kill()
-            assert (told()[0], told("--ready")[0]) == (0, 4)
+            assert (run_health()[0], run_health("--ready")[0]) == (0, 4)
             freeze(worker)
-            assert told("--name", "mail") == (1, f"taskmq: the worker process {worker.pid} does not answer\n")
+            assert run_health("--name", "mail") == (1, f"taskmq: the worker process {worker.pid} does not answer\n")
             worker.kill()
-    assert told() == (1, "taskmq: no worker is running here\n")
+    assert run_health() == (1, "taskmq: no worker is running here\n")
     Path("over").touch()
 
 

@@ -74,8 +74,8 @@ def test_status_shows_workers(taskmq: Taskmq, shop: Path) -> None:
     )
     with opened() as store:
         store.heartbeat(worker, 60_000_000)
-    *most, seen, queues = taskmq("status", *IN_SHOP).lines[-1].split("\t")
-    assert most == ["w1", "h", "7", "threads", "4", "2", "0"]
+    *columns, seen, queues = taskmq("status", *IN_SHOP).lines[-1].split("\t")
+    assert columns == ["w1", "h", "7", "threads", "4", "2", "0"]
     assert (seen.endswith(" ago"), queues) == (True, "a,b")
 
 
@@ -122,7 +122,7 @@ def test_task_list_reads_several_pages(taskmq: Taskmq, shop: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("conditions", "found"),
+    ("conditions", "expected_arguments"),
     [
         (("--queue", "other"), ["b"]),
         (("--state", "scheduled"), ["c"]),
@@ -134,13 +134,13 @@ def test_task_list_reads_several_pages(taskmq: Taskmq, shop: Path) -> None:
     ],
 )
 def test_task_list_takes_conditions(
-    taskmq: Taskmq, publish: Any, conditions: tuple[str, ...], found: list[str]
+    taskmq: Taskmq, publish: Any, conditions: tuple[str, ...], expected_arguments: list[str]
 ) -> None:
     published = {"a": (), "b": ("--queue", "other"), "c": ("--delay", "1h"), "d": ("--partition", "!p")}
     for text, options in published.items():
         publish(text, *options)
     listed = taskmq("task", "list", *IN_SHOP, "--json", *conditions).json
-    assert [task["args"][0] for task in listed] == found
+    assert [task["args"][0] for task in listed] == expected_arguments
 
 
 def test_task_show_prints_details_and_attempts(taskmq: Taskmq, publish: Any) -> None:
@@ -224,12 +224,12 @@ def test_dead_show_accepts_only_dead_letters(taskmq: Taskmq, publish: Any) -> No
 
 
 def test_dead_replay_of_ids_may_name_another_queue(taskmq: Taskmq, publish: Any) -> None:
-    one, two = publish("a"), publish("b")
+    first_id, two = publish("a"), publish("b")
     kill()
-    ran = taskmq("dead", "replay", one, "--to", "other", *IN_SHOP)
-    assert (ran.code, ran.lines) == (0, [f"{one} queued again in other"])
+    ran = taskmq("dead", "replay", first_id, "--to", "other", *IN_SHOP)
+    assert (ran.code, ran.lines) == (0, [f"{first_id} queued again in other"])
     assert {task.id: (task.queue, task.state) for task in tasks()} == {
-        one: ("other", "QUEUED"),
+        first_id: ("other", "QUEUED"),
         two: ("default", "FAILED"),
     }
 
@@ -242,10 +242,10 @@ def test_dead_all_takes_filters(taskmq: Taskmq, publish: Any, command: str, coun
     while kill() or kill("other"):
         pass
     yes = ("--yes",) if command == "purge" else ()
-    words = ("dead", command, "--all", *yes, *IN_SHOP, "--json")
-    assert taskmq(*words, "--queue", "default").json == [{counted: 130}]
-    assert taskmq(*words, "--handler", "shop.send").json == [{counted: 0}]
-    assert taskmq(*words).json == [{counted: 1}]
+    arguments = ("dead", command, "--all", *yes, *IN_SHOP, "--json")
+    assert taskmq(*arguments, "--queue", "default").json == [{counted: 130}]
+    assert taskmq(*arguments, "--handler", "shop.send").json == [{counted: 0}]
+    assert taskmq(*arguments).json == [{counted: 1}]
     assert not taskmq("dead", "list", *IN_SHOP).table
 
 
@@ -258,19 +258,21 @@ def test_dead_purge_rejects_tasks_in_other_states(taskmq: Taskmq, publish: Any) 
     assert [task.id for task in tasks()] == [waiting]
 
 
-@pytest.mark.parametrize(("answer", "code", "left"), [("y\n", 0, 0), ("n\n", 1, 1), ("", 1, 1)])
-def test_dead_purge_all_requires_confirmation(taskmq: Taskmq, publish: Any, answer: str, code: int, left: int) -> None:
+@pytest.mark.parametrize(("confirmation", "code", "remaining_count"), [("y\n", 0, 0), ("n\n", 1, 1), ("", 1, 1)])
+def test_dead_purge_all_requires_confirmation(
+    taskmq: Taskmq, publish: Any, confirmation: str, code: int, remaining_count: int
+) -> None:
     publish()
     kill()
-    assert taskmq("dead", "purge", "--all", *IN_SHOP, stdin=answer).code == code
-    assert len(tasks()) == left
+    assert taskmq("dead", "purge", "--all", *IN_SHOP, stdin=confirmation).code == code
+    assert len(tasks()) == remaining_count
 
 
 # ── faults ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 @pytest.mark.parametrize(
-    ("code", "words", "told"),
+    ("code", "arguments", "expected_error"),
     [
         (2, ("task", "list", "--state", "gone", *IN_SHOP), "'gone' is not one of"),
         (2, ("task", "list", "--limit", "0", *IN_SHOP), "0 is not in the range"),
@@ -286,9 +288,9 @@ def test_dead_purge_all_requires_confirmation(taskmq: Taskmq, publish: Any, answ
     ],
 )
 def test_invalid_argument_prints_one_line_error(
-    taskmq: Taskmq, shop: Path, code: int, words: tuple[str, ...], told: str
+    taskmq: Taskmq, shop: Path, code: int, arguments: tuple[str, ...], expected_error: str
 ) -> None:
-    ran = taskmq(*words)
+    ran = taskmq(*arguments)
     assert (ran.code, ran.out) == (code, "")
-    assert told in ran.err
+    assert expected_error in ran.err
     assert ran.err.count("\n") == 1

@@ -28,16 +28,16 @@ def fulfil() -> object:
 
 @pytest.fixture
 def app(project: Path) -> Iterator[App]:
-    with App(URL) as made:
-        made.task(name="fulfil")(fulfil)
-        with made.worker():
-            yield made
+    with App(URL) as app:
+        app.task(name="fulfil")(fulfil)
+        with app.worker():
+            yield app
 
 
 @pytest.fixture
 def waiting(app: App) -> Handle[object]:
     handle: Handle[object] = app.ref("fulfil", ordered_by="order-7").enqueue()
-    until(lambda: any(one.waiting for one in handle.checkpoints()))
+    until(lambda: any(checkpoint.waiting for checkpoint in handle.checkpoints()))
     return handle
 
 
@@ -46,10 +46,13 @@ def test_why_and_show_name_the_checkpoints_and_the_message(taskmq: Taskmq, waiti
     assert "waits for message 'approval' until" in why
     assert f"taskmq task send {waiting.id} approval VALUE" in why
     assert "has finished 1 checkpoint: 'charge'" in why
-    shown = [line.split()[:3] for line in taskmq("task", "show", "--url", URL, waiting.id).out.splitlines()[-2:]]
-    assert [shown[0][:2], shown[1]] == [["checkpoint", "charge"], ["receive", "approval", "waiting"]]
+    last_lines = [line.split()[:3] for line in taskmq("task", "show", "--url", URL, waiting.id).out.splitlines()[-2:]]
+    assert [last_lines[0][:2], last_lines[1]] == [["checkpoint", "charge"], ["receive", "approval", "waiting"]]
     listed = json.loads(taskmq("task", "show", "--url", URL, waiting.id, "--json").out)["checkpoints"]
-    assert [(one["name"], one["waiting"]) for one in listed] == [("charge", False), ("approval", True)]
+    assert [(checkpoint["name"], checkpoint["waiting"]) for checkpoint in listed] == [
+        ("charge", False),
+        ("approval", True),
+    ]
 
 
 def test_dashboard_shows_escaped_and_masked_checkpoints(app: App, waiting: Handle[object]) -> None:
@@ -61,21 +64,21 @@ def test_dashboard_shows_escaped_and_masked_checkpoints(app: App, waiting: Handl
 
 
 def test_send_delivers_json_and_reports_bad_input(taskmq: Taskmq, waiting: Handle[object]) -> None:
-    def send(*words: str) -> tuple[int, str]:
-        ran = taskmq("task", "send", "--url", URL, *words)
+    def send(*arguments: str) -> tuple[int, str]:
+        ran = taskmq("task", "send", "--url", URL, *arguments)
         return ran.code, ran.out + ran.err
 
-    code, said = send(waiting.id, "approval", "yes")
-    assert (code, "is not JSON" in said) == (2, True)
+    code, output = send(waiting.id, "approval", "yes")
+    assert (code, "is not JSON" in output) == (2, True)
     assert send(waiting.id, "approval", '{"by": "ada"}')[0] == 0
     assert waiting.result(TIMEOUT) == {"by": "ada"}
-    for words, expected_code, expected in (
+    for arguments, expected_code, expected in (
         ((waiting.id, "approval", '{"by":"ada"}'), 0, "already has"),
         ((waiting.id, "approval", "false"), 1, "another value"),
         ((waiting.id, "other"), 1, "has finished"),
     ):
-        code, said = send(*words)
-        assert (code, expected in said) == (expected_code, True), said
+        code, output = send(*arguments)
+        assert (code, expected in output) == (expected_code, True), output
     assert "there is no task" in send("0" * 32, "approval")[1]
 
 
@@ -94,7 +97,7 @@ def test_dead_replay_can_start_over(taskmq: Taskmq, waiting: Handle[object], sel
 def test_suspended_task_is_not_shown_as_retrying(taskmq: Taskmq, app: App, waiting: Handle[object]) -> None:
     with opened(app) as visitor:
         outputs = [text(visitor.get(path)).rpartition("Expired")[2] for path in ("/tasks", f"/tasks/{waiting.id}")]
-    outputs += [taskmq("task", *words, "--url", URL).out for words in (["list"], ["show", waiting.id])]
+    outputs += [taskmq("task", *arguments, "--url", URL).out for arguments in (["list"], ["show", waiting.id])]
     assert all("waiting for a message" in output.lower() for output in outputs)
     assert not any("RETRYING" in output for output in outputs)
 

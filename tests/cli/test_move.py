@@ -38,8 +38,8 @@ def send(app: App, *args: int, **options: Any) -> str:
 
 def claim(app: App, limit: int = 1, queue: str = "default") -> list[Settlement]:
     """Claim tasks, to be settled as successes."""
-    held = app.store.reserve(Reserve(queues=[queue], limit=limit, worker="w", runs=False)).deliveries
-    return [Settlement(one, Ack(), 0) for one in held]
+    deliveries = app.store.reserve(Reserve(queues=[queue], limit=limit, worker="w", runs=False)).deliveries
+    return [Settlement(delivery, Ack(), 0) for delivery in deliveries]
 
 
 def test_moved_tasks_and_schedules_exist_in_one_store(taskmq: Taskmq, old: App, new: App) -> None:
@@ -51,7 +51,7 @@ def test_moved_tasks_and_schedules_exist_in_one_store(taskmq: Taskmq, old: App, 
     ran = taskmq(*MOVE)
     assert (ran.code, ran.out, ran.err) == (0, "moved 3, schedules 1\n", "")
     assert [(old.get(task_id).state, old.get(task_id).reason) for task_id in ids] == [("CANCELLED", "moved")] * 3
-    assert [held.delivery.id for held in claim(new, 5)] == ids
+    assert [settlement.delivery.id for settlement in claim(new, 5)] == ids
     assert "moved it to another store" in old.schedule("yearly").info().why
     assert new.schedule("yearly").info().status == "waiting"
     assert taskmq(*MOVE).out == "moved 0, schedules 0\n"
@@ -71,31 +71,31 @@ def test_move_to_memory_is_rejected(taskmq: Taskmq, old: App) -> None:
     task_id = send(old)
     ran = taskmq("move", "--from", OLD, "--to", "memory://")
     assert (ran.code, "cannot move to memory://" in ran.err) == (2, True)
-    assert [held.delivery.id for held in claim(old)] == [task_id]
+    assert [settlement.delivery.id for settlement in claim(old)] == [task_id]
 
 
 def test_partition_stays_while_a_task_of_it_runs(taskmq: Taskmq, old: App, new: App) -> None:
     ids = [send(old, n, partition="!a") for n in range(3)]
-    held = claim(old)
+    settlements = claim(old)
     other = send(old)
     ran = taskmq(*MOVE)
     assert (ran.code, ran.out) == (1, "moved 1, schedules 0\n")
     assert [line.split()[5:7] for line in ran.err.splitlines()] == [["1", "that"], ["2", "in"], ["1", "partition"]]
     send(new, partition="!a")
-    assert [one.delivery.id for one in claim(new, 5)] == [other]
-    old.store.settle(Settle(items=held))
-    assert (taskmq(*MOVE).code, [one.delivery.id for one in claim(new, 5)]) == (0, ids[1:2])
+    assert [settlement.delivery.id for settlement in claim(new, 5)] == [other]
+    old.store.settle(Settle(items=settlements))
+    assert (taskmq(*MOVE).code, [settlement.delivery.id for settlement in claim(new, 5)]) == (0, ids[1:2])
 
 
 def test_dead_tasks_move_when_they_are_replayed(taskmq: Taskmq, old: App, new: App) -> None:
     task_id = send(old)
-    (held,) = claim(old)
-    old.store.settle(Settle(items=[Settlement(held.delivery, Dead("failed", "no luck"), 0)]))
+    (settlement,) = claim(old)
+    old.store.settle(Settle(items=[Settlement(settlement.delivery, Dead("failed", "no luck"), 0)]))
     ran = taskmq(*MOVE)
     assert (ran.code, ran.out) == (0, "moved 0, schedules 0\n")
     assert ran.err.startswith("taskmq: the old store keeps 1 that failed: to move them, run `taskmq dead replay`")
     assert taskmq("dead", "replay", task_id, "--url", OLD).code == 0
-    assert (taskmq(*MOVE).err, [one.delivery.id for one in claim(new, 5)]) == ("", [task_id])
+    assert (taskmq(*MOVE).err, [settlement.delivery.id for settlement in claim(new, 5)]) == ("", [task_id])
 
 
 def test_workflows_finish_in_source_store(taskmq: Taskmq, old: App, new: App) -> None:
@@ -119,7 +119,7 @@ def test_workflows_finish_in_source_store(taskmq: Taskmq, old: App, new: App) ->
     ran = taskmq(*MOVE)
     assert (ran.code, ran.out) == (1, "moved 1, schedules 0\n")
     assert "keeps 6 of workflows" in ran.err
-    assert [one.delivery.id for one in claim(new, 5)] == [plain]
+    assert [settlement.delivery.id for settlement in claim(new, 5)] == [plain]
     old.queue("default").resume()
     with old.worker() as worker:
         assert worker.drain(TIMEOUT)
@@ -140,8 +140,8 @@ def test_tasks_can_move_back(taskmq: Taskmq, old: App, new: App) -> None:
     ids = [send(old, key="k", key_ttl="30d"), send(old, key="r"), send(old)]
     taskmq(*MOVE)
     assert taskmq("move", "--from", NEW, "--to", OLD).out == "moved 3, schedules 0\n"
-    assert [one.delivery.id for one in claim(old, 5)] == ids
-    assert [send(old, key=key, **more) for key, more in (("k", {"key_ttl": "30d"}), ("r", {}))] == ids[:2]
+    assert [settlement.delivery.id for settlement in claim(old, 5)] == ids
+    assert [send(old, key=key, **options) for key, options in (("k", {"key_ttl": "30d"}), ("r", {}))] == ids[:2]
 
 
 def test_task_that_was_claimed_meanwhile_stays(old: App, new: App, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -158,11 +158,11 @@ def test_task_that_was_claimed_meanwhile_stays(old: App, new: App, monkeypatch: 
     move = Move(old.store, new.store)  # type: ignore[arg-type]
     move.run()
     assert move.moved == 1
-    assert [one.delivery.id for one in claim(new, 5)] == ids[1:]
+    assert [settlement.delivery.id for settlement in claim(new, 5)] == ids[1:]
 
 
 @pytest.mark.parametrize(
-    ("words", "code", "told"),
+    ("arguments", "code", "expected_error"),
     [
         (("--from", OLD, "--to", "sqlite:///./old.db"), 2, "--from and --to refer to the same store"),
         (("--from", OLD, "--to", "sqlit:///new.db"), 2, "no store for the URL 'sqlit:///new.db'"),
@@ -173,7 +173,7 @@ def test_task_that_was_claimed_meanwhile_stays(old: App, new: App, monkeypatch: 
     ],
 )
 def test_invalid_move_prints_one_line_error(
-    taskmq: Taskmq, old: App, new: App, words: tuple[str, ...], code: int, told: str
+    taskmq: Taskmq, old: App, new: App, arguments: tuple[str, ...], code: int, expected_error: str
 ) -> None:
     send(old, queue="full")
     send(old, queue="small")
@@ -181,9 +181,9 @@ def test_invalid_move_prints_one_line_error(
     new.queue("full").configure(max_queued=1)
     send(new, queue="full")
     send(new, queue="small")
-    ran = taskmq("move", *words)
+    ran = taskmq("move", *arguments)
     assert (ran.code, ran.out, ran.err.count("\n")) == (code, "", 1)
-    assert told in ran.err
+    assert expected_error in ran.err
     assert {task.state for task in old.tasks()} == {"QUEUED"}
     assert not any(stats.config.paused for app in (old, new) for stats in app.store.stats())
 
@@ -191,9 +191,9 @@ def test_invalid_move_prints_one_line_error(
 def drain(app: App) -> list[str]:
     """Finish every task that can run, and return the ids in order."""
     ids = []
-    while held := claim(app):
-        app.store.settle(Settle(items=held))
-        ids.append(held[0].delivery.id)
+    while settlements := claim(app):
+        app.store.settle(Settle(items=settlements))
+        ids.append(settlements[0].delivery.id)
     return ids
 
 
@@ -237,9 +237,9 @@ def test_partition_with_workflow_step_finishes_at_old_store(
 def test_queue_that_fills_up_during_the_move_continues(old: App, new: App) -> None:
     ids = [send(old, n) for n in range(4)]
     new.queue("default").configure(max_queued=4)
-    late: list[str] = []
-    left = Move(old.store, new.store, batch=2).run(lambda _: late or late.append(send(new)))  # type: ignore[arg-type]
-    assert (left.full, drain(new)) == (1, [*ids[:2], *late, ids[2]])
+    late_ids: list[str] = []
+    remainder = Move(old.store, new.store, batch=2).run(lambda _: late_ids or late_ids.append(send(new)))  # type: ignore[arg-type]
+    assert (remainder.full, drain(new)) == (1, [*ids[:2], *late_ids, ids[2]])
 
 
 def test_workers_started_before_the_move_get_a_warning(taskmq: Taskmq, old: App, new: App) -> None:

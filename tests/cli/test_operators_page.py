@@ -19,15 +19,20 @@ def section(title: str) -> str:
 def test_every_check_is_on_the_page() -> None:
     """The page's table lists exactly the checks that some test triggers with an injected fault."""
     rows = [[cell.strip() for cell in line.split("|")[1:4]] for line in section("Doctor").splitlines() if "|" in line]
-    told = {
+    documented = {
         (name, level)
         for names, *cells in rows[2:]
         for name in re.findall("`([a-z-]+)`", names)
         for level, cell in zip(("error", "warning"), cells, strict=True)
         if cell
     }
-    assert {(fault.check, fault.level) for fault in FAULTS} <= told
-    assert {name for name, _ in told} == {fault.check for fault in FAULTS} | {"journal", "waits", "worker", "encoding"}
+    assert {(fault.check, fault.level) for fault in FAULTS} <= documented
+    assert {name for name, _ in documented} == {fault.check for fault in FAULTS} | {
+        "journal",
+        "waits",
+        "worker",
+        "encoding",
+    }
     assert len(checks.CHECKS) == len(set(checks.CHECKS))
 
 

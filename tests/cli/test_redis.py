@@ -40,8 +40,8 @@ class Shop:
         self._run = run
         self.store = open_store(url)
 
-    def __call__(self, *words: str) -> Ran:
-        ran = self._run(*words, "--app", "shop:app")
+    def __call__(self, *arguments: str) -> Ran:
+        ran = self._run(*arguments, "--app", "shop:app")
         assert ran.code in (0, 1, 4), ran.err
         return ran
 
@@ -72,8 +72,8 @@ def rows(ran: Ran) -> dict[str, list[str]]:
     for line in ran.lines[1:]:
         if not line:
             break
-        name, *rest = line.split("\t")
-        table[name] = rest
+        name, *columns = line.split("\t")
+        table[name] = columns
     return table
 
 
@@ -148,8 +148,8 @@ def test_a_worker_runs_what_is_enqueued_and_shows_in_status(shop: Shop) -> None:
         assert all(shop.store.watch(task_id, 30) for task_id in ids)
         assert "mine" in shop("status").out
         assert "it ended SUCCEEDED" in shop("why", ids[0]).out
-        (shown,) = shop("task", "show", ids[1], "--json").json
-        assert shown["result"] == "bb"
+        (task_json,) = shop("task", "show", ids[1], "--json").json
+        assert task_json["result"] == "bb"
     finally:
         worker.send_signal(signal.SIGTERM)
         assert worker.wait(30) == 0

@@ -37,11 +37,13 @@ def test_schedules_are_listed_and_shown(nightly: Path, taskmq: Taskmq) -> None:
         "minutely": ["waiting", "every 1m 0s", "default", "shop.note"],
         "shop.nightly": ["resting", "0 3 * * * Europe/Warsaw", "default", "shop.nightly"],
     }
-    shown = taskmq("schedule", "show", "shop.nightly", *IN_SHOP).out
-    assert "resting: no live worker declares it" in shown
-    assert "jitter    5m" in shown
-    told = [json.loads(line) for line in taskmq("schedule", "list", *IN_SHOP, "--json").lines]
-    assert [(one["name"], one["version"], one["declared"]) for one in told] == [
+    output = taskmq("schedule", "show", "shop.nightly", *IN_SHOP).out
+    assert "resting: no live worker declares it" in output
+    assert "jitter    5m" in output
+    schedules = [json.loads(line) for line in taskmq("schedule", "list", *IN_SHOP, "--json").lines]
+    assert [
+        (schedule_json["name"], schedule_json["version"], schedule_json["declared"]) for schedule_json in schedules
+    ] == [
         ("minutely", 1, False),
         ("shop.nightly", 1, True),
     ]
@@ -66,7 +68,7 @@ def test_schedules_can_be_paused_resumed_run_and_deleted(nightly: Path, taskmq: 
 
 
 @pytest.mark.parametrize(
-    ("words", "code", "text"),
+    ("arguments", "code", "text"),
     [
         (("pause", "nobody"), 3, "there is no schedule 'nobody'"),
         (("run", "minutely", "--at", "noon"), 2, "--at 'noon' is not a time like 2027-03-28T03:00:00+02:00"),
@@ -77,8 +79,8 @@ def test_schedules_can_be_paused_resumed_run_and_deleted(nightly: Path, taskmq: 
     ],
 )
 def test_invalid_argument_prints_one_line_error(
-    nightly: Path, taskmq: Taskmq, words: tuple[str, ...], code: int, text: str
+    nightly: Path, taskmq: Taskmq, arguments: tuple[str, ...], code: int, text: str
 ) -> None:
-    ran = taskmq("schedule", *words, *IN_SHOP)
+    ran = taskmq("schedule", *arguments, *IN_SHOP)
     assert (ran.code, ran.out) == (code, "")
     assert text in ran.err

@@ -21,14 +21,14 @@ def enqueue(to: str) -> str:
 
 
 def test_search_prints_named_arguments_and_errors(taskmq: Taskmq) -> None:
-    wanted = enqueue("ada@example.com")
+    matching_id = enqueue("ada@example.com")
     enqueue("bob@example.com")
     kill()
     ((task_id, state, _, _, arguments, error),) = taskmq(
         "task", "list", "--search", "ADA@", "--since", "1h", *APP
     ).table
     assert (task_id, state, arguments, error) == (
-        wanted,
+        matching_id,
         "FAILED",
         'to="ada@example.com"',
         "ValueError: no such address",
@@ -48,9 +48,9 @@ def test_commands_accept_a_short_id_and_list_the_candidates_of_an_ambiguous_one(
     assert tasks()[0].state == "QUEUED"
 
 
-@pytest.mark.parametrize(("words", "meant"), [(["stauts"], "status"), (["task", "lsit"], "list")])
-def test_mistyped_command_gets_a_suggestion(taskmq: Taskmq, words: list[str], meant: str) -> None:
-    assert f"Did you mean '{meant}'?" in taskmq(*words).err
+@pytest.mark.parametrize(("arguments", "meant"), [(["stauts"], "status"), (["task", "lsit"], "list")])
+def test_mistyped_command_gets_a_suggestion(taskmq: Taskmq, arguments: list[str], meant: str) -> None:
+    assert f"Did you mean '{meant}'?" in taskmq(*arguments).err
 
 
 @pytest.mark.parametrize("no_color", [False, True])

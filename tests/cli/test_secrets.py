@@ -204,14 +204,14 @@ def test_log_records_are_sanitized(logger: str, formatter: logging.Formatter) ->
     handler = logging.StreamHandler(stream)
     handler.setFormatter(formatter)
     log.addHandler(handler)
-    texts = list(hostile_texts(size(50, 1000)))
+    hostile = list(hostile_texts(size(50, 1000)))
     try:
-        for text in texts:
+        for text in hostile:
             log.error("failed: %s", text, exc_info=ValueError(text), extra={"note": {"nested": [text]}})
     finally:
         log.removeHandler(handler)
     assert_safe(stream.getvalue())
-    assert stream.getvalue().count("failed: text") == len(texts)
+    assert stream.getvalue().count("failed: text") == len(hostile)
     assert "\n2030-01-01 x" not in stream.getvalue()
 
 
@@ -222,11 +222,11 @@ def test_commands_escape_stored_text(taskmq: Taskmq) -> None:
         with opened() as store:
             (delivery,) = store.reserve(Reserve(queues=["default"], limit=1, worker=text)).deliveries
             store.settle(Settle(items=[Settlement(delivery, Dead(text, text, text))]))
-        for words in (("task", "show", task_id), ("dead", "show", task_id), ("dead", "list"), ("why", task_id)):
-            ran = taskmq(*words, "--url", URL)
+        for arguments in (("task", "show", task_id), ("dead", "show", task_id), ("dead", "list"), ("why", task_id)):
+            ran = taskmq(*arguments, "--url", URL)
             assert "text" in ran.out
             assert_safe(ran.out + ran.err)
-            assert_safe(taskmq(*words, "--url", URL, "--json").out.replace(MARKER, ""))  # JSON keeps the data
+            assert_safe(taskmq(*arguments, "--url", URL, "--json").out.replace(MARKER, ""))  # JSON keeps the data
         assert_safe(taskmq("task", "show", text, "--url", URL).err)
 
 

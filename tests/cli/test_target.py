@@ -20,20 +20,20 @@ def apps(project: Path) -> None:
         (project / f"{place}.py").write_text(source)
 
 
-def name_in(place: str, what: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def name_in(place: str, setting: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Let the environment or the project name an app or a URL."""
-    value = f"{place}:app" if what == "app" else f"sqlite:///{place}_url.db"
+    value = f"{place}:app" if setting == "app" else f"sqlite:///{place}_url.db"
     if place == "environment":
-        monkeypatch.setenv(f"TASKMQ_{what.upper()}", value)
+        monkeypatch.setenv(f"TASKMQ_{setting.upper()}", value)
     else:
         with Path("pyproject.toml").open("a") as file:
             if not file.tell():
                 file.write("[tool.taskmq]\n")
-            file.write(f'{what} = "{value}"\n')
+            file.write(f'{setting} = "{value}"\n')
 
 
 @pytest.mark.parametrize(
-    ("named", "words", "used"),
+    ("sources", "arguments", "used"),
     [
         ([], (), "taskmq"),
         (["project url"], (), "project_url"),
@@ -46,14 +46,19 @@ def name_in(place: str, what: str, monkeypatch: pytest.MonkeyPatch) -> None:
     ],
 )
 def test_arguments_override_environment_and_pyproject(
-    taskmq: Taskmq, apps: None, monkeypatch: pytest.MonkeyPatch, named: list[str], words: tuple[str, ...], used: str
+    taskmq: Taskmq,
+    apps: None,
+    monkeypatch: pytest.MonkeyPatch,
+    sources: list[str],
+    arguments: tuple[str, ...],
+    used: str,
 ) -> None:
     """Words go before the environment, that before pyproject.toml; an app before a URL, which only --url overrules."""
-    for place_and_what in named:
+    for place_and_what in sources:
         name_in(*place_and_what.split(), monkeypatch)
-    assert taskmq("enqueue", "h", *words).code == 0
+    assert taskmq("enqueue", "h", *arguments).code == 0
     assert [name for name in os.listdir() if name.endswith(".db")] == [f"{used}.db"]
-    assert len(taskmq("task", "list", *words, "--json").json) == 1
+    assert len(taskmq("task", "list", *arguments, "--json").json) == 1
 
 
 def test_a_namespace_is_a_separate_store(taskmq: Taskmq, project: Path) -> None:
@@ -89,7 +94,7 @@ BROKEN = {
 
 
 @pytest.mark.parametrize(
-    ("app", "told"),
+    ("app", "expected_error"),
     [
         ("nosuch:app", "no module 'nosuch' for the app 'nosuch:app'"),
         ("raises:app", "the app's module raises fails to import: ZeroDivisionError"),
@@ -102,41 +107,41 @@ BROKEN = {
         (".x:app", "write module:name"),
     ],
 )
-def test_unusable_app_prints_one_line_error(taskmq: Taskmq, project: Path, app: str, told: str) -> None:
+def test_unusable_app_prints_one_line_error(taskmq: Taskmq, project: Path, app: str, expected_error: str) -> None:
     for name, source in BROKEN.items():
         (project / name).write_text(source)
-    for words in (("status",), ("enqueue", "h"), ("worker",)):
-        ran = taskmq(*words, "--app", app)
+    for arguments in (("status",), ("enqueue", "h"), ("worker",)):
+        ran = taskmq(*arguments, "--app", app)
         assert (ran.code, ran.out) == (2, "")
-        assert told in ran.err
+        assert expected_error in ran.err
         assert ran.err.count("\n") == 1
 
 
 def test_debug_shows_the_traceback(taskmq: Taskmq, project: Path) -> None:
     (project / "raises.py").write_text("1 / 0")
-    for words in (("--debug", "status"), ("status", "--debug")):
-        ran = taskmq(*words, "--app", "raises")
+    for arguments in (("--debug", "status"), ("status", "--debug")):
+        ran = taskmq(*arguments, "--app", "raises")
         assert ran.err.startswith("Traceback")
         assert ran.err.splitlines()[-1].startswith("taskmq: the app's module raises fails to import")
 
 
 @pytest.mark.parametrize(
-    ("text", "told"),
+    ("text", "expected_error"),
     [
         ("[tool.taskmq\n", "pyproject.toml cannot be read"),
         ("[tool.taskmq]\napp = 3\n", "[tool.taskmq] app"),
         ("[tool]\ntaskmq = 3\n", "pyproject.toml cannot be read"),
     ],
 )
-def test_invalid_pyproject_is_reported(taskmq: Taskmq, project: Path, text: str, told: str) -> None:
+def test_invalid_pyproject_is_reported(taskmq: Taskmq, project: Path, text: str, expected_error: str) -> None:
     (project / "pyproject.toml").write_text(text)
     ran = taskmq("status")
     assert ran.code == 2
-    assert told in ran.err
+    assert expected_error in ran.err
 
 
 @pytest.mark.parametrize(
-    ("code", "url", "told"),
+    ("code", "url", "expected_error"),
     [
         (2, "nonsense", "is not a store's URL"),
         (2, "ftp://x", "the scheme must be one of"),
@@ -144,16 +149,18 @@ def test_invalid_pyproject_is_reported(taskmq: Taskmq, project: Path, text: str,
         (2, "sqlite:////proc/nowhere/x.db", "/proc/nowhere"),
     ],
 )
-def test_unusable_url_prints_one_line_error(taskmq: Taskmq, project: Path, code: int, url: str, told: str) -> None:
+def test_unusable_url_prints_one_line_error(
+    taskmq: Taskmq, project: Path, code: int, url: str, expected_error: str
+) -> None:
     (project / "notes.txt").write_text("Dear diary, " * 100)
-    for words in (("status",), ("enqueue", "h")):
-        ran = taskmq(*words, "--url", url)
+    for arguments in (("status",), ("enqueue", "h")):
+        ran = taskmq(*arguments, "--url", url)
         assert (ran.code, ran.out) == (code, "")
-        assert told in ran.err
+        assert expected_error in ran.err
         assert ran.err.count("\n") == 1
 
 
 def test_new_database_path_is_reported(taskmq: Taskmq, project: Path) -> None:
-    first, again = (taskmq("status", "--url", "sqlite:///typo.db") for _ in range(2))
+    first, second_run = (taskmq("status", "--url", "sqlite:///typo.db") for _ in range(2))
     assert (first.code, first.err) == (0, f"taskmq: {project / 'typo.db'} is new: there was no such file\n")
-    assert (again.code, again.err) == (0, "")
+    assert (second_run.code, second_run.err) == (0, "")

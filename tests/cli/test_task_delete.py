@@ -21,8 +21,8 @@ def test_delete_erases_one_customers_tasks_with_their_values_and_keys(tmp_path):
             raise Dead("empty")
         return current().checkpoint("read", lambda: number)
 
-    def delete(*arguments, answer=None):
-        return CliRunner().invoke(command, ["delete", "--url", url, *arguments], input=answer)
+    def delete(*arguments, confirmation=None):
+        return CliRunner().invoke(command, ["delete", "--url", url, *arguments], input=confirmation)
 
     with app:
         with app.worker():
@@ -32,7 +32,7 @@ def test_delete_erases_one_customers_tasks_with_their_values_and_keys(tmp_path):
             until(lambda: workflow.state() is TaskState.FAILED and finished.state().terminal and other.state().terminal)
 
         assert delete("--yes").exit_code == delete("--tag", "", "--yes").exit_code == 2
-        assert delete("--tag", "acme", answer="n").exit_code == 1
+        assert delete("--tag", "acme", confirmation="n").exit_code == 1
         assert json.loads(delete("--tag", "acme", "--yes", "--json").output) == {"deleted": 4, "remaining": 1}
         assert delete("--tag", "acme", "--yes", "--cancel").output == "deleted: 1\n"
         assert [task.id for task in app.tasks()] == [other.id]

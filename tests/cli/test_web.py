@@ -18,7 +18,7 @@ FILE = "sqlite:///shop.db"
 
 
 @pytest.mark.parametrize(
-    ("words", "said"),
+    ("arguments", "expected_error"),
     [
         (["--listen", "0.0.0.0:0"], "require sign-in"),
         (["--listen", "[::]:0"], "require sign-in"),
@@ -33,12 +33,12 @@ FILE = "sqlite:///shop.db"
     ],
 )
 def test_unsafe_or_invalid_auth_options_are_rejected(
-    taskmq: Taskmq, project: Path, words: list[str], said: str
+    taskmq: Taskmq, project: Path, arguments: list[str], expected_error: str
 ) -> None:
     (project / "team").write_text("kim:scrypt:x:y\n")
-    ran = taskmq("web", "--url", FILE, *words, stdin="secret\nsecret\n")
+    ran = taskmq("web", "--url", FILE, *arguments, stdin="secret\nsecret\n")
     assert (ran.code, ran.out.startswith("http")) == (2, False)
-    assert said in ran.err
+    assert expected_error in ran.err
 
 
 def test_port_in_use_is_reported(taskmq: Taskmq) -> None:

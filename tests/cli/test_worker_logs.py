@@ -65,10 +65,14 @@ def test_log_lines_of_a_handler_name_its_task(project: Path, pool: str) -> None:
         with pytest.raises(TaskFailed):
             dropped.result(timeout=60)
     lines: list[dict[str, Any]] = [json.loads(line) for line in Path("worker.log").read_text().splitlines()]
-    own, told = (next(line for line in lines if line["message"] == message) for message in ("packed 7", "told"))
-    for line in (own, told):
+    own, handler_line = (next(line for line in lines if line["message"] == message) for message in ("packed 7", "told"))
+    for line in (own, handler_line):
         assert (line["task_id"], line["handler"], line["attempt"], line["order"]) == (packed.id, "shop.pack", 1, 7)
-    assert (own["queue"], told["queue"], own["worker"]) == ("my own", "default", lines[0]["message"].split()[1][:-1])
+    assert (own["queue"], handler_line["queue"], own["worker"]) == (
+        "my own",
+        "default",
+        lines[0]["message"].split()[1][:-1],
+    )
     failure = next(line for line in lines if "error.type" in line)
     assert (failure["task_id"], failure["error.type"], failure["error.message"]) == (
         dropped.id,

@@ -85,9 +85,9 @@ def test_burst_runs_what_is_due_and_exits(app):
     abandoned = app.ref("chain").enqueue(0)
     app.store.reserve(Reserve(queues=["default"], limit=1, worker="crashed", lease=1))
     app.ref("chain").enqueue(3)
-    later = app.ref("chain").using(run_after=600).enqueue(0)
+    delayed = app.ref("chain").using(run_after=600).enqueue(0)
     assert subprocess.run([*WORKER, "--burst"], timeout=60, check=False).returncode == 0
-    assert (abandoned.state(), later.state()) == (TaskState.SUCCEEDED, TaskState.SCHEDULED)
+    assert (abandoned.state(), delayed.state()) == (TaskState.SUCCEEDED, TaskState.SCHEDULED)
     assert len(list(app.tasks(state="succeeded"))) == 5
 
 

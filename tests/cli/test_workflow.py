@@ -38,8 +38,8 @@ class Shell:
         with self.app.worker() as worker:
             assert worker.drain(TIMEOUT)
 
-    def __call__(self, *words: str) -> Result:
-        return CliRunner().invoke(cli, [*words, "--url", self.url], catch_exceptions=False)
+    def __call__(self, *arguments: str) -> Result:
+        return CliRunner().invoke(cli, [*arguments, "--url", self.url], catch_exceptions=False)
 
 
 @pytest.fixture
@@ -72,9 +72,9 @@ def test_task_show_says_which_results_a_step_takes(shell: Shell) -> None:
 def test_step_id_resolves_to_workflow(shell: Shell) -> None:
     step = next(shell.run.steps())
     assert shell("workflow", "show", step.id).output.startswith(shell.run.id)
-    shown = [json.loads(line) for line in shell("workflow", "show", step.id, "--json").output.splitlines()]
-    assert [task["state"] for task in shown] == ["QUEUED"] * 13 + ["WAITING"] * 2
-    assert shown[-1]["available_at"] is None
+    printed_tasks = [json.loads(line) for line in shell("workflow", "show", step.id, "--json").output.splitlines()]
+    assert [task["state"] for task in printed_tasks] == ["QUEUED"] * 13 + ["WAITING"] * 2
+    assert printed_tasks[-1]["available_at"] is None
 
 
 def test_retry_resumes_workflow(shell: Shell) -> None:
@@ -95,9 +95,9 @@ def test_cancel_ends_every_step(shell: Shell) -> None:
 
 def test_a_task_without_steps_is_no_workflow(shell: Shell) -> None:
     task = shell.app.ref("fetch").enqueue(1)
-    shown = shell("workflow", "show", task.id)
-    assert shown.exit_code == 2
-    assert f"task {task.id} has no steps; use taskmq task show" in shown.output
+    show_result = shell("workflow", "show", task.id)
+    assert show_result.exit_code == 2
+    assert f"task {task.id} has no steps; use taskmq task show" in show_result.output
 
 
 def test_returned_step_id_resolves_to_parent_task(shell: Shell) -> None:
@@ -109,5 +109,5 @@ def test_returned_step_id_resolves_to_parent_task(shell: Shell) -> None:
     task = several.enqueue()
     shell.work()
     steps = [*task.steps()]
-    shown = shell("workflow", "show", steps[0].id).output
-    assert shown.startswith(f"{task.id}  several  FAILED after ")
+    output = shell("workflow", "show", steps[0].id).output
+    assert output.startswith(f"{task.id}  several  FAILED after ")

@@ -51,16 +51,16 @@ def test_a_client_that_is_closed_while_it_connects_leaves_nothing_open(
     own: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A call that another thread has just begun gets its answer, and its connection ends with it."""
-    api, connect, made = client(own), socket.create_connection, []
+    api, connect, sockets = client(own), socket.create_connection, []
 
     def closed_meanwhile(*args: Any, **options: Any) -> socket.socket:
         api.close()
-        made.append(connect(*args, **options))
-        return made[-1]
+        sockets.append(connect(*args, **options))
+        return sockets[-1]
 
     monkeypatch.setattr(socket, "create_connection", closed_meanwhile)
     assert api.submit_task("k", queue="initial", handler="h").state == "QUEUED"
-    assert [connection.fileno() for connection in made] == [-1]
+    assert [connection.fileno() for connection in sockets] == [-1]
 
 
 def test_a_task_is_submitted_found_and_cancelled(own: Running) -> None:
@@ -73,7 +73,7 @@ def test_a_task_is_submitted_found_and_cancelled(own: Running) -> None:
         assert (conflict.value.task_id, conflict.value.status) == (task.task_id, 409)
         assert conflict.value.differs == ("payload", "priority", "available_at")
         assert api.get_task(task.task_id).payload == {"n": 2**70}
-        assert [found.task_id for found in api.list_tasks(queue="initial")] == [task.task_id]
+        assert [listed_task.task_id for listed_task in api.list_tasks(queue="initial")] == [task.task_id]
         assert api.why_task(task.task_id)[0].rule == "not_due"
         assert api.cancel_task(task.task_id).state == "CANCELLED"
         assert api.replay_task(task.task_id, expected_replay_count=0).replay_count == 1
@@ -89,7 +89,7 @@ def test_many_tasks_are_submitted_in_batches(own: Running) -> None:
         items[3] = {"key": "big", "queue": "initial", "handler": "h", "payload": "x" * 300_000}
         answers = api.submit_tasks(items)
     assert isinstance(answers[3], PayloadTooLarge)
-    assert sum(not isinstance(answer, Exception) for answer in answers) == 4
+    assert sum(not isinstance(result, Exception) for result in answers) == 4
 
 
 def test_queues_are_managed(own: Running) -> None:
@@ -113,28 +113,31 @@ def test_schedules_are_created_and_managed(own: Running) -> None:
     task = {"queue": "initial", "handler": "h", "timeout": 5, "deadline": timedelta(minutes=1)}
     definition = {"task": task, "trigger": {"type": "interval", "every": 3600}, "jitter": 60, "start_at": noon}
     with client(own) as api:
-        made = api.create_schedule("hourly", definition)
-        assert (made.definition["task"]["timeout_ms"], made.definition["jitter_ms"]) == (5000, 60_000)
-        assert api.create_schedule("hourly", made.definition) == made
-        assert noon <= api.next_firings(made.schedule_id, count=1)[0] < noon + timedelta(minutes=1)
+        created = api.create_schedule("hourly", definition)
+        assert (created.definition["task"]["timeout_ms"], created.definition["jitter_ms"]) == (5000, 60_000)
+        assert api.create_schedule("hourly", created.definition) == created
+        assert noon <= api.next_firings(created.schedule_id, count=1)[0] < noon + timedelta(minutes=1)
         once = {**definition, "trigger": {"type": "once", "at": noon}}
-        assert api.add_schedule_version(made.schedule_id, once, if_match=1).version == 2
+        assert api.add_schedule_version(created.schedule_id, once, if_match=1).version == 2
         with pytest.raises(RevisionConflict):
-            api.delete_schedule(made.schedule_id, if_match=1)
-        assert [one.version for one in api.list_schedule_versions(made.schedule_id)] == [2, 1]
+            api.delete_schedule(created.schedule_id, if_match=1)
+        assert [schedule_version.version for schedule_version in api.list_schedule_versions(created.schedule_id)] == [
+            2,
+            1,
+        ]
         assert api.preview_trigger({"type": "cron", "expression": "0 3 * * *"}, count=1, after=noon) == [
             noon + timedelta(hours=15)
         ]
-        assert api.pause_schedule(made.schedule_id).paused
+        assert api.pause_schedule(created.schedule_id).paused
         past = datetime(2026, 1, 1, tzinfo=UTC)
-        ran = [api.run_schedule(made.schedule_id, key, at=past) for key in ("a", "b")]
-        assert [(one.nominal_at, one.duplicate) for one in ran] == [(past, False), (past, True)]
-        assert [one.task_id for one in api.list_firings(made.schedule_id)] == [ran[0].task_id]
-        assert not api.resume_schedule(made.schedule_id).paused
-        assert [one.name for one in api.list_schedules()] == ["hourly"]
-        assert api.delete_schedule(made.schedule_id)
+        ran = [api.run_schedule(created.schedule_id, key, at=past) for key in ("a", "b")]
+        assert [(firing.nominal_at, firing.duplicate) for firing in ran] == [(past, False), (past, True)]
+        assert [firing.task_id for firing in api.list_firings(created.schedule_id)] == [ran[0].task_id]
+        assert not api.resume_schedule(created.schedule_id).paused
+        assert [listed_schedule.name for listed_schedule in api.list_schedules()] == ["hourly"]
+        assert api.delete_schedule(created.schedule_id)
         with pytest.raises(NotFound):
-            api.get_schedule(made.schedule_id)
+            api.get_schedule(created.schedule_id)
         for wrong in ({"task": 5}, {"task": {"queue": "initial"}}, {"trigger": {"every": "soon"}, "jitter": -1}):
             with pytest.raises(InvalidArgument):
                 api.create_schedule("wrong", wrong)
@@ -187,14 +190,14 @@ def test_naive_datetime_and_non_json_payload_are_rejected() -> None:
 
 def test_slow_response_times_out() -> None:
     """A call ends when its timeout is over, though the server says a little all the time and never ends."""
-    over = threading.Event()
+    is_finished = threading.Event()
 
     def trickle(listening: socket.socket) -> None:
         for _ in range(2):
             with listening.accept()[0] as peer, contextlib.suppress(OSError):
                 peer.recv(65536)
                 peer.sendall(b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: 1000000\r\n\r\n")
-                while not over.wait(0.02):
+                while not is_finished.wait(0.02):
                     peer.sendall(b" ")
 
     async def patient(url: str) -> None:
@@ -209,7 +212,7 @@ def test_slow_response_times_out() -> None:
             api.get_task("0" * 32)
         with pytest.raises(OutcomeUnknown):
             asyncio.run(patient(url))
-        over.set()
+        is_finished.set()
         serving.join()
 
 
@@ -290,13 +293,13 @@ def test_tokens_are_created_listed_and_revoked(own: Running) -> None:
     with Client(own.url, own.credentials(secret)) as api:
         who = api.whoami()
         assert (who.application, who.environment) == ("app", own.environment)
-        made = api.create_token("reader", ["tasks:read"], expires_at=datetime.now(UTC) + timedelta(hours=1))
-        assert made.credentials.token not in repr(made)
-        with Client(own.url, made.credentials) as reader:
+        created = api.create_token("reader", ["tasks:read"], expires_at=datetime.now(UTC) + timedelta(hours=1))
+        assert created.credentials.token not in repr(created)
+        with Client(own.url, created.credentials) as reader:
             assert (reader.whoami().scopes, list(reader.list_tasks())) == ([Scope("tasks:read")], [])
-        assert api.revoke_token(made.token_id)
+        assert api.revoke_token(created.token_id)
         ends = {token.token_id: token.revoked_at is not None for token in api.list_tokens()}
-        assert ends == {made.token_id: True, who.token_id: False}
+        assert ends == {created.token_id: True, who.token_id: False}
         with pytest.raises(PermissionDenied):
             api.create_token("more", [Scope("tasks:submit")])
         with pytest.raises(InvalidArgument, match="list"):
@@ -351,10 +354,10 @@ def test_async_client_and_worker_run_task(own: Running) -> None:
             async with worker:
                 task = await api.submit_task("k", queue="initial", handler="h", payload=1)
                 assert (await api.get_task(task.task_id, wait=10)).result == [1]
-            assert [found.state async for found in api.list_tasks()] == ["SUCCEEDED"]
+            assert [listed_task.state async for listed_task in api.list_tasks()] == ["SUCCEEDED"]
             definition = {"task": {"queue": "initial", "handler": "h"}, "trigger": {"type": "interval", "every": 3600}}
             schedule = await api.create_schedule("hourly", definition)
-            assert [one async for one in api.list_schedules()] == [schedule]
+            assert [listed_schedule async for listed_schedule in api.list_schedules()] == [schedule]
             assert await api.delete_schedule(schedule.schedule_id)
             assert (await api.whoami()).environment_id == own.environment
 

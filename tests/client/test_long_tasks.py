@@ -28,12 +28,14 @@ def test_library_worker_is_resumed_by_a_message_over_http(own: Running) -> None:
 
         handle = fulfil.enqueue()
         with app.worker():
-            until(lambda: any(one.waiting and one.kind == "receive" for one in handle.checkpoints()))
+            until(
+                lambda: any(checkpoint.waiting and checkpoint.kind == "receive" for checkpoint in handle.checkpoints())
+            )
             assert [(hold.rule, hold.text) for hold in client.why_task(handle.id)] == [
                 ("not_due", "it waits for a message")
             ]
             items = own.http.get(f"/v1/tasks/{handle.id}/checkpoints").json()["data"]["items"]
-            assert [(one["kind"], one["waiting"]) for one in items] == [
+            assert [(checkpoint["kind"], checkpoint["waiting"]) for checkpoint in items] == [
                 ("checkpoint", False),
                 ("sleep", False),
                 ("receive", True),

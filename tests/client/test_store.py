@@ -37,8 +37,8 @@ CLAIM = Reserve(queues=["initial"], limit=1, worker="w")
 
 @pytest.fixture
 def app(own: Running) -> Iterator[App]:
-    with App(own.url, credentials=own.credentials()) as made:
-        yield made
+    with App(own.url, credentials=own.credentials()) as app:
+        yield app
 
 
 Opener = Callable[..., ServerStore]
@@ -93,10 +93,10 @@ def test_the_same_handlers_run_behind_a_server(app: App, own: Running) -> None:
         assert handle.result(timeout=30) == 3
         assert [row.id for row in app.store.workers()] == [worker.name]
         several = app.enqueue_many([add.message(n, n) for n in range(3)])
-        assert [one.result(timeout=30) for one in several] == [0, 2, 4]
-    info, shown = app.get(handle.id), own.task(handle.id)
+        assert [pending.result(timeout=30) for pending in several] == [0, 2, 4]
+    info, http_task = app.get(handle.id), own.task(handle.id)
     assert (info.queue, info.worker, info.attempt, info.tags) == ("sums", worker.name, 2, ["x"])
-    assert (shown["state"], shown["result"], shown["worker_id"]) == ("SUCCEEDED", 3, worker.name)
+    assert (http_task["state"], http_task["result"], http_task["worker_id"]) == ("SUCCEEDED", 3, worker.name)
     assert app.queue("sums").stats().config == QueueConfig()
 
 
@@ -106,9 +106,9 @@ def test_a_worker_of_the_library_runs_what_others_submit(app: App, own: Running)
     def greet(name: str) -> str:
         return f"Hello {name}!"
 
-    made = own.submit("k", handler="greet", payload="Ada")
+    created = own.submit("k", handler="greet", payload="Ada")
     with app.worker(concurrency=1):
-        assert own.task(made["task_id"], 20_000)["result"] == "Hello Ada!"
+        assert own.task(created["task_id"], 20_000)["result"] == "Hello Ada!"
 
 
 # ── lost answers ──
@@ -117,9 +117,9 @@ def test_a_worker_of_the_library_runs_what_others_submit(app: App, own: Running)
 class Lossy(httpx2.HTTPTransport):
     """Loses the first answers to requests with these words, after the server has done what was asked."""
 
-    def __init__(self, words: bytes, times: int = 1) -> None:
+    def __init__(self, trigger: bytes, times: int = 1) -> None:
         super().__init__()
-        self._words, self.left = words, times
+        self._words, self.left = trigger, times
 
     def handle_request(self, request: httpx2.Request) -> httpx2.Response:
         response = super().handle_request(request)
@@ -173,8 +173,8 @@ def test_idle_tls_connection_does_not_delay_shutdown(
     tmp_path: Path, certificate: tuple[str, str], caplog: pytest.LogCaptureFixture
 ) -> None:
     """A client's pool does not answer the goodbye of TLS; the server ends without, and logs no error."""
-    with ExitStack() as later, running(tmp_path, tls_cert=certificate[0], tls_key=certificate[1]) as secure:
-        later.enter_context(secure.client(None)).get("/healthz")
+    with ExitStack() as cleanup, running(tmp_path, tls_cert=certificate[0], tls_key=certificate[1]) as secure:
+        cleanup.enter_context(secure.client(None)).get("/healthz")
     assert "graceful shutdown exceeded" not in caplog.text
 
 
@@ -280,7 +280,7 @@ TOKEN = "tmq_" + "0" * 16 + "_" + "a" * 43
 
 
 @pytest.mark.parametrize(
-    ("url", "options", "told"),
+    ("url", "options", "expected_error"),
     [
         ("https://tasks.example", {}, "no credentials"),
         ("http://tasks.example", {"credentials": Credentials(token=TOKEN)}, "unencrypted"),
@@ -292,12 +292,12 @@ TOKEN = "tmq_" + "0" * 16 + "_" + "a" * 43
     ids=["nobody", "plain", "option", "namespace", "kind", "store"],
 )
 def test_missing_credentials_or_tls_fail_before_sending(
-    url: str, options: dict[str, Any], told: str, monkeypatch: pytest.MonkeyPatch
+    url: str, options: dict[str, Any], expected_error: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Without credentials, or where the token would cross the network in the open, nothing is sent."""
     monkeypatch.delenv("TASKMQ_CREDENTIALS_FILE", raising=False)
     monkeypatch.setattr(httpx2.Client, "stream", lambda *_, **__: pytest.fail("something was sent"))
-    with pytest.raises(ConfigError, match=told) as caught:
+    with pytest.raises(ConfigError, match=expected_error) as caught:
         App(url, **options).store  # noqa: B018 - it is opened here
     assert TOKEN not in str(caught.value)
 
@@ -379,8 +379,8 @@ def test_commands_take_a_server_s_url(own: Running, tmp_path: Path) -> None:
 
     with App(own.url, credentials=str(file)) as app:
         handle = app.ref("shop.double").enqueue(21)
-        told, _ = taskmq("why", handle.id).communicate(timeout=60)
-        assert "no worker" in told
+        output, _ = taskmq("why", handle.id).communicate(timeout=60)
+        assert "no worker" in output
         worker = taskmq("worker", "shop:app", "--concurrency", "1")
         try:
             assert handle.result(timeout=60) == 42

@@ -36,8 +36,8 @@ def working(server: Running, *queues: str, **handlers: Callable[[Execution], Any
 
 def ended(api: Client, handler: str, **fields: Any) -> Any:
     """A task of this handler, submitted and waited for."""
-    made = api.submit_task(f"k-{handler}", queue="initial", handler=handler, **fields)
-    return api.get_task(made.task_id, wait=15)
+    created = api.submit_task(f"k-{handler}", queue="initial", handler=handler, **fields)
+    return api.get_task(created.task_id, wait=15)
 
 
 def test_a_worker_continues_after_a_graceful_restart_of_its_server(
@@ -71,9 +71,9 @@ def test_a_pattern_finds_queues_that_appear_later(own: Running) -> None:
     with working(own, "api.*", where=lambda execution: execution.task.queue) as (api, _):
         for queue in ("api.a", "mail", "api.b"):
             api.create_queue(queue)
-        made = [api.submit_task(queue, queue=queue, handler="where") for queue in ("mail", "api.a", "api.b")]
-        assert [api.get_task(task.task_id, wait=15).result for task in made[1:]] == ["api.a", "api.b"]
-        assert api.get_task(made[0].task_id).state == "QUEUED"
+        submitted = [api.submit_task(queue, queue=queue, handler="where") for queue in ("mail", "api.a", "api.b")]
+        assert [api.get_task(task.task_id, wait=15).result for task in submitted[1:]] == ["api.a", "api.b"]
+        assert api.get_task(submitted[0].task_id).state == "QUEUED"
 
 
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
@@ -120,8 +120,8 @@ def test_a_lease_shorter_than_the_heartbeat_is_renewed_in_time(own: Running) -> 
             return send(message)
 
         worker._link.send = spy  # type: ignore[method-assign]
-        made = api.submit_task("k", queue="short", handler="long")
-        done = api.get_task(made.task_id, wait=10)
+        created = api.submit_task("k", queue="short", handler="long")
+        done = api.get_task(created.task_id, wait=10)
         assert (done.state, done.attempt, done.result) == ("SUCCEEDED", 1, 1)
 
 
@@ -227,13 +227,13 @@ def test_no_log_has_a_token_or_a_payload(own: Running, caplog: pytest.LogCapture
     caplog.set_level(logging.DEBUG)
     with working(own, a=lambda execution: execution.payload) as (api, _):
         assert ended(api, "a", payload="private").result == "private"
-    said = [record.getMessage() for record in caplog.records]
+    log_messages = [record.getMessage() for record in caplog.records]
     caplog.clear()
     with Socket(own, token=None) as socket:  # its own log is the test's
         assert socket.hello(token=own.token)["type"] == "welcome"
-    said += [record.getMessage() for record in caplog.records if record.name != "websockets.client"]
-    assert said
-    assert not [text for text in said if "private" in text or own.token[-20:] in text]
+    log_messages += [record.getMessage() for record in caplog.records if record.name != "websockets.client"]
+    assert log_messages
+    assert not [text for text in log_messages if "private" in text or own.token[-20:] in text]
 
 
 def test_certificate_options_are_accepted_without_tls(own: Running) -> None:

@@ -63,7 +63,7 @@ def test_all_errors_are_reported_together() -> None:
 
 
 @pytest.mark.parametrize(
-    ("url", "shown"),
+    ("url", "expected_url"),
     [
         ("redis://:hunter2@h/0", "redis://:***@h/0"),
         ("postgresql://me:hunter2@h:5432/db?sslmode=require", "postgresql://me:***@h:5432/db?sslmode=require"),
@@ -78,9 +78,9 @@ def test_all_errors_are_reported_together() -> None:
         ("memory://", "memory://"),
     ],
 )
-def test_secrets_are_masked_in_repr_and_url(url: str, shown: str) -> None:
+def test_secrets_are_masked_in_repr_and_url(url: str, expected_url: str) -> None:
     config = Config(url=url)
-    assert config.safe_url == shown
+    assert config.safe_url == expected_url
     assert "hunter2" not in repr(config)
 
 

@@ -66,8 +66,8 @@ def in_effect(name: str) -> Any:
         return configured_value(name)
     if name in APP:
         return getattr(Config(), {"queue": "queues"}.get(name, name))
-    given: dict[str, Any] = {"pool": "processes", "queues": "q", name: None}
-    worker = Worker(App("memory://"), **given)
+    worker_options: dict[str, Any] = {"pool": "processes", "queues": "q", name: None}
+    worker = Worker(App("memory://"), **worker_options)
     if name in ("apply_config", "import_as"):
         return getattr(worker, f"_{name}")
     return getattr(worker.options, name.removesuffix("_per_child"))
@@ -91,7 +91,7 @@ def test_arguments_override_all_other_sources(project: Path, monkeypatch: pytest
 
 
 @pytest.mark.parametrize(
-    ("section", "told"),
+    ("section", "expected_error"),
     [
         ("ulr = 'memory://'", "'ulr': did you mean 'url'?"),
         ("concurrency = 'many'", "concurrency in .*: 'many' is not a whole number"),
@@ -105,9 +105,9 @@ def test_arguments_override_all_other_sources(project: Path, monkeypatch: pytest
         ("queue = {mail = 3}", "does not map queue names"),
     ],
 )
-def test_invalid_keys_and_values_are_rejected(project: Path, section: str, told: str) -> None:
+def test_invalid_keys_and_values_are_rejected(project: Path, section: str, expected_error: str) -> None:
     project.write_text(f"[tool.taskmq]\n{section}\n")
-    with pytest.raises(ConfigError, match=told):
+    with pytest.raises(ConfigError, match=expected_error):
         find(section.split()[0] if section.split()[0] in SETTINGS else "url")
 
 
@@ -136,5 +136,5 @@ def test_default_database_path_is_logged(
             app.store.now()
     assert [record.levelname for record in caplog.records] == ["WARNING", "INFO", "INFO"]
     names = ("taskmq.db", "taskmq.db", "mine.db")
-    told = [record.getMessage().split()[-1] for record in caplog.records]
-    assert told == [str(project.with_name(name)) for name in names]
+    logged_paths = [record.getMessage().split()[-1] for record in caplog.records]
+    assert logged_paths == [str(project.with_name(name)) for name in names]

@@ -51,9 +51,9 @@ def start_over_clears_any_task(patch: pytest.MonkeyPatch) -> None:
 @mutant("checkpoints")
 def checkpoints_outlive_their_task(patch: pytest.MonkeyPatch) -> None:
     def delete(original: Any, store: Any, task: Any) -> None:
-        kept = dict(store._checkpoints)
+        saved_checkpoints = dict(store._checkpoints)
         original(store, task)
-        store._checkpoints = kept
+        store._checkpoints = saved_checkpoints
 
     wrap(patch, MemoryTransport, "_delete", delete)
 

@@ -49,9 +49,9 @@ def retry_goes_to_the_tail(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("order")
 def aging_retry_keeps_its_time(patch: pytest.MonkeyPatch) -> None:
-    def settle(original: Any, store: Any, task: TaskRecord, *rest: Any) -> bool:
+    def settle(original: Any, store: Any, task: TaskRecord, *args: Any) -> bool:
         before, partition = task.available_at, task.partition
-        settled: bool = original(store, task, *rest)
+        settled: bool = original(store, task, *args)
         if partition is not None and not partition.ordered and task.place == task.WAITING:
             partition.ready.remove(task.key(), task.spec)
             task.available_at = before
@@ -105,8 +105,8 @@ def clamp_not_written_back(patch: pytest.MonkeyPatch) -> None:
 
 
 def _candidate(patch: pytest.MonkeyPatch, **changes: Any) -> None:
-    def candidate(original: Any, store: Any, queue: QueueRecord, *rest: Any) -> claim.Queue:
-        view: claim.Queue = original(store, queue, *rest)
+    def candidate(original: Any, store: Any, queue: QueueRecord, *args: Any) -> claim.Queue:
+        view: claim.Queue = original(store, queue, *args)
         for name, value in changes.items():
             setattr(view, name, value(queue))
         return view
@@ -209,5 +209,5 @@ def hold_ignored(patch: pytest.MonkeyPatch) -> None:
         patch,
         QueueRecord,
         "configure",
-        lambda f, queue, config, *more: f(queue, replace(config, on_dead="continue"), *more),
+        lambda f, queue, config, *args: f(queue, replace(config, on_dead="continue"), *args),
     )

@@ -31,8 +31,8 @@ def capabilities_ignored(patch: pytest.MonkeyPatch) -> None:
 @mutant("capabilities")
 def capability_ignores_the_version(patch: pytest.MonkeyPatch) -> None:
     def runs(gate: Any, spec: Spec) -> bool:
-        known = gate._pairs is None or spec.handler in {name for name, _ in gate._pairs}
-        return bool(known and (gate._keys or not spec.keyed))
+        has_handler = gate._pairs is None or spec.handler in {name for name, _ in gate._pairs}
+        return bool(has_handler and (gate._keys or not spec.keyed))
 
     _runs(patch, runs)
 
@@ -141,9 +141,9 @@ def progress_kept_over_a_replay(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("progress")
 def progress_lost_at_the_end(patch: pytest.MonkeyPatch) -> None:
-    def finish(original: Any, store: Any, task: TaskRecord, *rest: Any) -> None:
+    def finish(original: Any, store: Any, task: TaskRecord, *args: Any) -> None:
         task.progress = None
-        original(store, task, *rest)
+        original(store, task, *args)
 
     wrap(patch, MemoryTransport, "_finish", finish)
 
@@ -162,15 +162,15 @@ def silence_deletes_progress(patch: pytest.MonkeyPatch) -> None:
 
 def _stats(patch: pytest.MonkeyPatch, **changes: Any) -> None:
     def stats(original: Any, store: Any, queue: QueueRecord, now: int) -> QueueStats:
-        told: QueueStats = original(store, queue, now)
-        return replace(told, **{name: value(store, queue, told) for name, value in changes.items()})
+        stats: QueueStats = original(store, queue, now)
+        return replace(stats, **{name: value(store, queue, stats) for name, value in changes.items()})
 
     wrap(patch, MemoryTransport, "_stats", stats)
 
 
 @mutant("stats")
 def ended_tasks_counted_by_handler(patch: pytest.MonkeyPatch) -> None:
-    def by_handler(store: Any, queue: QueueRecord, told: QueueStats) -> dict[str, int]:
+    def by_handler(store: Any, queue: QueueRecord, stats: QueueStats) -> dict[str, int]:
         handlers = [task.message.handler for task in store._tasks.values() if task.queue is queue]
         return {name: handlers.count(name) for name in sorted(handlers)}
 
@@ -179,7 +179,7 @@ def ended_tasks_counted_by_handler(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("stats")
 def cancelled_tasks_counted_as_dead(patch: pytest.MonkeyPatch) -> None:
-    def dead(store: Any, queue: QueueRecord, told: QueueStats) -> int:
+    def dead(store: Any, queue: QueueRecord, stats: QueueStats) -> int:
         ended = [task for task in store._tasks.values() if task.queue is queue and task.state is not None]
         return sum(task.state.value in ("FAILED", "CANCELLED") for task in ended)
 
@@ -188,15 +188,15 @@ def cancelled_tasks_counted_as_dead(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("stats")
 def dead_counted_where_they_were_published(patch: pytest.MonkeyPatch) -> None:
-    def dead(store: Any, queue: QueueRecord, told: QueueStats) -> int:
-        return told.dead + sum(t.replays for t in store._tasks.values() if t.message.queue == queue.name)
+    def dead(store: Any, queue: QueueRecord, stats: QueueStats) -> int:
+        return stats.dead + sum(t.replays for t in store._tasks.values() if t.message.queue == queue.name)
 
     _stats(patch, dead=dead)
 
 
 @mutant("stats")
 def age_of_what_stands_behind(patch: pytest.MonkeyPatch) -> None:
-    def age(store: Any, queue: QueueRecord, told: QueueStats) -> int | None:
+    def age(store: Any, queue: QueueRecord, stats: QueueStats) -> int | None:
         flows = [queue.plain, *queue.partitions.values()]
         waiting = [queue.tasks[key[2]] for partition in flows for key in partition.ready.walk()]
         return max((store._clock.now() - task.ready_at() for task in waiting), default=None)

@@ -26,14 +26,14 @@ from tests.conformance.mutants import mutant, wrap
 
 @mutant("queued")
 def max_queued_ignored(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(memory, "check_room", lambda queue, most, queued, more: None)
+    patch.setattr(memory, "check_room", lambda queue, maximum, queued, added_count: None)
 
 
 def _room(patch: pytest.MonkeyPatch, count: Any) -> None:
     """Count a queue's waiting tasks otherwise."""
 
-    def check_room(original: Any, name: str, most: int | None, queued: int, more: int) -> None:
-        original(name, most, queued + count(stores[-1]._queue(name)), more)
+    def check_room(original: Any, name: str, maximum: int | None, queued: int, added_count: int) -> None:
+        original(name, maximum, queued + count(stores[-1]._queue(name)), added_count)
 
     stores: list[Any] = []
     wrap(
@@ -79,12 +79,12 @@ def max_queued_is_checked_message_by_message(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("queued")
 def max_queued_refuses_what_comes_back(patch: pytest.MonkeyPatch) -> None:
-    def replay(original: Any, store: Any, task: TaskRecord | None, *rest: Any) -> bool:
+    def replay(original: Any, store: Any, task: TaskRecord | None, *args: Any) -> bool:
         try:
             store._check_room([] if task is None else [task.message])
         except QueueFull:
             return False
-        return bool(original(store, task, *rest))
+        return bool(original(store, task, *args))
 
     wrap(patch, MemoryTransport, "_replay", replay)
 
@@ -108,7 +108,7 @@ def rate_token_returned_at_the_end(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("rates")
 def rate_burst_ignored(patch: pytest.MonkeyPatch) -> None:
-    wrap(patch, queue_rate, "level_at", lambda f, limit, *rest: f(replace(limit, burst=None), *rest))
+    wrap(patch, queue_rate, "level_at", lambda f, limit, *args: f(replace(limit, burst=None), *args))
 
 
 @mutant("rates")
@@ -197,8 +197,8 @@ def _read_before_the_lock(patch: pytest.MonkeyPatch, operation: str, owner: Any,
                 return original(queue, now)
             finally:
                 queue.running = running
-        name, most, _, more = arguments
-        return original(name, most, seen.waiting.get(name, 0), more)
+        name, maximum, _, added_count = arguments
+        return original(name, maximum, seen.waiting.get(name, 0), added_count)
 
     wrap(patch, MemoryTransport, operation, around)
     wrap(patch, owner, check, stale)

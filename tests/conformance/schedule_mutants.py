@@ -62,8 +62,8 @@ def tick_published_although_others_were_faster(patch: pytest.MonkeyPatch) -> Non
 @mutant("schedules")
 def tick_is_fired_by_every_worker(patch: pytest.MonkeyPatch) -> None:
     def due(original: Any, store: Any, params: LookForDue) -> DueSchedules:
-        found: DueSchedules = original(store, replace(params, late=0))
-        return found
+        due: DueSchedules = original(store, replace(params, late=0))
+        return due
 
     wrap(patch, MemoryTransport, "due_schedules", due)
 
@@ -97,17 +97,17 @@ def schedule_silenced_by_a_clock_that_was_ahead(patch: pytest.MonkeyPatch) -> No
 
 @mutant("schedules")
 def missed_ticks_make_up_the_oldest(patch: pytest.MonkeyPatch) -> None:
-    def oldest(definition: Definition, after: int, until: int, most: int) -> list[int]:
-        return list(islice(takewhile(lambda tick: tick <= until, policy.ticks(definition, after)), most))
+    def oldest(definition: Definition, after: int, until: int, maximum: int) -> list[int]:
+        return list(islice(takewhile(lambda tick: tick <= until, policy.ticks(definition, after)), maximum))
 
     patch.setattr(policy, "newest", oldest)
 
 
 @mutant("schedules")
 def missed_ticks_are_all_made_up(patch: pytest.MonkeyPatch) -> None:
-    def newest(original: Any, definition: Definition, after: int, until: int, most: int) -> list[int]:
-        found: list[int] = original(definition, after, until, policy.MAX_CATCH_UP)
-        return found
+    def newest(original: Any, definition: Definition, after: int, until: int, maximum: int) -> list[int]:
+        newest_ticks: list[int] = original(definition, after, until, policy.MAX_CATCH_UP)
+        return newest_ticks
 
     wrap(patch, policy, "newest", newest)
 
@@ -130,10 +130,10 @@ def jitter_differs_between_processes(patch: pytest.MonkeyPatch) -> None:
 @mutant("schedules")
 def interval_counts_from_the_last_restart(patch: pytest.MonkeyPatch) -> None:
     def ticks(original: Any, trigger: Any, after: int) -> Iterator[int]:
-        found: Iterator[int] = original(
+        all_ticks: Iterator[int] = original(
             replace(trigger, anchor=after) if isinstance(trigger, Interval) else trigger, after
         )
-        return found
+        return all_ticks
 
     wrap(patch, policy, "fires", ticks)
 

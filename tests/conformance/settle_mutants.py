@@ -20,17 +20,17 @@ from tests.conformance.mutants import mutant, wrap
 
 @mutant("leases")
 def settle_without_epoch_check(patch: pytest.MonkeyPatch) -> None:
-    def held(store: Any, delivery: Any) -> TaskRecord | None:
+    def leased_task(store: Any, delivery: Any) -> TaskRecord | None:
         task: TaskRecord | None = store._tasks.get(delivery.id)
         return task if task and task.place == task.RUNNING else None
 
-    patch.setattr(MemoryTransport, "_leased_task", held)
+    patch.setattr(MemoryTransport, "_leased_task", leased_task)
 
 
 @mutant("leases")
 def extend_answers_stale_leases(patch: pytest.MonkeyPatch) -> None:
     def extend(original: Any, store: Any, params: Any) -> list[Renewed]:
-        return [Renewed(answer.lease_until or store._now(), answer.cancel) for answer in original(store, params)]
+        return [Renewed(renewal.lease_until or store._now(), renewal.cancel) for renewal in original(store, params)]
 
     wrap(patch, MemoryTransport, "extend", extend)
 
@@ -81,8 +81,8 @@ def hand_back_consumes_an_attempt(patch: pytest.MonkeyPatch) -> None:
 @mutant("settle")
 def reserve_before_settle(patch: pytest.MonkeyPatch) -> None:
     def both(store: Any, settle: Any, reserve: Any) -> Any:
-        got = store.reserve(reserve)
-        return store.settle(settle), got
+        reserved = store.reserve(reserve)
+        return store.settle(settle), reserved
 
     patch.setattr(MemoryTransport, "settle_and_reserve", both)
 
@@ -92,9 +92,9 @@ def reserve_before_settle(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("results")
 def results_dropped(patch: pytest.MonkeyPatch) -> None:
-    def finish(original: Any, store: Any, task: TaskRecord, *rest: Any) -> None:
+    def finish(original: Any, store: Any, task: TaskRecord, *args: Any) -> None:
         task.result = None
-        original(store, task, *rest)
+        original(store, task, *args)
 
     wrap(patch, MemoryTransport, "_finish", finish)
 
@@ -120,10 +120,10 @@ def cancel_ignored(patch: pytest.MonkeyPatch) -> None:
 
 
 def _replayed(patch: pytest.MonkeyPatch, *fields: str) -> None:
-    def replay(original: Any, store: Any, task: TaskRecord | None, *rest: Any) -> bool:
-        kept = {field: getattr(task, field, None) for field in fields}
-        done = bool(original(store, task, *rest))
-        for field, value in kept.items() if done else ():
+    def replay(original: Any, store: Any, task: TaskRecord | None, *args: Any) -> bool:
+        saved_fields = {field: getattr(task, field, None) for field in fields}
+        done = bool(original(store, task, *args))
+        for field, value in saved_fields.items() if done else ():
             setattr(task, field, value)
         return done
 
@@ -143,8 +143,8 @@ def replay_keeps_counted_expiries(patch: pytest.MonkeyPatch) -> None:
 @mutant("inspect")
 def find_shows_the_oldest_first(patch: pytest.MonkeyPatch) -> None:
     def find(original: Any, store: Any, params: Any) -> Found:
-        found: Found = original(store, params)
-        return Found(tasks=found.tasks[::-1], cursor=found.cursor)
+        page: Found = original(store, params)
+        return Found(tasks=page.tasks[::-1], cursor=page.cursor)
 
     wrap(patch, MemoryTransport, "find", find)
 
@@ -172,8 +172,8 @@ def batch_stored_one_by_one(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("idempotency")
 def keys_freed_when_their_task_ends(patch: pytest.MonkeyPatch) -> None:
-    def finish(original: Any, store: Any, task: TaskRecord, *rest: Any) -> None:
-        original(store, task, *rest)
+    def finish(original: Any, store: Any, task: TaskRecord, *args: Any) -> None:
+        original(store, task, *args)
         store._free_key(task)
 
     wrap(patch, MemoryTransport, "_finish", finish)

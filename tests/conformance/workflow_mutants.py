@@ -54,14 +54,14 @@ def step_of_a_failure_runs_in_any_case(patch: pytest.MonkeyPatch) -> None:
 def step_is_opened_by_maintenance_only(patch: pytest.MonkeyPatch) -> None:
     def count(original: Any, store: Any, now: int) -> None:
         if store._review_times:
-            late, store._ends = store._ends, []
-            store._late = [*getattr(store, "_late", ()), *late]
+            postponed_ends, store._ends = store._ends, []
+            store._late = [*getattr(store, "_late", ()), *postponed_ends]
 
     def stale(original: Any, store: Any, limit: int) -> list[str]:
         store._ends, store._late = getattr(store, "_late", []), []
         memory.MemoryWorkflows._real_count(store, store._now())  # type: ignore[attr-defined]
-        found: list[str] = original(store, limit)
-        return found
+        workflow_ids: list[str] = original(store, limit)
+        return workflow_ids
 
     patch.setattr(memory.MemoryWorkflows, "_real_count", memory.MemoryWorkflows._count_ends, raising=False)
     wrap(patch, memory.MemoryWorkflows, "_count_ends", count)
@@ -92,8 +92,8 @@ def step_lost_when_its_stage_is_of_another_queue(patch: pytest.MonkeyPatch) -> N
 @mutant("workflows")
 def step_looks_scheduled(patch: pytest.MonkeyPatch) -> None:
     def state(original: Any, *args: Any) -> TaskState:
-        found: TaskState = original(*args)
-        return TaskState.SCHEDULED if found is TaskState.WAITING else found
+        state: TaskState = original(*args)
+        return TaskState.SCHEDULED if state is TaskState.WAITING else state
 
     wrap(patch, records, "state_in_wait", state)
 
@@ -155,13 +155,13 @@ def workflow_leaves_what_was_not_needed(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("steps")
 def workflow_retried_from_its_beginning(patch: pytest.MonkeyPatch) -> None:
-    def again(original: Any, store: Any, name: str) -> None:
+    def replay_failed(original: Any, store: Any, name: str) -> None:
         for task in [*store._tasks.values()]:
             if is_step(task.id) and task.state is TaskState.SUCCEEDED:
                 store.publish(Publish(messages=[msgspec.structs.replace(task.message, id=new_id())]))
         original(store, name)
 
-    wrap(patch, worker, "_replay_failed", again)
+    wrap(patch, worker, "_replay_failed", replay_failed)
 
 
 @mutant("steps")

@@ -58,11 +58,11 @@ LOOP = LoopThread()
 class Program:
     """An app, a worker and an operator that act at random on one store, with a fake clock."""
 
-    def __init__(self, places: Places, seed: int) -> None:
-        self.places = places
+    def __init__(self, environment: Places, seed: int) -> None:
+        self.places = environment
         self.random = random.Random(seed)
         self.app = app = App("memory://")
-        app._store = places.store
+        app._store = environment.store
         self.held: list[Delivery] = []
         self.schedules: list[str] = []
         self.interrupted: set[str] = set()
@@ -80,7 +80,7 @@ class Program:
 
         @app.task(name="expand", retry=Retry(max_attempts=2, base=0, jitter=False))
         def expand(seed: int, depth: int, *results: Any) -> Any:
-            return self.steps(random.Random(seed), depth + 1, most=3)
+            return self.steps(random.Random(seed), depth + 1, maximum=3)
 
         self.work, self.expand = work, expand
         self.executor = Executor(app, LOOP)
@@ -120,10 +120,10 @@ class Program:
         }
         return {name: rng.choice(values) for name, (chance, values) in choices.items() if rng.random() < chance}
 
-    def steps(self, rng: random.Random, depth: int, most: int) -> list[Any]:
+    def steps(self, rng: random.Random, depth: int, maximum: int) -> list[Any]:
         """Build a random graph of steps. Some of them return further steps."""
         steps: list[Any] = []
-        for edges in random_edges(rng, most):
+        for edges in random_edges(rng, maximum):
             results = [steps[parent - 1] for when, parent in edges if when == "ok"]
             after = [(ended if when == "ended" else failed)(steps[n - 1]) for when, n in edges if when != "ok"]
             options = {**self.options(rng), "after": after}
@@ -145,7 +145,7 @@ class Program:
 
     def start(self) -> None:
         deadline = self.random.choice([None, None, None, 40])
-        self.app.start(self.steps(self.random, 0, most=6), queue=self.random.choice(QUEUES), deadline=deadline)
+        self.app.start(self.steps(self.random, 0, maximum=6), queue=self.random.choice(QUEUES), deadline=deadline)
 
     def interrupt_start(self) -> None:
         """Start a workflow whose caller dies before the first step is stored."""
@@ -154,8 +154,8 @@ class Program:
 
         def store_some(params: Any, connection: Any = None) -> None:
             self.interrupted.add(params.messages[0].id)
-            some = [message for message in params.messages if number_of(message.id) != 1]
-            start_steps(type(params)(workflow=params.workflow, messages=some, stages=params.stages))
+            partial_messages = [message for message in params.messages if number_of(message.id) != 1]
+            start_steps(type(params)(workflow=params.workflow, messages=partial_messages, stages=params.stages))
             raise InterruptedError
 
         store.start_steps = store_some
@@ -174,9 +174,11 @@ class Program:
 
     def reserve(self, queues: list[str], limit: int) -> bool:
         """Claim tasks, and return whether claiming again may bring more."""
-        found = self.places.store.reserve(Reserve(queues=queues, limit=limit, worker="w", lease=us(LEASE), runs=False))
-        self.held += found.deliveries
-        return found.more or bool(found.deliveries)
+        reserved = self.places.store.reserve(
+            Reserve(queues=queues, limit=limit, worker="w", lease=us(LEASE), runs=False)
+        )
+        self.held += reserved.deliveries
+        return reserved.more or bool(reserved.deliveries)
 
     def claim(self) -> None:
         self.reserve(self.random.sample(QUEUES, self.random.randint(1, 3)), self.random.randint(1, 4))
@@ -206,8 +208,8 @@ class Program:
 
     # ── the operator ──
 
-    def tasks(self, wanted: Callable[[TaskInfo], bool] = lambda task: not task.state.terminal) -> list[TaskInfo]:
-        return sorted(filter(wanted, self.app.tasks()), key=lambda task: (task.queue, task.seq))
+    def tasks(self, predicate: Callable[[TaskInfo], bool] = lambda task: not task.state.terminal) -> list[TaskInfo]:
+        return sorted(filter(predicate, self.app.tasks()), key=lambda task: (task.queue, task.seq))
 
     def cancel(self) -> None:
         """Cancel a task with its steps, or alone, as a cancel that was interrupted does."""
@@ -255,11 +257,11 @@ class Program:
                 worked = worked or any(not task.body.count(b'"tick"') for task in self.held)
                 while self.held:
                     self.finish()
-            left = self.tasks()
-            now = [(task.id, task.state) for task in left if task.tick is None]
+            unfinished = self.tasks()
+            now = [(task.id, task.state) for task in unfinished if task.tick is None]
             quiet = quiet + 1 if now == before and not worked else 0
-            if not left or quiet == 3:  # a blocked schedule has skipped a run by then
-                return left
+            if not unfinished or quiet == 3:  # a blocked schedule has skipped a run by then
+                return unfinished
             before = now
         raise AssertionError("the work never ends")
 
@@ -282,8 +284,10 @@ class Program:
         """Follow what a task waits for, up to something that a finding names."""
         store = self.places.store
 
-        def named(check: str, *words: str) -> bool:
-            return any(one.check == check and all(word in one.text for word in words) for one in findings)
+        def is_reported(check: str, *fragments: str) -> bool:
+            return any(
+                finding.check == check and all(word in finding.text for word in fragments) for finding in findings
+            )
 
         def follow(other: TaskInfo | None) -> bool:
             return (
@@ -291,17 +295,17 @@ class Program:
             )
 
         if task.state.terminal:
-            return named("workflows", task.id)
+            return is_reported("workflows", task.id)
         if awaits_turn(task):
             return follow(store.get([WorkflowView(store, workflow_of(task.id)).stages[0].root or ""])[0])
         if task.state is TaskState.WAITING and task.returned is not None:
             return any(map(follow, WorkflowView(store, task.returned.workflow).active_steps()))
-        if named("paused", f"queue {task.queue} "):
+        if is_reported("paused", f"queue {task.queue} "):
             return True
         if task.partition is None:
             return False
         holder = partition_holder(store, task.queue, task.partition)
-        return named("partitions", task.partition, f"queue {task.queue} ") or follow(holder)
+        return is_reported("partitions", task.partition, f"queue {task.queue} ") or follow(holder)
 
     def check_final_steps(self) -> None:
         """Check that no step which asks only for the end of others is left in a workflow that has concluded."""
@@ -331,15 +335,17 @@ class Program:
     def check(self) -> None:
         """Check that doctor names every blocker, and follow its advice until all tasks have finished."""
         for attempt in range(30):
-            left = self.drain()
-            if not left:
+            unfinished = self.drain()
+            if not unfinished:
                 return
             findings = self.doctor()
-            for task in left:
+            for task in unfinished:
                 why = self.app.why(task.id)
                 assert self.blocker_is_named(task, findings), f"task {task.id} is {task.state}: {why}; {findings}"
                 assert "its turn" not in why, why
-            for name in {task.tick.schedule for task in left if task.tick and not task.replays} if attempt == 0 else ():
+            for name in (
+                {task.tick.schedule for task in unfinished if task.tick and not task.replays} if attempt == 0 else ()
+            ):
                 assert any(f"schedule {name} is blocked" in finding.text for finding in findings), findings
             self.check_final_steps()
             self.follow_advice(findings)
@@ -382,10 +388,12 @@ class BrokerProgram(Program):
     def work_off(self, queues: set[str]) -> None:
         """Work until every task that was enqueued into these queues has finished."""
         ids, end = [task for task, queue in self.enqueued.items() if queue in queues], time.monotonic() + TIMEOUT
-        while left := [
-            one for one, task in zip(ids, self.places.store.get(ids), strict=True) if not (task and task.state.terminal)
+        while unfinished := [
+            task_id
+            for task_id, task in zip(ids, self.places.store.get(ids), strict=True)
+            if not (task and task.state.terminal)
         ]:
-            assert time.monotonic() < end, f"tasks {left} never finish: {self.doctor()}"
+            assert time.monotonic() < end, f"tasks {unfinished} never finish: {self.doctor()}"
             if not self.reserve([*QUEUES], 10):
                 self.places.lose_leases()
                 self.places.store.wait(Wait(queues=QUEUES, timeout=0.1))
@@ -412,8 +420,8 @@ def run_programs(
 ) -> None:
     for seed in range(EXAMPLES or size(count, 5 * count)):
         log.clear()
-        with Places(factory, folder) as places:
-            program = kind(places, seed)
+        with Places(factory, folder) as environment:
+            program = kind(environment, seed)
             try:
                 program.run()
                 program.check()

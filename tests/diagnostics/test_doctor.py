@@ -112,8 +112,10 @@ def test_tasks_without_a_worker_are_found_on_every_store(scheme: str, tmp_path: 
         app.ref("h", queue="q").enqueue()
         app.queue("p").pause()
         app.ref("h", queue="p").enqueue()
-        found = [(one.check, one.text.split()[-1]) for one in app.doctor() if one.check != "durability"]
-    assert found == [("workers", "it"), ("workers", "it"), ("paused", "it")]
+        summaries = [
+            (finding.check, finding.text.split()[-1]) for finding in app.doctor() if finding.check != "durability"
+        ]
+    assert summaries == [("workers", "it"), ("workers", "it"), ("paused", "it")]
 
 
 class Refusing(MemoryTransport):
@@ -129,8 +131,10 @@ class Refusing(MemoryTransport):
 def test_read_only_store_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("taskmq.app.open_store", lambda *_, **__: Refusing())
     with App("memory://") as app:
-        found = [(one.check, one.text, one.fix[:13]) for one in examine(app) if one.level == "error"]
-    assert found == [
+        summaries = [
+            (finding.check, finding.text, finding.fix[:13]) for finding in examine(app) if finding.level == "error"
+        ]
+    assert summaries == [
         ("content", "something in the store cannot be read: ValueError: surprise", "find the reco"),
         ("store", "no room", "free up space"),
     ]

@@ -19,8 +19,8 @@ NOON = 4_102_488_000_000_000
 
 
 def claim(app: App) -> list[Settlement]:
-    got = app.store.reserve(Reserve(queues=["q"], limit=1, worker="w1"))
-    return [Settlement(delivery, Ack()) for delivery in got.deliveries]
+    reserved = app.store.reserve(Reserve(queues=["q"], limit=1, worker="w1"))
+    return [Settlement(delivery, Ack()) for delivery in reserved.deliveries]
 
 
 def end(app: App, outcome: Ack | Dead | Retry | Defer | Leave) -> None:
@@ -151,7 +151,7 @@ def behind_others(app: App) -> str:
 
 
 @pytest.mark.parametrize(
-    ("situation", "words"),
+    ("situation", "pattern"),
     [
         (not_due, "not due before"),
         (running, "is running on worker w1; unless that worker renews its lease by"),
@@ -176,11 +176,11 @@ def behind_others(app: App) -> str:
     ],
 )
 @pytest.mark.parametrize("scheme", ["memory", "sqlite"])
-def test_why_names_the_rule(scheme: str, situation: Situation, words: str, tmp_path: object) -> None:
+def test_why_names_the_rule(scheme: str, situation: Situation, pattern: str, tmp_path: object) -> None:
     url = "memory://" if scheme == "memory" else f"sqlite:///{tmp_path}/q.db"
     with App(url, queues={"q": QueueConfig()}) as app:
         task = situation(app)
-        assert re.search(words, app.why(task)), app.why(task)
+        assert re.search(pattern, app.why(task)), app.why(task)
 
 
 class Gates:
@@ -228,7 +228,7 @@ RATED = QueueConfig(rate=Rate(count=100, per=60.0))
 
 
 @pytest.mark.parametrize(
-    ("task", "gates", "words"),
+    ("task", "gates", "pattern"),
     [
         (PARKED, Gates(limit=limit(2, 5)), "limit user:7 is reached: 2 tasks .* maximum is 2; 5 are parked"),
         (LIMITED, Gates(limit=limit(3, 0)), "limit user:7 is reached: 3 tasks .* maximum is 2; 0 are parked"),
@@ -259,9 +259,9 @@ RATED = QueueConfig(rate=Rate(count=100, per=60.0))
         (waiting(), Gates(QueueStats(name="q", config=RATED)), "no worker subscribes"),
     ],
 )
-def test_why_names_limit_and_its_values(task: TaskInfo, gates: Gates, words: str) -> None:
+def test_why_names_limit_and_its_values(task: TaskInfo, gates: Gates, pattern: str) -> None:
     text = why(gates, task)  # type: ignore[arg-type]
-    assert re.search(words, text), text
+    assert re.search(pattern, text), text
 
 
 def test_reasons_go_through_all_rules_in_order() -> None:
@@ -269,20 +269,20 @@ def test_reasons_go_through_all_rules_in_order() -> None:
         subscribe(app, "h")
         put(app, partition="!x")
         task = app.handle(put(app, partition="!x", limit=Limit("k", 1))).info()
-        found = reasons(app.store, task)
+        blocking_reasons = reasons(app.store, task)
         about = ["due", "queue", "partition", "handler", "limit", "queue", "turn", "turn"]
-        assert [reason.about for reason in found] == about
-        assert [reason.rule for reason in found if reason.rule] == ["behind", "turn"]
-        assert app.why(task.id) == found[-2].text
+        assert [reason.about for reason in blocking_reasons] == about
+        assert [reason.rule for reason in blocking_reasons if reason.rule] == ["behind", "turn"]
+        assert app.why(task.id) == blocking_reasons[-2].text
         claim(app)
         app.queue("q").pause()
-        found = reasons(app.store, task)
-        assert [reason.rule for reason in found if reason.rule] == ["paused", "partition_busy", "turn"]
-        assert app.why(task.id) == found[1].text
+        blocking_reasons = reasons(app.store, task)
+        assert [reason.rule for reason in blocking_reasons if reason.rule] == ["paused", "partition_busy", "turn"]
+        assert app.why(task.id) == blocking_reasons[1].text
 
 
 @pytest.mark.parametrize(
-    ("queue", "words"),
+    ("queue", "expected_text"),
     [
         (QueueStats(name="q", config=QueueConfig(paused=True), ready=1), "is paused"),
         (
@@ -297,10 +297,10 @@ def test_reasons_go_through_all_rules_in_order() -> None:
     ],
     ids=["paused", "full", "rate", "empty", "nobody", "free", "busy"],
 )
-def test_queue_status_explains_what_blocks_it(queue: QueueStats, words: str) -> None:
+def test_queue_status_explains_what_blocks_it(queue: QueueStats, expected_text: str) -> None:
     common = {"host": "h", "pid": 1, "pool": "threads", "concurrency": 4, "version": "1", "started_at": 0}
     workers = [
         WorkerInfo(id="w1", queues=["q"], running=1, **common),  # type: ignore[arg-type]
         WorkerInfo(id="w2", queues=["busy"], running=4, **common),  # type: ignore[arg-type]
     ]
-    assert words in describe_queue(queue, workers)
+    assert expected_text in describe_queue(queue, workers)

@@ -109,16 +109,16 @@ def postgresql(_: Path) -> dict[str, Any]:
     server, name = postgres_server(), f"django{uuid.uuid4().hex}"
     server.execute(f"CREATE SCHEMA {name}")
     options = {"options": f"-csearch_path={name}"}
-    words = {"HOST": server.folder, "USER": "postgres", "NAME": "postgres", "OPTIONS": options}
-    return {"ENGINE": "django.db.backends.postgresql", **words}
+    connection_settings = {"HOST": server.folder, "USER": "postgres", "NAME": "postgres", "OPTIONS": options}
+    return {"ENGINE": "django.db.backends.postgresql", **connection_settings}
 
 
 def mariadb(_: Path) -> dict[str, Any]:
     need_mysqldb()
     server, name = mariadb_server(), f"django{uuid.uuid4().hex}"
     server.execute(f"CREATE DATABASE {name}")
-    words = {"HOST": server.socket, "USER": "root", "NAME": name}
-    return {"ENGINE": "django.db.backends.mysql", **words}
+    connection_settings = {"HOST": server.socket, "USER": "root", "NAME": name}
+    return {"ENGINE": "django.db.backends.mysql", **connection_settings}
 
 
 def place(alias: str, database: dict[str, Any]) -> Any:
@@ -147,13 +147,13 @@ def test_a_task_is_a_part_of_the_transaction(
             lost = tasks.add.enqueue(1)
             _ = 1 / 0
         with transaction.atomic(using=alias):
-            kept = tasks.add.enqueue(1, other=2)
-            assert not app.store.get([kept.id])[0]
+            committed = tasks.add.enqueue(1, other=2)
+            assert not app.store.get([committed.id])[0]
         alone = tasks.add.enqueue(3)
         work_off(app)
         with pytest.raises(TaskResultDoesNotExist):
             tasks.add.get_result(lost.id)
-        for result, value in ((kept, 3), (alone, 4)):
+        for result, value in ((committed, 3), (alone, 4)):
             result.refresh()
             assert result.return_value == value
     connection.close()
@@ -301,11 +301,11 @@ def test_unsupported_database_is_rejected(site: Any, monkeypatch: pytest.MonkeyP
     place("filed", {"ENGINE": "django.db.backends.mysql", "OPTIONS": options})
     place("old", {"ENGINE": "django.db.backends.postgresql", "NAME": "shop"})
     monkeypatch.setitem(sys.modules, "psycopg.pq", None)
-    for alias, said in (
+    for alias, expected_error in (
         ("filed", "'filed': its address is in a MySQL option file"),
         ("old", r"'old': that needs psycopg 3.*url"),
     ):
-        with pytest.raises(ImproperlyConfigured, match=said):
+        with pytest.raises(ImproperlyConfigured, match=expected_error):
             store_url(alias)
 
 
@@ -317,10 +317,10 @@ def test_another_store_gets_a_task_after_the_commit(tasks: Any, backend: Setting
             tasks.add.enqueue(1)
             _ = 1 / 0
         with transaction.atomic():
-            kept = tasks.add.enqueue(2)
+            committed = tasks.add.enqueue(2)
             assert not list(app.tasks())
         alone = tasks.add.enqueue(3)
-        assert {task.id for task in app.tasks()} == {kept.id, alone.id}
+        assert {task.id for task in app.tasks()} == {committed.id, alone.id}
 
 
 def test_debounced_task_is_enqueued_after_the_commit(tasks: Any, backend: Settings) -> None:
@@ -356,7 +356,7 @@ def test_results_follow_django_task_api(tasks: Any, backend: Settings) -> None:
         failed = tasks.fail.enqueue()
         day = tasks.due.using(queue_name="mail", priority=-30).enqueue(date(2026, 12, 24))
         users = async_to_sync(tasks.count_users.aenqueue)()
-        later = tasks.add.using(run_after=datetime.now(UTC) + timedelta(days=1)).enqueue(1)
+        delayed = tasks.add.using(run_after=datetime.now(UTC) + timedelta(days=1)).enqueue(1)
         assert (lucky.status, lucky.args, lucky.attempts) == (TaskResultStatus.READY, ["Ada"], 0)
         with app.worker() as worker:
             for result in (lucky, failed, day, users):
@@ -370,12 +370,12 @@ def test_results_follow_django_task_api(tasks: Any, backend: Settings) -> None:
         assert lucky.enqueued_at <= lucky.started_at <= lucky.last_attempted_at <= lucky.finished_at
         assert (day.args, day.return_value) == (["2026-12-24"], "Thursday")
         assert users.return_value[0] == 1
-        found = tasks.due.get_result(day.id).task
-        assert (found.queue_name, found.priority) == ("mail", -50)
-        assert tasks.add.get_result(later.id).task.run_after == later.task.run_after
-        app.store.cancel([later.id])
-        later.refresh()
-        assert (later.status, later.errors[0].traceback) == (TaskResultStatus.FAILED, "CANCELLED")
+        restored_task = tasks.due.get_result(day.id).task
+        assert (restored_task.queue_name, restored_task.priority) == ("mail", -50)
+        assert tasks.add.get_result(delayed.id).task.run_after == delayed.task.run_after
+        app.store.cancel([delayed.id])
+        delayed.refresh()
+        assert (delayed.status, delayed.errors[0].traceback) == (TaskResultStatus.FAILED, "CANCELLED")
         closing = tasks.close.enqueue(7)
         assert tasks.close.enqueue(7).id == closing.id
         work_off(app)
@@ -420,17 +420,17 @@ def test_django_priority_order_is_preserved(site: Any) -> None:
 
 
 @pytest.mark.parametrize(
-    ("options", "said"),
+    ("options", "expected_error"),
     [({"leese": 3}, "did you mean 'lease'"), ({"url": "nowhere"}, "is not a store's URL"), ({"retry": 3}, "retry 3")],
 )
 def test_system_check_reports_invalid_options(
-    tasks: Any, backend: Settings, options: dict[str, Any], said: str
+    tasks: Any, backend: Settings, options: dict[str, Any], expected_error: str
 ) -> None:
     from django.core.checks import run_checks
     from django.test import override_settings
 
     with override_settings(TASKS={"default": {"BACKEND": "taskmq.django.TaskmqBackend", "OPTIONS": options}}):
-        assert said in next(message.msg for message in run_checks() if message.id == "taskmq.E001")
+        assert expected_error in next(message.msg for message in run_checks() if message.id == "taskmq.E001")
 
 
 def test_mail_outbox_is_not_taken_for_a_test_run(
@@ -486,7 +486,7 @@ def test_sandbox_assertions_accept_django_tasks(tasks: Any, backend: Settings) -
         tasks.greet.enqueue("ada")
         sandbox.assert_enqueued(tasks.add, one=1)
         sandbox.assert_enqueued(tasks.add.using(queue_name="mail", priority=100), 1)
-        assert [one.arguments for one in sandbox.enqueued(tasks.greet)] == [{"name": "ada"}]
+        assert [enqueued_task.arguments for enqueued_task in sandbox.enqueued(tasks.greet)] == [{"name": "ada"}]
         assert sandbox.enqueued(tasks.add.using(priority=-100)) == []
 
 
@@ -656,11 +656,14 @@ def test_schedules_use_the_project_zone_and_priority(
         earlier.cron("30 8 * * *")(earlier.task(name="old")(lambda: None))
         declare(app.store, {"old": earlier.declared["old"]()})
         definitions = {name: define() for name, define in app.declared.items()}
-        assert {name: one.zone for name, one in definitions.items()} == {"new": "Asia/Tokyo", "old": "UTC"}
+        assert {name: definition.zone for name, definition in definitions.items()} == {
+            "new": "Asia/Tokyo",
+            "old": "UTC",
+        }
         assert definitions["new"].task.priority == app.handlers["new"].priority == 4
         assert "schedule old is stored in UTC" in caplog.text
-        made = app.schedule("made", app.ref("new").message(), cron="30 8 * * *")
-        assert made.info().version.definition.zone == "Asia/Tokyo"
+        created = app.schedule("made", app.ref("new").message(), cron="30 8 * * *")
+        assert created.info().version.definition.zone == "Asia/Tokyo"
 
 
 def test_keys_from_before_the_default_priority_still_match(tasks: Any, backend: Settings) -> None:
@@ -734,10 +737,10 @@ def test_database_options_are_passed_on_or_rejected(
     alias = uuid.uuid4().hex
     place(alias, {"ENGINE": f"django.db.backends.{engine}", "NAME": "shop", "OPTIONS": options})
     try:
-        found = unquote_plus(store_url(alias))
+        url_or_error = unquote_plus(store_url(alias))
     except ImproperlyConfigured as error:
-        found = str(error)
-    assert expected in found
+        url_or_error = str(error)
+    assert expected in url_or_error
 
 
 def test_eager_task_runs_after_the_commit_and_keeps_the_connection(site: Any, tasks: Any, backend: Settings) -> None:

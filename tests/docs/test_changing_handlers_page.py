@@ -32,14 +32,16 @@ class Site:
             (place / "shop.py").write_text(code)
         self.workers: dict[str, subprocess.Popen[bytes]] = {}
 
-    def start(self, version: str, *words: str) -> subprocess.Popen[bytes]:
+    def start(self, version: str, *arguments: str) -> subprocess.Popen[bytes]:
         env = {"PYTHONPATH": f"{ROOT}{os.pathsep}.", "TASKMQ_URL": self.url}
-        return subprocess.Popen([sys.executable, *words], cwd=self.folders[version], env=env, stdout=subprocess.PIPE)
+        return subprocess.Popen(
+            [sys.executable, *arguments], cwd=self.folders[version], env=env, stdout=subprocess.PIPE
+        )
 
     def work(self, version: str) -> None:
         pool = {"old": "threads", "new": "processes"}[version]
-        words = "-m", "taskmq", "worker", "shop", "--concurrency", "2", "--pool", pool
-        self.workers[version] = self.start(version, *words)
+        arguments = "-m", "taskmq", "worker", "shop", "--concurrency", "2", "--pool", pool
+        self.workers[version] = self.start(version, *arguments)
 
     def publish(self, version: str, *calls: str) -> list[str]:
         """Publish each of these calls many times, as this version of the app does; the ids."""
@@ -71,7 +73,7 @@ def test_two_versions_side_by_side_lose_nothing(site: Site) -> None:
         app.queue("default").configure(lease=0.5)
         for version in site.folders:
             site.work(version)
-        wanted = {
+        expected_results = {
             "old": {"send('Ada')": {"mail to Ada", "mail to Ada in en"}, "resize('p', 1)": {"p, 1 wide"}},
             "new": {
                 "send_mail('Bob', 'pl')": {"mail to Bob in pl"},
@@ -79,12 +81,12 @@ def test_two_versions_side_by_side_lose_nothing(site: Site) -> None:
                 "invoice(7)": {"invoice 7"},
             },
         }
-        ids = {version: site.publish(version, *calls) for version, calls in wanted.items()}
+        ids = {version: site.publish(version, *calls) for version, calls in expected_results.items()}
         for version, worker in list(site.workers.items()):
             worker.send_signal(signal.SIGKILL)
             worker.communicate()
             site.work(version)
-        for version, calls in wanted.items():
+        for version, calls in expected_results.items():
             for number, task_id in enumerate(ids[version]):
                 deadline = time.monotonic() + 60
                 while not (task := app.get(task_id)).state.terminal:

@@ -42,14 +42,14 @@ def says(page: str, quote: str) -> Callable:
 
 @pytest.fixture
 def app() -> Iterator[App]:
-    with App("memory://", queues=QUEUES) as made:
-        yield made
+    with App("memory://", queues=QUEUES) as app:
+        yield app
 
 
 @pytest.fixture
 def sandbox(app: App) -> Iterator[Sandbox]:
-    with Sandbox(app) as made:
-        yield made
+    with Sandbox(app) as sandbox:
+        yield sandbox
 
 
 @pytest.fixture
@@ -131,7 +131,7 @@ def test_default_retention(sandbox, record) -> None:
     cancelled = record.enqueue()
     cancelled.cancel()
     sandbox.advance("2s")
-    others = [record.enqueue("bad"), cancelled, expired]
+    unsuccessful = [record.enqueue("bad"), cancelled, expired]
     sandbox.run("23h", raise_errors=False)
     assert record.using(key="k").enqueue().id == succeeded.id
     sandbox.run("2h")
@@ -139,9 +139,9 @@ def test_default_retention(sandbox, record) -> None:
         succeeded.state()
     assert not record.using(key="k").enqueue().duplicate
     sandbox.run("5d")
-    assert [handle.state() for handle in others] == ["FAILED", "CANCELLED", "EXPIRED"]
+    assert [handle.state() for handle in unsuccessful] == ["FAILED", "CANCELLED", "EXPIRED"]
     sandbox.run("1d")
-    for handle in others:
+    for handle in unsuccessful:
         with pytest.raises(TaskNotFound):
             handle.state()
 
@@ -252,7 +252,7 @@ def test_rate_holds_in_every_window(app, sandbox, calls, options, period) -> Non
     task = app.task(name="call")(lambda: calls.append(seconds(app))).using(**options)
     app.enqueue_many(task.message() for _ in range(600))
     sandbox.run(8 * period)
-    assert min(later - earlier for earlier, later in zip(calls, calls[100:], strict=False)) >= period
+    assert min(following - earlier for earlier, following in zip(calls, calls[100:], strict=False)) >= period
     assert 500 * period / (calls[500] - calls[0]) >= 98
 
 

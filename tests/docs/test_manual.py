@@ -47,8 +47,8 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("manual")
     makefile = (ROOT / "Makefile").read_text()
     (command,) = re.findall(r"^\t\$\(BIN\)/python -m (sphinx .*) build/manual$", makefile, re.MULTILINE)
-    words = [sys.executable, "-m", *command.split(), "-d", str(folder / "cache"), str(folder / "site")]
-    built = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, timeout=250, check=False)
+    command_line = [sys.executable, "-m", *command.split(), "-d", str(folder / "cache"), str(folder / "site")]
+    built = subprocess.run(command_line, cwd=ROOT, capture_output=True, text=True, timeout=250, check=False)
     assert (built.returncode, built.stderr) == (0, "")
     return folder / "site"
 
@@ -178,8 +178,8 @@ AROUND = {
 def run_as_shop(folder: Path, *parts: str) -> None:
     """Run code as the module shop in a subprocess, because it sets up global state such as Django or Prometheus."""
     (folder / "shop.py").write_text("\n".join(map(dedent, parts)))
-    words, env = [sys.executable, "-c", "import shop"], {"PYTHONPATH": str(ROOT)}
-    ran = subprocess.run(words, cwd=folder, env=env, capture_output=True, text=True, timeout=100, check=False)
+    command_line, env = [sys.executable, "-c", "import shop"], {"PYTHONPATH": str(ROOT)}
+    ran = subprocess.run(command_line, cwd=folder, env=env, capture_output=True, text=True, timeout=100, check=False)
     assert ran.returncode == 0, ran.stderr
 
 
@@ -268,24 +268,24 @@ def test_the_tutorial_works(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def test_documented_server_commands_work(tmp_path: Path) -> None:
-    start, *others = blocks("server", "sh")
+    start, *client_commands = blocks("server", "sh")
     ready = "until curl -sf http://127.0.0.1:8080/readyz; do sleep 0.1; done >/dev/null"
-    others.insert(0, "unset TASKMQ_DATABASE_URL")  # "in another terminal"
-    script = "\n".join(["set -e", f"{start.rstrip()} &", "trap 'kill $!; wait $!' EXIT", ready, *others])
-    kept = {name: value for name, value in os.environ.items() if not name.startswith("TASKMQ_")}
-    path = f"{Path(sys.executable).parent}{os.pathsep}{kept['PATH']}"
+    client_commands.insert(0, "unset TASKMQ_DATABASE_URL")  # "in another terminal"
+    script = "\n".join(["set -e", f"{start.rstrip()} &", "trap 'kill $!; wait $!' EXIT", ready, *client_commands])
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith("TASKMQ_")}
+    path = f"{Path(sys.executable).parent}{os.pathsep}{inherited['PATH']}"
     ran = subprocess.run(
         ["bash", "-c", script.replace("8080", str(free_port()))],
         cwd=tmp_path,
-        env={**kept, "PATH": path, "PYTHONPATH": str(ROOT)},
+        env={**inherited, "PATH": path, "PYTHONPATH": str(ROOT)},
         capture_output=True,
         text=True,
         timeout=100,
         check=False,
     )
     assert ran.returncode == 0, ran.stderr
-    (shown,) = blocks("server", "text")
-    assert shown in ran.stdout
+    (expected_output,) = blocks("server", "text")
+    assert expected_output in ran.stdout
     assert '"priority":9' in ran.stdout.replace(" ", "")
     assert (tmp_path / "submit.json").exists()
 
@@ -296,14 +296,20 @@ def test_the_deployments_of_the_page_start_workers() -> None:
     (started,) = re.findall(r"^ExecStart=\S+/taskmq (.+)$", unit, re.MULTILINE)
     pod = deployment["spec"]["template"]["spec"]
     probes = [pod["containers"][0][kind]["exec"]["command"][1:] for kind in ("livenessProbe", "readinessProbe")]
-    for words in (shlex.split(started), *probes, *(one["args"] for one in pod["initContainers"] + pod["containers"])):
+    for arguments in (
+        shlex.split(started),
+        *probes,
+        *(container["args"] for container in pod["initContainers"] + pod["containers"]),
+    ):
         command: click.Command = cli
         while isinstance(command, click.Group):
             command = (
-                command.commands[words[0]] if words[0] in command.commands else command.get_command(None, words[0])
+                command.commands[arguments[0]]
+                if arguments[0] in command.commands
+                else command.get_command(None, arguments[0])
             )
-            words = words[1:]
-        command.make_context("taskmq", list(words)).close()
+            arguments = arguments[1:]
+        command.make_context("taskmq", list(arguments)).close()
     assert scaled["spec"]["scaleTargetRef"]["name"] == deployment["metadata"]["name"]
 
 
@@ -313,8 +319,8 @@ def test_the_project_layout_of_the_page_works(tmp_path: Path) -> None:
         (tmp_path / "shop" / f"{name}.py").write_text(code)
     (tmp_path / "pyproject.toml").write_text(*blocks("project-layout", "toml"))
     env = {"PYTHONPATH": str(ROOT)}
-    words = [sys.executable, "-m", "taskmq", "enqueue", "shop.mail.send", "--args", '["ada"]']
-    ran = subprocess.run(words, cwd=tmp_path, env=env, capture_output=True, timeout=100, check=False)
+    command_line = [sys.executable, "-m", "taskmq", "enqueue", "shop.mail.send", "--args", '["ada"]']
+    ran = subprocess.run(command_line, cwd=tmp_path, env=env, capture_output=True, timeout=100, check=False)
     assert ran.returncode == 0, ran.stderr
     with taskmq.App(f"sqlite:///{tmp_path}/taskmq.db") as app:
         assert [(task.handler, task.queue) for task in app.tasks()] == [("shop.mail.send", "mail")]

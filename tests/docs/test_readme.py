@@ -22,10 +22,10 @@ def shop(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def run(folder: Path, *words: str) -> subprocess.CompletedProcess[str]:
+def run(folder: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     env = {"PYTHONPATH": str(ROOT)}  # this tree, not the one that the environment has installed
     return subprocess.run(
-        [sys.executable, *words], cwd=folder, capture_output=True, text=True, timeout=60, check=False, env=env
+        [sys.executable, *arguments], cwd=folder, capture_output=True, text=True, timeout=60, check=False, env=env
     )
 
 
@@ -33,7 +33,7 @@ def test_the_code_works_when_pasted(shop: Path) -> None:
     ran = run(shop, "shop.py")
     lines = ran.stdout.splitlines()
     assert ran.returncode == 0, ran.stderr
-    assert [said for said in ran.stderr.splitlines() if "TASKMQ_URL is not set" not in said] == []
+    assert [stderr_line for stderr_line in ran.stderr.splitlines() if "TASKMQ_URL is not set" not in stderr_line] == []
     assert [line for line in lines if line.startswith("order")] == [f"order 7: {s}" for s in ("pack", "label", "send")]
 
 
@@ -44,8 +44,10 @@ def test_shell_commands_work(shop: Path) -> None:
     assert len(lines) == 4
     for line in lines:
         ran = run(shop, "-m", "taskmq", *shlex.split(line))
-        told = [said for said in ran.stderr.splitlines() if "TASKMQ_URL is not set" not in said]
-        assert (ran.returncode, told) == (0, []), line
+        stderr_lines = [
+            stderr_line for stderr_line in ran.stderr.splitlines() if "TASKMQ_URL is not set" not in stderr_line
+        ]
+        assert (ran.returncode, stderr_lines) == (0, []), line
 
 
 def test_the_make_targets_exist() -> None:

@@ -43,25 +43,30 @@ def test_demo_and_suggested_commands_run(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "examples.demo.demo", "--out", str(tmp_path)]
     ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=60, check=False)
     assert ran.returncode == 0, ran.stdout + ran.stderr
-    for told in (
+    for pattern in (
         r"started \d+ ms after it was published",
         r"\d+ photos were waiting",
         "dead letter",
         "order A: check → ",
     ):
-        assert re.search(told, ran.stdout)
+        assert re.search(pattern, ran.stdout)
     assert "FAULT" not in ran.stdout
     assert (tmp_path / "timeline.svg").resolve().as_uri() in ran.stdout
     check_picture((tmp_path / "timeline.svg").read_text(encoding="utf-8"), bars=200 + 10 + 1 + 3)
     tries = [line.split()[1:] for line in ran.stdout.splitlines() if " --url " in line]
-    assert [words[:2] for words in tries] == [["web", "--url"], ["status", "--url"], ["dead", "list"], ["task", "show"]]
+    assert [arguments[:2] for arguments in tries] == [
+        ["web", "--url"],
+        ["status", "--url"],
+        ["dead", "list"],
+        ["task", "show"],
+    ]
     command = [sys.executable, "-m", "taskmq"]
     with subprocess.Popen([*command, *tries[0], "--listen", "127.0.0.1:0"], cwd=ROOT, stdout=subprocess.PIPE) as web:
         assert web.stdout is not None
         assert web.stdout.readline().startswith(b"http://127.0.0.1:")
         web.terminate()
-    for words in tries[1:]:
-        subprocess.run([*command, *words], cwd=ROOT, check=True, capture_output=True, timeout=60)
+    for arguments in tries[1:]:
+        subprocess.run([*command, *arguments], cwd=ROOT, check=True, capture_output=True, timeout=60)
 
 
 def check_picture(picture: str, bars: int) -> None:

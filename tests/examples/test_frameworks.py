@@ -55,10 +55,10 @@ def test_fastapi_example_runs_task(load: Load) -> None:
     example = load("examples.with_fastapi")
     with TestClient(example.api) as client:
         with worker("taskmq", "worker", "examples.with_fastapi:tasks"):
-            answer = client.post("/orders/7/invoice")
-            assert answer.status_code == 202
-            assert client.post("/orders/7/invoice").json() == answer.json()
-            place = answer.json()["status"]
+            response = client.post("/orders/7/invoice")
+            assert response.status_code == 202
+            assert client.post("/orders/7/invoice").json() == response.json()
+            place = response.json()["status"]
             wait(example, place)
         status = client.get(place).json()
         assert (status["state"], status["result"], "args" in status) == ("SUCCEEDED", "/invoices/7.pdf", False)

@@ -29,12 +29,12 @@ Entries = list[Entry]
 Tasks = list[TaskInfo]
 
 
-def entries(*words: str) -> Entries:
+def entries(*descriptions: str) -> Entries:
     """A journal: ``start 3`` or, of the second delivery, ``start 3 2``."""
     lines = []
-    for at, word in enumerate(words):
-        what, event, *epoch = word.split()
-        lines.append(Entry(what, int(event), f"t{event}", int(*epoch or "1"), 7, at))  # type: ignore[arg-type]
+    for at, word in enumerate(descriptions):
+        kind, event, *epoch = word.split()
+        lines.append(Entry(kind, int(event), f"t{event}", int(*epoch or "1"), 7, at))  # type: ignore[arg-type]
     return lines
 
 
@@ -163,8 +163,8 @@ def dead() -> tuple[Entries, Tasks]:
 
 
 def succeeded_twice() -> tuple[Entries, Tasks]:
-    again = [replace(entry, task="other") for entry in GOOD if entry.event == 2]
-    return GOOD + again, [*(task(event) for event in (1, 2, 3, 4)), replace_task(task(2), id="other")]
+    repeated_entries = [replace(entry, task="other") for entry in GOOD if entry.event == 2]
+    return GOOD + repeated_entries, [*(task(event) for event in (1, 2, 3, 4)), replace_task(task(2), id="other")]
 
 
 def started_after_its_success() -> tuple[Entries, Tasks]:
@@ -188,7 +188,7 @@ def replace_task(old: TaskInfo, **changes: object) -> TaskInfo:
 
 
 @pytest.mark.parametrize(
-    ("bad", "told"),
+    ("bad", "expected_error"),
     [
         (swapped, "a: handled 1, 4, 3, in the file 1, 3, 4"),
         (swapped, "a: event 4 was started before event 3 was done"),
@@ -204,8 +204,8 @@ def replace_task(old: TaskInfo, **changes: object) -> TaskInfo:
         (stranger, "task t9 is for event 9, which is not in the file"),
     ],
 )
-def test_the_verifier_names_what_is_wrong(bad: Callable[[], tuple[Entries, Tasks]], told: str) -> None:
-    assert told in judged(*bad()).splitlines()
+def test_the_verifier_names_what_is_wrong(bad: Callable[[], tuple[Entries, Tasks]], expected_error: str) -> None:
+    assert expected_error in judged(*bad()).splitlines()
 
 
 def test_the_fingerprint_tells_orders_apart() -> None:

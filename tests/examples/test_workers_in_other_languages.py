@@ -72,8 +72,11 @@ def started(command: list[str], server: Running, path: Path) -> Iterator[subproc
 def server(command: list[str], tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
     """A server with a worker."""
     path = tmp_path_factory.mktemp("server")
-    with running(path, heartbeat_ms=300, heartbeat_timeout=SILENCE) as made, started(command, made, path):
-        yield made
+    with (
+        running(path, heartbeat_ms=300, heartbeat_timeout=SILENCE) as started_server,
+        started(command, started_server, path),
+    ):
+        yield started_server
 
 
 def begun(server: Running, key: str, ms: int) -> str:
@@ -85,9 +88,11 @@ def begun(server: Running, key: str, ms: int) -> str:
 
 def test_handlers_return_and_fail(server: Running) -> None:
     long = "ü" * 131_070
-    made = [server.submit(f"greet{i}", handler="greet", payload=payload) for i, payload in enumerate(["Ada 🦉", long])]
-    made.append(server.submit("fail", handler="fail", max_attempts=1))
-    good, large, bad = (server.task(task["task_id"], 20_000) for task in made)
+    submitted = [
+        server.submit(f"greet{i}", handler="greet", payload=payload) for i, payload in enumerate(["Ada 🦉", long])
+    ]
+    submitted.append(server.submit("fail", handler="fail", max_attempts=1))
+    good, large, bad = (server.task(task["task_id"], 20_000) for task in submitted)
     assert good["result"] == "Hello Ada 🦉!"
     assert (large["state"], large["attempt"]) == ("FAILED", 1)
     assert (bad["state"], bad["error"]["type"], bad["error"]["message"]) == ("FAILED", "TypeError", "as it should")
@@ -96,12 +101,14 @@ def test_handlers_return_and_fail(server: Running) -> None:
 def test_an_ordered_partition_stays_in_order_when_one_fails(server: Running) -> None:
     retry = {"max_attempts": 2, "retry": {"base_ms": 0}}
     handlers = [("greet", {}), ("fail", retry), ("greet", {}), ("greet", {})]
-    made = [server.submit(f"run{i}", handler=h, partition="!p", **more) for i, (h, more) in enumerate(handlers)]
-    done = [server.task(task["task_id"], 20_000) for task in made]
+    submitted = [
+        server.submit(f"run{i}", handler=h, partition="!p", **options) for i, (h, options) in enumerate(handlers)
+    ]
+    done = [server.task(task["task_id"], 20_000) for task in submitted]
     assert [(task["state"], task["attempt"]) for task in done] == [
         *(("SUCCEEDED", 1), ("FAILED", 2), ("SUCCEEDED", 1), ("SUCCEEDED", 1))
     ]
-    assert all(one["finished_at"] <= other["started_at"] for one, other in itertools.pairwise(done))
+    assert all(previous["finished_at"] <= other["started_at"] for previous, other in itertools.pairwise(done))
 
 
 def test_a_running_task_is_cancelled(server: Running) -> None:

@@ -161,22 +161,24 @@ def test_child_inherits_unless_it_sets_its_own(app, quote):
     assert (handler.priority, handler.parent) == (0, handle.id)
 
 
-@pytest.mark.parametrize("how", ["handle", "query", "purge", "no record", "while running"])
-def test_cancelling_a_parent_cancels_its_descendants(app, quote, how):
+@pytest.mark.parametrize("scenario", ["handle", "query", "purge", "no record", "while running"])
+def test_cancelling_a_parent_cancels_its_descendants(app, quote, scenario):
     @app.task(queue="middle")
     def middle():
         current().result(current().spawn("leaf", quote.using(delay="1h", queue="leaves").message(1)))
 
     @app.task
     def parent():
-        if how == "while running":
+        if scenario == "while running":
             app.handle(current().task_id).cancel()
         current().result(current().spawn("middle", middle.message()))
 
     with Sandbox(app) as tasks:
-        handle = (parent.using(retention=0) if how == "no record" else parent).enqueue()
+        handle = (parent.using(retention=0) if scenario == "no record" else parent).enqueue()
         tasks.run()
-        {"query": app.tasks(queue="default").cancel_all, "purge": app.queue("default").purge}.get(how, handle.cancel)()
+        {"query": app.tasks(queue="default").cancel_all, "purge": app.queue("default").purge}.get(
+            scenario, handle.cancel
+        )()
         assert {task.state for task in app.tasks()} == {TaskState.CANCELLED}
 
 

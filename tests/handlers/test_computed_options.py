@@ -33,8 +33,8 @@ def test_options_are_derived_from_handler_arguments(app: App) -> None:
     for message in (task.message(7), task.message(account=7), task.message(7, "2026-03-01", copies=1)):  # type: ignore[arg-type]
         assert (message.limit, message.partition) == (Limit("account:7", 2), Partition("!7/2027"))
         assert (message.key, message.key_until) == ("account=7 day=2026-03-01 copies=1", "finished")
-    again = [task.enqueue(7), task.enqueue(7)]
-    assert [handle.duplicate for handle in again] == [False, True]
+    repeated_handles = [task.enqueue(7), task.enqueue(7)]
+    assert [handle.duplicate for handle in repeated_handles] == [False, True]
 
 
 def test_using_overrides_decorator_options(app: App) -> None:
@@ -94,5 +94,8 @@ def test_schedules_derive_options_except_key(app: App) -> None:
     def tidy(keep: int = 3) -> None: ...
 
     app.schedule("by-hand", tidy.message(4), every="1h")
-    found: list[Message] = [app.declared["tidy"]().task, app.schedule("by-hand").info().version.definition.task]
-    assert [(message.limit, message.key) for message in found] == [(Limit("keep3", 1), None), (Limit("keep4", 1), None)]
+    messages: list[Message] = [app.declared["tidy"]().task, app.schedule("by-hand").info().version.definition.task]
+    assert [(message.limit, message.key) for message in messages] == [
+        (Limit("keep3", 1), None),
+        (Limit("keep4", 1), None),
+    ]

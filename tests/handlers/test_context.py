@@ -63,9 +63,9 @@ def test_deadline_is_none_when_unset() -> None:
 
 
 def test_context_reflects_renewed_lease() -> None:
-    held = delivery()
-    context = Context(held, Envelope())
-    held.lease_until += 10_000_000
+    claimed = delivery()
+    context = Context(claimed, Envelope())
+    claimed.lease_until += 10_000_000
     assert context.lease_until == datetime(2027, 1, 15, 8, 0, 10, tzinfo=UTC)
 
 
@@ -93,14 +93,14 @@ def test_progress_note_must_be_valid_unicode(tmp_path: Path, pool: str) -> None:
     app = App(f"sqlite:///{tmp_path}/q.db", lease=0.3)
 
     @app.task(retry=Retry(max_attempts=1))
-    def told(kind: str) -> str:
+    def report_progress(kind: str) -> str:
         if kind == "label":
             current().progress(1, 2, Label("half"))
             return "told"
         current().progress(1, 2, "caf\udce9.txt")
         return "never"
 
-    handles = [told.enqueue(kind) for kind in ("label", "surrogate")]
+    handles = [report_progress.enqueue(kind) for kind in ("label", "surrogate")]
     with app.worker(pool=pool) as worker:
         assert worker.drain(20)
     assert handles[0].result() == "told"

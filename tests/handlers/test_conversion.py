@@ -186,9 +186,9 @@ def test_mismatch_error_names_invalid_part(annotation: Any, value: Any, why: str
 
 
 def test_changed_model_changes_signature() -> None:
-    more = create_model("Line", __module__=__name__, price=Decimal, on=date, tax=int)
-    assert inspect.formatannotation(more) == inspect.formatannotation(Line)
-    assert len({handler_of(kind).mark for kind in (Line, more, list[Line], list[more])}) == 4
+    with_tax = create_model("Line", __module__=__name__, price=Decimal, on=date, tax=int)
+    assert inspect.formatannotation(with_tax) == inspect.formatannotation(Line)
+    assert len({handler_of(kind).mark for kind in (Line, with_tax, list[Line], list[with_tax])}) == 4
     assert handler_of(Line).mark == handler_of(Line).mark
 
 

@@ -150,16 +150,16 @@ def test_no_feature_stores_or_logs_plaintext(store, tmp_path, caplog):
         return text
 
     @app.task
-    def measure(texts: Any) -> int:
-        return len("".join(texts))
+    def measure(strings: Any) -> int:
+        return len("".join(strings))
 
     @app.task
     def fan_out(text: Secret) -> Annotated[list[str], Encrypted]:
         return [echo.step(text), echo.step(echo.step(text))]
 
     @app.batch(size=2, wait=0)
-    def echo_all(texts: Annotated[list[str], Encrypted]) -> list[Secret]:
-        return texts
+    def echo_all(strings: Annotated[list[str], Encrypted]) -> list[Secret]:
+        return strings
 
     @app.task(debounce=lambda number, **_: Debounce(str(number), wait=0.05))
     def latest(number: int, text: Secret) -> Secret:
@@ -291,7 +291,7 @@ def test_errors_and_computed_options_do_not_reveal_plaintext(app, caplog):
         return text
 
     @app.task
-    def join(texts: Annotated[list[str], Encrypted]) -> None: ...
+    def join(strings: Annotated[list[str], Encrypted]) -> None: ...
 
     @app.task
     def plain(diagnosis: Diagnosis) -> None: ...

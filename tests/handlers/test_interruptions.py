@@ -275,14 +275,14 @@ def test_interrupted_handler_has_the_effects_of_an_uninterrupted_one(harness, is
         for offset, interruption in enumerate(INTERRUPTIONS):
             for target in range(1 + (3 * offset + points) % stride, points + 1, stride):
                 state, effects, repeatable = harness.run(program, is_async, interruption, target)
-                where = f"{interruption} at point {target} of {program}"
+                description = f"{interruption} at point {target} of {program}"
                 repeated = {name for name, times in Counter(effects).items() if times > 1}
-                assert repeated <= repeatable, where
+                assert repeated <= repeatable, description
                 if state is TaskState.CANCELLED:
                     last_operation = max(effects, default="")[:2]
-                    assert interruption == "cancel", where
+                    assert interruption == "cancel", description
                     assert {name for name in expected if name[:2] < last_operation} <= set(effects) <= set(expected), (
-                        where
+                        description
                     )
                 else:
-                    assert (state, set(effects)) == (TaskState.SUCCEEDED, set(expected)), where
+                    assert (state, set(effects)) == (TaskState.SUCCEEDED, set(expected)), description

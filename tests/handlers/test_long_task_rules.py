@@ -347,11 +347,11 @@ def test_wait_in_a_task_group_lets_the_body_finish_its_steps(app):
     @app.task
     async def handler():
         async with asyncio.TaskGroup() as group:
-            answer = group.create_task(current().areceive("answer"))
+            receiver = group.create_task(current().areceive("answer"))
             for name in ("prepare", "ask"):
                 await current().acheckpoint(name, asyncio.sleep, 0.08)
                 calls.append(name)
-        return answer.result()
+        return receiver.result()
 
     with Sandbox(app) as tasks:
         handle = handler.enqueue()

@@ -48,8 +48,8 @@ def charge(order: int) -> Payment:
 
 @pytest.fixture
 def app() -> Iterator[App]:
-    with App("memory://") as made:
-        yield made
+    with App("memory://") as app:
+        yield app
 
 
 def test_order_is_charged_once_sleeps_and_waits_for_approval(app: App) -> None:
@@ -68,7 +68,7 @@ def test_order_is_charged_once_sleeps_and_waits_for_approval(app: App) -> None:
         tasks.run("29m")
         assert steps == ["charge"]
         tasks.run("1d")
-        assert [(one.name, one.kind, one.waiting) for one in handle.checkpoints()] == [
+        assert [(checkpoint.name, checkpoint.kind, checkpoint.waiting) for checkpoint in handle.checkpoints()] == [
             ("charge", "checkpoint", False),
             ("cool-off", "sleep", False),
             ("approval", "receive", True),
@@ -195,7 +195,9 @@ def test_cursor_is_stored_when_an_attempt_fails(app: App) -> None:
         handle = export.enqueue()
         tasks.run("1m", raise_errors=False)
         assert [day.day for day in written] == [2, 3, 4, 5, 6]
-        assert [(one.kind, one.value) for one in handle.checkpoints()] == [("cursor", "2027-01-06")]
+        assert [(checkpoint.kind, checkpoint.value) for checkpoint in handle.checkpoints()] == [
+            ("cursor", "2027-01-06")
+        ]
 
 
 @pytest.mark.parametrize(("start_over", "charges"), [(False, 1), (True, 2)])
@@ -306,7 +308,7 @@ def test_bad_call_is_rejected_and_keeps_earlier_checkpoints(
         handle.send("text", "words")
         with pytest.raises(error, match=message):
             tasks.run()
-        assert [one.value for one in handle.checkpoints() if one.kind == "checkpoint"] == [1]
+        assert [checkpoint.value for checkpoint in handle.checkpoints() if checkpoint.kind == "checkpoint"] == [1]
 
 
 @pytest.mark.parametrize(
@@ -328,7 +330,7 @@ def test_limits_count_the_checkpoints_of_earlier_runs(
             with pytest.raises(InvalidArgument, match=message):
                 tasks.run("1m")
             assert handle.retry()
-        assert [one.value for one in handle.checkpoints()] == [0, 1, 2]
+        assert [checkpoint.value for checkpoint in handle.checkpoints()] == [0, 1, 2]
 
 
 def test_name_of_a_failed_checkpoint_can_be_used_again(app: App) -> None:
@@ -467,4 +469,4 @@ def test_first_checkpoint_waits_for_a_store_that_cannot_be_opened_yet() -> None:
         handle = app.ref("long").enqueue()
         (delivery,) = app.store.reserve(Reserve(queues=["default"], limit=1, worker="w")).deliveries
         journal.Journal(journal.Runtime(open_store, lambda *_: None), delivery).put("step:first", journal.Entry())
-        assert [one.name for one in handle.checkpoints()] == ["first"]
+        assert [checkpoint.name for checkpoint in handle.checkpoints()] == ["first"]

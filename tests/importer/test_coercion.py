@@ -10,7 +10,7 @@ from taskmq._importer.coercion import Cells
 from taskmq._importer.reader import RowError
 
 
-def book(number: int, at: datetime, plain, **more) -> None:
+def book(number: int, at: datetime, plain, **options) -> None:
     pass
 
 
@@ -33,14 +33,14 @@ def test_us_date_and_time_formats_are_parsed(cell: str, meant: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "cell", "told"),
+    ("name", "cell", "expected_error"),
     [
         ("number", "1.23457E+15", "cut off its last digits"),
         ("at", "20260304", "without hyphens.*a valid example is 2026-03-04T09:30:00"),
     ],
 )
-def test_lossy_cell_conversion_is_rejected(name: str, cell: str, told: str) -> None:
-    with pytest.raises(RowError, match=told):
+def test_lossy_cell_conversion_is_rejected(name: str, cell: str, expected_error: str) -> None:
+    with pytest.raises(RowError, match=expected_error):
         CELLS.convert(1, {name: cell})
 
 

@@ -48,7 +48,7 @@ def test_json_is_read_object_by_object(data: bytes, expected: list[tuple[int, di
 
 
 @pytest.mark.parametrize(
-    ("form", "data", "told"),
+    ("form", "data", "expected_error"),
     [
         ("csv", b"", "line 1: no header"),
         ("csv", b"a,a\n", "line 1: the header names a column 'a' twice"),
@@ -72,10 +72,10 @@ def test_json_is_read_object_by_object(data: bytes, expected: list[tuple[int, di
         ("jsonl", b'{"a": 1}\n\n{"a": "\xc3"}\n', "line 3: not UTF-8"),
     ],
 )
-def test_parse_error_names_line(form: Format, data: bytes, told: str) -> None:
+def test_parse_error_names_line(form: Format, data: bytes, expected_error: str) -> None:
     with pytest.raises(RowError) as fault:
         rows(data, form)
-    assert str(fault.value).startswith(told)
+    assert str(fault.value).startswith(expected_error)
 
 
 @pytest.mark.parametrize("escaped", [True, False])
@@ -85,7 +85,7 @@ def test_single_line_array_parses_at_any_chunk_boundary(monkeypatch: pytest.Monk
     monkeypatch.setattr("taskmq._importer.json_reader._CHUNK", 1)
     for size in range(1, len(data)):
         monkeypatch.setattr("taskmq._importer.reader._PIECE", size)
-        assert rows(data, "json") == [(1, one) for one in values]
+        assert rows(data, "json") == [(1, value) for value in values]
         with pytest.raises(RowError, match="data after the end"):
             rows(data + b"\n\n" + data, "json")
         with pytest.raises(RowError, match=rf"line 1: not UTF-8 \(byte {len(data)}\)"):
@@ -94,8 +94,8 @@ def test_single_line_array_parses_at_any_chunk_boundary(monkeypatch: pytest.Monk
 
 def test_single_line_array_is_streamed() -> None:
     source = io.BytesIO(b"[" + b'{"a": 1}, ' * 200_000 + b"{}]")
-    _, found = read_rows(source, Reading("json"))
-    assert next(found).values == {"a": 1}
+    _, row_iterator = read_rows(source, Reading("json"))
+    assert next(row_iterator).values == {"a": 1}
     assert source.tell() < 200_000
 
 
@@ -130,8 +130,8 @@ def test_ambiguous_separator_is_rejected() -> None:
 
 
 def keys(data: bytes, source: str = "a.csv", handler: str = "h") -> list[str]:
-    made = RowKeys(source, handler)
-    return [made.key(row) for row in rows(data)]
+    row_keys = RowKeys(source, handler)
+    return [row_keys.key(row) for row in rows(data)]
 
 
 def test_the_same_rows_have_the_same_keys() -> None:

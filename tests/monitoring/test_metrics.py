@@ -22,9 +22,9 @@ HERE = Path(__file__).parent
 MONITORING = HERE.parents[1] / "monitoring"
 
 
-def promtool(*words: str, stdin: bytes = b"") -> str:
+def promtool(*arguments: str, stdin: bytes = b"") -> str:
     program = shutil.which("promtool") or missing("promtool", "apt-get install prometheus")
-    ran = subprocess.run([program, *words], input=stdin, capture_output=True, cwd=HERE, check=False)
+    ran = subprocess.run([program, *arguments], input=stdin, capture_output=True, cwd=HERE, check=False)
     assert ran.returncode == 0, (ran.stdout + ran.stderr).decode()
     return (ran.stdout + ran.stderr).decode()
 
@@ -56,13 +56,17 @@ def scraped() -> str:
 
 
 def value(text: str, line: str) -> float:
-    return float(next(one.removeprefix(line) for one in text.splitlines() if one.startswith(line + " ")))
+    return float(
+        next(metric_line.removeprefix(line) for metric_line in text.splitlines() if metric_line.startswith(line + " "))
+    )
 
 
 def test_metrics_count_attempts_and_task_states(scraped: str) -> None:
     """Attempts are counted by handler and outcome, from 0 on, with how long they ran; tasks of the store by state."""
     handlers = dict(re.findall(r'handler="([^"]*\.(send|never))"', scraped))
-    send, never = (next(full for full, short in handlers.items() if short == one) for one in ("send", "never"))
+    send, never = (
+        next(full for full, short in handlers.items() if short == short_name) for short_name in ("send", "never")
+    )
     counts = {"succeeded": 2, "failed": 1, "dead": 1, "deferred": 0, "handed_back": 0, "lost": 0}
     for outcome, count in counts.items():
         line = f'taskmq_attempts_total{{handler="{send}",outcome="{outcome}",queue="mail"}}'
@@ -100,15 +104,15 @@ def test_alerts_go_off_when_they_should() -> None:
 @pytest.mark.parametrize("file", ["alerts.yaml", "grafana.json"])
 def test_metrics_used_by_alerts_and_panels_are_exported(scraped: str, file: str) -> None:
     text = (MONITORING / file).read_text(encoding="utf-8")
-    named = set(re.findall(r"taskmq_[a-z_]+", text))
+    mentioned = set(re.findall(r"taskmq_[a-z_]+", text))
     exported = set(re.findall(r"^(taskmq_[a-z_]+)", scraped, re.MULTILINE))
-    assert named - exported == set()
+    assert mentioned - exported == set()
     assert file != "grafana.json" or len(json.loads(text)["panels"]) >= 6
 
 
-def run(words: Sequence[str], folder: Path) -> subprocess.Popen[str]:
+def run(arguments: Sequence[str], folder: Path) -> subprocess.Popen[str]:
     return subprocess.Popen(
-        [sys.executable, "-m", "taskmq", *words],
+        [sys.executable, "-m", "taskmq", *arguments],
         cwd=folder,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,

@@ -18,14 +18,14 @@ from taskmq.sentry import instrument
 @pytest.fixture
 def events() -> Iterator[list[dict[str, Any]]]:
     """What would go over the network."""
-    found: list[dict[str, Any]] = []
+    captured_events: list[dict[str, Any]] = []
 
-    class Kept(Transport):
+    class RecordingTransport(Transport):
         def capture_envelope(self, envelope: Any) -> None:
-            found.extend(event for item in envelope.items if (event := item.get_event()) is not None)
+            captured_events.extend(event for item in envelope.items if (event := item.get_event()) is not None)
 
-    sentry_sdk.init(dsn="http://key@sentry.invalid/1", transport=Kept)
-    yield found
+    sentry_sdk.init(dsn="http://key@sentry.invalid/1", transport=RecordingTransport)
+    yield captured_events
     sentry_sdk.get_client().close()
     sentry_sdk.init()
 

@@ -29,12 +29,14 @@ NAME = "tests.monitoring.traced"
 @pytest.fixture
 def spans() -> Iterator[tuple[list[Any], str]]:
     """All spans that reach an OTLP receiver, and its address."""
-    found: list[Any] = []
+    received_spans: list[Any] = []
 
     class Receiver(BaseHTTPRequestHandler):
         def do_POST(self) -> None:
             request = ExportTraceServiceRequest.FromString(self.rfile.read(int(self.headers["content-length"])))
-            found.extend(span for one in request.resource_spans for scope in one.scope_spans for span in scope.spans)
+            received_spans.extend(
+                span for resource in request.resource_spans for scope in resource.scope_spans for span in scope.spans
+            )
             self.send_response(200)
             self.send_header("content-length", "0")
             self.end_headers()
@@ -44,7 +46,7 @@ def spans() -> Iterator[tuple[list[Any], str]]:
 
     with ThreadingHTTPServer(("127.0.0.1", 0), Receiver) as server:
         Thread(target=server.serve_forever, daemon=True).start()
-        yield found, f"http://127.0.0.1:{server.server_port}/v1/traces"
+        yield received_spans, f"http://127.0.0.1:{server.server_port}/v1/traces"
         server.shutdown()
 
 
@@ -56,7 +58,10 @@ def traced(monkeypatch: pytest.MonkeyPatch, receiver: str, folder: Path) -> Any:
 
 
 def attributes(span: Any) -> dict[str, Any]:
-    return {one.key: getattr(one.value, one.value.WhichOneof("value")) for one in span.attributes}
+    return {
+        span_attribute.key: getattr(span_attribute.value, span_attribute.value.WhichOneof("value"))
+        for span_attribute in span.attributes
+    }
 
 
 @pytest.mark.parametrize("pool", ["threads", "solo", "asyncio", "processes"])
@@ -64,20 +69,20 @@ def test_a_trace_goes_from_enqueue_to_run(
     spans: tuple[list[Any], str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path, pool: str
 ) -> None:
     """In each pool an attempt is a child of its publish and links to it, and a failure is an error."""
-    found, receiver = spans
+    received_spans, receiver = spans
     module = traced(monkeypatch, receiver, tmp_path)
     with module.app:
         tasks = [module.work.enqueue(True), module.awaits.enqueue()]
         with module.app.worker(pool=pool, concurrency=1, import_as=f"{NAME}:app") as worker:
             assert worker.drain(60)
-    names = {span.name: span for span in found}
-    assert sorted(span.name for span in found) == [
+    names = {span.name: span for span in received_spans}
+    assert sorted(span.name for span in received_spans) == [
         *["enqueue default"] * 2,
         f"run {NAME}.awaits",
         f"run {NAME}.work",
     ]
     run = names[f"run {NAME}.work"]
-    publish = next(span for span in found if span.span_id == run.parent_span_id)
+    publish = next(span for span in received_spans if span.span_id == run.parent_span_id)
     assert (publish.name, publish.trace_id) == ("enqueue default", run.trace_id)
     assert [link.span_id for link in run.links] == [publish.span_id]
     assert run.status.code == 2
@@ -165,12 +170,12 @@ def test_baggage_reaches_retries_and_a_failed_enqueue_has_an_error_type() -> Non
 def test_attempt_killed_at_its_timeout_has_a_span(
     spans: tuple[list[Any], str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    found, receiver = spans
+    received_spans, receiver = spans
     module = traced(monkeypatch, receiver, tmp_path)
     with module.app:
         module.hangs.enqueue()
         with module.app.worker(pool="processes", concurrency=1, import_as=f"{NAME}:app") as worker:
             assert worker.drain(60)
-    (span,) = [span for span in found if span.name == f"run {NAME}.hangs"]
+    (span,) = [span for span in received_spans if span.name == f"run {NAME}.hangs"]
     assert attributes(span)["error.type"] == "TimeoutError"
     assert span.end_time_unix_nano - span.start_time_unix_nano >= 0.1e9

@@ -88,18 +88,18 @@ def begin(stores: list[Store], clock: FakeClock) -> None:
             send(store, batch)
         clock.advance(1)
     for store in stores:
-        (held,) = claim(store, "tried")
-        assert store.settle(Settle(items=[Settlement(held, Retry(30 * SECOND, error="no luck"), 0)])) == [True]
+        (delivery,) = claim(store, "tried")
+        assert store.settle(Settle(items=[Settlement(delivery, Retry(30 * SECOND, error="no luck"), 0)])) == [True]
 
 
 def work_off(store: Store, clock: FakeClock) -> Iterator[tuple[Any, ...]]:
     """What handlers get, in order, each queue for itself; waits for what is due later."""
     for _ in range(2):
         for queue in QUEUES:
-            while held := claim(store, queue):
-                (one,) = held
-                yield tuple(getattr(one, name) for name in Delivery.__struct_fields__ if name != "token")
-                assert store.settle(Settle(items=[Settlement(one, Ack(), 0)])) == [True]
+            while deliveries := claim(store, queue):
+                (delivery,) = deliveries
+                yield tuple(getattr(delivery, name) for name in Delivery.__struct_fields__ if name != "token")
+                assert store.settle(Settle(items=[Settlement(delivery, Ack(), 0)])) == [True]
         clock.advance(100)
 
 
@@ -113,14 +113,14 @@ class Mortal:
         method = getattr(self.store, operation)
         return partial(self.call, operation, method) if callable(method) else method
 
-    def call(self, operation: str, method: Callable[..., Any], *params: Any, **named: Any) -> Any:
+    def call(self, operation: str, method: Callable[..., Any], *params: Any, **kwargs: Any) -> Any:
         if DEAD not in self.calls:
             self.calls.append(operation)
             if self.fate(self.calls):
                 self.calls.append(DEAD)
         if DEAD in self.calls:
             raise Killed
-        return method(*params, **named)
+        return method(*params, **kwargs)
 
 
 def killed(source: Store, target: Store, fate: Fate) -> bool:
@@ -135,11 +135,11 @@ def killed(source: Store, target: Store, fate: Fate) -> bool:
 
 def check(old: Store, new: Store, model: Store, clock: FakeClock) -> None:
     """Repeat the move: then everything runs at the new store alone, and as at the store that has never moved."""
-    left = Move(moving(old), moving(new), batch=BATCH, sleep=clock.advance).run()
-    assert not any(left)
+    remainder = Move(moving(old), moving(new), batch=BATCH, sleep=clock.advance).run()
+    assert not any(remainder)
     assert {stats.name: stats.config for stats in new.stats()} == QUEUES
-    again = [msgspec.structs.replace(one, id=new_id()) for one in program()[1]]
-    assert [receipt.duplicate for receipt in send(new, again)] == [True, True]
+    duplicates = [msgspec.structs.replace(original, id=new_id()) for original in program()[1]]
+    assert [receipt.duplicate for receipt in send(new, duplicates)] == [True, True]
     start = clock.now()
     ran = list(work_off(new, clock))
     assert len(ran) == sum(map(len, program()))
@@ -151,12 +151,12 @@ def check(old: Store, new: Store, model: Store, clock: FakeClock) -> None:
 @pytest.mark.parametrize(("source", "target"), list(pairwise(RING)))
 def test_killed_move_is_repeated(source: str, target: str, tmp_path: Path) -> None:
     """Killed between its steps and repeated, a move loses and doubles nothing, from and to each kind of store."""
-    clock, places = FakeClock(), [tmp_path / name for name in ("a", "b")]
-    for place in places:
+    clock, folders = FakeClock(), [tmp_path / name for name in ("a", "b")]
+    for place in folders:
         place.mkdir()
     with (
-        closing(STORES[source](clock, places[0])) as old,
-        closing(STORES[target](clock, places[1])) as new,
+        closing(STORES[source](clock, folders[0])) as old,
+        closing(STORES[target](clock, folders[1])) as new,
         closing(STORES["memory"](clock, tmp_path)) as model,
     ):
         begin([old, model], clock)
@@ -203,23 +203,23 @@ def interleave(old: Store, new: Store, clock: FakeClock) -> list[str]:
     for store, start, end in ((old, 0, 2), (new, 2, 8), (old, 8, 14), (new, 14, 16)):
         clock.advance(1)
         send(store, messages[start:end])
-    return [one.id for one in messages]
+    return [original.id for original in messages]
 
 
 def drain(store: Store) -> list[str]:
     ids = []
-    while held := claim(store, "q"):
-        store.settle(Settle(items=[Settlement(held[0], Ack(), 0)]))
-        ids.append(held[0].id)
+    while deliveries := claim(store, "q"):
+        store.settle(Settle(items=[Settlement(deliveries[0], Ack(), 0)]))
+        ids.append(deliveries[0].id)
     return ids
 
 
 @pytest.mark.parametrize(("source", "target"), list(pairwise(RING)))
 def test_partition_in_both_stores_runs_in_order_of_acceptance(source: str, target: str, tmp_path: Path) -> None:
-    clock, places = FakeClock(), [tmp_path / name for name in ("merge-a", "merge-b")]
-    for place in places:
+    clock, folders = FakeClock(), [tmp_path / name for name in ("merge-a", "merge-b")]
+    for place in folders:
         place.mkdir()
-    with closing(STORES[source](clock, places[0])) as old, closing(STORES[target](clock, places[1])) as new:
+    with closing(STORES[source](clock, folders[0])) as old, closing(STORES[target](clock, folders[1])) as new:
         ids = interleave(old, new, clock)
         move = Move(moving(old), moving(new), batch=BATCH)
         assert not any(move.run())

@@ -56,9 +56,9 @@ def image(tmp_path_factory: pytest.TempPathFactory) -> Path:
     assert len(steps) == 2
     assert "COPY --from=build /opt/taskmq /opt/taskmq" in final
     for step in steps:
-        words = re.sub(r"/(src|opt)\b", rf"{root}/\1", step)
+        shell_command = re.sub(r"/(src|opt)\b", rf"{root}/\1", step)
         subprocess.run(
-            words,
+            shell_command,
             shell=True,
             check=True,
             env=environment(PIP_NO_DEPS="1", PIP_NO_COMPILE="1", PIP_NO_BUILD_ISOLATION="false"),
@@ -68,9 +68,9 @@ def image(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return root
 
 
-def environment(**more: str) -> dict[str, str]:
-    kept = {name: value for name, value in os.environ.items() if not name.startswith(("TASKMQ_", "PYTHON"))}
-    return {**kept, "PYTHONPATH": sysconfig.get_paths()["purelib"], "PYTHONDONTWRITEBYTECODE": "1", **more}
+def environment(**variables: str) -> dict[str, str]:
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith(("TASKMQ_", "PYTHON"))}
+    return {**inherited, "PYTHONPATH": sysconfig.get_paths()["purelib"], "PYTHONDONTWRITEBYTECODE": "1", **variables}
 
 
 def test_the_image_runs_taskmq_as_an_ordinary_user(image: Path) -> None:
@@ -78,9 +78,9 @@ def test_the_image_runs_taskmq_as_an_ordinary_user(image: Path) -> None:
     assert re.findall(r"^USER (.+)$", CONTAINERFILE, re.MULTILINE)[-1:] == ["taskmq"]
     (entry,) = re.findall(r"^ENTRYPOINT (.+)$", CONTAINERFILE, re.MULTILINE)
     program = image / "opt/taskmq/bin" / json.loads(entry)[0]
-    words = [program.with_name("python"), "-c", "import taskmq; print(taskmq.__file__)"]
-    where = subprocess.run(words, cwd=image, env=environment(), capture_output=True, text=True, check=True)
-    assert where.stdout.startswith(str(image))
+    command_line = [program.with_name("python"), "-c", "import taskmq; print(taskmq.__file__)"]
+    import_run = subprocess.run(command_line, cwd=image, env=environment(), capture_output=True, text=True, check=True)
+    assert import_run.stdout.startswith(str(image))
 
 
 @pytest.fixture
@@ -89,11 +89,14 @@ def services(image: Path, tmp_path: Path) -> Iterator[dict[str, str]]:
     url, ports = database("postgresql", tmp_path), {name: f"127.0.0.1:{free_port()}" for name in ("web", "server")}
     env = environment(TASKMQ_URL=url)
 
-    def command(name: str, *words: str) -> list[str]:
+    def command(name: str, *arguments: str) -> list[str]:
         assert SERVICES[name]["environment"] == {"TASKMQ_URL": "postgresql://taskmq:taskmq@db/taskmq"}
         text = re.sub(r"0\.0\.0\.0:\d+", ports.get(name, ""), SERVICES[name]["command"])
-        given = words or shlex.split(text)
-        return [str(image / "opt/taskmq/bin/taskmq"), *(re.sub("^/home/taskmq", str(tmp_path), word) for word in given)]
+        command_arguments = arguments or shlex.split(text)
+        return [
+            str(image / "opt/taskmq/bin/taskmq"),
+            *(re.sub("^/home/taskmq", str(tmp_path), word) for word in command_arguments),
+        ]
 
     page = (ROOT / "docs/deploy.md").read_text()
     (adds,) = re.findall(r"^    podman compose run --rm web (web .+)$", page, re.MULTILINE)

@@ -25,12 +25,14 @@ PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 NAME = PROJECT["name"]
 
 
-def run(folder: Path, *words: str | Path, **more: str) -> str:
+def run(folder: Path, *arguments: str | Path, **variables: str) -> str:
     """What a command prints that works in this folder, where nothing leads to the checkout."""
     env = {
         name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "VIRTUAL_ENV", "TASKMQ_"))
     }
-    ran = subprocess.run(words, cwd=folder, env=env | more, capture_output=True, text=True, timeout=200, check=False)
+    ran = subprocess.run(
+        arguments, cwd=folder, env=env | variables, capture_output=True, text=True, timeout=200, check=False
+    )
     assert ran.returncode == 0, ran.stderr
     return ran.stdout
 
@@ -71,11 +73,11 @@ def needed(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("needed")
     waiting, seen = [Requirement(line) for line in PROJECT["dependencies"]], set()
     while waiting:
-        one = waiting.pop()
-        if one.name in seen or (one.marker and not one.marker.evaluate({"extra": ""})):
+        requirement = waiting.pop()
+        if requirement.name in seen or (requirement.marker and not requirement.marker.evaluate({"extra": ""})):
             continue
-        seen.add(one.name)
-        distribution = importlib.metadata.distribution(one.name)
+        seen.add(requirement.name)
+        distribution = importlib.metadata.distribution(requirement.name)
         waiting += map(Requirement, distribution.requires or [])
         for top in {file.parts[0] for file in distribution.files or []} - {"..", "__pycache__"}:
             (folder / top).symlink_to(distribution.locate_file(top))
@@ -107,7 +109,7 @@ def test_the_quick_start_runs_from_each_package(
 
 def test_install_hints_match_extras() -> None:
     extras = {
-        name: {what for what in brings if not what.startswith(NAME)}
+        name: {dependency for dependency in brings if not dependency.startswith(NAME)}
         for name, brings in PROJECT["optional-dependencies"].items()
     }
     assert {name: set(brings) for name, brings in EXTRAS.items()} == {name: extras[name] for name in EXTRAS}
@@ -115,10 +117,10 @@ def test_install_hints_match_extras() -> None:
 
 def test_no_file_recommends_unrelated_distribution() -> None:
     wrong = re.compile(rf"pip install [^\n]*(?<![\w./-])(taskmq|{NAME})(?!\S*( @ |\.git))[\[\s`'\"]")
-    told = [
+    offending_names = [
         name
         for name in tracked("*.md", "*.py", "*.toml", "*.yaml", "*.html")
         if wrong.search((ROOT / name).read_text())
     ]
-    assert told == []
+    assert offending_names == []
     assert f"called **{NAME}**" in (ROOT / "docs/install.md").read_text()

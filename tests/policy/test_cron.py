@@ -52,8 +52,8 @@ def test_fire_times_across_dst_changes(place: str, expression: str, after: str, 
     """A fixed time fires once a day, whatever the clocks do; a running one whenever they show a match."""
     zone = ZoneInfo(place)
     start = datetime.fromisoformat(f"2027-{after}").replace(tzinfo=zone)
-    found = [at.astimezone(zone).isoformat(" ", "minutes")[5:] for at in islice(ticks(expression, zone, start), 5)]
-    assert [at if "+" in text else at[:11] for at, text in zip(found, expected, strict=True)] == list(expected)
+    actual = [at.astimezone(zone).isoformat(" ", "minutes")[5:] for at in islice(ticks(expression, zone, start), 5)]
+    assert [at if "+" in text else at[:11] for at, text in zip(actual, expected, strict=True)] == list(expected)
 
 
 # ── brute force: minute by minute, from what the clocks showed ──
@@ -63,14 +63,14 @@ NAMES = {name: n for n, name in enumerate(["SUN", "MON", "TUE", "WED", "THU", "F
 
 def numbers(field: str, low: int, high: int) -> set[int]:
     """What a field allows."""
-    found: set[int] = set()
+    values: set[int] = set()
     for part in field.split(","):
         span, _, step = part.partition("/")
         first, _, last = span.partition("-")
         begin = low if first == "*" else int(NAMES.get(first, first))
         end = high if first == "*" or (step and not last) else int(last or begin)
-        found |= set(range(begin, end + 1, int(step or 1)))
-    return found
+        values |= set(range(begin, end + 1, int(step or 1)))
+    return values
 
 
 def fires(expression: str, zone: ZoneInfo, after: datetime, until: datetime) -> list[datetime]:
@@ -84,19 +84,19 @@ def fires(expression: str, zone: ZoneInfo, after: datetime, until: datetime) -> 
 
     begin = after - timedelta(hours=3)
     instants = [begin + MINUTE * n for n in range(int((until - begin) / MINUTE) + 1)]
-    shown = [(at, at.astimezone(zone).replace(tzinfo=None)) for at in instants]
+    wall_times = [(at, at.astimezone(zone).replace(tzinfo=None)) for at in instants]
     if minute.startswith("*") or hour.startswith("*"):
-        return [at for at, wall in shown if matches(wall) and at > after]
+        return [at for at, wall in wall_times if matches(wall) and at > after]
     seen: set[datetime] = set()
-    found: set[datetime] = set()
-    top = shown[0][1]
-    for at, wall in shown:
+    fire_times: set[datetime] = set()
+    top = wall_times[0][1]
+    for at, wall in wall_times:
         skipped = (top + MINUTE * n for n in range(1, max(1, int((wall - top) / MINUTE))))
         if any(map(matches, skipped)) or (wall not in seen and matches(wall)):
-            found.add(at)
+            fire_times.add(at)
         seen.add(wall)
         top = max(top, wall)
-    return sorted(at for at in found if at > after)
+    return sorted(at for at in fire_times if at > after)
 
 
 ZONES = [
@@ -126,22 +126,22 @@ def field(chance: random.Random, low: int, high: int, star: float) -> str:
 def test_random_expressions_agree_with_brute_force() -> None:
     """Random expressions, six hours each, around all changes of offset in thirteen zones."""
     chance = random.Random(11)
-    places = [(zone, at) for zone in map(ZoneInfo, ZONES) for at in changes(zone)]
+    transitions = [(zone, at) for zone in map(ZoneInfo, ZONES) for at in changes(zone)]
     for _ in range(size(150, 1000)):
-        zone, at = chance.choice(places)
+        zone, at = chance.choice(transitions)
         after = at + MINUTE * chance.randint(-300, 700)
         until = after + timedelta(hours=6)
         weekday = chance.choice(["*", "*", "SUN", "5-7"])
         expression = f"{field(chance, 0, 59, 0.3)} {field(chance, 0, 23, 0.4)} * * {weekday}"
-        found = list(takewhile(lambda tick, end=until: tick <= end, ticks(expression, zone, after)))
-        assert found == fires(expression, zone, after, until), (zone.key, expression, after)
+        actual = list(takewhile(lambda tick, end=until: tick <= end, ticks(expression, zone, after)))
+        assert actual == fires(expression, zone, after, until), (zone.key, expression, after)
 
 
 # ── what is no expression, and no zone ──
 
 
 @pytest.mark.parametrize(
-    ("given_", "text"),
+    ("bad_expression", "text"),
     [
         ("0 3 * *", r"cron '0 3 \* \*' has 4 fields, not 5: minute hour day month weekday"),
         ("0 0 3 * * *", "has 6 fields, not 5: for seconds use every="),
@@ -153,9 +153,9 @@ def test_random_expressions_agree_with_brute_force() -> None:
         (None, "is not a string"),
     ],
 )
-def test_invalid_expression_error_names_field(given_: object, text: str) -> None:
+def test_invalid_expression_error_names_field(bad_expression: object, text: str) -> None:
     with pytest.raises(InvalidArgument, match=text):
-        check_cron(given_)
+        check_cron(bad_expression)
 
 
 @given(st.text(alphabet="0123456789*/,-#LW @\u00b2MONJA", max_size=40))

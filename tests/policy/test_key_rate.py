@@ -38,8 +38,8 @@ def test_no_window_has_more_starts_than_the_rate_allows(rate: Rate, pauses: list
     starts, _ = _greedy(rate, pauses)
     for first, begin in enumerate(starts):
         for last in range(first, len(starts)):
-            most = key_rate.burst(rate) + (starts[last] - begin) * rate.count / rate.per_us
-            assert last - first + 1 <= most
+            allowed = key_rate.burst(rate) + (starts[last] - begin) * rate.count / rate.per_us
+            assert last - first + 1 <= allowed
 
 
 @given(rates, pauses)
@@ -95,5 +95,8 @@ def test_backlog_runs_at_the_rate_with_few_worker_slots(rate, slots, duration):
             starts.append(now)
         window = window.add(len(claimed), now) if claimed else window
         now = now + 500 if claimed else window.room_at(1) + random.randrange(500, 3000)
-    assert min(later - earlier for earlier, later in zip(starts, starts[limit.count :], strict=False)) > limit.period_us
+    assert (
+        min(following - earlier for earlier, following in zip(starts, starts[limit.count :], strict=False))
+        > limit.period_us
+    )
     assert 100 * limit.period_us / (starts[100 * limit.count] - starts[0]) >= 0.98

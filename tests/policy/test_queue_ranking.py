@@ -22,8 +22,8 @@ QUEUES = st.lists(
 Wanted = tuple[int, int, list[int], bool, bool]
 
 
-def _queue(number: int, wanted: Wanted) -> claim.Queue:
-    weight, served, priorities, aging, _ = wanted
+def _queue(number: int, spec: Wanted) -> claim.Queue:
+    weight, served, priorities, aging, _ = spec
     keys = [(MAX_PRIORITY - priority, 0, 100 * number + at, 1) for at, priority in enumerate(priorities)]
     flow = claim.Flow(claim.UNPARTITIONED, keys=sorted(keys), read=None)
     return claim.Queue(f"q{number}", flows=[], plain=flow, weight=weight, served=served, aging=aging)
@@ -39,14 +39,14 @@ def _taken(picks: Sequence[claim.Pick]) -> list[tuple[str, claim.Key, float]]:
 
 @settings(max_examples=size(150, 500), derandomize=True, deadline=None)
 @given(QUEUES, st.integers(1, 6))
-def test_top_ranked_queues_give_same_claims_as_all(wanted: list[Wanted], n: int) -> None:
-    want = _taken(claim.choose([_queue(number, one) for number, one in enumerate(wanted)], n))
-    queues = [_queue(number, one) for number, one in enumerate(wanted)]
+def test_top_ranked_queues_give_same_claims_as_all(specs: list[Wanted], n: int) -> None:
+    want = _taken(claim.choose([_queue(number, spec) for number, spec in enumerate(specs)], n))
+    queues = [_queue(number, spec) for number, spec in enumerate(specs)]
     got: list[claim.Pick] = []
     while len(got) < len(want):
         turns = in_turn(_line(queue) for queue in queues if queue.best() is not None)
         wished = n - len(got)
-        chosen = {line.name for line in turns[:wished]}.union(q.name for q in queues if wanted[int(q.name[1:])][4])
+        chosen = {line.name for line in turns[:wished]}.union(q.name for q in queues if specs[int(q.name[1:])][4])
         unopened = turns[wished] if len(turns) > wished else None
         picks = claim.choose([queue for queue in queues if queue.name in chosen], wished, unopened=unopened)
         assert picks, "a claim took nothing, and so would the next"

@@ -60,8 +60,8 @@ def look(schedule: Schedule, now: int, declared: Collection[str] = (), unfinishe
 
 def fired(decided: Decided) -> list[int]:
     """The ticks that its tasks stand for."""
-    found = [envelope.decode(message.body).tick for message in decided.messages]
-    return [tick.at for tick in found if tick is not None]
+    tick_fields = [envelope.decode(message.body).tick for message in decided.messages]
+    return [tick.at for tick in tick_fields if tick is not None]
 
 
 def kept(decided: Decided) -> Schedule:
@@ -89,7 +89,7 @@ def test_catch_up_is_limited_to_newest_thousand_ticks() -> None:
     assert fired(decided) == [at("12:00") - SECOND * n for n in reversed(range(1000))]
     definition = Definition(task=TASK, trigger=Interval(SECOND), misfire="all")
     decided = look(made(definition, at("11:43")), at("12:00"))
-    (missed,) = [one for one in kept(decided).state.decisions if one.outcome == "missed"] or [None]
+    (missed,) = [decision for decision in kept(decided).state.decisions if decision.outcome == "missed"] or [None]
     assert missed is None, "the newest hundred decisions are kept"
     skipped = look(made(Definition(task=TASK, trigger=EACH_MINUTE), at("11:00")), at("12:00:10"))
     (missed, _) = kept(skipped).state.decisions
@@ -101,8 +101,8 @@ def test_the_newest_ticks_are_found_from_the_end(trigger: Cron | Interval | Once
     definition = Definition(task=TASK, trigger=trigger)
     begin, end = at("00:00") - 3 * DAY, at("10:30")
     walked = [tick for tick in islice(ticks(definition, begin), 50_000) if tick <= end]
-    for most in (1, 10, 1000):
-        assert newest(definition, begin, end, most) == walked[-most:]
+    for maximum in (1, 10, 1000):
+        assert newest(definition, begin, end, maximum) == walked[-maximum:]
 
 
 @pytest.mark.parametrize(
@@ -161,16 +161,16 @@ def test_clock_jumps_do_not_repeat_or_delay_ticks() -> None:
 
 def test_active_version_follows_live_workers() -> None:
     """v1 workers, then one of v2, a v1 restarted, all v2 gone: v1, v2, v2, v1; each fires its own values."""
-    one = Definition(task=TASK, trigger=EACH_MINUTE)
+    first_version = Definition(task=TASK, trigger=EACH_MINUTE)
     two = Definition(task=Message(id="", queue="reports", handler="h", body=b"{}", priority=9), trigger=EACH_MINUTE)
-    v1, v2 = one.digest(), two.digest()
-    schedule = declare(None, "s", one, at("01:00"), ())
+    v1, v2 = first_version.digest(), two.digest()
+    schedule = declare(None, "s", first_version, at("01:00"), ())
     assert schedule is not None
     assert [task.priority for task in look(schedule, at("01:01"), {v1}).messages] == [3]
     schedule = declare(schedule, "s", two, at("01:01:30"), {v1})
     assert schedule is not None
     assert [task.priority for task in look(schedule, at("01:02"), {v1, v2}).messages] == [9]
-    schedule = declare(schedule, "s", one, at("01:02:30"), {v1, v2})
+    schedule = declare(schedule, "s", first_version, at("01:02:30"), {v1, v2})
     assert schedule is not None
     assert [task.priority for task in look(schedule, at("01:03"), {v1, v2}).messages] == [9]
     decided = look(schedule, at("01:04"), {v1})
@@ -180,22 +180,22 @@ def test_active_version_follows_live_workers() -> None:
 
 def test_rollback_applies_after_newer_workers_exit() -> None:
     """If v1 starts while v2 is alive, the schedule is checked each minute, and v1 applies once v2 has left."""
-    one = Definition(task=TASK, trigger=EACH_MINUTE, misfire="all")
+    first_version = Definition(task=TASK, trigger=EACH_MINUTE, misfire="all")
     two = Definition(task=TASK, trigger=Cron("0 0 1 1 *"))
-    v1, v2 = one.digest(), two.digest()
-    schedule = declare(None, "s", one, at("00:59"), ())
+    v1, v2 = first_version.digest(), two.digest()
+    schedule = declare(None, "s", first_version, at("00:59"), ())
     assert schedule is not None
     schedule = declare(schedule, "s", two, at("01:00:30"), {v1})
     assert schedule is not None
     schedule = kept(look(schedule, at("01:00:30"), {v2}))
     assert declare(schedule, "s", two, at("03:00:30"), {v2}) is None
-    schedule = declare(schedule, "s", one, at("03:00:30"), {v2})
+    schedule = declare(schedule, "s", first_version, at("03:00:30"), {v2})
     assert schedule is not None, "it is stored, so it will be checked"
     both = look(schedule, at("03:00:30"), {v1, v2})
     assert both.due_at == at("03:01:30")
-    left = look(kept(both), at("03:01:30"), {v1})
-    assert (left.messages, left.due_at) == ([], at("03:02"))
-    assert fired(look(kept(left), at("03:02"), {v1})) == [at("03:02")]
+    after_leaving = look(kept(both), at("03:01:30"), {v1})
+    assert (after_leaving.messages, after_leaving.due_at) == ([], at("03:02"))
+    assert fired(look(kept(after_leaving), at("03:02"), {v1})) == [at("03:02")]
 
 
 def test_undeclared_schedule_is_dormant() -> None:
@@ -207,9 +207,9 @@ def test_undeclared_schedule_is_dormant() -> None:
     assert not decided.messages
     assert decided.due_at is not None
     assert at("01:00") < decided.due_at <= at("02:00")
-    again = declare(kept(decided), "s", definition, at("01:30"), ())
-    assert again is not None
-    assert fired(look(again, at("01:30"), {definition.digest()})) == [at("01:00")]
+    redeclared = declare(kept(decided), "s", definition, at("01:30"), ())
+    assert redeclared is not None
+    assert fired(look(redeclared, at("01:30"), {definition.digest()})) == [at("01:00")]
     assert look(kept(decided), at("01:00") + UNDECLARED_RETENTION - 1).schedule is not None
     assert look(kept(decided), at("01:00") + UNDECLARED_RETENTION).schedule is None
 
@@ -238,9 +238,9 @@ def test_manual_run_does_not_affect_overlap() -> None:
 
 
 def test_manual_schedule_persists_without_workers() -> None:
-    one, two = Definition(task=TASK, trigger=HOURLY), Definition(task=TASK, trigger=HOURLY, jitter=SECOND)
-    schedule = made(one, at("00:30"))
-    assert define(schedule, "s", one, at("00:40")) is None
+    first_version, two = Definition(task=TASK, trigger=HOURLY), Definition(task=TASK, trigger=HOURLY, jitter=SECOND)
+    schedule = made(first_version, at("00:30"))
+    assert define(schedule, "s", first_version, at("00:40")) is None
     changed = define(schedule, "s", two, at("00:40"))
     assert changed is not None
     assert [version.number for version in changed.versions] == [1, 2]
@@ -250,22 +250,22 @@ def test_manual_schedule_persists_without_workers() -> None:
 def test_definitions_are_compared_by_value() -> None:
     plain = Definition(task=TASK, trigger=HOURLY)
     assert plain.digest() == Definition(task=TASK, trigger=HOURLY, most=int("1000"), grace=int("60000000")).digest()
-    others = [
+    variants = [
         Definition(task=replace(TASK, queue="other"), trigger=HOURLY),
         Definition(task=replace(TASK, priority=4), trigger=HOURLY),
         Definition(task=TASK, trigger=Cron("0 * * * *", "Europe/Warsaw")),
         Definition(task=TASK, trigger=HOURLY, overlap="allow"),
         Definition(task=TASK, trigger=HOURLY, end_at=5),
     ]
-    assert len({one.digest() for one in (plain, *others)}) == 6
+    assert len({variant.digest() for variant in (plain, *variants)}) == 6
 
 
 def test_change_or_resume_skips_earlier_ticks() -> None:
-    one, two = Definition(task=TASK, trigger=HOURLY), Definition(task=TASK, trigger=EACH_MINUTE)
-    changed = define(made(one, at("00:30")), "s", two, at("01:30:00.5"))
+    first_version, two = Definition(task=TASK, trigger=HOURLY), Definition(task=TASK, trigger=EACH_MINUTE)
+    changed = define(made(first_version, at("00:30")), "s", two, at("01:30:00.5"))
     assert changed is not None
     assert look(changed, at("01:30:59")).messages == []
-    racing = define(made(one, at("00:30")), "s", two, at("01:00:00.5"))
+    racing = define(made(first_version, at("00:30")), "s", two, at("01:00:00.5"))
     assert racing is not None
     assert fired(look(racing, at("01:00:01"))) == [at("01:00")]
     paused = pause(made(two, at("00:30")), at("00:30:30"), True)
@@ -301,12 +301,12 @@ def test_ticks_stay_between_start_and_end() -> None:
 
 def test_schedules_are_polled_at_least_hourly() -> None:
     """At different minutes, whatever the next tick is: the rules of zones may have changed."""
-    found = set()
+    due_minutes = set()
     for n in range(50):
         schedule = define(None, f"s{n}", Definition(task=TASK, trigger=Cron("0 0 1 1 *")), at("01:00"))
         assert schedule is not None
         due = look(schedule, at("01:00")).due_at
         assert due is not None
         assert at("01:00") < due <= at("01:00") + HOUR
-        found.add(due // MINUTE)
-    assert len(found) > 20
+        due_minutes.add(due // MINUTE)
+    assert len(due_minutes) > 20

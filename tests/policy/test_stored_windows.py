@@ -34,7 +34,9 @@ def assert_rate_holds(rate, starts, claim):
     for now in range(starts[-1], starts[-1] + 2 * rate.period_us, rate.period_us // 50):
         starts += [now] * claim(now)
     assert len(starts) >= 2 * rate.count
-    assert all(later - earlier >= rate.period_us for earlier, later in zip(starts, starts[rate.count :], strict=False))
+    assert all(
+        following - earlier >= rate.period_us for earlier, following in zip(starts, starts[rate.count :], strict=False)
+    )
 
 
 @pytest.mark.parametrize("text", LAYOUTS)

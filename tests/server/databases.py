@@ -31,12 +31,12 @@ def database(kind: str, path: Path) -> str:
 
 def shape(url: str) -> dict[str, tuple[set[str], set[str | None]]]:
     """The tables of a database, with the names of their columns and indexes."""
-    with closing(Database(url)) as made, made.read() as connection:
-        found = inspect(connection)
+    with closing(Database(url)) as database, database.read() as connection:
+        inspector = inspect(connection)
         return {
             table: (
                 set(connection.exec_driver_sql(f"SELECT * FROM {table} LIMIT 0").keys()),
-                {index["name"] for index in found.get_indexes(table)},
+                {index["name"] for index in inspector.get_indexes(table)},
             )
-            for table in found.get_table_names()
+            for table in inspector.get_table_names()
         }

@@ -30,10 +30,10 @@ def closed(value: Any) -> Any:
         return [closed(inner) for inner in value]
     if not isinstance(value, dict):
         return value
-    shown = {name: closed(inner) for name, inner in value.items()}
+    closed_schema = {name: closed(inner) for name, inner in value.items()}
     if "title" in value and value.get("type") == "object" and "additionalProperties" not in value:
-        shown["additionalProperties"] = False
-    return shown
+        closed_schema["additionalProperties"] = False
+    return closed_schema
 
 
 def _short(digits: str) -> int:
@@ -70,8 +70,8 @@ def check_close(code: int, reason: str) -> None:
 def _answers(path: str, method: str, status: str) -> tuple[Any, dict[str, Any]]:
     response = API["paths"][path][method]["responses"][status]
     content = response["content"]["application/json"]["schema"]
-    whole = {"allOf": [content], "components": {"schemas": closed(API["components"]["schemas"])}}
-    return jsonschema_rs.validator_for(whole), response["headers"]
+    full_schema = {"allOf": [content], "components": {"schemas": closed(API["components"]["schemas"])}}
+    return jsonschema_rs.validator_for(full_schema), response["headers"]
 
 
 def check_answer(response: httpx2.Response) -> None:

@@ -82,14 +82,14 @@ class Running:
         expires_at: int | None = None,
     ) -> tuple[str, str]:
         """A new token of an environment, and the environment's id; all bootstrap scopes if none are named."""
-        wanted = grants or tuple(Grant(scope) for scope in (*BOOTSTRAP, *WORKER))
+        token_grants = grants or tuple(Grant(scope) for scope in (*BOOTSTRAP, *WORKER))
         with self.database.write() as connection:
             place = tenants.make_scope(connection, application, namespace, environment)
             tenants.make_queue(connection, place.environment_id, "initial")
-            made = tenants.make_token(connection, place.environment_id, "test", wanted, expires_at)
+            created = tenants.make_token(connection, place.environment_id, "test", token_grants, expires_at)
         if hasattr(self, "application"):
             self.application.node._finish_changes()
-        return made.token, place.environment_id
+        return created.token, place.environment_id
 
     def tenant(self, name: str) -> Running:
         """Return a view of the same server for a new environment."""
@@ -117,9 +117,9 @@ class Running:
 
     def submit(self, key: str, **fields: Any) -> dict[str, Any]:
         body = {"queue": "initial", "handler": "h", **fields}
-        answer = self.http.post("/v1/tasks", json=body, headers={"Idempotency-Key": key})
-        assert answer.status_code in (200, 201), answer.text
-        data: dict[str, Any] = answer.json()["data"]
+        response = self.http.post("/v1/tasks", json=body, headers={"Idempotency-Key": key})
+        assert response.status_code in (200, 201), response.text
+        data: dict[str, Any] = response.json()["data"]
         return data
 
     def task(self, task_id: str, wait_ms: int = 0) -> dict[str, Any]:
@@ -176,19 +176,19 @@ class Socket:
         value: dict[str, Any] = json.loads(text)
         return value
 
-    def hello(self, *handlers: str, capacity: int = 5, **more: Any) -> dict[str, Any]:
+    def hello(self, *handlers: str, capacity: int = 5, **options: Any) -> dict[str, Any]:
         capabilities = [{"handler": name} for name in handlers or ("h",)]
-        self.say(type="hello", protocol=1, worker_id="w-7", capabilities=capabilities, capacity=capacity, **more)
+        self.say(type="hello", protocol=1, worker_id="w-7", capabilities=capabilities, capacity=capacity, **options)
         return self.hear()
 
     def ask(self, type: str, **message: Any) -> dict[str, Any]:  # noqa: A002
         """A request, and its answer; what has no ref is kept in ``stray``."""
         self.ref += 1
         self.say(type=type, ref=self.ref, **message)
-        answer = self.answer(self.ref)
-        if answer["type"] != "error" and not any("error" in item for item in answer.get("items", ())):
+        reply = self.answer(self.ref)
+        if reply["type"] != "error" and not any("error" in item for item in reply.get("items", ())):
             documents.check_request(json.dumps({"type": type, "ref": self.ref, **message}))
-        return answer
+        return reply
 
     def answer(self, ref: int) -> dict[str, Any]:
         while True:

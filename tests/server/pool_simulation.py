@@ -43,16 +43,16 @@ class Node:
     flying: dict[str, int] = field(default_factory=dict)
     most: dict[str, int] = field(default_factory=dict)
 
-    def at(self, when: float, what: Callable[[], None]) -> None:
-        heapq.heappush(self.events, (round(when, 6), next(self.order), what))
+    def at(self, when: float, callback: Callable[[], None]) -> None:
+        heapq.heappush(self.events, (round(when, 6), next(self.order), callback))
 
     def claim(self, conn: Conn) -> None:
         self.conns[conn.name] = conn
-        answer = self.pool.request(self.now, conn.name, conn.app, conn.ns, conn.queues, conn.caps, conn.rk, 1)
-        if isinstance(answer, Accepted):
-            self.asked[answer.id] = conn.name
+        admission = self.pool.request(self.now, conn.name, conn.app, conn.ns, conn.queues, conn.caps, conn.rk, 1)
+        if isinstance(admission, Accepted):
+            self.asked[admission.id] = conn.name
         else:
-            self.log.append((self.now, answer.code, conn.name))
+            self.log.append((self.now, admission.code, conn.name))
         self.poll()
 
     def poll(self) -> None:
@@ -75,9 +75,9 @@ class Node:
     def claim_later(self, name: str) -> None:
         if self.eager:
             conn = self.conns[name]
-            answer = self.pool.request(self.now, conn.name, conn.app, conn.ns, conn.queues, conn.caps, conn.rk, 1)
-            assert isinstance(answer, Accepted), answer
-            self.asked[answer.id] = name
+            admission = self.pool.request(self.now, conn.name, conn.app, conn.ns, conn.queues, conn.caps, conn.rk, 1)
+            assert isinstance(admission, Accepted), admission
+            self.asked[admission.id] = name
         else:
             self.at(self.now, lambda: self.claim(self.conns[name]))
 
@@ -103,10 +103,10 @@ class Node:
                 self.poll()
 
     def starts(self) -> list[str]:
-        return [name for _, what, name in self.log if what == "Start"]
+        return [name for _, kind, name in self.log if kind == "Start"]
 
     def apps(self) -> str:
         return "".join(self.conns[name].app for name in self.starts())
 
-    def times(self, what: str, name: str) -> list[float]:
-        return [round(when, 4) for when, kind, who in self.log if (kind, who) == (what, name)]
+    def times(self, action_name: str, name: str) -> list[float]:
+        return [round(when, 4) for when, kind, who in self.log if (kind, who) == (action_name, name)]

@@ -35,9 +35,14 @@ class Target:
 
     def claim(self, handler: str) -> dict[str, Any]:
         """Claim the task of this handler in a new session."""
-        wanted = {"worker_id": handler, "capabilities": [{"handler": handler}], "queues": [self.queue], "wait_ms": 3000}
-        found = self.post("/v1/worker/claim", wanted)
-        return {"session_id": found["session_id"], "task_id": found["tasks"][0]["task_id"], "epoch": 1}
+        claim_body = {
+            "worker_id": handler,
+            "capabilities": [{"handler": handler}],
+            "queues": [self.queue],
+            "wait_ms": 3000,
+        }
+        claim_reply = self.post("/v1/worker/claim", claim_body)
+        return {"session_id": claim_reply["session_id"], "task_id": claim_reply["tasks"][0]["task_id"], "epoch": 1}
 
     def run(self, handler: str, **outcome: Any) -> dict[str, Any]:
         """Start the task of this handler, and finish it if an outcome is given."""
@@ -149,8 +154,8 @@ def _in_session(delivery: dict[str, Any]) -> dict[str, Any]:
 
 
 def _claims(target: Target) -> list[Request]:
-    wanted = {"worker_id": new_id(), "capabilities": [{"handler": target.enqueue()}], "wait_ms": 0}
-    return [Request({**wanted, "queues": [queue]}) for queue in target.names]
+    claim_body = {"worker_id": new_id(), "capabilities": [{"handler": target.enqueue()}], "wait_ms": 0}
+    return [Request({**claim_body, "queues": [queue]}) for queue in target.names]
 
 
 def _exchanges(target: Target) -> list[Request]:
@@ -238,10 +243,10 @@ REQUESTS: dict[str, Callable[[Target], list[Request]]] = {
     ],
     "POST /v1/store/heartbeat": lambda t: [Request(worker_row(*t.names))],
     "POST /v1/store/forget": _same({"names": ["w"]}),
-    "POST /v1/store/get": lambda t: [Request({"ids": [one]}) for one in (t.queued, t.failed, t.succeeded)],
+    "POST /v1/store/get": lambda t: [Request({"ids": [task_id]}) for task_id in (t.queued, t.failed, t.succeeded)],
     "POST /v1/store/find": lambda t: [Request({"find": {"queue": queue, "limit": 5}}) for queue in (*t.names, None)],
     "POST /v1/store/line": lambda t: [Request({"line": {"queue": queue, "state": "FAILED"}}) for queue in t.names],
-    "POST /v1/store/cancel": lambda t: [Request({"ids": [one]}) for one in (t.queued, t.workflow)],
+    "POST /v1/store/cancel": lambda t: [Request({"ids": [task_id]}) for task_id in (t.queued, t.workflow)],
     "POST /v1/store/replay": lambda t: [Request({"ids": [t.failed], "queue": queue}) for queue in (None, "own")],
     "POST /v1/store/save_checkpoints": lambda t: [Request({"token": t.delivery, "values": {"step:s": "{}"}})],
     "POST /v1/store/load_checkpoints": lambda t: [Request({"task_id": t.queued})],

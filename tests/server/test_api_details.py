@@ -27,7 +27,7 @@ def test_batch_error_names_item_and_field(own: Running) -> None:
         {"idempotency_key": "d", "payload": "x" * 300_000},
         {"idempotency_key": "e", "expires_at": "2000-01-01T00:00:00Z"},
     )
-    fields = [answer.get("error", {}).get("field") for answer in answers]
+    fields = [response.get("error", {}).get("field") for response in answers]
     assert fields == [None, "items[1].priority", "items[2].delay_ms", "items[3].payload", "items[4].expires_at"]
 
 
@@ -46,8 +46,8 @@ def test_limit_is_capped_at_1000(own: Running, limit: str, status: int) -> None:
 def test_the_longest_negative_integer_comes_back(own: Running, worker: Socket) -> None:
     digits = "-" + "9" * 4300
     body = f'{{"queue":"initial","handler":"h","payload":{digits}}}'
-    made = own.http.post("/v1/tasks", content=body, headers={**JSON, "Idempotency-Key": "k"})
-    assert f'"payload":{digits}' in made.text
+    response = own.http.post("/v1/tasks", content=body, headers={**JSON, "Idempotency-Key": "k"})
+    assert f'"payload":{digits}' in response.text
     task = worker.take()
     worker.ref += 1
     worker.link.send(
@@ -88,16 +88,16 @@ def test_rejected_finish_does_not_affect_rest_of_batch(own: Running, worker: Soc
 
 
 def test_the_head_of_an_ordered_partition_is_eligible(own: Running, worker: Socket) -> None:
-    later, urgent = own.submit("a", partition="!p"), own.submit("b", partition="!p", priority=9)
+    ordinary, urgent = own.submit("a", partition="!p"), own.submit("b", partition="!p", priority=9)
 
     def rules(task: dict[str, Any]) -> list[str]:
         return [hold["rule"] for hold in own.http.get(f"/v1/tasks/{task['task_id']}/why").json()["data"]["holds"]]
 
-    assert (rules(urgent), rules(later)) == ([], ["behind"])
+    assert (rules(urgent), rules(ordinary)) == ([], ["behind"])
     head = worker.take()
     assert head["task_id"] == urgent["task_id"]
     worker.ask("finish", **token(head), outcome="retry", delay_ms=60_000)
-    assert (rules(urgent), rules(later)) == (["not_due", "partition_blocked"], ["partition_blocked", "behind"])
+    assert (rules(urgent), rules(ordinary)) == (["not_due", "partition_blocked"], ["partition_blocked", "behind"])
 
 
 def test_last_32_settles_are_idempotent(own: Running, worker: Socket) -> None:
@@ -113,11 +113,11 @@ def test_last_32_settles_are_idempotent(own: Running, worker: Socket) -> None:
 def test_lists_omit_tracebacks_and_flag_only_real_truncation(own: Running, worker: Socket) -> None:
     own.submit("k")
     failure = {"type": "a: b", "message": "c: and so on…", "traceback": "tb"}
-    made = worker.take()
-    worker.ask("finish", **token(made), outcome="dead", error=failure)
+    claimed = worker.take()
+    worker.ask("finish", **token(claimed), outcome="dead", error=failure)
     (listed,) = own.http.get("/v1/tasks").json()["data"]["items"]
     assert listed["error"] == {"type": "a: b", "message": "c: and so on…"}
-    assert own.task(made["task_id"])["error"] == failure
+    assert own.task(claimed["task_id"])["error"] == failure
 
 
 def test_resource_key_without_limit_does_not_block(own: Running) -> None:
@@ -132,12 +132,12 @@ def test_a_key_s_rate_holds_tasks_back_and_says_until_when(own: Running) -> None
     """Of two tasks of one key and rate one is claimed; why names the rate and the moment; it needs a key."""
     rate = {"count": 1, "period_ms": 3_600_000}
     own.submit("a", resource_key="r", resource_rate=rate)
-    left = own.submit("b", resource_key="r", resource_rate=rate)
+    waiting_task = own.submit("b", resource_key="r", resource_rate=rate)
     with Socket(own) as worker:
         worker.hello(resource_keys=True)
         assert len(worker.claim(2)) == 1
-    assert own.task(left["task_id"])["resource_rate"] == rate
-    holds = own.http.get(f"/v1/tasks/{left['task_id']}/why").json()["data"]["holds"]
+    assert own.task(waiting_task["task_id"])["resource_rate"] == rate
+    holds = own.http.get(f"/v1/tasks/{waiting_task['task_id']}/why").json()["data"]["holds"]
     assert [hold["rule"] for hold in holds if "until" in hold] == ["resource_rate"]
     assert len(own.http.get("/v1/tasks?resource_key=r").json()["data"]["items"]) == 2
     body = {"queue": "initial", "handler": "h", "resource_rate": rate}
@@ -147,11 +147,11 @@ def test_a_key_s_rate_holds_tasks_back_and_says_until_when(own: Running) -> None
 
 def test_a_merge_patch_reaches_into_the_start_rate(own: Running) -> None:
     rate = {"count": 3, "period_ms": 2000}
-    made = own.http.post("/v1/queues", json={"name": "q", "start_rate": rate}).json()["data"]
+    created = own.http.post("/v1/queues", json={"name": "q", "start_rate": rate}).json()["data"]
 
     def patch(value: Any) -> Any:
-        answer = own.http.patch(f"/v1/queues/{made['queue_id']}", json={"start_rate": value})
-        return error(answer) if answer.status_code != 200 else answer.json()["data"]["start_rate"]
+        response = own.http.patch(f"/v1/queues/{created['queue_id']}", json={"start_rate": value})
+        return error(response) if response.status_code != 200 else response.json()["data"]["start_rate"]
 
     assert patch({"burst": 9}) == {**rate, "burst": 9}
     assert patch({"burst": None, "count": 4}) == {"count": 4, "period_ms": 2000, "burst": 4}
@@ -171,9 +171,9 @@ def test_a_cancelled_task_says_why_until_it_is_replayed(own: Running, worker: So
         seen = own.task(task["task_id"])
         assert (seen["state"], seen["reason"]) == ("CANCELLED", "no need")
         assert seen["cancel_requested_at"] <= seen["finished_at"]
-        again = own.http.post(f"/v1/tasks/{task['task_id']}/replay").json()["data"]
+        replayed = own.http.post(f"/v1/tasks/{task['task_id']}/replay").json()["data"]
         own.http.post(f"/v1/tasks/{task['task_id']}/cancel")
-        assert (again["state"], "reason" in own.task(task["task_id"])) == ("QUEUED", False)
+        assert (replayed["state"], "reason" in own.task(task["task_id"])) == ("QUEUED", False)
 
 
 # ── states that the store calls otherwise ──
@@ -184,23 +184,23 @@ def test_a_deferred_task_is_scheduled_wherever_it_is_shown(own: Running, worker:
     own.submit("b")
     for outcome in ("defer", "retry"):
         worker.ask("finish", **token(worker.take()), outcome=outcome, delay_ms=60_000)
-    shown = {}
+    attempts = {}
     for state in ("SCHEDULED", "RETRYING"):
         (task,) = own.http.get("/v1/tasks", params={"state": state}).json()["data"]["items"]
         assert own.task(task["task_id"])["state"] == task["state"] == state
-        shown[state] = task["attempt"]
-    assert shown == {"SCHEDULED": 0, "RETRYING": 1}
+        attempts[state] = task["attempt"]
+    assert attempts == {"SCHEDULED": 0, "RETRYING": 1}
     queue = own.submit("c")["queue_id"]
     purged = own.http.post(f"/v1/queues/{queue}/purge", json={"states": ["SCHEDULED"]})
     assert purged.json()["data"] == {"cancelled": 1}
 
 
 def test_purge_treats_reserved_tasks_as_queued(own: Running, worker: Socket) -> None:
-    made = own.submit("a")
+    created = own.submit("a")
     started = worker.take()
     own.submit("b")
     (reserved,) = worker.claim()
-    purged = own.http.post(f"/v1/queues/{made['queue_id']}/purge", json={"states": ["QUEUED"]})
+    purged = own.http.post(f"/v1/queues/{created['queue_id']}/purge", json={"states": ["QUEUED"]})
     assert purged.json()["data"] == {"cancelled": 1}
     assert own.task(started["task_id"])["state"] == "RUNNING"
     assert worker.ask("start", **token(reserved))["code"] == "LEASE_LOST"
@@ -216,39 +216,39 @@ def test_submit_to_deleted_queue_fails_despite_cache(own: Running) -> None:
     by_id = {"queue_id": old["queue_id"], "handler": "h"}
     ended = own.http.post("/v1/tasks", json=submission, headers={"Idempotency-Key": "0"}).json()["data"]
     own.http.post(f"/v1/tasks/{ended['task_id']}/cancel")
-    known = node.remembered(own.environment, old["queue_id"])
-    assert known is not None
+    cached_queue = node.remembered(own.environment, old["queue_id"])
+    assert cached_queue is not None
     assert own.http.delete(f"/v1/queues/{old['queue_id']}").status_code == 200
 
     def submit(body: Any) -> Any:
-        node.remember(known)  # as another node still does
+        node.remember(cached_queue)  # as another node still does
         return own.http.post("/v1/tasks", json=body, headers={"Idempotency-Key": "k"})
 
     assert error(submit(submission))[:2] == (404, "NOT_FOUND")
-    node.remember(known)
-    good, gone = batch(own, {"idempotency_key": "a"}, {"idempotency_key": "b", "queue": "q"})
-    assert (good["status"], gone["status"]) == (201, 404)
+    node.remember(cached_queue)
+    good, missing = batch(own, {"idempotency_key": "a"}, {"idempotency_key": "b", "queue": "q"})
+    assert (good["status"], missing["status"]) == (201, 404)
     new = own.http.post("/v1/queues", json={"name": "q"}).json()["data"]
     assert error(submit(by_id))[:2] == (404, "NOT_FOUND")
     assert submit(submission).json()["data"]["queue_id"] == new["queue_id"]
-    node.forget(known)
+    node.forget(cached_queue)
     assert error(own.http.post(f"/v1/tasks/{ended['task_id']}/replay"))[:2] == (409, "FAILED_PRECONDITION")
 
 
 def test_concurrent_submit_aborts_queue_deletion(own: Running, monkeypatch: pytest.MonkeyPatch) -> None:
-    made = own.http.post("/v1/queues", json={"name": "q"}).json()["data"]
-    known = own.application.node.remembered(own.environment, made["queue_id"])
-    assert known is not None
+    created = own.http.post("/v1/queues", json={"name": "q"}).json()["data"]
+    cached_queue = own.application.node.remembered(own.environment, created["queue_id"])
+    assert cached_queue is not None
     close = type(own.store).close_queue
 
-    def late(store: Any, queue: str) -> None:
-        own.application.node.remember(known)
+    def close_queue_late(store: Any, queue: str) -> None:
+        own.application.node.remember(cached_queue)
         own.submit("k", queue="q")
         close(store, queue)
 
-    monkeypatch.setattr(type(own.store), "close_queue", late)
-    assert error(own.http.delete(f"/v1/queues/{made['queue_id']}"))[:2] == (409, "FAILED_PRECONDITION")
-    assert own.submit("again", queue="q")["queue_id"] == made["queue_id"]
+    monkeypatch.setattr(type(own.store), "close_queue", close_queue_late)
+    assert error(own.http.delete(f"/v1/queues/{created['queue_id']}"))[:2] == (409, "FAILED_PRECONDITION")
+    assert own.submit("again", queue="q")["queue_id"] == created["queue_id"]
 
 
 def test_openapi_avoids_shapes_that_client_generators_mishandle(own: Running) -> None:

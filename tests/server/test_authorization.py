@@ -76,12 +76,12 @@ class World:
     def change(self, token: str, grants: list[Grant] | None) -> None:
         """Narrow a token, or revoke it if ``grants`` is None."""
         with self.server.database.write() as connection:
-            found = tenants.find_token(connection, token[4:20])
-            assert found is not None
+            token_row = tenants.find_token(connection, token[4:20])
+            assert token_row is not None
             if grants is None:
-                tenants.revoke_token(connection, found.token_id)
+                tenants.revoke_token(connection, token_row.token_id)
             else:
-                tenants.narrow_token(connection, found, grants)
+                tenants.narrow_token(connection, token_row, grants)
 
 
 @pytest.fixture(scope="module")
@@ -109,13 +109,13 @@ def state(target: Target, *, with_directory: bool = False) -> Any:
     tasks = store.search(Search(queues=[target.queue_id], limit=1000)).tasks
     schedules = target.admin.http.get(target.schedule).json()
     workers = [row.id for row in store.workers() if row.pool != "server" and target.queue_id in row.queues]
-    found = [tasks, schedules, store.stats([target.queue_id])[0].config, workers]
-    found.append(stored_values(store, [task.id for task in tasks]))
+    snapshot = [tasks, schedules, store.stats([target.queue_id])[0].config, workers]
+    snapshot.append(stored_values(store, [task.id for task in tasks]))
     if with_directory:
         with target.admin.database.read() as connection:
-            found.append(tenants.list_tokens(connection, environment))
-            found.append(connection.execute(select(tables.audit).filter_by(environment_id=environment)).all())
-    return found
+            snapshot.append(tenants.list_tokens(connection, environment))
+            snapshot.append(connection.execute(select(tables.audit).filter_by(environment_id=environment)).all())
+    return snapshot
 
 
 def readable(response: httpx2.Response) -> str:
@@ -172,7 +172,7 @@ def test_route_reaches_only_what_the_token_covers(
         assert state(target, with_directory=target is world.foreign) == before
 
     for scopes in permitted:
-        first, *others = (send(scopes, request) for request in REQUESTS[route.name](world.own()))
+        first, *other_responses = (send(scopes, request) for request in REQUESTS[route.name](world.own()))
         if (route.name == "POST /v1/tokens" and "tasks:read" not in scopes) or route.name.endswith("{token_id}/rotate"):
             assert first.is_success is ("tasks:read" in scopes)  # it cannot pass on what it does not have
         elif route.name in REJECTED_AFTER_ACCESS:
@@ -180,7 +180,7 @@ def test_route_reaches_only_what_the_token_covers(
         else:
             assert first.is_success, (scopes, first.text)
         if "tasks:read" not in scopes and "workers:consume" not in scopes:
-            assert not any("secret-own" in readable(response) for response in (first, *others)), scopes
+            assert not any("secret-own" in readable(response) for response in (first, *other_responses)), scopes
 
 
 @pytest.mark.parametrize("kind", MESSAGES)
@@ -192,11 +192,11 @@ def test_worker_message_reaches_only_what_the_token_covers(
     def send(scopes: tuple[str, ...], target: Target) -> dict[str, Any]:
         fields = MESSAGES[kind](target)
         delivery = target.reserved if kind in ("start", "release") else target.running
-        (held,) = target.admin.store.get([delivery["task_id"]])
-        assert held is not None
-        resume = {"session_id": delivery["session_id"], "deliveries": [{"task_id": held.id, "epoch": 1}]}
+        (leased,) = target.admin.store.get([delivery["task_id"]])
+        assert leased is not None
+        resume = {"session_id": delivery["session_id"], "deliveries": [{"task_id": leased.id, "epoch": 1}]}
         with Socket(world.server, tokens[scopes]) as socket:
-            hello = {"protocol": 1, "worker_id": held.handler, "capabilities": [{"handler": "h"}], "capacity": 5}
+            hello = {"protocol": 1, "worker_id": leased.handler, "capabilities": [{"handler": "h"}], "capacity": 5}
             socket.say(type="hello", resume=resume, **hello)
             welcome = socket.hear()
             return {"resumed": welcome["session_id"] == delivery["session_id"], **socket.ask(kind, **fields)}
@@ -332,15 +332,17 @@ def test_repeated_submit_shows_the_outcome_only_with_the_read_scope(world: World
 
 
 def test_cursor_reveals_no_foreign_task_id(world: World) -> None:
-    token, mine = world.token("tasks:read"), world.own().queued
+    token, own_id = world.token("tasks:read"), world.own().queued
     hidden = [Target(target.admin, target.queue, target.secret).queued for target in (world.other, world.foreign)]
     find: dict[str, Any] = {"look": 1}
     for _ in range(20):
         page = world.send(token, "POST", "/v1/store/find", {"find": find}).json()["data"]
-        if mine in str(page["tasks"]):
+        if own_id in str(page["tasks"]):
             break
         cursor = find["after"] = page["cursor"]
-        assert not any(one in cursor or one.encode() in base64.urlsafe_b64decode(cursor + "==") for one in hidden)
+        assert not any(
+            hidden_id in cursor or hidden_id.encode() in base64.urlsafe_b64decode(cursor + "==") for hidden_id in hidden
+        )
         assert world.foreign.admin.http.post("/v1/store/find", json={"find": find}).status_code == 400
     else:
         pytest.fail("the search did not continue behind its cursors")
@@ -352,9 +354,9 @@ def test_id_of_an_inaccessible_task_is_not_a_duplicate(world: World) -> None:
     for target in (world.other, world.foreign):
         before = state(target)
         body = {"messages": [message("own", id=target.queued), message("own")]}
-        first, again = (world.send(token, "POST", "/v1/store/publish", body).json()["data"] for _ in range(2))
-        assert [receipt["duplicate"] for receipt in (*first, *again)] == [False, False, True, True]
-        assert first[0]["id"] == again[0]["id"]
+        first, repeated = (world.send(token, "POST", "/v1/store/publish", body).json()["data"] for _ in range(2))
+        assert [receipt["duplicate"] for receipt in (*first, *repeated)] == [False, False, True, True]
+        assert first[0]["id"] == repeated[0]["id"]
         assert world.admin.task(first[0]["id"])["queue"] == "own"
         assert state(target) == before
 

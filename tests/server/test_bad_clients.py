@@ -27,19 +27,19 @@ from tests.server.kit import LOOPBACK, Running, Socket, running, token
 @contextmanager
 def line(server: Running, *, room: int | None = None) -> Iterator[socket.socket]:
     """A TCP connection; ``room``: bytes that its side takes without being read."""
-    with socket.socket() as made:
+    with socket.socket() as client_socket:
         if room is not None:
-            made.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, room)
-        made.settimeout(10)
-        made.connect((LOOPBACK, server.port))
-        yield made
+            client_socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, room)
+        client_socket.settimeout(10)
+        client_socket.connect((LOOPBACK, server.port))
+        yield client_socket
 
 
-def until_closed(made: socket.socket) -> bytes:
+def until_closed(client_socket: socket.socket) -> bytes:
     """All that still comes."""
     received = b""
     try:
-        while data := made.recv(65536):
+        while data := client_socket.recv(65536):
             received += data
     except ConnectionResetError:
         pass
@@ -51,37 +51,37 @@ HEAD = b"GET /healthz HTTP/1.1\r\nHost: x\r\n"
 
 def test_incomplete_request_headers_time_out(server: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(protocols, "HEADER_SECONDS", 0.2)
-    with line(server) as made:
-        made.sendall(HEAD)
-        assert until_closed(made) == b""
-    with line(server) as made:  # the same for the second request of a connection
-        made.sendall(HEAD + b"\r\n" + HEAD)
-        assert until_closed(made).count(b"HTTP/1.1 200") == 1
+    with line(server) as client_socket:
+        client_socket.sendall(HEAD)
+        assert until_closed(client_socket) == b""
+    with line(server) as client_socket:  # the same for the second request of a connection
+        client_socket.sendall(HEAD + b"\r\n" + HEAD)
+        assert until_closed(client_socket).count(b"HTTP/1.1 200") == 1
 
 
 @pytest.mark.parametrize(
     "lines", [b"x: y\r\n" * 100, b"x: %b\r\n" % (b"y" * 8200), b"x: " + b"y" * 900_000], ids=["101", "8 KiB", "endless"]
 )
 def test_excessive_headers_are_rejected(server: Running, lines: bytes) -> None:
-    with line(server) as made:
+    with line(server) as client_socket:
         try:
-            made.sendall(HEAD + lines + b"\r\n")
+            client_socket.sendall(HEAD + lines + b"\r\n")
         except (BrokenPipeError, ConnectionResetError):
             pass
-        answer = until_closed(made)  # none, where the refused rest reset the line
-        assert not answer or answer.startswith(b"HTTP/1.1 431")
-    with line(server) as made:
-        made.sendall(HEAD + b"x: y\r\n" * 98 + b"Connection: close\r\n\r\n")
-        assert until_closed(made).startswith(b"HTTP/1.1 200")
+        raw_response = until_closed(client_socket)  # none, where the refused rest reset the line
+        assert not raw_response or raw_response.startswith(b"HTTP/1.1 431")
+    with line(server) as client_socket:
+        client_socket.sendall(HEAD + b"x: y\r\n" * 98 + b"Connection: close\r\n\r\n")
+        assert until_closed(client_socket).startswith(b"HTTP/1.1 200")
 
 
 @pytest.mark.parametrize(
     "bad", [b"x: a\rb\r\n", b"x: a\x00b\r\n", b"x : a\r\n", b"Content-Length: 1\r\nContent-Length: 2\r\n"]
 )
 def test_ambiguous_headers_are_rejected(server: Running, bad: bytes) -> None:
-    with line(server) as made:
-        made.sendall(HEAD + bad + b"\r\n")
-        assert until_closed(made).startswith(b"HTTP/1.1 400")
+    with line(server) as client_socket:
+        client_socket.sendall(HEAD + bad + b"\r\n")
+        assert until_closed(client_socket).startswith(b"HTTP/1.1 400")
 
 
 def test_request_id_cannot_inject_response_header(server: Running) -> None:
@@ -91,25 +91,25 @@ def test_request_id_cannot_inject_response_header(server: Running) -> None:
 
 
 def test_stalled_body_times_out(tmp_path: Path) -> None:
-    with running(tmp_path, body_idle=0.2) as own, line(own) as made:
-        made.sendall(
+    with running(tmp_path, body_idle=0.2) as own, line(own) as client_socket:
+        client_socket.sendall(
             b"POST /v1/tasks HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\nIdempotency-Key: k\r\n"
             b"Content-Length: 100\r\nAuthorization: Bearer %b\r\n\r\n{" % own.token.encode()
         )
-        assert until_closed(made).startswith(b"HTTP/1.1 400")
+        assert until_closed(client_socket).startswith(b"HTTP/1.1 400")
 
 
 def test_slow_body_times_out(tmp_path: Path) -> None:
-    with running(tmp_path, body_idle=0.5) as own, line(own) as made:
-        made.sendall(
+    with running(tmp_path, body_idle=0.5) as own, line(own) as client_socket:
+        client_socket.sendall(
             b"POST /v1/tasks HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\nIdempotency-Key: k\r\n"
             b"Content-Length: 100000\r\nAuthorization: Bearer %b\r\n\r\n" % own.token.encode()
         )
         for _ in range(1000):
-            made.sendall(b" ")
-            if select.select([made], [], [], 0.02)[0]:
+            client_socket.sendall(b" ")
+            if select.select([client_socket], [], [], 0.02)[0]:
                 break
-        assert made.recv(65536).startswith(b"HTTP/1.1 400")
+        assert client_socket.recv(65536).startswith(b"HTTP/1.1 400")
 
 
 def test_a_flood_of_pings_ends_a_connection(server: Running) -> None:
@@ -122,20 +122,20 @@ def test_a_flood_of_pings_ends_a_connection(server: Running) -> None:
 
 
 def test_non_reading_worker_is_disconnected(tmp_path: Path) -> None:
-    with running(tmp_path, write_stall=0.3, heartbeat_timeout=60.0) as own, line(own, room=4096) as made:
+    with running(tmp_path, write_stall=0.3, heartbeat_timeout=60.0) as own, line(own, room=4096) as client_socket:
         uri = parse_uri(f"ws://{LOOPBACK}:{own.port}/v1/workers/connect")
         talk = ClientProtocol(uri, subprotocols=[SUBPROTOCOL])  # type: ignore[list-item]
         request = talk.connect()
         request.headers["Authorization"] = f"Bearer {own.token}"
         talk.send_request(request)
-        made.sendall(b"".join(talk.data_to_send()))
-        talk.receive_data(made.recv(65536))
-        say(talk, made, type="hello", protocol=1, worker_id="w", capabilities=[{"handler": "h"}], capacity=1)
+        client_socket.sendall(b"".join(talk.data_to_send()))
+        talk.receive_data(client_socket.recv(65536))
+        say(talk, client_socket, type="hello", protocol=1, worker_id="w", capabilities=[{"handler": "h"}], capacity=1)
         items = [{"task_id": "0" * 32, "epoch": 1}] * 1000
         ref, sent = 0, time.monotonic()
         try:
             while time.monotonic() - sent < 10:  # each answer is as long as its question
-                say(talk, made, type="release", ref=(ref := ref + 1), items=items)
+                say(talk, client_socket, type="release", ref=(ref := ref + 1), items=items)
         except OSError:  # it has been let go, or it is not read from any more, being 64 answers behind
             pass
         assert until_gone(own)
@@ -143,10 +143,10 @@ def test_non_reading_worker_is_disconnected(tmp_path: Path) -> None:
             assert other.hello()["type"] == "welcome"
 
 
-def say(talk: ClientProtocol, made: socket.socket, **message: object) -> None:
+def say(talk: ClientProtocol, client_socket: socket.socket, **message: object) -> None:
     talk.send_text(json.dumps(message).encode())
-    made.settimeout(1.5)
-    made.sendall(b"".join(talk.data_to_send()))
+    client_socket.settimeout(1.5)
+    client_socket.sendall(b"".join(talk.data_to_send()))
 
 
 def until_gone(own: Running) -> bool:
@@ -185,9 +185,9 @@ def test_server_reads_at_most_64_pending_requests(tmp_path: Path) -> None:
 def test_oversized_body_gets_413_instead_of_reset(server: Running, path: str, size: int) -> None:
     """A caller who reads only after sending everything receives the 413, and not a reset connection."""
     for _ in range(5):
-        with closing(http.client.HTTPConnection(LOOPBACK, server.port, timeout=10)) as made:
+        with closing(http.client.HTTPConnection(LOOPBACK, server.port, timeout=10)) as connection:
             headers = {"Content-Type": "application/json", "Authorization": f"Bearer {server.token}"}
-            made.request("POST", path, b" " * size, {**headers, "Idempotency-Key": "k"})
-            answer = made.getresponse()
-            assert (answer.status, json.loads(answer.read())["error"]["code"]) == (413, "PAYLOAD_TOO_LARGE")
-            assert answer.headers["Connection"] == "close"
+            connection.request("POST", path, b" " * size, {**headers, "Idempotency-Key": "k"})
+            response = connection.getresponse()
+            assert (response.status, json.loads(response.read())["error"]["code"]) == (413, "PAYLOAD_TOO_LARGE")
+            assert response.headers["Connection"] == "close"

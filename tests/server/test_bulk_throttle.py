@@ -43,12 +43,12 @@ def begins(*calls: Call) -> list[int | None]:
                 await asyncio.sleep(call.takes / 1000)
 
     async def tick() -> None:
-        made = asyncio.gather(*(make(*pair) for pair in enumerate(calls)), return_exceptions=True)
-        while not made.done():
+        gathered = asyncio.gather(*(make(*pair) for pair in enumerate(calls)), return_exceptions=True)
+        while not gathered.done():
             for _ in range(6):
                 await asyncio.sleep(0)
             loop.ms += 1
-        assert all(isinstance(end, TimeoutError | None) for end in made.result())
+        assert all(isinstance(end, TimeoutError | None) for end in gathered.result())
 
     with asyncio.Runner(loop_factory=lambda: loop) as runner:
         runner.run(tick())
@@ -95,12 +95,12 @@ def test_tasks_with_timeout_are_not_throttled(alone: Running, monkeypatch: pytes
         alone.submit(str(number), **({"timeout_ms": 60_000} if number < BULK else {}))
     with Socket(alone) as worker:
         worker.hello(capacity=2 * BULK)
-        limited, others = ([token(task) for task in worker.claim(BULK)] for _ in range(2))
+        limited, unlimited = ([token(task) for task in worker.claim(BULK)] for _ in range(2))
         monkeypatch.setattr("taskmq.server.bulk_throttle.MAX_WAIT", 60.0)
         monkeypatch.setattr(BulkThrottle, "_admit", lambda self: self._lines and waits.set())
         assert worker.ask("start", items=limited)["type"] == "started"
         worker.ref += 1
-        worker.say(type="start", ref=worker.ref, items=others)
+        worker.say(type="start", ref=worker.ref, items=unlimited)
         assert waits.wait(20)
         finished = worker.ask("finish", items=[item | {"outcome": "success"} for item in limited])
     assert [item["state"] for item in finished["items"]] == ["SUCCEEDED"] * BULK

@@ -59,11 +59,11 @@ class World:
         ns = f"{app}-{self.rng.randrange(2)}"
         queues = tuple(sorted(self.rng.sample(QUEUES, self.rng.choice([1, 1, 2]))))
         caps, rk = frozenset(self.rng.sample(["x", "y"], 1)), self.rng.random() < 0.2
-        answer = self.pool.request(self.now, conn, app, ns, queues, caps, rk, 1)
-        if isinstance(answer, Accepted):
+        admission = self.pool.request(self.now, conn, app, ns, queues, caps, rk, 1)
+        if isinstance(admission, Accepted):
             assert not self.dead
             assert conn not in {c for c, *_ in self.alive.values()}, "I1: one a connection"
-            self.alive[answer.id] = (conn, app, ns, ((ns, queues), caps, rk))
+            self.alive[admission.id] = (conn, app, ns, ((ns, queues), caps, rk))
         self.poll()
 
     def publish(self) -> None:
@@ -147,12 +147,12 @@ class World:
         assert notified or self.now >= ended + 1.0 - 1e-6, "I5: what is known to be empty is not asked"
         self.turn += 1
         self.begun[request] = self.turn
-        taken = next((queue for queue in key[0][1] if self.tasks[ns, queue]), None)
-        if taken is not None:
-            self.tasks[ns, taken] -= 1
+        served_queue = next((queue for queue in key[0][1] if self.tasks[ns, queue]), None)
+        if served_queue is not None:
+            self.tasks[ns, served_queue] -= 1
             if self.rng.random() < 0.5 and not any(self.tasks[ns, queue] for queue in key[0][1]):
                 self.emptied.add(request)
-        self.flying[request] = int(taken is not None)
+        self.flying[request] = int(served_queue is not None)
         flying_apps = Counter(self.alive[r][1] for r in self.flying if r in self.alive)
         assert flying_apps[app] <= 1, "I1: one an application"
 
@@ -195,10 +195,10 @@ class NoComparison(ClaimPool):
 
 
 class WakeKeepsCache(ClaimPool):
-    def wake(self, now: float, ns: str, queue: str, *how: Any, **more: Any) -> None:
-        kept = self._empties.copy()
-        ClaimPool.wake(self, now, ns, queue, *how, **more)
-        self._empties = kept
+    def wake(self, now: float, ns: str, queue: str, *args: Any, **options: Any) -> None:
+        saved_empties = self._empties.copy()
+        ClaimPool.wake(self, now, ns, queue, *args, **options)
+        self._empties = saved_empties
 
 
 class NoBudget(ClaimPool):
@@ -220,7 +220,7 @@ class ForgetfulOfBudget(ClaimPool):
 
 MUTANTS: list[Callable[..., ClaimPool]] = [
     NoComparison, WakeKeepsCache, NoBudget, OrphanAnswered, ForgetfulOfBudget,
-    lambda **more: ClaimPool(per_app=4, **more),
+    lambda **options: ClaimPool(per_app=4, **options),
 ]  # fmt: skip
 
 
@@ -244,9 +244,9 @@ def test_waiting_application_is_not_overtaken_twice(slots: int) -> None:
     owner: dict[int, tuple[str, str]] = {}
 
     def ask(app: str, conn: str) -> None:
-        answer = pool.request(now, conn, app, f"{conn}-ns", ["q"], ["h"], False, 1)
-        assert isinstance(answer, Accepted)
-        owner[answer.id] = (app, conn)
+        admission = pool.request(now, conn, app, f"{conn}-ns", ["q"], ["h"], False, 1)
+        assert isinstance(admission, Accepted)
+        owner[admission.id] = (app, conn)
 
     now = 0.0
     for app, size in sizes.items():

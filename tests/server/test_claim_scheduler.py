@@ -35,14 +35,14 @@ def many(app: str, connections: int, queues: int = 1, namespaces: int = 1) -> li
 
 
 def node(conns: list[Conn], eager: bool, slots: int = 4, *, every: bool = False) -> Node:
-    made = Node(ClaimPool(slots=slots, every=every), eager=eager)
+    simulation = Node(ClaimPool(slots=slots, every=every), eager=eager)
     for conn in conns:
-        made.conns[conn.name] = conn
-        answer = made.pool.request(0.0, conn.name, conn.app, conn.ns, conn.queues, conn.caps, conn.rk, 1)
-        assert isinstance(answer, Accepted)
-        made.asked[answer.id] = conn.name
-    made.poll()
-    return made
+        simulation.conns[conn.name] = conn
+        admission = simulation.pool.request(0.0, conn.name, conn.app, conn.ns, conn.queues, conn.caps, conn.rk, 1)
+        assert isinstance(admission, Accepted)
+        simulation.asked[admission.id] = conn.name
+    simulation.poll()
+    return simulation
 
 
 @pytest.mark.parametrize(("every", "turns"), [(False, "AB" * 50), (True, "AB" * 4 + "A" * 92)])
@@ -223,9 +223,9 @@ def test_identical_claims_are_batched_in_arrival_order() -> None:
     pool = ClaimPool()
     ids = []
     for conn, n, handler in (("a", 40, "h"), ("b", 40, "g"), ("c", 50, "h"), ("d", 20, "h"), ("e", 10, "h")):
-        answer = pool.request(0.0, conn, "A", "ns", ["q"], [handler], False, n)
-        assert isinstance(answer, Accepted)
-        ids.append(answer.id)
+        admission = pool.request(0.0, conn, "A", "ns", ["q"], [handler], False, n)
+        assert isinstance(admission, Accepted)
+        ids.append(admission.id)
     a, b, c, _, e = ids
     assert pool.poll(0.0) == [Start(a)]
     assert pool.attach_matching(a) == [c, e]
@@ -245,9 +245,9 @@ def test_while_another_application_waits_each_claim_has_its_own_turn() -> None:
     """With one slot, A's second claim does not come along with its first one as long as B has had no turn."""
     pool, ids = ClaimPool(slots=1), []
     for conn, app in (("a1", "A"), ("a2", "A"), ("b", "B")):
-        answer = pool.request(0.0, conn, app, app, ["q"], ["h"], False, 1)
-        assert isinstance(answer, Accepted)
-        ids.append(answer.id)
+        admission = pool.request(0.0, conn, app, app, ["q"], ["h"], False, 1)
+        assert isinstance(admission, Accepted)
+        ids.append(admission.id)
     a1, a2, b = ids
     assert (pool.poll(0.0), pool.attach_matching(a1)) == ([Start(a1)], [])
     pool.complete(0.01, a1, 1)
@@ -260,9 +260,9 @@ def pool_with(*conns: str, app: str = "A") -> tuple[ClaimPool, list[int]]:
     pool = ClaimPool()
     ids = []
     for conn in conns:
-        answer = pool.request(0.0, conn, app or conn, "ns", ["q"], ["h"], False, 1)
-        assert isinstance(answer, Accepted)
-        ids.append(answer.id)
+        admission = pool.request(0.0, conn, app or conn, "ns", ["q"], ["h"], False, 1)
+        assert isinstance(admission, Accepted)
+        ids.append(admission.id)
     return pool, ids
 
 
@@ -316,10 +316,10 @@ def test_reconnecting_does_not_bypass_claim_throttle() -> None:
     """What is claimed for a connection that has left counts as nothing found: four times a second."""
     pool = ClaimPool()
     for i in range(6):
-        answer = pool.request(0.0, "c", "A", "ns", ["q"], ["h"], False, 1)
-        assert isinstance(answer, Accepted)
+        admission = pool.request(0.0, "c", "A", "ns", ["q"], ["h"], False, 1)
+        assert isinstance(admission, Accepted)
         started = pool.poll(0.01 * i)
         assert len(started) == (1 if i < 4 else 0)
         pool.remove_connection(0.01 * i, "c")
         if started:
-            assert pool.complete(0.01 * i, answer.id, 1) == [Release(answer.id, 1)]
+            assert pool.complete(0.01 * i, admission.id, 1) == [Release(admission.id, 1)]

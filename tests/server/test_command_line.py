@@ -28,22 +28,22 @@ PLACE = ("--application", "a", "--namespace", "n", "--environment", "e", "--queu
 
 
 def environment(path: Path) -> dict[str, str]:
-    kept = {name: value for name, value in os.environ.items() if not name.startswith("TASKMQ_")}
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith("TASKMQ_")}
     url = f"sqlite:///{path / 't.db'}?synchronous=off"
-    return {**kept, "PYTHONPATH": str(ROOT), "TASKMQ_DATABASE_URL": url}
+    return {**inherited, "PYTHONPATH": str(ROOT), "TASKMQ_DATABASE_URL": url}
 
 
-def run(path: Path, *arguments: str, **more: str) -> tuple[int, str, str]:
+def run(path: Path, *arguments: str, **variables: str) -> tuple[int, str, str]:
     """A command in this process: exit code, stdout, stderr."""
-    kept = {name: None for name in os.environ if name.startswith("TASKMQ_")}
-    done = CliRunner(env={**kept, **environment(path), **more}).invoke(cli, arguments, prog_name="taskmq")
+    unset = {name: None for name in os.environ if name.startswith("TASKMQ_")}
+    done = CliRunner(env={**unset, **environment(path), **variables}).invoke(cli, arguments, prog_name="taskmq")
     return done.exit_code, done.stdout, done.stderr
 
 
-def run_apart(path: Path, *arguments: str, **more: str) -> tuple[int, str, str]:
+def run_apart(path: Path, *arguments: str, **variables: str) -> tuple[int, str, str]:
     """Run the command in a subprocess in which every warning is an error."""
     command = [sys.executable, "-W", "error", "-m", "taskmq", *arguments]
-    done = subprocess.run(command, env={**environment(path), **more}, capture_output=True, text=True, timeout=60)
+    done = subprocess.run(command, env={**environment(path), **variables}, capture_output=True, text=True, timeout=60)
     return done.returncode, done.stdout, done.stderr
 
 
@@ -97,23 +97,23 @@ def test_bootstrap_writes_a_private_file_and_never_the_token_elsewhere(migrated:
     assert stat.S_IMODE(output.stat().st_mode) == 0o600
     assert credentials["token"].startswith(f"tmq_{credentials['token_id']}_")
     assert (credentials["format"], credentials["expires_at"], "url" in credentials) == (1, None, False)
-    again = run(migrated, "admin", "bootstrap", *PLACE, "--output", str(output))
-    assert again[0] == 4
-    named = migrated / "named.json"
-    arguments = ("--url", "https://tasks.example", "--expires", "90d", "--output", str(named))
+    repeated = run(migrated, "admin", "bootstrap", *PLACE, "--output", str(output))
+    assert repeated[0] == 4
+    named_file = migrated / "named.json"
+    arguments = ("--url", "https://tasks.example", "--expires", "90d", "--output", str(named_file))
     assert run(migrated, "admin", "bootstrap", *PLACE, *arguments)[0] == 0
-    assert json.loads(named.read_text())["url"] == "https://tasks.example"
-    assert json.loads(named.read_text())["expires_at"] is not None
+    assert json.loads(named_file.read_text())["url"] == "https://tasks.example"
+    assert json.loads(named_file.read_text())["expires_at"] is not None
     link = migrated / "link.json"
     link.symlink_to(migrated / "target.json")
     assert run(migrated, "admin", "bootstrap", *PLACE, "--output", str(link))[0] == 4
     nowhere = ("--database", "postgresql://127.0.0.1:1/none", "--output", str(output))  # the file is looked at first
     assert run(migrated, "admin", "bootstrap", *PLACE, *nowhere)[0] == 4
-    shown = json.loads(run(migrated, "admin", "bootstrap", *PLACE, "--json", "--output", str(migrated / "j"))[1])
-    assert shown["queue_id"] == credentials["queue"]["queue_id"]
-    taken = ("--application", "b", *PLACE[2:])
+    printed = json.loads(run(migrated, "admin", "bootstrap", *PLACE, "--json", "--output", str(migrated / "j"))[1])
+    assert printed["queue_id"] == credentials["queue"]["queue_id"]
+    conflicting = ("--application", "b", *PLACE[2:])
     other = migrated / "o.json"
-    assert run(migrated, "admin", "bootstrap", *taken, "--output", str(other))[0] == 4
+    assert run(migrated, "admin", "bootstrap", *conflicting, "--output", str(other))[0] == 4
     assert not other.exists()
 
 
@@ -125,8 +125,8 @@ def test_the_documented_start_works_for_every_team(migrated: Path, monkeypatch: 
     assert len(commands) == 5
     for command in commands:
         assert run(migrated, *shlex.split(command))[0] == 0, command
-    taken = ("--application", "c", "--namespace", "shop", *PLACE[4:], "--output", "c.json")
-    code, _, err = run(migrated, "admin", "bootstrap", *taken)
+    conflicting = ("--application", "c", "--namespace", "shop", *PLACE[4:], "--output", "c.json")
+    code, _, err = run(migrated, "admin", "bootstrap", *conflicting)
     assert (code, "--namespace c" in err) == (4, True)
 
 
@@ -146,9 +146,9 @@ def test_limits_come_from_the_environment(migrated: Path, monkeypatch: pytest.Mo
     assert limits() == {"request_burst": 7}
 
 
-def example(path: Path, **more: str) -> tuple[int, str, str]:
+def example(path: Path, **variables: str) -> tuple[int, str, str]:
     command = [sys.executable, "-W", "error", str(ROOT / "examples/priority/main.py")]
-    done = subprocess.run(command, env={**environment(path), **more}, capture_output=True, text=True, timeout=40)
+    done = subprocess.run(command, env={**environment(path), **variables}, capture_output=True, text=True, timeout=40)
     return done.returncode, done.stdout, done.stderr
 
 
@@ -159,17 +159,17 @@ def test_the_example_prints_exactly_its_two_lines(migrated: Path) -> None:
     assert example(migrated)[0] == 2
     with server(migrated) as (process, url):
         process.send_signal(signal.SIGINT)
-        where = {"TASKMQ_URL": url, "TASKMQ_CREDENTIALS_FILE": str(output)}
-        code, out, err = example(migrated, **where)
+        variables = {"TASKMQ_URL": url, "TASKMQ_CREDENTIALS_FILE": str(output)}
+        code, out, err = example(migrated, **variables)
         assert (code, err) == (0, "")
         assert out == (
             "submitted_priorities=0,9,4 executed_priorities=9,4,0\n"
             "completed=3 attempts_per_task=1 worker_drained=true\n"
         )
         host, _, port = url.removeprefix("http://").partition(":")
-        taken: Any = run(migrated, "server", "--http-addr", f"{host}:{port}")
-        assert taken[0] == 1
-    code, out, err = example(migrated, **where)
+        second_server: Any = run(migrated, "server", "--http-addr", f"{host}:{port}")
+        assert second_server[0] == 1
+    code, out, err = example(migrated, **variables)
     assert (code, out, err.count("\n")) == (1, "", 1)
 
 
@@ -186,25 +186,25 @@ def test_server_does_not_log_the_internal_requests_of_the_dashboard(
 
 
 def test_tokens_are_created_rotated_and_revoked(migrated: Path) -> None:
-    file, again = migrated / "c.json", migrated / "r.json"
+    file, rotated_file = migrated / "c.json", migrated / "r.json"
     assert run(migrated, "admin", "bootstrap", *PLACE, "--output", str(file))[0] == 0
     scopes = ("--scope", "limits:manage", "--scope", "tasks:read:initial")
-    made = migrated / "t.json"
-    code, out, err = run(migrated, "admin", "token", "create", *PLACE[:6], *scopes, "--output", str(made))
-    content = json.loads(made.read_text())
-    assert (code, out, err) == (0, f"token_id={content['token_id']} output={made}\n", "")
+    token_file = migrated / "t.json"
+    code, out, err = run(migrated, "admin", "token", "create", *PLACE[:6], *scopes, "--output", str(token_file))
+    content = json.loads(token_file.read_text())
+    assert (code, out, err) == (0, f"token_id={content['token_id']} output={token_file}\n", "")
     assert content["scopes"][0] == {"scope": "limits:manage", "queues": "*"}
     assert len(content["scopes"][1]["queues"][0]) == 32
     old = content["token_id"]
     fewer = run(migrated, "admin", "token", "narrow", old, "--scope", "tasks:read:initial")
     assert fewer[:2] == (0, f"token_id={old} narrowed=true\n")
     assert run(migrated, "admin", "token", "narrow", old, "--scope", "tasks:read")[0] == 4
-    code, out, err = run(migrated, "admin", "token", "rotate", old, "--overlap", "1h", "--output", str(again))
-    content = json.loads(again.read_text())
-    assert (code, out, err) == (0, f"token_id={content['token_id']} replaces={old} output={again}\n", "")
-    assert stat.S_IMODE(again.stat().st_mode) == 0o600
+    code, out, err = run(migrated, "admin", "token", "rotate", old, "--overlap", "1h", "--output", str(rotated_file))
+    content = json.loads(rotated_file.read_text())
+    assert (code, out, err) == (0, f"token_id={content['token_id']} replaces={old} output={rotated_file}\n", "")
+    assert stat.S_IMODE(rotated_file.stat().st_mode) == 0o600
     assert (content["application"], content["namespace"], content["environment"]) == ("a", "n", "e")
-    assert [one["scope"] for one in content["scopes"]] == ["tasks:read"]
+    assert [grant["scope"] for grant in content["scopes"]] == ["tasks:read"]
     lines = [json.loads(line) for line in run(migrated, "admin", "token", "list", "--json")[1].splitlines()]
     ends = {line["token_id"]: line["expires_at"] for line in lines}
     assert (ends[old] is not None, ends[content["token_id"]]) == (True, None)
@@ -252,9 +252,9 @@ def test_environments_are_deleted_before_their_namespace(migrated: Path) -> None
     namespace = ("admin", "namespace", "delete", "n")
     code, _, err = run(migrated, *namespace)
     assert (code, "delete them first" in err) == (4, True)
-    for command, said in ((environment, "deleted=e environment_id="), (namespace, "deleted=n namespace_id=")):
+    for command, prefix in ((environment, "deleted=e environment_id="), (namespace, "deleted=n namespace_id=")):
         code, out, _ = run(migrated, *command)
-        assert (code, out.startswith(said)) == (0, True)
+        assert (code, out.startswith(prefix)) == (0, True)
         assert run(migrated, *command)[0] == 5
     assert run(migrated, "admin", "token", "list", "--json") == (0, "", "")
     actions = [json.loads(line)["action"] for line in run(migrated, "admin", "audit", "--json")[1].splitlines()]
@@ -272,9 +272,9 @@ def test_quotas_are_set_and_shown_for_an_application(migrated: Path) -> None:
     )  # fmt: skip
     place = ("admin", "environment", "create", "--application", "payer", "--namespace", "its", "test")
     assert run(migrated, *place)[0] == 0
-    shown = json.loads(run(migrated, *limits, "--json")[1])
-    assert shown["application"]["start_rate"] == {"count": 5, "period_ms": 60_000, "burst": 5}
-    assert shown["usage"] == {"queued": 0, "running": 0, "connections": 0, "submits": None, "starts": 0}
+    printed = json.loads(run(migrated, *limits, "--json")[1])
+    assert printed["application"]["start_rate"] == {"count": 5, "period_ms": 60_000, "burst": 5}
+    assert printed["usage"] == {"queued": 0, "running": 0, "connections": 0, "submits": None, "starts": 0}
     for option, value in (("--max-queued", "-1"), ("--max-running", "many"), ("--submit-rate", "5"), ("--sleep", "5")):
         code, _, err = run(migrated, *limits, option, value)
         assert (code, option in err or value in err) == (2, True), err
@@ -282,12 +282,12 @@ def test_quotas_are_set_and_shown_for_an_application(migrated: Path) -> None:
 
 def test_a_server_waits_for_its_database(tmp_path: Path) -> None:
     side = private_server("postgresql")
-    where = {"TASKMQ_DATABASE_URL": side.url(side.new_location())}
-    assert run(tmp_path, "migrate", "up", **where)[0] == 0
+    variables = {"TASKMQ_DATABASE_URL": side.url(side.new_location())}
+    assert run(tmp_path, "migrate", "up", **variables)[0] == 0
     side.halt()
     command = [sys.executable, "-m", "taskmq", "server", "--http-addr", "127.0.0.1:0"]
-    more: dict[str, Any] = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
-    with subprocess.Popen(command, env={**environment(tmp_path), **where}, **more) as process:
+    pipes: dict[str, Any] = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
+    with subprocess.Popen(command, env={**environment(tmp_path), **variables}, **pipes) as process:
         try:
             assert process.stdout is not None
             assert process.stderr is not None

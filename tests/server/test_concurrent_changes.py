@@ -30,8 +30,8 @@ WAITING = {
 @pytest.fixture(scope="module", params=["postgresql", "mariadb"])
 def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
     path = tmp_path_factory.mktemp("node")
-    with running(path, database_url=database(request.param, path)) as made:
-        yield made
+    with running(path, database_url=database(request.param, path)) as started_server:
+        yield started_server
 
 
 def waiting(server: Running) -> int:
@@ -49,12 +49,12 @@ def meet(server: Running, row: str, *calls: Callable[[], Any]) -> list[Any]:
             answers = [pool.submit(call) for call in calls]
             until(lambda: waiting(server) == len(calls), "they do not meet")
             holder.rollback()
-        return [answer.result(20) for answer in answers]
+        return [future.result(20) for future in answers]
 
 
 def queue_of(server: Running, name: str) -> dict[str, Any]:
-    answer = server.http.post("/v1/queues", json={"name": name})
-    data: dict[str, Any] = answer.json()["data"]
+    response = server.http.post("/v1/queues", json={"name": name})
+    data: dict[str, Any] = response.json()["data"]
     return data
 
 
@@ -68,7 +68,7 @@ def patches(server: Running, queue_id: str, **headers: str) -> list[Callable[[],
 def test_two_changes_of_a_queue_are_merged(server: Running) -> None:
     queue_id = queue_of(server, "merged")["queue_id"]
     answers = meet(server, f"taskmq_server_queues WHERE queue_id='{queue_id}'", *patches(server, queue_id))
-    assert [answer.status_code for answer in answers] == [200, 200]
+    assert [response.status_code for response in answers] == [200, 200]
     now = server.http.get(f"/v1/queues/{queue_id}").json()["data"]
     assert (now["weight"], now["max_running"], now["revision"]) == (7, 5, 3)
     (stats,) = server.store.stats([queue_id])
@@ -79,7 +79,7 @@ def test_concurrent_updates_of_one_revision_conflict(server: Running) -> None:
     queue_id = queue_of(server, "matched")["queue_id"]
     calls = patches(server, queue_id, **{"If-Match": '"1"'})
     answers = meet(server, f"taskmq_server_queues WHERE queue_id='{queue_id}'", *calls)
-    assert sorted(answer.status_code for answer in answers) == [200, 412]
+    assert sorted(response.status_code for response in answers) == [200, 412]
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -93,9 +93,9 @@ def test_a_late_change_does_not_undo_a_newer_one(kind: str, tmp_path: Path) -> N
         node = server.application.node
         node.remember(node.apply(old))
         assert server.store.stats([queue_id])[0].config.weight == 9
-        known = node.remembered(server.environment, queue_id)
-        assert known is not None
-        assert known.settings.weight == 9
+        cached_queue = node.remembered(server.environment, queue_id)
+        assert cached_queue is not None
+        assert cached_queue.settings.weight == 9
 
 
 def test_concurrent_cancels_both_succeed(server: Running, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -118,27 +118,37 @@ def test_concurrent_cancels_both_succeed(server: Running, monkeypatch: pytest.Mo
 
 
 def test_concurrent_bootstraps_both_succeed(server: Running, tmp_path: Path) -> None:
-    words = ["bootstrap", "--application", "crossed", "--namespace", "crossed", "--environment", "e", "--queue", "q"]
-    words += ["--output", str(tmp_path / "new.json"), "--database", server.settings.database_url]
+    arguments = [
+        "bootstrap",
+        "--application",
+        "crossed",
+        "--namespace",
+        "crossed",
+        "--environment",
+        "e",
+        "--queue",
+        "q",
+    ]
+    arguments += ["--output", str(tmp_path / "new.json"), "--database", server.settings.database_url]
     with ThreadPoolExecutor(1) as pool:
         with server.database.write() as connection:
             tenants.make_scope(connection, "crossed", "crossed", "e")
-            answer = pool.submit(CliRunner().invoke, command, words)
-            until(lambda: waiting(server) or answer.done(), "nothing happens")
-        assert answer.result(20).exit_code == 0, answer.result().output
+            future = pool.submit(CliRunner().invoke, command, arguments)
+            until(lambda: waiting(server) or future.done(), "nothing happens")
+        assert future.result(20).exit_code == 0, future.result().output
 
 
 def test_token_is_not_rotated_during_revocation(server: Running, tmp_path: Path) -> None:
     with server.database.write() as connection:
-        made = tenants.make_token(connection, server.environment, "old", [Grant("tasks:read")], None)
-    words = ["token", "rotate", made.token_id, "--output", str(tmp_path / "new.json")]
+        created = tenants.make_token(connection, server.environment, "old", [Grant("tasks:read")], None)
+    arguments = ["token", "rotate", created.token_id, "--output", str(tmp_path / "new.json")]
 
     def rotate() -> Any:
-        return CliRunner().invoke(command, [*words, "--database", server.settings.database_url])
+        return CliRunner().invoke(command, [*arguments, "--database", server.settings.database_url])
 
     with ThreadPoolExecutor(1) as pool:
         with server.database.write() as connection:
-            tenants.revoke_token(connection, made.token_id)
-            answer = pool.submit(rotate)
-            until(lambda: waiting(server) or answer.done(), "nothing happens")
-        assert "is revoked or expired" in answer.result(20).output
+            tenants.revoke_token(connection, created.token_id)
+            future = pool.submit(rotate)
+            until(lambda: waiting(server) or future.done(), "nothing happens")
+        assert "is revoked or expired" in future.result(20).output

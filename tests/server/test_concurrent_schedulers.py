@@ -63,10 +63,10 @@ def test_tick_creates_one_task_across_nodes(store: str, crew: str, tmp_path: Pat
             seen = len(ticks())
             until(lambda: len(ticks()) > seen + 1, f"no further ticks; see {tmp_path}", TIMEOUT)
 
-        first, *rest = crew.split()
+        first, *other_kinds = crew.split()
         deciding = start(0, first)  # alone, so it has the right to
         keep_running()
-        for number, kind in enumerate(rest, 1):
+        for number, kind in enumerate(other_kinds, 1):
             start(number, kind)
         freeze(deciding)
         keep_running()
@@ -75,5 +75,5 @@ def test_tick_creates_one_task_across_nodes(store: str, crew: str, tmp_path: Pat
         deciding.kill()
         keep_running()
         app.schedule("s").pause()
-        found = ticks()
-    assert found == list(range(found[0], found[-1] + 1)), "each second once"
+        tick_seconds = ticks()
+    assert tick_seconds == list(range(tick_seconds[0], tick_seconds[-1] + 1)), "each second once"

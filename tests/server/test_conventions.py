@@ -29,8 +29,8 @@ def test_first_failing_check_determines_status(tmp_path: Path) -> None:
     with running(tmp_path, request_rate=0.001, request_burst=20) as own:
         reader, _ = own.grant(Grant("tasks:read"))
         other = own.http.post("/v1/queues", json={"name": "other"}).json()["data"]["queue_id"]
-        made = own.submit("k", priority=1)
-        queue = f"/v1/queues/{made['queue_id']}"
+        created = own.submit("k", priority=1)
+        queue = f"/v1/queues/{created['queue_id']}"
         limited, _ = own.grant(Grant("queues:manage", [other]), Grant("tasks:submit", [other]))
         bad = {"content": b"{", "headers": {"Content-Type": "text/plain"}}
         with own.client(None) as missing, own.client(reader) as without, own.client(limited) as elsewhere:
@@ -50,12 +50,12 @@ def test_first_failing_check_determines_status(tmp_path: Path) -> None:
             assert error(elsewhere.post("/v1/tasks", json=TASK, headers=KEY))[0] == 403
             nowhere = {**TASK, "queue": "nowhere"}
             assert error(elsewhere.post("/v1/tasks", json=nowhere, headers=KEY)) == (404, "NOT_FOUND", None)
-            while (answer := own.http.post("/v1/tasks", **bad)).status_code == 415:
+            while (response := own.http.post("/v1/tasks", **bad)).status_code == 415:
                 pass
-            assert error(answer)[:2] == (429, "RATE_LIMITED")
-            details = answer.json()["error"]["details"]
+            assert error(response)[:2] == (429, "RATE_LIMITED")
+            details = response.json()["error"]["details"]
             assert (details["limit"], details["max"]) == ("token.request_rate", 0)
-            assert int(answer.headers["Retry-After"]) >= details["retry_after_ms"] / 1000 > 0
+            assert int(response.headers["Retry-After"]) >= details["retry_after_ms"] / 1000 > 0
 
 
 def test_remote_metrics_require_operator_token(tmp_path: Path) -> None:
@@ -97,23 +97,23 @@ def test_a_node_that_drains_is_not_ready_and_takes_nothing(alone: Running) -> No
 
 def test_other_namespace_resources_return_404(server: Running) -> None:
     secret, _ = server.grant(namespace="another", application="app")
-    made = server.submit("theirs")
+    created = server.submit("theirs")
     with server.client(secret) as http:
         for method, path in (
-            ("GET", f"/v1/tasks/{made['task_id']}"),
-            ("GET", f"/v1/tasks/{made['task_id']}/why"),
-            ("POST", f"/v1/tasks/{made['task_id']}/cancel"),
-            ("POST", f"/v1/tasks/{made['task_id']}/replay"),
-            ("GET", f"/v1/queues/{made['queue_id']}"),
-            ("DELETE", f"/v1/queues/{made['queue_id']}"),
-            ("POST", f"/v1/queues/{made['queue_id']}/pause"),
-            ("GET", f"/v1/queues/{made['queue_id']}/partitions"),
+            ("GET", f"/v1/tasks/{created['task_id']}"),
+            ("GET", f"/v1/tasks/{created['task_id']}/why"),
+            ("POST", f"/v1/tasks/{created['task_id']}/cancel"),
+            ("POST", f"/v1/tasks/{created['task_id']}/replay"),
+            ("GET", f"/v1/queues/{created['queue_id']}"),
+            ("DELETE", f"/v1/queues/{created['queue_id']}"),
+            ("POST", f"/v1/queues/{created['queue_id']}/pause"),
+            ("GET", f"/v1/queues/{created['queue_id']}/partitions"),
         ):
             assert error(http.request(method, path))[:2] == (404, "NOT_FOUND"), path
-        body = {"queue_id": made["queue_id"], "handler": "h"}
+        body = {"queue_id": created["queue_id"], "handler": "h"}
         assert error(http.post("/v1/tasks", json=body, headers=KEY))[:2] == (404, "NOT_FOUND")
         assert http.get("/v1/tasks").json()["data"]["items"] == []
-        assert http.get("/v1/tasks", params={"queue_id": made["queue_id"]}).json()["data"]["items"] == []
+        assert http.get("/v1/tasks", params={"queue_id": created["queue_id"]}).json()["data"]["items"] == []
 
 
 def test_write_is_retried_during_store_outage(own: Running) -> None:
@@ -130,7 +130,7 @@ def test_write_is_retried_during_store_outage(own: Running) -> None:
 
 
 def test_an_attempt_beyond_its_timeout_ends_as_a_retry_would(own: Running) -> None:
-    made = own.submit("k", timeout_ms=1, retry={"backoff": "fixed", "base_ms": 60_000, "jitter": False})
+    created = own.submit("k", timeout_ms=1, retry={"backoff": "fixed", "base_ms": 60_000, "jitter": False})
     with Socket(own) as worker:
         worker.hello()
         task = worker.take()
@@ -139,7 +139,7 @@ def test_an_attempt_beyond_its_timeout_ends_as_a_retry_would(own: Running) -> No
         assert renewed["cancel"] == [{**token(task), "reason": "timeout"}]
         assert renewed["lost"] == [token(task)]
         assert worker.ask("finish", **token(task), outcome="success")["code"] in ("ALREADY_SETTLED", "LEASE_LOST")
-    seen = own.task(made["task_id"])
+    seen = own.task(created["task_id"])
     assert seen["state"] == "RETRYING"
     assert seen["attempts_history"][0]["error"]["type"] == "Timeout"
 
@@ -147,10 +147,10 @@ def test_an_attempt_beyond_its_timeout_ends_as_a_retry_would(own: Running) -> No
 def test_a_task_beyond_its_deadline_is_expired(own: Running) -> None:
     with Socket(own) as worker:
         worker.hello()
-        made = own.submit("k", deadline_ms=1000)
+        created = own.submit("k", deadline_ms=1000)
         task = worker.take()
         assert 0 <= task["deadline_in_ms"] <= 1000
-        assert own.task(made["task_id"], 5000)["state"] == "EXPIRED"
+        assert own.task(created["task_id"], 5000)["state"] == "EXPIRED"
         assert worker.ask("finish", **token(task), outcome="success")["code"] == "LEASE_LOST"
 
 
@@ -235,8 +235,8 @@ def test_invalid_hello_can_be_retried(server: Running) -> None:
 def test_pattern_errors_do_not_show_regex(own: Running) -> None:
     """Every pattern of a request or a worker's message has them, and no answer shows a regular expression."""
     kinds = [route.body for route in ROUTES if route.body is not None] + list(KINDS.values())
-    shown = json.dumps(msgspec.json.schema_components(kinds))
-    patterns = {json.loads(f'"{text}"') for text in re.findall(r'"pattern": "(.*?)"[,}]', shown)}
+    schema_text = json.dumps(msgspec.json.schema_components(kinds))
+    patterns = {json.loads(f'"{text}"') for text in re.findall(r'"pattern": "(.*?)"[,}]', schema_text)}
     assert patterns == set(FORMS)
     for name in ("a b", "", "a" * 129, "a\n"):
         refused = own.http.post("/v1/queues", json={"name": name}).json()["error"]

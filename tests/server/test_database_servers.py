@@ -35,16 +35,20 @@ LINES = "submitted_priorities=0,9,4 executed_priorities=9,4,0\ncompleted=3 attem
 @pytest.fixture(scope="module", params=["postgresql", "mariadb"])
 def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
     path = tmp_path_factory.mktemp("node")
-    with running(path, database_url=database(request.param, path), request_rate=1e6, request_burst=10**6) as made:
-        yield made
+    with running(
+        path, database_url=database(request.param, path), request_rate=1e6, request_burst=10**6
+    ) as started_server:
+        yield started_server
 
 
 @pytest.fixture
 def secure(own: Running, tmp_path: Path, certificate: tuple[str, str]) -> Iterator[Running]:
     """Another node over the same database, with TLS. The blocking client's two threads do not share a TLS line well."""
-    where, (cert, key) = own.settings.database_url, certificate
-    with running(tmp_path, database_url=where, tls_cert=cert, tls_key=key, node="n2", request_rate=1e6) as made:
-        yield made
+    database_url, (cert, key) = own.settings.database_url, certificate
+    with running(
+        tmp_path, database_url=database_url, tls_cert=cert, tls_key=key, node="n2", request_rate=1e6
+    ) as started_server:
+        yield started_server
 
 
 @contextmanager
@@ -125,7 +129,7 @@ def test_start_racing_reaper_is_rejected(own: Running) -> None:
 
 def applications(own: Running, queues: dict[str, int], tasks: int) -> dict[str, tuple[str, list[str], str]]:
     """For each application its token, queues and id, every queue with tasks."""
-    found = {}
+    applications = {}
     for name, count in queues.items():
         secret, environment = own.grant(application=name, namespace=f"ns-{name}", environment=new_id())
         with own.client(secret) as http:
@@ -133,10 +137,10 @@ def applications(own: Running, queues: dict[str, int], tasks: int) -> dict[str, 
             ids = [http.post("/v1/queues", json={"name": n}).json()["data"]["queue_id"] for n in names]
         store = own.application.node.stores.of(environment)
         for queue_id in ids:
-            each = range(max(10, tasks // count))
-            store.publish(Publish(messages=[message(queue_id) for _ in each]))
-        found[name] = (secret, names, environment)
-    return found
+            numbers = range(max(10, tasks // count))
+            store.publish(Publish(messages=[message(queue_id) for _ in numbers]))
+        applications[name] = (secret, names, environment)
+    return applications
 
 
 def message(queue_id: str) -> Message:
@@ -195,18 +199,18 @@ class WorkerGroup(NamedTuple):
     queues: list[str]
 
 
-async def claiming(groups: Sequence[WorkerGroup], over: Callable[[], bool]) -> None:
+async def claiming(groups: Sequence[WorkerGroup], is_finished: Callable[[], bool]) -> None:
     """All of them claim all the time, until it is over."""
     async with asyncio.timeout(60):
         links = []
         for node, secret, count, queues in groups:
             for start in range(0, count, 20):
                 numbers = range(start, min(start + 20, count))
-                made = await asyncio.gather(*(worker(node, secret, f"{queues[0]}-{i}") for i in numbers))
-                links += [(link, queues[i % len(queues)]) for i, link in zip(numbers, made, strict=True)]
+                new_links = await asyncio.gather(*(worker(node, secret, f"{queues[0]}-{i}") for i in numbers))
+                links += [(link, queues[i % len(queues)]) for i, link in zip(numbers, new_links, strict=True)]
         done = asyncio.Event()
         claims = [asyncio.create_task(claim_on(link, queue, done)) for link, queue in links]
-        while not over():  # noqa: ASYNC110 - there is no event for a turn
+        while not is_finished():  # noqa: ASYNC110 - there is no event for a turn
             await asyncio.sleep(0.01)
         done.set()
         await asyncio.gather(*claims)
@@ -231,16 +235,16 @@ def test_fifty_queues_and_a_hundred_connections_win_no_turns(secure: Running) ->
     asyncio.run(claiming(groups, lambda: contested().total() > 50))
     check_turns(pool)
     assert len(contested()) == 2
-    fewer, more = sorted(contested().values())
-    assert more - fewer <= max(4, more * 0.2), contested()
+    fewer, larger = sorted(contested().values())
+    assert larger - fewer <= max(4, larger * 0.2), contested()
 
 
 def test_connections_that_are_spread_ten_to_one_win_no_turns(own: Running, tmp_path: Path) -> None:
     """At each of two nodes one application has ten and the other one, which waits for one claim of theirs at most."""
     apps = applications(own, {"E": 1, "F": 1}, 1000)
     with running(tmp_path, database_url=own.settings.database_url, node="n2", request_rate=1e6) as other:
-        places = ((own, "E", 10), (own, "F", 1), (other, "E", 1), (other, "F", 10))
-        groups = [WorkerGroup(node, apps[name][0], count, apps[name][1]) for node, name, count in places]
+        placements = ((own, "E", 10), (own, "F", 1), (other, "E", 1), (other, "F", 10))
+        groups = [WorkerGroup(node, apps[name][0], count, apps[name][1]) for node, name, count in placements]
         pools = [watch(node, slots=1) for node in (own, other)]
         asyncio.run(claiming(groups, lambda: min(len(pool.turns) for pool in pools) > 50))
     for pool in pools:
@@ -260,13 +264,13 @@ def test_hanging_claims_do_not_block_other_applications(own: Running, monkeypatc
         other = stack.enter_context(Socket(free))
         for socket in (*hanging, other):
             socket.hello()
-        (held,) = hanging[0].claim(1, "C0")
-        hanging[0].ask("start", **token(held))
+        (leased,) = hanging[0].claim(1, "C0")
+        hanging[0].ask("start", **token(leased))
         monkeypatch.setattr(node, "settings", replace(node.settings, store_timeout=0.1))
         with locked(stuck, queue_lock(stuck, queue_id)):
             for socket in hanging:
                 socket.say(type="claim", ref=10, queues=["C0"], n=1)
-                socket.say(type="finish", ref=11, outcome="success", **token(held))
+                socket.say(type="finish", ref=11, outcome="success", **token(leased))
             for socket in hanging:
                 assert {socket.hear()["code"], socket.hear()["code"]} <= {"TIMEOUT", "UNAVAILABLE"}
             monkeypatch.undo()
@@ -274,9 +278,9 @@ def test_hanging_claims_do_not_block_other_applications(own: Running, monkeypatc
                 (task,) = other.claim(1, "D0")
                 assert other.ask("start", **token(task))["type"] == "started"
         hanging[0].ref = 20
-        assert hanging[0].ask("finish", outcome="success", **token(held))["type"] == "finished"
-        (again,) = hanging[0].claim(1, "C0")
-        assert again["epoch"] <= 2  # tasks claimed for closed connections were handed back
+        assert hanging[0].ask("finish", outcome="success", **token(leased))["type"] == "finished"
+        (redelivered,) = hanging[0].claim(1, "C0")
+        assert redelivered["epoch"] <= 2  # tasks claimed for closed connections were handed back
 
 
 # ── the example ──
@@ -286,12 +290,13 @@ def test_the_example_prints_exactly_its_two_lines(own: Running, tmp_path: Path) 
     file = tmp_path / "c.json"
     file.touch(mode=0o600)
     file.write_text(json.dumps({"format": 1, "token": own.token}))
-    kept = {name: value for name, value in os.environ.items() if not name.startswith("TASKMQ_")}
-    where = {"TASKMQ_URL": own.url, "TASKMQ_CREDENTIALS_FILE": str(file)}
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith("TASKMQ_")}
+    variables = {"TASKMQ_URL": own.url, "TASKMQ_CREDENTIALS_FILE": str(file)}
     began = time.monotonic()
     done = subprocess.run(
         [sys.executable, "-W", "error", str(ROOT / "examples/priority/main.py")],
-        env={**kept, "PYTHONPATH": str(ROOT), **where}, capture_output=True, text=True, timeout=40, check=False,
+        env={**inherited, "PYTHONPATH": str(ROOT), **variables},
+        capture_output=True, text=True, timeout=40, check=False,
     )  # fmt: skip
     assert (done.returncode, done.stdout, done.stderr) == (0, LINES, "")
     assert time.monotonic() - began < 25
@@ -302,9 +307,9 @@ def test_every_text_is_stored_and_a_deleted_queue_stays_closed(own: Running) -> 
     text = "😀\0"
     with Socket(own) as worker:
         assert worker.hello(sdk=text)["type"] == "welcome"
-        made = own.submit("a", max_attempts=1)
+        created = own.submit("a", max_attempts=1)
         task = worker.take()
-        cancelled = own.http.post(f"/v1/tasks/{made['task_id']}/cancel", json={"reason": text})
+        cancelled = own.http.post(f"/v1/tasks/{created['task_id']}/cancel", json={"reason": text})
         assert cancelled.json()["data"]["state"] == "RUNNING"
         failure = {"type": text, "message": text, "traceback": text}
         assert worker.ask("finish", **token(task), outcome="dead", reason=text, error=failure)["state"] == "CANCELLED"
@@ -313,9 +318,9 @@ def test_every_text_is_stored_and_a_deleted_queue_stays_closed(own: Running) -> 
         assert worker.ask("finish", **token(task), outcome="dead", reason=text, error=failure)["state"] == "FAILED"
         assert own.task(task["task_id"])["error"]["message"] == "😀?"
     queue = own.http.post("/v1/queues", json={"name": "q"}).json()["data"]["queue_id"]
-    known = own.application.node.remembered(own.environment, queue)
-    assert known is not None
+    cached_queue = own.application.node.remembered(own.environment, queue)
+    assert cached_queue is not None
     assert own.http.delete(f"/v1/queues/{queue}").status_code == 200
-    own.application.node.remember(known)
-    late = own.http.post("/v1/tasks", json={"queue": "q", "handler": "h"}, headers={"Idempotency-Key": "k"})
-    assert late.status_code == 404
+    own.application.node.remember(cached_queue)
+    response = own.http.post("/v1/tasks", json={"queue": "q", "handler": "h"}, headers={"Idempotency-Key": "k"})
+    assert response.status_code == 404

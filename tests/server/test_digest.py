@@ -18,7 +18,7 @@ TASK = {"queue": "q", "handler": "h"}
 
 
 @pytest.mark.parametrize(
-    ("more", "text"),
+    ("extra_fields", "text"),
     [
         ({}, '{"handler":"h"}'),
         ({"priority": 0, "max_attempts": 3, "payload": None, "delay_ms": 0, "partition_weight": 1}, '{"handler":"h"}'),
@@ -40,9 +40,9 @@ TASK = {"queue": "q", "handler": "h"}
         ({"deadline_ms": 1}, '{"deadline_ms":1,"handler":"h"}'),
     ],
 )
-def test_canonical_json_matches_contract(more: dict[str, Any], text: str) -> None:
+def test_canonical_json_matches_contract(extra_fields: dict[str, Any], text: str) -> None:
     """Defaults are left out, times are in UTC and keys are sorted, so other languages get the same digest."""
-    fields = {**TASK, **more}
+    fields = {**TASK, **extra_fields}
     assert canonical(fields).decode() == text
     assert digest(fields) == "v1:" + hashlib.sha256(text.encode()).hexdigest()
 

@@ -37,10 +37,10 @@ def owner(server: Running, request: pytest.FixtureRequest) -> Iterator[Running]:
 
 def staging(owner: Running) -> Running:
     """Create an environment with a queue, and return a view with that environment's token."""
-    made = owner.http.post("/v1/environments", json={"namespace": owner.environment, "environment": "staging"})
-    there = made.json()["data"]["environment_id"]
-    token = make(owner, *({"scope": scope} for scope in BOOTSTRAP), environment_id=there)["token"]
-    seen = owner.seen_by(token, there)
+    response = owner.http.post("/v1/environments", json={"namespace": owner.environment, "environment": "staging"})
+    environment_id = response.json()["data"]["environment_id"]
+    token = make(owner, *({"scope": scope} for scope in BOOTSTRAP), environment_id=environment_id)["token"]
+    seen = owner.seen_by(token, environment_id)
     assert seen.http.post("/v1/queues", json={"name": "initial"}).status_code == 201
     return seen
 
@@ -49,37 +49,39 @@ def test_environment_management_is_limited_to_own_application(server: Running, o
     name = owner.http.get("/v1/tokens/self").json()["data"]["application"]
     manager = server.seen_by(*server.grant(Grant("tokens:manage"), application=name, namespace=name))
     http, body = owner.http, {"namespace": "lab", "environment": "staging"}
-    first, again = (http.post("/v1/environments", json=body) for _ in range(2))
-    assert (first.status_code, again.status_code) == (201, 200)
-    made = http.get(first.headers["location"]).json()["data"]
-    assert first.json()["data"] == again.json()["data"] == made
-    there = made["environment_id"]
-    token = make(owner, {"scope": "queues:manage"}, environment_id=there)
+    first, repeated = (http.post("/v1/environments", json=body) for _ in range(2))
+    assert (first.status_code, repeated.status_code) == (201, 200)
+    created = http.get(first.headers["location"]).json()["data"]
+    assert first.json()["data"] == repeated.json()["data"] == created
+    environment_id = created["environment_id"]
+    token = make(owner, {"scope": "queues:manage"}, environment_id=environment_id)
     with owner.client(token["token"]) as staged:
         who = staged.get("/v1/tokens/self").json()["data"]
         assert (who["namespace"], who["environment"]) == ("lab", "staging")
         assert staged.post("/v1/queues", json={"name": "initial"}).status_code == 201
-    assert [one["token_id"] for one in pages(owner, "/v1/tokens", environment_id=there)] == [token["token_id"]]
-    actions = [line["action"] for line in pages(owner, "/v1/audit", environment_id=there)]
+    assert [item["token_id"] for item in pages(owner, "/v1/tokens", environment_id=environment_id)] == [
+        token["token_id"]
+    ]
+    actions = [line["action"] for line in pages(owner, "/v1/audit", environment_id=environment_id)]
     assert actions == ["queue.create", "token.create", "environment.create"]
     other_tenant, foreign = server.grant(Grant("tasks:read"), application="rival", namespace="rival")
-    listed = {one["environment_id"] for one in pages(owner, "/v1/environments")}
-    assert {there, owner.environment} <= listed
+    listed = {item["environment_id"] for item in pages(owner, "/v1/environments")}
+    assert {environment_id, owner.environment} <= listed
     assert foreign not in listed
     taken = http.post("/v1/environments", json={"namespace": "rival", "environment": "x"})
     assert error(taken) == (409, "ALREADY_EXISTS", "namespace")
     new = {"name": "t", "scopes": [READ]}
-    for answer in (
+    for response in (
         http.get(f"/v1/environments/{foreign}"),
         http.get("/v1/tokens", params={"environment_id": foreign}),
         http.get("/v1/audit", params={"environment_id": foreign}),
         http.delete(f"/v1/tokens/{other_tenant[4:20]}"),
         http.post("/v1/tokens", json={**new, "environment_id": foreign}),
-        manager.http.get("/v1/tokens", params={"environment_id": there}),
+        manager.http.get("/v1/tokens", params={"environment_id": environment_id}),
         manager.http.get(f"/v1/tokens/{token['token_id']}"),
-        manager.http.post("/v1/tokens", json={**new, "environment_id": there}),
+        manager.http.post("/v1/tokens", json={**new, "environment_id": environment_id}),
     ):
-        assert error(answer)[:2] == (404, "NOT_FOUND"), answer.request.url
+        assert error(response)[:2] == (404, "NOT_FOUND"), response.request.url
     manager.http.close()
 
 
@@ -94,8 +96,8 @@ def test_deleting_environment_removes_its_data(owner: Running) -> None:
         (409, "FAILED_PRECONDITION"), {"state": "not_empty"},
     )  # fmt: skip
     staged.submit("more")
-    for one in (task["task_id"], staged.submit("more")["task_id"]):
-        staged.http.post(f"/v1/tasks/{one}/cancel")
+    for task_id in (task["task_id"], staged.submit("more")["task_id"]):
+        staged.http.post(f"/v1/tasks/{task_id}/cancel")
     assert owner.http.delete(path).json()["data"] == {"environment_id": staged.environment, "deleted": True}
     assert staged.http.post("/v1/queues", json={"name": "late"}).status_code == 401
     until(lambda: staged.http.get("/v1/tokens/self").status_code == 401)
@@ -103,10 +105,10 @@ def test_deleting_environment_removes_its_data(owner: Running) -> None:
     (line,) = (line for line in pages(owner, "/v1/audit") if line["action"] == "environment.delete")
     assert line["detail"] == {"namespace": owner.environment, "environment": "staging"}
     assert owner.application.node.stores.of(staged.environment).schedule_names() == []  # type: ignore[attr-defined]
-    again = staging(owner)
-    assert again.environment != staged.environment
-    assert again.http.get("/v1/tasks").json()["data"]["items"] == []
-    again.http.close()
+    recreated = staging(owner)
+    assert recreated.environment != staged.environment
+    assert recreated.http.get("/v1/tasks").json()["data"]["items"] == []
+    recreated.http.close()
     staged.http.close()
 
 
@@ -137,10 +139,10 @@ def test_concurrent_submit_prevents_environment_deletion(owner: Running, monkeyp
 
 def test_namespace_belongs_to_application_until_deleted(server: Running, owner: Running) -> None:
     http, name = owner.http, f"lab-{owner.environment}"
-    first, again = (http.post("/v1/namespaces", json={"namespace": name}) for _ in range(2))
-    assert (first.status_code, again.status_code) == (201, 200)
+    first, repeated = (http.post("/v1/namespaces", json={"namespace": name}) for _ in range(2))
+    assert (first.status_code, repeated.status_code) == (201, 200)
     path = first.headers["location"]
-    assert first.json()["data"] == again.json()["data"] == http.get(path).json()["data"]
+    assert first.json()["data"] == repeated.json()["data"] == http.get(path).json()["data"]
     assert pages(owner, "/v1/namespaces")[0] == first.json()["data"]
     other_tenant = server.seen_by(*server.grant(Grant("environments:manage"), application="rival", namespace="rival"))
     assert error(other_tenant.http.post("/v1/namespaces", json={"namespace": name})) == (
@@ -149,9 +151,9 @@ def test_namespace_belongs_to_application_until_deleted(server: Running, owner: 
         "namespace",
     )
     assert [error(other_tenant.http.request(method, path))[0] for method in ("GET", "DELETE")] == [404, 404]
-    made = http.post("/v1/environments", json={"namespace": name, "environment": "e"}).json()["data"]
+    created = http.post("/v1/environments", json={"namespace": name, "environment": "e"}).json()["data"]
     assert error(http.delete(path))[:2] == (409, "FAILED_PRECONDITION")
-    http.delete(f"/v1/environments/{made['environment_id']}")
+    http.delete(f"/v1/environments/{created['environment_id']}")
     assert http.delete(path).json()["data"]["deleted"]
     assert other_tenant.http.post("/v1/namespaces", json={"namespace": name}).status_code == 201
     other_tenant.http.close()
@@ -159,15 +161,15 @@ def test_namespace_belongs_to_application_until_deleted(server: Running, owner: 
 
 def test_audit_entries_expire_after_retention(owner: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     make(owner, READ)
-    now, kept = SystemClock().now(), owner.application.node.settings.audit_days
-    ages = {f"{number:032x}": kept + (1 if number < 3 else -1) for number in range(4)}
+    now, audit_days = SystemClock().now(), owner.application.node.settings.audit_days
+    ages = {f"{number:032x}": audit_days + (1 if number < 3 else -1) for number in range(4)}
     line = {"environment_id": owner.environment, "actor": "cli", "action": "old", "subject": "x"}
     with owner.database.write() as connection:
-        rows = [{"audit_id": one, "at": now - days * DAY, **line} for one, days in ages.items()]
+        rows = [{"audit_id": audit_id, "at": now - days * DAY, **line} for audit_id, days in ages.items()]
         connection.execute(insert(audit), rows)
     monkeypatch.setattr(node, "FORGET_BATCH", 2)
     assert [owner.application.node._forget() for _ in range(2)] == [True, False]
     with owner.database.read() as connection:
-        left = [row["action"] for row in tenants.list_notes(connection, 10, owner.environment)]
-    assert left.count("old") == 1
-    assert "token.create" in left
+        actions = [row["action"] for row in tenants.list_notes(connection, 10, owner.environment)]
+    assert actions.count("old") == 1
+    assert "token.create" in actions

@@ -64,11 +64,13 @@ def faulty(own: Running) -> Iterator[Faulty]:
 
 
 @pytest.mark.parametrize(
-    ("step", "answer"),
+    ("step", "expected_reply"),
     [("start", {"type": "started", "attempt": 1}), ("finish", {"type": "finished", "state": "SUCCEEDED"})],
 )
-def test_start_or_finish_with_unknown_commit_can_be_retried(own: Running, step: str, answer: dict[str, Any]) -> None:
-    made = own.submit("k")
+def test_start_or_finish_with_unknown_commit_can_be_retried(
+    own: Running, step: str, expected_reply: dict[str, Any]
+) -> None:
+    created = own.submit("k")
     with Socket(own) as worker, faulty(own) as store:
         worker.hello()
         (task,) = worker.claim()
@@ -80,10 +82,10 @@ def test_start_or_finish_with_unknown_commit_can_be_retried(own: Running, step: 
         lost = worker.ask(step, **fields)
         assert (lost["code"], lost["retryable"], lost["details"]["outcome"]) == ("UNAVAILABLE", True, "unknown")
         store.heal()
-        again = worker.ask(step, **fields)
-        assert answer.items() <= again.items()
-        assert again["repeated"] is True
-    assert own.task(made["task_id"])["attempt"] == 1
+        repeated = worker.ask(step, **fields)
+        assert expected_reply.items() <= repeated.items()
+        assert repeated["repeated"] is True
+    assert own.task(created["task_id"])["attempt"] == 1
 
 
 def test_submit_with_unknown_commit_can_be_retried(own: Running) -> None:
@@ -94,8 +96,8 @@ def test_submit_with_unknown_commit_can_be_retried(own: Running) -> None:
         assert lost.json()["error"]["details"]["outcome"] == "unknown"
         assert int(lost.headers["Retry-After"]) >= 1
         store.heal()
-        again = own.http.post("/v1/tasks", json=TASK, headers={"Idempotency-Key": "k"})
-        assert (again.status_code, again.headers["Idempotency-Replayed"]) == (200, "true")
+        repeated = own.http.post("/v1/tasks", json=TASK, headers={"Idempotency-Key": "k"})
+        assert (repeated.status_code, repeated.headers["Idempotency-Replayed"]) == (200, "true")
         store.fail("publish")
         refused = own.http.post("/v1/tasks:batch", json={"items": [{**TASK, "idempotency_key": "l"}]})
         assert (refused.status_code, refused.json()["error"]["details"]["outcome"]) == (503, "not_applied")
@@ -107,19 +109,19 @@ def test_internal_error_and_timeout_have_distinct_codes(own: Running, monkeypatc
         worker.hello()
         (task,) = worker.claim()
 
-        def told() -> list[tuple[str, bool]]:
-            answer = own.http.post("/v1/tasks", json=TASK, headers={"Idempotency-Key": "l"})
-            errors = answer.json()["error"], worker.ask("start", **token(task))
-            assert answer.status_code == CODES[errors[0]["code"]].status
+        def error_codes() -> list[tuple[str, bool]]:
+            response = own.http.post("/v1/tasks", json=TASK, headers={"Idempotency-Key": "l"})
+            errors = response.json()["error"], worker.ask("start", **token(task))
+            assert response.status_code == CODES[errors[0]["code"]].status
             return [(error["code"], error["retryable"]) for error in errors]
 
         store.fail("publish", "exchange", error=ZeroDivisionError)
-        assert told() == [("INTERNAL", False)] * 2
+        assert error_codes() == [("INTERNAL", False)] * 2
         store.heal()
         node = own.application.node
         monkeypatch.setattr(node, "settings", replace(node.settings, store_timeout=0.1))
         store.hang("publish", "exchange")
-        assert told() == [("TIMEOUT", True)] * 2
+        assert error_codes() == [("TIMEOUT", True)] * 2
         store.heal()
 
 
@@ -133,20 +135,20 @@ def test_database_error_on_hello_closes_with_retryable_code(alone: Running) -> N
 
 def test_a_killed_node_loses_nothing(tmp_path: Path) -> None:
     """The started task continues on another node. Reserved tasks return on resume or expiry and use no attempt."""
-    where = environment(tmp_path)["TASKMQ_DATABASE_URL"]
-    with running(tmp_path, database_url=where, node="n2") as own:
+    database_url = environment(tmp_path)["TASKMQ_DATABASE_URL"]
+    with running(tmp_path, database_url=database_url, node="n2") as own:
         for key in ("started", "unheard", "orphan"):
             own.submit(key, max_attempts=1)
         with (
             server(tmp_path, killed=True) as (process, url),
             Socket(own, url=url) as worker,
-            Socket(own, url=url) as gone,
+            Socket(own, url=url) as orphaning_worker,
         ):
             session = worker.hello()["session_id"]
-            gone.hello()
+            orphaning_worker.hello()
             task = worker.take()
             (unheard,) = worker.claim()
-            (orphan,) = gone.claim()
+            (orphan,) = orphaning_worker.claim()
             process.kill()
             process.wait(10)
         with Socket(own) as worker:
@@ -161,6 +163,6 @@ def test_a_killed_node_loses_nothing(tmp_path: Path) -> None:
 
 def test_database_auth_failure_is_reported_as_unavailable() -> None:
     """While its password is being changed, clients are told to try again, and nothing of the database."""
-    known = as_api_error(ConfigError("postgresql://db: the server refuses this user"))
-    assert (known.code, known.retryable, known.details["outcome"]) == ("UNAVAILABLE", True, "not_applied")
-    assert "db" not in str(known)
+    api_error = as_api_error(ConfigError("postgresql://db: the server refuses this user"))
+    assert (api_error.code, api_error.retryable, api_error.details["outcome"]) == ("UNAVAILABLE", True, "not_applied")
+    assert "db" not in str(api_error)

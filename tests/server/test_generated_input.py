@@ -26,8 +26,8 @@ def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
     path = tmp_path_factory.mktemp("generated")
     with running(
         path, database_url=databases.database(request.param, path), request_rate=1e6, request_burst=10**6
-    ) as one:
-        yield one
+    ) as started_server:
+        yield started_server
 
 
 def made(schema: dict[str, Any], components: dict[str, Any], rng: random.Random, depth: int = 0) -> Any:
@@ -44,8 +44,8 @@ def made(schema: dict[str, Any], components: dict[str, Any], rng: random.Random,
     kind = schema.get("type")
     if kind == "object":
         properties = schema.get("properties", {})
-        wanted = [n for n in properties if n in schema.get("required", ()) or rng.random() < 0.3]
-        value = {name: made(properties[name], components, rng, depth + 1) for name in wanted}
+        included = [n for n in properties if n in schema.get("required", ()) or rng.random() < 0.3]
+        value = {name: made(properties[name], components, rng, depth + 1) for name in included}
         if "wait_ms" in properties:
             value["wait_ms"] = 0
         if rng.random() < 0.05:
@@ -92,11 +92,13 @@ def test_random_requests_never_cause_server_error(server: Running, seed: int) ->
                 if body is not None:
                     schema = body["content"]["application/json"]["schema"]
                     content = json.dumps(made(schema, components, rng)).encode("utf-8", "surrogatepass")
-                some = {name: query[name] for name in query if rng.random() < 0.4}
-                with own.http.stream(method.upper(), place, params=some, content=content, headers=headers) as response:
+                some_parameters = {name: query[name] for name in query if rng.random() < 0.4}
+                with own.http.stream(
+                    method.upper(), place, params=some_parameters, content=content, headers=headers
+                ) as response:
                     is_endless = response.headers.get("content-type") == "text/event-stream"
                     text = "" if is_endless else response.read().decode()
-                assert response.status_code < 500, (method, place, some, content, text)
+                assert response.status_code < 500, (method, place, some_parameters, content, text)
                 documented = {*operation["responses"], "404"}
-                assert str(response.status_code) in documented, (method, place, some, content, text)
+                assert str(response.status_code) in documented, (method, place, some_parameters, content, text)
     own.http.close()

@@ -49,26 +49,26 @@ def test_every_response_has_required_headers(own: Running) -> None:
 
 def test_idempotency_key_deduplicates_submits(own: Running) -> None:
     first = post(own, {**TASK, "payload": {"a": 1}})
-    again = post(own, {"handler": "h", "payload": {"a": 1}, "priority": 0, "retry": {}, "queue": "initial"})
-    assert (first.status_code, again.status_code) == (201, 200)
-    assert again.headers["idempotency-replayed"] == "true"
-    assert again.json()["data"]["task_id"] == first.json()["data"]["task_id"]
+    repeated = post(own, {"handler": "h", "payload": {"a": 1}, "priority": 0, "retry": {}, "queue": "initial"})
+    assert (first.status_code, repeated.status_code) == (201, 200)
+    assert repeated.headers["idempotency-replayed"] == "true"
+    assert repeated.json()["data"]["task_id"] == first.json()["data"]["task_id"]
     other = post(own, {**TASK, "payload": {"a": 1.0}})
     assert error(other)[:2] == (409, "IDEMPOTENCY_CONFLICT")
     assert other.json()["error"]["details"] == {"task_id": first.json()["data"]["task_id"], "differs": ["payload"]}
 
 
-@pytest.mark.parametrize("more", [{}, {"key_ttl_ms": 86_400_000 * 8}], ids=["", "key_ttl"])
-def test_timeout_and_trace_do_not_affect_idempotency(own: Running, more: dict[str, int]) -> None:
+@pytest.mark.parametrize("extra_fields", [{}, {"key_ttl_ms": 86_400_000 * 8}], ids=["", "key_ttl"])
+def test_timeout_and_trace_do_not_affect_idempotency(own: Running, extra_fields: dict[str, int]) -> None:
     trace = {"traceparent": f"00-{'1' * 32}-{'2' * 16}-01"}
-    bodies = [{**TASK, **more, **other} for other in ({"timeout_ms": 5000}, {}, {"timeout_ms": 6000, **trace})]
-    first, *others = [post(own, body, "k") for body in bodies]
-    assert [first.status_code, *(other.status_code for other in others)] == [201, 200, 200]
+    bodies = [{**TASK, **extra_fields, **other} for other in ({"timeout_ms": 5000}, {}, {"timeout_ms": 6000, **trace})]
+    first, *other_responses = [post(own, body, "k") for body in bodies]
+    assert [first.status_code, *(other.status_code for other in other_responses)] == [201, 200, 200]
     items = [{**body, "idempotency_key": key} for key in ("k", "new") for body in bodies]
     items.append({**bodies[1], "idempotency_key": "k", "priority": 1})
     answers = own.http.post("/v1/tasks:batch", json={"items": items}).json()["data"]["items"]
-    assert [answer["status"] for answer in answers] == [200, 200, 200, 201, 200, 200, 409]
-    assert {answer["data"]["task_id"] for answer in answers[:3]} == {first.json()["data"]["task_id"]}
+    assert [item["status"] for item in answers] == [200, 200, 200, 201, 200, 200, 409]
+    assert {item["data"]["task_id"] for item in answers[:3]} == {first.json()["data"]["task_id"]}
     assert answers[-1]["error"]["details"]["differs"] == ["priority"]
 
 
@@ -89,8 +89,8 @@ def test_fifty_concurrent_submits_of_one_key_create_one_task(own: Running) -> No
         thread.start()
     for thread in threads:
         thread.join()
-    assert sorted(answer.status_code for answer in answers) == [200] * 49 + [201]
-    assert len({answer.json()["data"]["task_id"] for answer in answers}) == 1
+    assert sorted(response.status_code for response in answers) == [200] * 49 + [201]
+    assert len({response.json()["data"]["task_id"] for response in answers}) == 1
 
 
 def test_a_late_repeat_still_gets_its_task(own: Running) -> None:
@@ -135,9 +135,9 @@ def test_a_late_repeat_still_gets_its_task(own: Running) -> None:
     ],
 )  # fmt: skip
 def test_invalid_body_error_names_field(server: Running, body: Any, field: str | None) -> None:
-    status, code, where = error(post(server, body, "bad"))
+    status, code, error_field = error(post(server, body, "bad"))
     assert (status, code) == (400, "INVALID_ARGUMENT")
-    assert where == field
+    assert error_field == field
     queue = server.http.get("/v1/queues", params={"name": "initial"}).json()["data"]["items"][0]["queue_id"]
     assert server.store.keyed(queue, ["bad"]) == {}
 
@@ -211,10 +211,10 @@ def test_unknown_paths_methods_and_tokens(server: Running) -> None:
 
 
 def test_task_of_other_environment_returns_404(server: Running, own: Running) -> None:
-    made = own.submit("k")
-    assert error(server.http.get(f"/v1/tasks/{made['task_id']}"))[:2] == (404, "NOT_FOUND")
-    assert error(server.http.get(f"/v1/queues/{made['queue_id']}"))[:2] == (404, "NOT_FOUND")
-    assert error(server.http.post(f"/v1/tasks/{made['task_id']}/cancel"))[:2] == (404, "NOT_FOUND")
+    created = own.submit("k")
+    assert error(server.http.get(f"/v1/tasks/{created['task_id']}"))[:2] == (404, "NOT_FOUND")
+    assert error(server.http.get(f"/v1/queues/{created['queue_id']}"))[:2] == (404, "NOT_FOUND")
+    assert error(server.http.post(f"/v1/tasks/{created['task_id']}/cancel"))[:2] == (404, "NOT_FOUND")
     assert error(server.http.get("/v1/tasks/nonsense"))[:2] == (404, "NOT_FOUND")
 
 
@@ -232,12 +232,12 @@ def test_batch_returns_status_per_item(own: Running) -> None:
     response = own.http.post("/v1/tasks:batch", json={"items": items})
     assert response.status_code == 200
     answers = response.json()["data"]["items"]
-    assert [answer["status"] for answer in answers] == [201, 200, 409, 400, 201, 404, 413, 400]
+    assert [item["status"] for item in answers] == [201, 200, 409, 400, 201, 404, 413, 400]
     assert answers[0]["data"]["task_id"] == answers[1]["data"]["task_id"]
     assert answers[3]["error"]["field"] == "items[3].priority"
     assert "payload" not in answers[0]["data"]
-    again = own.http.post("/v1/tasks:batch", json={"items": items[:2]}).json()["data"]["items"]
-    assert [answer["status"] for answer in again] == [200, 200]
+    repeated = own.http.post("/v1/tasks:batch", json={"items": items[:2]}).json()["data"]["items"]
+    assert [item["status"] for item in repeated] == [200, 200]
     assert error(own.http.post("/v1/tasks:batch", json={"items": []}))[:2] == (400, "INVALID_ARGUMENT")
     assert error(own.http.post("/v1/tasks:batch", json={"items": [1] * 1001}))[:2] == (413, "PAYLOAD_TOO_LARGE")
 
@@ -275,9 +275,9 @@ def test_lists_page_newest_first_and_cursors_are_bound(own: Running) -> None:
 
 
 def test_a_task_can_be_waited_for(own: Running) -> None:
-    made = own.submit("k")
+    created = own.submit("k")
     began = time.monotonic()
-    assert own.task(made["task_id"], 300)["state"] == "QUEUED"
+    assert own.task(created["task_id"], 300)["state"] == "QUEUED"
     assert time.monotonic() - began > 0.25
 
     def work() -> None:
@@ -287,24 +287,24 @@ def test_a_task_can_be_waited_for(own: Running) -> None:
 
     thread = threading.Thread(target=work)
     thread.start()
-    assert own.task(made["task_id"], 20_000)["state"] == "SUCCEEDED"
+    assert own.task(created["task_id"], 20_000)["state"] == "SUCCEEDED"
     thread.join()
 
 
 def test_cancel_and_replay(own: Running) -> None:
-    made = own.submit("k", delay_ms=60_000)
-    path = f"/v1/tasks/{made['task_id']}"
-    assert made["state"] == "SCHEDULED"
+    created = own.submit("k", delay_ms=60_000)
+    path = f"/v1/tasks/{created['task_id']}"
+    assert created["state"] == "SCHEDULED"
     assert own.http.post(f"{path}/cancel").json()["data"]["state"] == "CANCELLED"
     assert own.http.post(f"{path}/cancel").status_code == 200
     data = own.http.post(f"{path}/replay", json={"expected_replay_count": 0}).json()["data"]
     assert (data["state"], data["replay_count"]) == ("QUEUED", 1)
-    again = own.http.post(f"{path}/replay", json={"expected_replay_count": 0})
-    assert (again.status_code, again.headers["idempotency-replayed"]) == (200, "true")
+    repeated = own.http.post(f"{path}/replay", json={"expected_replay_count": 0})
+    assert (repeated.status_code, repeated.headers["idempotency-replayed"]) == (200, "true")
     assert error(own.http.post(f"{path}/replay"))[:2] == (409, "FAILED_PRECONDITION")
     own.http.post(f"{path}/cancel")
-    later = own.http.post(f"{path}/replay", json={"available_at": "2099-01-01T00:00:00Z"}).json()["data"]
-    assert (later["state"], later["available_at"]) == ("SCHEDULED", "2099-01-01T00:00:00.000000Z")
+    postponed = own.http.post(f"{path}/replay", json={"available_at": "2099-01-01T00:00:00Z"}).json()["data"]
+    assert (postponed["state"], postponed["available_at"]) == ("SCHEDULED", "2099-01-01T00:00:00.000000Z")
 
 
 def test_failed_tasks_of_a_queue_are_replayed_together(own: Running) -> None:
@@ -314,16 +314,16 @@ def test_failed_tasks_of_a_queue_are_replayed_together(own: Running) -> None:
         worker.hello()
         for _ in range(3):
             worker.ask("finish", **token(worker.take()), outcome="dead", reason="no")
-    answer = own.http.post("/v1/tasks:replay", json={"queue": "initial", "state": "FAILED", "limit": 2}).json()["data"]
-    assert answer == {"replayed": 2, "remaining": 1}
+    summary = own.http.post("/v1/tasks:replay", json={"queue": "initial", "state": "FAILED", "limit": 2}).json()["data"]
+    assert summary == {"replayed": 2, "remaining": 1}
 
 
 def test_why_names_the_rules(own: Running) -> None:
-    made = own.submit("k", delay_ms=60_000)
-    own.http.post(f"/v1/queues/{made['queue_id']}/pause")
-    holds = own.http.get(f"/v1/tasks/{made['task_id']}/why").json()["data"]["holds"]
+    created = own.submit("k", delay_ms=60_000)
+    own.http.post(f"/v1/queues/{created['queue_id']}/pause")
+    holds = own.http.get(f"/v1/tasks/{created['task_id']}/why").json()["data"]["holds"]
     assert [hold["rule"] for hold in holds] == ["not_due", "paused", "no_worker"]
-    assert holds[0]["until"] == made["available_at"]
+    assert holds[0]["until"] == created["available_at"]
 
 
 # ── queues ──
@@ -331,9 +331,9 @@ def test_why_names_the_rules(own: Running) -> None:
 
 def test_queues_are_made_changed_and_deleted(own: Running) -> None:
     body = {"name": "mail", "weight": 3, "start_rate": {"count": 5, "period_ms": 1000}}
-    made = own.http.post("/v1/queues", json=body)
-    assert (made.status_code, made.headers["etag"]) == (201, '"1"')
-    queue = made.json()["data"]
+    response = own.http.post("/v1/queues", json=body)
+    assert (response.status_code, response.headers["etag"]) == (201, '"1"')
+    queue = response.json()["data"]
     assert (queue["order"], queue["start_rate"]["burst"], queue["revision"]) == ("aging", 5, 1)
     assert own.http.post("/v1/queues", json=body).status_code == 200
     assert error(own.http.post("/v1/queues", json={"name": "mail"}))[:2] == (409, "ALREADY_EXISTS")
@@ -357,8 +357,8 @@ def test_queues_are_made_changed_and_deleted(own: Running) -> None:
 
 
 def test_a_paused_queue_gives_nothing(own: Running) -> None:
-    made = own.submit("k")
-    path = f"/v1/queues/{made['queue_id']}"
+    created = own.submit("k")
+    path = f"/v1/queues/{created['queue_id']}"
     assert own.http.post(f"{path}/pause").json()["data"]["paused"] is True
     with Socket(own) as worker:
         worker.hello()
@@ -368,10 +368,15 @@ def test_a_paused_queue_gives_nothing(own: Running) -> None:
 
 
 def test_partitions_can_be_listed_paused_and_purged(own: Running) -> None:
-    made = own.submit("k", partition="!p")
-    path = f"/v1/queues/{made['queue_id']}/partitions"
-    (shown,) = own.http.get(path).json()["data"]["items"]
-    assert (shown["partition"], shown["ordered"], shown["waiting"], shown["paused"]) == ("!p", True, 1, False)
+    created = own.submit("k", partition="!p")
+    path = f"/v1/queues/{created['queue_id']}/partitions"
+    (partition,) = own.http.get(path).json()["data"]["items"]
+    assert (partition["partition"], partition["ordered"], partition["waiting"], partition["paused"]) == (
+        "!p",
+        True,
+        1,
+        False,
+    )
     assert own.http.post(path, json={"partition": "!p", "action": "pause"}).status_code == 200
     assert own.http.get(path, params={"partition": "!p"}).json()["data"]["items"][0]["paused"] is True
     assert error(own.http.post(path, json={"partition": "!p", "action": "release"}))[:2] == (409, "FAILED_PRECONDITION")
@@ -390,14 +395,14 @@ def test_permission_matrix_matches_routes() -> None:
 @pytest.mark.parametrize("scope", SCOPES)
 def test_a_scope_opens_exactly_its_routes(server: Running, scope: str) -> None:
     own = server.tenant(f"scope-{scope.replace(':', '-')}")
-    made = own.submit("k")
+    created = own.submit("k")
     own.http.close()
     alone, _ = server.grant(Grant(scope), environment=f"scope-{scope.replace(':', '-')}")
     with server.client(alone) as http:
         for route in ROUTES:
             if route.public:
                 continue
-            path = route.path.replace("{task_id}", made["task_id"]).replace("{queue_id}", made["queue_id"])
+            path = route.path.replace("{task_id}", created["task_id"]).replace("{queue_id}", created["queue_id"])
             allowed = MATRIX[route.name].get(scope, "&") != "&"
             with http.stream(route.method, path, content=b"{", headers=JSON) as response:  # a stream has no end
                 assert (response.status_code != 403) is allowed, f"{route.name}: {response.read()!r}"
@@ -411,14 +416,14 @@ def directory_name(own: Running) -> str:
 
 
 def test_a_scope_for_one_queue_does_not_reach_another(own: Running) -> None:
-    made = own.submit("k")
+    created = own.submit("k")
     other = own.http.post("/v1/queues", json={"name": "other"}).json()["data"]["queue_id"]
     name = directory_name(own)
     scopes = ("tasks:submit", "tasks:read", "tasks:manage", "queues:manage")
     limited, _ = own.grant(*(Grant(scope, [other]) for scope in scopes), environment=name)
     with own.client(limited) as http:
-        assert error(http.get(f"/v1/tasks/{made['task_id']}"))[:2] == (403, "PERMISSION_DENIED")
-        assert error(http.get(f"/v1/queues/{made['queue_id']}"))[:2] == (403, "PERMISSION_DENIED")
+        assert error(http.get(f"/v1/tasks/{created['task_id']}"))[:2] == (403, "PERMISSION_DENIED")
+        assert error(http.get(f"/v1/queues/{created['queue_id']}"))[:2] == (403, "PERMISSION_DENIED")
         assert http.get("/v1/tasks").json()["data"]["items"] == []
         assert [q["name"] for q in http.get("/v1/queues").json()["data"]["items"]] == ["other"]
         assert error(http.post("/v1/queues", json={"name": "new"}))[:2] == (403, "PERMISSION_DENIED")

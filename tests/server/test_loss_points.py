@@ -81,20 +81,20 @@ class Worker:
 
 
 def test_a_lost_claim_took_nothing(own: Running) -> None:
-    made = own.submit("k")
+    created = own.submit("k")
     with Worker(own, "claim").back() as (socket, welcome):
         assert (welcome["resumed"], welcome["lost"]) == ([], [])
         (task,) = socket.claim()
-        assert (task["task_id"], task["epoch"], task["attempt"]) == (made["task_id"], 1, 1)
+        assert (task["task_id"], task["epoch"], task["attempt"]) == (created["task_id"], 1, 1)
 
 
 def test_a_lost_dispatch_costs_no_attempt_and_comes_back_at_resume(own: Running) -> None:
-    made = own.submit("k")
+    created = own.submit("k")
     with Worker(own, "dispatch").back() as (socket, welcome):
         assert welcome["resumed"] == []
         (task,) = socket.claim()
-        assert (task["task_id"], task["epoch"], task["attempt"]) == (made["task_id"], 2, 1)
-    assert "attempts_history" not in own.task(made["task_id"])
+        assert (task["task_id"], task["epoch"], task["attempt"]) == (created["task_id"], 2, 1)
+    assert "attempts_history" not in own.task(created["task_id"])
 
 
 def test_a_lost_start_is_sent_again(own: Running) -> None:
@@ -117,28 +117,28 @@ def test_lost_started_is_recovered_on_resume(own: Running) -> None:
 
 
 def test_a_lost_finish_is_sent_again(own: Running) -> None:
-    made = own.submit("k")
+    created = own.submit("k")
     worker = Worker(own, "finish")
     with worker.back() as (socket, welcome):
         assert [item["phase"] for item in welcome["resumed"]] == ["started"]
         finished = socket.ask("finish", **worker.held[0], outcome="success", result=1)
         assert (finished["state"], finished.get("repeated")) == ("SUCCEEDED", None)
-    assert own.task(made["task_id"])["attempt"] == 1
+    assert own.task(created["task_id"])["attempt"] == 1
 
 
 def test_lost_finished_response_is_repeated(own: Running) -> None:
-    made = own.submit("k")
+    created = own.submit("k")
     worker = Worker(own, "finished")
     with worker.back() as (socket, welcome):
         assert welcome["lost"] == worker.held
         finished = socket.ask("finish", **worker.held[0], outcome="success", result=1)
         assert (finished["state"], finished["repeated"]) == ("SUCCEEDED", True)
         assert socket.ask("finish", **worker.held[0], outcome="success", result=2)["code"] == "ALREADY_SETTLED"
-    assert own.task(made["task_id"])["result"] == 1
+    assert own.task(created["task_id"])["result"] == 1
 
 
 def test_handler_continues_across_reconnect(own: Running) -> None:
-    made = own.submit("k")
+    created = own.submit("k")
     with Socket(own) as socket:
         session = socket.hello()["session_id"]
         task = token(socket.take())
@@ -146,30 +146,30 @@ def test_handler_continues_across_reconnect(own: Running) -> None:
         socket.hello(resume={"session_id": session, "deliveries": [task]})
         assert socket.ask("renew", items=[task])["lost"] == []
         assert socket.ask("finish", **task, outcome="success")["state"] == "SUCCEEDED"
-    assert own.task(made["task_id"])["attempt"] == 1
+    assert own.task(created["task_id"])["attempt"] == 1
 
 
 def test_finish_after_lease_expiry_is_rejected(own: Running) -> None:
-    made = own.submit("k")
+    created = own.submit("k")
     with Socket(own) as socket:
         socket.hello()
         task = token(socket.take())
-        end_lease(own, made["task_id"])
+        end_lease(own, created["task_id"])
         assert socket.ask("finish", **task, outcome="success")["code"] == "LEASE_LOST"
-    seen = own.task(made["task_id"])
+    seen = own.task(created["task_id"])
     assert seen["state"] == "QUEUED"
     assert [attempt["outcome"] for attempt in seen["attempts_history"]] == ["lease_expired"]
 
 
 def test_expired_reservation_costs_no_attempt(own: Running) -> None:
-    made = own.submit("k", max_attempts=1)
+    created = own.submit("k", max_attempts=1)
     with Socket(own) as socket:
         socket.hello()
         (task,) = socket.claim()
-        end_lease(own, made["task_id"])
+        end_lease(own, created["task_id"])
         assert socket.ask("start", **token(task))["code"] == "LEASE_LOST"
-        (again,) = socket.claim()
-        assert (again["epoch"], again["attempt"]) == (2, 1)
+        (redelivered,) = socket.claim()
+        assert (redelivered["epoch"], redelivered["attempt"]) == (2, 1)
 
 
 def end_lease(own: Running, task_id: str) -> None:

@@ -51,17 +51,17 @@ def test_sweep_finds_due_work_among_many_environments(tmp_path: Path, monkeypatc
     monkeypatch.setattr(node, "SWEEP_BATCH", 0)
     monkeypatch.setattr(driver, "MAX_LISTENERS", 0)
     with running(tmp_path) as own:
-        places = [own.tenant(f"e{number}") for number in range(3)]
-        late = places[0].submit("a", delay_ms=50, expires_ms=100)
+        tenants = [own.tenant(f"e{number}") for number in range(3)]
+        expiring = tenants[0].submit("a", delay_ms=50, expires_ms=100)
         task = {"queue": "initial", "handler": "h"}
         definition = {"task": task, "trigger": {"type": "interval", "every_ms": 1000}}
-        assert places[1].http.post("/v1/schedules", json={"name": "s", "definition": definition}).status_code == 201
+        assert tenants[1].http.post("/v1/schedules", json={"name": "s", "definition": definition}).status_code == 201
 
         def state(place: Running) -> list[str]:
-            return [one["state"] for one in place.http.get("/v1/tasks").json()["data"]["items"]]
+            return [item["state"] for item in place.http.get("/v1/tasks").json()["data"]["items"]]
 
-        until(lambda: places[0].task(late["task_id"])["state"] == "EXPIRED")
-        until(lambda: state(places[1]))
-        assert state(places[2]) == []
-        for place in places:
+        until(lambda: tenants[0].task(expiring["task_id"])["state"] == "EXPIRED")
+        until(lambda: state(tenants[1]))
+        assert state(tenants[2]) == []
+        for place in tenants:
             place.http.close()

@@ -41,8 +41,8 @@ def test_unversioned_table_is_added(url: str) -> None:
     migrations.up(url)
     new = shape(url)
     run_by_hand(url, [f"DROP TABLE {name}" for name in migrations.ADDED])
-    found = migrations.status(url)
-    assert (found.ready, found.pending) == (True, 1)
+    schema_status = migrations.status(url)
+    assert (schema_status.ready, schema_status.pending) == (True, 1)
     assert migrations.up(url) == 1
     assert shape(url) == new
 
@@ -69,7 +69,7 @@ def test_new_migration_is_applied_and_reverted(url: str, new_step: int) -> None:
     assert shape(url)["taskmq_tokens"][0] - old["taskmq_tokens"][0] == {"note"}
     assert migrations.down(url, new_step - 1) == 1
     assert shape(url) == old
-    with closing(Database(url)) as made, made.write() as connection:
+    with closing(Database(url)) as database, database.write() as connection:
         connection.execute(text(migrations.STEPS[-1].statements[0]))
     assert migrations.up(url) == 1
 
@@ -77,13 +77,13 @@ def test_new_migration_is_applied_and_reverted(url: str, new_step: int) -> None:
 def test_concurrent_migrations_run_once(url: str) -> None:
     with ThreadPoolExecutor(4) as pool:
         list(pool.map(migrations.up, [url] * 4))
-    with closing(Database(url)) as made, made.read() as connection:
+    with closing(Database(url)) as database, database.read() as connection:
         assert connection.execute(text("SELECT count(*) FROM taskmq_migrations")).scalar() == migrations.LATEST
         assert connection.execute(text("SELECT count(*) FROM taskmq_schema")).scalar() == 1
 
 
 def run_by_hand(url: str, statements: list[str]) -> None:
-    with closing(Database(url)) as made, made.write() as connection:
+    with closing(Database(url)) as database, database.write() as connection:
         for statement in statements:
             connection.exec_driver_sql(statement)
 

@@ -26,8 +26,8 @@ def nginx(path: Path, *servers: str) -> Iterator[str]:
     if program is None:
         missing("nginx", "apt-get install nginx")
     port = free_port()
-    (shown,) = re.findall(r"```nginx\n(.*?)```", (ROOT / "docs/server-operation.md").read_text(), re.DOTALL)
-    lines = [line for line in shown.splitlines() if "ssl_" not in line]
+    (documented,) = re.findall(r"```nginx\n(.*?)```", (ROOT / "docs/server-operation.md").read_text(), re.DOTALL)
+    lines = [line for line in documented.splitlines() if "ssl_" not in line]
     text = "\n".join(lines).replace("listen 8443 ssl", f"listen 127.0.0.1:{port}")
     for place, address in zip(("10.0.0.1:8080", "10.0.0.2:8080"), servers, strict=True):
         assert place in text
@@ -123,11 +123,11 @@ def test_restarting_one_server_after_the_other_refuses_no_submit(tmp_path: Path)
 @pytest.mark.parametrize("kind", ["postgresql", "mariadb"])
 def test_killed_server_loses_no_tasks(kind: str, tmp_path: Path) -> None:
     """Every accepted task runs once, because the worker resumes on the other server without losing a lease."""
-    where = "--database", database(kind, tmp_path)
-    credentials, ports = place(tmp_path, *where), [free_port(), free_port()]
+    database_option = "--database", database(kind, tmp_path)
+    credentials, ports = place(tmp_path, *database_option), [free_port(), free_port()]
     with ExitStack() as stack:
         first, second = (
-            server(tmp_path, *where, "--http-addr", f"127.0.0.1:{port}", killed=not number)
+            server(tmp_path, *database_option, "--http-addr", f"127.0.0.1:{port}", killed=not number)
             for number, port in enumerate(ports)
         )
         process, _ = stack.enter_context(first)

@@ -49,19 +49,19 @@ def test_a_locked_database_delays_no_heartbeat(own: Running, monkeypatch: pytest
 
 
 def test_two_nodes_share_one_database(tmp_path: Path) -> None:
-    with running(tmp_path, node="n1") as one, running(tmp_path, node="n2") as two:
-        with Socket(two, one.token) as worker:
+    with running(tmp_path, node="n1") as first_node, running(tmp_path, node="n2") as two:
+        with Socket(two, first_node.token) as worker:
             session = worker.hello()["session_id"]
-            waiting = threading.Timer(0.3, one.submit, ["k"])
+            waiting = threading.Timer(0.3, first_node.submit, ["k"])
             waiting.start()
             (task,) = worker.claim()  # told by the database, not by this process's signal
             waiting.join()
             worker.ask("start", **token(task))
-        with Socket(one) as worker:
+        with Socket(first_node) as worker:
             welcome = worker.hello(resume={"session_id": session, "deliveries": [token(task)]})
             assert [item["phase"] for item in welcome["resumed"]] == ["started"]
             assert worker.ask("finish", **token(task), outcome="success")["state"] == "SUCCEEDED"
-        assert one.task(task["task_id"])["attempt"] == 1
+        assert first_node.task(task["task_id"])["attempt"] == 1
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -70,9 +70,12 @@ def test_work_of_one_node_wakes_the_workers_of_another(
 ) -> None:
     """A claim that joined later for another queue is woken too. Polling is set to once a minute."""
     monkeypatch.setattr(listener, "WAIT_TIMEOUT", 60.0)
-    where: dict[str, Any] = {"database_url": database(kind, tmp_path), "claim_cycle_ms": 60_000}
-    with running(tmp_path, node="n1", **where) as one, running(tmp_path, node="n2", **where) as two:
-        one.http.post("/v1/queues", json={"name": "later"})
+    node_settings: dict[str, Any] = {"database_url": database(kind, tmp_path), "claim_cycle_ms": 60_000}
+    with (
+        running(tmp_path, node="n1", **node_settings) as first_node,
+        running(tmp_path, node="n2", **node_settings) as two,
+    ):
+        first_node.http.post("/v1/queues", json={"name": "later"})
         pool = two.application.node.claims.pool
         with Socket(two) as first, Socket(two) as second:
             for number, (worker, queue) in enumerate(((first, "initial"), (second, "later")), 1):
@@ -80,8 +83,8 @@ def test_work_of_one_node_wakes_the_workers_of_another(
                 worker.say(type="claim", ref=1, queues=[queue], n=1)
                 until(lambda: len(pool.hopeful()) == number)  # noqa: B023 - called immediately
             for worker, queue in ((second, "later"), (first, "initial")):
-                task = one.submit(queue, queue=queue)
-                assert [found["task_id"] for found in worker.answer(1)["tasks"]] == [task["task_id"]]
+                task = first_node.submit(queue, queue=queue)
+                assert [dispatched["task_id"] for dispatched in worker.answer(1)["tasks"]] == [task["task_id"]]
 
 
 def test_a_revoked_token_acts_within_five_seconds(own: Running) -> None:
@@ -161,20 +164,20 @@ def test_one_application_leaves_room_for_the_others(tmp_path: Path) -> None:
     """It may have every place while it is alone, else it leaves an eighth; but who comes back to a task is let in."""
     with running(tmp_path, max_connections=16) as own, ExitStack() as stack:
 
-        def join(server: Running, **more: Any) -> tuple[Socket, dict[str, Any]]:
+        def join(server: Running, **fields: Any) -> tuple[Socket, dict[str, Any]]:
             worker = stack.enter_context(Socket(server))
-            return worker, worker.hello(**more)
+            return worker, worker.hello(**fields)
 
         def leave(*workers: Socket) -> None:
-            left = len(own.application.hub.connections) - len(workers)
+            connection_count = len(own.application.hub.connections) - len(workers)
             for worker in workers:
                 worker.link.close()
-            until(lambda: len(own.application.hub.connections) == left)
+            until(lambda: len(own.application.hub.connections) == connection_count)
 
-        first, *others = [join(own)[0] for _ in range(16)]
+        first, *other_workers = [join(own)[0] for _ in range(16)]
         other = own.seen_by(*own.grant(application="other", namespace="other"))
         stack.callback(other.http.close)
-        leave(first, *others[:2])
+        leave(first, *other_workers[:2])
         worker, welcome = join(own)
         with pytest.raises(InvalidStatus) as caught:
             join(own)
@@ -183,10 +186,10 @@ def test_one_application_leaves_room_for_the_others(tmp_path: Path) -> None:
         for _ in range(2):
             join(other)
         own.submit("k")
-        held = token(worker.take())
+        lease = token(worker.take())
         leave(worker)
-        _, back = join(own, resume={"session_id": welcome["session_id"], "deliveries": [held]})
-        assert [one["phase"] for one in back["resumed"]] == ["started"]
+        _, back = join(own, resume={"session_id": welcome["session_id"], "deliveries": [lease]})
+        assert [item["phase"] for item in back["resumed"]] == ["started"]
 
 
 def test_responses_are_not_delayed_by_nagle(own: Running) -> None:
@@ -214,7 +217,7 @@ def test_doctor_sees_the_workers_of_a_server(own: Running) -> None:
     """In the server's database a queue with a connected worker lacks none, and else is advised to connect one."""
     own.submit("k", handler="other")
     with App(own.settings.database_url, namespace=own.environment) as app:
-        (lonely,) = (found for found in app.doctor() if found.check == "workers")
+        (lonely,) = (finding for finding in app.doctor() if finding.check == "workers")
         assert "connect one to the server" in lonely.fix
         with Socket(own) as worker:
             worker.hello()

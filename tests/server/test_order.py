@@ -19,8 +19,10 @@ SECOND = 1_000_000
 @pytest.fixture(scope="module", params=KINDS)
 def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
     path = tmp_path_factory.mktemp("order")
-    with running(path, database_url=database(request.param, path), request_rate=1e6, request_burst=10**6) as made:
-        yield made
+    with running(
+        path, database_url=database(request.param, path), request_rate=1e6, request_burst=10**6
+    ) as started_server:
+        yield started_server
 
 
 @pytest.mark.parametrize("partition", [{}, {"partition": "!p"}], ids=["plain", "a run of a partition"])
@@ -41,10 +43,10 @@ def test_identical_claims_are_served_in_one_batch(
             {"queue": "initial", "handler": "h", "payload": i, "idempotency_key": f"{i}", **partition} for i in range(5)
         ]
         assert own.http.post("/v1/tasks:batch", json={"items": items}).status_code == 200
-        for worker, wanted in zip(workers, ([0, 1], [2, 3], [4]), strict=True):
+        for worker, expected_payloads in zip(workers, ([0, 1], [2, 3], [4]), strict=True):
             tasks = worker.answer(1)["tasks"]
             worker.ref = 1
-            assert [task["payload"] for task in tasks] == wanted
+            assert [task["payload"] for task in tasks] == expected_payloads
             for task in tasks:
                 assert worker.ask("start", **token(task))["type"] == "started"
                 assert worker.ask("finish", **token(task), outcome="success")["type"] == "finished"
@@ -78,24 +80,24 @@ def test_future_task_is_ineligible_at_any_priority(own: Running) -> None:
 
 
 def test_equal_priorities_go_by_due_time_then_by_acceptance(own: Running) -> None:
-    made = [own.submit(f"k{i}") for i in range(3)]
-    due_ago(own, made[2], 1, made[0])
-    due_ago(own, made[1], 0, made[0])
+    submitted = [own.submit(f"k{i}") for i in range(3)]
+    due_ago(own, submitted[2], 1, submitted[0])
+    due_ago(own, submitted[1], 0, submitted[0])
     with Socket(own) as worker:
         worker.hello()
-        assert [task["task_id"] for task in worker.claim(3)] == [made[i]["task_id"] for i in (2, 0, 1)]
+        assert [task["task_id"] for task in worker.claim(3)] == [submitted[i]["task_id"] for i in (2, 0, 1)]
 
 
 def test_retry_keeps_priority_and_recomputes_position(own: Running) -> None:
-    made = own.submit("k", priority=4)
+    created = own.submit("k", priority=4)
     with Socket(own) as worker:
         worker.hello()
         task = worker.take()
         worker.ask("finish", **token(task), outcome="retry", delay_ms=60_000)
-    seen = own.task(made["task_id"])
+    seen = own.task(created["task_id"])
     assert seen["priority"] == 4
-    assert seen["available_at"] > made["available_at"]
-    assert seen["dispatch_at"] > made["dispatch_at"]
+    assert seen["available_at"] > created["available_at"]
+    assert seen["dispatch_at"] > created["dispatch_at"]
 
 
 COLUMNS = "seq, id, queue_id, state, available_at, max_attempts, created_at, handler, handler_id, body"

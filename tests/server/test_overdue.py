@@ -38,18 +38,18 @@ def test_deadline_expires_task_and_notifies_worker(own: Running, worker: Socket)
 @pytest.mark.parametrize(("fields", "state"), [({"timeout_ms": 800}, "RETRYING"), ({"deadline_ms": 800}, "EXPIRED")])
 def test_resumed_session_keeps_timeouts_on_other_node(tmp_path: Path, fields: dict[str, Any], state: str) -> None:
     with (
-        running(tmp_path) as one,
+        running(tmp_path) as first_node,
         running(tmp_path, node="n2") as two,
-        Socket(one) as first,
-        Socket(two.seen_by(one.token, one.environment)) as second,
+        Socket(first_node) as first,
+        Socket(two.seen_by(first_node.token, first_node.environment)) as second,
     ):
         session = first.hello()["session_id"]
-        one.submit("k", retry=RETRY, **fields)
+        first_node.submit("k", retry=RETRY, **fields)
         task = token(first.take())
         first.link.close_socket()
         second.hello(resume={"session_id": session, "deliveries": [task]})  # in time, or too late
         assert second.hear() == {"type": "cancel", **task, "reason": next(iter(fields)).removesuffix("_ms")}
-        assert one.task(task["task_id"])["state"] == state
+        assert first_node.task(task["task_id"])["state"] == state
 
 
 def test_a_slot_whose_task_was_lost_is_not_free_before_its_handler_ends(own: Running) -> None:

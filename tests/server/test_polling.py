@@ -20,9 +20,9 @@ WORKER = {"worker_id": "w-1", "capabilities": [{"handler": "h"}], "queues": ["in
 
 def say(server: Running, step: str, **fields: Any) -> tuple[int, dict[str, Any]]:
     """Status, and the data or the error."""
-    answer = server.http.post(f"/v1/worker/{step}", json=fields)
-    body = answer.json()
-    return answer.status_code, body.get("data") or body["error"]
+    response = server.http.post(f"/v1/worker/{step}", json=fields)
+    body = response.json()
+    return response.status_code, body.get("data") or body["error"]
 
 
 def claimed(server: Running, **fields: Any) -> tuple[dict[str, Any], dict[str, Any]]:
@@ -40,13 +40,13 @@ def test_a_task_goes_from_claim_to_finish_by_requests(own: Running) -> None:
     session, task = claimed(own, wait_ms=20_000)
     submitting.join()
     assert task["payload"] == {"n": 10**40}
-    held = {**session, **token(task)}
-    assert [say(own, "start", **held)[1].get("repeated") for _ in range(2)] == [None, True]
+    lease = {**session, **token(task)}
+    assert [say(own, "start", **lease)[1].get("repeated") for _ in range(2)] == [None, True]
     assert say(own, "renew", **session, items=[token(task)])[1]["lost"] == []
-    end = {**held, "outcome": "success", "result": {"n": 10**40}}
+    end = {**lease, "outcome": "success", "result": {"n": 10**40}}
     assert [say(own, "finish", **end)[1]["state"] for _ in range(2)] == ["SUCCEEDED"] * 2
     assert own.task(task["task_id"])["result"] == {"n": 10**40}
-    status, error = say(own, "finish", **held, outcome="retry")
+    status, error = say(own, "finish", **lease, outcome="retry")
     assert (status, error["code"]) == (409, "ALREADY_SETTLED")
 
 
@@ -57,10 +57,10 @@ def test_batched_steps_get_individual_results(own: Running) -> None:
     session, (first, second, third) = {"session_id": data["session_id"]}, data["tasks"]
     items = [token(first), token(second), {"task_id": "0" * 32, "epoch": 1}]
     answers = say(own, "start", **session, items=items)[1]["items"]
-    assert [answer.get("error", {}).get("code") for answer in answers] == [None, None, "LEASE_LOST"]
+    assert [item.get("error", {}).get("code") for item in answers] == [None, None, "LEASE_LOST"]
     assert say(own, "release", **session, items=[token(third)])[1]["items"] == [token(third)]
-    again, task = claimed(own)
-    assert (again, task["task_id"], task["epoch"]) == (session, third["task_id"], 2)
+    second_session, task = claimed(own)
+    assert (second_session, task["task_id"], task["epoch"]) == (session, third["task_id"], 2)
 
 
 def test_an_empty_claim_ends_when_its_time_is_over(own: Running) -> None:
@@ -133,11 +133,11 @@ def test_renewing_worker_counts_as_alive(own: Running) -> None:
 
 def test_the_next_request_may_reach_another_server(tmp_path: Path) -> None:
     """What one has dispatched another one starts and ends, with the task's own retry policy."""
-    with running(tmp_path) as one, running(tmp_path, node="n2") as second:
-        two = second.seen_by(one.token, one.environment)
-        made = one.submit("k", retry={"base_ms": 3_600_000, "jitter": False, "cap_ms": 86_400_000})
-        session, task = claimed(one)
+    with running(tmp_path) as first_node, running(tmp_path, node="n2") as second:
+        two = second.seen_by(first_node.token, first_node.environment)
+        created = first_node.submit("k", retry={"base_ms": 3_600_000, "jitter": False, "cap_ms": 86_400_000})
+        session, task = claimed(first_node)
         assert say(two, "start", **session, **token(task))[0] == 200
         assert say(two, "finish", **session, **token(task), outcome="retry")[1]["state"] == "RETRYING"
-        assert one.task(made["task_id"])["available_at"] > made["available_at"]
+        assert first_node.task(created["task_id"])["available_at"] > created["available_at"]
         two.http.close()

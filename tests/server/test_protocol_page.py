@@ -20,27 +20,33 @@ OF_HTTP = {
 """Codes that no worker meets."""
 
 
-def heard_as_shown(shown: Any, heard: Any) -> bool:
+def heard_as_shown(documented: Any, heard: Any) -> bool:
     """Whether a message has all that the page shows of it; ids and what is left out as ``…`` may be anything."""
-    if isinstance(shown, dict):
-        return isinstance(heard, dict) and all(n in heard and heard_as_shown(shown[n], heard[n]) for n in shown)
-    if isinstance(shown, list):
-        return len(shown) == len(heard) and all(map(heard_as_shown, shown, heard))
-    return shown == TASK or bool(shown == heard) or (type(shown) is int and shown - 1000 < heard <= shown)
+    if isinstance(documented, dict):
+        return isinstance(heard, dict) and all(
+            n in heard and heard_as_shown(documented[n], heard[n]) for n in documented
+        )
+    if isinstance(documented, list):
+        return len(documented) == len(heard) and all(map(heard_as_shown, documented, heard))
+    return (
+        documented == TASK
+        or bool(documented == heard)
+        or (type(documented) is int and documented - 1000 < heard <= documented)
+    )
 
 
 def test_documented_exchange_matches_server(own: Running) -> None:
     """A real server answers each line of the worker with the lines that follow it."""
-    made = own.submit("k", handler="greet", payload="Ada")
+    created = own.submit("k", handler="greet", payload="Ada")
     lines = re.findall(r"^([→←]) (.+)$", PAGE, re.MULTILINE)
     assert len(lines) == 13
     with Socket(own) as worker:
         for who, text in lines:
             if who == "→":
-                worker.say(**json.loads(text.replace(TASK, made["task_id"])))
+                worker.say(**json.loads(text.replace(TASK, created["task_id"])))
             else:
-                shown, heard = json.loads(text.replace("{…}", "{}")), worker.hear()
-                assert heard_as_shown(shown, heard), (shown, heard)
+                documented, heard = json.loads(text.replace("{…}", "{}")), worker.hear()
+                assert heard_as_shown(documented, heard), (documented, heard)
 
 
 def test_the_page_names_every_message_field_code_and_reason() -> None:

@@ -49,8 +49,8 @@ def quick() -> Iterator[None]:
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
     """One that may push to this machine."""
     path = tmp_path_factory.mktemp("server")
-    with running(path, push_hosts=HOSTS, request_rate=1e6, request_burst=10**6, max_payload=1000) as made:
-        yield made
+    with running(path, push_hosts=HOSTS, request_rate=1e6, request_burst=10**6, max_payload=1000) as started_server:
+        yield started_server
 
 
 def path_of(own: Running) -> str:
@@ -60,9 +60,9 @@ def path_of(own: Running) -> str:
 
 def push(own: Running, url: str, **settings: Any) -> str:
     """Deliver the tasks of ``initial`` there; the secret."""
-    answer = own.http.put(path_of(own), json={"url": url, **settings})
-    assert answer.status_code == 201, answer.text
-    secret: str = answer.json()["data"]["secret"]
+    response = own.http.put(path_of(own), json={"url": url, **settings})
+    assert response.status_code == 201, response.text
+    secret: str = response.json()["data"]["secret"]
     return secret
 
 
@@ -84,9 +84,9 @@ def test_a_task_is_delivered_and_its_answer_is_the_result(own: Running) -> None:
         assert (heard.path, heard.headers["content-type"]) == ("/tasks?a=1", "application/json")
         assert (heard.event["type"], heard.event["data"]) == ("order.paid", {"n": 9007199254740993})
         assert heard.event["timestamp"][:20] == task["created_at"][:20]
-        told = heard.event["task"]
-        assert (told["task_id"], told["attempt"], told["queue"]) == (task["task_id"], 1, "initial")
-        assert (told["priority"], heard.headers["webhook-id"]) == (3, task["task_id"])
+        pushed_task = heard.event["task"]
+        assert (pushed_task["task_id"], pushed_task["attempt"], pushed_task["queue"]) == (task["task_id"], 1, "initial")
+        assert (pushed_task["priority"], heard.headers["webhook-id"]) == (3, task["task_id"])
         done = own.task(task["task_id"], wait_ms=10_000)
         assert (done["state"], done["result"]) == ("SUCCEEDED", {"doubled": 18014398509481986})
 
@@ -195,30 +195,30 @@ def test_unreachable_target_costs_no_attempt(own: Running) -> None:
 
 
 def test_response_timeout_fails_attempt(own: Running) -> None:
-    over = threading.Event()
+    is_finished = threading.Event()
 
     def decide(request: Request) -> Answer:
         if request.event["task"]["attempt"] == 1:
-            over.wait(10)
+            is_finished.wait(10)
         return OK
 
     with receiving(decide) as receiver:
         push(own, receiver.url, timeout_ms=1000)
         tasks = [own.submit("a", retry=ONCE, timeout_ms=200), own.submit("b", retry=ONCE)]
         done = [own.task(task["task_id"], wait_ms=10_000) for task in tasks]
-        over.set()
+        is_finished.set()
     assert [(task["state"], task["attempt"]) for task in done] == [("SUCCEEDED", 2)] * 2
     assert [task["attempts_history"][0]["error"]["type"] for task in done] == ["Timeout"] * 2
 
 
 def test_ordering_and_concurrency_limit_are_enforced(own: Running) -> None:
     """Tasks of an ordered partition come one after the other, failures included; there are two requests at a time."""
-    under_way, most, mutex, two = [0], [0], threading.Lock(), threading.Barrier(2)
+    under_way, peak, mutex, two = [0], [0], threading.Lock(), threading.Barrier(2)
 
     def decide(request: Request) -> Answer:
         with mutex:
             under_way[0] += 1
-            most[0] = max(most[0], under_way[0])
+            peak[0] = max(peak[0], under_way[0])
         task, number = request.event["task"], request.event["data"]
         if number in (0, "first") and task["attempt"] == 1:
             two.wait(10)
@@ -233,7 +233,7 @@ def test_ordering_and_concurrency_limit_are_enforced(own: Running) -> None:
             own.submit(f"p{number}", payload="other" if number else "first")
         heard = [receiver.hear().event["data"] for _ in range(11)]
         assert [number for number in heard if isinstance(number, int)] == [0, 0, 1, 2, 3, 4]
-        assert most[0] == 2
+        assert peak[0] == 2
         assert receiver.connections <= 4  # they are used again
 
 
@@ -304,9 +304,9 @@ def test_invalid_allowlist_entry_is_rejected(listed: str) -> None:
 
 
 def test_no_host_is_listed_by_default(alone: Running) -> None:
-    answer = alone.http.put(path_of(alone), json={"url": "http://127.0.0.1:9/"})
-    assert answer.status_code == 400
-    assert answer.json()["error"]["message"].startswith("http://127.0.0.1:9 is not listed")
+    response = alone.http.put(path_of(alone), json={"url": "http://127.0.0.1:9/"})
+    assert response.status_code == 400
+    assert response.json()["error"]["message"].startswith("http://127.0.0.1:9 is not listed")
 
 
 REFUSED = {
@@ -322,10 +322,10 @@ REFUSED = {
 
 def test_a_url_that_is_not_permitted_is_refused(own: Running) -> None:
     path = path_of(own)
-    for url, told in REFUSED.items():
+    for url, expected_error in REFUSED.items():
         error = own.http.put(path, json={"url": url}).json()["error"]
         assert (error["code"], error["field"]) == ("INVALID_ARGUMENT", "url")
-        assert told in error["message"]
+        assert expected_error in error["message"]
 
 
 def test_host_resolving_to_forbidden_address_is_rejected(own: Running, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -344,8 +344,8 @@ def test_host_resolving_to_forbidden_address_is_rejected(own: Running, monkeypat
         monkeypatch.setattr("taskmq.server.push.connections.IDLE_TIMEOUT", 0.0)
         task = own.submit("b")
         until(lambda: "trouble" in own.http.get(path_of(own)).json()["data"])
-        told = own.http.get(path_of(own)).json()["data"]["trouble"]["error"]
-        assert "hooks.test resolves to 127.0.0.2" in told
+        error_text = own.http.get(path_of(own)).json()["data"]["trouble"]["error"]
+        assert "hooks.test resolves to 127.0.0.2" in error_text
         assert own.task(task["task_id"])["state"] == "QUEUED"
         assert (other.connections, meant.connections) == (0, 1)
         own.http.delete(path_of(own))  # or the name is looked up again, and by then for real
@@ -357,8 +357,8 @@ def test_certificates_are_verified(own: Running, monkeypatch: pytest.MonkeyPatch
         push(own, receiver.url)
         task = own.submit("a")
         until(lambda: "trouble" in own.http.get(path_of(own)).json()["data"])
-        told = own.http.get(path_of(own)).json()["data"]["trouble"]["error"]
-        assert "CERTIFICATE_VERIFY_FAILED" in told
+        error_text = own.http.get(path_of(own)).json()["data"]["trouble"]["error"]
+        assert "CERTIFICATE_VERIFY_FAILED" in error_text
         assert receiver.heard.empty()
         monkeypatch.setenv("SSL_CERT_FILE", certificate[0])
         lines.trust.cache_clear()
@@ -369,8 +369,8 @@ def test_certificates_are_verified(own: Running, monkeypatch: pytest.MonkeyPatch
 def test_missing_targets_table_is_reported(alone: Running) -> None:
     with alone.database.write() as connection:
         connection.execute(text("DROP TABLE taskmq_push_targets"))
-    answer = alone.http.get(path_of(alone))
-    assert (answer.status_code, "taskmq migrate up" in answer.json()["error"]["message"]) == (409, True)
+    response = alone.http.get(path_of(alone))
+    assert (response.status_code, "taskmq migrate up" in response.json()["error"]["message"]) == (409, True)
     assert migrations.up(alone.settings.database_url) == 1
     assert alone.http.get(path_of(alone)).status_code == 404
 
@@ -380,22 +380,22 @@ def test_missing_targets_table_is_reported(alone: Running) -> None:
 
 @pytest.mark.parametrize("kind", ["postgresql", "mariadb"])
 def test_other_node_takes_over_delivery(kind: str, tmp_path: Path) -> None:
-    over = threading.Event()
+    is_finished = threading.Event()
 
     def decide(request: Request) -> Answer:
-        return OK if request.event["data"] or over.wait(25) else say(None, 500)
+        return OK if request.event["data"] or is_finished.wait(25) else say(None, 500)
 
-    where: dict[str, Any] = {"database_url": database(kind, tmp_path), "push_hosts": HOSTS}
-    with receiving(decide) as receiver, running(tmp_path, node="n1", **where) as one:
-        push(one, receiver.url)
-        tasks = [one.submit("a", payload=0)]
+    node_settings: dict[str, Any] = {"database_url": database(kind, tmp_path), "push_hosts": HOSTS}
+    with receiving(decide) as receiver, running(tmp_path, node="n1", **node_settings) as first_node:
+        push(first_node, receiver.url)
+        tasks = [first_node.submit("a", payload=0)]
         receiver.hear()
-        with running(tmp_path, node="n2", **where) as other:
-            draining = threading.Thread(target=one.drain, args=(10.0,))
+        with running(tmp_path, node="n2", **node_settings) as other:
+            draining = threading.Thread(target=first_node.drain, args=(10.0,))
             draining.start()
-            until(lambda: one.application.node.closing)
+            until(lambda: first_node.application.node.closing)
             tasks.append(other.submit("b", payload=1))
-            over.set()
+            is_finished.set()
             draining.join(20)
             done = [other.task(task["task_id"], wait_ms=10_000) for task in tasks]
         assert [(task["state"], task["attempt"]) for task in done] == [("SUCCEEDED", 1)] * 2
@@ -408,13 +408,13 @@ def test_other_node_takes_over_delivery(kind: str, tmp_path: Path) -> None:
 
 def test_the_receiver_of_the_manual_verifies_requests(own: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     """While a secret is replaced it takes requests by the old one and the new one, and afterwards by the new one."""
-    (shown,) = re.findall(r"```python\n(.*?)```", (ROOT / "docs/protocol.md").read_text(), re.DOTALL)
-    exec(shown, manual := {})  # type: ignore[var-annotated]
+    (documented,) = re.findall(r"```python\n(.*?)```", (ROOT / "docs/protocol.md").read_text(), re.DOTALL)
+    exec(documented, manual := {})  # type: ignore[var-annotated]
     verified = manual["verified"]
 
-    def admin(*words: str) -> dict[str, str]:
+    def admin(*arguments: str) -> dict[str, str]:
         database = ("--database", own.settings.database_url)
-        done = CliRunner().invoke(cli, ["admin", "push", *words, *database])
+        done = CliRunner().invoke(cli, ["admin", "push", *arguments, *database])
         assert done.exit_code == 0, done.output
         return dict(field.split("=", 1) for field in done.output.split())
 

@@ -39,13 +39,13 @@ def test_every_setting_of_a_queue_can_be_set_over_http(own: Running) -> None:
     assert names == set(QueueSettings.__struct_fields__) == set(ChangeQueue.__struct_fields__)
     assert names <= set(Queue.__struct_fields__)
     values = dict(OTHERS.values())
-    made = own.http.post("/v1/queues", json={"name": "made", **values}).json()["data"]
+    created = own.http.post("/v1/queues", json={"name": "made", **values}).json()["data"]
     plain = own.http.post("/v1/queues", json={"name": "patched"}).json()["data"]
     patched = own.http.patch(f"/v1/queues/{plain['queue_id']}", json=values).json()["data"]
-    assert {name: made[name] for name in names} == {name: patched[name] for name in names} == values
-    found = own.store.stats([made["queue_id"], patched["queue_id"], own.submit("k")["queue_id"]])
-    configs = {stats.name: stats.config for stats in found}
-    first, second, default = (configs[one["queue_id"]] for one in (made, patched, own.submit("k")))
+    assert {name: created[name] for name in names} == {name: patched[name] for name in names} == values
+    queue_stats = own.store.stats([created["queue_id"], patched["queue_id"], own.submit("k")["queue_id"]])
+    configs = {stats.name: stats.config for stats in queue_stats}
+    first, second, default = (configs[item["queue_id"]] for item in (created, patched, own.submit("k")))
     for name in OTHERS:
         assert getattr(first, name) == getattr(second, name) != getattr(default, name), name
 
@@ -80,8 +80,8 @@ def test_app_does_not_reorder_a_queue_that_has_tasks(own: Running, caplog: pytes
     with App(own.url, credentials=own.credentials()) as app:
         app.ref("h", queue="busy", delay=3600).enqueue()
         before = app.queue("busy").stats().config.order
-    wanted = QueueConfig(order="strict" if before == "aging" else "aging", weight=2)
-    with App(own.url, credentials=own.credentials(), queues={"busy": wanted}) as app:
+    declared_config = QueueConfig(order="strict" if before == "aging" else "aging", weight=2)
+    with App(own.url, credentials=own.credentials(), queues={"busy": declared_config}) as app:
         app.task(name="h", queue="busy")(lambda: None)
         with app.worker(concurrency=1):
             config = app.queue("busy").stats().config

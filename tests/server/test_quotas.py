@@ -30,9 +30,9 @@ SCOPES = [Grant(scope) for scope in (*BOOTSTRAP, *WORKER, "limits:manage")]
 def team(server: Running) -> Iterator[Running]:
     """An application for one test, seen with a token that may do everything."""
     name = new_id()
-    made = server.seen_by(*server.grant(*SCOPES, application=name, namespace=name))
-    yield made
-    made.http.close()
+    tenant = server.seen_by(*server.grant(*SCOPES, application=name, namespace=name))
+    yield tenant
+    tenant.http.close()
 
 
 def bound(team: Running, **quotas: Any) -> httpx2.Response:
@@ -42,8 +42,8 @@ def bound(team: Running, **quotas: Any) -> httpx2.Response:
 def test_quotas_are_set_and_shown_with_what_is_used(team: Running) -> None:
     before = team.http.get("/v1/limits")
     assert (before.headers["etag"], set(before.json()["data"]["application"].values())) == ('"0"', {None, 0})
-    made = bound(team, max_queued=5, submit_rate=HOURLY).json()["data"]
-    assert made["application"]["submit_rate"] == {**HOURLY, "burst": 2}
+    created = bound(team, max_queued=5, submit_rate=HOURLY).json()["data"]
+    assert created["application"]["submit_rate"] == {**HOURLY, "burst": 2}
     assert bound(team, max_queued=5, submit_rate={**HOURLY, "burst": 2}).headers["etag"] == '"1"'
     team.submit("k")
     assert team.http.get("/v1/limits").json()["data"]["usage"] == {
@@ -83,8 +83,8 @@ def test_the_client_sets_and_shows_quotas(team: Running) -> None:
         assert api.set_application_limits(if_match=1, max_running=3).application == Quotas(max_running=3, revision=2)
         with pytest.raises(RevisionConflict):
             api.set_application_limits(if_match=1)
-    shown = team.http.get("/v1/limits").json()["data"]
-    assert (set(shown["application"]), set(shown["usage"])) == (
+    limits = team.http.get("/v1/limits").json()["data"]
+    assert (set(limits["application"]), set(limits["usage"])) == (
         set(Quotas.__struct_fields__), set(Usage.__struct_fields__),
     )  # fmt: skip
 
@@ -142,7 +142,7 @@ def test_claims_are_held_back_and_why_names_the_quota(team: Running) -> None:
     team.submit("one")
     waiting = [other.submit(key)["task_id"] for key in ("two", "three")]
 
-    def held(task_id: str) -> tuple[str, str]:
+    def first_hold(task_id: str) -> tuple[str, str]:
         (info,) = other.store.get([task_id])
         assert info is not None
         (hold,) = other.http.get(f"/v1/tasks/{task_id}/why").json()["data"]["holds"]
@@ -153,8 +153,8 @@ def test_claims_are_held_back_and_why_names_the_quota(team: Running) -> None:
         idle.hello()
         task = worker.take()
         assert idle.claim(5) == []
-        rule, told = held(waiting[0])
-        assert (rule, "max_running=1" in told) == ("application_max_running", True)
+        rule, explanation = first_hold(waiting[0])
+        assert (rule, "max_running=1" in explanation) == ("application_max_running", True)
         idle.say(type="claim", ref=90, queues=["initial"], n=5)
         worker.ask("finish", **token(task), outcome="success")
         (second,) = idle.answer(90)["tasks"]
@@ -162,8 +162,8 @@ def test_claims_are_held_back_and_why_names_the_quota(team: Running) -> None:
         idle.ask("start", **token(second))
         idle.ask("finish", **token(second), outcome="success")
         assert idle.claim(5) == []
-        rule, told = held(waiting[1])
-        assert (rule, "2 in 3600 s" in told) == ("application_start_rate", True)
+        rule, explanation = first_hold(waiting[1])
+        assert (rule, "2 in 3600 s" in explanation) == ("application_start_rate", True)
     other.http.close()
 
 
@@ -191,22 +191,22 @@ def test_sequential_tasks_do_not_use_empty_claim_budget(tmp_path: Path) -> None:
 
 def test_connections_are_bounded_over_all_servers(team: Running, server: Running, tmp_path: Path) -> None:
     bound(team, connections=1)
-    where = server.application.node.settings.database_url
-    with running(tmp_path, database_url=where, node="n2") as two, Socket(server):
-        there = two.seen_by(team.token, team.environment)
+    database_url = server.application.node.settings.database_url
+    with running(tmp_path, database_url=database_url, node="n2") as two, Socket(server):
+        other_node = two.seen_by(team.token, team.environment)
         with Socket(team):
-            for node in (team, there):
+            for node in (team, other_node):
                 with pytest.raises(InvalidStatus) as refused:
                     Socket(node)
                 assert (refused.value.response.status_code, refused.value.response.headers["retry-after"]) == (429, "1")
                 assert b"application.connections" in (refused.value.response.body or b"")
-            with Socket(there, token=None) as late:
-                assert late.hello(token=team.token)["details"]["limit"] == "application.connections"
-            assert there.http.get("/v1/limits").json()["data"]["usage"]["connections"] == 1
-        until(lambda: there.http.get("/v1/limits").json()["data"]["usage"]["connections"] == 0)
-        with Socket(there) as next_one:
+            with Socket(other_node, token=None) as extra_worker:
+                assert extra_worker.hello(token=team.token)["details"]["limit"] == "application.connections"
+            assert other_node.http.get("/v1/limits").json()["data"]["usage"]["connections"] == 1
+        until(lambda: other_node.http.get("/v1/limits").json()["data"]["usage"]["connections"] == 0)
+        with Socket(other_node) as next_one:
             assert next_one.hello()["type"] == "welcome"
-        there.http.close()
+        other_node.http.close()
 
 
 def test_a_worker_says_why_it_waits_for_a_connection(team: Running, caplog: pytest.LogCaptureFixture) -> None:
@@ -226,15 +226,15 @@ def test_a_database_without_the_table_serves(tmp_path: Path, monkeypatch: pytest
 
     def up_to_000003(url: str) -> None:
         up(url)
-        with closing(Database(url)) as made, made.write() as connection:
+        with closing(Database(url)) as database, database.write() as connection:
             connection.execute(text("DROP TABLE taskmq_quotas"))
 
     up = migrations.up
     monkeypatch.setattr(migrations, "up", up_to_000003)
     with running(tmp_path) as old:
-        late = old.seen_by(*old.grant(*SCOPES))
-        task = late.submit("k")
-        assert late.http.get(f"/v1/tasks/{task['task_id']}/why").json()["data"]["holds"][0]["rule"] == "no_worker"
-        for refused in (late.http.get("/v1/limits"), bound(late, max_queued=1)):
+        new_tenant = old.seen_by(*old.grant(*SCOPES))
+        task = new_tenant.submit("k")
+        assert new_tenant.http.get(f"/v1/tasks/{task['task_id']}/why").json()["data"]["holds"][0]["rule"] == "no_worker"
+        for refused in (new_tenant.http.get("/v1/limits"), bound(new_tenant, max_queued=1)):
             assert (error(refused)[:2], "migrate up" in refused.text) == ((409, "FAILED_PRECONDITION"), True)
-        late.http.close()
+        new_tenant.http.close()

@@ -48,8 +48,8 @@ class Place:
             _, revision = quota_rows.read(connection, self.application_id, lock=True)
             quota_rows.write(connection, self.application_id, Quotas(**quotas).normal(), revision)  # type: ignore[arg-type]
         with self.database.read() as connection:
-            for known in self.known:
-                known.refresh(connection)
+            for quota_cache in self.known:
+                quota_cache.refresh(connection)
 
     def close(self) -> None:
         for server in self.servers:
@@ -59,14 +59,17 @@ class Place:
 
 @pytest.fixture(scope="module", params=KINDS)
 def place(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Place]:
-    with closing(Place(database(request.param, tmp_path_factory.mktemp("quotas")))) as made:
-        yield made
+    with closing(Place(database(request.param, tmp_path_factory.mktemp("quotas")))) as location:
+        yield location
 
 
 def messages(count: int) -> list[Message]:
     """Tasks as the API makes them, each with a key."""
     ids = [new_id() for _ in range(count)]
-    return [Message(id=one, queue="q", handler="h", version="v1", body=b'{"args":[null]}', key=one) for one in ids]
+    return [
+        Message(id=task_id, queue="q", handler="h", version="v1", body=b'{"args":[null]}', key=task_id)
+        for task_id in ids
+    ]
 
 
 def test_concurrent_requests_never_exceed_quota(place: Place) -> None:
@@ -74,7 +77,7 @@ def test_concurrent_requests_never_exceed_quota(place: Place) -> None:
     rates = {"submit_rate": StartRate(45, HOUR), "start_rate": StartRate(30, HOUR)}
     place.bound(max_queued=40, max_running=5, **rates)
     changed = threading.Condition()
-    held = started = most = 0
+    running_count = started = peak = 0
 
     def submit(number: int) -> int:
         with suppress(QuotaReached):
@@ -82,29 +85,31 @@ def test_concurrent_requests_never_exceed_quota(place: Place) -> None:
         return 0
 
     def work(number: int) -> None:
-        nonlocal held, started, most
+        nonlocal running_count, started, peak
         store, session = place.stores[number % 4], f"s{number}"
         claim = Reserve(queues=["q"], limit=3, worker=session, handlers=[("h", "v1")], reservation=True)
         while started < 30:
             (reserved,) = store.exchange([], [claim])[1]
-            got = reserved.deliveries
+            deliveries = reserved.deliveries
             with changed:
-                held, started = held + len(got), started + len(got)
-                most = max(most, held)
-                if not got and started < 30:
+                running_count, started = running_count + len(deliveries), started + len(deliveries)
+                peak = max(peak, running_count)
+                if not deliveries and started < 30:
                     changed.wait(1)
-            assert all(store.steps(session, [StartTask(one.id, one.epoch, 30_000_000) for one in got]))
+            assert all(
+                store.steps(session, [StartTask(delivery.id, delivery.epoch, 30_000_000) for delivery in deliveries])
+            )
             with changed:
-                held -= len(got)  # count before they finish, so that their successors are counted later
-            store.steps(session, [FinishTask(one.id, one.epoch, Ack(None), "") for one in got])
+                running_count -= len(deliveries)  # count before they finish, so that their successors are counted later
+            store.steps(session, [FinishTask(delivery.id, delivery.epoch, Ack(None), "") for delivery in deliveries])
             with changed:
-                changed.notify(len(got) if started < 30 else CLIENTS)
+                changed.notify(len(deliveries) if started < 30 else CLIENTS)
 
     with ThreadPoolExecutor(CLIENTS) as executor:
         assert sum(executor.map(submit, range(CLIENTS))) == 40
         list(executor.map(work, range(CLIENTS)))
     assert started == 30
-    assert 1 <= most <= 5
+    assert 1 <= peak <= 5
 
 
 def test_concurrent_connections_fill_quota_exactly(place: Place) -> None:
@@ -119,13 +124,13 @@ def test_concurrent_connections_fill_quota_exactly(place: Place) -> None:
 
     with ThreadPoolExecutor(CLIENTS) as executor:
         answers = dict(zip(ids, executor.map(come, ids), strict=True))
-    inside = [one for one, full in answers.items() if full is None]
+    inside = [slot_id for slot_id, full in answers.items() if full is None]
     assert (len(inside), set(answers.values())) == (7, {None, connections.Full(7, 7)})
     with place.database.write() as connection:
         connections.leave(connection, inside[0])
     assert [come(new_id()), come(new_id())] == [None, (7, 7)]
-    later = now + connections.STALE_AFTER
+    stale_at = now + connections.STALE_AFTER
     with place.database.write() as connection:
-        connections.seen(connection, inside[1:4], later)
-        assert connections.count(connection, place.application_id, later) == 3
-    assert come(new_id(), later) is None
+        connections.seen(connection, inside[1:4], stale_at)
+        assert connections.count(connection, place.application_id, stale_at) == 3
+    assert come(new_id(), stale_at) is None

@@ -39,40 +39,40 @@ def when(text: str) -> datetime:
 
 
 def test_a_schedule_is_made_once(own: Running) -> None:
-    made = make(own)
-    shown = data(made, 201)
-    path = f"/v1/schedules/{shown['schedule_id']}"
-    assert (made.headers["location"], made.headers["etag"]) == (path, '"1"')
-    assert (shown["version"], shown["paused"], shown["status"]) == (1, False, "waiting")
-    assert when(shown["next_at"]) > datetime.now(UTC)
-    assert data(make(own, misfire={"policy": "once"}, jitter_ms=0))["schedule_id"] == shown["schedule_id"]
+    response = make(own)
+    schedule = data(response, 201)
+    path = f"/v1/schedules/{schedule['schedule_id']}"
+    assert (response.headers["location"], response.headers["etag"]) == (path, '"1"')
+    assert (schedule["version"], schedule["paused"], schedule["status"]) == (1, False, "waiting")
+    assert when(schedule["next_at"]) > datetime.now(UTC)
+    assert data(make(own, misfire={"policy": "once"}, jitter_ms=0))["schedule_id"] == schedule["schedule_id"]
     other = make(own, overlap="allow")
     assert error(other)[:2] == (409, "ALREADY_EXISTS")
-    assert other.json()["error"]["details"] == {"schedule_id": shown["schedule_id"]}
-    assert data(own.http.get(path)) == shown
-    again = own.http.post(f"{path}/versions", json={"definition": shown["definition"]})
-    assert (data(again)["version"], data(again)["definition"]) == (1, shown["definition"])
-    assert data(own.http.get("/v1/schedules", params={"name": "nightly"}))["items"] == [shown]
+    assert other.json()["error"]["details"] == {"schedule_id": schedule["schedule_id"]}
+    assert data(own.http.get(path)) == schedule
+    repeated = own.http.post(f"{path}/versions", json={"definition": schedule["definition"]})
+    assert (data(repeated)["version"], data(repeated)["definition"]) == (1, schedule["definition"])
+    assert data(own.http.get("/v1/schedules", params={"name": "nightly"}))["items"] == [schedule]
 
 
 def test_a_tick_is_a_task_with_the_values_of_its_version(own: Running) -> None:
-    shown = data(make(own, "poll", EACH_SECOND), 201)
+    schedule = data(make(own, "poll", EACH_SECOND), 201)
     with Socket(own) as worker:
         worker.hello("report")
         (task,) = next(tasks for _ in range(20) if (tasks := worker.claim()))
-    assert (task["priority"], task["payload"], task["schedule_id"]) == (7, TASK["payload"], shown["schedule_id"])
+    assert (task["priority"], task["payload"], task["schedule_id"]) == (7, TASK["payload"], schedule["schedule_id"])
     assert when(task["deadline"]) - when(task["nominal_at"]) == timedelta(minutes=1)
-    found = own.task(task["task_id"])
+    stored_task = own.task(task["task_id"])
     names = ("schedule_id", "schedule_version", "nominal_at", "deadline")
-    assert [found[name] for name in names] == [shown["schedule_id"], 1, task["nominal_at"], task["deadline"]]
-    firings = data(own.http.get(f"/v1/schedules/{shown['schedule_id']}/firings"))["items"]
-    (firing,) = [one for one in firings if one.get("task_id") == task["task_id"]]
+    assert [stored_task[name] for name in names] == [schedule["schedule_id"], 1, task["nominal_at"], task["deadline"]]
+    firings = data(own.http.get(f"/v1/schedules/{schedule['schedule_id']}/firings"))["items"]
+    (firing,) = [item for item in firings if item.get("task_id") == task["task_id"]]
     assert (firing["outcome"], firing["nominal_at"], firing["manual"]) == ("fired", task["nominal_at"], False)
-    run = f"/v1/schedules/{shown['schedule_id']}/run"
-    again = own.http.post(run, json={"at": task["nominal_at"]}, headers={"Idempotency-Key": "a"})
-    assert data(again)["task_id"] == task["task_id"], "a tick that has fired is not made up"
-    listed = data(own.http.get("/v1/tasks", params={"schedule_id": shown["schedule_id"]}))["items"]
-    assert task["task_id"] in [one["task_id"] for one in listed]
+    run = f"/v1/schedules/{schedule['schedule_id']}/run"
+    repeated = own.http.post(run, json={"at": task["nominal_at"]}, headers={"Idempotency-Key": "a"})
+    assert data(repeated)["task_id"] == task["task_id"], "a tick that has fired is not made up"
+    listed = data(own.http.get("/v1/tasks", params={"schedule_id": schedule["schedule_id"]}))["items"]
+    assert task["task_id"] in [item["task_id"] for item in listed]
     assert data(own.http.get("/v1/tasks", params={"schedule_id": "0" * 32}))["items"] == []
 
 
@@ -85,15 +85,15 @@ def test_versions_never_change(own: Running) -> None:
     assert data(added, 201)["definition"]["trigger"] == {"type": "once", "at": "2029-12-31T23:00:00.000000Z"}
     stale = own.http.post(path, json={"definition": first["definition"]}, headers={"If-Match": '"1"'})
     assert (error(stale)[:2], stale.json()["error"]["details"]) == ((412, "PRECONDITION_FAILED"), {"revision": 2})
-    assert [one["version"] for one in data(own.http.get(path))["items"]] == [2, 1]
+    assert [item["version"] for item in data(own.http.get(path))["items"]] == [2, 1]
     assert data(own.http.get(f"{path}/1"))["definition"] == first["definition"]
     assert error(own.http.get(f"{path}/3"))[:2] == (404, "NOT_FOUND")
     assert own.http.patch(f"{path}/1", json={}).status_code == own.http.delete(f"{path}/1").status_code == 405
 
 
 def test_a_schedule_is_paused_previewed_and_deleted(own: Running) -> None:
-    made = data(make(own), 201)
-    path = f"/v1/schedules/{made['schedule_id']}"
+    created = data(make(own), 201)
+    path = f"/v1/schedules/{created['schedule_id']}"
     paused = own.http.post(f"{path}/pause")
     assert (data(paused)["status"], data(own.http.post(f"{path}/pause"))["revision"]) == ("paused", 2)
     coming = data(own.http.get(f"{path}/next", params={"count": 2}))
@@ -103,29 +103,29 @@ def test_a_schedule_is_paused_previewed_and_deleted(own: Running) -> None:
     previewed = data(own.http.post("/v1/schedules:preview", json=around))
     assert previewed == {"times": ["2027-03-28T01:00:00.000000Z", "2027-03-29T00:30:00.000000Z"]}
     assert error(own.http.delete(path, headers={"If-Match": '"1"'}))[:2] == (412, "PRECONDITION_FAILED")
-    assert data(own.http.delete(path)) == {"schedule_id": made["schedule_id"], "deleted": True}
+    assert data(own.http.delete(path)) == {"schedule_id": created["schedule_id"], "deleted": True}
     assert error(own.http.get(path))[:2] == error(own.http.delete(path))[:2] == (404, "NOT_FOUND")
     assert data(make(own, overlap="allow"), 201)["version"] == 1
 
 
 def test_schedule_can_be_run_manually(own: Running) -> None:
-    made = data(make(own), 201)
-    path = f"/v1/schedules/{made['schedule_id']}/run"
+    created = data(make(own), 201)
+    path = f"/v1/schedules/{created['schedule_id']}/run"
 
     def run(key: str, **body: str) -> httpx2.Response:
         return own.http.post(path, json=body, headers={"Idempotency-Key": key})
 
-    first, again = run("a"), run("a")
-    assert data(first, 201)["task_id"] == data(again)["task_id"] != data(run("b"), 201)["task_id"]
-    assert again.headers["idempotency-replayed"] == "true"
+    first, repeated = run("a"), run("a")
+    assert data(first, 201)["task_id"] == data(repeated)["task_id"] != data(run("b"), 201)["task_id"]
+    assert repeated.headers["idempotency-replayed"] == "true"
     past = data(run("c", at="2026-01-01T03:00:00+01:00"), 201)
     assert past["nominal_at"] == "2026-01-01T02:00:00.000000Z"
     assert when(past["deadline"]) > datetime.now(UTC)
     assert data(run("d", at="2026-01-01T02:00:00Z"))["task_id"] == past["task_id"]
     assert error(run("e", at="2030-01-01T00:00:00Z"))[:2] == (400, "INVALID_ARGUMENT")
     assert error(own.http.post(path))[2] == "header.Idempotency-Key"
-    firings = data(own.http.get(f"/v1/schedules/{made['schedule_id']}/firings"))["items"]
-    assert [one["manual"] for one in firings] == [True] * 3
+    firings = data(own.http.get(f"/v1/schedules/{created['schedule_id']}/firings"))["items"]
+    assert [item["manual"] for item in firings] == [True] * 3
 
 
 def test_a_tick_whose_queue_is_gone_waits(own: Running) -> None:
@@ -150,7 +150,7 @@ def test_schedules_are_listed_page_by_page(own: Running) -> None:
     seen, cursor = [], None
     while cursor is not None or not seen:
         page = data(own.http.get("/v1/schedules", params={"limit": 2} | ({"cursor": cursor} if cursor else {})))
-        seen += [one["name"] for one in page["items"]]
+        seen += [item["name"] for item in page["items"]]
         cursor = page.get("next_cursor")
     assert seen == names
 
@@ -189,8 +189,8 @@ def test_invalid_definition_error_names_field(
 
 
 def test_a_schedule_needs_both_scopes_for_its_queue(own: Running) -> None:
-    made = data(make(own), 201)
-    path = f"/v1/schedules/{made['schedule_id']}"
+    created = data(make(own), 201)
+    path = f"/v1/schedules/{created['schedule_id']}"
     other = own.http.post("/v1/queues", json={"name": "other"}).json()["data"]["queue_id"]
     name = directory_name(own)
     both = (Grant("schedules:manage"), Grant("tasks:submit", [other]), Grant("tasks:read", [other]))
@@ -210,5 +210,5 @@ def test_a_schedule_needs_both_scopes_for_its_queue(own: Running) -> None:
 def test_blocked_schedule_names_the_unfinished_task(own: Running) -> None:
     path = f"/v1/schedules/{data(make(own, 'stuck', EACH_SECOND, overlap='skip'), 201)['schedule_id']}"
     until(lambda: "skipped" in data(own.http.get(path))["why"])
-    (task_id,) = [one["task_id"] for one in data(own.http.get(f"{path}/firings"))["items"] if "task_id" in one]
+    (task_id,) = [item["task_id"] for item in data(own.http.get(f"{path}/firings"))["items"] if "task_id" in item]
     assert f"because task {task_id} is still QUEUED" in data(own.http.get(path))["why"]

@@ -31,8 +31,8 @@ PAST = "2020-01-01T00:00:00Z"
 def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
     path = tmp_path_factory.mktemp("node")
     url = database(request.param, path)
-    with running(path, database_url=url, request_rate=1e6, request_burst=10**6, store_timeout=120) as made:
-        yield made
+    with running(path, database_url=url, request_rate=1e6, request_burst=10**6, store_timeout=120) as started_server:
+        yield started_server
 
 
 class Group:
@@ -286,10 +286,10 @@ def test_concurrent_requests_share_one_token_query() -> None:
         tokens = auth.Tokens(look_up, 1, 1)
         tokens.session_key = b"key"
         session = tokens.session("t")
-        first, *others = [asyncio.create_task(tokens.identify(session)) for _ in range(3)]
+        first, *waiters = [asyncio.create_task(tokens.identify(session)) for _ in range(3)]
         await asyncio.sleep(0)
         first.cancel()
-        return await asyncio.gather(*others)
+        return await asyncio.gather(*waiters)
 
     assert asyncio.run(identify_concurrently()) == [identity, identity]
     assert queries == ["t"]

@@ -40,9 +40,9 @@ def target(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
     path = tmp_path_factory.mktemp("input")
     limits = {"request_rate": 1e6, "request_burst": 10**6, "empty_claims": 10**6, "empty_answers": 0}
     with running(path, database_url=databases.database(request.param, path), **limits) as server:
-        made = Target(server, "fuzz", "data")
-        assert all((made.queued, made.failed, made.running))
-        yield made
+        target = Target(server, "fuzz", "data")
+        assert all((target.queued, target.failed, target.running))
+        yield target
 
 
 def examples(target: Target, operation: str) -> list[Any]:
@@ -63,7 +63,7 @@ def examples(target: Target, operation: str) -> list[Any]:
         "deadline": [10**9, True], "run_after": [0, True], "partition": {"code": "p", "weight": 1, "max_running": 2},
         "limit": {"key": "k", "n": 5, "rate": {"count": 5, "per": 1.0, "burst": 5}},
     }  # fmt: skip
-    left = Encoded(args=[target.secret], misfit={"worker": "w", "error": "e", "until": 10**15, "epoch": 1})
+    misfit_body = Encoded(args=[target.secret], misfit={"worker": "w", "error": "e", "until": 10**15, "epoch": 1})
     claim = {"queues": [queue], "limit": 1, "worker": "w", "lease": 10**7, "keys": True, "runs": True}
     totals = {queue: {"succeeded": 1, "failed": 0, "dead": 0, "waits": {"0": [1] * 11}}}
     row = worker_row(queue, "f*")
@@ -79,7 +79,7 @@ def examples(target: Target, operation: str) -> list[Any]:
             ended(type="defer", delay=1, partition=False),
             ended(type="suspend", delay=1, partition=False, key="message:m"),
             ended(type="dead", reason="r", error="e", traceback="t"),
-            ended(type="leave", version="!a", body=left),
+            ended(type="leave", version="!a", body=misfit_body),
         ],
         "extend": [
             {"items": [{"token": target.delivery, "started": True, "progress": {"done": 1, "total": 2, "note": "n"}}]}
@@ -113,7 +113,7 @@ def paths(value: Any) -> Iterator[tuple[Any, ...]]:
     for key, inner in value.items() if isinstance(value, dict) else enumerate(value):
         yield (key,)
         if isinstance(inner, (dict, list)):
-            yield from ((key, *rest) for rest in paths(inner))
+            yield from ((key, *tail) for tail in paths(inner))
 
 
 def mutated(body: Any, path: tuple[Any, ...], value: Any) -> Any:
@@ -156,8 +156,8 @@ def test_mutated_request_succeeds_or_names_the_field(target: Target, operation: 
     claim |= {"queues": [target.queue], "resource_keys": True}
     assert operation != "publish" or target.post("/v1/worker/claim", claim)["tasks"]
     assert server.http.get("/v1/tasks", params={"limit": size(100, 1000)}).status_code == 200
-    for listing, wanted in (("find", {"find": {}}), ("workers", {}), ("stats", {}), ("limits", {})):
-        assert send(server, listing, wanted).status_code == 200
+    for listing, request_body in (("find", {"find": {}}), ("workers", {}), ("stats", {}), ("limits", {})):
+        assert send(server, listing, request_body).status_code == 200
 
 
 @pytest.mark.parametrize(
@@ -212,23 +212,25 @@ def test_body_with_too_many_values_is_rejected_before_it_is_decoded(
 
 @pytest.mark.parametrize("path", ["/v1/tasks", "/v1/schedules", "/v1/workflows"])
 def test_mutated_task_on_a_public_route_is_never_a_server_error(target: Target, path: str) -> None:
-    rng, later = random.Random(path), (datetime.now(UTC) + timedelta(days=400)).isoformat()
+    rng, future_time = random.Random(path), (datetime.now(UTC) + timedelta(days=400)).isoformat()
     task = target.fields("public") | {
         "partition": "p", "partition_weight": 2, "resource_key": "k", "resource_max_running": 1, "expires_ms": 10**11,
         "resource_rate": {"count": 1, "period_ms": 1000, "burst": 1}, "timeout_ms": 1000, "handler_version": "v2",
     }  # fmt: skip
     trigger = {"type": "cron", "expression": "0 0 1 1 *", "timezone": "UTC"}
     body = {
-        "/v1/tasks": task | {"available_at": later, "deadline": "2100-01-01T00:00:00Z", "key_ttl_ms": 1},
+        "/v1/tasks": task | {"available_at": future_time, "deadline": "2100-01-01T00:00:00Z", "key_ttl_ms": 1},
         "/v1/schedules": {
-            "definition": {"task": task, "trigger": trigger, "start_at": "2020-01-01T00:00:00Z", "end_at": later}
+            "definition": {"task": task, "trigger": trigger, "start_at": "2020-01-01T00:00:00Z", "end_at": future_time}
         },
         "/v1/workflows": {"steps": [{"name": "a", "task": task | {"delay_ms": 1}}], "value": "a"},
     }[path]
 
     def post(body: Any) -> httpx2.Response:
-        named = body | {"name": new_id()} if path == "/v1/schedules" else body
-        return target.admin.http.post(path, content=json.dumps(named), headers={**JSON, "Idempotency-Key": new_id()})
+        unique_body = body | {"name": new_id()} if path == "/v1/schedules" else body
+        return target.admin.http.post(
+            path, content=json.dumps(unique_body), headers={**JSON, "Idempotency-Key": new_id()}
+        )
 
     assert post(body).status_code == 201
     for field in paths(body):

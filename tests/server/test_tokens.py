@@ -29,10 +29,10 @@ def manager(own: Running) -> Iterator[Running]:
 
 def make(manager: Running, *scopes: Any, name: str = "t", **fields: Any) -> dict[str, Any]:
     """A new token, as the answer has it."""
-    answer = manager.http.post("/v1/tokens", json={"name": name, "scopes": scopes or (READ,), **fields})
-    assert answer.status_code == 201, answer.text
-    data: dict[str, Any] = answer.json()["data"]
-    assert answer.headers["location"] == f"/v1/tokens/{data['token_id']}"
+    response = manager.http.post("/v1/tokens", json={"name": name, "scopes": scopes or (READ,), **fields})
+    assert response.status_code == 201, response.text
+    data: dict[str, Any] = response.json()["data"]
+    assert response.headers["location"] == f"/v1/tokens/{data['token_id']}"
     return data
 
 
@@ -49,15 +49,15 @@ def pages(manager: Running, path: str, **query: Any) -> list[dict[str, Any]]:
 
 
 def test_token_is_created_narrowed_and_rotated(manager: Running) -> None:
-    made = make(manager, READ, SUBMIT)
-    path = f"/v1/tokens/{made['token_id']}"
-    with manager.client(made.pop("token")) as http:
+    created = make(manager, READ, SUBMIT)
+    path = f"/v1/tokens/{created['token_id']}"
+    with manager.client(created.pop("token")) as http:
         who = http.get("/v1/tokens/self").json()["data"]
-        assert (who["token_id"], who["scopes"]) == (made["token_id"], [READ, SUBMIT])
+        assert (who["token_id"], who["scopes"]) == (created["token_id"], [READ, SUBMIT])
         assert http.get("/v1/tasks").status_code == 200
-        assert manager.http.get(path).json()["data"] == made
+        assert manager.http.get(path).json()["data"] == created
         narrowed = manager.http.patch(path, json={"scopes": [SUBMIT]})
-        assert narrowed.json()["data"] == {**made, "scopes": [SUBMIT]}
+        assert narrowed.json()["data"] == {**created, "scopes": [SUBMIT]}
         until(lambda: http.get("/v1/tasks").status_code == 403)
         assert error(manager.http.patch(path, json={"scopes": [READ]}))[:2] == (403, "PERMISSION_DENIED")
         second = manager.http.post(f"{path}/rotate", json={"overlap_ms": 3_600_000}).json()["data"]
@@ -69,18 +69,18 @@ def test_token_is_created_narrowed_and_rotated(manager: Running) -> None:
         assert http.get("/v1/queues").status_code == 200
         assert manager.http.post(f"{path}/rotate").status_code == 201
         until(lambda: http.get("/v1/queues").status_code == 401)
-    for again in (manager.http.post(f"{path}/rotate"), manager.http.patch(path, json={"scopes": [SUBMIT]})):
-        assert error(again)[:2] == (409, "FAILED_PRECONDITION")
-        assert again.json()["error"]["details"] == {"state": "ended"}
+    for response in (manager.http.post(f"{path}/rotate"), manager.http.patch(path, json={"scopes": [SUBMIT]})):
+        assert error(response)[:2] == (409, "FAILED_PRECONDITION")
+        assert response.json()["error"]["details"] == {"state": "ended"}
 
 
 def test_a_worker_whose_token_is_narrowed_claims_no_more(manager: Running) -> None:
     connect, consume = ({"scope": scope} for scope in WORKER)
-    made = make(manager, connect, consume)
-    with Socket(manager, made["token"]) as worker:
+    created = make(manager, connect, consume)
+    with Socket(manager, created["token"]) as worker:
         assert worker.hello()["type"] == "welcome"
         assert worker.claim() == []
-        manager.http.patch(f"/v1/tokens/{made['token_id']}", json={"scopes": [connect]})
+        manager.http.patch(f"/v1/tokens/{created['token_id']}", json={"scopes": [connect]})
         until(lambda: worker.ask("claim", queues=["initial"], n=1).get("code") == "PERMISSION_DENIED")
 
 
@@ -88,28 +88,28 @@ def test_token_cannot_grant_more_than_it_has(own: Running) -> None:
     queue = own.http.get("/v1/queues").json()["data"]["items"][0]["queue_id"]
     other = own.http.post("/v1/queues", json={"name": "other"}).json()["data"]["queue_id"]
     name, end = directory_name(own), SystemClock().now() + 3_600_000_000
-    held = (Grant("tokens:manage"), Grant("tasks:read", [queue]))
-    caller = own.seen_by(*own.grant(*held, environment=name, expires_at=end))
-    later = (datetime.now(UTC) + timedelta(hours=2)).isoformat()
-    mine = {"scope": "tasks:read", "queues": [queue]}
+    grants = (Grant("tokens:manage"), Grant("tasks:read", [queue]))
+    caller = own.seen_by(*own.grant(*grants, environment=name, expires_at=end))
+    future_time = (datetime.now(UTC) + timedelta(hours=2)).isoformat()
+    read_scope = {"scope": "tasks:read", "queues": [queue]}
     for fields, refused in (
         ({"scopes": []}, (400, "INVALID_ARGUMENT", "scopes")),
         ({"scopes": [{"scope": "tasks:red"}]}, (400, "INVALID_ARGUMENT", "scopes[0].scope")),
-        ({"scopes": [{**mine, "queues": []}]}, (400, "INVALID_ARGUMENT", "scopes[0].queues")),
-        ({"scopes": [{**mine, "queues": "initial"}]}, (400, "INVALID_ARGUMENT", "scopes[0].queues")),
+        ({"scopes": [{**read_scope, "queues": []}]}, (400, "INVALID_ARGUMENT", "scopes[0].queues")),
+        ({"scopes": [{**read_scope, "queues": "initial"}]}, (400, "INVALID_ARGUMENT", "scopes[0].queues")),
         ({"expires_at": "2020-01-01T00:00:00Z"}, (400, "INVALID_ARGUMENT", "expires_at")),
-        ({"scopes": [mine, {**mine, "queues": ["0" * 32]}]}, (404, "NOT_FOUND", "scopes[1].queues")),
+        ({"scopes": [read_scope, {**read_scope, "queues": ["0" * 32]}]}, (404, "NOT_FOUND", "scopes[1].queues")),
         ({"scopes": [READ]}, (403, "PERMISSION_DENIED", None)),
-        ({"scopes": [{**mine, "queues": [queue, other]}]}, (403, "PERMISSION_DENIED", None)),
-        ({"scopes": [mine, {"scope": "tasks:submit", "queues": [queue]}]}, (403, "PERMISSION_DENIED", None)),
+        ({"scopes": [{**read_scope, "queues": [queue, other]}]}, (403, "PERMISSION_DENIED", None)),
+        ({"scopes": [read_scope, {"scope": "tasks:submit", "queues": [queue]}]}, (403, "PERMISSION_DENIED", None)),
         ({"scopes": [{"scope": "tokens:manage"}]}, (403, "PERMISSION_DENIED", None)),
-        ({"expires_at": later}, (403, "PERMISSION_DENIED", None)),
+        ({"expires_at": future_time}, (403, "PERMISSION_DENIED", None)),
     ):
-        answer = caller.http.post("/v1/tokens", json={"name": "t", "scopes": [mine], **fields})
-        assert error(answer) == refused, fields
+        response = caller.http.post("/v1/tokens", json={"name": "t", "scopes": [read_scope], **fields})
+        assert error(response) == refused, fields
     stronger = f"/v1/tokens/{own.token[4:20]}"
     assert error(caller.http.post(f"{stronger}/rotate"))[:2] == (403, "PERMISSION_DENIED")
-    assert make(caller, mine)["expires_at"] == caller.http.get("/v1/tokens/self").json()["data"]["expires_at"]
+    assert make(caller, read_scope)["expires_at"] == caller.http.get("/v1/tokens/self").json()["data"]["expires_at"]
     caller.http.close()
 
 
@@ -117,16 +117,16 @@ def test_tokens_of_other_environment_return_404(server: Running, manager: Runnin
     theirs = server.token[4:20]
     for token_id in (theirs, "0" * 16, "%00", "x"):
         path = f"/v1/tokens/{token_id}"
-        for answer in (
+        for response in (
             manager.http.get(path),
             manager.http.patch(path, json={"scopes": [READ]}),
             manager.http.delete(path),
             manager.http.post(f"{path}/rotate"),
         ):
-            assert error(answer)[:2] == (404, "NOT_FOUND"), answer.request.url
-    made = [make(manager)["token_id"] for _ in range(3)]
+            assert error(response)[:2] == (404, "NOT_FOUND"), response.request.url
+    token_ids = [make(manager)["token_id"] for _ in range(3)]
     seen = [item["token_id"] for item in pages(manager, "/v1/tokens")]
-    assert seen[:3] == made[::-1]
+    assert seen[:3] == token_ids[::-1]
     assert len(seen) == len(set(seen)) == 5
     assert theirs not in seen
 
@@ -135,8 +135,8 @@ def test_revoked_token_cannot_create_tokens(manager: Running) -> None:
     assert manager.http.get("/v1/tokens").status_code == 200
     with manager.database.write() as connection:
         tenants.revoke_token(connection, manager.token[4:20])
-    answer = manager.http.post("/v1/tokens", json={"name": "late", "scopes": [READ]})
-    assert error(answer)[:2] == (401, "UNAUTHENTICATED")
+    response = manager.http.post("/v1/tokens", json={"name": "late", "scopes": [READ]})
+    assert error(response)[:2] == (401, "UNAUTHENTICATED")
     with manager.database.read() as connection:
         assert "late" not in {row["name"] for row in tenants.list_tokens(connection, manager.environment)}
 
@@ -151,8 +151,8 @@ def test_audit_log_records_actor_and_change(manager: Running) -> None:
     http.post(f"{queue}/purge", json={"states": ["QUEUED"]})
     http.post(f"{queue}/partitions", json={"partition": "p", "action": "pause"})
     definition = {"task": {"queue": "mail", "handler": "h"}, "trigger": {"type": "interval", "every_ms": 3_600_000}}
-    made = http.post("/v1/schedules", json={"name": "hourly", "definition": definition})
-    schedule, schedule_id = made.headers["location"], made.json()["data"]["schedule_id"]
+    response = http.post("/v1/schedules", json={"name": "hourly", "definition": definition})
+    schedule, schedule_id = response.headers["location"], response.json()["data"]["schedule_id"]
     for _ in range(2):
         http.post(f"{schedule}/pause")
     http.delete(schedule)

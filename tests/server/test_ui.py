@@ -58,8 +58,8 @@ def test_a_session_ends_with_its_token(server: Running) -> None:
         page = client.get("/ui/queues/initial")
         assert (page.status_code, 'method="post"' in page.text) == (200, False)
         ((name, session),) = client.cookies.items()
-        again = client.post("/ui/sign-in", data={"token": session}, headers=OWN)
-        assert again.status_code == 403, "a session gets itself no other one"
+        repeated = client.post("/ui/sign-in", data={"token": session}, headers=OWN)
+        assert repeated.status_code == 403, "a session gets itself no other one"
         with server.database.write() as connection:
             tenants.revoke_token(connection, token[4:20])
         until(lambda: client.get("/ui").status_code == 401)
@@ -75,7 +75,7 @@ def test_narrowed_token_sees_no_cached_queue(server: Running) -> None:
     with signed_in(server, token) as client, server.client(token) as api:
         assert "payroll" in client.get("/ui").text
         with server.database.write() as connection:
-            found = tenants.find_token(connection, token[4:20])
-            assert found is not None
-            tenants.narrow_token(connection, found, [Grant("tasks:read", [queue_id])])
+            token_row = tenants.find_token(connection, token[4:20])
+            assert token_row is not None
+            tenants.narrow_token(connection, token_row, [Grant("tasks:read", [queue_id])])
         until(lambda: "payroll" not in api.get("/v1/queues").text and "payroll" not in client.get("/ui").text)

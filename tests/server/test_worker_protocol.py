@@ -17,7 +17,7 @@ from tests.server.kit import Running, Socket, token
 
 
 def test_large_integers_survive_task_lifecycle(own: Running, worker: Socket) -> None:
-    made = own.submit("k", payload={"n": 9007199254740993, "f": 1.0, "big": 10**40}, priority=9)
+    created = own.submit("k", payload={"n": 9007199254740993, "f": 1.0, "big": 10**40}, priority=9)
     (task,) = worker.claim()
     assert list(task)[:9] == [
         *("task_id", "epoch", "reserve_ms", "queue_id", "queue", "handler", "handler_version", "payload_version"),
@@ -25,17 +25,17 @@ def test_large_integers_survive_task_lifecycle(own: Running, worker: Socket) -> 
     ]
     assert task["payload"] == {"n": 9007199254740993, "f": 1.0, "big": 10**40}
     assert (task["attempt"], task["priority"], task["reserve_ms"]) == (1, 9, 10_000)
-    seen = own.task(made["task_id"])
+    seen = own.task(created["task_id"])
     assert (seen["state"], seen["reserved_by"], seen["attempt"]) == ("QUEUED", "w-7", 0)
     started = worker.ask("start", **token(task))
     assert (started["type"], started["attempt"]) == ("started", 1)
     assert 29_000 < started["lease_ms"] <= 30_000
-    assert own.task(made["task_id"])["state"] == "RUNNING"
+    assert own.task(created["task_id"])["state"] == "RUNNING"
     renewed = worker.ask("renew", items=[token(task)])
     assert (renewed["type"], renewed["lost"], renewed["cancel"]) == ("renewed", [], [])
     finished = worker.ask("finish", **token(task), outcome="success", result={"n": 9007199254740993})
     assert (finished["type"], finished["state"]) == ("finished", "SUCCEEDED")
-    done = own.task(made["task_id"], 5000)
+    done = own.task(created["task_id"], 5000)
     assert (done["state"], done["result"], done["attempt"]) == ("SUCCEEDED", {"n": 9007199254740993}, 1)
 
 
@@ -75,23 +75,23 @@ def test_repeated_start_and_finish_are_idempotent(own: Running, worker: Socket) 
     ],
 )
 def test_each_outcome_leads_to_its_state(server: Running, outcome: dict[str, Any], state: str) -> None:
-    made = server.submit(f"outcome-{state}", handler=state)
+    created = server.submit(f"outcome-{state}", handler=state)
     with Socket(server) as worker:
         worker.hello(state)
         task = worker.take()
         assert worker.ask("finish", **token(task), **outcome)["state"] == state
-        again = worker.ask("finish", **token(task), **outcome)
-        assert (again["state"], again["repeated"]) == (state, True)
-    seen = server.task(made["task_id"])
+        repeated = worker.ask("finish", **token(task), **outcome)
+        assert (repeated["state"], repeated["repeated"]) == (state, True)
+    seen = server.task(created["task_id"])
     assert seen["attempt"] == (0 if state == "SCHEDULED" else 1)
 
 
 def test_the_last_attempt_ends_a_task_that_retries(own: Running, worker: Socket) -> None:
-    made = own.submit("k", max_attempts=1)
+    created = own.submit("k", max_attempts=1)
     task = worker.take()
     error = {"type": "OSError", "message": "x" * 5000, "traceback": "t"}
     assert worker.ask("finish", **token(task), outcome="retry", error=error)["state"] == "FAILED"
-    seen = own.task(made["task_id"])
+    seen = own.task(created["task_id"])
     assert seen["error"]["type"] == "OSError"
     assert len(seen["error"]["message"].encode()) <= 2048
     assert seen["error"]["truncated"] is True
@@ -157,27 +157,27 @@ def test_a_full_worker_gets_no_more(own: Running) -> None:
 
 
 def test_released_tasks_are_back_immediately_without_an_attempt(own: Running, worker: Socket) -> None:
-    made = own.submit("k")
+    created = own.submit("k")
     (task,) = worker.claim()
     reply = worker.ask("release", items=[token(task), {"task_id": "0" * 32, "epoch": 1}])
     assert reply["items"] == [token(task)]
     assert reply["unknown"] == [{"task_id": "0" * 32, "epoch": 1}]
-    (again,) = worker.claim()
-    assert (again["task_id"], again["epoch"], again["attempt"]) == (made["task_id"], 2, 1)
+    (redelivered,) = worker.claim()
+    assert (redelivered["task_id"], redelivered["epoch"], redelivered["attempt"]) == (created["task_id"], 2, 1)
 
 
 def test_a_reservation_can_be_cancelled_and_its_start_is_lost(own: Running, worker: Socket) -> None:
-    made = own.submit("k")
+    created = own.submit("k")
     (task,) = worker.claim()
-    reply = own.http.post(f"/v1/tasks/{made['task_id']}/cancel")
+    reply = own.http.post(f"/v1/tasks/{created['task_id']}/cancel")
     assert reply.json()["data"]["state"] == "CANCELLED"
     assert worker.ask("start", **token(task))["code"] == "LEASE_LOST"
 
 
 def test_a_running_task_is_asked_to_stop(own: Running, worker: Socket) -> None:
-    made = own.submit("k")
+    created = own.submit("k")
     task = worker.take()
-    data = own.http.post(f"/v1/tasks/{made['task_id']}/cancel", json={"reason": "no"}).json()["data"]
+    data = own.http.post(f"/v1/tasks/{created['task_id']}/cancel", json={"reason": "no"}).json()["data"]
     assert data["state"] == "RUNNING"
     assert data["cancel_requested_at"] >= data["started_at"]
     assert worker.hear() == {"type": "cancel", **token(task), "reason": "user"}
@@ -235,9 +235,9 @@ def test_resume_keeps_listed_tasks_and_releases_others(own: Running) -> None:
         tasks = first.claim(4)
         first.ask("start", **token(tasks[0]))
         first.ask("start", **token(tasks[1]))
-        named = [token(tasks[0]), token(tasks[2]), {"task_id": "0" * 32, "epoch": 1}]
+        resumed_deliveries = [token(tasks[0]), token(tasks[2]), {"task_id": "0" * 32, "epoch": 1}]
         with Socket(own) as second:
-            welcome = second.hello(resume={"session_id": session, "deliveries": named})
+            welcome = second.hello(resume={"session_id": session, "deliveries": resumed_deliveries})
             assert first.closed() == (4001, "SUPERSEDED")
             assert welcome["session_id"] == session
             assert [(r["task_id"], r["phase"]) for r in welcome["resumed"]] == [
@@ -338,11 +338,11 @@ def test_upgrades_are_refused_with_an_envelope(server: Running) -> None:
     assert refused("tmq_" + "0" * 16 + "_" + "a" * 43) == (401, "UNAUTHENTICATED")
     assert refused(reader) == (403, "PERMISSION_DENIED")
     assert refused(server.token, Origin="https://evil.example") == (403, "PERMISSION_DENIED")
-    where, sent = (
+    socket_url, sent = (
         f"{server.url.replace('http', 'ws', 1)}/v1/workers/connect",
         {"Authorization": f"Bearer {server.token}"},
     )
-    with pytest.raises(InvalidStatus) as caught, connect(where, additional_headers=sent):
+    with pytest.raises(InvalidStatus) as caught, connect(socket_url, additional_headers=sent):
         pass
     content = json.loads(caught.value.response.body)["error"]
     assert (caught.value.response.status_code, content["field"]) == (400, "header.Sec-WebSocket-Protocol")

@@ -30,8 +30,8 @@ Steps = list[dict[str, Any]]
 
 
 def step(name: str, handler: str = "echo", payload: Any = None, *, after: Any = None, **task: Any) -> dict[str, Any]:
-    made = {"name": name, "task": {"queue": "initial", "handler": handler, "payload": payload, **task}}
-    return made if after is None else {**made, "after": after}
+    step_fields = {"name": name, "task": {"queue": "initial", "handler": handler, "payload": payload, **task}}
+    return step_fields if after is None else {**step_fields, "after": after}
 
 
 def start(own: Running, steps: Steps, value: str, key: str = "k") -> httpx2.Response:
@@ -44,8 +44,8 @@ def steps_of(own: Running, run: dict[str, Any], **query: Any) -> Steps:
 
 
 def ended(own: Running, run: dict[str, Any]) -> dict[str, Any]:
-    found: dict[str, Any] = data(own.http.get(f"/v1/tasks/{run['task_id']}", params={"wait_ms": 20_000}))
-    return found
+    root: dict[str, Any] = data(own.http.get(f"/v1/tasks/{run['task_id']}", params={"wait_ms": 20_000}))
+    return root
 
 
 @contextmanager
@@ -63,10 +63,10 @@ def worker(own: Running, broken: list[str] | None = None) -> Iterator[list[Any]]
         return "receipt"
 
     with Client(own.url, own.credentials()) as api:
-        made = Worker(api, ["initial"], handlers={"echo": echo, "break": fail})
-        made.start()
+        started_worker = Worker(api, ["initial"], handlers={"echo": echo, "break": fail})
+        started_worker.start()
         yield payloads
-        made.stop()
+        started_worker.stop()
 
 
 def test_results_enter_the_payloads_of_later_steps(own: Running) -> None:
@@ -78,11 +78,11 @@ def test_results_enter_the_payloads_of_later_steps(own: Running) -> None:
         step("right", payload={"order": order, "gift": True}, priority=5),
         step("ship", payload={"parts": [{"$result": "left"}, {"$result": "right"}]}),
     ]
-    made = start(own, steps, "ship")
-    run = data(made, 201)
+    response = start(own, steps, "ship")
+    run = data(response, 201)
     assert (run["handler"], run["state"], "available_at" in run) == ("taskmq.workflow", "WAITING", False)
-    assert made.headers["location"] == f"/v1/tasks/{run['task_id']}"
-    assert [(one["number"], one["step"], one["state"]) for one in steps_of(own, run)] == [
+    assert response.headers["location"] == f"/v1/tasks/{run['task_id']}"
+    assert [(item["number"], item["step"], item["state"]) for item in steps_of(own, run)] == [
         (1, "order", "QUEUED"),
         (2, "left", "WAITING"),
         (3, "right", "WAITING"),
@@ -91,18 +91,18 @@ def test_results_enter_the_payloads_of_later_steps(own: Running) -> None:
     (hold,) = data(own.http.get(f"/v1/tasks/{steps_of(own, run)[3]['task_id']}/why"))["holds"]
     assert (hold["rule"], hold["text"]) == ("steps", "it waits for step 2, echo and 1 other; that one is WAITING")
     with worker(own) as payloads:
-        found = ended(own, run)
-    whole = {"parts": [[{"n": 9007199254740993}, 1], {"order": {"n": 9007199254740993}, "gift": True}]}
-    assert (found["state"], found["result"]) == ("SUCCEEDED", whole)
-    assert payloads[-1] == whole
+        root = ended(own, run)
+    combined = {"parts": [[{"n": 9007199254740993}, 1], {"order": {"n": 9007199254740993}, "gift": True}]}
+    assert (root["state"], root["result"]) == ("SUCCEEDED", combined)
+    assert payloads[-1] == combined
     assert len(payloads) == 4
 
 
 def test_idempotency_key_deduplicates_workflows(own: Running) -> None:
     steps = [step("a"), step("b", payload=[{"$result": "a"}])]
     run = data(start(own, steps, "b"), 201)
-    again = start(own, steps, "b")
-    assert (data(again)["task_id"], again.headers["idempotency-replayed"]) == (run["task_id"], "true")
+    repeated = start(own, steps, "b")
+    assert (data(repeated)["task_id"], repeated.headers["idempotency-replayed"]) == (run["task_id"], "true")
     traced = [step("a", traceparent=f"00-{'1' * 32}-{'2' * 16}-01", timeout_ms=5000), steps[1]]
     assert data(start(own, traced, "b"))["task_id"] == run["task_id"]
     other = start(own, steps[:1], "a")
@@ -121,13 +121,13 @@ def test_failure_runs_error_branch_and_replay_resumes(own: Running) -> None:
     run = data(start(own, steps, "ship"), 201)
     broken = ["yes"]
     with worker(own, broken) as payloads:
-        found = ended(own, run)
-        assert (found["state"], found["reason"], found["error"]["type"]) == ("FAILED", "steps", "break ended FAILED")
+        root = ended(own, run)
+        assert (root["state"], root["reason"], root["error"]["type"]) == ("FAILED", "steps", "break ended FAILED")
         assert payloads == ["refund", "report"]
         broken.clear()
         assert data(own.http.post(f"/v1/tasks/{run['task_id']}/replay"))["replay_count"] == 1
         assert ended(own, run)["result"] == ["receipt"]
-    assert {one["step"]: one["state"] for one in steps_of(own, run)} == dict.fromkeys(
+    assert {item["step"]: item["state"] for item in steps_of(own, run)} == dict.fromkeys(
         ["pay", "refund", "report", "ship"], "SUCCEEDED"
     )
 
@@ -151,13 +151,13 @@ def test_purge_cancels_the_steps_that_it_would_start(own: Running, of_partition:
     if of_partition:
         path, body = "partitions", {"partition": "!x", "action": "purge"}  # type: ignore[dict-item]
     assert data(own.http.post(f"/v1/queues/{run['queue_id']}/{path}", json=body))["cancelled"] >= 1
-    assert [one["state"] for one in steps_of(own, run)] == ["CANCELLED"] * 2
+    assert [item["state"] for item in steps_of(own, run)] == ["CANCELLED"] * 2
 
 
 def test_a_cancel_ends_all_steps(own: Running) -> None:
     run = data(start(own, [step("a"), step("b", payload=[{"$result": "a"}])], "b"), 201)
     assert data(own.http.post(f"/v1/tasks/{run['task_id']}/cancel"))["state"] == "CANCELLED"
-    assert [one["state"] for one in steps_of(own, run)] == ["CANCELLED"] * 2
+    assert [item["state"] for item in steps_of(own, run)] == ["CANCELLED"] * 2
 
 
 def test_steps_are_paginated(own: Running) -> None:
@@ -165,7 +165,7 @@ def test_steps_are_paginated(own: Running) -> None:
     names, query = [], {"limit": 2}
     while True:
         page = data(own.http.get(f"/v1/workflows/{run['task_id']}/steps", params=query))
-        names += [one["step"] for one in page["items"]]
+        names += [item["step"] for item in page["items"]]
         if "next_cursor" not in page:
             break
         query = {"limit": 2, "cursor": page["next_cursor"]}
@@ -176,21 +176,21 @@ def test_steps_are_paginated(own: Running) -> None:
 
 
 def test_a_task_whose_handler_has_returned_steps_is_not_sent_again(own: Running) -> None:
-    made = own.submit("k", handler="break")
+    created = own.submit("k", handler="break")
     with App("memory://") as app:
-        size = app.ref("size", queue=made["queue_id"])
+        size = app.ref("size", queue=created["queue_id"])
 
         def settle(outcome: Callable[[Delivery], Outcome]) -> None:
-            request = Reserve(queues=[made["queue_id"]], limit=1, worker="library")
+            request = Reserve(queues=[created["queue_id"]], limit=1, worker="library")
             (delivery,) = own.store.reserve(request).deliveries
             assert own.store.settle(Settle(items=[Settlement(delivery, outcome(delivery))])) == [True]
 
         settle(lambda delivery: publish(own.store, delivery, decode(delivery.body), [size.step("abc")], new_workflow()))
-    assert own.task(made["task_id"])["state"] == "WAITING"
+    assert own.task(created["task_id"])["state"] == "WAITING"
     settle(lambda _: Ack(b"3"))
     with worker(own, ["it fails"]):
-        found = ended(own, made)
-    assert (found["state"], found["result"]) == ("SUCCEEDED", [3])
+        root = ended(own, created)
+    assert (root["state"], root["result"]) == ("SUCCEEDED", [3])
 
 
 REFUSED: dict[str, tuple[Steps, str, str, str]] = {
@@ -229,10 +229,10 @@ REFUSED: dict[str, tuple[Steps, str, str, str]] = {
 
 @pytest.mark.parametrize("name", REFUSED)
 def test_invalid_workflow_is_rejected(own: Running, name: str) -> None:
-    steps, value, field, words = REFUSED[name]
-    answer = start(own, steps, value)
-    assert error(answer) == (400, "INVALID_ARGUMENT", field)
-    assert words in answer.json()["error"]["message"]
+    steps, value, field, expected_error = REFUSED[name]
+    response = start(own, steps, value)
+    assert error(response) == (400, "INVALID_ARGUMENT", field)
+    assert expected_error in response.json()["error"]["message"]
     assert data(own.http.get("/v1/tasks"))["items"] == []
 
 
@@ -251,9 +251,9 @@ def own_name(own: Running) -> str:
 
     from taskmq.server.database.tables import environments
 
-    wanted = select(environments.c.name).where(environments.c.environment_id == own.environment)
+    name_query = select(environments.c.name).where(environments.c.environment_id == own.environment)
     with own.database.read() as connection:
-        return str(connection.execute(wanted).scalar_one())
+        return str(connection.execute(name_query).scalar_one())
 
 
 def test_the_examples_of_the_page_on_apps_work(own: Running, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -267,9 +267,9 @@ def test_the_examples_of_the_page_on_apps_work(own: Running, tmp_path: Path, mon
     run = start(own, **json.loads(body.replace('"shop"', '"initial"'))).json()["data"]
     handlers = dict.fromkeys(("fetch", "charge", "refund"), lambda execution: execution.task.payload)
     with page["app"] as app, Client(own.url, own.credentials()) as api:
-        made = Worker(api, ["initial"], handlers=handlers)
-        made.start()
+        started_worker = Worker(api, ["initial"], handlers=handlers)
+        started_worker.start()
         try:
             assert app.handle(run["task_id"]).result(timeout=20) == {"order": 7}
         finally:
-            made.stop()
+            started_worker.stop()

@@ -36,8 +36,8 @@ def test_process_exits_when_parent_is_killed(tmp_path: Path) -> None:
     """Its folder goes, too; the end of the thread that started it is not the end."""
     folder = tmp_path / "data"
     folder.mkdir()
-    words = [sys.executable, "-c", STARTER, str(folder)]
-    with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as starter:
+    arguments = [sys.executable, "-c", STARTER, str(folder)]
+    with subprocess.Popen(arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as starter:
         assert starter.stdout is not None
         pid = int(starter.stdout.readline())
         assert runs(pid)

@@ -197,11 +197,11 @@ def test_endless_task_chain_raises(app: App, monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setattr(inline, "MAX_TASKS_PER_INSTANT", 20)
 
     @app.task
-    def again() -> None:
-        again.enqueue()
+    def requeue() -> None:
+        requeue.enqueue()
 
     with Sandbox(app) as tasks:
-        again.enqueue()
+        requeue.enqueue()
         with pytest.raises(TaskMQError, match="enqueue itself"):
             tasks.run()
 
@@ -227,8 +227,8 @@ def test_datetimes_are_relative_to_caller_clock(app: App) -> None:
         poll.enqueue()
         assert tasks.run("1h") == 13
         noon = datetime.now(UTC) + timedelta(hours=1)
-        first, again = (poll.using(key="noon", run_after=noon).enqueue() for _ in range(2))
-        assert (again.id, again.duplicate) == (first.id, True)
+        first, repeated = (poll.using(key="noon", run_after=noon).enqueue() for _ in range(2))
+        assert (repeated.id, repeated.duplicate) == (first.id, True)
 
 
 def test_schedules_fire_when_time_advances(app: App) -> None:
@@ -240,7 +240,7 @@ def test_schedules_fire_when_time_advances(app: App) -> None:
 
     with Sandbox(app) as tasks:
         assert tasks.run("1h") == 6
-        assert {later - earlier for earlier, later in pairwise(ticks)} == {timedelta(minutes=10)}
+        assert {following - earlier for earlier, following in pairwise(ticks)} == {timedelta(minutes=10)}
         app.schedule(tidy.name).pause()
         assert tasks.run("1h") == 0
 
@@ -319,10 +319,10 @@ def test_real_worker_runs_in_sandbox(app: App) -> None:
 
     with Sandbox(app) as tasks, app.worker() as worker:
         assert asyncio.run(view()) == 8
-        later = double.using(delay="1h").enqueue(5)
+        delayed = double.using(delay="1h").enqueue(5)
         worker.drain()
         tasks.advance("1h")
-        assert later.result(timeout=60) == 10
+        assert delayed.result(timeout=60) == 10
 
 
 # ── coroutines ──
@@ -430,7 +430,7 @@ def test_enqueued_calls_show_bound_arguments_and_options(app: App) -> None:
             send.using(delay=3600),
             send.using(queue="mail", headers={"tenant": "7"}),
         ):
-            assert [found.handle.id for found in tasks.enqueued(same)] == [task.handle.id]
+            assert [enqueued.handle.id for enqueued in tasks.enqueued(same)] == [task.handle.id]
         for other in (app.ref("send"), send.using(delay="2h"), send.using(priority=1)):
             assert tasks.enqueued(other) == []
         tasks.assert_enqueued(send, "ada", noon, n=1)
@@ -456,10 +456,10 @@ def test_invalid_app_or_task_is_rejected(app: App) -> None:
     with pytest.raises(InvalidArgument, match="is not an App"):
         Sandbox("shop:app")  # type: ignore[arg-type]
     with Sandbox(app) as tasks:
-        for ask in (tasks.enqueued, tasks.assert_enqueued, lambda what: running(what).__enter__()):
-            for what in ("send", print):
+        for ask in (tasks.enqueued, tasks.assert_enqueued, lambda handler: running(handler).__enter__()):
+            for handler in ("send", print):
                 with pytest.raises(InvalidArgument, match="is not a task"):
-                    ask(what)  # type: ignore[operator]
+                    ask(handler)  # type: ignore[operator]
     with pytest.raises(TaskMQError, match="entered only once"):
         tasks.__enter__()
 

@@ -109,10 +109,10 @@ class Program:
             settle = Settle(items=[Settlement(pair[side], Ack(b"1"), started_ago=5) for pair in ends])
             claim = Reserve(queues=queues, limit=n, worker="w", lease=LEASE)
             answers.append(store.settle_and_reserve(settle, claim))
-        (told, taken), (told_too, taken_too) = answers
-        assert told == told_too
-        assert list(map(_seen, taken.deliveries)) == list(map(_seen, taken_too.deliveries))
-        self.held += zip(taken.deliveries, taken_too.deliveries, strict=True)
+        (accepted, reserved), (told_too, taken_too) = answers
+        assert accepted == told_too
+        assert list(map(_seen, reserved.deliveries)) == list(map(_seen, taken_too.deliveries))
+        self.held += zip(reserved.deliveries, taken_too.deliveries, strict=True)
 
     def settle(self) -> None:
         random = self.random

@@ -92,12 +92,12 @@ def test_a_damaged_worker_row_hides_no_other(tmp_path: Path) -> None:
 
 def test_another_namespace_cannot_settle_a_delivery(tmp_path: Path) -> None:
     url = f"sqlite:///{tmp_path}/q.db"
-    mine, other = open_store(url), open_store(url, namespace="other")
+    own_store, other = open_store(url), open_store(url, namespace="other")
     App(url).ref("h").enqueue()
-    (delivery,) = mine.reserve(Reserve(queues=["default"], limit=1, worker="w")).deliveries
+    (delivery,) = own_store.reserve(Reserve(queues=["default"], limit=1, worker="w")).deliveries
     settle = Settle(items=[Settlement(delivery, Ack())])
     assert other.settle(settle) == [False]
-    assert mine.settle(settle) == [True]
+    assert own_store.settle(settle) == [True]
 
 
 def test_a_database_from_before_the_first_release_is_refused(tmp_path: Path) -> None:

@@ -20,13 +20,13 @@ from tests.stores import STORES
 def test_a_lease_ends_before_tasks_of_the_next_queue_fall_due(name: str, tmp_path: Path) -> None:
     """They find the slot free that the lease has held, so none of them is parked."""
     clock, params = FakeClock(), Reserve(queues=["a", "b"], limit=1, worker="w")
-    first, *later = (
+    first, *delayed = (
         Message(id=new_id(), queue=queue, handler="h", body=b"{}", limit=Limit("key", 1), run_after=delay)
         for queue, delay in [("a", None), *[("b", Moment(40_000_000, relative=True))] * 3]
     )
     with closing(STORES[name](clock, tmp_path)) as store:
-        store.publish(Publish(messages=[first, *later]))
-        assert [one.id for one in store.reserve(params).deliveries] == [first.id]
+        store.publish(Publish(messages=[first, *delayed]))
+        assert [delivery.id for delivery in store.reserve(params).deliveries] == [first.id]
         clock.advance(60)
-        assert [one.id for one in store.reserve(params).deliveries] == [later[0].id]
-        assert [task and task.parked for task in store.get([one.id for one in later])] == [False] * 3
+        assert [delivery.id for delivery in store.reserve(params).deliveries] == [delayed[0].id]
+        assert [task and task.parked for task in store.get([published.id for published in delayed])] == [False] * 3

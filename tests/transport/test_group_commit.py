@@ -64,11 +64,11 @@ def test_leader_interrupt_does_not_reach_followers() -> None:
     desk, answers = Desk(), {}  # type: tuple[Desk, dict[str, object]]
     first = desk.start("first", answers)
     desk.inside.wait(WAIT)
-    rest = [desk.start(name, answers) for name in "abc"]
+    followers = [desk.start(name, answers) for name in "abc"]
     desk.wait_for(3)
     desk.interrupt = True
     desk.gate.set()
-    for thread in [first, *rest]:
+    for thread in [first, *followers]:
         thread.join(WAIT)
     assert answers == {"first": Interrupted, "a": "a", "b": "b", "c": "c"}
     assert desk.group.call("later") == "later"
@@ -93,7 +93,7 @@ def test_members_of_an_interrupted_group_are_called_again() -> None:
     desk, answers = Desk(), {}  # type: tuple[Desk, dict[str, object]]
     first = desk.start("first", answers)
     desk.inside.wait(WAIT)
-    rest = [desk.start(name, answers) for name in "abc"]
+    followers = [desk.start(name, answers) for name in "abc"]
     desk.wait_for(3)
 
     original, interrupted = desk.together, []
@@ -106,11 +106,11 @@ def test_members_of_an_interrupted_group_are_called_again() -> None:
 
     desk.group._together = once
     desk.gate.set()
-    for thread in [first, *rest]:
+    for thread in [first, *followers]:
         thread.join(WAIT)
     leader = interrupted[0]
-    others = {name: name for name in "abc" if name != leader}
-    assert answers == {"first": "first", leader: Interrupted, **others}
+    other_results = {name: name for name in "abc" if name != leader}
+    assert answers == {"first": "first", leader: Interrupted, **other_results}
 
 
 def test_interrupted_waiter_leaves_queue() -> None:

@@ -51,12 +51,12 @@ def _message(dice: random.Random) -> Message:
 
 def _claim(store: Store, queues: Sequence[str], n: int) -> list[Delivery]:
     """Claim repeatedly while there is more, as a worker does."""
-    taken: list[Delivery] = []
+    deliveries: list[Delivery] = []
     for _ in range(20):
-        got = store.reserve(Reserve(queues=queues, limit=n - len(taken), worker="w", runs=False))
-        taken += got.deliveries
-        if len(taken) == n or not got.more:
-            return taken
+        reserved = store.reserve(Reserve(queues=queues, limit=n - len(deliveries), worker="w", runs=False))
+        deliveries += reserved.deliveries
+        if len(deliveries) == n or not reserved.more:
+            return deliveries
     raise AssertionError("there is always more, and never anything")
 
 
@@ -82,16 +82,16 @@ def _lead(sides: Sequence[Store], queue: str, turns: int) -> None:
     messages = [Message(id=new_id(), queue=queue, handler="h", body=b"{}") for _ in range(turns)]
     for side in sides:
         side.publish(Publish(messages=messages))
-        while held := _claim(side, [queue], 1):
-            side.settle(Settle(items=[Settlement(one, Ack()) for one in held]))
+        while deliveries := _claim(side, [queue], 1):
+            side.settle(Settle(items=[Settlement(delivery, Ack()) for delivery in deliveries]))
         side.purge([message.id for message in messages])
 
 
 def _operate(sides: Sequence[Store], dice: random.Random) -> None:
     """An operator pauses or resumes a queue, and gives another one a new weight."""
-    (one, other), paused, weight = dice.sample(QUEUES, 2), dice.random() < 0.5, dice.choice([1, 3])
+    (first_queue, other), paused, weight = dice.sample(QUEUES, 2), dice.random() < 0.5, dice.choice([1, 3])
     for side in sides:
-        side.pause_queue(one, paused)
+        side.pause_queue(first_queue, paused)
         side.change_queue(other, {"weight": weight})
 
 
@@ -102,30 +102,32 @@ def _run(model: Store, store: Store, clock: FakeClock, dice: random.Random) -> N
         side.configure_queues(configs)
     for queue in dice.sample(QUEUES, dice.choice([0, 1, 4])):
         _lead(sides, queue, int(CATCH_UP) * configs[queue].weight)
-    held: list[tuple[Delivery, ...]] = []
+    claimed_pairs: list[tuple[Delivery, ...]] = []
     for _ in range(60):
-        what = dice.choices(["publish", "claim", "settle", "operate", "wait"], [9, 8, 2, 2, 1])[0]
-        if what == "publish":
+        operation = dice.choices(["publish", "claim", "settle", "operate", "wait"], [9, 8, 2, 2, 1])[0]
+        if operation == "publish":
             messages = [_message(dice) for _ in range(dice.randint(1, 12))]
             for side in sides:
                 side.publish(Publish(messages=messages))
-        elif what == "claim":
+        elif operation == "claim":
             queues = dice.choice([QUEUES, QUEUES, dice.sample(QUEUES, 6), QUEUES[:7], [dice.choice(QUEUES)]])
             for _ in range(dice.choice([1, 1, 1, 12])):
                 n = dice.choice([1, 2, 4])
-                want, got = (_claim(side, queues, n) for side in sides)
-                assert [task.id for task in got] == [task.id for task in want]
-                held += zip(want, got, strict=True)
-        elif what == "settle":
-            dice.shuffle(held)
-            ended, held = held[:8], held[8:]
+                want, actual = (_claim(side, queues, n) for side in sides)
+                assert [task.id for task in actual] == [task.id for task in want]
+                claimed_pairs += zip(want, actual, strict=True)
+        elif operation == "settle":
+            dice.shuffle(claimed_pairs)
+            ended, claimed_pairs = claimed_pairs[:8], claimed_pairs[8:]
             outcomes: list[Outcome] = [dice.choice([Ack(), Ack(), Yield(), Retry(0)]) for _ in ended]
             answers = [
-                side.settle(Settle(items=[Settlement(one[at], how) for one, how in zip(ended, outcomes, strict=True)]))
+                side.settle(
+                    Settle(items=[Settlement(pair[at], outcome) for pair, outcome in zip(ended, outcomes, strict=True)])
+                )
                 for at, side in enumerate(sides)
             ]
             assert answers[0] == answers[1]
-        elif what == "operate":
+        elif operation == "operate":
             _operate(sides, dice)
         else:
             clock.advance(dice.choice([1, 3]))

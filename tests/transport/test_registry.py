@@ -15,7 +15,7 @@ from taskmq.transport.sql.mysql.drivers import mysqldb_driver, pymysql_driver
 
 
 @pytest.mark.parametrize(
-    ("url", "words"),
+    ("url", "expected_error"),
     [
         (
             "carrier-pigeon://loft",
@@ -26,8 +26,8 @@ from taskmq.transport.sql.mysql.drivers import mysqldb_driver, pymysql_driver
         ("memory://name", "write memory://"),
     ],
 )
-def test_unsupported_url_is_rejected(url: str, words: str) -> None:
-    with pytest.raises(ConfigError, match=words) as caught:
+def test_unsupported_url_is_rejected(url: str, expected_error: str) -> None:
+    with pytest.raises(ConfigError, match=expected_error) as caught:
         open_store(url)
     assert "secret" not in str(caught.value)
 
@@ -41,16 +41,16 @@ def test_a_missing_driver_is_named(monkeypatch: pytest.MonkeyPatch, tmp_path: Pa
 
 
 @pytest.mark.parametrize(
-    ("url", "driver", "module", "words"),
+    ("url", "driver", "module", "expected_error"),
     [
         ("mysql+mysqldb://me@127.0.0.1/db", mysqldb_driver, "MySQLdb", "pip install mysqlclient, or write mysql://"),
         ("mariadb://me@127.0.0.1/db", pymysql_driver, "pymysql", r"pip install 'PyMySQL\[rsa\]>=1.1'"),
     ],
 )
 def test_missing_mysql_driver_error_names_package(
-    monkeypatch: pytest.MonkeyPatch, url: str, driver: Any, module: str, words: str
+    monkeypatch: pytest.MonkeyPatch, url: str, driver: Any, module: str, expected_error: str
 ) -> None:
     monkeypatch.setitem(sys.modules, module, None)
     driver.cache_clear()
-    with pytest.raises(ConfigError, match=words):
+    with pytest.raises(ConfigError, match=expected_error):
         open_store(url)

@@ -116,8 +116,8 @@ def test_operations_stay_within_their_budgets(proxy, name):
                 counts["enqueue"].append(proxy.count(lambda: workload.enqueue(1)))
                 counts["exchange"].append(proxy.count(lambda size=size: workload.exchange(size)))
                 assert workload.deliveries
-    over = {kind: trips for kind, trips in counts.items() if max(trips) > budget(proxy.store_name, kind, name)}
-    assert over == {}
+    over_budget = {kind: trips for kind, trips in counts.items() if max(trips) > budget(proxy.store_name, kind, name)}
+    assert over_budget == {}
 
 
 @pytest.mark.parametrize("proxy", STORES, indirect=True)

@@ -69,21 +69,23 @@ def ports() -> Iterator[dict[str, int]]:
 def test_wrong_server_type_is_reported(ports: dict[str, int]) -> None:
 
     def refusal(pair: tuple[str, str]) -> str:
-        found, wanted = pair
-        with pytest.raises(ConfigError) as caught, App(URLS[wanted].format(port=ports[found])) as app:
+        actual_kind, expected_kind = pair
+        with pytest.raises(ConfigError) as caught, App(URLS[expected_kind].format(port=ports[actual_kind])) as app:
             app.ref("h").enqueue()
         return str(caught.value)
 
-    pairs = [(found, wanted) for found in ports for wanted in URLS if found != wanted]
+    pairs = [
+        (actual_kind, expected_kind) for actual_kind in ports for expected_kind in URLS if actual_kind != expected_kind
+    ]
     with ThreadPoolExecutor(len(pairs)) as pool:
-        told = list(pool.map(refusal, pairs))
-    for (found, wanted), text in zip(pairs, told, strict=True):
-        assert re.search(rf"{found}.* answers at 127.0.0.1:{ports[found]}, not {wanted}", text)
+        errors = list(pool.map(refusal, pairs))
+    for (actual_kind, expected_kind), text in zip(pairs, errors, strict=True):
+        assert re.search(rf"{actual_kind}.* answers at 127.0.0.1:{ports[actual_kind]}, not {expected_kind}", text)
     url = URLS["MySQL or MariaDB"].format(port=ports["PostgreSQL"])
-    said = runner().invoke(cli, ["status", "--url", url], prog_name="taskmq")
-    assert said.exit_code == 2
-    assert len(said.stderr.splitlines()) == 1
-    assert "PostgreSQL answers at" in said.stderr
+    invocation = runner().invoke(cli, ["status", "--url", url], prog_name="taskmq")
+    assert invocation.exit_code == 2
+    assert len(invocation.stderr.splitlines()) == 1
+    assert "PostgreSQL answers at" in invocation.stderr
 
 
 # ── tasks of another program ──

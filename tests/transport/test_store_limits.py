@@ -83,7 +83,7 @@ def test_large_batch_is_one_publish(app: App, monkeypatch: pytest.MonkeyPatch) -
     handles = app.enqueue_many([app.ref("h").message(LARGE) for _ in range(25)])
     assert [len(call.messages) for call in calls] == [25]
     claimed = app.store.reserve(Reserve(queues=["default"], limit=3, worker="w")).deliveries
-    assert [one.id for one in claimed] == [handle.id for handle in handles[:3]]
+    assert [delivery.id for delivery in claimed] == [handle.id for handle in handles[:3]]
 
 
 @pytest.mark.parametrize("app", ["redis"], indirect=True)
@@ -105,7 +105,11 @@ def test_maintenance_handles_large_tasks_in_several_rounds(
         assert app.queue("default").purge() == 20
     clock.advance(2)
     rounds = [app.store.maintain(Maintain(limit=100)) for _ in range(3)]
-    assert [(getattr(one, counter), one.more) for one in rounds] == [(8, True), (8, True), (4, False)]
+    assert [(getattr(maintained, counter), maintained.more) for maintained in rounds] == [
+        (8, True),
+        (8, True),
+        (4, False),
+    ]
 
 
 @pytest.mark.parametrize("app", REDIS, indirect=True)
@@ -125,15 +129,15 @@ def test_queue_that_is_behind_does_not_stop_the_maintenance_of_others(app: App, 
     assert app.store.maintain(Maintain(limit=100)).more
     clock.advance(10)
     rounds = [app.store.maintain(Maintain(limit=100)) for _ in range(12)]
-    assert (sum(one.promoted for one in rounds), rounds[-1].more) == (1, True)
+    assert (sum(maintained.promoted for maintained in rounds), rounds[-1].more) == (1, True)
 
 
 @pytest.mark.parametrize("app", REDIS, indirect=True)
 def test_operations_on_large_tasks_reach_every_task(app: App, clock: FakeClock) -> None:
     store = app.store
     ids = [handle.id for handle in app.enqueue_many([app.ref("h").message(LARGE) for _ in range(20)])]
-    held = store.reserve(Reserve(queues=["default"], limit=20, worker="w")).deliveries
-    store.settle(Settle(items=[Settlement(one, Dead("failed")) for one in held]))
+    deliveries = store.reserve(Reserve(queues=["default"], limit=20, worker="w")).deliveries
+    store.settle(Settle(items=[Settlement(delivery, Dead("failed")) for delivery in deliveries]))
     assert store.replay(ids) == [True] * 20
     assert store.cancel(ids) == [TaskState.CANCELLED] * 20
     assert store.purge(ids[:10]) == 10
@@ -149,4 +153,9 @@ def test_operations_on_large_tasks_reach_every_task(app: App, clock: FakeClock) 
 def test_claims_shrink_while_tasks_are_large(app: App) -> None:
     app.enqueue_many([app.ref("h").message(text) for text in [LARGE] * 21 + [""] * 50])
     claims = [app.store.reserve(Reserve(queues=["default"], limit=limit, worker="w")) for limit in (1, 99, 99, 99)]
-    assert [(len(one.deliveries), one.more) for one in claims] == [(1, False), (20, True), (20, True), (30, False)]
+    assert [(len(claim_result.deliveries), claim_result.more) for claim_result in claims] == [
+        (1, False),
+        (20, True),
+        (20, True),
+        (30, False),
+    ]

@@ -31,9 +31,9 @@ def clock() -> FakeClock:
 
 @pytest.fixture(params=NAMES)
 def app(request: pytest.FixtureRequest, clock: FakeClock, tmp_path: Path) -> Iterator[App]:
-    with closing(App("memory://")) as made:
-        made._store = (STORES | {"rabbitmq": rabbitmq_with_state})[request.param](clock, tmp_path)
-        yield made
+    with closing(App("memory://")) as app:
+        app._store = (STORES | {"rabbitmq": rabbitmq_with_state})[request.param](clock, tmp_path)
+        yield app
 
 
 def claim(app: App) -> Any:
@@ -95,8 +95,8 @@ def test_tasks_that_share_an_external_id_are_all_found(app: App) -> None:
     for spelling in (uuid, uuid.hex, str(uuid).upper()):
         assert [task.args for task in app.by_external_id(spelling)] == [[1], [2]]
     assert [task.id for task in app.by_external_id("order 7")] == [handle.id for handle in batch]
-    again = job.using(external_id=uuid).enqueue(2)
-    assert (again.id, again.duplicate, second.duplicate) == (second.id, True, False)
+    repeated = job.using(external_id=uuid).enqueue(2)
+    assert (repeated.id, repeated.duplicate, second.duplicate) == (second.id, True, False)
     assert app.by_external_id("unknown") == []
 
 
@@ -175,6 +175,6 @@ def test_declared_message_is_enqueued_while_a_worker_runs() -> None:
     with pytest.raises(InvalidArgument, match="no external_id"):
         app.declare("other", job.using(external_id="x").message("again"), every=1)
     with app.worker() as worker:
-        assert [one.id for one in app.workers()] == [worker.name]
+        assert [info.id for info in app.workers()] == [worker.name]
         until(lambda: seen)
     assert seen[0] == "hello"

@@ -14,13 +14,13 @@ def index(documents: list[int]) -> None: ...
 
 
 @app.batch(size=10)
-def lengths(words: list[str]) -> list[int]:
-    return [len(word) for word in words]
+def lengths(strings: list[str]) -> list[int]:
+    return [len(word) for word in strings]
 
 
 @app.batch(size=10)
-def parse(words: list[str]) -> list[float | ValueError]:
-    return [ValueError(word) for word in words]
+def parse(strings: list[str]) -> list[float | ValueError]:
+    return [ValueError(word) for word in strings]
 
 
 @app.batch(size=10)

@@ -12,24 +12,24 @@ from taskmq._utils import ids
 
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
-    held = SimpleNamespace(ms=1_800_000_000_000, time_ns=lambda: held.ms * 1_000_000)
-    for name, value in {"time": held, "_last_ms": 0, "_stem": "", "_counter": 0}.items():
+    fake_time = SimpleNamespace(ms=1_800_000_000_000, time_ns=lambda: fake_time.ms * 1_000_000)
+    for name, value in {"time": fake_time, "_last_ms": 0, "_stem": "", "_counter": 0}.items():
         monkeypatch.setattr(ids, name, value)
-    return held
+    return fake_time
 
 
 def test_an_id_is_a_uuid_7_of_its_millisecond(clock: SimpleNamespace) -> None:
     for _ in range(100):
         clock.ms += 1
-        made = UUID(text := ids.new_id())
-        assert (made.hex, made.version, made.variant, made.int >> 80) == (text, 7, RFC_4122, clock.ms)
+        parsed = UUID(text := ids.new_id())
+        assert (parsed.hex, parsed.version, parsed.variant, parsed.int >> 80) == (text, 7, RFC_4122, clock.ms)
 
 
 def test_ids_increase_despite_clock_changes(clock: SimpleNamespace) -> None:
-    made = [ids.new_id(), ids.new_id()]
+    new_ids = [ids.new_id(), ids.new_id()]
     clock.ms -= 5000
-    made.append(ids.new_id())
+    new_ids.append(ids.new_id())
     ids._counter = 2**32 - 2
-    made += [ids.new_id() for _ in range(3)]
-    assert made == sorted(set(made))
-    assert {len(one) for one in made} == {32}
+    new_ids += [ids.new_id() for _ in range(3)]
+    assert new_ids == sorted(set(new_ids))
+    assert {len(task_id) for task_id in new_ids} == {32}

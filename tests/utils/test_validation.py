@@ -38,7 +38,7 @@ def test_int_subclass_is_accepted_as_a_priority(priority: int) -> None:
             *(handle.info().priority for handle in handles),
             submission("send", {"priority": priority})["priority"],
         ]
-    assert [(type(one), one) for one in stored] == [(int, 3)] * 3
+    assert [(type(value), value) for value in stored] == [(int, 3)] * 3
     with pytest.raises(InvalidArgument, match=r"has the type Level: convert it with int\(\)"):
         check_int("weight", priority, 1, 9)
 

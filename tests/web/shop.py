@@ -70,8 +70,8 @@ def end(app: App, queue: str, outcome: Ack | Dead, count: int) -> None:
 class Visitor:
     """A text-only HTTP client for the dashboard."""
 
-    def __init__(self, answer: Callable[[Request], Response]) -> None:
-        self._answer = answer
+    def __init__(self, respond: Callable[[Request], Response]) -> None:
+        self._answer = respond
 
     def get(self, url: str, **headers: str) -> Response:
         """A page."""
@@ -101,13 +101,13 @@ def links(response: Response) -> list[str]:
 
 def forms(response: Response) -> list[tuple[str, dict[str, str]]]:
     """The forms of a page that change something: where they go, and what is in them."""
-    found = []
+    page_forms = []
     for action, inside in re.findall(
         r'<form[^>]* method="post" action="([^"]+)"[^>]*>(.*?)</form>', response.body.decode(), re.DOTALL
     ):
         fields = re.findall(r'<input[^>]*name="([^"]+)"[^>]*?value="([^"]*)"', inside)
-        found.append((html.unescape(action), {name: html.unescape(value) for name, value in fields}))
-    return found
+        page_forms.append((html.unescape(action), {name: html.unescape(value) for name, value in fields}))
+    return page_forms
 
 
 @contextmanager

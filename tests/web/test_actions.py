@@ -63,8 +63,8 @@ def test_bulk_action_continues_with_next_batch(app: App) -> None:
         page = visitor.follow(visitor.post(action, **fields))
         assert "Deleted 20 tasks so far" in text(page)
         ((action, fields),) = forms(page)
-        again = visitor.follow(visitor.post(action, **fields))
-        assert f"Deleted the records of {DEAD} tasks; none are left." in text(again)
+        repeated = visitor.follow(visitor.post(action, **fields))
+        assert f"Deleted the records of {DEAD} tasks; none are left." in text(repeated)
         assert f"of {20} tasks; none are left." in text(visitor.follow(visitor.post(action, **fields)))
     assert dead(app) == 0
 
@@ -118,13 +118,13 @@ def test_bulk_cancel_affects_only_waiting_tasks(app: App) -> None:
 
 def test_dead_partition_head_can_be_retried_or_skipped(app: App) -> None:
     with opened(app) as visitor:
-        (found,) = app.store.partitions("orders", stopped=True)
-        on = {"queue": "orders", "code": found.code}
+        (partition,) = app.store.partitions("orders", stopped=True)
+        on = {"queue": "orders", "code": partition.code}
         visitor.follow(visitor.post("/do/release_head", **on))
         end(app, "orders", Dead("failed", "AddressRejected"), 1)
-        question = visitor.get(next(link for link in links(visitor.get("/partitions")) if "skip_head" in link))
-        assert "2 tasks of !acct-<script> can start" in text(question)
-        ((action, fields),) = forms(question)
+        confirmation = visitor.get(next(link for link in links(visitor.get("/partitions")) if "skip_head" in link))
+        assert "2 tasks of !acct-<script> can start" in text(confirmation)
+        ((action, fields),) = forms(confirmation)
         page = visitor.follow(visitor.post(action, **fields))
         assert "continues without its first task" in text(page)
         assert visitor.post(action, **fields).status == 409

@@ -42,7 +42,9 @@ def test_dashboard_mounts_in_starlette(dashboard: Dashboard) -> None:
     style = client.get(re.findall(r'href="([^"]+\.css)"', page.text)[0])
     assert style.headers["content-type"].startswith("text/css")
     assert style.headers["cache-control"].endswith("immutable")
-    assert {one.headers["x-content-type-options"] for one in (page, style, client.get("/ops/x"))} == {"nosniff"}
+    assert {response.headers["x-content-type-options"] for response in (page, style, client.get("/ops/x"))} == {
+        "nosniff"
+    }
     done = client.post("/ops/do/pause_queue", data={"queue": "mail"}, headers=OWN)
     assert done.headers["location"].startswith("/ops/?done=pause_queue")
     assert client.post("/ops/do/pause_queue", data={"queue": "x" * 70_000}, headers=OWN).status_code == 413
@@ -61,11 +63,11 @@ def test_dashboard_runs_as_wsgi_app(dashboard: Dashboard) -> None:
             "CONTENT_LENGTH": str(len(body)),
         }
         setup_testing_defaults(environ)
-        told: list[str] = []
-        parts = validator(dashboard.wsgi)(environ, lambda status, headers, error=None: told.append(status))
+        statuses: list[str] = []
+        parts = validator(dashboard.wsgi)(environ, lambda status, headers, error=None: statuses.append(status))
         sent = b"".join(parts)
         parts.close()
-        return told[0], sent
+        return statuses[0], sent
 
     status, page = ask("/queues/mail")
     assert status == "200 OK"
@@ -126,12 +128,12 @@ def test_dashboards_on_one_host_keep_separate_sessions() -> None:
         assert isinstance(entry, Response)
         cookies.append(entry.headers["set-cookie"].partition(";")[0])
     for host, key in keys.items():
-        asked = Request(method="GET", path="/", headers={"host": host, "cookie": "; ".join(cookies)})
-        assert key.access(asked) == Access("you", act=True)
+        request = Request(method="GET", path="/", headers={"host": host, "cookie": "; ".join(cookies)})
+        assert key.access(request) == Access("you", act=True)
 
 
 @pytest.mark.parametrize(
-    ("client", "headers", "given"),
+    ("client", "headers", "is_allowed"),
     [
         ("127.0.0.1", {"host": "localhost:8787"}, True),
         ("127.0.0.1", {"host": "dash.example"}, False),
@@ -142,11 +144,11 @@ def test_dashboards_on_one_host_keep_separate_sessions() -> None:
     ids=str,
 )
 def test_metrics_require_local_client_or_token(
-    dashboard: Dashboard, client: str, headers: dict[str, str], given: bool
+    dashboard: Dashboard, client: str, headers: dict[str, str], is_allowed: bool
 ) -> None:
     request = Request(method="GET", path="/metrics", client=client, headers=headers)
     response = AuthMiddleware(dashboard, Key(), "of-metrics-0123456").answer(request)
-    assert (response.status == 200, b"taskmq_queue_tasks" in response.body) == (given, given)
+    assert (response.status == 200, b"taskmq_queue_tasks" in response.body) == (is_allowed, is_allowed)
 
 
 def test_people_sign_in_with_passwords(dashboard: Dashboard, tmp_path: Path) -> None:
@@ -181,23 +183,27 @@ def test_people_sign_in_with_passwords(dashboard: Dashboard, tmp_path: Path) -> 
 
 def test_user_header_is_trusted_only_from_proxy(dashboard: Dashboard) -> None:
     sign_in = Proxy("X-Forwarded-User", ("10.0.0.0/30",))
-    said = {"x-forwarded-user": "kim"}
-    assert sign_in.access(Request(method="GET", path="/", headers=said, client="10.0.0.2")) == Access("kim", act=True)
-    assert sign_in.access(Request(method="GET", path="/", headers=said, client="10.0.0.9")) is None
+    proxy_headers = {"x-forwarded-user": "kim"}
+    assert sign_in.access(Request(method="GET", path="/", headers=proxy_headers, client="10.0.0.2")) == Access(
+        "kim", act=True
+    )
+    assert sign_in.access(Request(method="GET", path="/", headers=proxy_headers, client="10.0.0.9")) is None
     assert sign_in.access(Request(method="GET", path="/", client="10.0.0.2")) is None
-    assert Visitor(AuthMiddleware(dashboard, sign_in).answer).get("/", **said).status == 403
+    assert Visitor(AuthMiddleware(dashboard, sign_in).answer).get("/", **proxy_headers).status == 403
     with pytest.raises(ConfigError, match="--proxy"):
         Proxy("x", ("proxy.example",))
 
 
 @pytest.mark.parametrize(
-    ("text_of_file", "said"), [(None, "be read"), ("", "has no users"), ("#x:y\n", "has no users")]
+    ("text_of_file", "expected_error"), [(None, "be read"), ("", "has no users"), ("#x:y\n", "has no users")]
 )
-def test_missing_or_empty_password_file_fails_startup(tmp_path: Path, text_of_file: str | None, said: str) -> None:
+def test_missing_or_empty_password_file_fails_startup(
+    tmp_path: Path, text_of_file: str | None, expected_error: str
+) -> None:
     file = tmp_path / "team"
     if text_of_file is not None:
         file.write_text(text_of_file)
-    with pytest.raises(ConfigError, match=said):
+    with pytest.raises(ConfigError, match=expected_error):
         Passwords(file)
 
 

@@ -23,7 +23,7 @@ from tests.support.waiting import until
 from tests.web.shop import end, fill, make_app, worker
 
 DEAD = 30
-FLAGS = [f"--disable-{what}" for what in ("gpu", "background-networking", "component-update", "sync")]
+FLAGS = [f"--disable-{feature}" for feature in ("gpu", "background-networking", "component-update", "sync")]
 PAGES = ("/", "/queues/mail", "/queues/mail/settings", "/partitions", "/failures", "/bulk/retry?queue=mail", "/workers")
 
 
@@ -43,9 +43,9 @@ def shop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[App, str]]:
     add_user(folder / "team", "kim", "correct horse", read_only=False)
     with make_app(f"sqlite:///{folder / 'shop.db'}") as app:
         fill(app, DEAD)
-        words = ["--url", app.config.url, "--listen", "127.0.0.1:0", "--password-file", str(folder / "team")]
+        arguments = ["--url", app.config.url, "--listen", "127.0.0.1:0", "--password-file", str(folder / "team")]
         with GuardedProcess(
-            [sys.executable, "-m", "taskmq", "web", *words], str(folder), stdout=subprocess.PIPE
+            [sys.executable, "-m", "taskmq", "web", *arguments], str(folder), stdout=subprocess.PIPE
         ) as process:
             assert process.stdout is not None
             yield app, process.stdout.readline().decode().strip().rstrip("/")
@@ -189,8 +189,8 @@ def test_pages_pass_accessibility_checks(browser: Browser, shop: tuple[App, str]
             f"/workflows/{flow.id}",
         ):
             page.goto(link)
-            found = Axe().run(page)
-            assert found.violations_count == 0, f"{link}: {found.generate_report()}"
+            report = Axe().run(page)
+            assert report.violations_count == 0, f"{link}: {report.generate_report()}"
             assert page.evaluate("document.documentElement.scrollWidth") <= width, link
         assert "it waits for step 1" in page.inner_text("main")
         assert page.evaluate("document.querySelector('nav li:last-child').getBoundingClientRect().right") <= width

@@ -37,19 +37,19 @@ class Dashboards:
         """Advance the clock by the given seconds."""
         for _ in range(seconds // 15):
             self.clock.advance(15)
-            for one in self.open:
-                one._snapshots.forget()
-                one.tick()
+            for dashboard in self.open:
+                dashboard._snapshots.forget()
+                dashboard.tick()
 
 
 def test_one_dashboard_writes_history_with_failover() -> None:
     """Each sample is written once, and another dashboard takes over from a dead writer before a chart has a gap."""
-    here = Dashboards()
-    here.advance(600)
-    assert len(here.another().samples(HOURS)) == 40
-    del here.open[0]
-    here.advance(600)
-    moments = [sample.at for sample in here.another().samples(HOURS)]
+    dashboards = Dashboards()
+    dashboards.advance(600)
+    assert len(dashboards.another().samples(HOURS)) == 40
+    del dashboards.open[0]
+    dashboards.advance(600)
+    moments = [sample.at for sample in dashboards.another().samples(HOURS)]
     assert max(b - a for a, b in pairwise(moments)) <= 45_000_000
     drawn = path([(at, 1.0) for at in moments], moments[0], moments[-1] - moments[0], 2, HOURS.every)
     assert drawn.line.count("M") == 1
@@ -57,20 +57,22 @@ def test_one_dashboard_writes_history_with_failover() -> None:
 
 def test_old_samples_are_overwritten() -> None:
     """A ring holds three hours in steps of 15 seconds, the other one a week in steps of five minutes."""
-    here = Dashboards()
-    here.advance(4 * 3600)
-    assert len(here.open[0]._samples[HOURS]) == 721, "even without a viewer"
-    for known in (here.open[0], here.another()):
-        assert len(known.samples(HOURS)) in (720, 721)
-        assert len(known.samples(WEEK)) == 49
+    dashboards = Dashboards()
+    dashboards.advance(4 * 3600)
+    assert len(dashboards.open[0]._samples[HOURS]) == 721, "even without a viewer"
+    for dashboard in (dashboards.open[0], dashboards.another()):
+        assert len(dashboard.samples(HOURS)) in (720, 721)
+        assert len(dashboard.samples(WEEK)) == 49
 
 
 def test_history_is_recorded_without_visitors(tmp_path: Path) -> None:
     url = f"sqlite:///{tmp_path / 'shop.db'}"
-    words = ["--url", url, "--listen", "127.0.0.1:0"]
+    arguments = ["--url", url, "--listen", "127.0.0.1:0"]
     with (
         App(url) as app,
-        GuardedProcess([sys.executable, "-m", "taskmq", "web", *words], str(tmp_path), stdout=subprocess.PIPE) as web,
+        GuardedProcess(
+            [sys.executable, "-m", "taskmq", "web", *arguments], str(tmp_path), stdout=subprocess.PIPE
+        ) as web,
     ):
         until(lambda: any(app.store.samples([HOURS.slot(app.store.now() - HOURS.every * ago) for ago in range(4)])))
         web.terminate()
@@ -78,11 +80,11 @@ def test_history_is_recorded_without_visitors(tmp_path: Path) -> None:
 
 def test_totals_include_unnamed_queue_counts() -> None:
     """Attempts of workers with very many queues are missing in no total."""
-    known, now = (
+    earlier, now = (
         Snapshot(minute * 60_000_000, [], [worker(totals={"": Totals(succeeded=minute * 7, failed=minute)})])
         for minute in (1, 3)
     )
-    assert sample(known, now).total() == Point(succeeded=7, failed=1)
+    assert sample(earlier, now).total() == Point(succeeded=7, failed=1)
 
 
 def test_a_sample_without_a_queue_is_a_gap_in_its_line() -> None:
@@ -94,7 +96,7 @@ def test_a_sample_without_a_queue_is_a_gap_in_its_line() -> None:
 
 @pytest.mark.parametrize("text", ["", "{", '{"at":"x"}', '{"at":1,"queues":{"q":[1]}}'])
 def test_a_broken_sample_is_a_gap(text: str) -> None:
-    here = Dashboards()
-    here.advance(60)
-    here.store.keep_sample(HOURS.slot(here.clock.now()), text)
-    assert len(here.another().samples(HOURS)) == 3
+    dashboards = Dashboards()
+    dashboards.advance(60)
+    dashboards.store.keep_sample(HOURS.slot(dashboards.clock.now()), text)
+    assert len(dashboards.another().samples(HOURS)) == 3

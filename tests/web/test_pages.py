@@ -36,15 +36,15 @@ def app() -> Iterator[App]:
 
 def every_page(visitor: Visitor, start: str = "/") -> dict[str, Response]:
     """All pages that links lead to."""
-    found: dict[str, Response] = {}
+    pages_by_link: dict[str, Response] = {}
     todo = [start]
     while todo:
         link = todo.pop()
-        if link in found or len(found) > 300:
+        if link in pages_by_link or len(pages_by_link) > 300:
             continue
-        found[link] = page = visitor.get(link)
-        todo += [one for one in links(page) if one.startswith("/")] if page.kind.startswith("text/html") else []
-    return found
+        pages_by_link[link] = page = visitor.get(link)
+        todo += [href for href in links(page) if href.startswith("/")] if page.kind.startswith("text/html") else []
+    return pages_by_link
 
 
 def test_every_link_leads_to_a_page(app: App) -> None:
@@ -103,14 +103,14 @@ def test_secrets_are_redacted(app: App) -> None:
     with opened(app) as visitor:
         task = next(task for task in app.tasks(queue="mail") if task.kwargs.get("password"))
         done = next(task for task in app.tasks(queue="mail", state="SUCCEEDED"))
-        told = [visitor.get(f"/tasks/{task.id}{part}").body.decode() for part in ("", "/arguments")]
-        told += [visitor.get(f"/tasks/{done.id}{part}").body.decode() for part in ("", "/result")]
-    assert all("•••" in one for one in told)
-    assert not any("hunter2" in one or "abc" in re.sub(r"[0-9a-f]{12,}", "", one) for one in told)
+        bodies = [visitor.get(f"/tasks/{task.id}{part}").body.decode() for part in ("", "/arguments")]
+        bodies += [visitor.get(f"/tasks/{done.id}{part}").body.decode() for part in ("", "/result")]
+    assert all("•••" in body for body in bodies)
+    assert not any("hunter2" in body or "abc" in re.sub(r"[0-9a-f]{12,}", "", body) for body in bodies)
 
 
 @pytest.mark.parametrize(
-    ("link", "status", "said"),
+    ("link", "status", "expected_error"),
     [
         ("/nowhere", 404, "There is no such page"),
         ("/queues/nowhere", 404, "There is no queue nowhere"),
@@ -126,20 +126,20 @@ def test_secrets_are_redacted(app: App) -> None:
         ("/bulk/burn?queue=mail", 404, "There is no action burn"),
     ],
 )
-def test_invalid_link_shows_error(app: App, link: str, status: int, said: str) -> None:
+def test_invalid_link_shows_error(app: App, link: str, status: int, expected_error: str) -> None:
     with opened(app) as visitor:
         page = visitor.get(link)
     assert page.status == status
-    assert said in text(page)
+    assert expected_error in text(page)
 
 
 def test_unchanged_page_is_not_resent(app: App) -> None:
     with opened(app) as visitor:
         page = visitor.get("/schedules?tz=Europe/Amsterdam")
-        again = visitor.get("/workflows", **{"if-none-match": visitor.get("/workflows").headers["etag"]})
+        repeated = visitor.get("/workflows", **{"if-none-match": visitor.get("/workflows").headers["etag"]})
         other = visitor.get("/workflows", **{"if-none-match": page.headers["etag"]})
-    assert (again.status, again.body) == (304, b"")
-    assert re.fullmatch(r"\d\d:\d\d:\d\d", again.headers["taskmq-as-of"])
+    assert (repeated.status, repeated.body) == (304, b"")
+    assert re.fullmatch(r"\d\d:\d\d:\d\d", repeated.headers["taskmq-as-of"])
     assert other.status == 200
 
 
@@ -222,8 +222,8 @@ def test_links_stay_where_the_dashboard_is_mounted(app: App) -> None:
     dashboard = Dashboard(app, access=lambda request: Access("kim", act=True))
     page = dashboard.answer(Request(method="GET", path="/queues/mail", root="/ops/tasks"))
     dashboard.close()
-    places = re.findall(r'(?:href|src|action)="([^"]+)"', page.body.decode())
-    assert {place.split("/")[1:3] == ["ops", "tasks"] for place in places if not place.startswith("#")} == {True}
+    targets = re.findall(r'(?:href|src|action)="([^"]+)"', page.body.decode())
+    assert {place.split("/")[1:3] == ["ops", "tasks"] for place in targets if not place.startswith("#")} == {True}
 
 
 def test_task_links_to_its_blocker(app: App) -> None:
@@ -238,8 +238,8 @@ def test_time_zone_persists_across_links(app: App) -> None:
     with opened(app) as visitor:
         for link in ("/", "/partitions", "/failures", "/queues/mail"):
             html = visitor.get(f"{link}?tz=Europe/Amsterdam").body.decode()
-            places = re.findall(r'<a[^>]* href="(/[^"]+)"|<form[^>]* method="post" action="([^"]+)"', html)
-            assert all("tz=Europe%2FAmsterdam" in "".join(place) for place in places)
+            targets = re.findall(r'<a[^>]* href="(/[^"]+)"|<form[^>]* method="post" action="([^"]+)"', html)
+            assert all("tz=Europe%2FAmsterdam" in "".join(place) for place in targets)
             searches = re.findall(r"<form(?![^>]*post)[^>]*>.*?</form>", html, re.DOTALL)
             assert searches
             assert all('name="tz" value="Europe/Amsterdam"' in form for form in searches)
@@ -254,9 +254,9 @@ def test_the_chosen_time_is_shown(app: App) -> None:
 def test_search_finds_a_task_by_external_id_and_its_page_hides_the_attachment(app: App) -> None:
     handle = app.ref("shop.send", external_id="order <7>", attachment="secret").enqueue("ada")
     with opened(app) as visitor:
-        found = visitor.get("/search?q=order+%3C7%3E")
-        assert found.headers["location"] == f"/tasks/{handle.id}"
-        page = text(visitor.follow(found))
+        response = visitor.get("/search?q=order+%3C7%3E")
+        assert response.headers["location"] == f"/tasks/{handle.id}"
+        page = text(visitor.follow(response))
     assert "order <7>" in page
     assert "secret" not in page
 
@@ -275,8 +275,8 @@ def test_each_queue_has_a_page(app: App, name: str) -> None:
     app.ref("shop.send", queue=name).enqueue()
     with opened(app) as visitor:
         for page in (visitor.get("/"), visitor.get(f"/tasks?q={name[:-1] or name}")):
-            found = [*links(page), page.headers.get("location", "")]
-            pages = [visitor.get(urljoin("http://dash.example/", link)) for link in found if "/queues/" in link]
+            page_links = [*links(page), page.headers.get("location", "")]
+            pages = [visitor.get(urljoin("http://dash.example/", link)) for link in page_links if "/queues/" in link]
             assert any(f"<h1>{name}</h1>" in page.body.decode() for page in pages)
 
 
@@ -304,8 +304,8 @@ def test_positional_secrets_are_redacted(app: App) -> None:
     task = login.enqueue("Ada", "hunter2", {"X-Api-Key": "hunter3"}, "hunter4", "hunter5")
     with opened(app) as visitor:
         for link in (f"/tasks/{task.id}", f"/tasks/{task.id}/arguments", "/bulk/cancel?queue=logins"):
-            said = text(visitor.get(link))
-            assert ("Ada" in said, "hunter" in said) == (True, False), link
+            page_text = text(visitor.get(link))
+            assert ("Ada" in page_text, "hunter" in page_text) == (True, False), link
 
 
 def test_a_store_is_asked_again_soon_after_a_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -335,10 +335,10 @@ def test_a_finding_leads_to_its_queue(app: App) -> None:
     """The link of a stopped partition shows it, although another queue with partitions comes first."""
     app.ref("shop.bill", queue="bills").using(partition="customer-7").enqueue()
     with opened(app) as visitor:
-        found = re.findall(r'class="do" href="([^"]+)">([^<]+)', visitor.get("/").body.decode())
-        places = {label: link for link, label in found}
-        assert "Blocked by a failed task" in text(visitor.get(places["Show blocked partitions"]))
-    assert places["See the queue"] == "/queues/imports"
+        page_links = re.findall(r'class="do" href="([^"]+)">([^<]+)', visitor.get("/").body.decode())
+        links_by_label = {label: link for link, label in page_links}
+        assert "Blocked by a failed task" in text(visitor.get(links_by_label["Show blocked partitions"]))
+    assert links_by_label["See the queue"] == "/queues/imports"
 
 
 def test_priority_offset_is_not_shown_as_wait_time() -> None:
@@ -353,8 +353,8 @@ def test_the_rules_of_a_task_are_in_the_chosen_zone(app: App) -> None:
     due = datetime(datetime.now(UTC).year + 1, 1, 3, 12, tzinfo=UTC)
     task = app.ref("shop.send", queue="mail").using(run_after=due).enqueue()
     with opened(app) as visitor:
-        said = text(visitor.get(f"/tasks/{task.id}?tz=Asia/Tokyo"))
-    assert (f"3 Jan {due.year}, 21:00" in said, "T12:00" in said) == (True, False)
+        page_text = text(visitor.get(f"/tasks/{task.id}?tz=Asia/Tokyo"))
+    assert (f"3 Jan {due.year}, 21:00" in page_text, "T12:00" in page_text) == (True, False)
 
 
 def test_damaged_task_is_flagged(tmp_path: Path) -> None:
@@ -366,15 +366,15 @@ def test_damaged_task_is_flagged(tmp_path: Path) -> None:
 
 
 def test_the_badge_counts_stopped_partitions(app: App) -> None:
-    (held,) = app.store.partitions("orders", stopped=True)
+    (partition,) = app.store.partitions("orders", stopped=True)
     with opened(app) as visitor:
         assert "Partitions 1 Schedules" in text(visitor.get("/workers"))
-        visitor.post("/do/release_head", queue="orders", code=held.code)
+        visitor.post("/do/release_head", queue="orders", code=partition.code)
         assert "Partitions Schedules" in text(visitor.get("/workers"))
 
 
 @pytest.mark.parametrize(
-    ("queue", "state", "said"),
+    ("queue", "state", "expected_text"),
     [
         ("imports", "QUEUED", "How to unblock it Resuming queue imports"),
         ("orders", "QUEUED", "How to unblock it Retrying or skipping the failed task"),
@@ -383,10 +383,10 @@ def test_the_badge_counts_stopped_partitions(app: App) -> None:
         ("orders", "FAILED", "Other failures in orders"),
     ],
 )
-def test_task_page_suggests_next_action(app: App, queue: str, state: str, said: str) -> None:
+def test_task_page_suggests_next_action(app: App, queue: str, state: str, expected_text: str) -> None:
     task = next(iter(app.tasks(queue=queue, state=state)))
     with opened(app) as visitor:
-        assert said in text(visitor.get(f"/tasks/{task.id}"))
+        assert expected_text in text(visitor.get(f"/tasks/{task.id}"))
 
 
 def test_workers_page_shows_tasks_per_minute(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -406,6 +406,6 @@ def test_a_dead_task_with_a_damaged_body_is_flagged(tmp_path: Path) -> None:
         end(app, "mail", Dead("failed", "TimeoutError"), 1)
         with closing(sqlite3.connect(tmp_path / "shop.db")) as connection, connection:
             connection.execute("UPDATE taskmq_history SET body = '{'")
-        said = text(visitor.get(f"/tasks/{task.id}"))
-    assert "Its stored arguments are damaged" in said
-    assert "TimeoutError" in said
+        page_text = text(visitor.get(f"/tasks/{task.id}"))
+    assert "Its stored arguments are damaged" in page_text
+    assert "TimeoutError" in page_text

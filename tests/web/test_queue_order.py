@@ -30,12 +30,12 @@ def test_the_next_claim_takes_from_the_queue_that_is_next_in_turn() -> None:
                 end(app, name, Ack(b"null"), 1)
         urgent = app.ref("shop.send", priority=7)
         app.enqueue_many([urgent.using(queue=name).message() for name in ("full", "mail", "off")])
-        said, taken = [], []
+        predicted, served_queues = [], []
         while deliveries := store.reserve(Reserve(queues=names, limit=1, worker="w1")).deliveries:
-            taken += [one.queue for one in deliveries]
-            said += [one.queue.name for one in order(Snapshot.read(store)) if one.words == "Next in turn"]
-    assert taken[1:] == said
-    assert {*taken} == {"full", "mail", "batch", "late"}
+            served_queues += [delivery.queue for delivery in deliveries]
+            predicted += [entry.queue.name for entry in order(Snapshot.read(store)) if entry.words == "Next in turn"]
+    assert served_queues[1:] == predicted
+    assert {*served_queues} == {"full", "mail", "batch", "late"}
 
 
 def test_a_full_queue_keeps_no_slot_from_the_others() -> None:
@@ -46,5 +46,5 @@ def test_a_full_queue_keeps_no_slot_from_the_others() -> None:
         app.enqueue_many([app.ref("shop.send", queue=name).message() for name in ("a", "b")])
         app.store.reserve(Reserve(queues=["full"], limit=1, worker="w1"))
         app.store.heartbeat(worker(running=4), 600_000_000)
-        words = [(one.queue.name, one.words) for one in order(Snapshot.read(app.store))]
-    assert words == [("full", "At its concurrency limit (1)"), ("a", "Next in turn"), ("b", "Second in turn")]
+        labels = [(entry.queue.name, entry.words) for entry in order(Snapshot.read(app.store))]
+    assert labels == [("full", "At its concurrency limit (1)"), ("a", "Next in turn"), ("b", "Second in turn")]

@@ -20,14 +20,14 @@ from tests.web.shop import EVIL, links, opened, text
 
 @pytest.fixture
 def app() -> Iterator[App]:
-    with App("memory://") as made:
+    with App("memory://") as app:
 
-        @made.task(name="send", retry=Retry(max_attempts=1))
+        @app.task(name="send", retry=Retry(max_attempts=1))
         def send(to: str, customer: int = 0, on: date | None = None, token: str = "") -> None:
             if "bad" in to:
                 raise ValueError(f"550 no mailbox {to}")
 
-        yield made
+        yield app
 
 
 def run_all(app: App) -> None:
@@ -63,13 +63,13 @@ def test_bounded_search_says_how_far_it_got_and_continues(tmp_path, monkeypatch:
     for name in ("FIRST_SEARCH_SIZE", "NEXT_SEARCH_SIZE"):
         monkeypatch.setattr(tasks_page, name, 0)
     with App(f"sqlite:///{tmp_path}/q.db") as app, opened(app) as visitor:
-        wanted = app.ref("h").enqueue("needle").id
+        matching_id = app.ref("h").enqueue("needle").id
         app.enqueue_many(app.ref("h").message("hay") for _ in range(25))
         page = visitor.get("/tasks?q=needle")
         for examined in (10, 20):
             assert (listed(page), f"About {examined} tasks searched so far" in text(page)) == ([], True)
             page = visitor.get(next(link for link in links(page) if "after=" in link))
-        assert (listed(page), "All tasks have been searched" in text(page)) == ([wanted], True)
+        assert (listed(page), "All tasks have been searched" in text(page)) == ([matching_id], True)
 
 
 def test_delayed_tasks_are_run_now(app: App, caplog: pytest.LogCaptureFixture) -> None:
@@ -81,7 +81,7 @@ def test_delayed_tasks_are_run_now(app: App, caplog: pytest.LogCaptureFixture) -
         assert "Run now" in text(visitor.get(f"/tasks/{first.id}"))
         page = text(visitor.follow(visitor.post("/do/run_task", task=first.id, back=f"/tasks/{first.id}")))
         assert ("The task is due now" in page, "Run now" in page) == (True, False)
-        done = visitor.post("/do/selected", do="run", **{f"task_{one.id}": "on" for one in (first, second)})
+        done = visitor.post("/do/selected", do="run", **{f"task_{selected.id}": "on" for selected in (first, second)})
         assert "Made 1 task due now" in text(visitor.follow(done))
     assert [handle.state() for handle in (first, second, third)] == ["QUEUED", "QUEUED", "SCHEDULED"]
     assert f"kim: run_task task='{first.id}', 1" in caplog.text
@@ -159,7 +159,7 @@ def test_handler_statistics_leave_their_period_and_stay_within_a_sample(app: App
     assert handler_stats.read(app.store, DAY, now)[0]["h"].total == 40
     assert handler_stats.read(app.store, HOUR, now + 60 * MINUTE)[0] == {}
     handler_stats.add(app.store, HOUR, {f"{number:0128}": Attempts(1) for number in range(1000)}, now + 60 * MINUTE)
-    assert sum(one.total for one in handler_stats.read(app.store, HOUR, now + 60 * MINUTE)[0].values()) == 1000
+    assert sum(counts.total for counts in handler_stats.read(app.store, HOUR, now + 60 * MINUTE)[0].values()) == 1000
 
 
 def test_returned_workflow_is_listed_by_name_with_its_failed_steps_and_can_be_retried(app: App) -> None:

@@ -15,7 +15,7 @@ from tests.web.shop import Visitor, fill, make_app, text
 
 
 @pytest.mark.parametrize(
-    ("operation", "path", "status", "shown"),
+    ("operation", "path", "status", "expected_text"),
     [
         ("stats", "/workers", 503, "Showing data from"),
         ("line", "/queues/mail", 200, "Pause queue"),
@@ -24,7 +24,7 @@ from tests.web.shop import Visitor, fill, make_app, text
     ],
 )
 def test_a_page_does_not_wait_forever(
-    operation: str, path: str, status: int, shown: str, monkeypatch: pytest.MonkeyPatch
+    operation: str, path: str, status: int, expected_text: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A page gives up on a frozen call and shows what it has, does not repeat the call, and recovers with the store."""
     thawed, callers = threading.Event(), []
@@ -45,12 +45,12 @@ def test_a_page_does_not_wait_forever(
             patch.setattr("taskmq.web.timeouts.CALL_TIMEOUT", 0.5)
             patch.setattr(app.store, operation, frozen)
             dashboard._snapshots.forget()
-            page, again = visitor.get(path), visitor.get(path)
+            page, repeated = visitor.get(path), visitor.get(path)
         thawed.set()
         (caller,) = callers
         caller.join(30)
-        assert (page.status, again.status) == (status, status)
-        assert shown in text(page)
+        assert (page.status, repeated.status) == (status, status)
+        assert expected_text in text(page)
         assert "took more than 0.5 s" in text(page)
         dashboard._groups.forget()
         assert "call (" not in text(visitor.get(path))

@@ -23,9 +23,9 @@ left: ContextVar[str] = ContextVar("left", default="nothing")
 LATER = Retry(max_attempts=2, backoff="fixed", base=3600, jitter=False)
 
 
-def say(*words: object) -> None:
+def say(*values: object) -> None:
     with said.open("a") as file:
-        file.write(" ".join(map(str, words)) + "\n")
+        file.write(" ".join(map(str, values)) + "\n")
 
 
 @app.on("before_run")
@@ -52,9 +52,9 @@ async def mourn(context: Context, _: object) -> None:
 
 def find(name: str) -> list[str]:
     """What is bound, and what the task before has left; then leave something."""
-    found = [bound.get(), bound_later.get(), left.get()]
+    values = [bound.get(), bound_later.get(), left.get()]
     left.set(name)
-    return found
+    return values
 
 
 def ordinary(function: Callable[..., Any]) -> Callable[..., Any]:

@@ -158,25 +158,25 @@ def roll(pool: str, restarts: int) -> Report:
 
 
 def _faults(ids: list[str]) -> list[str]:
-    found = []
+    problems = []
     tasks = [task for start in range(0, len(ids), 500) for task in app.store.get(ids[start : start + 500])]
     states = Counter("gone" if task is None else str(task.state) for task in tasks)
     if set(states) != {"SUCCEEDED"}:
-        found.append(f"states {dict(states)}")
-    again = sum(task is not None and task.attempt != 1 for task in tasks)
-    if again:
-        found.append(f"{again} tasks have more than one attempt")
+        problems.append(f"states {dict(states)}")
+    retried_count = sum(task is not None and task.attempt != 1 for task in tasks)
+    if retried_count:
+        problems.append(f"{retried_count} tasks have more than one attempt")
     lines = Path(os.environ["ROLLING_LEDGER"]).read_text().splitlines()
     repeated = [line for line, times in Counter(lines).items() if times > 1]
     if repeated or len(lines) != len(ids):
-        found.append(f"{len(ids)} tasks, {len(lines)} executions, repeated: {repeated[:5]}")
+        problems.append(f"{len(ids)} tasks, {len(lines)} executions, repeated: {repeated[:5]}")
     order: dict[str, list[int]] = defaultdict(list)
     for line in lines:
         kind, code, number = line.split()
         if kind == "ordered":
             order[code].append(int(number))
-    found += [f"partition {code} out of order" for code, numbers in order.items() if numbers != sorted(numbers)]
-    return found
+    problems += [f"partition {code} out of order" for code, numbers in order.items() if numbers != sorted(numbers)]
+    return problems
 
 
 def work(pool: str, name: str) -> int:
@@ -196,8 +196,8 @@ def main(restarts: int, pools: list[str]) -> int:
     for pool in pools:
         with tempfile.TemporaryDirectory() as folder:
             command = [sys.executable, "-m", "tests.worker.rolling", "--roll", pool, str(restarts)]
-            places = {"ROLLING_URL": f"sqlite:///{folder}/q.db", "ROLLING_LEDGER": f"{folder}/ledger"}
-            ran = subprocess.run(command, env={**os.environ, **places}, text=True, check=False)
+            variables = {"ROLLING_URL": f"sqlite:///{folder}/q.db", "ROLLING_LEDGER": f"{folder}/ledger"}
+            ran = subprocess.run(command, env={**os.environ, **variables}, text=True, check=False)
             bad |= ran.returncode
     return bad
 

@@ -20,7 +20,7 @@ MakeSite = Callable[..., Any]
 def test_worker_hooks_share_loop_with_handlers(site: MakeSite, pool: str) -> None:
     """What worker_start opens on the loop is there for every handler, and open until worker_stop has closed it."""
     app: App = site().app
-    said: list[str] = []
+    events: list[str] = []
     client: asyncio.Queue[str]
 
     @app.on("worker_start")
@@ -29,16 +29,16 @@ def test_worker_hooks_share_loop_with_handlers(site: MakeSite, pool: str) -> Non
         await asyncio.sleep(0)
         client = asyncio.Queue()
         client.put_nowait("connection")
-        said.append("open")
+        events.append("open")
 
     @app.on("worker_start")
     def after(_: object) -> None:
-        said.append("started")
+        events.append("started")
 
     @app.on("worker_stop")
     async def close(_: object) -> None:
         await client.get()
-        said.append("closed")
+        events.append("closed")
 
     @app.task
     async def use() -> str:
@@ -49,10 +49,10 @@ def test_worker_hooks_share_loop_with_handlers(site: MakeSite, pool: str) -> Non
 
     handles = [use.enqueue() for _ in range(3)]
     with app.worker(pool=pool) as worker:
-        assert said == ["open", "started"]
+        assert events == ["open", "started"]
         assert worker.drain(TIMEOUT)
     assert [handle.result(timeout=1) for handle in handles] == ["connection"] * 3
-    assert said == ["open", "started", "closed"]
+    assert events == ["open", "started", "closed"]
 
 
 def test_a_hook_of_enqueue_is_awaited_wherever_it_is_called(site: MakeSite) -> None:
@@ -60,7 +60,7 @@ def test_a_hook_of_enqueue_is_awaited_wherever_it_is_called(site: MakeSite) -> N
     seen: list[tuple[str, int]] = []
 
     @app.on("before_enqueue")
-    async def look(message: Message) -> None:
+    async def inspect_message(message: Message) -> None:
         await asyncio.sleep(0)
         seen.append((message.handler, sum(1 for _ in app.tasks())))
 
@@ -103,7 +103,7 @@ def test_an_async_hook_that_fails_changes_nothing(
 
 def test_blocked_loop_does_not_delay_shutdown(site: MakeSite, caplog: pytest.LogCaptureFixture) -> None:
     app: App = site().app
-    blocked, over, closed = threading.Event(), threading.Event(), list[bool]()
+    blocked, is_finished, closed = threading.Event(), threading.Event(), list[bool]()
 
     @app.on("worker_stop")
     async def close(_: object) -> None:
@@ -113,13 +113,13 @@ def test_blocked_loop_does_not_delay_shutdown(site: MakeSite, caplog: pytest.Log
     @app.task
     async def blocks() -> None:
         blocked.set()
-        over.wait(3 * TIMEOUT)
+        is_finished.wait(3 * TIMEOUT)
 
     blocks.enqueue()
     worker = app.worker(pool="asyncio")
     worker.start()
     assert blocked.wait(TIMEOUT)
     worker.stop(grace=0)
-    over.set()
+    is_finished.set()
     assert closed == [True]
     assert "blocks the worker's event loop" in caplog.text

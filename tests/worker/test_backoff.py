@@ -12,9 +12,9 @@ from taskmq.worker.core.backoff import Outage, SharedFailures, pause
 
 def test_delay_doubles_up_to_maximum_with_jitter() -> None:
     """After n failures the pause is between half and all of first * 2**(n-1), and of the longest at most."""
-    for failures, most in [(1, 0.05), (2, 0.1), (5, 0.8), (7, 2.0), (10_000, 2.0)]:
+    for failures, longest in [(1, 0.05), (2, 0.1), (5, 0.8), (7, 2.0), (10_000, 2.0)]:
         pauses = [pause(failures, 0.05, 2.0) for _ in range(200)]
-        assert most / 2 <= min(pauses) < max(pauses) <= most
+        assert longest / 2 <= min(pauses) < max(pauses) <= longest
 
 
 def test_permanent_error_logs_separate_warning(caplog: pytest.LogCaptureFixture) -> None:
@@ -38,15 +38,15 @@ def test_shared_outage_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     """A fault that two components describe differently is logged once, as are the next fault and the recovery."""
     caplog.set_level(logging.INFO, "taskmq.worker")
     shared_failures = SharedFailures()
-    fetch, waiter = (Outage(what, 0.05, 2.0, shared_failures) for what in ("fetch", "waiter"))
+    fetch, waiter = (Outage(activity, 0.05, 2.0, shared_failures) for activity in ("fetch", "waiter"))
     for reason in ("password", "right"):
         for _ in range(2):
             fetch.failed(ConfigError(f"{reason} of 1"))
             waiter.failed(ConfigError(f"{reason} of 2, too"))
     fetch.over()
     waiter.over()
-    said = [message.partition(";")[0] for message in caplog.messages]
-    assert said == [
+    log_messages = [message.partition(";")[0] for message in caplog.messages]
+    assert log_messages == [
         "fetch fails (password of 1)",
         "fetch fails (right of 1)",
         "waiter is available again after 8 failed attempts",
@@ -77,11 +77,11 @@ def test_outage_and_recovery_are_each_logged_once(caplog: pytest.LogCaptureFixtu
 
 
 @pytest.mark.parametrize(
-    "words", ["no schema (relation {} does not exist): migrate", "the user may not do this: denied for {}; grant it"]
+    "template", ["no schema (relation {} does not exist): migrate", "the user may not do this: denied for {}; grant it"]
 )
-def test_errors_differing_in_server_detail_are_logged_once(words: str) -> None:
+def test_errors_differing_in_server_detail_are_logged_once(template: str) -> None:
     shared_failures = SharedFailures()
-    assert [shared_failures.begins("fetch", ConfigError(words.format(name))) for name in ("queues", "locks")] == [
+    assert [shared_failures.begins("fetch", ConfigError(template.format(name))) for name in ("queues", "locks")] == [
         True,
         False,
     ]

@@ -361,12 +361,14 @@ def test_shutdown_hands_back_waiting_items(app: App) -> None:
 @pytest.mark.parametrize("ordered_by", [None, "x"])
 @pytest.mark.parametrize("cooperates", [False, True])
 def test_batch_that_outlasts_the_shutdown_costs_no_attempt(app: App, ordered_by: Any, cooperates: bool) -> None:
-    over = threading.Event()
-    task = recording(app, lambda items: until(lambda: over.is_set() or (cooperates and current().cancelled)), size=4)
+    is_finished = threading.Event()
+    task = recording(
+        app, lambda items: until(lambda: is_finished.is_set() or (cooperates and current().cancelled)), size=4
+    )
     handles = enqueue(task.using(ordered_by=ordered_by), range(4), app)
     with app.worker(grace=0) as worker:
         until(lambda: task.calls)
-    over.set()
+    is_finished.set()
     assert {(handle.info().state, handle.info().attempt) for handle in handles} == {(TaskState.QUEUED, 0)}
     assert worker.stats.lost == 0
 

@@ -49,13 +49,13 @@ def test_worker_runs_only_known_handlers(two: tuple[App, App]) -> None:
         order.append(number)
         return f"new {lang}"
 
-    gone = old.task(name="gone")(lambda: "gone")
+    removed = old.task(name="gone")(lambda: "gone")
     come = new.task(name="come")(lambda: "come")
     handles: list[Handle[Any]] = []
     for number in range(0, 12, 4):
         handles += (send.using(ordered_by="a").enqueue(number), send_in.using(ordered_by="a").enqueue(number + 1, "pl"))
-        handles += (come.using(ordered_by="a").enqueue(), gone.using(ordered_by="a").enqueue())
-        handles += (come.enqueue(), gone.enqueue(), send.enqueue(-1), send_in.enqueue(-1, "de"))
+        handles += (come.using(ordered_by="a").enqueue(), removed.using(ordered_by="a").enqueue())
+        handles += (come.enqueue(), removed.enqueue(), send.enqueue(-1), send_in.enqueue(-1, "de"))
     with ExitStack() as stack:
         for app in two:
             stack.enter_context(app.worker(concurrency=2))
@@ -68,12 +68,12 @@ def test_worker_runs_only_known_handlers(two: tuple[App, App]) -> None:
 def test_worker_does_not_reclaim_unhandled_tasks(two: tuple[App, App], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(unhandled, "REVIEW_INTERVAL", 0.02)
     app, other = two
-    known = app.task(name="known")(lambda: None)
+    supported = app.task(name="known")(lambda: None)
     strange = other.task(name="strange")(lambda: None)
     with app.worker(concurrency=2) as worker:
         waits = [strange.enqueue(), strange.enqueue()]
         until(lambda: worker._unhandled.pairs == (("strange", ""),))
-        ended([known.enqueue() for _ in range(20)])
+        ended([supported.enqueue() for _ in range(20)])
         time.sleep(0.1)
         assert max(app.get(handle.id).epoch for handle in waits) == 1
         assert {app.get(handle.id).state for handle in waits} == {TaskState.QUEUED}
@@ -93,14 +93,14 @@ def test_signature_mismatch_waits_then_fails(two: tuple[App, App], caplog: pytes
     with old.worker(name="w1", concurrency=1) as worker:
         until(lambda: worker._unhandled.pairs)
         assert task.enqueue("me").result(timeout=10) == "me"
-        words = "send(to) cannot be called this way: too many positional arguments"
+        expected_error = "send(to) cannot be called this way: too many positional arguments"
         assert "worker w1 cannot call send with" in old.why(handles[0].id)
-        assert words in old.why(handles[0].id)
-        assert [record.getMessage() for record in caplog.records if words in record.getMessage()] != []
+        assert expected_error in old.why(handles[0].id)
+        assert [record.getMessage() for record in caplog.records if expected_error in record.getMessage()] != []
         worker._registration.renew()
-        (finding,) = [one for one in old.doctor() if one.check == "misfits"]
+        (finding,) = [finding for finding in old.doctor() if finding.check == "misfits"]
         assert "worker w1" in finding.text
-        assert words in finding.text
+        assert expected_error in finding.text
         until(lambda: all(old.get(handle.id).state is TaskState.FAILED for handle in handles))
     assert time.monotonic() - began >= 1.5
     assert {old.get(handle.id).reason for handle in handles} == {"arguments"}
@@ -109,7 +109,7 @@ def test_signature_mismatch_waits_then_fails(two: tuple[App, App], caplog: pytes
 @pytest.mark.parametrize("two", ["memory", "sqlite"], indirect=True)
 def test_unhandled_task_does_not_wake_idle_worker(two: tuple[App, App], monkeypatch: pytest.MonkeyPatch) -> None:
     app, _ = two
-    known = app.task(name="known")(lambda: None)
+    supported = app.task(name="known")(lambda: None)
     claims = 0
 
     def reserve(params: Reserve) -> Reserved:
@@ -125,4 +125,4 @@ def test_unhandled_task_does_not_wake_idle_worker(two: tuple[App, App], monkeypa
         monkeypatch.setattr(app.store, "reserve", reserve)
         time.sleep(0.5)
         assert claims <= 2
-        known.enqueue().result(timeout=10)
+        supported.enqueue().result(timeout=10)

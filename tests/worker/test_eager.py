@@ -18,14 +18,14 @@ UNUSABLE = "sqlite:////no/such/folder/q.db"
 
 @pytest.fixture
 def app() -> Iterator[App]:
-    with App(UNUSABLE) as made:
-        yield made
+    with App(UNUSABLE) as app:
+        yield app
 
 
 @pytest.fixture
 def eager() -> Iterator[App]:
-    with App(UNUSABLE, eager=True) as made:
-        yield made
+    with App(UNUSABLE, eager=True) as app:
+        yield app
 
 
 def test_apply_runs_in_the_calling_thread_with_context_and_hooks(app: App) -> None:

@@ -121,21 +121,21 @@ def test_the_traceback_of_a_coroutine_begins_in_it(app: App, executor: Executor)
 def test_a_coroutine_runs_on_the_loop(app: App, executor: Executor) -> None:
 
     @app.task
-    async def where(n: int) -> list[Any]:
+    async def describe_context(n: int) -> list[Any]:
         await asyncio.to_thread(lambda: current().attempt)
         return [n, threading.current_thread() is not threading.main_thread(), current().attempt]
 
-    assert run(executor, where, 7) == outcome.Ack(b"[7,true,1]")
+    assert run(executor, describe_context, 7) == outcome.Ack(b"[7,true,1]")
 
 
 def test_context_is_set_only_during_task(app: App, executor: Executor) -> None:
     seen: list[Context] = []
 
     @app.task
-    def look() -> None:
+    def inspect_context() -> None:
         seen.append(current())
 
-    message = look.message()
+    message = inspect_context.message()
     executor.run(deliver(message, attempt=2, epoch=9))
     assert (seen[0].task_id, seen[0].attempt, seen[0].epoch) == (message.id, 2, 9)
     with pytest.raises(Exception, match="only inside a handler"):
@@ -168,10 +168,10 @@ def test_exception_is_retried_after_policy_delay(app: App, executor: Executor) -
 
 def test_jitter_draws_from_the_executor_s_randomness(app: App) -> None:
     handler = raising(app, ValueError(), retry=Retry(base=10))
-    one, other = (run(Executor(app, Loop(), Random(3)), handler) for _ in range(2))
-    assert isinstance(one, outcome.Retry)
+    first_outcome, other = (run(Executor(app, Loop(), Random(3)), handler) for _ in range(2))
+    assert isinstance(first_outcome, outcome.Retry)
     assert isinstance(other, outcome.Retry)
-    assert 0 < one.delay == other.delay < 10_000_000
+    assert 0 < first_outcome.delay == other.delay < 10_000_000
 
 
 def test_enqueue_retry_settings_override_handler(app: App, executor: Executor) -> None:
@@ -403,15 +403,15 @@ def test_signature_mismatch_waits_one_hour_in_total(app: App, executor: Executor
     message = app.task(name="h")(lambda: None).message()
     first = executor.run(deliver(message, body=b'{"args":[1]}', epoch=1))
     assert isinstance(first, outcome.Leave)
-    later = {"body": first.body, "version": first.version, "lease_until": NOW + LEASE + HOUR}
-    almost = executor.run(deliver(message, **{**later, "epoch": 2, "lease_until": NOW + LEASE + HOUR - 1}))
+    redelivery = {"body": first.body, "version": first.version, "lease_until": NOW + LEASE + HOUR}
+    almost = executor.run(deliver(message, **{**redelivery, "epoch": 2, "lease_until": NOW + LEASE + HOUR - 1}))
     assert isinstance(almost, outcome.Leave)
     assert almost.misfit is not None
     assert almost.misfit.until == NOW + HOUR
-    dead = executor.run(deliver(message, epoch=2, **later))
+    dead = executor.run(deliver(message, epoch=2, **redelivery))
     assert isinstance(dead, outcome.Dead)
     assert (dead.reason, str(dead.error)[:17]) == ("arguments", "InvalidArgument: ")
-    assert isinstance(executor.run(deliver(message, epoch=3, **later)), outcome.Leave)
+    assert isinstance(executor.run(deliver(message, epoch=3, **redelivery)), outcome.Leave)
 
 
 def test_mismatch_version_lists_all_failed_signatures(app: App, executor: Executor) -> None:
@@ -625,12 +625,12 @@ def test_coroutine_returned_after_timeout_times_out(app: App, executor: Executor
     """A function that uses up the timeout and then returns a coroutine is not taken for one that was cancelled."""
 
     @app.task(timeout=0.01)
-    def late() -> Any:
+    def overrun() -> Any:
         while not current().cancelled:
             executor.overdue(time.monotonic())
         return asyncio.sleep(3600)
 
-    ended = run(executor, late)
+    ended = run(executor, overrun)
     assert isinstance(ended, outcome.Retry)
     assert ended.error == "TimeoutError: the attempt took longer than its timeout of 0.01 s"
 

@@ -121,16 +121,16 @@ def test_leftover_threads_and_processes_do_not_block_exit(tmp_path: Path) -> Non
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_a_fork_can_use_a_store_that_was_in_use() -> None:
     with App("memory://") as app:
-        held, done = threading.Event(), threading.Event()
+        is_locked, done = threading.Event(), threading.Event()
 
         def hold() -> None:
             with app.store._lock, app._lock, app._registry._lock:  # type: ignore[attr-defined]
-                held.set()
+                is_locked.set()
                 done.wait(TIMEOUT)
 
         holder = threading.Thread(target=hold)
         holder.start()
-        assert held.wait(TIMEOUT)
+        assert is_locked.wait(TIMEOUT)
         child = os.fork()
         if child == 0:
             signal.signal(signal.SIGALRM, signal.SIG_DFL)

@@ -20,9 +20,9 @@ TIMES = 4
 class Ran:
     """What became of the tasks, and what their hooks have said."""
 
-    def __init__(self, tasks: dict[str, list[TaskInfo]], said: list[list[str]]) -> None:
+    def __init__(self, tasks: dict[str, list[TaskInfo]], reports: list[list[str]]) -> None:
         self.tasks = tasks
-        self.said = said
+        self.said = reports
 
 
 @pytest.fixture(scope="module", params=POOLS)

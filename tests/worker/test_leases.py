@@ -42,8 +42,8 @@ def test_a_last_attempt_is_marked_started_before_its_handler_runs(site: MakeSite
 
 def test_only_started_tasks_are_marked(site: MakeSite) -> None:
     """Last attempts that wait behind a running one are not marked: a crash must not be blamed on them."""
-    one = site()
-    app: App = one.app
+    deployment = site()
+    app: App = deployment.app
     gate = Gate()
 
     @app.task(retry=Retry(max_attempts=1))
@@ -62,8 +62,8 @@ def test_only_started_tasks_are_marked(site: MakeSite) -> None:
 @POOLS
 def test_a_last_attempt_that_is_cancelled_before_its_start_is_marked_once_at_most(site: MakeSite, pool: str) -> None:
     """The store's refusal to let a last attempt start is final: it goes back, and the store is not asked again."""
-    one = site()
-    app: App = one.app
+    deployment = site()
+    app: App = deployment.app
     gate = Gate()
     ran: list[int] = []
 
@@ -76,26 +76,26 @@ def test_a_last_attempt_that_is_cancelled_before_its_start_is_marked_once_at_mos
         ran.append(1)
 
     work.enqueue()
-    held = once.enqueue()
+    prefetched = once.enqueue()
     with app.worker(pool=pool, concurrency=1, prefetch=8) as worker:
         gate.arrivals.wait()
-        app.store.cancel([held.id])
+        app.store.cancel([prefetched.id])
         gate.open()
         assert worker.drain(10)
     marks = [
         item
-        for call in one.faulty.answered("extend")
+        for call in deployment.faulty.answered("extend")
         for item in call.params[0].items
-        if item.started and item.delivery.id == held.id
+        if item.started and item.delivery.id == prefetched.id
     ]
     assert len(marks) <= 1
     assert not ran
-    assert app.get(held.id).state is TaskState.CANCELLED
+    assert app.get(prefetched.id).state is TaskState.CANCELLED
 
 
 def test_an_earlier_attempt_costs_no_extra_call(site: MakeSite) -> None:
-    one = site()
-    app: App = one.app
+    deployment = site()
+    app: App = deployment.app
 
     @app.task(retry=Retry(max_attempts=2))
     def work() -> None:
@@ -104,13 +104,13 @@ def test_an_earlier_attempt_costs_no_extra_call(site: MakeSite) -> None:
     app.enqueue_many([work.message() for _ in range(20)])
     with app.worker() as worker:
         assert worker.drain(10)
-    assert one.faulty.answered("extend") == []
+    assert deployment.faulty.answered("extend") == []
 
 
 @POOLS
 def test_heartbeats_keep_the_lease_of_a_long_task(site: MakeSite, pool: str) -> None:
-    one = site(lease=0.2)
-    app: App = one.app
+    deployment = site(lease=0.2)
+    app: App = deployment.app
     gate = Gate()
 
     @app.task
@@ -121,7 +121,7 @@ def test_heartbeats_keep_the_lease_of_a_long_task(site: MakeSite, pool: str) -> 
     options = {} if pool == "solo" else {"concurrency": 1}
     with app.worker(pool=pool, prefetch=1, **options) as worker:
         gate.arrivals.wait()
-        beats(one.faulty, 9)
+        beats(deployment.faulty, 9)
         app.store.maintain(Maintain())
         assert app.store.reserve(Reserve(queues=("default",), limit=5, worker="other")).deliveries == []
         gate.open()
@@ -131,8 +131,8 @@ def test_heartbeats_keep_the_lease_of_a_long_task(site: MakeSite, pool: str) -> 
 
 
 def test_a_slow_maintenance_round_delays_no_heartbeat(site: MakeSite) -> None:
-    one = site(lease=0.2)
-    app: App = one.app
+    deployment = site(lease=0.2)
+    app: App = deployment.app
     gate = Gate()
 
     @app.task
@@ -140,14 +140,14 @@ def test_a_slow_maintenance_round_delays_no_heartbeat(site: MakeSite) -> None:
         gate.pass_through()
 
     handle = long.enqueue()
-    one.faulty.hang("maintain")
+    deployment.faulty.hang("maintain")
     with app.worker() as worker:
         gate.arrivals.wait()
-        one.faulty.faults.wait()
-        beats(one.faulty, len(one.faulty.answered("extend")) + 5)
+        deployment.faulty.faults.wait()
+        beats(deployment.faulty, len(deployment.faulty.answered("extend")) + 5)
         gate.open()
         assert worker.drain(10)
-        one.faulty.heal()
+        deployment.faulty.heal()
     assert app.get(handle.id).epoch == 1
 
 
@@ -172,8 +172,8 @@ def test_thread_timeout_sets_cancelled_flag(site: MakeSite) -> None:
 
 
 def test_heartbeats_report_started_tasks(site: MakeSite) -> None:
-    one = site(lease=0.2)
-    app: App = one.app
+    deployment = site(lease=0.2)
+    app: App = deployment.app
     gate = Gate()
 
     @app.task
@@ -183,9 +183,9 @@ def test_heartbeats_report_started_tasks(site: MakeSite) -> None:
     handles = app.enqueue_many([long.message() for _ in range(2)])
     with app.worker(concurrency=1, prefetch=1) as worker:
         gate.arrivals.wait()
-        before = len(one.faulty.answered("extend"))
-        beats(one.faulty, before + 2)
-        last = one.faulty.answered("extend")[-1].params[0]
+        before = len(deployment.faulty.answered("extend"))
+        beats(deployment.faulty, before + 2)
+        last = deployment.faulty.answered("extend")[-1].params[0]
         gate.open()
         assert worker.drain(10)
     assert {item.delivery.id: item.started for item in last.items} == {handles[0].id: True, handles[1].id: False}
@@ -193,8 +193,8 @@ def test_heartbeats_report_started_tasks(site: MakeSite) -> None:
 
 def test_shortest_lease_sets_heartbeat_interval(site: MakeSite) -> None:
     """The worker renews three times within the shortest lease in flight, regardless of the app's lease."""
-    one = site(lease=3600, queues={"quick": QueueConfig(lease=0.2)})
-    app: App = one.app
+    deployment = site(lease=3600, queues={"quick": QueueConfig(lease=0.2)})
+    app: App = deployment.app
     gate = Gate()
 
     @app.task(queue="quick")
@@ -204,7 +204,7 @@ def test_shortest_lease_sets_heartbeat_interval(site: MakeSite) -> None:
     long.enqueue()
     with app.worker() as worker:
         gate.arrivals.wait()
-        beats(one.faulty, 3)
+        beats(deployment.faulty, 3)
         gate.open()
         assert worker.drain(10)
 
@@ -236,8 +236,8 @@ def test_a_cancel_reaches_a_running_handler(site: MakeSite, pool: str) -> None:
 
 
 def test_a_held_task_that_is_cancelled_never_starts(site: MakeSite) -> None:
-    one = site(lease=0.2)
-    app: App = one.app
+    deployment = site(lease=0.2)
+    app: App = deployment.app
     gate = Gate()
 
     @app.task
@@ -248,8 +248,8 @@ def test_a_held_task_that_is_cancelled_never_starts(site: MakeSite) -> None:
     with app.worker(concurrency=1, prefetch=1) as worker:
         gate.arrivals.wait()
         app.store.cancel([handles[1].id])
-        before = len(one.faulty.answered("extend"))
-        beats(one.faulty, before + 2)
+        before = len(deployment.faulty.answered("extend"))
+        beats(deployment.faulty, before + 2)
         gate.open()
         assert worker.drain(10)
     assert len(gate.arrivals.items) == 1
@@ -259,8 +259,8 @@ def test_a_held_task_that_is_cancelled_never_starts(site: MakeSite) -> None:
 def test_a_worker_whose_lease_is_lost_is_fenced(
     site: MakeSite, clock: FakeClock, caplog: pytest.LogCaptureFixture
 ) -> None:
-    one = site(clock)
-    app: App = one.app
+    deployment = site(clock)
+    app: App = deployment.app
     gate = Gate()
 
     @app.task
@@ -285,8 +285,8 @@ def test_a_worker_whose_lease_is_lost_is_fenced(
 
 def test_lost_lease_sets_cancelled_flag(site: MakeSite, clock: FakeClock) -> None:
     """A running handler whose lease is lost sees ``cancelled``; a held one is never started."""
-    one = site(clock, lease=0.2)
-    app: App = one.app
+    deployment = site(clock, lease=0.2)
+    app: App = deployment.app
     gate, saw = Gate(), Record[bool]()
 
     @app.task
@@ -298,25 +298,27 @@ def test_lost_lease_sets_cancelled_flag(site: MakeSite, clock: FakeClock) -> Non
     with app.worker(concurrency=1, prefetch=1, name="mine"):
         gate.arrivals.wait()
         clock.advance(1)
-        others = app.store.reserve(Reserve(queues=("default",), limit=5, worker="other", lease=10**12)).deliveries
-        assert len(others) == 2
-        before = len(one.faulty.answered("extend"))
-        beats(one.faulty, before + 2)
+        other_deliveries = app.store.reserve(
+            Reserve(queues=("default",), limit=5, worker="other", lease=10**12)
+        ).deliveries
+        assert len(other_deliveries) == 2
+        before = len(deployment.faulty.answered("extend"))
+        beats(deployment.faulty, before + 2)
         gate.open()
         assert saw.wait() == [True]
     assert len(gate.arrivals.items) == 1
 
 
 def test_the_worker_is_listed_while_it_lives(site: MakeSite) -> None:
-    one = site()
-    app: App = one.app
+    deployment = site()
+    app: App = deployment.app
 
     @app.task(queue="mail")
     def work() -> None:
         pass
 
     with app.worker(concurrency=3, name="w-1"):
-        one.faulty.calls.wait_until(lambda _: one.faulty.answered("heartbeat"), "the first heartbeat")
+        deployment.faulty.calls.wait_until(lambda _: deployment.faulty.answered("heartbeat"), "the first heartbeat")
         (row,) = app.store.workers()
         assert (row.id, row.queues, row.pool, row.concurrency) == ("w-1", ("mail",), "threads", 3)
         assert work.name in row.handlers

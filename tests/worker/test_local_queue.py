@@ -44,8 +44,8 @@ def names(jobs: list[Job]) -> list[str]:
 
 
 def taken(queue: LocalQueue) -> Iterator[str]:
-    while (found := queue.take_nowait()) is not None:
-        yield found.delivery.id
+    while (next_job := queue.take_nowait()) is not None:
+        yield next_job.delivery.id
 
 
 def test_next_job_is_chosen_by_priority_then_fifo() -> None:
@@ -111,13 +111,13 @@ def test_blocked_partition_jobs_are_released(outcome: Outcome) -> None:
 
 def test_late_jobs_of_blocked_partition_do_not_start() -> None:
     queue = LocalQueue(1)
-    blocker, early, late = (job(name=name, partition="api") for name in ("blocker", "early", "late"))
+    blocker, early, newcomer = (job(name=name, partition="api") for name in ("blocker", "early", "late"))
     queue.done(blocker, Retry(0, partition=True))
     queue.put([early], wake=0)
     queue.forget_stopped([blocker])
-    queue.put([late], wake=0)
+    queue.put([newcomer], wake=0)
     assert not early.startable(0.0)
-    assert late.startable(0.0)
+    assert newcomer.startable(0.0)
 
 
 def test_a_retry_alone_blocks_no_parallel_partition() -> None:
@@ -183,8 +183,8 @@ def test_an_eager_sleep_ends_when_a_thread_runs_out_of_jobs() -> None:
     queue.put([job()], wake=0)
 
     def handle() -> None:
-        while (found := queue.take(own)) is not None:
-            queue.done(found, Ack())
+        while (next_job := queue.take(own)) is not None:
+            queue.done(next_job, Ack())
 
     thread = threading.Thread(target=handle)
     thread.start()
@@ -205,8 +205,8 @@ def test_no_wake_up_is_lost(wake: int) -> None:
     def handle() -> None:
         own = threading.Lock()
         own.acquire()
-        while (found := queue.take(own)) is not None:
-            queue.done(found, Ack())
+        while (next_job := queue.take(own)) is not None:
+            queue.done(next_job, Ack())
 
     threads = [threading.Thread(target=handle, daemon=True) for _ in range(handlers)]
     try:
@@ -215,13 +215,13 @@ def test_no_wake_up_is_lost(wake: int) -> None:
         ended = 0
         while ended < total:
             queue.put([job() for _ in range(batch)], wake=wake)
-            left = batch
-            while left:
+            remaining = batch
+            while remaining:
                 # One at a time, so that threads park and are woken as often as can be.
                 assert queue.sleep(1, 10.0), "all threads sleep although there are jobs"
                 while queue.outcomes:
                     queue.outcomes.popleft()
-                    left -= 1
+                    remaining -= 1
             ended += batch
     finally:
         sys.setswitchinterval(before)

@@ -38,7 +38,9 @@ def test_suspended_tasks_share_one_slot_and_continue_on_send(tasks: Any, notes: 
     handles = [tasks.order.enqueue(), tasks.async_order.enqueue()]
     with tasks.app.worker(pool=pool, concurrency=1):
         for handle in handles:
-            until(lambda: any(one.waiting and one.kind == "receive" for one in handle.checkpoints()))  # noqa: B023
+            until(
+                lambda: any(checkpoint.waiting and checkpoint.kind == "receive" for checkpoint in handle.checkpoints())  # noqa: B023
+            )
         for handle in handles:
             handle.send("approval", "yes")
         assert [handle.result(TIMEOUT) for handle in handles] == [["charge", "yes"], ["async charge", "yes"]]

@@ -52,7 +52,7 @@ def test_apply_config_overwrites(site: MakeSite) -> None:
     app.store.configure_queues({"a": QueueConfig(weight=9), "b": QueueConfig(max_running=5)}, overwrite=True)
     with app.worker(queues="a,b=3", apply_config=True):
         pass
-    stats = {one.name: one.config for one in app.store.stats()}
+    stats = {stored_queue.name: stored_queue.config for stored_queue in app.store.stats()}
     assert (stats["a"].weight, stats["b"].weight, stats["b"].max_running) == (2, 3, 5)
 
 
@@ -72,12 +72,13 @@ def test_invalid_weight_is_rejected(site: MakeSite, queues: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("pool", "told"), [("threads", ["b", "c"]), ("solo", ["b", "c"]), ("asyncio", ["b", "c"]), ("processes", [])]
+    ("pool", "expected_names"),
+    [("threads", ["b", "c"]), ("solo", ["b", "c"]), ("asyncio", ["b", "c"]), ("processes", [])],
 )
-def test_unenforced_timeouts_names_functions_with_a_timeout(pool: str, told: list[str]) -> None:
+def test_unenforced_timeouts_names_functions_with_a_timeout(pool: str, expected_names: list[str]) -> None:
     """Only a child process can stop a function, but any pool can stop a coroutine."""
     handlers = [("c", True, False), ("b", True, False), ("async", True, True), ("free", False, False)]
-    assert unenforced_timeouts(handlers, pool) == told
+    assert unenforced_timeouts(handlers, pool) == expected_names
 
 
 def test_unenforceable_timeouts_are_logged_once(site: MakeSite, caplog: pytest.LogCaptureFixture) -> None:
@@ -94,6 +95,6 @@ def test_unenforceable_timeouts_are_logged_once(site: MakeSite, caplog: pytest.L
 
     with caplog.at_level(logging.WARNING), app.worker(pool="threads"):
         pass
-    (record,) = [one for one in caplog.records if "cannot stop a function" in one.getMessage()]
+    (record,) = [log_record for log_record in caplog.records if "cannot stop a function" in log_record.getMessage()]
     assert "slow, slower" in record.getMessage()
     assert "fine" not in record.getMessage()

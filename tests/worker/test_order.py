@@ -87,8 +87,8 @@ def test_aging_order_holds_among_many_held_tasks(site: MakeSite, clock: FakeCloc
 
 
 def test_an_urgent_task_overtakes_held_ones(site: MakeSite) -> None:
-    one = site()
-    app: App = one.app
+    deployment = site()
+    app: App = deployment.app
     gate, started = Gate(), Record[str]()
 
     @app.task
@@ -101,7 +101,7 @@ def test_an_urgent_task_overtakes_held_ones(site: MakeSite) -> None:
     with app.worker(concurrency=1, prefetch=8) as worker:
         gate.arrivals.wait()
         note.using(priority=9).enqueue("urgent")
-        one.faulty.calls.wait_until(lambda calls: claimed(calls) == 5, "the claim of the urgent task")
+        deployment.faulty.calls.wait_until(lambda calls: claimed(calls) == 5, "the claim of the urgent task")
         gate.open()
         assert worker.drain(10)
     assert started.items == ["first", "urgent", "a", "b", "c"]
@@ -110,8 +110,8 @@ def test_an_urgent_task_overtakes_held_ones(site: MakeSite) -> None:
 @POOLS
 def test_prefetched_tasks_behind_long_task_are_released(site: MakeSite, pool: str) -> None:
     """What is held longer than 20 ms behind a long task goes back, last first, and others get it in order."""
-    one = site()
-    app: App = one.app
+    deployment = site()
+    app: App = deployment.app
     gate = Gate()
 
     @app.task
@@ -122,23 +122,23 @@ def test_prefetched_tasks_behind_long_task_are_released(site: MakeSite, pool: st
     options = {} if pool == "solo" else {"concurrency": 1}
     with app.worker(pool=pool, **options) as worker:
         worker._settling.run_time = 0.0001  # as if many short ones had run: the worker is bold
-        first, *others = app.enqueue_many([work.message(number) for number in range(11)])
-        held = [handle.id for handle in others]
+        first, *prefetched = app.enqueue_many([work.message(number) for number in range(11)])
+        prefetched_ids = [handle.id for handle in prefetched]
         gate.arrivals.wait()
-        one.faulty.calls.wait_until(lambda _: len(settled(one.faulty, Yield)) >= 10, "ten hand-backs")
+        deployment.faulty.calls.wait_until(lambda _: len(settled(deployment.faulty, Yield)) >= 10, "ten hand-backs")
         # On a very busy machine even the first may go back once, before its thread has come to start it.
-        back = [item.delivery.id for item in settled(one.faulty, Yield) if item.delivery.id != first.id]
-        assert back == held[::-1]
+        back = [item.delivery.id for item in settled(deployment.faulty, Yield) if item.delivery.id != first.id]
+        assert back == prefetched_ids[::-1]
         other = app.store.reserve(Reserve(queues=("default",), limit=20, worker="other"))
-        assert [delivery.id for delivery in other.deliveries] == held
+        assert [delivery.id for delivery in other.deliveries] == prefetched_ids
         assert all(delivery.attempt == 1 for delivery in other.deliveries)
         gate.open()
         first.result(timeout=10)
 
 
 def test_a_fixed_prefetch_keeps_what_it_holds(site: MakeSite) -> None:
-    one = site(lease=0.2)
-    app: App = one.app
+    deployment = site(lease=0.2)
+    app: App = deployment.app
     gate = Gate()
 
     @app.task
@@ -150,10 +150,10 @@ def test_a_fixed_prefetch_keeps_what_it_holds(site: MakeSite) -> None:
     with app.worker(concurrency=1, prefetch=5) as worker:
         gate.arrivals.wait()
         # Two heartbeats are further apart than a job may be held with prefetch="auto".
-        one.faulty.calls.wait_until(lambda _: len(one.faulty.answered("extend")) >= 2, "two heartbeats")
+        deployment.faulty.calls.wait_until(lambda _: len(deployment.faulty.answered("extend")) >= 2, "two heartbeats")
         gate.open()
         assert worker.drain(10)
-    assert settled(one.faulty, Yield) == []
+    assert settled(deployment.faulty, Yield) == []
 
 
 @POOLS
@@ -161,12 +161,12 @@ def test_ordered_partitions_run_in_publish_order(site: MakeSite, pool: str) -> N
     app: App = site().app
     order: dict[str, list[int]] = defaultdict(list)
     running: dict[str, int] = defaultdict(int)
-    most = Record[int]()
+    concurrency_samples = Record[int]()
 
     @app.task
     def note(code: str, number: int) -> None:
         running[code] += 1
-        most.add(running[code])
+        concurrency_samples.add(running[code])
         order[code].append(number)
         running[code] -= 1
 
@@ -176,7 +176,7 @@ def test_ordered_partitions_run_in_publish_order(site: MakeSite, pool: str) -> N
     with app.worker(pool=pool, prefetch=64, **options) as worker:
         assert worker.drain(20)
     assert all(order[code] == list(range(100)) for code in codes)
-    assert max(most.items) == 1
+    assert max(concurrency_samples.items) == 1
 
 
 @POOLS
@@ -200,8 +200,8 @@ def test_a_failing_head_runs_again_before_its_followers(site: MakeSite, pool: st
 
 @POOLS
 def test_next_ordered_task_waits_for_stored_outcome(site: MakeSite, pool: str) -> None:
-    one = site()
-    app: App = one.app
+    deployment = site()
+    app: App = deployment.app
     started: Record[str] = Record()
 
     @app.task
@@ -209,19 +209,19 @@ def test_next_ordered_task_waits_for_stored_outcome(site: MakeSite, pool: str) -
         started.add(name)
 
     app.enqueue_many([note.using(ordered_by="x").message(name) for name in "AB"])
-    one.faulty.fail("settle", "settle_and_reserve")
+    deployment.faulty.fail("settle", "settle_and_reserve")
     with app.worker(pool=pool, prefetch=16) as worker:
-        one.faulty.faults.wait(3)
+        deployment.faulty.faults.wait(3)
         assert started.items == ["A"]
-        one.faulty.heal()
+        deployment.faulty.heal()
         assert worker.drain(10)
     assert started.items == ["A", "B"]
 
 
 def test_a_worker_claims_nothing_that_may_not_start(site: MakeSite) -> None:
     """Of an ordered partition the worker holds one task, so that a failure of it concerns no other."""
-    one = site()
-    app: App = one.app
+    deployment = site()
+    app: App = deployment.app
 
     @app.task
     def note(name: str) -> None: ...
@@ -229,17 +229,17 @@ def test_a_worker_claims_nothing_that_may_not_start(site: MakeSite) -> None:
     handles = app.enqueue_many([note.using(ordered_by="x").message(name) for name in "ABC"])
     with app.worker(concurrency=2, prefetch=16) as worker:
         assert worker.drain(10)
-    assert [[delivery.id for delivery in batch] for batch in brought(one.faulty.calls.items) if batch] == [
+    assert [[delivery.id for delivery in batch] for batch in brought(deployment.faulty.calls.items) if batch] == [
         [h.id] for h in handles
     ]
 
 
 def test_unrequested_ordered_followers_are_released(site: MakeSite) -> None:
     """A store that fills empty places with followers, asked or not, still gets its partitions worked off in order."""
-    one = site()
-    app: App = one.app
+    deployment = site()
+    app: App = deployment.app
     started: list[int] = []
-    inner = one.faulty.inner
+    inner = deployment.faulty.inner
     reserve, both = inner.reserve, inner.settle_and_reserve
     inner.reserve = lambda params: reserve(replace(params, runs=True))
     inner.settle_and_reserve = lambda settle, params: both(settle, replace(params, runs=True))
@@ -252,14 +252,14 @@ def test_unrequested_ordered_followers_are_released(site: MakeSite) -> None:
     with app.worker(concurrency=4, prefetch=16) as worker:
         assert worker.drain(10)
     assert started == list(range(20))
-    assert settled(one.faulty, Yield)
+    assert settled(deployment.faulty, Yield)
 
 
 @POOLS
 @pytest.mark.parametrize("signal", [RetryLater, Defer])
 def test_blocked_partition_starts_no_tasks(site: MakeSite, pool: str, signal: type[Exception]) -> None:
-    one = site()
-    app: App = one.app
+    deployment = site()
+    app: App = deployment.app
     started: Record[int] = Record()
 
     @app.task

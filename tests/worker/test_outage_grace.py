@@ -88,12 +88,12 @@ def test_store_reaps_only_leases_that_expired_by_the_limit(name, tmp_path):
 
         (early,) = claim()
         clock.advance(10)
-        (late,) = claim()
-        store.extend(Extend(items=[Renewal(late, started=True)]))
+        (renewed_task,) = claim()
+        store.extend(Extend(items=[Renewal(renewed_task, started=True)]))
         clock.advance(60)
         assert claim(reap_until=early.lease_until - 1) == []
         assert store.maintain(Maintain(reap_until=early.lease_until - 1)).reaped == 0
         assert store.maintain(Maintain(reap_until=early.lease_until)).reaped == 1
-        (again,) = claim(reap_until=early.lease_until)
-        assert (again.id, early.crashes, again.crashes) == (early.id, 0, 1)
-        assert store.extend(Extend(items=[Renewal(late, started=True)]))[0].lease_until is not None
+        (redelivered,) = claim(reap_until=early.lease_until)
+        assert (redelivered.id, early.crashes, redelivered.crashes) == (early.id, 0, 1)
+        assert store.extend(Extend(items=[Renewal(renewed_task, started=True)]))[0].lease_until is not None

@@ -82,8 +82,8 @@ def _postgresql(stack: ExitStack) -> Place:
     place = side.new_location()
     url, user, writer = side.url(place), side.create_password_user(), side.create_writer(place)
     side.execute(f"GRANT {writer} TO {user}")
-    for what, rights in (("TABLES", "SELECT, INSERT, UPDATE, DELETE"), ("SEQUENCES", "USAGE")):
-        side.execute(f"ALTER DEFAULT PRIVILEGES IN SCHEMA {place} GRANT {rights} ON {what} TO {writer}")
+    for objects, rights in (("TABLES", "SELECT, INSERT, UPDATE, DELETE"), ("SEQUENCES", "USAGE")):
+        side.execute(f"ALTER DEFAULT PRIVILEGES IN SCHEMA {place} GRANT {rights} ON {objects} TO {writer}")
 
     def leave_out(statement: str) -> None:
         side.execute(statement)
@@ -169,15 +169,15 @@ def _worker(url: str, folder: Path) -> Iterator[subprocess.Popen[str]]:
             process.kill()
 
 
-def _until(process: Any, words: str) -> list[str]:
+def _until(process: Any, expected_text: str) -> list[str]:
     """The warnings of its log up to the line with these words."""
-    found = []
+    log_lines = []
     for line in process.stderr:
         if " WARNING " in line:
-            found.append(line)
-        if words in line:
-            return found
-    raise AssertionError(f"the worker has ended, and has not said {words!r}")
+            log_lines.append(line)
+        if expected_text in line:
+            return log_lines
+    raise AssertionError(f"the worker has ended, and has not said {expected_text!r}")
 
 
 @pytest.mark.parametrize("name", PLACES)
@@ -189,9 +189,9 @@ def test_worker_survives_recoverable_config_errors(name: str, tmp_path: Path) ->
         place = PLACES[name](stack)
         _, hurt, repair = place.ills[-1]
         hurt()
-        with _worker(place.url, tmp_path) as told:
-            told.send_signal(signal.SIGTERM)
-            assert told.wait(20) == 0
+        with _worker(place.url, tmp_path) as stopped_worker:
+            stopped_worker.send_signal(signal.SIGTERM)
+            assert stopped_worker.wait(20) == 0
         repair()
         place.halt()
         with _worker(place.url, tmp_path) as worker:
@@ -203,19 +203,21 @@ def test_worker_survives_recoverable_config_errors(name: str, tmp_path: Path) ->
                 pack = app.ref("shop.pack")
                 assert pack.enqueue(8).result(timeout=60) == 8
                 assert app.queue("default").stats().config.weight == 2
-                for number, (words, hurt, repair) in enumerate([("", place.halt, place.start), *place.ills]):
+                for number, (expected_error, hurt, repair) in enumerate([("", place.halt, place.start), *place.ills]):
                     hurt()
-                    said = _until(worker, words or " WARNING ")
+                    log_lines = _until(worker, expected_error or " WARNING ")
                     repair()
-                    said += _until(worker, "is available again")
-                    assert len([line for line in said if words in line]) == 1, said
+                    log_lines += _until(worker, "is available again")
+                    assert len([line for line in log_lines if expected_error in line]) == 1, log_lines
                     assert pack.enqueue(number).result(timeout=60) == number
             worker.send_signal(signal.SIGTERM)
             assert worker.wait(60) == 0
 
 
-@pytest.mark.parametrize(("option", "version", "words"), [("?colour=red", 2, "colour"), ("", 99, "upgrade taskmq")])
-def test_unrecoverable_error_aborts_startup(option: str, version: int, words: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("option", "version", "expected_error"), [("?colour=red", 2, "colour"), ("", 99, "upgrade taskmq")]
+)
+def test_unrecoverable_error_aborts_startup(option: str, version: int, expected_error: str, tmp_path: Path) -> None:
     """An unknown option of the URL, and a newer schema: one line and exit code 2."""
     file = tmp_path / "q.db"
     with App(f"sqlite:///{file}") as app:
@@ -224,9 +226,9 @@ def test_unrecoverable_error_aborts_startup(option: str, version: int, words: st
         connection.execute("UPDATE taskmq_schema SET version=?", (version,))
         connection.commit()
     with _start(f"sqlite:///{file}{option}", tmp_path) as worker:
-        _, said = worker.communicate(timeout=60)
+        _, stderr = worker.communicate(timeout=60)
     assert worker.returncode == 2
-    assert words in said.splitlines()[-1]
+    assert expected_error in stderr.splitlines()[-1]
 
 
 def test_foreign_tasks_table_is_rejected(tmp_path: Path) -> None:

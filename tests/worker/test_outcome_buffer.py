@@ -87,8 +87,8 @@ def test_outcomes_are_settled_in_the_order_they_ended(bench: Bench) -> None:
 
 
 def test_blocked_partition_jobs_are_released_after_blocker(bench: Bench) -> None:
-    blocker, *held = [bench.job(name, partition="api") for name in ("1", "2", "3")]
-    bench.queue.put(held, wake=0)
+    blocker, *prefetched = [bench.job(name, partition="api") for name in ("1", "2", "3")]
+    bench.queue.put(prefetched, wake=0)
     bench.end(blocker, Retry(0, partition=True))
     bench.outcome_buffer.collect()
     assert bench.pending() == [("1", "Retry"), ("3", "Yield"), ("2", "Yield")]
@@ -203,12 +203,12 @@ def test_yield_outcome_is_singleton() -> None:
 def test_counters_track_outcomes_and_waits_by_queue() -> None:
     """Each confirmed end is counted for its queue, with the wait of first attempts; beyond 200 pairs together."""
     meter = Meter()
-    for queue, attempt, waited, how in (("q", 1, 0, SUCCEEDED), ("q", 2, 9, FAILED), ("q", 1, 7200, DEAD)):
+    for queue, attempt, waited, ending_kind in (("q", 1, 0, SUCCEEDED), ("q", 2, 9, FAILED), ("q", 1, 7200, DEAD)):
         job = jobs_of([delivery(attempt=attempt)], SENT, RECEIVED)[0]
         job.delivery.queue, job.delivery.available_at = queue, job.at - waited * 1_000_000
         job.delivery.lease_until += 60_000_000  # a heartbeat's: it runs long, and has not waited for that
         job.started = RECEIVED + 0.02
-        meter.ended([job], how)
+        meter.ended([job], ending_kind)
     assert meter.totals() == {"q": Totals(succeeded=1, failed=1, dead=1, waits={0: [0, 1, *[0] * 8, 1]})}
     for number in range(300):
         job = jobs_of([delivery()], SENT, RECEIVED)[0]

@@ -12,12 +12,12 @@ def test_nothing_is_prefetched_before_a_run_time_is_known() -> None:
 
 
 @pytest.mark.parametrize(
-    ("run_time", "held"),
+    ("run_time", "prefetched"),
     [(0.010, 8), (0.005, 16), (0.00125, 64), (0.0001, 256), (0.0, 256), (0.0051, 8), (0.0101, 0), (0.1, 0), (60.0, 0)],
 )
-def test_prefetch_is_half_of_what_the_pool_may_hold(run_time: float, held: int) -> None:
+def test_prefetch_is_half_of_what_the_pool_may_hold(run_time: float, prefetched: int) -> None:
     """Each of eight threads holds as many whole tasks as it starts in 10 ms; never more than 256 in all."""
-    assert prefetch.max_in_flight(8, None, run_time, None) == 8 + held
+    assert prefetch.max_in_flight(8, None, run_time, None) == 8 + prefetched
 
 
 def test_long_running_tasks_stop_the_prefetch_although_recent_ones_were_short() -> None:

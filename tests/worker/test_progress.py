@@ -31,8 +31,8 @@ def told(faulty: Faulty) -> list[Progress]:
 @pytest.mark.parametrize("pool", ["threads", "solo", "asyncio"])
 def test_progress_is_sent_long_before_the_next_heartbeat(site: MakeSite, pool: str) -> None:
     """The latest of many reports reaches the store while the task runs, in one message."""
-    one = site(lease=3600)
-    app: App = one.app
+    deployment = site(lease=3600)
+    app: App = deployment.app
     gate = Gate()
 
     @app.task
@@ -44,16 +44,18 @@ def test_progress_is_sent_long_before_the_next_heartbeat(site: MakeSite, pool: s
     work.enqueue()
     with app.worker(pool=pool) as worker:
         gate.arrivals.wait()
-        one.faulty.calls.wait_until(lambda _: Progress(10_000, 10_000, "nearly") in told(one.faulty), "the progress")
-        assert len(told(one.faulty)) <= 2
+        deployment.faulty.calls.wait_until(
+            lambda _: Progress(10_000, 10_000, "nearly") in told(deployment.faulty), "the progress"
+        )
+        assert len(told(deployment.faulty)) <= 2
         gate.open()
         assert worker.drain(10)
 
 
 def test_progress_is_sent_about_once_a_second(site: MakeSite) -> None:
     """A handler that reports all the time costs the store one call a second, and each has something new."""
-    one = site(lease=3600)
-    app: App = one.app
+    deployment = site(lease=3600)
+    app: App = deployment.app
     stop = Record[int]()
 
     @app.task
@@ -68,10 +70,10 @@ def test_progress_is_sent_about_once_a_second(site: MakeSite) -> None:
 
     work.enqueue()
     with app.worker() as worker:
-        one.faulty.calls.wait_until(lambda _: len(told(one.faulty)) >= 3, "three reports")
+        deployment.faulty.calls.wait_until(lambda _: len(told(deployment.faulty)) >= 3, "three reports")
         stop.add(1)
         assert worker.drain(10)
-    amounts = [progress.done for progress in told(one.faulty)]
+    amounts = [progress.done for progress in told(deployment.faulty)]
     assert amounts == sorted(set(amounts))
 
 
@@ -93,8 +95,8 @@ def test_final_progress_is_stored(site: MakeSite, pool: str) -> None:
 
 
 def test_progress_that_could_not_be_sent_is_sent_later(site: MakeSite) -> None:
-    one = site(lease=3600)
-    app: App = one.app
+    deployment = site(lease=3600)
+    app: App = deployment.app
     gate = Gate()
 
     @app.task
@@ -102,19 +104,19 @@ def test_progress_that_could_not_be_sent_is_sent_later(site: MakeSite) -> None:
         current().progress(1)
         gate.pass_through()
 
-    one.faulty.fail("extend")
+    deployment.faulty.fail("extend")
     work.enqueue()
     with app.worker() as worker:
-        one.faulty.faults.wait()
-        one.faulty.heal()
-        one.faulty.calls.wait_until(lambda _: Progress(1.0) in told(one.faulty), "the progress")
+        deployment.faulty.faults.wait()
+        deployment.faulty.heal()
+        deployment.faulty.calls.wait_until(lambda _: Progress(1.0) in told(deployment.faulty), "the progress")
         gate.open()
         assert worker.drain(10)
 
 
 def test_the_progress_of_ended_tasks_is_forgotten(site: MakeSite) -> None:
-    one = site()
-    app: App = one.app
+    deployment = site()
+    app: App = deployment.app
     gate = Gate()
 
     @app.task
@@ -127,7 +129,7 @@ def test_the_progress_of_ended_tasks_is_forgotten(site: MakeSite) -> None:
     work.enqueue(True)
     with app.worker(concurrency=1) as worker:
         gate.arrivals.wait()
-        one.faulty.calls.wait_until(lambda _: told(one.faulty), "the progress of the last")
+        deployment.faulty.calls.wait_until(lambda _: told(deployment.faulty), "the progress of the last")
         gate.open()
         assert worker.drain(10)
     assert not worker._progress.pending()
@@ -141,7 +143,7 @@ def context(report: Any = None) -> Context:
 
 
 @pytest.mark.parametrize(
-    "words",
+    "arguments",
     [
         (-1,),
         (math.nan,),
@@ -156,14 +158,14 @@ def context(report: Any = None) -> Context:
     ],
     ids=str,
 )
-def test_invalid_progress_is_rejected(words: tuple[Any, ...]) -> None:
+def test_invalid_progress_is_rejected(arguments: tuple[Any, ...]) -> None:
     with pytest.raises(InvalidArgument, match="progress"):
-        context().progress(*words)
+        context().progress(*arguments)
 
 
 def test_progress_keeps_reported_values() -> None:
-    said: list[Progress] = []
-    here = context(lambda _, progress: said.append(progress))
-    here.progress(3)
-    here.progress(3, 2, "x" * 256)
-    assert said == [Progress(3.0), Progress(3.0, 2.0, "x" * 256)]
+    reports: list[Progress] = []
+    task_context = context(lambda _, progress: reports.append(progress))
+    task_context.progress(3)
+    task_context.progress(3, 2, "x" * 256)
+    assert reports == [Progress(3.0), Progress(3.0, 2.0, "x" * 256)]

@@ -46,8 +46,8 @@ def one_thread(pool: str) -> dict[str, Any]:
 
 @POOLS
 def test_stop_releases_prefetched_and_finishes_running_tasks(site: MakeSite, pool: str) -> None:
-    one = site(lease=0.4)
-    app: App = one.app
+    deployment = site(lease=0.4)
+    app: App = deployment.app
     gate = Gate()
 
     @app.task
@@ -57,18 +57,20 @@ def test_stop_releases_prefetched_and_finishes_running_tasks(site: MakeSite, poo
         return number
 
     handles = app.enqueue_many([work.message(number) for number in range(6)])
-    held = [handle.id for handle in handles[1:]]
+    prefetched_ids = [handle.id for handle in handles[1:]]
     with app.worker(prefetch=8, grace=60, **one_thread(pool)) as worker:
         gate.arrivals.wait()
         worker.ask_to_stop()
-        one.faulty.calls.wait_until(lambda _: len(yields(one.faulty)) == 5, "five hand-backs")
-        assert yields(one.faulty) == held[::-1]
+        deployment.faulty.calls.wait_until(lambda _: len(yields(deployment.faulty)) == 5, "five hand-backs")
+        assert yields(deployment.faulty) == prefetched_ids[::-1]
         other = app.store.reserve(Reserve(queues=("default",), limit=10, worker="other")).deliveries
-        assert [delivery.id for delivery in other] == held
+        assert [delivery.id for delivery in other] == prefetched_ids
         assert not worker.join(0)
         # Through the grace the lease of the running one is kept.
-        before = len(one.faulty.answered("extend"))
-        one.faulty.calls.wait_until(lambda _: len(one.faulty.answered("extend")) >= before + 4, "four heartbeats")
+        before = len(deployment.faulty.answered("extend"))
+        deployment.faulty.calls.wait_until(
+            lambda _: len(deployment.faulty.answered("extend")) >= before + 4, "four heartbeats"
+        )
         gate.open()
         assert worker.join(TIMEOUT)
     assert app.get(handles[0].id).result == 0
@@ -77,8 +79,8 @@ def test_stop_releases_prefetched_and_finishes_running_tasks(site: MakeSite, poo
 
 
 def test_nothing_is_reserved_after_the_stop(site: MakeSite) -> None:
-    one = site()
-    app: App = one.app
+    deployment = site()
+    app: App = deployment.app
     gate = Gate()
 
     @app.task
@@ -89,10 +91,10 @@ def test_nothing_is_reserved_after_the_stop(site: MakeSite) -> None:
     with app.worker(concurrency=4) as worker:
         gate.arrivals.wait()
         worker.ask_to_stop()
-        later = work.enqueue()
+        after_stop = work.enqueue()
         gate.open()
-    assert app.get(later.id).state is TaskState.QUEUED
-    assert app.get(later.id).epoch == 0
+    assert app.get(after_stop.id).state is TaskState.QUEUED
+    assert app.get(after_stop.id).epoch == 0
 
 
 @POOLS
@@ -161,8 +163,8 @@ def test_a_coroutine_is_cancelled_when_grace_is_over(site: MakeSite) -> None:
 
 
 def test_outcomes_are_settled_although_the_store_fails_during_the_stop(site: MakeSite) -> None:
-    one = site()
-    app: App = one.app
+    deployment = site()
+    app: App = deployment.app
     gate = Gate()
 
     @app.task
@@ -173,18 +175,18 @@ def test_outcomes_are_settled_although_the_store_fails_during_the_stop(site: Mak
     handle = work.enqueue()
     with app.worker(concurrency=1, grace=60) as worker:
         gate.arrivals.wait()
-        one.faulty.fail("settle", "settle_and_reserve")
+        deployment.faulty.fail("settle", "settle_and_reserve")
         worker.ask_to_stop()
         gate.open()
-        one.faulty.faults.wait(2)
-        one.faulty.heal()
+        deployment.faulty.faults.wait(2)
+        deployment.faulty.heal()
         assert worker.join(TIMEOUT)
     assert app.get(handle.id).result == "done"
 
 
 def test_store_outage_does_not_block_shutdown(site: MakeSite) -> None:
-    one = site()
-    app: App = one.app
+    deployment = site()
+    app: App = deployment.app
     gate = Gate()
 
     @app.task
@@ -195,7 +197,7 @@ def test_store_outage_does_not_block_shutdown(site: MakeSite) -> None:
     worker = app.worker(concurrency=1)
     worker.start()
     gate.arrivals.wait()
-    one.faulty.fail("settle", "settle_and_reserve")
+    deployment.faulty.fail("settle", "settle_and_reserve")
     gate.open()
     worker.ask_to_stop(grace=0)
     assert worker.join(TIMEOUT)
@@ -204,12 +206,12 @@ def test_store_outage_does_not_block_shutdown(site: MakeSite) -> None:
 def test_a_store_that_hangs_does_not_hold_up_the_process(
     site: MakeSite, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    one = site()
-    app: App = one.app
+    deployment = site()
+    app: App = deployment.app
 
     @app.task
     def work() -> None:
-        one.faulty.hang("settle", "settle_and_reserve")
+        deployment.faulty.hang("settle", "settle_and_reserve")
         worker.ask_to_stop(grace=0)
 
     work.enqueue()
@@ -218,13 +220,13 @@ def test_a_store_that_hangs_does_not_hold_up_the_process(
     worker = app.worker(concurrency=1)
     assert worker.run() == 1
     assert "the store hangs" in caplog.text
-    one.faulty.heal()
+    deployment.faulty.heal()
     assert worker.join(TIMEOUT)
 
 
 def test_worker_is_deregistered_after_last_settle(site: MakeSite) -> None:
-    one = site()
-    app: App = one.app
+    deployment = site()
+    app: App = deployment.app
 
     @app.task
     def work() -> None:
@@ -233,7 +235,7 @@ def test_worker_is_deregistered_after_last_settle(site: MakeSite) -> None:
     work.enqueue()
     with app.worker() as worker:
         assert worker.drain(TIMEOUT)
-    operations = [call.operation for call in one.faulty.calls.items]
+    operations = [call.operation for call in deployment.faulty.calls.items]
     assert operations[-1] == "forget"
     assert (
         max(index for index, operation in enumerate(operations) if operation.startswith("settle")) < len(operations) - 1
@@ -251,10 +253,10 @@ def test_no_thread_is_left(site: MakeSite) -> None:
     work.enqueue()
     with app.worker(concurrency=4) as worker:
         assert worker.drain(TIMEOUT)
-    left = set(threading.enumerate()) - before
-    for thread in left:
+    new_threads = set(threading.enumerate()) - before
+    for thread in new_threads:
         thread.join(TIMEOUT)
-    assert [thread.name for thread in left if thread.is_alive()] == []
+    assert [thread.name for thread in new_threads if thread.is_alive()] == []
 
 
 # ── as a process ──
@@ -327,15 +329,15 @@ def test_a_signal_drains_loses_nothing_and_exits_with_0(process: Process, number
         assert set(states) == {TaskState.SUCCEEDED, TaskState.QUEUED}
         assert states[TaskState.SUCCEEDED] == sum(process.executed().values())
         assert all(task.attempt == 0 for task in app.tasks(state=TaskState.QUEUED))
-        rest = Counter[str]()
+        executed_later = Counter[str]()
 
         @app.task(name="work")
         def finish(n: int) -> None:
-            rest[str(n)] += 1
+            executed_later[str(n)] += 1
 
         with app.worker(concurrency=1) as second:
             assert second.drain(60)
-    assert process.executed() + rest == {str(n): 1 for n in range(300)}
+    assert process.executed() + executed_later == {str(n): 1 for n in range(300)}
 
 
 @ALL_POOLS

@@ -33,12 +33,12 @@ def sleep(seconds: float) -> str:
 
 def test_function_is_interrupted_in_the_processes_pool() -> None:
     handles = [clean_up.enqueue(), sleep.using(soft_timeout=0.05).enqueue(60)]
-    in_time, later = sleep.using(soft_timeout=1).enqueue(0), sleep.enqueue(1.2)
+    in_time, slow = sleep.using(soft_timeout=1).enqueue(0), sleep.enqueue(1.2)
     with app.worker(pool="processes", concurrency=1):
         assert handles[0].result(60) == "the attempt took longer than its soft_timeout of 0.05 s"
         with pytest.raises(TaskFailed, match="OutOfTime"):
             handles[1].result(60)
-        assert (in_time.result(60), later.result(60)) == ("slept", "slept")
+        assert (in_time.result(60), slow.result(60)) == ("slept", "slept")
 
 
 @pytest.mark.parametrize("pool", ["threads", "asyncio", "solo"])

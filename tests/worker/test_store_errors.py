@@ -30,8 +30,8 @@ EVERYTHING = (
 
 @POOLS
 def test_work_continues_after_the_store_is_back(site: MakeSite, pool: str) -> None:
-    one = site()
-    app: App = one.app
+    deployment = site()
+    app: App = deployment.app
     gate, ran = Gate(), Counter[int]()
 
     @app.task
@@ -43,12 +43,12 @@ def test_work_continues_after_the_store_is_back(site: MakeSite, pool: str) -> No
     handles = app.enqueue_many([work.message(number) for number in range(50)])
     with app.worker(pool=pool) as worker:
         gate.arrivals.wait()
-        one.faulty.fail(*EVERYTHING)
+        deployment.faulty.fail(*EVERYTHING)
         gate.open()
-        one.faulty.faults.wait_until(
+        deployment.faulty.faults.wait_until(
             lambda operations: sum(operation.startswith("settle") for operation in operations) >= 4, "four tries"
         )
-        one.faulty.heal()
+        deployment.faulty.heal()
         back = monotonic()
         assert worker.drain(10)
         assert monotonic() - back < 5
@@ -58,8 +58,8 @@ def test_work_continues_after_the_store_is_back(site: MakeSite, pool: str) -> No
 
 
 def test_a_worker_starts_while_the_store_fails(site: MakeSite) -> None:
-    one = site()
-    app: App = one.app
+    deployment = site()
+    app: App = deployment.app
     ran = Record[int]()
 
     @app.task
@@ -67,10 +67,10 @@ def test_a_worker_starts_while_the_store_fails(site: MakeSite) -> None:
         ran.add(1)
 
     work.enqueue()
-    one.faulty.fail(*EVERYTHING)
+    deployment.faulty.fail(*EVERYTHING)
     with app.worker() as worker:
-        one.faulty.faults.wait_until(lambda operations: operations.count("reserve") >= 2, "two tries")
-        one.faulty.heal()
+        deployment.faulty.faults.wait_until(lambda operations: operations.count("reserve") >= 2, "two tries")
+        deployment.faulty.heal()
         assert worker.drain(10)
     assert ran.items == [1]
 
@@ -78,8 +78,8 @@ def test_a_worker_starts_while_the_store_fails(site: MakeSite) -> None:
 @pytest.mark.parametrize("pool", ["threads", "solo"])
 def test_recoverable_config_error_does_not_stop_worker(site: MakeSite, pool: str) -> None:
     """A store that refuses a running worker – another password, a right that is gone – is asked until it does not."""
-    one = site(lease=0.5)
-    app: App = one.app
+    deployment = site(lease=0.5)
+    app: App = deployment.app
     ran = Record[int]()
 
     @app.task
@@ -89,12 +89,12 @@ def test_recoverable_config_error_does_not_stop_worker(site: MakeSite, pool: str
     with app.worker(pool=pool) as worker:
         work.enqueue(1)
         ran.wait()
-        one.faulty.fail(*EVERYTHING, error=lambda: ConfigError("refuses the password"))
+        deployment.faulty.fail(*EVERYTHING, error=lambda: ConfigError("refuses the password"))
         for operations in ({"lock", "maintain"}, {"heartbeat", "extend"}, {"reserve", "settle_and_reserve"}):
-            one.faulty.faults.wait_until(
+            deployment.faulty.faults.wait_until(
                 lambda seen, operations=operations: operations & set(seen), f"a refusal of {operations}"
             )
-        one.faulty.heal()
+        deployment.faulty.heal()
         work.enqueue(2)
         assert worker.drain(10)
     assert ran.items == [1, 2]
@@ -102,11 +102,11 @@ def test_recoverable_config_error_does_not_stop_worker(site: MakeSite, pool: str
 
 def test_store_rejection_at_startup_fails_immediately(site: MakeSite) -> None:
     """What is wrong in the URL, such as the password, ends the start before any hook or child process can do harm."""
-    one, started = site(), list[object]()
-    one.app.on("worker_start")(started.append)
-    one.app.task(name="work")(print)
-    one.faulty.fail("heartbeat", error=lambda: ConfigError("refuses the password"))
-    worker = one.app.worker()
+    deployment, started = site(), list[object]()
+    deployment.app.on("worker_start")(started.append)
+    deployment.app.task(name="work")(print)
+    deployment.faulty.fail("heartbeat", error=lambda: ConfigError("refuses the password"))
+    worker = deployment.app.worker()
     with pytest.raises(ConfigError, match="refuses the password"):
         worker.start()
     assert worker.join(5)
@@ -114,8 +114,8 @@ def test_store_rejection_at_startup_fails_immediately(site: MakeSite) -> None:
 
 
 def test_lost_settle_response_causes_no_rerun_or_warning(site: MakeSite, caplog: pytest.LogCaptureFixture) -> None:
-    one = site()
-    app: App = one.app
+    deployment = site()
+    app: App = deployment.app
     gate, ran = Gate(), Counter[int]()
 
     @app.task
@@ -126,10 +126,10 @@ def test_lost_settle_response_causes_no_rerun_or_warning(site: MakeSite, caplog:
     handles = app.enqueue_many([work.message(number) for number in range(3)])
     with app.worker(concurrency=3) as worker, caplog.at_level(logging.WARNING):
         gate.arrivals.wait(3)
-        one.faulty.lose_answers("settle", "settle_and_reserve")
+        deployment.faulty.lose_answers("settle", "settle_and_reserve")
         gate.open()
-        one.faulty.faults.wait(2)
-        one.faulty.heal()
+        deployment.faulty.faults.wait(2)
+        deployment.faulty.heal()
         assert worker.drain(10)
     assert ran == dict.fromkeys(range(3), 1)
     assert {app.get(handle.id).state for handle in handles} == {TaskState.SUCCEEDED}
@@ -137,20 +137,20 @@ def test_lost_settle_response_causes_no_rerun_or_warning(site: MakeSite, caplog:
 
 
 def test_last_attempt_waits_until_start_is_stored(site: MakeSite) -> None:
-    one = site()
-    app: App = one.app
+    deployment = site()
+    app: App = deployment.app
     ran = Record[int]()
 
     @app.task(retry=Retry(max_attempts=1))
     def once() -> None:
         ran.add(1)
 
-    one.faulty.fail("extend")
+    deployment.faulty.fail("extend")
     once.enqueue()
     with app.worker() as worker:
-        one.faulty.faults.wait(2)
+        deployment.faulty.faults.wait(2)
         assert ran.items == []
-        one.faulty.heal()
+        deployment.faulty.heal()
         assert worker.drain(10)
     assert ran.items == [1]
 
@@ -164,14 +164,14 @@ def bug() -> BaseException:
 def test_a_programming_error_stops_the_whole_worker(
     site: MakeSite, operation: str, pool: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    one = site()
-    app: App = one.app
+    deployment = site()
+    app: App = deployment.app
 
     @app.task
     def work() -> None:
         pass
 
-    one.faulty.fail(operation, error=bug)
+    deployment.faulty.fail(operation, error=bug)
     worker = app.worker(pool=pool, grace=0)
     worker.start()
     with pytest.raises(ZeroDivisionError):
@@ -183,21 +183,21 @@ def test_a_programming_error_stops_the_whole_worker(
 
 
 def test_thread_crash_exits_with_1(site: MakeSite) -> None:
-    one = site()
-    app: App = one.app
+    deployment = site()
+    app: App = deployment.app
 
     @app.task
     def work() -> None:
         pass
 
-    one.faulty.fail("wait", error=bug)
+    deployment.faulty.fail("wait", error=bug)
     assert app.worker().run() == 1
 
 
 def test_running_tasks_settle_after_heartbeat_crash(site: MakeSite) -> None:
     """A worker that stops because a thread has died still settles what ends within its leases."""
-    one = site(lease=1.5)
-    app: App = one.app
+    deployment = site(lease=1.5)
+    app: App = deployment.app
     gate = Gate()
 
     @app.task
@@ -209,8 +209,8 @@ def test_running_tasks_settle_after_heartbeat_crash(site: MakeSite) -> None:
     worker = app.worker()
     worker.start()
     gate.arrivals.wait()
-    one.faulty.fail("extend", error=bug)
-    one.faulty.faults.wait()
+    deployment.faulty.fail("extend", error=bug)
+    deployment.faulty.faults.wait()
     gate.open()
     with pytest.raises(ZeroDivisionError):
         worker.join(10)

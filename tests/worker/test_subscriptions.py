@@ -62,7 +62,10 @@ def test_a_pattern_gives_its_weight_to_queues_that_appear(app: App) -> None:
             for number in range(4):
                 other.ref("work").using(queue=f"a.{number}").enqueue()
             assert worker.drain(30)
-        stats = {one.name: (one.config.weight, one.config.max_running) for one in other.store.stats()}
+        stats = {
+            stored_queue.name: (stored_queue.config.weight, stored_queue.config.max_running)
+            for stored_queue in other.store.stats()
+        }
     assert stats == {"a.0": (1, None), "a.1": (5, None), "a.2": (3, 2), "a.3": (3, None)}
 
 

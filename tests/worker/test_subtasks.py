@@ -59,7 +59,7 @@ def test_finished_result_is_readable_in_coroutine(site: MakeSite) -> None:
 def test_a_thread_may_wait_and_is_warned_once(site: MakeSite, caplog: pytest.LogCaptureFixture, own_loop: bool) -> None:
     """A function may wait, also on a private event loop. A warning is logged once, and only for a shared queue."""
     app: App = site().app
-    there = app.worker(queues=["there"])
+    other_worker = app.worker(queues=["there"])
 
     async def waits(queue: str) -> int:
         return int(child.using(queue=queue).enqueue().result())
@@ -73,18 +73,18 @@ def test_a_thread_may_wait_and_is_warned_once(site: MakeSite, caplog: pytest.Log
         return asyncio.run(waits(queue)) if own_loop else int(child.using(queue=queue).enqueue().result())
 
     handles = [parent.enqueue(queue) for queue in ("there", "default", "default")]
-    with there, app.worker(queues=["default"], concurrency=4) as worker:
+    with other_worker, app.worker(queues=["default"], concurrency=4) as worker:
         assert [handle.result(timeout=TIMEOUT) for handle in handles] == [1, 1, 1]
         assert worker.drain(TIMEOUT)
-    said = [record.getMessage() for record in caplog.records if "waits for the result" in record.getMessage()]
-    assert len(said) == 1
-    assert "waits for the result of a task in queue default, which this worker also serves" in said[0]
+    log_messages = [record.getMessage() for record in caplog.records if "waits for the result" in record.getMessage()]
+    assert len(log_messages) == 1
+    assert "waits for the result of a task in queue default, which this worker also serves" in log_messages[0]
 
 
 def test_doctor_detects_all_slots_waiting_for_subtasks(site: MakeSite) -> None:
     """When handlers that wait for subtasks have taken every place, ``doctor`` says so and names them."""
-    one = site()
-    app: App = one.app
+    deployment = site()
+    app: App = deployment.app
 
     @app.task
     def child() -> int:
@@ -96,11 +96,11 @@ def test_doctor_detects_all_slots_waiting_for_subtasks(site: MakeSite) -> None:
 
     app.enqueue_many([parent.message(), parent.message()])
     with app.worker(concurrency=2, prefetch=0, grace=0):
-        one.faulty.calls.wait_until(lambda _: len(one.faulty.answered("publish")) == 3, "two subtasks")
-        found = [finding for finding in app.doctor() if finding.check == "waits"]
-    assert [finding.level for finding in found] == ["error"]
-    assert found[0].text.startswith(
+        deployment.faulty.calls.wait_until(lambda _: len(deployment.faulty.answered("publish")) == 3, "two subtasks")
+        findings = [finding for finding in app.doctor() if finding.check == "waits"]
+    assert [finding.level for finding in findings] == ["error"]
+    assert findings[0].text.startswith(
         "2 tasks wait in queue default, and every slot of its workers is taken by a handler"
     )
-    assert "(parent)" in found[0].text
+    assert "(parent)" in findings[0].text
     assert [finding for finding in app.doctor() if finding.check == "waits"] == []

@@ -25,17 +25,17 @@ class Shop:
         def charge(order: Any, note: str = "") -> str: ...
 
         @app.task(name="shop.refund")
-        def refund(*what: Any) -> None: ...
+        def refund(*args: Any) -> None: ...
 
         self.fetch, self.charge, self.refund = fetch, charge, refund
 
 
 @pytest.fixture
 def shop() -> Iterator[Shop]:
-    made = Shop()
-    yield made
-    assert [*made.app.tasks()] == []
-    made.app.close()
+    new_shop = Shop()
+    yield new_shop
+    assert [*new_shop.app.tasks()] == []
+    new_shop.app.close()
 
 
 UNKNOWN = "the result of shop.fetch is not known yet: pass the step to another step, or return steps from a handler"
@@ -122,8 +122,8 @@ def _fan(shop: Shop) -> list[Any]:
 
 @pytest.mark.parametrize("name", WRONG)
 def test_invalid_step_is_rejected(shop: Shop, name: str) -> None:
-    use, words = WRONG[name]
-    with pytest.raises(InvalidArgument, match=re.escape(words)):
+    use, expected_error = WRONG[name]
+    with pytest.raises(InvalidArgument, match=re.escape(expected_error)):
         use(shop)
 
 

@@ -65,7 +65,7 @@ def note_statements(store: Any, sent: list[str]) -> None:
         exchange = session._exchange
 
         def note(pending: Any) -> None:
-            sent.extend(getattr(one, "text", None) or one.statement for one in pending)
+            sent.extend(getattr(deferred, "text", None) or deferred.statement for deferred in pending)
             exchange(pending)
 
         session._exchange = note

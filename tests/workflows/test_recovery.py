@@ -132,7 +132,9 @@ def test_interrupted_cluster_start_runs_nothing_and_fails(
     publish = store.publish
 
     def publish_without_p(params: Any) -> Any:
-        receipts = publish(type(params)(messages=[one for one in params.messages if one.queue != "p"]))
+        receipts = publish(
+            type(params)(messages=[published for published in params.messages if published.queue != "p"])
+        )
         return receipts if len(receipts) == len(params.messages) else fail()
 
     with monkeypatch.context() as patch, pytest.raises(TransportUnavailable):  # noqa: PT012

@@ -71,9 +71,9 @@ class Shop:
 
 @pytest.fixture
 def shop(tmp_path: Path) -> Iterator[Shop]:
-    made = Shop("memory", tmp_path)
-    yield made
-    made.app.close()
+    new_shop = Shop("memory", tmp_path)
+    yield new_shop
+    new_shop.app.close()
 
 
 @pytest.mark.parametrize(
@@ -161,10 +161,10 @@ def test_the_same_key_is_the_same_workflow(shop: Shop) -> None:
     def start() -> Any:
         return shop.app.start(shop.charge.step(shop.fetch.step(7)), key="order-7")
 
-    first, again = start(), start()
-    assert (again.id, again.duplicate, first.duplicate) == (first.id, True, False)
+    first, repeated = start(), start()
+    assert (repeated.id, repeated.duplicate, first.duplicate) == (first.id, True, False)
     with shop.app.worker():
-        assert again.result(TIMEOUT) == "receipt 7"
+        assert repeated.result(TIMEOUT) == "receipt 7"
     assert shop.ran == ["fetch", "charge"]
 
 
@@ -257,11 +257,11 @@ def test_start_into_full_queue_preserves_transaction(tmp_path: Path) -> None:
     shop.app._store = open_store(f"sqlite:///{tmp_path}/q.db")
     shop.app.queue("default").configure(max_queued=1200)
     with shop.app, closing(sqlite3.connect(tmp_path / "q.db")) as connection:
-        kept = shop.fetch.using(connection=connection).enqueue(7)
+        committed = shop.fetch.using(connection=connection).enqueue(7)
         with pytest.raises(QueueFull):
             shop.app.start(shop.add_up.step([shop.resize.step("a") for _ in range(1500)]), connection=connection)
         connection.commit()
-        assert [task.id for task in shop.app.tasks()] == [kept.id]
+        assert [task.id for task in shop.app.tasks()] == [committed.id]
 
 
 def test_returned_steps_exceeding_queue_limit_are_not_stored(shop: Shop) -> None:

@@ -20,14 +20,14 @@ class RealTime(Kit):
 
     def soon(self, count: int, *queues: str, store: Store | None = None, batch_size: int = 100) -> list[str]:
         """Claim the next ``count`` tasks as they arrive. Raise AssertionError on timeout."""
-        found: list[str] = []
+        claimed_names: list[str] = []
         end = time.monotonic() + TIMEOUT
-        asked = queues or ("q",)
-        while len(found) < count:
-            assert time.monotonic() < end, f"waited in vain for {count} tasks; so far: {found}"
-            (store or self.store).wait(Wait(queues=asked, timeout=1.0))
-            found += self.claim(min(batch_size, count - len(found)), *asked, store=store)
-        return found
+        queue_names = queues or ("q",)
+        while len(claimed_names) < count:
+            assert time.monotonic() < end, f"waited in vain for {count} tasks; so far: {claimed_names}"
+            (store or self.store).wait(Wait(queues=queue_names, timeout=1.0))
+            claimed_names += self.claim(min(batch_size, count - len(claimed_names)), *queue_names, store=store)
+        return claimed_names
 
     def lose(self, count: int = 1, worker: str = "doomed", *, started: bool = False) -> list[str]:
         """Claim tasks and drop the connection, which the broker treats as a worker crash."""

@@ -43,9 +43,9 @@ def test_reserve_passes_over_what_is_not_due(kit: RealTime) -> None:
 
 
 def test_reserve_loses_nothing_when_many_fall_due_at_once(kit: RealTime) -> None:
-    wanted = names("T", 300)
-    kit.publish(*wanted, delay=0.3)
-    assert sorted(kit.soon(300)) == sorted(wanted)
+    task_names = names("T", 300)
+    kit.publish(*task_names, delay=0.3)
+    assert sorted(kit.soon(300)) == sorted(task_names)
 
 
 def test_reserve_keeps_delayed_tasks_of_every_queue(kit: RealTime) -> None:
@@ -135,11 +135,11 @@ def test_retry_of_a_partition_without_one_is_a_retry(kit: RealTime) -> None:
 
 
 def test_retry_of_many_at_once_comes_back_complete(kit: RealTime) -> None:
-    wanted = names("T", 6)
-    kit.publish(*wanted)
+    task_names = names("T", 6)
+    kit.publish(*task_names)
     kit.claim(6)
-    assert all(kit.settle_all([(name, Retry(us(1.4 - 0.2 * n))) for n, name in enumerate(wanted)]))
-    assert [name for _ in wanted for name in kit.soon(1)] == wanted[::-1]
+    assert all(kit.settle_all([(name, Retry(us(1.4 - 0.2 * n))) for n, name in enumerate(task_names)]))
+    assert [name for _ in task_names for name in kit.soon(1)] == task_names[::-1]
 
 
 def test_retry_blocks_an_ordered_partition_in_place(kit: RealTime) -> None:

@@ -54,8 +54,8 @@ def test_deliveries_parse_at_any_chunk_boundary() -> None:
         by_the_driver.append(method.routing_key is not None)
 
     def work(channel: Any) -> Steps[int]:
-        made = yield partial(channel.queue_declare, "", exclusive=True)
-        yield partial(channel.basic_consume, made.method.queue, hear, consumer_tag="me")
+        declared = yield partial(channel.queue_declare, "", exclusive=True)
+        yield partial(channel.basic_consume, declared.method.queue, hear, consumer_tag="me")
         yield lambda callback: link.loop.call_later(0, callback)  # not while that answer is read
         data = _stream(channel.channel_number)
         for size in range(1, len(data) + 1):

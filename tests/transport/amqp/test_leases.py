@@ -14,8 +14,8 @@ pytestmark = GROUP
 
 
 def _dead(kit: RealTime) -> list[tuple[str, str | None]]:
-    found = kit.store.find(Find(states=[TaskState.FAILED])).tasks
-    return sorted((kit.name(task.id), task.reason) for task in found)
+    failed_tasks = kit.store.find(Find(states=[TaskState.FAILED])).tasks
+    return sorted((kit.name(task.id), task.reason) for task in failed_tasks)
 
 
 def test_extend_answers_each_lease(kit: RealTime) -> None:
@@ -23,7 +23,7 @@ def test_extend_answers_each_lease(kit: RealTime) -> None:
     kit.claim(2)
     kit.ack("A")
     answers = kit.store.extend(Extend(items=[Renewal(kit.delivery(name), False) for name in "AB"]))
-    assert [answer.lease_until is None for answer in answers] == [True, False]
+    assert [renewal.lease_until is None for renewal in answers] == [True, False]
 
 
 def test_extend_keeps_a_task_in_its_worker_s_hands(kit: RealTime) -> None:

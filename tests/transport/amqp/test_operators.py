@@ -63,10 +63,10 @@ def test_deleted_queue_is_recreated(kit: RealTime) -> None:
     assert kit.soon(1) == ["B"]
     kit.publish("C", queue="other")
     _delete_line(kit)
-    late = kit.open()
+    second_store = kit.open()
     with pytest.raises(TransportError, match="404 NOT_FOUND"):
-        kit.claim(9, "q", "other", store=late)
-    assert kit.soon(1, "q", "other", store=late) == ["C"]
+        kit.claim(9, "q", "other", store=second_store)
+    assert kit.soon(1, "q", "other", store=second_store) == ["C"]
 
 
 @pytest.mark.parametrize("kit", [rabbitmq, rabbitmq_with_state], ids=["alone", "state"], indirect=True)
@@ -110,9 +110,11 @@ def test_queue_listing_shows_only_dead_letters(kit: RealTime) -> None:
     _die(kit, "A", "B", "C")
     for backwards, order in ((False, "CBA"), (True, "ABC")):
         page = kit.store.line(Line(queue="q", state=TaskState.FAILED, limit=2, backwards=backwards))
-        rest = kit.store.line(Line(queue="q", state=TaskState.FAILED, limit=2, backwards=backwards, after=page.cursor))
-        assert [kit.name(task.id) for task in (*page.tasks, *rest.tasks)] == list(order)
-        assert rest.cursor is None
+        second_page = kit.store.line(
+            Line(queue="q", state=TaskState.FAILED, limit=2, backwards=backwards, after=page.cursor)
+        )
+        assert [kit.name(task.id) for task in (*page.tasks, *second_page.tasks)] == list(order)
+        assert second_page.cursor is None
     with pytest.raises(ConfigError, match="amqp:// cannot list waiting tasks; redis://"):
         kit.store.line(Line(queue="q", state=TaskState.QUEUED))
     assert kit.store.partitions("q", stopped=True, limit=10) == []

@@ -35,17 +35,17 @@ def test_a_broker_killed_under_load_loses_nothing_that_it_confirmed() -> None:
     app.task(name="work", queue="q")(lambda code, number: ran[code].append(number))
     work = app.ref("work", queue="q")
     confirmed: dict[str, list[int]] = defaultdict(list)
-    over = threading.Event()
+    is_finished = threading.Event()
 
     def publish(code: str) -> None:
         options = {"partition": code} if code.startswith("!") else {}
         for number in itertools.count():
-            if over.is_set():
+            if is_finished.is_set():
                 return
             try:
                 work.using(**options).enqueue(code, number)
             except TransportError:
-                over.wait(0.05)
+                is_finished.wait(0.05)
             else:
                 confirmed[code].append(number)
 
@@ -58,9 +58,9 @@ def test_a_broker_killed_under_load_loses_nothing_that_it_confirmed() -> None:
         confirmed["first of its priority"].append(0)
         server.kill()
         server.start()
-        more = {thread.name: len(confirmed[thread.name]) for thread in publishers}
-        until(lambda: all(len(confirmed[code]) > count + 20 for code, count in more.items()), timeout=60)
-        over.set()
+        confirmed_counts = {thread.name: len(confirmed[thread.name]) for thread in publishers}
+        until(lambda: all(len(confirmed[code]) > count + 20 for code, count in confirmed_counts.items()), timeout=60)
+        is_finished.set()
         for thread in publishers:
             thread.join(30)
         until(lambda: all(set(confirmed[code]) <= set(ran[code]) for code in confirmed), "tasks are lost", timeout=60)

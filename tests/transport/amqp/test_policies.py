@@ -89,8 +89,8 @@ def test_task_removed_by_a_policy_becomes_a_dead_letter_that_can_be_replayed(und
 
     def reject_until_removed(channel):
         get = get_requests(channel)
-        while (found := (yield get(f"{store._names.prefix}.q.q.0"))) is not None:
-            channel.basic_reject(found[0].delivery_tag, requeue=True)
+        while (received := (yield get(f"{store._names.prefix}.q.q.0"))) is not None:
+            channel.basic_reject(received[0].delivery_tag, requeue=True)
 
     until(lambda: store._working.ask(reject_until_removed) or store.find(DEAD).tasks)
     (letter,) = store.find(DEAD).tasks

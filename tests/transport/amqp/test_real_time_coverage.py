@@ -15,9 +15,9 @@ def _tests(*modules: ModuleType) -> set[str]:
 
 
 def test_clock_dependent_scenarios_have_real_time_variants() -> None:
-    named = {name for table in (BROKER_ONLY, WITH_STATE_DB) for name, why in table.items() if why == CLOCK}
-    limited = {name for name in named if name not in FAMILIES}
-    limited |= set(scenarios([family for family in FAMILIES if family in named]))
-    asked = _tests(test_delays, test_expiry, test_keys, test_leases)
-    assert limited - asked == set(NOT_ASKED)
-    assert asked - limited == {"delay_can_exceed_longest_delay_queue"}
+    clock_limited = {name for table in (BROKER_ONLY, WITH_STATE_DB) for name, why in table.items() if why == CLOCK}
+    limited = {name for name in clock_limited if name not in FAMILIES}
+    limited |= set(scenarios([family for family in FAMILIES if family in clock_limited]))
+    covered = _tests(test_delays, test_expiry, test_keys, test_leases)
+    assert limited - covered == set(NOT_ASKED)
+    assert covered - limited == {"delay_can_exceed_longest_delay_queue"}

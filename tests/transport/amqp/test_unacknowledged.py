@@ -53,11 +53,11 @@ def test_failed_claim_still_returns_settle_results(kit: RealTime, monkeypatch: p
     kit.publish("A")
     kit.claim()
     monkeypatch.setattr(kit.store, "reserve", _lost)
-    more = Reserve(queues=["q"], limit=1, worker="worker", lease=1)
-    answers, reserved = kit.store.settle_and_reserve(Settle(items=[Settlement(kit.delivery("A"), Ack())]), more)
+    claim_params = Reserve(queues=["q"], limit=1, worker="worker", lease=1)
+    answers, reserved = kit.store.settle_and_reserve(Settle(items=[Settlement(kit.delivery("A"), Ack())]), claim_params)
     assert (answers, reserved.deliveries, reserved.more) == ([True], [], True)
     with pytest.raises(OutcomeUnknown):
-        kit.store.settle_and_reserve(Settle(items=[]), more)
+        kit.store.settle_and_reserve(Settle(items=[]), claim_params)
 
 
 def test_failed_claim_releases_the_ordered_tasks_it_had_taken(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -97,10 +97,12 @@ def test_repeating_a_failed_publish_keeps_the_partition_order(kit: RealTime, mon
         patch.setattr(kit.store, "_send", _lost)
         with pytest.raises(OutcomeUnknown):
             kit.store.publish(Publish(messages=[first]))
-    for one in (first, second):
-        kit.store.publish(Publish(messages=[one]))
+    for published in (first, second):
+        kit.store.publish(Publish(messages=[published]))
     until(lambda: kit.store.wait(Wait(queues=["q"], timeout=1)))
-    assert [one.id for one in kit.store.reserve(Reserve(queues=["q"], limit=1, worker="w")).deliveries] == [first.id]
+    assert [delivery.id for delivery in kit.store.reserve(Reserve(queues=["q"], limit=1, worker="w")).deliveries] == [
+        first.id
+    ]
 
 
 def test_ordered_partitions_of_different_queues_take_turns(kit: RealTime) -> None:
@@ -139,7 +141,7 @@ def test_crash_guard_is_scoped_to_connection(kit: RealTime, monkeypatch: pytest.
     store = kit.store
     assert isinstance(store, AmqpTransport)
     guards, take = store._crash_guards, store._crash_guards._take
-    monkeypatch.setattr(guards, "_take", lambda *words: store._working.loop.call_later(0.1, partial(take, *words)))
+    monkeypatch.setattr(guards, "_take", lambda *args: store._working.loop.call_later(0.1, partial(take, *args)))
     guards._arrived[kit.id("A")] = 999
     kit.start("A")
     kit.ack("A")

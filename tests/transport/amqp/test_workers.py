@@ -57,10 +57,10 @@ def test_a_worker_drains_all_that_there_is(two: tuple[App, App]) -> None:
 def test_a_partition_waits_for_a_worker_that_knows_its_next_task(two: tuple[App, App]) -> None:
     ran: list[str] = []
     two[0].task(name="known", queue="q")(ran.append)
-    known, unknown = two[0].ref("known", queue="q"), two[0].ref("unknown", queue="q")
+    supported, unknown = two[0].ref("known", queue="q"), two[0].ref("unknown", queue="q")
     unknown.using(partition="!a").enqueue("a 1")
-    known.using(partition="!a").enqueue("a 2")
-    known.using(partition="!b").enqueue("b 1")
+    supported.using(partition="!a").enqueue("a 2")
+    supported.using(partition="!b").enqueue("b 1")
     with ExitStack() as stack:
         stack.enter_context(two[0].worker())
         until(lambda: ran == ["b 1"])
@@ -77,13 +77,13 @@ def test_partitions_stay_ordered_while_workers_share_them(two: tuple[App, App]) 
     """Of each partition one task runs at a time, in publish order, retries included, while a second worker joins."""
     ran: dict[str, list[int]] = defaultdict(list)
     running: Counter[str] = Counter()
-    most: list[int] = []
+    concurrency_samples: list[int] = []
     shared = threading.Lock()
 
     def work(code: str, number: int) -> None:
         with shared:
             running[code] += 1
-            most.append(running[code])
+            concurrency_samples.append(running[code])
         try:
             if number % 7 == 3 and current().attempt == 1:
                 raise ValueError("again")
@@ -103,7 +103,7 @@ def test_partitions_stay_ordered_while_workers_share_them(two: tuple[App, App]) 
         with two[1].worker(concurrency=4):
             until(lambda: sum(map(len, ran.values())) == 200)
     assert ran == {code: list(range(20)) for code in codes}
-    assert max(most) == 1
+    assert max(concurrency_samples) == 1
 
 
 def test_a_worker_that_stops_leaves_its_partitions_in_order(two: tuple[App, App]) -> None:
@@ -131,12 +131,12 @@ def test_task_can_exceed_broker_consumer_timeout(two: tuple[App, App], caplog: p
     server, store = rabbitmq_server(), two[0].store
     assert isinstance(store, AmqpTransport)
     ran: list[str] = []
-    over = threading.Event()
+    is_finished = threading.Event()
 
     def work(name: str) -> None:
         ran.append(name)
         if len(ran) == 1:
-            over.wait(4)
+            is_finished.wait(4)
 
     handler = two[0].task(name="work", queue="q")(work)
     server.control("eval", "application:set_env(rabbit, consumer_timeout, 1000).")
@@ -147,8 +147,8 @@ def test_task_can_exceed_broker_consumer_timeout(two: tuple[App, App], caplog: p
             if store._working.release < (3, 12):
                 until(lambda: ran == ["long", "long"])
             else:
-                assert not over.wait(3)
-            over.set()
+                assert not is_finished.wait(3)
+            is_finished.set()
             handler.enqueue("next")
             until(lambda: "next" in ran)
     finally:

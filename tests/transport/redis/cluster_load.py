@@ -53,15 +53,15 @@ class Crew:
         self._stopping = threading.Event()
         self._drained = threading.Event()
         work: list[Callable[[Store], None]] = [self._publish, *[self._claim] * claimers]
-        self._threads = [threading.Thread(target=self._run, args=(what,)) for what in work]
+        self._threads = [threading.Thread(target=self._run, args=(operation,)) for operation in work]
         for thread in self._threads:
             thread.start()
 
-    def _run(self, what: Callable[[Store], None]) -> None:
+    def _run(self, operation: Callable[[Store], None]) -> None:
         store = open_store(self.url)
         self.stores.append(store)
         try:
-            what(store)
+            operation(store)
         except BaseException as error:
             self.errors.append(error)
         finally:
@@ -123,8 +123,8 @@ class Crew:
 
     def makes_progress(self, count: int = 50) -> None:
         """Wait until ``count`` more tasks are settled."""
-        wanted = self.progress() + count
-        wait_until(lambda: self.progress() >= wanted or self.errors, "work did not resume", TIMEOUT)
+        goal = self.progress() + count
+        wait_until(lambda: self.progress() >= goal or self.errors, "work did not resume", TIMEOUT)
         assert self.errors == []
 
     def end(self) -> Log:

@@ -33,10 +33,10 @@ def main() -> None:
             log = crew.end()
             done = {task_id for queue in QUEUES for task_id in log.starts[queue]}
             lost = [task_id for task_id in log.published if task_id not in done]
-            again = sum(1 for times in log.acked.values() if times > 1)
+            duplicate_count = sum(1 for times in log.acked.values() if times > 1)
             print(
                 f"kill {number}: promoted after {promoted:.1f} s; of {len(log.published)} acknowledged publishes "
-                f"{len(lost)} lost, {again} settled twice",
+                f"{len(lost)} lost, {duplicate_count} settled twice",
                 flush=True,
             )
     finally:

@@ -45,9 +45,9 @@ def publish(store: Store, count: int = 1, **options: Any) -> list[Message]:
 def work_off(store: Store, *queues: str) -> list[str]:
     """Claim and acknowledge until nothing is left; the ids in that order."""
     done: list[str] = []
-    while got := store.reserve(Reserve(queues=queues or ("q",), limit=10, worker="w")).deliveries:
-        assert all(store.settle(Settle(items=[Settlement(delivery, Ack()) for delivery in got])))
-        done += [delivery.id for delivery in got]
+    while deliveries := store.reserve(Reserve(queues=queues or ("q",), limit=10, worker="w")).deliveries:
+        assert all(store.settle(Settle(items=[Settlement(delivery, Ack()) for delivery in deliveries])))
+        done += [delivery.id for delivery in deliveries]
     return done
 
 
@@ -96,7 +96,7 @@ def certificates(folder: Path) -> dict[str, Path]:
     paths = {name: folder / name for name in ("ca.key", "ca.crt", "server.key", "server.csr", "server.crt", "names")}
     paths["names"].write_text("subjectAltName=IP:127.0.0.1\n")
     key = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes")
-    for words in (
+    for arguments in (
         ("req", "-x509", *key, "-days", "2", "-subj", "/CN=authority", "-keyout", "ca.key", "-out", "ca.crt"),
         ("req", *key, "-subj", "/CN=server", "-keyout", "server.key", "-out", "server.csr"),
         (
@@ -104,5 +104,5 @@ def certificates(folder: Path) -> dict[str, Path]:
             *("-days", "2", "-extfile", "names", "-out", "server.crt"),
         ),
     ):
-        openssl(folder, *words)
+        openssl(folder, *arguments)
     return paths

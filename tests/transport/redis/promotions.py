@@ -20,7 +20,7 @@ CASES = [("sentinels", "dies"), ("sentinels", "freezes"), ("fixed", "dies")]
 """How clients find the primary, and what happens to it."""
 
 
-def promotion(address: str, how: str) -> tuple[Log, float]:
+def promotion(address: str, failure: str) -> tuple[Log, float]:
     """What happened to the tasks, and the seconds from the promotion until fifty more were done."""
     with ExitStack() as stack:
         watched = Watched(2, 3)
@@ -33,7 +33,7 @@ def promotion(address: str, how: str) -> tuple[Log, float]:
         crew.makes_progress()
         port = watched.primary()
         server = watched.servers[port]
-        leave, come_back = (server.kill, server.start) if how == "dies" else (server.freeze, server.thaw)
+        leave, come_back = (server.kill, server.start) if failure == "dies" else (server.freeze, server.thaw)
         leave()
         wait_until(lambda: watched.primary() != port, "no replica was promoted", TIMEOUT)
         promoted = time.monotonic()
@@ -54,11 +54,13 @@ def _to_primary(watched: Watched) -> socket.socket:
 
 def main(times: int) -> None:
     """Print the seconds of each case."""
-    for address, how in CASES:
-        logs, took = zip(*[promotion(address, how) for _ in range(times)], strict=True)
+    for address, failure in CASES:
+        logs, took = zip(*[promotion(address, failure) for _ in range(times)], strict=True)
         for log in logs:
             nothing_is_wrong(log)
-        print(f"{address}, the primary {how}: {statistics.median(took):.1f} s, at most {max(took):.1f} s", flush=True)
+        print(
+            f"{address}, the primary {failure}: {statistics.median(took):.1f} s, at most {max(took):.1f} s", flush=True
+        )
 
 
 if __name__ == "__main__":

@@ -59,17 +59,17 @@ class Front:
     def _forward(
         self, client: socket.socket, server: socket.socket, cut: threading.Event, silent: threading.Event
     ) -> None:
-        rest = b""
+        tail = b""
         with contextlib.suppress(OSError):
             while data := client.recv(1 << 20):
                 if silent.is_set():
                     continue
                 with self._mutex:
-                    if self._sign is not None and self._sign in rest + data:
+                    if self._sign is not None and self._sign in tail + data:
                         self._sign = None
                         self.cuts += 1
                         cut.set()
-                    rest = data[1 - len(self._sign) :] if self._sign else b""
+                    tail = data[1 - len(self._sign) :] if self._sign else b""
                 server.sendall(data)
         server.close()
 

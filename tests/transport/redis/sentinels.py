@@ -60,8 +60,10 @@ class Watched:
     def _follow(self, port: int) -> int:
         """How many replicas have all that a server has: only such a one can take over, or confirm for who does."""
         with Redis("127.0.0.1", port, **self._client) as client:
-            told: dict[str, Any] = client.info("replication")
-        return sum(told[f"slave{number}"]["state"] == "online" for number in range(told["connected_slaves"]))
+            replication: dict[str, Any] = client.info("replication")
+        return sum(
+            replication[f"slave{number}"]["state"] == "online" for number in range(replication["connected_slaves"])
+        )
 
     def _watch(self, first: int, quorum: int, lines: Sequence[str]) -> int:
         folder, port = Path(tempfile.mkdtemp(prefix="taskmq-sentinel-")), free_port()
@@ -87,8 +89,8 @@ class Watched:
 
     def _state(self, port: int) -> dict[str, Any]:
         with Redis("127.0.0.1", port, **self._client) as client, suppress(RedisError):
-            found: dict[str, Any] = client.sentinel_master(NAME)
-            return found
+            primary_info: dict[str, Any] = client.sentinel_master(NAME)
+            return primary_info
         return {}  # it is starting
 
     def primary(self) -> int:

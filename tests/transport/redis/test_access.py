@@ -106,7 +106,7 @@ def test_every_connection_type_uses_url_database_and_prefix(doors: Doors, patter
 
 
 @pytest.mark.parametrize(
-    ("pattern", "words"),
+    ("pattern", "expected_error"),
     [
         ("redis://{tcp}", "add it to the URL"),
         ("redis://:wrong-pw@{tcp}", "refuses the user name or password"),
@@ -117,10 +117,10 @@ def test_every_connection_type_uses_url_database_and_prefix(doors: Doors, patter
         ("rediss://:default-pw@{elsewhere}?ssl_ca_certs={ca}", r"another host.*\?ssl_check_hostname=off"),
     ],
 )
-def test_rejected_connection_error_suggests_fix(doors: Doors, pattern: str, words: str) -> None:
+def test_rejected_connection_error_suggests_fix(doors: Doors, pattern: str, expected_error: str) -> None:
     doors.admin("FLUSHALL")
     store = open_store(doors.url(pattern))
-    with pytest.raises(ConfigError, match=words) as caught:
+    with pytest.raises(ConfigError, match=expected_error) as caught:
         publish(store)
     assert "127.0.0." in str(caught.value)
     assert "wrong-pw" not in str(caught.value)
@@ -129,21 +129,21 @@ def test_rejected_connection_error_suggests_fix(doors: Doors, pattern: str, word
 
 
 @pytest.mark.parametrize(
-    ("pattern", "words"),
+    ("pattern", "expected_error"),
     [
         ("redis://:default-pw@{tls}", "a server with TLS answers at 127.0.0.1"),
         ("rediss://:default-pw@{tcp}", "without TLS answers at 127.0.0.1"),
     ],
 )
-def test_tls_mismatch_is_reported(doors: Doors, pattern: str, words: str) -> None:
+def test_tls_mismatch_is_reported(doors: Doors, pattern: str, expected_error: str) -> None:
     store = open_store(doors.url(pattern) + "?socket_connect_timeout=0.2")
-    with pytest.raises(ConfigError, match=words):
+    with pytest.raises(ConfigError, match=expected_error):
         publish(store)
     store.close()
 
 
 @pytest.mark.parametrize(
-    ("url", "words"),
+    ("url", "expected_error"),
     [
         ("redis://h/?lua=perhaps", "lua=perhaps"),
         ("redis://h/?colour=red", "unknown option 'colour'"),
@@ -155,8 +155,8 @@ def test_tls_mismatch_is_reported(doors: Doors, pattern: str, words: str) -> Non
         ("redis://h/?socket_timeout=-1", "more than 0 seconds"),
     ],
 )
-def test_invalid_url_is_rejected(url: str, words: str) -> None:
-    with pytest.raises(ConfigError, match=words):
+def test_invalid_url_is_rejected(url: str, expected_error: str) -> None:
+    with pytest.raises(ConfigError, match=expected_error):
         open_store(url)
 
 
@@ -191,10 +191,10 @@ def _as_app(server: RedisServer, lua: str, *rules: str) -> str:
 def test_a_command_that_is_denied_leaves_nothing_half_written(guarded: RedisServer, denied: str, lua: str) -> None:
     store = open_store(_as_app(guarded, lua, f"-{denied}"))
     messages = [message(partition="!x", priority=3), message(key="k")]
-    said = _said(store, messages)
-    if lua == "on" or said:
-        assert denied in said
-        assert "see its ACL" in said
+    error_text = _said(store, messages)
+    if lua == "on" or error_text:
+        assert denied in error_text
+        assert "see its ACL" in error_text
         assert admin(guarded, "KEYS", "*") == []
     else:  # without scripts, only what is used is asked for
         assert admin(guarded, "EXISTS", *(f"taskmq:t:{m.id}" for m in messages)) == 2
@@ -279,7 +279,7 @@ def test_libraries_of_many_other_versions_are_deleted(guarded: RedisServer) -> N
         source = f"#!lua name={name}\nredis.register_function('{name}_f', function() return 1 end)"
         admin(guarded, "FUNCTION", "LOAD", source)
     publish(store)
-    names = sorted(known[1] for known in admin(guarded, "FUNCTION", "LIST"))
+    names = sorted(library_info[1] for library_info in admin(guarded, "FUNCTION", "LIST"))
     assert names == [b"mine", library().name.encode()]
     admin(guarded, "FUNCTION", "DELETE", library().name)  # as another version may do
     assert len(work_off(store)) == 1

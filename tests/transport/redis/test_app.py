@@ -104,8 +104,8 @@ def test_an_ordered_partition_keeps_its_order_over_retries(url: str) -> None:
             if ran.count("A") <= 2 and name == "A":
                 raise OSError(name)
 
-        again = step.using(ordered_by="x", retry=Retry(base=0.05, jitter=False, backoff="fixed"))
-        app.enqueue_many([again.message(name) for name in "ABC"])
+        retrying_step = step.using(ordered_by="x", retry=Retry(base=0.05, jitter=False, backoff="fixed"))
+        app.enqueue_many([retrying_step.message(name) for name in "ABC"])
         step.using(ordered_by="y").enqueue("other")
         deadline = time.monotonic() + TIMEOUT
         while len(ran) < 6 and time.monotonic() < deadline:

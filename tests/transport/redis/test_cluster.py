@@ -95,7 +95,7 @@ def test_all_keys_of_a_queue_share_a_slot() -> None:
     """Whatever a queue, a code, a key or an id is called, everything of the queue is where the queue is."""
     for queue in ("q", "a:b", "wake", "state", "t:1", "queues"):
         keys = Keys("p:", queue)
-        found = [
+        slot_keys = [
             *(
                 keys.of_queue("state", queue),
                 keys.of_spec("line", 3, queue),
@@ -105,8 +105,8 @@ def test_all_keys_of_a_queue_share_a_slot() -> None:
             ),
             *(keys.partition(queue, b"{x}"), keys.partition(queue, b"}{"), keys.limit("{k}"), *keys.declared),
         ]
-        assert slot_of(tuple(found)) == key_slot(queue.encode())
-        assert len(set(found)) == len(found) - 1  # state is among the declared ones
+        assert slot_of(tuple(slot_keys)) == key_slot(queue.encode())
+        assert len(set(slot_keys)) == len(slot_keys) - 1  # state is among the declared ones
 
 
 def test_queues_are_on_different_masters(store: RedisClusterTransport) -> None:
@@ -118,8 +118,8 @@ def test_queues_are_on_different_masters(store: RedisClusterTransport) -> None:
     assert len(set(masters.values())) == 3
     for node in cluster.nodes:
         states = node.client.scan_iter(f"{store._prefix}*:state".translate({91: "\\[", 93: "\\]"}))
-        found = {key.split(b"{")[1].split(b"}")[0].decode() for key in states}
-        assert found == {queue for queue in QUEUES if masters[queue] == node.port}
+        hash_tags = {key.split(b"{")[1].split(b"}")[0].decode() for key in states}
+        assert hash_tags == {queue for queue in QUEUES if masters[queue] == node.port}
 
 
 def test_keys_of_two_slots_are_refused_before_they_are_sent(store: RedisClusterTransport) -> None:
@@ -173,10 +173,10 @@ def test_due_tasks_are_found_without_maintenance(store: RedisClusterTransport, c
     publish(store, "q1", partition=Partition("!x"))
     (delivery,) = claim(store, 1, "q0", "q1")
     settle(store, [delivery], Retry(5_000_000, None, None, False))
-    (later,) = store.publish(Publish(messages=[message("q0", run_after=Moment(5_000_000, True))]))
+    (delayed,) = store.publish(Publish(messages=[message("q0", run_after=Moment(5_000_000, True))]))
     assert claim(store, 9, "q0", "q1") == []
     clock.advance(6)
-    assert {found.id for found in claim(store, 9, "q0", "q1")} == {delivery.id, later.id}
+    assert {delivery.id for delivery in claim(store, 9, "q0", "q1")} == {delivery.id, delayed.id}
 
 
 def test_queues_share_by_weight(store: RedisClusterTransport) -> None:
@@ -184,9 +184,9 @@ def test_queues_share_by_weight(store: RedisClusterTransport) -> None:
     store.configure_queues({"heavy": QueueConfig(weight=3), "light": QueueConfig(weight=1)})
     for queue in ("heavy", "light"):
         publish(store, queue, 100)
-    taken = [delivery.queue for _ in range(8) for delivery in claim(store, 5, "heavy", "light")]
-    assert abs(taken.count("heavy") - 30) <= 2
-    assert len(taken) == 40
+    served_queues = [delivery.queue for _ in range(8) for delivery in claim(store, 5, "heavy", "light")]
+    assert abs(served_queues.count("heavy") - 30) <= 2
+    assert len(served_queues) == 40
 
 
 def test_priority_still_beats_weights(store: RedisClusterTransport) -> None:
@@ -211,12 +211,12 @@ def test_four_threads_take_every_task_once(url: str) -> None:
     with App(url) as app:
         for queue in QUEUES:
             app.store.publish(Publish(messages=[message(queue) for _ in range(17)]))
-        taken: list[list[str]] = [[] for _ in range(4)]
+        ids_by_claimer: list[list[str]] = [[] for _ in range(4)]
 
         def work(number: int) -> None:
             store = open_store(url)
             while deliveries := claim(store, 7, *QUEUES):
-                taken[number] += [delivery.id for delivery in deliveries]
+                ids_by_claimer[number] += [delivery.id for delivery in deliveries]
                 assert all(settle(store, deliveries))
             store.close()
 
@@ -225,7 +225,7 @@ def test_four_threads_take_every_task_once(url: str) -> None:
             thread.start()
         for thread in threads:
             thread.join()
-        everything = [task_id for mine in taken for task_id in mine]
+        everything = [task_id for claimer_ids in ids_by_claimer for task_id in claimer_ids]
         assert len(everything) == len(set(everything)) == 12 * 17
 
 
@@ -271,8 +271,8 @@ def test_a_dead_letter_moves_to_another_masters_queue(url: str, store: RedisClus
     task_id = _dead(store, "q0")
     other = open_store(url, clock=clock)  # does not know where the task is
     assert store.replay([task_id], "q1") == [True]
-    for known in (store, other):
-        (task,) = known.get([task_id])
+    for reader in (store, other):
+        (task,) = reader.get([task_id])
         assert task is not None
         assert (task.queue, task.state, task.replays, len(task.attempts)) == ("q1", TaskState.QUEUED, 1, 1)
     assert [stats.dead for stats in store.stats(["q0", "q1"])] == [0, 0]
@@ -415,9 +415,9 @@ def test_a_waiter_is_woken_by_another_process(url: str) -> None:
         settle(waiting, claim(waiting, 1, queue))
     for queue in QUEUES[:3]:
         with ThreadPoolExecutor(1) as pool:
-            answer = pool.submit(waiting.wait, Wait(queues=QUEUES[:3], timeout=30))
+            future = pool.submit(waiting.wait, Wait(queues=QUEUES[:3], timeout=30))
             publish(publisher, queue)
-            assert answer.result(40)
+            assert future.result(40)
         settle(waiting, claim(waiting, 1, queue))
     waiting.close()
     publisher.close()
@@ -532,10 +532,10 @@ def test_slots_without_a_master_are_named() -> None:
 
 def test_doctor_looks_at_every_master() -> None:
     store = open_store(redis_cluster().url())
-    found = store.checkup()
+    findings = store.checkup()
     for node in redis_cluster().nodes:
-        assert any(f"127.0.0.1:{node.port} has no replica" in finding.text for finding in found)
-    assert not [finding for finding in found if finding.check in ("slots", "clocks")]
+        assert any(f"127.0.0.1:{node.port} has no replica" in finding.text for finding in findings)
+    assert not [finding for finding in findings if finding.check in ("slots", "clocks")]
     store.close()
 
 
@@ -589,10 +589,10 @@ def test_claim_returns_tasks_despite_one_failed_master(store: RedisClusterTransp
     """A claim that fails on one master between looking and claiming does not lose what the others gave."""
     for queue in QUEUES:
         publish(store, queue)
-    each = store._cluster.run_each
+    run_each = store._cluster.run_each
 
     def fail(calls: Any, **options: Any) -> list[Any]:
-        answers = each(calls, **options)
+        answers = run_each(calls, **options)
         if hasattr(calls[0], "script") and calls[0].args[9].count(","):  # a plan, so it is the claim
             answers[0] = TransportUnavailable("gone")
         return answers
@@ -624,16 +624,16 @@ def lagging() -> Iterator[RedisCluster]:
 def test_duplicate_write_waits_for_replicas(lagging: RedisCluster, lua: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """A repeated enqueue or outcome is acknowledged only once a replica has it, regardless of the first sender."""
     url = lagging.url(f"lag-{lua}:", lua=lua, min_replicas=1)
-    first, again = open_store(url), open_store(url)
+    first, second_store = open_store(url), open_store(url)
     publish(first, "q0", 2)
-    publish(again, "q0")
+    publish(second_store, "q0")
     (delivery, *_) = claim(first, 3, "q0")
     sent = message("q0", key="k")
     monkeypatch.setattr("taskmq.transport.redis.client.cluster.RETRY_TIMEOUT", 0.1)
     monkeypatch.setattr("taskmq.transport.redis.client.replicas.CONFIRM_TIMEOUT", 0.1)
     lagging.nodes[1].freeze()
     try:
-        for store in (first, again):
+        for store in (first, second_store):
             with pytest.raises(OutcomeUnknown, match="only 0 confirmed"):
                 store.publish(Publish(messages=[sent]))
             with pytest.raises(OutcomeUnknown, match="only 0 confirmed"):
@@ -644,12 +644,12 @@ def test_duplicate_write_waits_for_replicas(lagging: RedisCluster, lua: str, mon
         lagging.nodes[1].thaw()
         monkeypatch.undo()
     wait_until(lagging.ready, "the replica does not follow")
-    assert [receipt.duplicate for receipt in again.publish(Publish(messages=[sent]))] == [True]
-    assert settle(again, [delivery]) == [False]
+    assert [receipt.duplicate for receipt in second_store.publish(Publish(messages=[sent]))] == [True]
+    assert settle(second_store, [delivery]) == [False]
     first.flush()
     assert not [key for key in lagging.nodes[0].client.scan_iter() if b":trace" not in key]
     first.close()
-    again.close()
+    second_store.close()
 
 
 def test_removed_node_is_skipped(tmp_path: Path) -> None:
@@ -671,12 +671,12 @@ def test_queue_recreated_during_deletion_stays_listed(url: str, store: RedisClus
     settle(other, claim(other, 1, "q0"))
     command = store._runner.command
 
-    def late(*words: Any) -> Any:
-        if words[0] == "ZREM":
+    def intercept(*args: Any) -> Any:
+        if args[0] == "ZREM":
             publish(other, "q0")
-        return command(*words)
+        return command(*args)
 
-    store._runner.command = late  # type: ignore[method-assign]
+    store._runner.command = intercept  # type: ignore[method-assign]
     assert store.delete_queue("q0")
     assert [stats.name for stats in store.stats()] == ["q0"]
     other.close()
@@ -690,9 +690,9 @@ def test_dead_letter_lookup_does_not_scan_all_queues(store: RedisClusterTranspor
     looked: list[int] = []
     look_for = store._locate_tasks
 
-    def count(task_ids: Any, where: Any) -> Any:
-        looked.append(len(where))
-        return look_for(task_ids, where)
+    def count(task_ids: Any, candidates: Any) -> Any:
+        looked.append(len(candidates))
+        return look_for(task_ids, candidates)
 
     store._locate_tasks = count  # type: ignore[method-assign]
     assert all(store.get(ids))
@@ -721,7 +721,7 @@ class Killed(BaseException):
     """A process ends here."""
 
 
-def die_with_an_end(store: Any, most: int) -> list[str]:
+def die_with_an_end(store: Any, command_limit: int) -> list[str]:
     """Fail the store after the given number of round trips that follow a step's end, and return those it began."""
     begun: list[str] = []
     bring = store._deliver_read_notes
@@ -729,7 +729,7 @@ def die_with_an_end(store: Any, most: int) -> list[str]:
     def until_death(name: str, call: Any) -> Any:
         def instead(*args: Any, **options: Any) -> Any:
             begun.append(name)
-            if len(begun) > most:
+            if len(begun) > command_limit:
                 raise Killed
             return call(*args, **options)
 
@@ -749,17 +749,17 @@ def test_workflow_continues_after_worker_dies_between_steps(
 ) -> None:
     """Wherever that is between the end of a step and the turn of the next one, it runs once, by maintenance."""
     app = App("memory://")
-    for most in range(20):
+    for command_limit in range(20):
         steps = [app.ref("a", queue=queue).step() for queue in QUEUES[:2]]
         Plan(app.ref("b", queue=QUEUES[2]).using(after=steps).step()).start(store, {"queue": QUEUES[3]}, Hooks())
         doomed = open_store(url, clock=clock)
-        begun = die_with_an_end(doomed, most)
+        begun = die_with_an_end(doomed, command_limit)
         with suppress(Killed):
             settle(doomed, [task for queue in QUEUES[:2] for task in claim(doomed, 1, queue)])
         doomed.close()
         store.maintain(Maintain())
         for queue in QUEUES[2:4]:
             assert settle(store, claim(store, 5, queue)) == [True]
-        if len(begun) <= most:
+        if len(begun) <= command_limit:
             break
-    assert most > 2
+    assert command_limit > 2

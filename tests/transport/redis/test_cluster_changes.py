@@ -64,8 +64,8 @@ class Move:
         self.source.client.execute_command("CLUSTER SETSLOT", self.slot, "MIGRATING", self._target_id)
 
     def keys(self) -> list[bytes]:
-        found: list[bytes] = self.source.client.execute_command("CLUSTER GETKEYSINSLOT", self.slot, 10000)
-        return found
+        keys: list[bytes] = self.source.client.execute_command("CLUSTER GETKEYSINSLOT", self.slot, 10000)
+        return keys
 
     def migrate(self, keys: Sequence[bytes]) -> None:
         for key in keys:
@@ -78,11 +78,11 @@ class Move:
             node.client.execute_command("CLUSTER SETSLOT", self.slot, "NODE", self._target_id)
 
 
-def _until_told(crew: Crew, words: Sequence[str]) -> None:
+def _until_told(crew: Crew, codes: Sequence[str]) -> None:
     """Wait until a node has sent a redirect with one of these codes."""
-    before = sum(crew.seen()[word] for word in words)
+    before = sum(crew.seen()[word] for word in codes)
     wait_until(
-        lambda: sum(crew.seen()[word] for word in words) > before or crew.errors, f"no redirect with {words}", TIMEOUT
+        lambda: sum(crew.seen()[word] for word in codes) > before or crew.errors, f"no redirect with {codes}", TIMEOUT
     )
 
 
@@ -100,8 +100,8 @@ def test_slots_move_under_load(start_crew: Callable[[str], Crew], six: RedisClus
         # Half of the queue has moved, or all of a script's keys, so some call must be redirected.
         moved = [key for key in keys if key != first][::2] if number % 2 else [first]
         move.migrate(moved)
-        words = ["ASK", "TRYAGAIN"] if lua == "off" else ["TRYAGAIN"] if number % 2 else ["ASK"]
-        _until_told(crew, words)
+        codes = ["ASK", "TRYAGAIN"] if lua == "off" else ["TRYAGAIN"] if number % 2 else ["ASK"]
+        _until_told(crew, codes)
         move.finish()
         crew.makes_progress(20)
     seen = crew.seen()
@@ -143,14 +143,14 @@ def test_a_queue_waits_while_its_slot_moves(
 def promote(replica: Node) -> None:
     """CLUSTER FAILOVER; a server gives up after 5 s when the votes are late, and wants to be asked again."""
 
-    def asked() -> bool:
+    def try_promotion() -> bool:
         replica.client.execute_command("CLUSTER FAILOVER")
         deadline = time.monotonic() + 6
         while time.monotonic() < deadline and not is_master(replica):
             time.sleep(0.01)
         return is_master(replica)
 
-    wait_until(asked, "the replica is not promoted", TIMEOUT)
+    wait_until(try_promotion, "the replica is not promoted", TIMEOUT)
 
 
 def test_a_planned_failover_loses_nothing(start_crew: Callable[[str], Crew], six: RedisCluster, tmp_path: Path) -> None:

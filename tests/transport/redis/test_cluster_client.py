@@ -21,9 +21,9 @@ def sent(step: Step) -> tuple[list[Piece], int]:
 
 
 def heard(step: Step, *answers: Any) -> Any:
-    left = iter(answers)
-    step.hear(left)
-    assert list(left) == ["another's"]
+    unread = iter(answers)
+    step.hear(unread)
+    assert list(unread) == ["another's"]
     return step.reply
 
 

@@ -37,8 +37,8 @@ def test_replies_of_any_size_and_kind_arrive_in_order() -> None:
         assert isinstance(connection, direct.Direct)
         large = b"x" * 1_000_000
         commands = [("ECHO", large), ("NO-SUCH-COMMAND",), ("ECHO", "ü"), ("GET", b"none"), ("TIME",)]
-        first, error, *rest, time = pipeline.exchange("", connection, commands)
-    assert (first, rest, len(time)) == (large, ["ü".encode(), None], 2)
+        first, error, *other_replies, time = pipeline.exchange("", connection, commands)
+    assert (first, other_replies, len(time)) == (large, ["ü".encode(), None], 2)
     assert type(error) is ResponseError
     opened.close()
 
@@ -99,6 +99,6 @@ def test_without_hiredis_everything_goes_through_the_driver(monkeypatch: pytest.
 
 def test_empty_response_means_all_messages_are_new() -> None:
     sent = [message(), message()]
-    wanted = [Receipt(one.id, False) for one in sent]
-    assert receipts(sent, []) == receipts(sent, [b"", b""]) == wanted
-    assert receipts(sent, [b"", b"other"]) == [wanted[0], Receipt("other", True)]
+    expected_receipts = [Receipt(published.id, False) for published in sent]
+    assert receipts(sent, []) == receipts(sent, [b"", b""]) == expected_receipts
+    assert receipts(sent, [b"", b"other"]) == [expected_receipts[0], Receipt("other", True)]

@@ -55,8 +55,8 @@ def pair(tmp_path: Path) -> Iterator[Pair]:
 def _use_concurrently(store: Any, count: int = 4) -> None:
     """Leave ``count`` idle connections in the store's pool."""
     server = store._runner.server
-    taken = [server.take() for _ in range(count)]
-    for connection in taken:
+    connections = [server.take() for _ in range(count)]
+    for connection in connections:
         server.put(connection)
 
 
@@ -65,11 +65,11 @@ def test_every_operation_finds_new_primary(pair: Pair, lua: str) -> None:
     """The first call of each operation after a failover succeeds, however many connections go to the old primary."""
     store = open_store(f"unix://{pair.front.path}?lua={lua}")
     (first, second) = publish(store, 2)
-    (held,) = store.reserve(CLAIM).deliveries
+    (delivery,) = store.reserve(CLAIM).deliveries
     _use_concurrently(store)
     pair.fail_over()
     assert [delivery.id for delivery in store.reserve(CLAIM).deliveries] == [second.id]
-    assert store.settle(Settle(items=[Settlement(held, Ack())])) == [True]
+    assert store.settle(Settle(items=[Settlement(delivery, Ack())])) == [True]
     assert store.watch(first.id, 1)
     publish(store)
     assert store.wait(Wait(queues=("q",), timeout=5))
@@ -103,18 +103,18 @@ def test_replicated_writes_survive_primary_failure(pair: Pair, lua: str, monkeyp
     monkeypatch.setattr("taskmq.transport.redis.transport.RESTART_TIMEOUT", 0.3)
     store = open_store(f"unix://{pair.front.path}?lua={lua}&min_replicas=1")
     sent = publish(store, 3)
-    (held,) = store.reserve(CLAIM).deliveries
+    (delivery,) = store.reserve(CLAIM).deliveries
     pair.second.freeze()
     with pytest.raises(OutcomeUnknown, match="only 0 confirmed"):
         publish(store)
     with pytest.raises(OutcomeUnknown, match="only 0 confirmed"):
-        store.settle(Settle(items=[Settlement(held, Ack())]))
+        store.settle(Settle(items=[Settlement(delivery, Ack())]))
     pair.second.thaw()
     pair.first.kill()
     admin(pair.second, "REPLICAOF", "NO", "ONE")
     pair.front.lead_to(pair.second)
-    with closing(open_store(pair.second.url(lua=lua))) as there:
-        assert {message.id for message in sent[1:]} <= set(work_off(there))
+    with closing(open_store(pair.second.url(lua=lua))) as promoted:
+        assert {message.id for message in sent[1:]} <= set(work_off(promoted))
     store.close()
 
 

@@ -40,8 +40,8 @@ def commands(server: RedisServer, act: Callable[[], object]) -> int:
 
 def claim(store: Store, limit: int) -> Settle:
     """Claim tasks, and settle them as successful when the call is sent."""
-    taken = store.reserve(Reserve(queues=["q"], limit=limit, worker="w")).deliveries
-    return Settle(items=[Settlement(delivery, Ack(b"1")) for delivery in taken])
+    deliveries = store.reserve(Reserve(queues=["q"], limit=limit, worker="w")).deliveries
+    return Settle(items=[Settlement(delivery, Ack(b"1")) for delivery in deliveries])
 
 
 @pytest.mark.parametrize("size", [1, 50])
@@ -105,10 +105,10 @@ def test_ineligible_tasks_use_general_path() -> None:
                 ]
             )
         )
-        taken = claim(store, 20).items
-        assert len(taken) == 8
+        settlements = claim(store, 20).items
+        assert len(settlements) == 8
         outcomes = [Retry(0, error="E") if at == 4 else Ack() for at in range(8)]
-        items = [Settlement(item.delivery, outcome) for item, outcome in zip(taken, outcomes, strict=True)]
+        items = [Settlement(item.delivery, outcome) for item, outcome in zip(settlements, outcomes, strict=True)]
         assert all(store.settle(Settle(items=items)))
         assert len(claim(store, 20).items) == 1
         assert not any(store.settle(Settle(items=items)))
@@ -121,9 +121,9 @@ def test_the_same_id_twice_in_one_call_is_one_task() -> None:
         twice = message()
         first, second = store.publish(Publish(messages=[twice, twice]))
         assert (first.id, first.duplicate, second.id, second.duplicate) == (twice.id, False, twice.id, True)
-        held = claim(store, 9).items
-        assert len(held) == 2
-        assert store.settle(Settle(items=[held[1], held[1], held[0]])) == [True, False, True]
+        settlements = claim(store, 9).items
+        assert len(settlements) == 2
+        assert store.settle(Settle(items=[settlements[1], settlements[1], settlements[0]])) == [True, False, True]
 
 
 PATHS = {
@@ -139,9 +139,9 @@ PATHS = {
 def by_path(path: str, server: RedisServer, clock: FakeClock) -> Store:
     """A store whose scripts take the fast path where they can, or never."""
     text = library().text
-    for known, new in PATHS[path]:
-        assert known in text
-        text = text.replace(known, new)
+    for old_text, new in PATHS[path]:
+        assert old_text in text
+        text = text.replace(old_text, new)
     other = Library(text, path, library().scripts)
     admin(server, "FUNCTION", "LOAD", "REPLACE", other.source().decode())
     store = open_store(server.url(f"{path}:"), clock=clock)
@@ -149,9 +149,12 @@ def by_path(path: str, server: RedisServer, clock: FakeClock) -> Store:
     scripts = runner.scripts
 
     def renamed(calls: Sequence[ScriptCall], *, idempotent: bool = False) -> list[Any]:
-        known = [call.script._replace(function=other.function(call.script.name).encode()) for call in calls]
+        renamed_scripts = [call.script._replace(function=other.function(call.script.name).encode()) for call in calls]
         return list(
-            scripts([call._replace(script=it) for call, it in zip(calls, known, strict=True)], idempotent=idempotent)
+            scripts(
+                [call._replace(script=it) for call, it in zip(calls, renamed_scripts, strict=True)],
+                idempotent=idempotent,
+            )
         )
 
     runner.scripts = renamed
@@ -184,15 +187,15 @@ def everything_of(raw: Server, prefix: str) -> dict[str, Any]:
     kinds = [kind.decode() for kind in raw.commands([("TYPE", key) for key in keys])]
     reads = [READ.get(kind, ("SMEMBERS",)) for kind in kinds]
     values = raw.commands([(read[0], key, *read[1:]) for read, key in zip(reads, keys, strict=True)])
-    found: dict[str, Any] = {}
+    contents: dict[str, Any] = {}
     for key, kind, value in zip(keys, kinds, values, strict=True):
         name = key.decode().removeprefix(prefix)
         if kind == "hash":
             value = dict(zip(value[::2], value[1::2], strict=True))
         if name.startswith("counts"):
             value = {field: count for field, count in value.items() if count != b"0"}
-        found[name] = set(value) if kind == "set" else value
-    return found
+        contents[name] = set(value) if kind == "set" else value
+    return contents
 
 
 @pytest.mark.parametrize("seeds", [range(15), range(15, 30)])
@@ -212,5 +215,9 @@ def test_the_fast_path_writes_what_the_general_path_writes(seeds: range, monkeyp
             for store in (fast, general):
                 store.flush()
                 store.close()
-        taken = raw.command("HGETALL", "taken")
-    assert dict(zip(taken[::2], map(int, taken[1::2]), strict=True)).keys() == {b"publish", b"reserve", b"settle"}
+        path_counts = raw.command("HGETALL", "taken")
+    assert dict(zip(path_counts[::2], map(int, path_counts[1::2]), strict=True)).keys() == {
+        b"publish",
+        b"reserve",
+        b"settle",
+    }

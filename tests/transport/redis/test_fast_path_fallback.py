@@ -39,8 +39,8 @@ class Scene:
         self._server = server
         self.publish(message())
 
-    def redis(self, command: str, key: str, *words: str) -> Any:
-        return admin(self._server, command, f"fast:{key}", *words)
+    def redis(self, command: str, key: str, *args: str) -> Any:
+        return admin(self._server, command, f"fast:{key}", *args)
 
     def configure(self, **settings: Any) -> None:
         self.store.configure_queues({"q": QueueConfig(**settings)}, overwrite=True)
@@ -54,12 +54,12 @@ class Scene:
     def settle(self, *items: Settlement) -> None:
         self.store.settle(Settle(items=items))
 
-    def call(self, given: Any) -> None:
+    def call(self, operation_input: Any) -> None:
         """The call in question."""
         if self.operation == "reserve":
-            self.claim(**given)
+            self.claim(**operation_input)
         else:
-            getattr(self, self.operation)(*given)
+            getattr(self, self.operation)(*operation_input)
 
 
 def acked(delivery: Delivery) -> Settlement:
@@ -135,15 +135,15 @@ def max_queued(scene: Scene, leaves: bool) -> list[Message]:
 
 @of("publish")
 def same_id(scene: Scene, leaves: bool) -> list[Message]:
-    one = message()
-    return [one, one if leaves else message()]
+    published = message()
+    return [published, published if leaves else message()]
 
 
 @of("publish")
 def known_id(scene: Scene, leaves: bool) -> list[Message]:
-    one = message()
-    scene.publish(one)
-    return [one if leaves else message()]
+    published = message()
+    scene.publish(published)
+    return [published if leaves else message()]
 
 
 @of("publish")
@@ -274,9 +274,11 @@ def retried(scene: Scene, leaves: bool) -> dict[str, Any]:
 
 @of("reserve")
 def progress(scene: Scene, leaves: bool) -> dict[str, Any]:
-    held = scene.claim()
-    scene.store.extend(Extend(items=[Renewal(held[0], started=True, progress=Progress(done=1) if leaves else None)]))
-    scene.settle(Settlement(held[0], Yield()))
+    deliveries = scene.claim()
+    scene.store.extend(
+        Extend(items=[Renewal(deliveries[0], started=True, progress=Progress(done=1) if leaves else None)])
+    )
+    scene.settle(Settlement(deliveries[0], Yield()))
     return {}
 
 
@@ -291,16 +293,16 @@ def no_success(scene: Scene, leaves: bool) -> list[Settlement]:
 @of("settle")
 def more_than_1000_results(scene: Scene, leaves: bool) -> list[Settlement]:
     scene.publish(*(message() for _ in range(1000)))
-    held = [*scene.claim(), *scene.claim()]
-    return [Settlement(delivery, Ack(b"1")) for delivery in held[: 1001 if leaves else 1000]]
+    deliveries = [*scene.claim(), *scene.claim()]
+    return [Settlement(delivery, Ack(b"1")) for delivery in deliveries[: 1001 if leaves else 1000]]
 
 
 @of("settle")
 def damaged_record(scene: Scene, leaves: bool) -> list[Settlement]:
-    (held,) = scene.claim()
+    (delivery,) = scene.claim()
     if leaves:
-        scene.redis("SET", f"t:{held.id}", scene.redis("GET", f"t:{held.id}").partition(b"\n\n")[0])
-    return [acked(held)]
+        scene.redis("SET", f"t:{delivery.id}", scene.redis("GET", f"t:{delivery.id}").partition(b"\n\n")[0])
+    return [acked(delivery)]
 
 
 @of("settle")
@@ -340,9 +342,9 @@ def out_of_order(scene: Scene, leaves: bool) -> list[Settlement]:
 
 @of("settle")
 def opens_steps(scene: Scene, leaves: bool) -> list[Settlement]:
-    workflow, later = new_workflow(), Moment(UNKNOWN, relative=False)
+    workflow, blocked = new_workflow(), Moment(UNKNOWN, relative=False)
     stages = arrange([(), (), (("ok", 1),) if leaves else ()], step_id(workflow, 0))
-    waits = {0: later, 3: later if leaves else None}
+    waits = {0: blocked, 3: blocked if leaves else None}
     steps = [replace(message(run_after=waits.get(number)), id=step_id(workflow, number)) for number in range(4)]
     assert isinstance(scene.store, Workflows)
     scene.store.start_steps(Start(workflow=workflow, messages=steps, stages=stages))
@@ -362,17 +364,17 @@ def plain(scene: Scene, partition: str | None = None) -> Any:
 
 @of("publish", "reserve", "settle")
 def something_due(scene: Scene, leaves: bool) -> Any:
-    given = plain(scene)
+    operation_input = plain(scene)
     scene.publish(message(run_after=Moment(1_000_000, relative=True)))
     scene.clock.advance(2 if leaves else 0)
-    return given
+    return operation_input
 
 
 @of("publish", "reserve", "settle")
 def limit_seen(scene: Scene, leaves: bool) -> Any:
-    given = plain(scene)
+    operation_input = plain(scene)
     scene.publish(message(limit=Limit("k", 9) if leaves else None))
-    return given
+    return operation_input
 
 
 @of("publish", "reserve", "settle")
@@ -390,18 +392,18 @@ def special_partition(scene: Scene, leaves: bool) -> Any:
 
 @of("reserve", "settle")
 def deleted_record(scene: Scene, leaves: bool) -> Any:
-    one = message()
-    scene.publish(one)
-    given = plain(scene)
+    published = message()
+    scene.publish(published)
+    operation_input = plain(scene)
     if leaves:
-        scene.redis("DEL", f"t:{one.id}")
-    return given
+        scene.redis("DEL", f"t:{published.id}")
+    return operation_input
 
 
 @of("publish", "reserve", "settle")
 def changed_by_hand(scene: Scene, leaves: bool) -> Any:
     scene.publish(part("p"))
-    given = plain(scene, None if scene.operation == "reserve" else "p")
+    operation_input = plain(scene, None if scene.operation == "reserve" else "p")
     if scene.operation == "settle":
         scene.publish(part("p"))
     if leaves and scene.operation == "reserve":
@@ -409,7 +411,7 @@ def changed_by_hand(scene: Scene, leaves: bool) -> Any:
     elif leaves:
         running = int(scene.operation == "settle")
         scene.redis("HSET", "flows:q", "p", f"0,0,1,,0,,,0,{running};;;")  # it has tasks in line and no turn
-    return given
+    return operation_input
 
 
 # ── the tests ──
@@ -427,33 +429,35 @@ def test_each_case_alone_makes_a_call_leave_the_fast_path(server: RedisServer, o
     for name, case in CASES[operation].items():
         for leaves in (False, True):
             scene = Scene(server, operation)
-            given = case(scene, leaves)
+            operation_input = case(scene, leaves)
             admin(server, "DEL", "taken")
-            scene.call(given)
+            scene.call(operation_input)
             assert admin(server, "HEXISTS", "taken", operation) == (not leaves), name
             scene.store.close()
 
 
 def test_every_exit_of_the_fast_path_has_a_case(server: RedisServer, monkeypatch: pytest.MonkeyPatch) -> None:
     """Wherever the code gives a call up to the general path, one of the cases comes by."""
-    whole = library()
-    start, end = whole.text.index("local idle = {}"), whole.text.index("function ack_as_text(")
+    lua_library = library()
+    start, end = lua_library.text.index("local idle = {}"), lua_library.text.index("function ack_as_text(")
     exits: list[str] = []
 
     def counted(line: re.Match[str]) -> str:
         exits.append(line[0].strip())
         return f"{line[1]}redis.call('HSET', 'exits', '{len(exits) - 1}', '1') {line[2]}"
 
-    text = re.sub(r"^(.*?)(\breturn nil\b.*|\bhalted = true)$", counted, whole.text[start:end], flags=re.MULTILINE)
-    changed = whole._replace(text=whole.text[:start] + text + whole.text[end:])
+    text = re.sub(
+        r"^(.*?)(\breturn nil\b.*|\bhalted = true)$", counted, lua_library.text[start:end], flags=re.MULTILINE
+    )
+    changed = lua_library._replace(text=lua_library.text[:start] + text + lua_library.text[end:])
     monkeypatch.setattr(test_fast_path, "library", lambda: changed)
     reached = set()
     for operation, cases in CASES.items():
         for case in cases.values():
             scene = Scene(server, operation)
-            given = case(scene, True)
+            operation_input = case(scene, True)
             admin(server, "DEL", "exits")
-            scene.call(given)
+            scene.call(operation_input)
             reached |= {exits[int(at)] for at in admin(server, "HKEYS", "exits")}
             scene.store.close()
     assert set(exits) == reached

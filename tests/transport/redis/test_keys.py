@@ -55,11 +55,11 @@ def test_namespaces_have_distinct_prefixes(a: str, b: str) -> None:
 
 
 def test_library_registers_every_script() -> None:
-    whole = library()
-    source = whole.source().decode()
-    assert source.startswith(f"#!lua name=taskmq_{whole.digest}\n")
-    for name in whole.scripts:
-        assert f"function_name='{whole.function(name)}'" in source
+    lua_library = library()
+    source = lua_library.source().decode()
+    assert source.startswith(f"#!lua name=taskmq_{lua_library.digest}\n")
+    for name in lua_library.scripts:
+        assert f"function_name='{lua_library.function(name)}'" in source
         assert script(name).text.endswith(f"return enter_script('{name}', KEYS, ARGV)\n".encode())
 
 
@@ -82,16 +82,16 @@ def test_scripts_read_first_and_write_at_the_end() -> None:
     own = ("idle_queue.lua", "fast_partitions.lua", "fast_path.lua")
     text = "".join((include / name).read_text(encoding="utf-8") for name in (*own, "choose.lua"))
     functions = re.findall(r"^(?:local )?function ([\w.]+)\([^\n]*\)\n(.*?)^end$", text, re.MULTILINE | re.DOTALL)
-    whole = ("fast_path.", "store_single_task", "claim_ready_list", "ack_single_task")
-    bodies = [re.sub(r"(?<![.\w])call\(", "redis.call(", body) for name, body in functions if name.startswith(whole)]
+    inlined = ("fast_path.", "store_single_task", "claim_ready_list", "ack_single_task")
+    bodies = [re.sub(r"(?<![.\w])call\(", "redis.call(", body) for name, body in functions if name.startswith(inlined)]
     assert len(bodies) == 6
     parts: dict[str, str] = defaultdict(str)
     for name, body in functions:
-        parts[name.rpartition(".")[2]] += "" if name.startswith(whole) else body
+        parts[name.rpartition(".")[2]] += "" if name.startswith(inlined) else body
     writing = {name for name, body in parts.items() if _writes(body)}
     reading = {name for name, body in parts.items() if _reads(body)}
-    while more := {name for name, body in parts.items() if _calls(body) & reading} - reading:
-        reading |= more
+    while callers := {name for name, body in parts.items() if _calls(body) & reading} - reading:
+        reading |= callers
     assert writing
     assert not reading & writing
     for body in bodies:
@@ -123,18 +123,18 @@ def _writes(body: str) -> bool:
 
 def test_permission_check_covers_every_write_command() -> None:
     text = library().text
-    named = {*re.findall(r"(?:write\(|= \{|, \{)'([A-Z]{3,})'", text), *CALLED.findall(text)}
-    assert named - READING == {*WRITES, *STAGING_WRITES}
+    used_commands = {*re.findall(r"(?:write\(|= \{|, \{)'([A-Z]{3,})'", text), *CALLED.findall(text)}
+    assert used_commands - READING == {*WRITES, *STAGING_WRITES}
 
 
 def test_flush_recognizes_every_script_key() -> None:
     text = library().text
     key_builders = r"(?:queue|object)_key\(|(?:queue_set|sets_of_specs)\(\w+, |(?:shared|key)_prefix\s+\.\. "
-    named = set(re.findall(rf"(?:{key_builders})'(\w+)[:']", text))
-    named |= set(re.findall(r"'(\w+)'", re.search(r"local structures = \{(.*?)\}", text, re.DOTALL)[1]))  # type: ignore[index]
-    named |= set(re.findall(r"'(\w+)'", re.search(r"DUE = \{(.*?)\}", text)[1]))  # type: ignore[index]
-    assert {"t", "turns", "queues", "owing", "leases"} < named
-    assert named <= set(ALONE) | set(NAMED_STRUCTURES)
+    structures = set(re.findall(rf"(?:{key_builders})'(\w+)[:']", text))
+    structures |= set(re.findall(r"'(\w+)'", re.search(r"local structures = \{(.*?)\}", text, re.DOTALL)[1]))  # type: ignore[index]
+    structures |= set(re.findall(r"'(\w+)'", re.search(r"DUE = \{(.*?)\}", text)[1]))  # type: ignore[index]
+    assert {"t", "turns", "queues", "owing", "leases"} < structures
+    assert structures <= set(ALONE) | set(NAMED_STRUCTURES)
 
 
 def test_cluster_flush_matches_only_taskmq_keys() -> None:

@@ -38,8 +38,8 @@ def full() -> Iterator[tuple[RedisServer, Store]]:
     with own_server() as server, closing(open_store(server.url())) as store:
         _publish(store, MANY)
         for _ in range(0, MANY, 1000):
-            held = store.reserve(Reserve(queues=["q"], limit=1000, worker="w")).deliveries
-            ends = [Settlement(one, Dead("E: gone") if i % 2 else Ack()) for i, one in enumerate(held)]
+            deliveries = store.reserve(Reserve(queues=["q"], limit=1000, worker="w")).deliveries
+            ends = [Settlement(delivery, Dead("E: gone") if i % 2 else Ack()) for i, delivery in enumerate(deliveries)]
             store.settle(Settle(items=ends))
         store.publish(Publish(messages=[replace(message(), handler="rare")]))
         _publish(store, MANY)
@@ -113,15 +113,15 @@ def test_large_store_is_listed_in_lifecycle_order(full: tuple[RedisServer, Store
     """What may start soon comes before what has ended, and that before what is due tomorrow; each task comes once."""
     params = Find(limit=1000, look=LOOK)
     page = full[1].find(params)
-    found = [*page.tasks]
+    all_tasks = [*page.tasks]
     while page.cursor is not None:
         page = full[1].find(dataclasses.replace(params, after=page.cursor))
-        found += page.tasks
-    assert len({task.id for task in found}) == len(found) == 3 * MANY + PARTITIONS + 2
+        all_tasks += page.tasks
+    assert len({task.id for task in all_tasks}) == len(all_tasks) == 3 * MANY + PARTITIONS + 2
     ended = [TaskState.FAILED, TaskState.SUCCEEDED]
-    kinds = ["ended" if task.state in ended else str(task.state) for task in found]
+    kinds = ["ended" if task.state in ended else str(task.state) for task in all_tasks]
     assert [kind for kind, _ in groupby(kinds)] == ["WAITING", "QUEUED", "ended", "SCHEDULED"]
-    in_line = [task.id for task in found if task.state is TaskState.QUEUED and task.partition is None]
+    in_line = [task.id for task in all_tasks if task.state is TaskState.QUEUED and task.partition is None]
     assert in_line == sorted(in_line, reverse=True)
 
 
@@ -129,7 +129,7 @@ def test_long_tags_are_found(full: tuple[RedisServer, Store]) -> None:
     tags = [f"{i}-{'x' * 60}" for i in range(20)]
     (task,) = [message("tagged", tags=tags)]
     full[1].publish(Publish(messages=[task]))
-    assert [found.id for found in full[1].find(Find(queue="tagged", tag=tags[-1])).tasks] == [task.id]
+    assert [listed.id for listed in full[1].find(Find(queue="tagged", tag=tags[-1])).tasks] == [task.id]
 
 
 def _work(server: Server) -> tuple[int, int]:

@@ -82,8 +82,8 @@ def test_publish_with_lost_response_is_stored_once(cut: Cut) -> None:
 
 
 @both_modes
-@pytest.mark.parametrize("how", ["ack", "retry", "dead"])
-def test_outcome_with_lost_response_is_applied_once(cut: Cut, how: str) -> None:
+@pytest.mark.parametrize("outcome_name", ["ack", "retry", "dead"])
+def test_outcome_with_lost_response_is_applied_once(cut: Cut, outcome_name: str) -> None:
     requests: dict[str, Outcome] = {
         "ack": Ack(b'"first"'),
         "retry": outcome.Retry(10 * SECOND, error="E"),
@@ -92,7 +92,7 @@ def test_outcome_with_lost_response_is_applied_once(cut: Cut, how: str) -> None:
     (sent,) = publish(cut.store)
     publish(cut.store)
     (delivery,) = cut.store.reserve(cut.claim(cut.store, 1)).deliveries
-    settle = Settle(items=[Settlement(delivery, requests[how])])
+    settle = Settle(items=[Settlement(delivery, requests[outcome_name])])
     cut.next("settle")
     with pytest.raises(OutcomeUnknown):
         cut.store.settle(settle)
@@ -100,10 +100,12 @@ def test_outcome_with_lost_response_is_applied_once(cut: Cut, how: str) -> None:
     assert cut.store.settle(settle) == [False]
     (info,) = cut.store.get([sent.id])
     assert info is not None
-    assert info.state is {"ack": TaskState.SUCCEEDED, "retry": TaskState.RETRYING, "dead": TaskState.FAILED}[how]
-    assert (info.attempt, len(info.attempts)) == (1, 0 if how == "ack" else 1)
+    assert (
+        info.state is {"ack": TaskState.SUCCEEDED, "retry": TaskState.RETRYING, "dead": TaskState.FAILED}[outcome_name]
+    )
+    assert (info.attempt, len(info.attempts)) == (1, 0 if outcome_name == "ack" else 1)
     stats = cut.direct.stats(["q"])[0]
-    assert (stats.ready, stats.running, stats.dead) == (1, 0, int(how == "dead"))
+    assert (stats.ready, stats.running, stats.dead) == (1, 0, int(outcome_name == "dead"))
 
 
 @both_modes
@@ -118,9 +120,9 @@ def test_tasks_whose_claim_was_lost_come_back_after_the_lease(cut: Cut) -> None:
     assert cut.front.cuts == 1
     assert [d.id for d in cut.store.reserve(cut.claim(cut.store, 9)).deliveries] == sent[3:]
     cut.clock.advance(30)
-    again = cut.store.reserve(cut.claim(cut.store, 9)).deliveries
-    assert [delivery.id for delivery in again][:3] == sent[:3]
-    assert [delivery.attempt for delivery in again][:3] == [2, 1, 1]
+    redelivered = cut.store.reserve(cut.claim(cut.store, 9)).deliveries
+    assert [delivery.id for delivery in redelivered][:3] == sent[:3]
+    assert [delivery.attempt for delivery in redelivered][:3] == [2, 1, 1]
 
 
 @both_modes
@@ -208,12 +210,12 @@ def test_a_publish_waits_for_a_server_that_is_restarted(lua: str) -> None:
     ):
         sent = publish(store)
         server.kill()
-        late = [pool.submit(publish, store) for _ in range(4)]
+        futures = [pool.submit(publish, store) for _ in range(4)]
         with pytest.raises(TimeoutError):
-            late[0].result(0.3)
+            futures[0].result(0.3)
         server.start()
-        for one in late:
-            sent += one.result(20)
+        for future in futures:
+            sent += future.result(20)
         assert sorted(work_off(store)) == sorted(message.id for message in sent)
 
 

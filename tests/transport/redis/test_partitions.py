@@ -52,9 +52,9 @@ class Line:
     def rest(self, consumer: str = "c9") -> list[str]:
         """Everything that is ready now, in the order in which one consumer works it off."""
         names = []
-        while got := self.get(1, consumer):
-            names += self.names(got)
-            assert self.settle(Ack(), *got) == [True]
+        while deliveries := self.get(1, consumer):
+            names += self.names(deliveries)
+            assert self.settle(Ack(), *deliveries) == [True]
         return names
 
 
@@ -76,10 +76,10 @@ def test_a_rejected_head_takes_the_rest_of_its_batch_back_in_order(line: Line) -
     assert line.names(batch) == ["A", "B", "C"]
     assert line.settle(Retry(0), batch[0]) == [True]
     assert line.settle(Ack(), *batch[1:]) == [False, False]  # they are no longer this consumer's
-    again = line.get(3, "c2")
-    assert line.names(again) == ["A", "B", "C"]
-    assert [delivery.attempt for delivery in again] == [2, 1, 1]
-    assert line.settle(Ack(), *again) == [True, True, True]
+    redelivered = line.get(3, "c2")
+    assert line.names(redelivered) == ["A", "B", "C"]
+    assert [delivery.attempt for delivery in redelivered] == [2, 1, 1]
+    assert line.settle(Ack(), *redelivered) == [True, True, True]
     assert line.rest() == ["D"]
 
 
@@ -144,7 +144,7 @@ def test_a_delayed_reject_of_a_parallel_partition_may_block_it_whole(line: Line)
     line.publish("p1", "p2", "p3", partition="p")
     line.publish("q1", "q2", partition="q")
     first, other, second = (line.get(1) for _ in range(3))
-    assert [line.names(got) for got in (first, other, second)] == [["p1"], ["q1"], ["p2"]]
+    assert [line.names(deliveries) for deliveries in (first, other, second)] == [["p1"], ["q1"], ["p2"]]
     line.settle(Retry(5 * SECOND, partition=True), *first)
     assert line.rest() == ["q2"]
     assert line.settle(Ack(), *other, *second) == [True, True]
@@ -160,8 +160,8 @@ def test_a_delayed_reject_of_a_parallel_partition_may_block_it_whole(line: Line)
 def test_an_ordered_partition_is_exclusive_and_a_parallel_one_shared(line: Line) -> None:
     line.publish("o1", "o2", "o3", partition="!x")
     line.publish("p1", "p2", "p3", partition="x")
-    got = {consumer: line.names(line.get(1, consumer)) for consumer in ("c1", "c2", "c3", "c4", "c5")}
-    assert got == {"c1": ["o1"], "c2": ["p1"], "c3": ["p2"], "c4": ["p3"], "c5": []}
+    names_by_consumer = {consumer: line.names(line.get(1, consumer)) for consumer in ("c1", "c2", "c3", "c4", "c5")}
+    assert names_by_consumer == {"c1": ["o1"], "c2": ["p1"], "c3": ["p2"], "c4": ["p3"], "c5": []}
     (info,) = line.store.partitions("q", ["!x"])
     assert (info.running, info.waiting, info.worker) == (1, 2, "c1")
 
@@ -210,9 +210,9 @@ def test_ordered_partition_has_one_consumer_at_a_time(line: Line) -> None:
             for delivery in batch:
                 with mutex:
                     inside[str(delivery.partition)] += 1
-            held = {str(delivery.partition) for delivery in batch}
+            claimed_codes = {str(delivery.partition) for delivery in batch}
             with mutex:
-                assert all(inside[code] == sum(d.partition == code for d in batch) for code in held)
+                assert all(inside[code] == sum(d.partition == code for d in batch) for code in claimed_codes)
                 ran.extend(line.names(batch))
                 for delivery in batch:  # before the ack, for after it another may already be in
                     inside[str(delivery.partition)] -= 1
@@ -236,9 +236,9 @@ def test_weights_apply_within_priority_level(line: Line) -> None:
         line.publish(*[queue] * 100, partition=None, queue=queue)
     line.publish("urgent", partition=None, queue="light", priority=5)
     assert line.names(line.get(1, "c", "heavy", "light")) == ["urgent"]
-    taken = [name for _ in range(40) for name in line.names(line.get(1, "c", "heavy", "light"))]
-    assert abs(taken.count("heavy") - 30) <= 2
-    assert taken.count("heavy") + taken.count("light") == 40
+    claimed_names = [name for _ in range(40) for name in line.names(line.get(1, "c", "heavy", "light"))]
+    assert abs(claimed_names.count("heavy") - 30) <= 2
+    assert claimed_names.count("heavy") + claimed_names.count("light") == 40
 
 
 def test_four_threads_get_no_task_twice(line: Line) -> None:
@@ -246,12 +246,12 @@ def test_four_threads_get_no_task_twice(line: Line) -> None:
     line.publish(*names, partition=None)
 
     def consume(number: int) -> list[str]:
-        taken = []
+        claimed_names = []
         while batch := line.get(3, f"c{number}"):
-            taken += line.names(batch)
+            claimed_names += line.names(batch)
             assert all(line.settle(Ack(), *batch))
-        return taken
+        return claimed_names
 
     with ThreadPoolExecutor(4) as pool:
-        taken = [name for names in pool.map(consume, range(4)) for name in names]
-    assert sorted(taken) == sorted(names)
+        claimed_names = [name for names in pool.map(consume, range(4)) for name in names]
+    assert sorted(claimed_names) == sorted(names)

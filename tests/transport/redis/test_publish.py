@@ -37,10 +37,10 @@ def message(queue: str = "q", key: str | None = None, body: bytes = b"{}") -> Me
 def test_concurrent_publishes_are_stored_in_order(store: RedisTransport) -> None:
     calls = [GroupCall([message(), message()]), GroupCall([message()]), GroupCall([message(key="k"), message()])]
     store._publish_together(calls)
-    wanted = [m.id for call in calls for m in call.request]
-    assert [receipt.id for call in calls for receipt in call.result] == wanted
+    expected_ids = [m.id for call in calls for m in call.request]
+    assert [receipt.id for call in calls for receipt in call.result] == expected_ids
     claimed = store.reserve(Reserve(queues=["q"], limit=9, worker="w")).deliveries
-    assert [delivery.id for delivery in claimed] == wanted
+    assert [delivery.id for delivery in claimed] == expected_ids
 
 
 def test_rejected_publish_affects_only_its_caller(store: RedisTransport) -> None:
@@ -65,9 +65,9 @@ def test_rejected_publish_affects_only_its_caller(store: RedisTransport) -> None
     ids=["bare", "texts", "numbers"],
 )
 def test_a_packed_publish_is_what_the_driver_would_send(fields: dict[str, Any]) -> None:
-    one = Message(**{"id": new_id(), "queue": "q", "handler": "h", "body": '{"args":["ä"]}'.encode(), **fields})
-    usual = packed_ahead([("FCALL", PUBLISH.function, 0, "p:", 0, *records.batch([one]))])
-    assert records.pack_enqueue(one, PUBLISH.function, "p:", 0) == usual
+    published = Message(**{"id": new_id(), "queue": "q", "handler": "h", "body": '{"args":["ä"]}'.encode(), **fields})
+    usual = packed_ahead([("FCALL", PUBLISH.function, 0, "p:", 0, *records.batch([published]))])
+    assert records.pack_enqueue(published, PUBLISH.function, "p:", 0) == usual
 
 
 @pytest.mark.parametrize("store", ["off"], indirect=True)

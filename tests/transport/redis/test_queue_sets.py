@@ -58,9 +58,9 @@ def test_drained_queues_are_not_scanned(store: RedisTransport) -> None:
     """One claim that finds nothing forgets them, though their leases would last; one with a running task stays."""
     for queue in QUEUES:
         publish(store, queue)
-    while held := store.reserve(Reserve(queues=QUEUES, limit=10, worker="w")).deliveries:
-        running = held.pop()
-        assert all(store.settle(Settle(items=[Settlement(delivery, Ack()) for delivery in held])))
+    while deliveries := store.reserve(Reserve(queues=QUEUES, limit=10, worker="w")).deliveries:
+        running = deliveries.pop()
+        assert all(store.settle(Settle(items=[Settlement(delivery, Ack()) for delivery in deliveries])))
         if running.queue != "q7":
             assert store.settle(Settle(items=[Settlement(running, Ack())])) == [True]
     publish(store, "q7")
@@ -72,15 +72,17 @@ def test_drained_queues_are_not_scanned(store: RedisTransport) -> None:
 def test_housekeeping_rotates_through_large_queue_set(store: RedisTransport, monkeypatch: pytest.MonkeyPatch) -> None:
     """A round looks after some of them, again where a batch was not all, and the next ones follow until all had it."""
     monkeypatch.setattr(transport, "QUEUES_PER_ROUND", 4)
-    late = [
+    expiring = [
         Message(id=new_id(), queue=f"q{i % 8}", handler="h", body=b"{}", expires=Moment(1, relative=True))
         for i in range(10)
     ]
-    store.publish(Publish(messages=late))
+    store.publish(Publish(messages=expiring))
     rounds = []
     for _ in range(5):
-        more = store.maintain(Maintain(limit=1)).more
-        rounds.append((more, sum(task is not None and task.state.terminal for task in store.get([m.id for m in late]))))
+        has_more = store.maintain(Maintain(limit=1)).more
+        rounds.append(
+            (has_more, sum(task is not None and task.state.terminal for task in store.get([m.id for m in expiring])))
+        )
     assert rounds == [(True, 4), (True, 6), (False, 6), (True, 10), (False, 10)]
 
 
@@ -103,23 +105,23 @@ def test_missing_set_is_registered_again(store: RedisTransport) -> None:
         claim(store)
     for key in store._runner.command("KEYS", f"{store._prefix}set:*"):
         store._runner.command("DEL", key)
-    wanted = publish(store, "q5")
-    assert claim(store) == [wanted]
+    expected_id = publish(store, "q5")
+    assert claim(store) == [expected_id]
     assert store._runner.command("KEYS", f"{store._prefix}set:*")
     for key in store._runner.command("KEYS", f"{store._prefix}set:*"):
         store._runner.command("DEL", key)
-    wanted = publish(store, "q6")
+    expected_id = publish(store, "q6")
     reserve = Reserve(queues=QUEUES, limit=10, worker="w")
-    assert [d.id for d in store.settle_and_reserve(Settle(items=[]), reserve)[1].deliveries] == [wanted]
+    assert [d.id for d in store.settle_and_reserve(Settle(items=[]), reserve)[1].deliveries] == [expected_id]
 
 
 def test_a_claim_reads_as_much_from_a_large_set_as_from_a_small_one(monkeypatch: pytest.MonkeyPatch) -> None:
     """Once the queues are ranked, the commands of a claim and their replies do not grow with their number."""
-    call, words = Transaction.call, list[int]()
+    call, sizes = Transaction.call, list[int]()
 
     def counted(transaction: Transaction, command: tuple[bytes, ...]) -> Any:
         reply = call(transaction, command)
-        words.append(len(command) + (len(reply) if isinstance(reply, list) else 1))
+        sizes.append(len(command) + (len(reply) if isinstance(reply, list) else 1))
         return reply
 
     def effort(count: int) -> int:
@@ -127,10 +129,10 @@ def test_a_claim_reads_as_much_from_a_large_set_as_from_a_small_one(monkeypatch:
         with closing(open_url(redis_server().url(f"{secrets.token_hex(4)}:", lua="off"), clock=FakeClock())) as store:
             store.publish(Publish(messages=[Message(id=new_id(), queue=q, handler="h", body=b"{}") for q in queues]))
             for _ in range(2):
-                words.clear()
+                sizes.clear()
                 assert len(claim(store, queues)) == 10
             store.flush()
-        return sum(words)
+        return sum(sizes)
 
     monkeypatch.setattr(Transaction, "call", counted)
     assert effort(200) == effort(60)
@@ -171,21 +173,21 @@ def test_purge_and_cancel_leave_same_state() -> None:
     """Records and counts are the same for plain tasks and for tasks with a custom expiry or retention."""
     kinds: list[dict[str, Any]] = [{}, {"priority": 3}, {"retention": 0}, {"expires": Moment(9, relative=True)}]
     messages = [Message(id=new_id(), queue="q", handler="hg"[i % 2], body=b"{}", **kinds[i % 4]) for i in range(200)]
-    ids, clock, left = [message.id for message in messages], FakeClock(), []
+    ids, clock, final_states = [message.id for message in messages], FakeClock(), []
     for purges in (False, True):
         with closing(open_url(redis_server().url(f"{secrets.token_hex(4)}:"), clock=clock)) as store:
             store.publish(Publish(messages=messages))
             assert (QueueControl(store, "q").purge() if purges else len(store.cancel(ids))) == len(ids)
             done = store._runner.command("ZRANGE", f"{store._prefix}done:q", 0, -1, "WITHSCORES")
-            left.append((store._runner.command("MGET", *map(store._keys.task, ids)), done, store.stats()))
+            final_states.append((store._runner.command("MGET", *map(store._keys.task, ids)), done, store.stats()))
             store.flush()
-    assert left[0] == left[1]
+    assert final_states[0] == final_states[1]
 
 
 def test_claims_work_when_server_evicts_every_set() -> None:
     """Where nothing with a lifetime outlasts a call, waits and claims from many queues still find the tasks."""
     with own_server("--maxmemory-policy", "volatile-lru") as server, closing(open_url(server.url())) as store:
-        wanted = publish(store, "q5")
+        expected_id = publish(store, "q5")
         admin(server, "CONFIG", "SET", "maxmemory", "1")
         assert store.wait(Wait(queues=QUEUES, timeout=0))
-        assert claim(store) == [wanted]
+        assert claim(store) == [expected_id]

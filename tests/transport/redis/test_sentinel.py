@@ -25,26 +25,26 @@ def watched() -> Iterator[Watched]:
     watched.stop()
 
 
-@pytest.mark.parametrize(("address", "how"), CASES)
-def test_work_continues_after_a_promotion(address: str, how: str) -> None:
+@pytest.mark.parametrize(("address", "failure"), CASES)
+def test_work_continues_after_a_promotion(address: str, failure: str) -> None:
     """With min_replicas, nothing confirmed is lost, repeated or reordered. The old primary returns as a replica and is
     treated as one.
     """
-    log, _ = promotion(address, how)
+    log, _ = promotion(address, failure)
     nothing_is_wrong(log)
 
 
 def test_doctor_reports_primary_sentinels_and_replicas(watched: Watched) -> None:
     store = open_store(watched.url(min_replicas=9))
-    found = {finding.check: finding.text for finding in store.checkup()}
-    assert found["durability"].startswith(f"master {NAME!r}: ")
-    assert "replicas that min_replicas asks for" in found["replicas"]
-    assert "a sentinel fails: 127.0.0.1:" in found["sentinels"]
+    findings = {finding.check: finding.text for finding in store.checkup()}
+    assert findings["durability"].startswith(f"master {NAME!r}: ")
+    assert "replicas that min_replicas asks for" in findings["replicas"]
+    assert "a sentinel fails: 127.0.0.1:" in findings["sentinels"]
     store.close()
 
 
 @pytest.mark.parametrize(
-    ("url", "kind", "words"),
+    ("url", "kind", "expected_error"),
     [
         (
             "redis://127.0.0.1:{sentinel}",
@@ -65,12 +65,12 @@ def test_doctor_reports_primary_sentinels_and_replicas(watched: Watched) -> None
     ],
 )
 def test_sentinel_and_server_address_mixup_is_reported(
-    watched: Watched, url: str, kind: type[Exception], words: str
+    watched: Watched, url: str, kind: type[Exception], expected_error: str
 ) -> None:
-    places = {"name": NAME, "sentinel": watched.sentinels[0], "server": watched.primary(), "nobody": free_port()}
+    placeholders = {"name": NAME, "sentinel": watched.sentinels[0], "server": watched.primary(), "nobody": free_port()}
     with (
-        pytest.raises(kind, match=words.format(**places)) as caught,
-        closing(open_store(url.format(**places))) as store,
+        pytest.raises(kind, match=expected_error.format(**placeholders)) as caught,
+        closing(open_store(url.format(**placeholders))) as store,
     ):
         store.now()
     assert "secret" not in str(caught.value)
@@ -91,11 +91,11 @@ def test_servers_and_sentinels_use_separate_credentials(tmp_path: Path) -> None:
         assert store._runner.server.settings.kwargs["db"] == 3
         assert work_off(store) == [sent.id]
         store.close()
-        for url, words in (
+        for url, expected_error in (
             (f"rediss+sentinel://:keeper@{address}", "see sentinel_username and sentinel_password"),
             (f"rediss+sentinel://:watcher@{address}&sentinel_password=watcher", "refuses the user name or password"),
         ):
-            with pytest.raises(ConfigError, match=words), closing(open_store(url)) as store:
+            with pytest.raises(ConfigError, match=expected_error), closing(open_store(url)) as store:
                 store.now()
     finally:
         own.stop()

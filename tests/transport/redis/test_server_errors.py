@@ -58,8 +58,8 @@ def test_outcome_stays_unknown_when_retry_cannot_connect(lua: str, monkeypatch: 
         publish(store)
         receive = pipeline.receive
 
-        def lose(shown: str, used: Any, count: int) -> list[Any]:
-            replies = receive(shown, used, count)
+        def lose(redacted_url: str, used: Any, count: int) -> list[Any]:
+            replies = receive(redacted_url, used, count)
             if lua == "on" or b"QUEUED" in replies:  # in a transaction
                 server.kill()
                 raise OutcomeUnknown("the answer was lost")
@@ -143,16 +143,16 @@ def test_scripts_may_be_flushed_at_any_moment(lua: str) -> None:
 def test_work_continues_after_restarts(lua: str) -> None:
     with own_server("--appendonly", "yes", "--appendfsync", "always") as server:
         store = open_store(server.url(lua=lua))
-        wanted: list[str] = []
+        expected_ids: list[str] = []
         for _ in range(10):
-            wanted += [m.id for m in publish(store, 3)]
+            expected_ids += [m.id for m in publish(store, 3)]
             server.kill()
             with pytest.raises(TransportError):
                 store.maintain(Maintain())
             server.start()
             _until_it_answers(store)
-        assert work_off(store) == wanted
-        assert {info and info.state for info in store.get(wanted)} == {TaskState.SUCCEEDED}
+        assert work_off(store) == expected_ids
+        assert {info and info.state for info in store.get(expected_ids)} == {TaskState.SUCCEEDED}
         store.close()
 
 
@@ -169,10 +169,10 @@ def test_manually_deleted_record_blocks_no_tasks() -> None:
     server = redis_server()
     store = open_store(server.url("hand:"))
     plain, ordered = publish(store, 3), publish(store, 3, partition="!x")
-    for gone in (plain[1], ordered[0]):
-        assert admin(server, "DEL", f"hand:t:{gone.id}") == 1
-    left = {m.id for m in (plain[0], plain[2], ordered[1], ordered[2])}
-    assert set(work_off(store) + work_off(store)) == left
+    for deleted in (plain[1], ordered[0]):
+        assert admin(server, "DEL", f"hand:t:{deleted.id}") == 1
+    remaining_ids = {m.id for m in (plain[0], plain[2], ordered[1], ordered[2])}
+    assert set(work_off(store) + work_off(store)) == remaining_ids
     store.flush()
     store.close()
 
@@ -212,8 +212,8 @@ def test_similar_keys_do_not_collide(lua: str) -> None:
     store = open_store(redis_server().url("keys:", lua=lua))
     first = [message(queue, key=text, limit=Limit(text, 1)) for queue, text in ALIKE]
     assert not any(receipt.duplicate for receipt in store.publish(Publish(messages=first)))
-    again = [message(queue, key=text, limit=Limit(text, 1)) for queue, text in ALIKE]
-    assert [receipt.id for receipt in store.publish(Publish(messages=again))] == [m.id for m in first]
+    duplicates = [message(queue, key=text, limit=Limit(text, 1)) for queue, text in ALIKE]
+    assert [receipt.id for receipt in store.publish(Publish(messages=duplicates))] == [m.id for m in first]
     queues = sorted({queue for queue, _ in ALIKE})
     claimed = store.reserve(Reserve(queues=queues, limit=99, worker="w")).deliveries
     assert len(claimed) == len({text for _, text in ALIKE})  # of each limit one, whatever its queue
@@ -234,24 +234,24 @@ def test_flush_removes_only_own_keys(own: str) -> None:
     """Whatever the prefix: look-alikes, longer ones, other namespaces and other programs' keys stay."""
     server = redis_server()
     servers = f"unix://{server.socket}?prefix="
-    mine = open_store(servers + quote(own, safe=""))
-    others = [open_store(servers + quote(other, safe="")) for other in PREFIXES if other != own]
-    others.append(open_store(servers + quote(own, safe=""), namespace="n"))
+    own_store = open_store(servers + quote(own, safe=""))
+    other_stores = [open_store(servers + quote(other, safe="")) for other in PREFIXES if other != own]
+    other_stores.append(open_store(servers + quote(own, safe=""), namespace="n"))
     before = set(admin(server, "KEYS", "*"))
     admin(server, "MSET", own, "1", f"{own}foreign", "1", f"{own}foreign:t:1", "1", "foreign", "1")
-    for store in others:
+    for store in other_stores:
         publish(store, partition="!x")
     theirs = set(admin(server, "KEYS", "*"))
-    everything(mine)
-    mine.flush()
+    everything(own_store)
+    own_store.flush()
     assert set(admin(server, "KEYS", "*")) == theirs
-    assert mine.stats() == []
+    assert own_store.stats() == []
     admin(server, "DEL", own, f"{own}foreign", f"{own}foreign:t:1", "foreign")
-    for store in others:
+    for store in other_stores:
         assert len(store.stats()) == 1
         store.flush()
     assert set(admin(server, "KEYS", "*")) == before
-    for store in (mine, *others):
+    for store in (own_store, *other_stores):
         store.close()
 
 
@@ -265,10 +265,10 @@ def _claim_all(url: str, pipe: Any) -> None:
     done: list[str] = []
     pipe.send(store.now())
     pipe.recv()  # all begin together
-    while got := store.reserve(Reserve(queues=["q"], limit=10, worker="w")).deliveries:
-        answers = store.settle(Settle(items=[Settlement(delivery, Ack()) for delivery in got]))
+    while deliveries := store.reserve(Reserve(queues=["q"], limit=10, worker="w")).deliveries:
+        answers = store.settle(Settle(items=[Settlement(delivery, Ack()) for delivery in deliveries]))
         assert all(answers)
-        done += [delivery.id for delivery in got]
+        done += [delivery.id for delivery in deliveries]
     pipe.send(done)
     store.close()
 
@@ -277,16 +277,16 @@ def _claim_all(url: str, pipe: Any) -> None:
 def test_eight_processes_claim_each_task_once(lua: str) -> None:
     url = redis_server().url(f"eight-{lua}:", lua=lua)
     store = open_store(url)
-    wanted = [m.id for m in publish(store, TASKS)]
+    expected_ids = [m.id for m in publish(store, TASKS)]
     context = multiprocessing.get_context("forkserver")
     context.set_forkserver_preload([__name__])  # imports are slow; so they are made once
     children = []
     for _ in range(CLAIMERS):
-        mine, theirs = context.Pipe()
+        parent_end, theirs = context.Pipe()
         child = context.Process(target=_claim_all, args=(url, theirs), daemon=True)
         child.start()
         theirs.close()
-        children.append((child, mine))
+        children.append((child, parent_end))
     for _, pipe in children:
         pipe.recv()
     for _, pipe in children:
@@ -295,7 +295,7 @@ def test_eight_processes_claim_each_task_once(lua: str) -> None:
     for child, pipe in children:
         child.join(30)
         pipe.close()
-    assert Counter(done) == Counter(wanted)
+    assert Counter(done) == Counter(expected_ids)
     store.flush()
     store.close()
 

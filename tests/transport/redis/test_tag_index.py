@@ -50,11 +50,11 @@ def entries(store: RedisTransport, queue: str = "q") -> list[str]:
 def search(store: RedisTransport, tag: str, **conditions: Any) -> list[str]:
     params = Find(tag=tag, **conditions)
     page = store.find(params)
-    found = [*page.tasks]
+    all_tasks = [*page.tasks]
     while page.cursor is not None:
         page = store.find(dataclasses.replace(params, after=page.cursor))
-        found += page.tasks
-    return [task.id for task in found]
+        all_tasks += page.tasks
+    return [task.id for task in all_tasks]
 
 
 def finish(store: RedisTransport, outcome: Outcome) -> None:
@@ -96,17 +96,17 @@ def test_untagged_tasks_and_the_aborted_tag_are_not_indexed(store: RedisTranspor
     assert search(store, aborted.TAG) == [task.id]
 
 
-@pytest.mark.parametrize("how", ["retention", "no retention", "purge", "queue deletion"])
-def test_entries_are_deleted_with_their_task(store: RedisTransport, clock: FakeClock, how: str) -> None:
-    tasks = publish(store, 2, tags=("a", 'b"'), retention=0 if how == "no retention" else HOUR)
+@pytest.mark.parametrize("deletion", ["retention", "no retention", "purge", "queue deletion"])
+def test_entries_are_deleted_with_their_task(store: RedisTransport, clock: FakeClock, deletion: str) -> None:
+    tasks = publish(store, 2, tags=("a", 'b"'), retention=0 if deletion == "no retention" else HOUR)
     assert len(entries(store)) == 4
     finish(store, Ack())
-    if how == "retention":
+    if deletion == "retention":
         clock.advance(3601)
         store.maintain(Maintain())
-    elif how == "purge":
+    elif deletion == "purge":
         store.purge([task.id for task in tasks])
-    elif how == "queue deletion":
+    elif deletion == "queue deletion":
         store.delete_queue("q")
     assert entries(store) == []
 

@@ -55,9 +55,9 @@ class StorePair:
             store.maintain(Maintain())
 
     def _command(self, *command: str | bytes) -> list[bytes]:
-        words = [word.decode() if isinstance(word, bytes) else word for word in command]
-        answer = admin(redis_server(), *words)
-        return answer if isinstance(answer, list) else [answer]
+        arguments = [word.decode() if isinstance(word, bytes) else word for word in command]
+        reply = admin(redis_server(), *arguments)
+        return reply if isinstance(reply, list) else [reply]
 
     def v(self) -> int:
         """The queue's virtual time."""
@@ -66,8 +66,8 @@ class StorePair:
     def move(self, by: int) -> None:
         """Add to the virtual time and all tags, which preserves the serving order."""
         key = self._keys.of_queue("state", "q")
-        v, j, tag, *rest = self._command("GET", key)[0].decode().split(",")
-        self._command("SET", key, ",".join((*(str(int(n) + by) for n in (v, j, tag)), *rest)))
+        v, j, tag, *other_fields = self._command("GET", key)[0].decode().split(",")
+        self._command("SET", key, ",".join((*(str(int(n) + by) for n in (v, j, tag)), *other_fields)))
         key = self._keys.of_queue("flows", "q")
         pairs = self._command("HGETALL", key)
         for code, text in zip(pairs[::2], pairs[1::2], strict=True):
@@ -80,8 +80,8 @@ class StorePair:
 
     def tags(self) -> dict[str, int]:
         """The tags of the partitions that may run, by code."""
-        found = self._command("ZRANGE", self._keys.of_spec("turns", 1, "q"), "0", "-1", "WITHSCORES")
-        return {code.decode(): int(float(s)) % RANK for code, s in zip(found[::2], found[1::2], strict=True)}
+        scores = self._command("ZRANGE", self._keys.of_spec("turns", 1, "q"), "0", "-1", "WITHSCORES")
+        return {code.decode(): int(float(s)) % RANK for code, s in zip(scores[::2], scores[1::2], strict=True)}
 
 
 @pytest.fixture(params=["redis", "redis-nolua"])

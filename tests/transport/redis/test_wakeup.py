@@ -21,12 +21,14 @@ def test_only_filtering_worker_peeks_before_claim(monkeypatch: pytest.MonkeyPatc
     store = open_url(redis_server().url(f"{secrets.token_hex(4)}:"))
     looks: list[None] = []
 
-    def look() -> tuple[bool, float | None]:
+    def check_for_work() -> tuple[bool, float | None]:
         looks.append(None)
         return len(looks) > 1, None
 
     store.publish(Publish(messages=[Message(id=new_id(), queue="q", handler="h", body=b"{}")]))
-    assert store._wakeup.wait(Wait(queues=["q"], timeout=20, without=[("other", "")] if filtered else []), look)
+    assert store._wakeup.wait(
+        Wait(queues=["q"], timeout=20, without=[("other", "")] if filtered else []), check_for_work
+    )
     assert len(looks) == 1 + filtered
     store.close()
 
@@ -34,12 +36,12 @@ def test_only_filtering_worker_peeks_before_claim(monkeypatch: pytest.MonkeyPatc
 def test_wait_for_imminent_task_returns(monkeypatch: pytest.MonkeyPatch) -> None:
     """Redis 6.2 would wait forever if the timeout were one millisecond."""
     store = open_url(redis_server().url(f"{secrets.token_hex(4)}:"))
-    asked: list[float] = []
+    timeouts: list[float] = []
 
     def block(command: tuple[bytes | str, ...], seconds: float) -> None:
-        asked.append(float(command[-1]))
+        timeouts.append(float(command[-1]))
 
     monkeypatch.setattr(store._wakeup._runner, "block", block)
-    assert store._wakeup.wait(Wait(queues=["q"], timeout=20), lambda: (bool(asked), 0.0))
-    assert asked == [0.002]
+    assert store._wakeup.wait(Wait(queues=["q"], timeout=20), lambda: (bool(timeouts), 0.0))
+    assert timeouts == [0.002]
     store.close()

@@ -41,8 +41,8 @@ def listeners(server: RedisServer) -> int:
 
 def end(store: Store, count: int) -> None:
     """Claim tasks and acknowledge them."""
-    got = store.reserve(Reserve(queues=["q"], limit=count, worker="w")).deliveries
-    assert all(store.settle(Settle(items=[Settlement(delivery, Ack()) for delivery in got])))
+    deliveries = store.reserve(Reserve(queues=["q"], limit=count, worker="w")).deliveries
+    assert all(store.settle(Settle(items=[Settlement(delivery, Ack()) for delivery in deliveries])))
 
 
 def watched(pool: ThreadPoolExecutor, store: Store, task_id: str) -> Future[bool]:
@@ -66,10 +66,10 @@ def _info(server: RedisServer) -> str:
 def test_watcher_is_notified_when_task_finishes(server: RedisServer, store: Store) -> None:
     (task,) = publish(store)
     with ThreadPoolExecutor() as pool:
-        answer = watched(pool, store, task.id)
+        future = watched(pool, store, task.id)
         until(lambda: listeners(server) == 1)
         end(store, 1)
-        assert answer.result(TIMEOUT)
+        assert future.result(TIMEOUT)
     assert listeners(server) == 0
 
 
@@ -83,7 +83,7 @@ def test_watchers_beyond_listener_limit_poll(
         answers = [watched(pool, other, task.id) for task in tasks]
         until(lambda: listeners(server) == 2)
         end(store, 5)
-        assert [answer.result(TIMEOUT) for answer in answers] == [True] * 5
+        assert [future.result(TIMEOUT) for future in answers] == [True] * 5
     other.close()
 
 
@@ -94,20 +94,20 @@ def test_watcher_polls_when_tracking_is_denied(server: RedisServer, store: Store
     admin(server, "ACL", "SETUSER", "looker", "reset", "on", ">p", "~*", "&*", "+@all", rules)
     looker = open_store(f"unix://looker:p@{server.socket}")
     with ThreadPoolExecutor() as pool:
-        answer = watched(pool, looker, task.id)
+        future = watched(pool, looker, task.id)
         end(store, 1)
-        assert answer.result(TIMEOUT)
+        assert future.result(TIMEOUT)
     looker.close()
 
 
 def test_disconnected_listener_falls_back_to_polling(server: RedisServer, store: Store) -> None:
     (task,) = publish(store)
     with ThreadPoolExecutor() as pool:
-        answer = watched(pool, store, task.id)
+        future = watched(pool, store, task.id)
         until(lambda: listeners(server) == 1)
         admin(server, "CLIENT", "KILL", "TYPE", "normal")
         until(lambda: listeners(server) == 0)
         other = open_store(server.url())
         end(other, 1)
         other.close()
-        assert answer.result(TIMEOUT)
+        assert future.result(TIMEOUT)

@@ -35,26 +35,26 @@ def churn(
     store: Store,
     rounds: int,
     queue: str,
-    held: Sequence[Delivery] = (),
+    deliveries: Sequence[Delivery] = (),
     batch: int = 10,
     partition: str | None = None,
     keys: str | None = None,
 ) -> None:
-    """Run every hot-path operation on a queue, settling ``held`` first. Each round uses new partitions and keys."""
-    if held:
-        acknowledge(store, held)
+    """Run every hot-path operation on a queue, settling ``deliveries`` first. Rounds use new partitions and keys."""
+    if deliveries:
+        acknowledge(store, deliveries)
     for number in range(rounds):
         acknowledge(store, claim(store, batch, queue))
-        places = [f"{number}-{n}" for n in range(batch)]
-        publish_all(store, *(message(queue, partition and partition + at, key=keys and keys + at) for at in places))
+        suffixes = [f"{number}-{n}" for n in range(batch)]
+        publish_all(store, *(message(queue, partition and partition + at, key=keys and keys + at) for at in suffixes))
 
 
 def claim(store: Store, n: int = 10, queue: str = "q") -> list[Delivery]:
     return store.reserve(Reserve(queues=[queue], limit=n, worker="w")).deliveries
 
 
-def acknowledge(store: Store, held: Sequence[Delivery]) -> list[bool]:
-    return store.settle(Settle(items=[Settlement(delivery, Ack()) for delivery in held]))
+def acknowledge(store: Store, deliveries: Sequence[Delivery]) -> list[bool]:
+    return store.settle(Settle(items=[Settlement(delivery, Ack()) for delivery in deliveries]))
 
 
 def work_off_by_all(stores: Sequence[Store]) -> list[str]:
@@ -65,7 +65,7 @@ def work_off_by_all(stores: Sequence[Store]) -> list[str]:
 
 def work_off(store: Store, queue: str = "q") -> Counter[str]:
     done: Counter[str] = Counter()
-    while held := claim(store, 10, queue):
-        assert all(acknowledge(store, held))
-        done.update(delivery.id for delivery in held)
+    while deliveries := claim(store, 10, queue):
+        assert all(acknowledge(store, deliveries))
+        done.update(delivery.id for delivery in deliveries)
     return done

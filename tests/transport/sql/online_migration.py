@@ -84,9 +84,9 @@ def run(server: Server, place: str, tasks: int, together: int = 30) -> Report:
             urgent = claim(store, 5)
             for _ in range(together):
                 publish_all(store, message())
-                held = claim(store, 5)
-                assert all(acknowledge(store, held))
-                new += [delivery.token for delivery in held]
+                deliveries = claim(store, 5)
+                assert all(acknowledge(store, deliveries))
+                new += [delivery.token for delivery in deliveries]
             assert all(acknowledge(store, urgent))
     finally:
         stop.set()

@@ -37,15 +37,15 @@ def rows_read(
         began = ""
     else:
         # A session hands in its counters when it ends: those that have filled the place must be over.
-        others = f"SELECT 1 FROM pg_stat_activity WHERE application_name='{BY_HAND}' AND pid<>pg_backend_pid()"
-        until(lambda: not server.execute(others), "the sessions before do not end")
+        other_sessions = f"SELECT 1 FROM pg_stat_activity WHERE application_name='{BY_HAND}' AND pid<>pg_backend_pid()"
+        until(lambda: not server.execute(other_sessions), "the sessions before do not end")
         ((began,),) = server.execute("SELECT clock_timestamp()::text")
     before = _so_far(server, place, names)
     with closing(open_store(server.url(place, pool="1"))) as store:
         work(store)
     if not isinstance(server, MariadbServer):
-        mine = f"SELECT 1 FROM pg_stat_activity WHERE application_name='taskmq' AND backend_start>'{began}'"
-        until(lambda: not server.execute(mine), "the store's sessions do not end")
+        store_sessions = f"SELECT 1 FROM pg_stat_activity WHERE application_name='taskmq' AND backend_start>'{began}'"
+        until(lambda: not server.execute(store_sessions), "the store's sessions do not end")
     after = _so_far(server, place, names)
     if isinstance(server, MariadbServer):
         server.execute("SET GLOBAL userstat=0")

@@ -77,19 +77,19 @@ async def connection(place: Place) -> AsyncIterator[Any]:
 async def driver(place: Place) -> AsyncIterator[Any]:
     """Yield the driver's own connection. asyncpg has no implicit transactions, so this one begins them."""
     async with connection(place) as opened:
-        found = (await opened.get_raw_connection()).driver_connection
-        if not isinstance(found, asyncpg.Connection):
-            yield found
+        driver_connection = (await opened.get_raw_connection()).driver_connection
+        if not isinstance(driver_connection, asyncpg.Connection):
+            yield driver_connection
             return
-        await found.execute("BEGIN")
-        yield found
+        await driver_connection.execute("BEGIN")
+        yield driver_connection
 
 
-async def end(opened: Any, how: str) -> None:
+async def end(opened: Any, ending: str) -> None:
     if isinstance(opened, asyncpg.Connection):
-        await opened.execute(f"{how}; BEGIN")
+        await opened.execute(f"{ending}; BEGIN")
     else:
-        await getattr(opened, how)()
+        await getattr(opened, ending)()
 
 
 async def directly(place: Place, opened: Any, **options: Any) -> Handle[Any]:
@@ -116,12 +116,12 @@ def test_the_task_exists_if_and_only_if_the_transaction_commits(
         async with opening(place) as opened:
             await publish(place, opened, key="undone")
             await end(opened, "rollback")
-            kept = [await publish(place, opened, **options) for options in ({"key": "k"}, {"partition": "!p"})]
+            committed = [await publish(place, opened, **options) for options in ({"key": "k"}, {"partition": "!p"})]
             with pytest.raises(IdempotencyConflict):
                 await publish(place, opened, key="k", priority=9)
-            assert place.app.store.get([handle.id for handle in kept]) == [None, None]
+            assert place.app.store.get([handle.id for handle in committed]) == [None, None]
             await end(opened, "commit")
-        return [handle.id for handle in kept]
+        return [handle.id for handle in committed]
 
     assert sorted(asyncio.run(main())) == sorted(work_off(place.app.store))
     assert not place.send.using(key="undone").enqueue(1).duplicate
@@ -132,9 +132,9 @@ def test_sync_enqueue_rejects_async_session(place: Place) -> None:
     async def main() -> None:
         async with session(place) as opened:
             await opened.connection()
-            for given in (opened, opened.sync_session):
+            for candidate in (opened, opened.sync_session):
                 with pytest.raises(InvalidArgument, match=r"await .*aenqueue.*run_sync"):
-                    place.send.using(connection=given).enqueue(1)
+                    place.send.using(connection=candidate).enqueue(1)
 
     asyncio.run(main())
 
@@ -182,12 +182,12 @@ def test_cancelled_enqueue_stores_nothing_and_leaves_the_transaction_usable(plac
             with pytest.raises(asyncio.CancelledError):
                 await blocked
             await end(holder, "rollback")
-            kept = await directly(place, waiter)
+            committed = await directly(place, waiter)
             await end(waiter, "commit")
-        return kept.id
+        return committed.id
 
-    kept = asyncio.run(main())
-    assert list(work_off(place.app.store)) == [kept]
+    committed_id = asyncio.run(main())
+    assert list(work_off(place.app.store)) == [committed_id]
     assert not place.send.using(key="k").enqueue(1).duplicate
 
 
@@ -219,7 +219,9 @@ def test_rejected_calls_do_not_undo_concurrent_calls_on_one_connection(place, op
 
     async def main():
         async with opening(place) as opened:
-            results = await asyncio.gather(*(directly(place, opened, **one) for one in options), return_exceptions=True)
+            results = await asyncio.gather(
+                *(directly(place, opened, **task_options) for task_options in options), return_exceptions=True
+            )
             await end(opened, "commit")
         return results
 

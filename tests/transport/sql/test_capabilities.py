@@ -35,22 +35,24 @@ def place(server: Server, request: pytest.FixtureRequest) -> str:
 def claims(store: Store, handler: str, n: int = BATCH) -> list[Delivery]:
     """Claim and immediately settle the tasks of a worker that has only this handler."""
     params = Reserve(queues=["q"], limit=n, worker=handler, handlers=[(handler, "")])
-    held = store.reserve(params).deliveries
-    assert all(store.settle(Settle(items=[Settlement(delivery, Ack()) for delivery in held])))
-    return held
+    deliveries = store.reserve(params).deliveries
+    assert all(store.settle(Settle(items=[Settlement(delivery, Ack()) for delivery in deliveries])))
+    return deliveries
 
 
 def test_workers_claim_only_their_handlers_in_order(server: Server, place: str) -> None:
     """Two workers with different handlers on one queue take turns; none of them meets what is the other's."""
-    got: dict[str, list[Delivery]] = {"x": [], "y": []}
-    with closing(open_store(server.url(place))) as one, closing(open_store(server.url(place))) as other:
+    by_handler: dict[str, list[Delivery]] = {"x": [], "y": []}
+    with closing(open_store(server.url(place))) as first_store, closing(open_store(server.url(place))) as other:
         for _ in range(10):
-            got["x"] += claims(one, "x")
-            got["y"] += claims(other, "y")
-    for handler, held in got.items():
-        assert {delivery.handler for delivery in held} == {handler}
-        numbers = [delivery.token for delivery in held]
-        assert numbers == list(range(numbers[0], numbers[0] + 2 * len(held), 2)), "every other one, and none left out"
+            by_handler["x"] += claims(first_store, "x")
+            by_handler["y"] += claims(other, "y")
+    for handler, deliveries in by_handler.items():
+        assert {delivery.handler for delivery in deliveries} == {handler}
+        numbers = [delivery.token for delivery in deliveries]
+        assert numbers == list(range(numbers[0], numbers[0] + 2 * len(deliveries), 2)), (
+            "every other one, and none left out"
+        )
 
 
 def test_foreign_tasks_ahead_are_not_read(server: Server, place: str) -> None:

@@ -53,8 +53,8 @@ def wrong(
     """The same store through a process whose idea of the store's time is an hour wrong."""
     with closing(open_store(side.url(place))) as store:
         clock = store._engine.clock  # type: ignore[attr-defined]
-        told = clock.now
-        monkeypatch.setattr(clock, "now", lambda: told() + request.param)
+        real_now = clock.now
+        monkeypatch.setattr(clock, "now", lambda: real_now() + request.param)
         yield store
 
 
@@ -64,55 +64,55 @@ def _later(seconds: int, partition: str | None = None) -> Message:
 
 def test_client_clock_skew_does_not_affect_leases_or_due_times(store: Store, wrong: Store) -> None:
     publish(store, 2)
-    held = claim(store, 2)
+    deliveries = claim(store, 2)
     publish_all(store, _later(600), _later(600, "!p"))
     wrong.maintain(Maintain())
     assert claim(wrong) == claim(wrong, queue="later") == []
-    assert all(acknowledge(store, held))
+    assert all(acknowledge(store, deliveries))
 
 
 @pytest.mark.parametrize("partition", [None, "!p"], ids=["plain", "ordered"])
 def test_timestamps_use_store_clock(store: Store, wrong: Store, partition: str | None) -> None:
     before = store.now()
-    publish_all(wrong, task := message(partition=partition), later := _later(600, partition))
-    (held,) = claim(wrong)
-    (renewed,) = wrong.extend(Extend(items=[Renewal(held, started=True)]))
+    publish_all(wrong, task := message(partition=partition), delayed := _later(600, partition))
+    (delivery,) = claim(wrong)
+    (renewed,) = wrong.extend(Extend(items=[Renewal(delivery, started=True)]))
     assert renewed.lease_until is not None
-    assert all(acknowledge(wrong, [held]))
+    assert all(acknowledge(wrong, [delivery]))
     after = store.now()
-    done, waiting = store.get([task.id, later.id])
+    done, waiting = store.get([task.id, delayed.id])
     assert done is not None
     assert done.finished_at is not None
     assert waiting is not None
-    leases = [held.lease_until - held.lease, renewed.lease_until - held.lease]
+    leases = [delivery.lease_until - delivery.lease, renewed.lease_until - delivery.lease]
     times = [done.created_at, *leases, done.finished_at, waiting.created_at, waiting.available_at - 600 * SECOND]
-    assert all(before - SECOND < moment < after + SECOND for moment in times)
+    assert all(before - SECOND < timestamp < after + SECOND for timestamp in times)
 
 
 def test_a_lease_begins_after_the_wait_for_its_queue(side: FaultableServer, place: str, store: Store) -> None:
     publish(store)
-    found: list[int] = []
+    lease_ends: list[int] = []
     with side.connect(place) as other:
         other.execute("SELECT 1 FROM taskmq_queues FOR UPDATE")
         lease = Reserve(queues=["q"], limit=1, worker="w", lease=5 * SECOND)
-        thread = threading.Thread(target=lambda: found.append(store.reserve(lease).deliveries[0].lease_until))
+        thread = threading.Thread(target=lambda: lease_ends.append(store.reserve(lease).deliveries[0].lease_until))
         thread.start()
         until(side.has_lock_waiter, "the claim does not wait")
         ((released,),) = side.execute(mysql.NOW if isinstance(side, Mariadb) else postgresql.NOW)
         other.commit()
         thread.join(10)
-    assert found[0] >= released + 5 * SECOND
+    assert lease_ends[0] >= released + 5 * SECOND
 
 
 def test_a_lease_is_renewed_while_its_queue_is_locked(side: FaultableServer, place: str, store: Store) -> None:
     """A process that freezes while holding the queue's lock causes no task to be lost."""
     publish(store)
-    items = [Renewal(held, started=True) for held in claim(store)]
+    items = [Renewal(delivery, started=True) for delivery in claim(store)]
     with side.connect(place) as other:
         other.execute("SELECT 1 FROM taskmq_queues FOR UPDATE")
         answers: list[int | None] = []
         renewing = threading.Thread(
-            target=lambda: answers.extend(one.lease_until for one in store.extend(Extend(items=items)))
+            target=lambda: answers.extend(renewal.lease_until for renewal in store.extend(Extend(items=items)))
         )
         renewing.start()
         renewing.join(10)
@@ -129,8 +129,8 @@ def test_a_connection_that_is_slow_to_open_does_not_shift_the_clock(
     connect = engine._readers._connect
     monkeypatch.setattr(engine._readers, "_connect", lambda: (time.sleep(1), connect())[1])
     engine._readers.clear()
-    late = ServerClock(engine._read_server_clock)
-    assert abs(late.now() - time.monotonic_ns() // 1000 - right) < SECOND // 4
+    new_clock = ServerClock(engine._read_server_clock)
+    assert abs(new_clock.now() - time.monotonic_ns() // 1000 - right) < SECOND // 4
 
 
 def test_fastest_round_trip_sets_clock_offset() -> None:
@@ -143,8 +143,8 @@ def test_fastest_round_trip_sets_clock_offset() -> None:
 def test_repeated_dst_hour_is_unambiguous(monkeypatch: pytest.MonkeyPatch) -> None:
     """Where the server's local time is 2:30 for the second time, it is an hour later in the store."""
     url = mariadb_server().url(mariadb_server().place(uuid.uuid4().hex))
-    for moment in (1_792_888_200, 1_792_891_800):  # on 25 October 2026, 00:30 and 01:30 UTC
-        monkeypatch.setattr(connection, "SETUP", (*SETUP, f"SET timestamp={moment}"))
+    for timestamp in (1_792_888_200, 1_792_891_800):  # on 25 October 2026, 00:30 and 01:30 UTC
+        monkeypatch.setattr(connection, "SETUP", (*SETUP, f"SET timestamp={timestamp}"))
         with closing(App(Config(url=url))) as app:
             engine = app.store._engine  # type: ignore[attr-defined]
             local = engine._on_reader(
@@ -153,4 +153,4 @@ def test_repeated_dst_hour_is_unambiguous(monkeypatch: pytest.MonkeyPatch) -> No
             assert list(local) == [(2, 30)]  # or the server has no summer time, and this says nothing
             (task,) = app.store.get([app.ref("h", queue="q").enqueue().id])
             assert task is not None
-            assert task.created_at == moment * SECOND
+            assert task.created_at == timestamp * SECOND

@@ -81,8 +81,8 @@ class Database:
 
 @pytest.fixture(params=list(ASYNC_DRIVERS))
 def db(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Database]:
-    with contextlib.closing(Database(request.param, tmp_path)) as made:
-        yield made
+    with contextlib.closing(Database(request.param, tmp_path)) as database:
+        yield database
 
 
 def test_handler_is_repeated_after_a_rollback_and_never_after_a_commit(db: Database) -> None:
@@ -129,7 +129,7 @@ def test_committed_task_succeeds_when_its_worker_dies(db: Database) -> None:
     db.store.extend(Extend(items=[Renewal(delivery, True)]))
     assert db.shown(delivery) == (TaskState.RUNNING, None, 1)
     db.clock.advance(31)
-    assert [one.id for one in claim(db.store)] == [behind.id]
+    assert [delivery.id for delivery in claim(db.store)] == [behind.id]
     assert db.shown(delivery) == (TaskState.SUCCEEDED, 7, 1)
 
 
@@ -165,14 +165,14 @@ def test_open_transaction_keeps_its_task_and_delays_no_other(db: Database, commi
     with db.engine.connect() as connection:
         assert db.store.complete_within(delivery, "7", connection)
         renewals = Extend(items=[Renewal(delivery, True), Renewal(other, True)])
-        assert all(one.lease_until for one in db.store.extend(renewals))
+        assert all(renewal.lease_until for renewal in db.store.extend(renewals))
         assert not db.settle(delivery, Defer(0))
         db.clock.advance(31)
-        assert [one.id for one in claim(db.store)] == [other.id]
+        assert [delivery.id for delivery in claim(db.store)] == [other.id]
         assert not db.store.maintain(Maintain()).more
         connection.commit() if commits else connection.rollback()
     db.clock.advance(2)
-    assert [one.id for one in claim(db.store)] == ([] if commits else [delivery.id])
+    assert [delivery.id for delivery in claim(db.store)] == ([] if commits else [delivery.id])
     assert db.shown(delivery)[0] is (TaskState.SUCCEEDED if commits else TaskState.RUNNING)
 
 

@@ -32,9 +32,9 @@ def locked(server: PostgresServer, url: str, table: str) -> Iterator[psycopg.Con
 
 def test_ack_does_not_wait_for_queue_lock(server: PostgresServer, url: str, store: Store) -> None:
     publish(store, 3)
-    held = claim(store)
+    deliveries = claim(store)
     with locked(server, url, "taskmq_queues"):
-        assert acknowledge(store, held) == [True] * 3
+        assert acknowledge(store, deliveries) == [True] * 3
     assert store.stats(["q"])[0].running == 0
 
 
@@ -43,12 +43,12 @@ def test_batch_step_ack_does_not_wait_for_queue_lock(server: PostgresServer, url
     with App(url) as app:
         member, callback = app.ref("h", queue="q"), app.ref("callback", queue="q")
         app.start(callback.using(after=[member.step(n) for n in range(6)]).step())
-    held = claim(store)
-    assert acknowledge(store, held[:1]) == [True]
+    deliveries = claim(store)
+    assert acknowledge(store, deliveries[:1]) == [True]
     with locked(server, url, "taskmq_queues"):
-        assert acknowledge(store, held[1:4]) == [True] * 3
-    assert acknowledge(store, [held[4], held[4], held[1]]) == [True, False, False]
-    settle = Settle(items=[Settlement(held[5], Ack())])
+        assert acknowledge(store, deliveries[1:4]) == [True] * 3
+    assert acknowledge(store, [deliveries[4], deliveries[4], deliveries[1]]) == [True, False, False]
+    settle = Settle(items=[Settlement(deliveries[5], Ack())])
     results, reserved = store.settle_and_reserve(settle, Reserve(queues=["q"], limit=5, worker="w"))
     assert (results, [delivery.handler for delivery in reserved.deliveries]) == ([True], ["callback"])
 
@@ -60,17 +60,17 @@ def test_a_step_is_counted_though_its_stage_was_just_forgotten(
     with App(url) as app:
         member, callback = app.ref("h", queue="q"), app.ref("callback", queue="q")
         app.start(callback.using(after=[member.step(n) for n in range(3)]).step())
-    held = claim(store)
-    assert acknowledge(store, held[:1]) == [True]
+    deliveries = claim(store)
+    assert acknowledge(store, deliveries[:1]) == [True]
     fits = FastPath.fits
 
-    def then_forget(path: FastPath, items: Sequence[Settlement], wanted: Reserve | None) -> bool:
-        fit = fits(path, items, wanted)
+    def then_forget(path: FastPath, items: Sequence[Settlement], claim_params: Reserve | None) -> bool:
+        fit = fits(path, items, claim_params)
         workflows._stage_cache.clear()
         return fit
 
     monkeypatch.setattr(FastPath, "fits", then_forget)
-    assert acknowledge(store, held[1:]) == [True, True]
+    assert acknowledge(store, deliveries[1:]) == [True, True]
     assert [delivery.handler for delivery in claim(store)] == ["callback"]
 
 
@@ -85,11 +85,11 @@ def test_reaper_skips_locked_task(server: PostgresServer, url: str, store: Store
 
 def test_a_success_after_the_lease_is_refused(store: Store) -> None:
     publish(store)
-    late = store.reserve(Reserve(queues=["q"], limit=1, worker="w", lease=1)).deliveries
+    stale = store.reserve(Reserve(queues=["q"], limit=1, worker="w", lease=1)).deliveries
     time.sleep(0.01)
-    again = claim(store)
-    assert acknowledge(store, late) == [False]
-    assert acknowledge(store, again) == [True]
+    redelivered = claim(store)
+    assert acknowledge(store, stale) == [False]
+    assert acknowledge(store, redelivered) == [True]
 
 
 def test_a_success_counts_once(store: Store) -> None:
@@ -102,10 +102,10 @@ def test_a_success_counts_once(store: Store) -> None:
 def test_ineligible_tasks_use_general_path(store: Store) -> None:
     """One call settles plain tasks, a keyed task and a retry, and also claims."""
     store.publish(Publish(messages=[message(key='a "quoted" {key}, with \\ all of it'), message(), message()]))
-    held = claim(store, 2)
-    retry = Settlement(held[1], Retry(delay=0))
+    deliveries = claim(store, 2)
+    retry = Settlement(deliveries[1], Retry(delay=0))
     results, reserved = store.settle_and_reserve(
-        Settle(items=[Settlement(held[0], Ack()), retry]), Reserve(queues=["q"], limit=5, worker="w")
+        Settle(items=[Settlement(deliveries[0], Ack()), retry]), Reserve(queues=["q"], limit=5, worker="w")
     )
     assert results == [True, True]
     assert len(reserved.deliveries) == 2
@@ -119,9 +119,9 @@ def test_partition_switches_queue_to_general_path(store: Store) -> None:
     first = claim(store, 2)
     store.publish(Publish(messages=[message(partition="!p"), message(partition="!p")]))
     publish(store, 2)
-    rest = claim(store, 10)
-    assert len({delivery.id for delivery in [*first, *rest]}) == len(first) + len(rest) == 2 + 7
-    assert all(acknowledge(store, [*first, *rest]))
+    remaining = claim(store, 10)
+    assert len({delivery.id for delivery in [*first, *remaining]}) == len(first) + len(remaining) == 2 + 7
+    assert all(acknowledge(store, [*first, *remaining]))
     publish(store, 2)
     assert len(work_off(store)) == 2
 
@@ -132,18 +132,18 @@ def test_max_running_is_enforced_on_fast_path(url: str, claimers: int) -> None:
     store = open_store(url)
     store.configure_queues({"q": QueueConfig(max_running=3)})
     publish(store, 150)
-    held, most, done, guard = 0, 0, 0, threading.Lock()
+    running_count, peak, done, guard = 0, 0, 0, threading.Lock()
 
     def work() -> None:
-        nonlocal held, most, done
+        nonlocal running_count, peak, done
         own = open_store(url)
         while done < 150:
             deliveries = claim(own, 2)
             with guard:
-                held += len(deliveries)
-                most = max(most, held)
+                running_count += len(deliveries)
+                peak = max(peak, running_count)
             with guard:
-                held -= len(deliveries)
+                running_count -= len(deliveries)
             done += len(deliveries)
             assert all(acknowledge(own, deliveries))
         own.close()
@@ -154,5 +154,5 @@ def test_max_running_is_enforced_on_fast_path(url: str, claimers: int) -> None:
     for thread in threads:
         thread.join()
     stats = store.stats(["q"])[0]
-    assert (most <= 3, done, stats.running, stats.ready) == (True, 150, 0, 0)
+    assert (peak <= 3, done, stats.running, stats.ready) == (True, 150, 0, 0)
     store.close()

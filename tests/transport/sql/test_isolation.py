@@ -111,36 +111,36 @@ def place(request: pytest.FixtureRequest) -> Iterator[Place]:
 def test_key_taken_after_snapshot_is_duplicate(place: Place) -> None:
     with place.user() as connection:
         first = place.send.using(key="k").enqueue()
-        again = place.send.using(key="k", connection=connection).enqueue()
+        repeated = place.send.using(key="k", connection=connection).enqueue()
         connection.commit()
-    assert (again.id, again.duplicate) == (first.id, True)
+    assert (repeated.id, repeated.duplicate) == (first.id, True)
     assert list(work_off(place.store)) == [first.id]
 
 
 def test_key_race_never_creates_second_task(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
     engine: Any = place.store._engine  # type: ignore[attr-defined]
-    read_committed, taken = type(engine).read_committed, list[Any]()
+    read_committed, competitors = type(engine).read_committed, list[Any]()
 
-    def late(self: Any, work: Any) -> Any:
+    def read_then_compete(self: Any, work: Any) -> Any:
         seen = read_committed(self, work)
-        if hasattr(seen, "keys") and not taken:
-            taken.append(None)
-            taken[0] = place.send.using(key="k").enqueue()
+        if hasattr(seen, "keys") and not competitors:
+            competitors.append(None)
+            competitors[0] = place.send.using(key="k").enqueue()
         return seen
 
-    monkeypatch.setattr(type(engine), "read_committed", late)
-    again = place.transact(lambda connection: place.send.using(key="k", connection=connection).enqueue())
-    assert (again.id, again.duplicate) == (taken[0].id, True)
-    assert list(work_off(place.store)) == [again.id]
+    monkeypatch.setattr(type(engine), "read_committed", read_then_compete)
+    repeated = place.transact(lambda connection: place.send.using(key="k", connection=connection).enqueue())
+    assert (repeated.id, repeated.duplicate) == (competitors[0].id, True)
+    assert list(work_off(place.store)) == [repeated.id]
 
 
 def test_repeated_key_in_transaction_is_duplicate(place: Place) -> None:
     with place.user() as connection:
         send = place.send.using(key="k", connection=connection)
-        one, two = send.enqueue(), send.enqueue()
+        first_handle, two = send.enqueue(), send.enqueue()
         connection.commit()
-    assert (one.duplicate, two.duplicate, two.id) == (False, True, one.id)
-    assert list(work_off(place.store)) == [one.id]
+    assert (first_handle.duplicate, two.duplicate, two.id) == (False, True, first_handle.id)
+    assert list(work_off(place.store)) == [first_handle.id]
 
 
 def test_workflow_starts_on_commit(place: Place) -> None:
@@ -156,9 +156,9 @@ def test_workflow_starts_on_commit(place: Place) -> None:
     assert [*place.app.tasks(state=["WAITING", "QUEUED"])] == []
     run = place.transact(start)
     with place.user() as connection:
-        again = start(connection)
+        repeated = start(connection)
         connection.commit()
-    assert (again.id, again.duplicate) == (run.id, True)
+    assert (repeated.id, repeated.duplicate) == (run.id, True)
     numbers = [[int(task[-6:], 16) for task in work_off(place.store, queue)] for queue in ("new", "q")]
     assert numbers == [[1], [2, 0]]
 
@@ -181,16 +181,16 @@ def test_expired_key_is_reusable(place: Place) -> None:
 def test_publish_waits_for_key_in_open_transaction(place: Place, commits: bool) -> None:
     """Who publishes the same key waits for the end, and has the task then, the user's or its own."""
     with place.user() as connection, ThreadPoolExecutor(2) as pool:
-        mine = place.send.using(key="k", connection=connection).enqueue()
-        others = [
+        own_task = place.send.using(key="k", connection=connection).enqueue()
+        concurrent = [
             pool.submit(place.send.using(key="k").enqueue),
             pool.submit(place.transact, lambda other: place.send.using(key="k", connection=other).enqueue()),
         ]
         until(place.side.has_lock_waiter, "no session waits for the key")
         (connection.commit if commits else connection.rollback)()
-        ids = {other.result(20).id for other in others}
+        ids = {other.result(20).id for other in concurrent}
     assert len(ids) == 1
-    assert (ids == {mine.id}) is commits
+    assert (ids == {own_task.id}) is commits
     assert set(work_off(place.store)) == ids
 
 
@@ -251,26 +251,26 @@ def test_open_transaction_does_not_block_others(place: Place) -> None:
     many: list[dict[str, Any]] = [{}, {"partition": "!p"}, {"partition": "p"}, {"limit": Limit("l", 1)}, {"key": "k"}]
     with place.user() as connection, place.user() as second:
         place.ref("small").using(connection=connection).enqueue()
-        mine = [place.send.using(connection=connection, **options).enqueue().id for options in many]
-        mine += [place.send.using(connection=second, **options).enqueue().id for options in many[:-1]]
-        others = [place.send.using(**options).enqueue().id for options in (*many[:-1], {"key": "another"})]
-        assert set(work_off(place.store)) == set(others)
+        own_ids = [place.send.using(connection=connection, **options).enqueue().id for options in many]
+        own_ids += [place.send.using(connection=second, **options).enqueue().id for options in many[:-1]]
+        other_ids = [place.send.using(**options).enqueue().id for options in (*many[:-1], {"key": "another"})]
+        assert set(work_off(place.store)) == set(other_ids)
         place.ref("younger").enqueue()
         assert len(work_off(place.store, "younger")) == 1
         second.commit()
         connection.commit()
-    assert set(work_off(place.store)) == set(mine)
+    assert set(work_off(place.store)) == set(own_ids)
 
 
 @pytest.mark.parametrize("queue", ["q", "younger"])
 def test_queue_deletion_waits_for_open_transaction(place: Place, queue: str) -> None:
     with place.user() as connection, ThreadPoolExecutor(1) as pool:
-        mine = place.ref(queue).using(connection=connection).enqueue()
+        own_task = place.ref(queue).using(connection=connection).enqueue()
         deleted = pool.submit(place.store.delete_queue, queue)
         until(place.side.has_lock_waiter, "it does not wait")
         connection.commit()
         assert not deleted.result(20)
-    assert list(work_off(place.store, queue)) == [mine.id]
+    assert list(work_off(place.store, queue)) == [own_task.id]
 
 
 def test_more_than_a_batch_stays_in_order(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -290,7 +290,12 @@ def test_deadlock_error_names_other_transaction(place: Place) -> None:
     place.side.execute("CREATE TABLE IF NOT EXISTS orders(id INT PRIMARY KEY, n INT)", place.place)
     place.side.execute("DELETE FROM orders", place.place)
     place.side.execute("INSERT INTO orders VALUES (1, 0)", place.place)
-    with place.user() as one, place.user() as other, one.cursor() as ours, other.cursor() as theirs:
+    with (
+        place.user() as first_connection,
+        place.user() as other,
+        first_connection.cursor() as ours,
+        other.cursor() as theirs,
+    ):
         ours.execute("UPDATE orders SET n=1 WHERE id=1")
         for _ in range(5):  # who has written less is the victim
             place.send.using(connection=other).enqueue()
@@ -299,10 +304,10 @@ def test_deadlock_error_names_other_transaction(place: Place) -> None:
 
         def publish() -> None:
             try:
-                place.send.using(connection=one, key="k").enqueue()
+                place.send.using(connection=first_connection, key="k").enqueue()
             except TransportError as error:
                 met.append(error)
-            one.rollback()
+            first_connection.rollback()
 
         thread = threading.Thread(target=publish)
         thread.start()

@@ -32,8 +32,8 @@ QUEUES = 2000
 def _operations(store: Store) -> None:
     """Tasks of one queue go every way: done, dead and queued again, cancelled, purged."""
     publish(store, 10)
-    held = claim(store)
-    assert all(acknowledge(store, held))
+    deliveries = claim(store)
+    assert all(acknowledge(store, deliveries))
     dead = message(partition="!a")
     publish_all(store, dead)
     assert store.settle(Settle(items=[Settlement(claim(store)[0], Dead("no"))])) == [True]
@@ -41,7 +41,7 @@ def _operations(store: Store) -> None:
     assert store.cancel([dead.id]) != [None]
     waiting = [receipt.id for receipt in publish(store, 10)]
     assert store.cancel(waiting) == [TaskState.CANCELLED] * 10
-    assert store.purge([dead.id, *waiting, *(delivery.id for delivery in held)]) == 21
+    assert store.purge([dead.id, *waiting, *(delivery.id for delivery in deliveries)]) == 21
 
 
 def _empty(store: Store) -> None:
@@ -98,16 +98,18 @@ def test_store_sharing_database_finds_own_queues(name: str, tmp_path: Path) -> N
     with closing(STORES[name](FakeClock(), tmp_path)) as first, closing(first.for_namespace("other")) as store:  # type: ignore[attr-defined]
         publish(store, 1, "q7")
         queues = [f"q{number}" for number in range(100)]
-        assert [one.queue for one in store.reserve(Reserve(queues=queues, limit=9, worker="w")).deliveries] == ["q7"]
+        assert [
+            delivery.queue for delivery in store.reserve(Reserve(queues=queues, limit=9, worker="w")).deliveries
+        ] == ["q7"]
 
 
 def test_a_claim_from_thousands_of_queues_opens_a_few(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Ten tasks cost less than twice the steps of SQLite's machine from 2,000 queues, idle or busy, as from ten."""
-    connect, asked = sqlite3.connect, 0
+    connect, statement_count = sqlite3.connect, 0
 
     def count() -> int:
-        nonlocal asked
-        asked += 1
+        nonlocal statement_count
+        statement_count += 1
         return 0
 
     def counting(*args: Any, **settings: Any) -> sqlite3.Connection:
@@ -116,12 +118,12 @@ def test_a_claim_from_thousands_of_queues_opens_a_few(tmp_path: Path, monkeypatc
         return connection
 
     def effort(store: Store, queues: Sequence[str]) -> int:
-        nonlocal asked
+        nonlocal statement_count
         for _ in range(2):  # the first claim has the queues to rank
-            asked = 0
-            held = store.reserve(Reserve(queues=queues, limit=10, worker="w")).deliveries
-            assert len({delivery.queue for delivery in held}) == len(held) == 10
-        return asked
+            statement_count = 0
+            deliveries = store.reserve(Reserve(queues=queues, limit=10, worker="w")).deliveries
+            assert len({delivery.queue for delivery in deliveries}) == len(deliveries) == 10
+        return statement_count
 
     file = SqliteFile(str(tmp_path / "q.db"))
     few = fill_queues(file, "", "few", 10, 2)
@@ -140,19 +142,19 @@ def test_scan_of_many_queues_returns_top_ranked(name: str, tmp_path: Path) -> No
     server = SqliteFile(str(tmp_path / "q.db")) if name == "sqlite" else shared_server(name).server
     place = "" if name == "sqlite" else server.place(f"look{tmp_path.name}")  # type: ignore[union-attr]
     queues = fill_queues(server, place, "busy", QUEUES, 1)
-    asked: list[int] = []
+    row_counts: list[int] = []
     with closing(open_store(server.url(place))) as store:
         engine = store._engine  # type: ignore[attr-defined]
 
         def ask(statement: str, values: dict[str, Any]) -> list[Any]:
             rows = _rows(engine, statement, values)
-            asked.append(len(rows))
+            row_counts.append(len(rows))
             return rows
 
-        found = engine._ranker.rank(ask, queues, 5, accepts_all_tasks=True)
-    assert [line.name for line in found.first] == sorted(queues)[:5]
-    assert found.others == []
-    assert asked[-1] < 20
+        ranking = engine._ranker.rank(ask, queues, 5, accepts_all_tasks=True)
+    assert [line.name for line in ranking.first] == sorted(queues)[:5]
+    assert ranking.others == []
+    assert row_counts[-1] < 20
 
 
 def test_postgresql_reads_each_queue_a_few_times_when_its_statistics_say_the_tables_are_empty() -> None:
@@ -221,10 +223,10 @@ def test_ranking_reflects_changes_by_other_stores(tmp_path: Path) -> None:
 
         def served() -> list[str]:
             waits = store.wait(Wait(queues=queues, timeout=0))
-            held = store.reserve(Reserve(queues=queues, limit=9, worker="w")).deliveries
-            assert all(acknowledge(store, held))
-            assert waits == bool(held)
-            return [delivery.queue for delivery in held]
+            deliveries = store.reserve(Reserve(queues=queues, limit=9, worker="w")).deliveries
+            assert all(acknowledge(store, deliveries))
+            assert waits == bool(deliveries)
+            return [delivery.queue for delivery in deliveries]
 
         assert served() == []
         for name in ("q1", "stranger", "q2"):  # each gets the number of the one before
@@ -248,8 +250,8 @@ def test_servers_find_few_and_many_queues_with_work(name: str, tmp_path: Path) -
         publish_all(store, *(message(queue) for queue in queues for _ in range(60 if queue == "q100" else 1)))
         queues.remove("q100")
         served = []
-        while held := store.reserve(Reserve(queues=queues, limit=30, worker="w")).deliveries:
-            served += [delivery.queue for delivery in held]
+        while deliveries := store.reserve(Reserve(queues=queues, limit=30, worker="w")).deliveries:
+            served += [delivery.queue for delivery in deliveries]
         assert served == queues
         store.flush()
 

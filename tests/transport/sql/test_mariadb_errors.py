@@ -53,8 +53,8 @@ def test_an_odd_sql_mode_changes_nothing(server: MariadbServer, odd: str) -> Non
 
 
 def test_caller_sql_mode_is_overridden_and_restored(server: MariadbServer, odd: str) -> None:
-    words = {"unix_socket": server.socket, "user": "root", "database": odd, "charset": "utf8mb4"}
-    with closing(App(Config(url=server.url(odd)))) as app, closing(pymysql.connect(**words)) as connection:
+    parameters = {"unix_socket": server.socket, "user": "root", "database": odd, "charset": "utf8mb4"}
+    with closing(App(Config(url=server.url(odd)))) as app, closing(pymysql.connect(**parameters)) as connection:
         send = app.ref("h", queue="q")
         for word in WORDS:
             send.using(connection=connection, partition=word, key=word).enqueue()

@@ -68,8 +68,8 @@ def filled() -> Iterator[tuple[MariadbServer, str, Store]]:
     publish_all(store, *(message(queue, "!p" if queue == "parts" else None) for queue in QUEUES))
     for queue in QUEUES:
         churn(store, 1, queue)
-        while held := claim(store, 50, queue):
-            churn(store, 0, queue, held)
+        while deliveries := claim(store, 50, queue):
+            churn(store, 0, queue, deliveries)
     with closing(connect(Settings(server.url(database)))) as connection, connection.cursor() as cursor:
         for table in ("tasks", "flows", "history"):
             cursor.execute(f"ALTER TABLE taskmq_{table} STATS_AUTO_RECALC=0")
@@ -149,8 +149,13 @@ def test_statements_walk_their_indexes_in_order(filled: tuple[MariadbServer, str
         numbers: dict[Any, int] = {}
         for name, queue, handler in cursor.fetchall():
             numbers.update({name: queue, f"of {name}": handler, f"-{name}": -handler})
-        plans = {what: _explain(cursor, text, values, numbers) for what, (text, values, _) in STATEMENTS.items()}
-    wrong = {what: plan for what, plan in plans.items() if not _is_a_walk(plan, STATEMENTS[what][2])}
+        plans = {
+            description: _explain(cursor, text, values, numbers)
+            for description, (text, values, _) in STATEMENTS.items()
+        }
+    wrong = {
+        description: plan for description, plan in plans.items() if not _is_a_walk(plan, STATEMENTS[description][2])
+    }
     assert wrong == {}
 
 
@@ -165,5 +170,7 @@ def _explain(cursor: MysqlCursor, text: str, parameters: Any, numbers: dict[Any,
 def _is_a_walk(plan: list[dict[str, Any]], index: str) -> bool:
     """Whether it uses the index, reads none of our large tables as a whole, and sorts nothing of them."""
     ours = [row for row in plan if row["table"] in OURS]
-    whole = any(row["type"] in ("ALL", "index") or re.search("filesort|temporary", row["Extra"] or "") for row in ours)
-    return not whole and any(re.fullmatch(index, row["key"] or "") for row in plan)
+    scans_table = any(
+        row["type"] in ("ALL", "index") or re.search("filesort|temporary", row["Extra"] or "") for row in ours
+    )
+    return not scans_table and any(re.fullmatch(index, row["key"] or "") for row in plan)

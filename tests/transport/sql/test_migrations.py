@@ -129,15 +129,15 @@ FOREIGN = {
 def test_everything_is_commented(server: Server, empty: str) -> None:
     open_schema(server.url(empty)).up()
     engine = "mariadb" if isinstance(server, MariadbServer) else "postgresql"
-    found = {(table, column): text for table, column, text in server.execute(COMMENTS[engine].format(place=empty))}
-    here = "postgresql" if engine == "postgresql" else "mysql"
-    tables = [table for table in metadata.tables.values() if here in table.info.get("engines", ENGINES)]
+    comments = {(table, column): text for table, column, text in server.execute(COMMENTS[engine].format(place=empty))}
+    dialect_name = "postgresql" if engine == "postgresql" else "mysql"
+    tables = [table for table in metadata.tables.values() if dialect_name in table.info.get("engines", ENGINES)]
     meant = {(table.name, ""): table.comment for table in tables}
     meant |= {
         (table.name, column.name): column.comment for table in tables for column in table.columns if column.comment
     }
     assert None not in meant.values()
-    assert {at: found.get(at) for at in meant} == meant
+    assert {at: comments.get(at) for at in meant} == meant
     assert server.execute(FOREIGN[engine].format(place=empty)) == []
 
 
@@ -171,10 +171,10 @@ def test_tasks_from_older_schema_are_processed(server: Server, old: str) -> None
     assert server.execute(as_before, old) == [(TASKS,)]
     with closing(open_store(server.url(old))) as store:
         publish(store, 5)
-        held = claim(store, 100)
-        assert [delivery.token for delivery in held] == list(range(FIRST + 1, FIRST + 101))
-        assert all(acknowledge(store, held))
-        assert len(work_off(store)) == TASKS + 5 - len(held)
+        deliveries = claim(store, 100)
+        assert [delivery.token for delivery in deliveries] == list(range(FIRST + 1, FIRST + 101))
+        assert all(acknowledge(store, deliveries))
+        assert len(work_off(store)) == TASKS + 5 - len(deliveries)
 
 
 def test_a_migrated_table_has_what_a_new_one_has(server: Server, old: str) -> None:
@@ -192,8 +192,8 @@ def _shape(server: Server, place: str) -> set[str]:
         else f"SELECT indexname FROM pg_indexes WHERE schemaname='{place}'"
     )
     of_tasks = " AND table_name='taskmq_tasks'"
-    here = of_tasks if isinstance(server, MariadbServer) else " AND tablename='taskmq_tasks'"
-    return {row[0] for row in [*server.execute(columns + of_tasks), *server.execute(indexes + here)]}
+    index_filter = of_tasks if isinstance(server, MariadbServer) else " AND tablename='taskmq_tasks'"
+    return {row[0] for row in [*server.execute(columns + of_tasks), *server.execute(indexes + index_filter)]}
 
 
 def test_a_step_that_was_interrupted_is_done_again(server: Server, old: str) -> None:
@@ -229,8 +229,8 @@ def test_work_continues_while_a_table_changes(server: Server, empty: str) -> Non
     assert seen.urgent == [9] * 5
     done = [*seen.old, *seen.new]
     assert len(done) == len(set(done))
-    left = {seq for (seq,) in server.execute("SELECT seq FROM taskmq_tasks", empty)}
-    assert set(range(FIRST + 1, FIRST + 5001)) <= left | set(done), "tasks that are gone"
+    remaining_seqs = {seq for (seq,) in server.execute("SELECT seq FROM taskmq_tasks", empty)}
+    assert set(range(FIRST + 1, FIRST + 5001)) <= remaining_seqs | set(done), "tasks that are gone"
 
 
 def test_migration_yields_to_active_transactions(side: FaultableServer, server: Server, old: str) -> None:
@@ -260,19 +260,19 @@ def _waits(side: FaultableServer, server: Server) -> bool:
 
 
 def test_downgrade_reverts_migrations(server: Server, old: str) -> None:
-    there = migrator(server, old)
-    there.up()
-    there.down(1)
-    assert there.status().found == 1
-    there.down(0)
-    assert there.status().found is None
+    old_migrator = migrator(server, old)
+    old_migrator.up()
+    old_migrator.down(1)
+    assert old_migrator.status().found == 1
+    old_migrator.down(0)
+    assert old_migrator.status().found is None
     assert server.execute(f"SELECT table_name FROM information_schema.tables WHERE table_schema='{old}'") == []
 
 
 def test_the_script_makes_the_same_schema(server: Server, empty: str) -> None:
-    said = CliRunner().invoke(cli, ["migrate", "sql", "--url", server.url(empty)])
-    assert said.exit_code == 0, said.output
-    for statement in said.output.split(";\n"):
+    invocation = CliRunner().invoke(cli, ["migrate", "sql", "--url", server.url(empty)])
+    assert invocation.exit_code == 0, invocation.output
+    for statement in invocation.output.split(";\n"):
         if statement.strip():
             server.execute(statement, empty)
     with closing(open_store(server.url(empty))) as store:
@@ -291,8 +291,8 @@ def test_the_script_of_a_step_says_how_to_run_it(server: Server, old: str) -> No
 
 def test_migrate_status_up_and_down_commands(server: Server, empty: str) -> None:
 
-    def call(*words: str) -> tuple[int, str]:
-        done = CliRunner().invoke(cli, ["migrate", *words, "--url", server.url(empty, pool="2")])
+    def call(*arguments: str) -> tuple[int, str]:
+        done = CliRunner().invoke(cli, ["migrate", *arguments, "--url", server.url(empty, pool="2")])
         return done.exit_code, done.output
 
     assert call("status") == (1, "current=000000 latest=000003 pending=3\n")
@@ -308,6 +308,6 @@ def test_migrate_status_up_and_down_commands(server: Server, empty: str) -> None
 
 
 def test_other_stores_are_not_migrated() -> None:
-    said = CliRunner().invoke(cli, ["migrate", "up", "--url", "memory://"])
-    assert said.exit_code == 2
-    assert "needs no migration" in said.output
+    invocation = CliRunner().invoke(cli, ["migrate", "up", "--url", "memory://"])
+    assert invocation.exit_code == 2
+    assert "needs no migration" in invocation.output

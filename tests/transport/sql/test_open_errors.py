@@ -63,7 +63,7 @@ def test_missing_file_in_url_option_is_reported(url: str, option: str, tmp_path:
 
 
 @pytest.mark.parametrize(
-    "said",
+    "error_text",
     [
         'root certificate file "/ca.pem" does not exist',
         "server does not support SSL, but SSL was required",
@@ -71,10 +71,10 @@ def test_missing_file_in_url_option_is_reported(url: str, option: str, tmp_path:
         'server certificate for "db" does not match host name "10.0.0.1"',
     ],
 )
-def test_certificate_error_is_not_an_outage(said: str) -> None:
+def test_certificate_error_is_not_an_outage(error_text: str) -> None:
     """A wrong certificate or CA fails immediately instead of being retried."""
     error = connection_error(
-        psycopg.OperationalError(f'connection to server at "db", port 5432 failed: {said}'), "here"
+        psycopg.OperationalError(f'connection to server at "db", port 5432 failed: {error_text}'), "here"
     )
     assert isinstance(error, ConfigError)
 
@@ -102,13 +102,13 @@ def test_missing_schema_is_reported(side: FaultableServer) -> None:
         open_store(side.url(side.location_without_tables()))
 
 
-@pytest.mark.parametrize(("version", "words"), [(1, "older: run taskmq migrate up"), (99, "newer taskmq")])
-def test_schema_version_mismatch_is_reported(side: FaultableServer, version: int, words: str) -> None:
+@pytest.mark.parametrize(("version", "expected_error"), [(1, "older: run taskmq migrate up"), (99, "newer taskmq")])
+def test_schema_version_mismatch_is_reported(side: FaultableServer, version: int, expected_error: str) -> None:
     place = side.new_location()
     ((right,),) = side.execute("SELECT version FROM taskmq_schema", place)
     side.execute(f"UPDATE taskmq_schema SET version={version}", place)
     try:
-        with pytest.raises(ConfigError, match=words):
+        with pytest.raises(ConfigError, match=expected_error):
             open_store(side.url(place))
         with pytest.raises(ConfigError, match="newer taskmq" if version == 99 else "cannot migrate from schema 1"):
             open_schema(side.url(place)).up()
@@ -208,14 +208,14 @@ def test_a_forced_isolation_level_changes_nothing(side: FaultableServer, level: 
 def test_names_are_compared_as_bytes(side: FaultableServer) -> None:
     """A, a and a with a blank are three keys, three queues and three partitions, whatever the server's collation is."""
     store = open_store(side.url(side.new_location()))
-    words = ["A", "a", "a ", "ä", "a\u0308", "\\", "'\"%s`"]
-    receipts = store.publish(Publish(messages=[message(key=word) for word in words]))
-    assert [receipt.duplicate for receipt in receipts] == [False] * len(words)
-    again = store.publish(Publish(messages=[message(key=word) for word in words]))
-    assert [receipt.id for receipt in again] == [receipt.id for receipt in receipts]
-    partitioned = [replace(message("parts"), partition=Partition(word)) for word in words]
+    key_texts = ["A", "a", "a ", "ä", "a\u0308", "\\", "'\"%s`"]
+    receipts = store.publish(Publish(messages=[message(key=word) for word in key_texts]))
+    assert [receipt.duplicate for receipt in receipts] == [False] * len(key_texts)
+    repeated = store.publish(Publish(messages=[message(key=word) for word in key_texts]))
+    assert [receipt.id for receipt in repeated] == [receipt.id for receipt in receipts]
+    partitioned = [replace(message("parts"), partition=Partition(word)) for word in key_texts]
     store.publish(Publish(messages=partitioned))
-    assert [info.code for info in store.partitions("parts")] == sorted(words, key=str.encode)
+    assert [info.code for info in store.partitions("parts")] == sorted(key_texts, key=str.encode)
     publish(store, queue="Q")
     assert sorted(stats.name for stats in store.stats()) == ["Q", "parts", "q"]
     store.close()

@@ -56,11 +56,11 @@ def apart(request: pytest.FixtureRequest) -> FaultableServer:
 def test_a_restart_is_survived(apart: FaultableServer, crash: bool) -> None:
     store = open_store(apart.url(apart.new_location()))
     receipts = publish(store, 20)
-    held = claim(store, 5)
+    deliveries = claim(store, 5)
     apart.restart(crash=crash)
-    assert all(acknowledge(store, held))
+    assert all(acknowledge(store, deliveries))
     receipts += publish(store, 5)
-    assert {delivery.id for delivery in held} | set(work_off(store)) == {receipt.id for receipt in receipts}
+    assert {delivery.id for delivery in deliveries} | set(work_off(store)) == {receipt.id for receipt in receipts}
     store.close()
 
 
@@ -82,13 +82,13 @@ def test_a_publish_outlasts_a_restart(apart: FaultableServer) -> None:
     """
     url = apart.url(apart.new_location())
     with App(url) as app, App(url) as other, ThreadPoolExecutor(3) as pool:
-        work, first = (one.task(name="work", queue="q")(lambda: None) for one in (app, other))
+        work, first = (each_app.task(name="work", queue="q")(lambda: None) for each_app in (app, other))
         work.enqueue()
         apart.halt()
-        late = [pool.submit(work.enqueue), pool.submit(first.enqueue), pool.submit(app.start, work.step())]
-        wait(late, 0.1)  # so that they have found no server
+        futures = [pool.submit(work.enqueue), pool.submit(first.enqueue), pool.submit(app.start, work.step())]
+        wait(futures, 0.1)  # so that they have found no server
         apart.start()
-        assert all(not one.result(20).duplicate for one in late)
+        assert all(not future.result(20).duplicate for future in futures)
         assert len(work_off(app.store)) == 5  # the workflow has a separate one
 
 
@@ -146,9 +146,9 @@ def test_killed_sessions_lose_no_tasks(side: FaultableServer) -> None:
     def worker() -> None:
         while not stop.is_set():
             with _tolerating_outages():
-                held = claim(store, 5)
-                results = acknowledge(store, held)
-                done.extend(delivery.id for delivery, accepted in zip(held, results, strict=True) if accepted)
+                deliveries = claim(store, 5)
+                results = acknowledge(store, deliveries)
+                done.extend(delivery.id for delivery, accepted in zip(deliveries, results, strict=True) if accepted)
 
     threads = [threading.Thread(target=role) for role in (producer, producer, worker, worker)]
     for thread in threads:
@@ -181,12 +181,12 @@ def test_lost_claim_or_settle_response_is_outcome_unknown(
     publish(store, 3)
     with lost_commit(side, monkeypatch), pytest.raises(OutcomeUnknown):
         claim(store, 2)
-    held = claim(store, 3)
-    assert len(held) == 1
+    deliveries = claim(store, 3)
+    assert len(deliveries) == 1
     with lost_commit(side, monkeypatch), pytest.raises(OutcomeUnknown):
-        acknowledge(store, held)
-    assert acknowledge(store, held) == [False]
-    assert store.get([held[0].id])[0] is not None
+        acknowledge(store, deliveries)
+    assert acknowledge(store, deliveries) == [False]
+    assert store.get([deliveries[0].id])[0] is not None
     store.close()
 
 
@@ -255,20 +255,22 @@ def test_heartbeats_continue_when_all_connections_are_busy(side: FaultableServer
     store.close()
 
 
-@pytest.mark.parametrize("held", ["SELECT count(*) FROM taskmq_tasks", "UPDATE taskmq_schema SET version=version"])
+@pytest.mark.parametrize(
+    "blocking_statement", ["SELECT count(*) FROM taskmq_tasks", "UPDATE taskmq_schema SET version=version"]
+)
 def test_a_transaction_that_was_left_open_is_named(
-    side: FaultableServer, held: str, monkeypatch: pytest.MonkeyPatch
+    side: FaultableServer, blocking_statement: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     place = side.new_location()
     store = open_store(side.url(place))
     side.treat_transactions_as_old(monkeypatch)
     with side.connect(place) as other:
-        if "SELECT" in held:
+        if "SELECT" in blocking_statement:
             other.execute("ROLLBACK")
             other.execute(
                 "START TRANSACTION ISOLATION LEVEL REPEATABLE READ" if isinstance(side, Postgres) else "BEGIN"
             )
-        other.execute(held)
+        other.execute(blocking_statement)
         until(lambda: _old(store), "it is not seen")  # a session that was killed before may be seen a moment longer
         (finding,) = _old(store)
     assert "has been open for" in finding.text
@@ -279,7 +281,11 @@ def test_a_transaction_that_was_left_open_is_named(
 def _old(store: Store) -> list[Finding]:
     time.sleep(0.2)  # InnoDB shows the same transactions again to who looks more often than every 0.1 s
     whose = ("root", "postgres")
-    return [one for one in store.checkup() if one.check == "snapshot" and any(name in one.text for name in whose)]
+    return [
+        finding
+        for finding in store.checkup()
+        if finding.check == "snapshot" and any(name in finding.text for name in whose)
+    ]
 
 
 # ── fills up ──

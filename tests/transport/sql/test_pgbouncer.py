@@ -46,7 +46,7 @@ def deaf() -> Iterator[Pgbouncer]:
 def test_more_stores_than_sessions_work_side_by_side(pooler: Pgbouncer, place: str) -> None:
     """Each task is done once, and the server never sees more sessions than the pooler has."""
     count = "SELECT count(*) FROM pg_stat_activity WHERE application_name='taskmq'"
-    ((others,),) = pooler.server.execute(count)
+    ((other_sessions,),) = pooler.server.execute(count)
     stores = [open_store(pooler.url(place, prepared="off")) for _ in range(POOL)]
     publish(stores[0], 300)
     done = work_off_by_all(stores)
@@ -54,7 +54,7 @@ def test_more_stores_than_sessions_work_side_by_side(pooler: Pgbouncer, place: s
     ((sessions,),) = pooler.server.execute(count)
     for store in stores:
         store.close()
-    assert 1 <= sessions - others <= POOL
+    assert 1 <= sessions - other_sessions <= POOL
 
 
 def test_no_session_state_is_left(pooler: Pgbouncer, place: str) -> None:
@@ -77,14 +77,14 @@ def test_server_restart_behind_pooler_is_survived() -> None:
     place, pooler = side.new_location(), Pgbouncer(side.server)
     with closing(open_store(pooler.url(place, prepared="off"))) as store, ThreadPoolExecutor(1) as pool:
         publish(store, 3)
-        held = claim(store, 1)
+        deliveries = claim(store, 1)
         side.halt()
-        late = pool.submit(publish, store)
+        future = pool.submit(publish, store)
         with pytest.raises(TimeoutError):
-            late.result(0.2)
+            future.result(0.2)
         side.start()
-        late.result(20)
-        assert acknowledge(store, held) == [True]
+        future.result(20)
+        assert acknowledge(store, deliveries) == [True]
         assert len(work_off(store)) == 3
     pooler.stop()
 
@@ -92,9 +92,9 @@ def test_server_restart_behind_pooler_is_survived() -> None:
 def test_waiting_worker_polls(pooler: Pgbouncer, place: str) -> None:
     """Notifications are unavailable, so the store polls every 50 ms."""
     url = pooler.url(place, prepared="off")
-    with closing(open_store(url)) as one, closing(open_store(url)) as other:
-        publish(one)
-        work_off(one)
+    with closing(open_store(url)) as first_store, closing(open_store(url)) as other:
+        publish(first_store)
+        work_off(first_store)
         woken: list[float] = []
 
         def waiting() -> None:
@@ -104,7 +104,7 @@ def test_waiting_worker_polls(pooler: Pgbouncer, place: str) -> None:
         thread = threading.Thread(target=waiting)
         thread.start()
         began = time.monotonic()
-        publish(one)
+        publish(first_store)
         thread.join()
         assert woken[0] - began < 2
 
@@ -134,8 +134,8 @@ def test_undeclared_pooler_is_reported(pooler: Pgbouncer, place: str, deaf: Pgbo
 
 def test_proxy_rejecting_options_is_reported() -> None:
     """The error text of Amazon's RDS Proxy gets the same advice."""
-    said = "FATAL:  Feature not supported: RDS Proxy currently doesn't support command-line options."
-    assert "add ?prepared=off to the URL" in str(connection_error(psycopg.OperationalError(said), "here"))
+    error_text = "FATAL:  Feature not supported: RDS Proxy currently doesn't support command-line options."
+    assert "add ?prepared=off to the URL" in str(connection_error(psycopg.OperationalError(error_text), "here"))
 
 
 def test_migration_requires_direct_connection(pooler: Pgbouncer, place: str) -> None:

@@ -40,14 +40,14 @@ class Held:
         self._go, self._stored = threading.Event(), threading.Event()
         commit = PgSession.commit
 
-        def held(session: PgSession) -> None:
+        def paused_commit(session: PgSession) -> None:
             monkeypatch.setattr(PgSession, "commit", commit)
             session.send()
             self._stored.set()
             assert self._go.wait(TIMEOUT)
             commit(session)
 
-        monkeypatch.setattr(PgSession, "commit", held)
+        monkeypatch.setattr(PgSession, "commit", paused_commit)
         self.message = message("q", key=key)
         self._thread = threading.Thread(target=store.publish, args=(Publish(messages=[self.message]),))
         self._thread.start()
@@ -60,79 +60,79 @@ class Held:
 
 def test_fast_path_publish_ignores_queue_lock(server: PostgresServer, two: tuple[Store, Store]) -> None:
     """Plain tasks can be enqueued while the queue is locked, and are counted and claimed normally."""
-    one, other = two
-    publish(one)
+    first_store, other = two
+    publish(first_store)
     with psycopg.connect(server.dsn()) as blocker:
         for (name,) in server.execute("SELECT DISTINCT schemaname FROM pg_tables WHERE tablename='taskmq_queues'"):
             blocker.execute(f"SELECT 1 FROM {name}.taskmq_queues FOR UPDATE")
         began = time.monotonic()
-        publish(one, 5)
+        publish(first_store, 5)
         publish(other, 5)
         assert time.monotonic() - began < 5
-        assert one.stats(["q"])[0].ready == 11
+        assert first_store.stats(["q"])[0].ready == 11
     assert len(work_off(two[0])) == 11
-    assert one.stats(["q"])[0].ready == 0
+    assert first_store.stats(["q"])[0].ready == 0
 
 
 def test_task_published_while_queue_drains_is_claimed(
     two: tuple[Store, Store], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The unpartitioned flow runs empty between a publish's look and its commit: the next claim finds the task."""
-    one, other = two
-    one.publish(Publish(messages=[message("q", "!p"), message("q", "!p")]))
-    publish(one)
-    held = Held(other, monkeypatch)
-    assert len(claim(one, 10)) == 3
-    held.let_go()
-    assert [delivery.id for delivery in claim(one, 10)] == [held.message.id]
+    first_store, other = two
+    first_store.publish(Publish(messages=[message("q", "!p"), message("q", "!p")]))
+    publish(first_store)
+    open_enqueue = Held(other, monkeypatch)
+    assert len(claim(first_store, 10)) == 3
+    open_enqueue.let_go()
+    assert [delivery.id for delivery in claim(first_store, 10)] == [open_enqueue.message.id]
 
 
 def test_task_racing_first_partition_is_claimed(two: tuple[Store, Store], monkeypatch: pytest.MonkeyPatch) -> None:
     """The first partition is born between a publish's look and its commit: both are claimed."""
-    one, other = two
-    publish(one)
-    acknowledge(one, claim(one))
-    held = Held(other, monkeypatch)
+    first_store, other = two
+    publish(first_store)
+    acknowledge(first_store, claim(first_store))
+    open_enqueue = Held(other, monkeypatch)
     partitioned = message("q", "!p")
-    one.publish(Publish(messages=[partitioned]))
-    held.let_go()
-    assert {delivery.id for delivery in claim(one, 10)} == {held.message.id, partitioned.id}
+    first_store.publish(Publish(messages=[partitioned]))
+    open_enqueue.let_go()
+    assert {delivery.id for delivery in claim(first_store, 10)} == {open_enqueue.message.id, partitioned.id}
 
 
 def test_a_queue_is_not_deleted_under_a_publish(two: tuple[Store, Store], monkeypatch: pytest.MonkeyPatch) -> None:
-    one, other = two
-    publish(one)
-    acknowledge(one, claim(one))
-    held = Held(one, monkeypatch)
+    first_store, other = two
+    publish(first_store)
+    acknowledge(first_store, claim(first_store))
+    open_enqueue = Held(first_store, monkeypatch)
     answers: list[bool] = []
     deleting = threading.Thread(target=lambda: answers.append(other.delete_queue("q")))
     deleting.start()
     deleting.join(0.3)
     assert deleting.is_alive()
-    held.let_go()
+    open_enqueue.let_go()
     deleting.join(TIMEOUT)
     assert answers == [False]
-    assert len(work_off(one)) == 1
+    assert len(work_off(first_store)) == 1
 
 
 def test_concurrent_resend_stores_one_task(two: tuple[Store, Store], monkeypatch: pytest.MonkeyPatch) -> None:
-    one, other = two
-    publish(one)
-    held = Held(one, monkeypatch)
-    again = threading.Thread(target=other.publish, args=(Publish(messages=[held.message]),))
-    again.start()
-    held.let_go()
-    again.join(TIMEOUT)
-    assert len(work_off(one)) == 2
+    first_store, other = two
+    publish(first_store)
+    open_enqueue = Held(first_store, monkeypatch)
+    resender = threading.Thread(target=other.publish, args=(Publish(messages=[open_enqueue.message]),))
+    resender.start()
+    open_enqueue.let_go()
+    resender.join(TIMEOUT)
+    assert len(work_off(first_store)) == 2
 
 
 def test_concurrent_enqueues_with_one_key_store_one_task(
     server: PostgresServer, two: tuple[Store, Store], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The second enqueue waits for the first one's commit, without blocking others, and returns the first task."""
-    one, other = two
-    publish(one)
-    held = Held(one, monkeypatch, key="k")
+    first_store, other = two
+    publish(first_store)
+    open_enqueue = Held(first_store, monkeypatch, key="k")
     with ThreadPoolExecutor(1) as pool:
         second = pool.submit(other.publish, Publish(messages=[message("q", key="k")]))
         waiting = "SELECT 1 FROM pg_locks WHERE NOT granted"
@@ -140,43 +140,43 @@ def test_concurrent_enqueues_with_one_key_store_one_task(
             until(lambda: bool(server.execute(waiting)), "the second enqueue does not wait")
             assert len(claim(other)) == 1
         finally:
-            held.let_go()
-        assert second.result(TIMEOUT) == [Receipt(held.message.id, duplicate=True)]
-    assert [delivery.id for delivery in claim(one)] == [held.message.id]
+            open_enqueue.let_go()
+        assert second.result(TIMEOUT) == [Receipt(open_enqueue.message.id, duplicate=True)]
+    assert [delivery.id for delivery in claim(first_store)] == [open_enqueue.message.id]
 
 
 def test_another_process_is_woken(two: tuple[Store, Store], monkeypatch: pytest.MonkeyPatch) -> None:
-    one, other = two
-    publish(one)
-    work_off(one)
+    first_store, other = two
+    publish(first_store)
+    work_off(first_store)
     other.wait(Wait(queues=["q"], timeout=0.5))  # it listens now
     monkeypatch.setattr(PgEngine, "_pause", lambda self: 10 * TIMEOUT)
     for _ in range(5):
-        answer: list[bool] = []
+        results: list[bool] = []
 
-        def waiting(answer: list[bool] = answer) -> None:
-            answer.append(other.wait(Wait(queues=["q"], timeout=TIMEOUT)))
+        def waiting(results: list[bool] = results) -> None:
+            results.append(other.wait(Wait(queues=["q"], timeout=TIMEOUT)))
 
         thread = threading.Thread(target=waiting)
         thread.start()
         time.sleep(0.15)  # it has found nothing and waits
-        publish(one)
+        publish(first_store)
         thread.join()
-        assert answer == [True]
-        work_off(one)
+        assert results == [True]
+        work_off(first_store)
 
 
 def test_notifications_are_rate_limited_in_bursts(server, two, monkeypatch) -> None:
     """A process notifies immediately and then at most every 25 ms, and always announces its last enqueue."""
     monkeypatch.setattr("taskmq.transport.sql.postgresql.listener.BURST_GAP", 60.0)
-    one, _ = two
-    publish(one)
+    first_store, _ = two
+    publish(first_store)
     time.sleep(0.1)
     with psycopg.connect(server.dsn(), autocommit=True) as listener:
-        listener.execute(f"LISTEN {channel(schema_of(one), 'default')}")
+        listener.execute(f"LISTEN {channel(schema_of(first_store), 'default')}")
         began = time.monotonic()
         for _ in range(30):
-            publish(one)
+            publish(first_store)
         seconds = time.monotonic() - began
         heard = list(listener.notifies(timeout=0.5))
     assert 1 <= len(heard) <= 3 + seconds / 0.025
@@ -189,12 +189,12 @@ def schema_of(store: Store) -> str:
 
 
 def test_listener_reconnects_after_session_ends(two: tuple[Store, Store], server: PostgresServer) -> None:
-    one, other = two
+    first_store, other = two
     other.wait(Wait(queues=["q"], timeout=0.3))
     server.execute(
         "SELECT pg_terminate_backend(pid) FROM pg_stat_activity "
         "WHERE application_name='taskmq' AND query LIKE 'LISTEN%'"
     )
     time.sleep(0.5)
-    publish(one)
+    publish(first_store)
     assert other.wait(Wait(queues=["q"], timeout=5))

@@ -110,8 +110,8 @@ def test_operations_read_bounded_rows_in_large_table(filled: tuple[PostgresServe
     store.close()  # its sessions hand in their statistics when they end
     after = _rows_read(server, schema)
     read = {name: (after[name] - before.get(name, 0)) / (rounds * tasks) for name in after}
-    whole = {name: rows for name, rows in read.items() if name.endswith("(whole)") and rows > 1}
-    assert whole == {}, "tables that were read as a whole, rows a task"
+    full_scans = {name: rows for name, rows in read.items() if name.endswith("(whole)") and rows > 1}
+    assert full_scans == {}, "tables that were read as a whole, rows a task"
     greedy = {name: rows for name, rows in read.items() if rows > 25}
     assert greedy == {}, "rows read from an index, for each task that was moved"
 
@@ -178,12 +178,12 @@ STATEMENTS: dict[str, tuple[str, dict[str, Any] | tuple[Any, ...], str]] = {
         "ix_taskmq_tasks_line",
     ),
     **{
-        f"{what} of some limits, by namespace and key": (
+        f"{description} of some limits, by namespace and key": (
             text,
             (["a", "b"], "default"),
             "AND ((limit_key)::text = r.key)",
         )
-        for what, text in (
+        for description, text in (
             ("running tasks", statements.LIMITS_RUNNING),
             ("parked tasks", statements.LIMITS_PARKED),
             ("rates", statements.LIMITS_RATES),
@@ -201,20 +201,22 @@ def test_statements_walk_their_indexes_in_order(filled: tuple[PostgresServer, st
     with psycopg.connect(server.dsn(), autocommit=True, options=options) as connection:
         if analyzed:
             connection.execute("ANALYZE taskmq_tasks, taskmq_flows, taskmq_queues, taskmq_handlers")
-        plans = {what: _explain(connection, text, values) for what, (text, values, _) in STATEMENTS.items()}
-    wrong = {what: plan for what, plan in plans.items() if not _is_a_walk(what, plan)}
+        plans = {
+            description: _explain(connection, text, values) for description, (text, values, _) in STATEMENTS.items()
+        }
+    wrong = {description: plan for description, plan in plans.items() if not _is_a_walk(description, plan)}
     assert wrong == {}
 
 
-def _is_a_walk(what: str, plan: str) -> bool:
+def _is_a_walk(description: str, plan: str) -> bool:
     """Whether it uses the index, reads no table as a whole, and sorts nothing that may be long."""
     # What has the same due time is sorted, once the index has brought it in the order of that.
     plan = re.sub(r"Incremental Sort.*\n.*Sort Key.*", "", plan)
     bad = r"Seq Scan on taskmq_(tasks|flows|history)|Bitmap|Hash Join|Materialize"
     # These sort the few that they have read: the heads of all lines, and no more leases than are asked for.
-    if what not in ("the claim of the fast path", "leases that have ended"):
+    if description not in ("the claim of the fast path", "leases that have ended"):
         bad += "|Sort Key: .*(s1|h1|due_at)"
-    return STATEMENTS[what][2] in plan and not re.search(bad, plan)
+    return STATEMENTS[description][2] in plan and not re.search(bad, plan)
 
 
 def _explain(connection: psycopg.Connection[Any], text: str, parameters: Any) -> str:
@@ -230,8 +232,8 @@ def _explain(connection: psycopg.Connection[Any], text: str, parameters: Any) ->
     statement = re.sub(r"%(?:\((\w+)\))?s", number, text)
     values = [parameters[name] for name in names] if isinstance(parameters, dict) else list(parameters)
     connection.execute(f"PREPARE looked AS {statement}", prepare=False)
-    shown = ", ".join(_literal(value) for value in values)
-    rows = connection.execute(f"EXPLAIN EXECUTE looked({shown})", prepare=False).fetchall()
+    literals = ", ".join(_literal(value) for value in values)
+    rows = connection.execute(f"EXPLAIN EXECUTE looked({literals})", prepare=False).fetchall()
     connection.execute("DEALLOCATE looked")
     return "\n".join(row[0] for row in rows)
 

@@ -21,10 +21,10 @@ from tests.transport.sql.helpers import claim, message, publish_all
 
 def _states(store: Store) -> dict[str, list[TaskState]]:
     """Of the tasks by partition, those of another queue by its name; oldest first."""
-    found: dict[str, list[TaskState]] = {}
+    states: dict[str, list[TaskState]] = {}
     for task in sorted(store.find(Find(limit=100)).tasks, key=lambda task: task.id):
-        found.setdefault(task.partition or task.queue, []).append(task.state)
-    return found
+        states.setdefault(task.partition or task.queue, []).append(task.state)
+    return states
 
 
 @pytest.mark.parametrize("name", ["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-nolua", "redis-cluster"])
@@ -37,19 +37,19 @@ def test_purge_cancels_all_waiting_tasks(name: str, tmp_path: Path, monkeypatch:
     assert store.settle(Settle(items=[Settlement(claim(store)[0], Retry(10_000_000, "once more"))])) == [True]
     publish_all(store, *(message(partition=code) for code in ("!a", "!a", "!a", "b", "b", "c")))
     running = {delivery.id for delivery in claim(store, 3)}
-    one = Limit("one", 1)
-    publish_all(store, message(limit=one), message(limit=one), message(limit=one))
+    single_slot = Limit("one", 1)
+    publish_all(store, message(limit=single_slot), message(limit=single_slot), message(limit=single_slot))
     running |= {delivery.id for delivery in claim(store, 1)}
-    later = msgspec.structs.replace(message(), run_after=Moment(5_000_000, relative=True))
-    publish_all(store, later, message(), message("other"), message("other", "b"))
+    delayed = msgspec.structs.replace(message(), run_after=Moment(5_000_000, relative=True))
+    publish_all(store, delayed, message(), message("other"), message("other", "b"))
     before = _states(store)
 
     assert PartitionControl(store, "q", "!a").purge() == before["!a"].count(TaskState.QUEUED) > 0
     waiting = [task for task in store.find(Find(queue="q", limit=100)).tasks if not task.state.terminal]
     assert QueueControl(store, "q").purge() == len(waiting) - len(running) > 5
 
-    left = {task.id for task in store.find(Find(queue="q", limit=100)).tasks if not task.state.terminal}
-    assert left == running
+    remaining_ids = {task.id for task in store.find(Find(queue="q", limit=100)).tasks if not task.state.terminal}
+    assert remaining_ids == running
     assert _states(store)["other"] == [TaskState.QUEUED]
     assert QueueControl(store, "q").purge() == QueueControl(store, "unknown").purge() == 0
     (stats,) = store.stats(["q"])

@@ -68,9 +68,9 @@ def test_tasks_in_released_database_are_processed(released: str, many: int, monk
         assert [info.state for info in store.get([DONE, DEAD]) if info] == [TaskState.SUCCEEDED, TaskState.FAILED]
         store.maintain(Maintain())
         done: list[str] = []
-        while held := claim(store, 1):
-            done += [str(delivery.body) for delivery in held]
-            assert all(acknowledge(store, held))
+        while deliveries := claim(store, 1):
+            done += [str(delivery.body) for delivery in deliveries]
+            assert all(acknowledge(store, deliveries))
     assert "urgent" in done[0]
     order = [next(at for at, body in enumerate(done) if name in body) for name in ("first", "second")]
     assert order == sorted(order)
@@ -80,8 +80,8 @@ def test_tasks_in_released_database_are_processed(released: str, many: int, monk
 def test_released_database_is_served_without_migration(released: str, tmp_path: Path) -> None:
     assert migrations.status(released).ready
     with server(tmp_path, "--database", released) as (_, url):
-        answer = httpx2.get(f"{url}/v1/tasks/{SERVED}", headers={"Authorization": f"Bearer {TOKEN}"}, timeout=20)
-    assert answer.json()["data"]["state"] == "QUEUED"
+        response = httpx2.get(f"{url}/v1/tasks/{SERVED}", headers={"Authorization": f"Bearer {TOKEN}"}, timeout=20)
+    assert response.json()["data"]["state"] == "QUEUED"
 
 
 def test_migrated_schema_matches_new_database(released: str, tmp_path: Path) -> None:
@@ -92,8 +92,10 @@ def test_migrated_schema_matches_new_database(released: str, tmp_path: Path) -> 
     migrations.up(new)
     assert shape(released) == shape(new)
     with closing(Database(released)) as made, made.read() as connection:
-        taken = connection.execute(text("SELECT version, applied_at FROM taskmq_migrations")).all()
-    assert {row.version: row.applied_at for row in taken} == dict.fromkeys((1, 2, 3), 1_750_000_000_000_000)
+        migrations_applied = connection.execute(text("SELECT version, applied_at FROM taskmq_migrations")).all()
+    assert {row.version: row.applied_at for row in migrations_applied} == dict.fromkeys(
+        (1, 2, 3), 1_750_000_000_000_000
+    )
 
 
 def test_checkpoints_need_only_the_added_table(released: str) -> None:

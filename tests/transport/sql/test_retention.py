@@ -52,9 +52,9 @@ def test_work_alongside_many_finished_tasks_reads_none_of_them(server: Server, p
 
 
 def test_expired_records_are_deleted_in_batches(server: Server, place: str) -> None:
-    over, ours = 3 * BATCH, 2 * BATCH  # and the record of the task that made the queue known
+    expired_count, ours = 3 * BATCH, 2 * BATCH  # and the record of the task that made the queue known
     clock = FakeClock()
-    fill_history(server, place, "q", FINISHED // 2, clock.now() + DAY - over)
+    fill_history(server, place, "q", FINISHED // 2, clock.now() + DAY - expired_count)
     fill_keys(server, place, "q", ours, clock.now())
     rounds = []
 
@@ -66,11 +66,11 @@ def test_expired_records_are_deleted_in_batches(server: Server, place: str) -> N
 
     read = rows_read(server, place, tidy)
     assert [done.deleted for done in rounds] == [BATCH, BATCH, BATCH, 1]
-    assert greedy(read, over + ours) == {}
-    ((left, keys),) = server.execute(
+    assert greedy(read, expired_count + ours) == {}
+    ((record_count, keys),) = server.execute(
         "SELECT (SELECT count(*) FROM taskmq_history WHERE handler='h' AND state=4), count(*) FROM taskmq_keys", place
     )
-    assert (left, keys) == (FINISHED // 2 - over, FINISHED // 2 - over)
+    assert (record_count, keys) == (FINISHED // 2 - expired_count, FINISHED // 2 - expired_count)
 
 
 def test_expired_keys_are_deleted_in_batches(server: Server, place: str) -> None:

@@ -33,18 +33,18 @@ SECOND = 1_000_000
 Held = list[tuple[Delivery, Delivery]]
 
 
-def task(queue: str, handler: str = "h", **more: Any) -> Message:
-    return Message(id=new_id(), queue=queue, handler=handler, body=b"{}", **more)
+def task(queue: str, handler: str = "h", **fields: Any) -> Message:
+    return Message(id=new_id(), queue=queue, handler=handler, body=b"{}", **fields)
 
 
 def take(store: Store, n: int, queues: Sequence[str]) -> list[Delivery]:
     """Claim repeatedly while there is more, as a worker does."""
-    taken: list[Delivery] = []
+    deliveries: list[Delivery] = []
     for _ in range(n + 20):
-        got = store.reserve(Reserve(queues=queues, limit=n - len(taken), worker="w", runs=False))
-        taken += got.deliveries
-        if len(taken) == n or not got.more:
-            return taken
+        reserved = store.reserve(Reserve(queues=queues, limit=n - len(deliveries), worker="w", runs=False))
+        deliveries += reserved.deliveries
+        if len(deliveries) == n or not reserved.more:
+            return deliveries
     raise AssertionError("there is always more, and never anything")
 
 
@@ -68,16 +68,18 @@ class StorePair:
         self.do(lambda store: store.publish(Publish(messages=messages)))
 
     def claim(self, n: int, queues: Sequence[str] = QUEUES) -> Held:
-        want, got = take(self.model, n, queues), take(self.worker if queues is QUEUES else self.other, n, queues)
-        assert [(one.queue, one.id) for one in got] == [(one.queue, one.id) for one in want]
-        return [*zip(want, got, strict=True)]
+        want, actual = take(self.model, n, queues), take(self.worker if queues is QUEUES else self.other, n, queues)
+        assert [(delivery.queue, delivery.id) for delivery in actual] == [
+            (delivery.queue, delivery.id) for delivery in want
+        ]
+        return [*zip(want, actual, strict=True)]
 
     def served(self, n: int) -> list[str]:
-        return [one.queue for one, _ in self.claim(n)]
+        return [delivery.queue for delivery, _ in self.claim(n)]
 
-    def settle(self, held: Held, outcome: Outcome) -> None:
+    def settle(self, claimed_pairs: Held, outcome: Outcome) -> None:
         for at, store in enumerate((self.model, self.other)):
-            store.settle(Settle(items=[Settlement(pair[at], outcome) for pair in held]))
+            store.settle(Settle(items=[Settlement(pair[at], outcome) for pair in claimed_pairs]))
 
     def begin(self, priority: int = 0) -> None:
         """All queues have work, and the worker has a shortlist."""
@@ -96,17 +98,17 @@ class StorePair:
 def stores(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[StorePair]:
     rank = QueueRanker.rank
 
-    def counted(*args: Any, **more: Any) -> Any:
-        made.full_looks += 1
-        return rank(*args, **more)
+    def counted(*args: Any, **kwargs: Any) -> Any:
+        store_pair.full_looks += 1
+        return rank(*args, **kwargs)
 
     monkeypatch.setattr(QueueRanker, "rank", counted)
     monkeypatch.setattr(queue_ranking, "REFRESH_INTERVAL", 3600)
     monkeypatch.setattr(shortlist, "MIN_QUEUES", 0)
     monkeypatch.setattr(shortlist, "RANKINGS_WITHOUT_SCAN", 0)
     monkeypatch.setattr(many_queues, "EXTRA_QUEUES", 0)
-    with closing(StorePair(request.param, str(tmp_path))) as made:
-        yield made
+    with closing(StorePair(request.param, str(tmp_path))) as store_pair:
+        yield store_pair
 
 
 def test_shortlist_avoids_full_queue_scan(stores: StorePair) -> None:
@@ -127,17 +129,17 @@ def test_urgent_tasks_are_found_behind_pages_of_others(stores: StorePair) -> Non
     assert stores.full_looks == 0
 
 
-@pytest.mark.parametrize("what", ["delay", "lease", "block"])
-def test_newly_due_task_is_found(stores: StorePair, what: str) -> None:
+@pytest.mark.parametrize("timer", ["delay", "lease", "block"])
+def test_newly_due_task_is_found(stores: StorePair, timer: str) -> None:
     """A queue far back in the order comes first in the very moment at which its urgent task may start."""
     stores.begin()
-    if what == "delay":
+    if timer == "delay":
         stores.publish(task("q01", priority=5, run_after=Moment(30 * SECOND, relative=True)))
     else:
         stores.publish(task("q01", priority=5, partition=Partition("!a")))
-        held = stores.claim(1)
-        if what == "block":
-            stores.settle(held, Retry(30 * SECOND))
+        claimed_pairs = stores.claim(1)
+        if timer == "block":
+            stores.settle(claimed_pairs, Retry(30 * SECOND))
     assert stores.served(1) == ["q07"]
     stores.clock.advance(30)
     assert stores.served(1) == ["q01"]
@@ -157,11 +159,11 @@ def test_a_parked_task_is_found_behind_new_limits(stores: StorePair) -> None:
     """When twenty queues get a limit together, each one's row is read, although urgent tasks would fill the claim."""
     stores.begin()
     stores.publish(*(task(queue, priority=9, limit=Limit("key", 1)) for queue in ("q68", "q69")))
-    held = stores.claim(2, ["q68", "q69"])
+    claimed_pairs = stores.claim(2, ["q68", "q69"])
     stores.claim(1)  # learns of their handlers
     stores.do(lambda store: store.configure_queues({name: QueueConfig(max_running=9) for name in QUEUES[:20]}))
     stores.claim(1, ["q69"])  # parks its task
-    stores.settle(held, Ack())
+    stores.settle(claimed_pairs, Ack())
     stores.publish(task("q40", priority=5), task("q41", priority=5))
     assert stores.served(1) == ["q69"]
 
@@ -227,10 +229,10 @@ def test_random_programs_match_memory_model(stores: StorePair, seed: int) -> Non
     dice, band = random.Random(seed), 4 * (seed % 2)
     stores.do(lambda store: store.configure_queues({name: QueueConfig(order="aging") for name in EVERY[::20]}))
     stores.begin(band)
-    held: Held = []
+    claimed_pairs: Held = []
     for _ in range(80):
-        _meddle(stores, dice, band, held)
-        held += stores.claim(dice.choice([1, 2, 6]))
+        _meddle(stores, dice, band, claimed_pairs)
+        claimed_pairs += stores.claim(dice.choice([1, 2, 6]))
     assert stores.full_looks < 40
 
 
@@ -245,25 +247,25 @@ def _any_task(dice: random.Random, band: int) -> Message:
     )
 
 
-def _meddle(stores: StorePair, dice: random.Random, band: int, held: Held) -> None:
+def _meddle(stores: StorePair, dice: random.Random, band: int, claimed_pairs: Held) -> None:
     queue = dice.choice(QUEUES)
     match dice.choices(["publish", "claim", "lead", "settle", "set", "pause", "wait"], [6, 3, 2, 5, 2, 1, 2])[0]:
         case "publish":
             stores.publish(*(_any_task(dice, band) for _ in range(dice.randint(1, 20))))
         case "claim":
-            held += stores.claim(dice.randint(1, 12), dice.sample(QUEUES, dice.choice([1, 2, 12])))
+            claimed_pairs += stores.claim(dice.randint(1, 12), dice.sample(QUEUES, dice.choice([1, 2, 12])))
         case "lead":  # so far that others catch up; then the leader may lose what it has left
             tasks = [task(queue, priority=band) for _ in range(dice.randint(8, 25))]
             stores.publish(*tasks)
             stores.settle(stores.claim(len(tasks), [queue]), Ack())
-            held += stores.claim(2)
+            claimed_pairs += stores.claim(2)
             if dice.random() < 0.6:
-                stores.do(lambda store: store.cancel([one.id for one in tasks]))
+                stores.do(lambda store: store.cancel([published.id for published in tasks]))
         case "settle":
-            dice.shuffle(held)
+            dice.shuffle(claimed_pairs)
             outcomes: list[Outcome] = [Ack(), Yield(), Retry(SECOND)]
-            stores.settle(held[:15], dice.choice(outcomes))
-            del held[:15]
+            stores.settle(claimed_pairs[:15], dice.choice(outcomes))
+            del claimed_pairs[:15]
         case "set":
             setting = dice.choice([{"weight": 1}, {"weight": 3}, {"weight": 7}, {"max_running": 2}])
             stores.do(lambda store: store.change_queue(queue, setting))

@@ -34,23 +34,23 @@ def store(clock: FakeClock, tmp_path: Path) -> Iterator[Store]:
 
 def test_a_jump_forward_starts_early_and_ends_leases(store: Store, clock: FakeClock) -> None:
     """What is due within the jump starts, what runs is given to another worker, and one of the two ends counts."""
-    held = claim(store)
+    deliveries = claim(store)
     clock.advance(HOUR)
-    again = claim(store)
+    redelivered = claim(store)
     assert len(claim(store, queue="later")) == 1
-    assert [delivery.id for delivery in again] == [delivery.id for delivery in held]
-    assert acknowledge(store, held) == [False]
-    assert acknowledge(store, again) == [True]
+    assert [delivery.id for delivery in redelivered] == [delivery.id for delivery in deliveries]
+    assert acknowledge(store, deliveries) == [False]
+    assert acknowledge(store, redelivered) == [True]
 
 
 def test_backward_clock_jump_delays_timed_tasks(store: Store, clock: FakeClock) -> None:
     """Nothing is repeated and new tasks run; the delayed one, and what a dead worker held, come that much later."""
     dead = claim(store)
     publish(store)
-    held = claim(store)
+    deliveries = claim(store)
     clock.advance(-HOUR)
     publish(store)
-    assert acknowledge(store, held + claim(store)) == [True, True]
+    assert acknowledge(store, deliveries + claim(store)) == [True, True]
     clock.advance(HOUR - 1)
     assert claim(store) == claim(store, queue="later") == []
     clock.advance(61)

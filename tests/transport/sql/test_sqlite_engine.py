@@ -40,7 +40,7 @@ def drain(store: Store) -> list[str]:
 
 
 @pytest.mark.parametrize(
-    ("url", "words"),
+    ("url", "expected_error"),
     [
         ("sqlite://taskmq.db", "three or four slashes"),
         ("sqlite:///", "names no file"),
@@ -52,8 +52,8 @@ def drain(store: Store) -> list[str]:
         ("sqlite:////nowhere/at/all/q.db", "directory of /nowhere/at/all/q.db does not exist"),
     ],
 )
-def test_a_bad_url_is_refused_in_one_line(url: str, words: str) -> None:
-    with pytest.raises(ConfigError, match=words) as caught:
+def test_a_bad_url_is_refused_in_one_line(url: str, expected_error: str) -> None:
+    with pytest.raises(ConfigError, match=expected_error) as caught:
         open_store(url)
     assert "\n" not in str(caught.value)
 
@@ -354,12 +354,12 @@ def test_failed_commit_raises_for_all_callers(connection: sqlite3.Connection, tu
 def test_a_publish_of_another_process_ends_the_wait(tmp_path: Path) -> None:
     url = f"sqlite:///{tmp_path}/q.db"
     store, other = open_store(url), open_store(url)
-    got: list[bool] = []
-    waiter = threading.Thread(target=lambda: got.append(store.wait(Wait(queues=["q"], timeout=20))))
+    results: list[bool] = []
+    waiter = threading.Thread(target=lambda: results.append(store.wait(Wait(queues=["q"], timeout=20))))
     waiter.start()
     other.publish(Publish(messages=[message()]))
     waiter.join(10)
-    assert got == [True]
+    assert results == [True]
     store.close()
     other.close()
 

@@ -52,11 +52,11 @@ def test_closing_a_stale_store_keeps_the_new_database(tmp_path: Path) -> None:
 def test_backup_of_a_live_store_can_be_restored(tmp_path: Path) -> None:
     url, file, backup = f"sqlite:///{tmp_path}/q.db?synchronous=off", tmp_path / "q.db", tmp_path / "backup.db"
     with App(url) as app, closing(sqlite3.connect(file)) as live, closing(sqlite3.connect(backup)) as copy:
-        kept = app.ref("h").enqueue().id
+        task_id = app.ref("h").enqueue().id
         live.backup(copy)
         app.ref("h").enqueue()
         copy.backup(live)
-        assert [task.id for task in app.tasks()] == [kept]
+        assert [task.id for task in app.tasks()] == [task_id]
 
 
 @pytest.mark.parametrize(

@@ -34,8 +34,8 @@ def test_a_kill_before_the_commit_leaves_the_tick_to_others(name: str, tmp_path:
     def killed() -> None:
         publish = schedules.publish
 
-        def die(session: Session, messages: Sequence[Message], *more: object) -> None:
-            publish(session, messages, *more)
+        def die(session: Session, messages: Sequence[Message], *args: object) -> None:
+            publish(session, messages, *args)
             os.kill(os.getpid(), signal.SIGKILL)
 
         schedules.publish = die  # type: ignore[assignment]

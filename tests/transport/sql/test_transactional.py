@@ -110,15 +110,15 @@ def with_psycopg2(server: PostgresServer) -> Place:
 
 def mariadb(server: MariadbServer) -> Place:
     database = server.place(uuid.uuid4().hex)
-    words = {"unix_socket": server.socket, "user": "root", "database": database, "charset": "utf8mb4"}
+    parameters = {"unix_socket": server.socket, "user": "root", "database": database, "charset": "utf8mb4"}
     engine = sqlalchemy.create_engine(
-        "mysql+pymysql://", creator=lambda: pymysql.connect(**words), poolclass=sqlalchemy.NullPool
+        "mysql+pymysql://", creator=lambda: pymysql.connect(**parameters), poolclass=sqlalchemy.NullPool
     )
     return Place(
         server.url(database),
         {
-            "driver": lambda: pymysql.connect(**words),
-            "driver with dictionaries": lambda: pymysql.connect(**words, cursorclass=DictCursor),
+            "driver": lambda: pymysql.connect(**parameters),
+            "driver with dictionaries": lambda: pymysql.connect(**parameters, cursorclass=DictCursor),
             "sqlalchemy": engine.connect,
             "sqlalchemy session": lambda: OrmSession(engine),
         },
@@ -140,8 +140,8 @@ def place(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Place]:
 
 
 @contextmanager
-def opened(place: Place, way: str) -> Iterator[Any]:
-    with closing(place.ways[way]()) as connection:
+def opened(place: Place, connection_kind: str) -> Iterator[Any]:
+    with closing(place.ways[connection_kind]()) as connection:
         yield connection
 
 
@@ -151,23 +151,23 @@ def test_transactional_enqueue_works_with_mysqlclient() -> None:
 
     server = mariadb_server()
     database = server.place(uuid.uuid4().hex)
-    words = {"unix_socket": server.socket, "user": "root", "database": database, "charset": "utf8mb4"}
+    parameters = {"unix_socket": server.socket, "user": "root", "database": database, "charset": "utf8mb4"}
     engine = sqlalchemy.create_engine(
-        "mysql+mysqldb://", creator=lambda: MySQLdb.connect(**words), poolclass=sqlalchemy.NullPool
+        "mysql+mysqldb://", creator=lambda: MySQLdb.connect(**parameters), poolclass=sqlalchemy.NullPool
     )
-    ways: dict[str, Open] = {"driver": lambda: MySQLdb.connect(**words), "sqlalchemy": engine.connect}
+    ways: dict[str, Open] = {"driver": lambda: MySQLdb.connect(**parameters), "sqlalchemy": engine.connect}
     place = Place(server.url(database, scheme="mysql+mysqldb"), ways)
-    for way in ways:
-        with opened(place, way) as connection:
+    for connection_kind in ways:
+        with opened(place, connection_kind) as connection:
             place.send.using(connection=connection, partition="!p").enqueue()
             connection.rollback()
-            handle = place.send.using(connection=connection, key=way).enqueue()
+            handle = place.send.using(connection=connection, key=connection_kind).enqueue()
             connection.commit()
         assert list(work_off(place.app.store)) == [handle.id]
-    with closing(pymysql.connect(**words)) as other, pytest.raises(InvalidArgument, match="MySQLdb"):
+    with closing(pymysql.connect(**parameters)) as other, pytest.raises(InvalidArgument, match="MySQLdb"):
         place.send.using(connection=other).enqueue()
     with (
-        closing(MySQLdb.connect(**words, autocommit=True)) as other,
+        closing(MySQLdb.connect(**parameters, autocommit=True)) as other,
         pytest.raises(InvalidArgument, match="autocommit"),
     ):
         place.send.using(connection=other).enqueue()
@@ -177,10 +177,10 @@ def test_transactional_enqueue_works_with_mysqlclient() -> None:
 WAYS = ["driver", "driver with dictionaries", "sqlalchemy", "sqlalchemy session"]
 
 
-@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("connection_kind", WAYS)
 @pytest.mark.parametrize("options", [{}, {"partition": "!p"}, {"key": "k"}, {"delay": 60}], ids=str)
-def test_task_exists_after_commit(place: Place, way: str, options: dict[str, Any]) -> None:
-    with opened(place, way) as connection:
+def test_task_exists_after_commit(place: Place, connection_kind: str, options: dict[str, Any]) -> None:
+    with opened(place, connection_kind) as connection:
         handle = place.send.using(connection=connection, **options).enqueue()
         assert place.app.store.get([handle.id]) == [None]
         connection.commit()
@@ -190,10 +190,10 @@ def test_task_exists_after_commit(place: Place, way: str, options: dict[str, Any
     assert stats.ready + stats.scheduled == 1
 
 
-@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("connection_kind", WAYS)
 @pytest.mark.parametrize("options", [{}, {"partition": "!p"}, {"key": "k"}], ids=str)
-def test_rollback_leaves_no_task(place: Place, way: str, options: dict[str, Any]) -> None:
-    with opened(place, way) as connection:
+def test_rollback_leaves_no_task(place: Place, connection_kind: str, options: dict[str, Any]) -> None:
+    with opened(place, connection_kind) as connection:
         handle = place.send.using(connection=connection, **options).enqueue()
         connection.rollback()
     assert place.app.store.get([handle.id]) == [None]
@@ -203,11 +203,11 @@ def test_rollback_leaves_no_task(place: Place, way: str, options: dict[str, Any]
     assert not place.send.using(**options).enqueue().duplicate
 
 
-@pytest.mark.parametrize("way", WAYS)
-def test_rejected_enqueue_preserves_transaction(place: Place, way: str) -> None:
+@pytest.mark.parametrize("connection_kind", WAYS)
+def test_rejected_enqueue_preserves_transaction(place: Place, connection_kind: str) -> None:
     place.send.using(key="k").enqueue()
     work_off(place.app.store)
-    with opened(place, way) as connection:
+    with opened(place, connection_kind) as connection:
         first = place.send.using(connection=connection).enqueue()
         with pytest.raises(IdempotencyConflict):
             place.send.using(key="k", priority=9, connection=connection).enqueue()
@@ -260,11 +260,11 @@ def test_a_waiting_worker_is_woken_by_the_commit(place: Place) -> None:
 @pytest.mark.parametrize("place", ["postgresql", "mariadb"], indirect=True)  # a file has one writer
 def test_open_transaction_does_not_block_others(place: Place) -> None:
     with opened(place, "driver") as connection:
-        mine = place.send.using(connection=connection).enqueue()
-        others = {place.send.enqueue().id for _ in range(40)}
-        assert set(work_off(place.app.store)) == others
+        own_task = place.send.using(connection=connection).enqueue()
+        other_ids = {place.send.enqueue().id for _ in range(40)}
+        assert set(work_off(place.app.store)) == other_ids
         connection.commit()
-    assert list(work_off(place.app.store)) == [mine.id]
+    assert list(work_off(place.app.store)) == [own_task.id]
     place.app.store.maintain(Maintain())
     assert place.app.store.stats(["q"])[0].ready == 0
 
@@ -382,12 +382,12 @@ def test_enqueue_in_transaction_on_sql_ascii_database(server, connect):
 def test_server_error_leaves_the_transaction_usable(place):
     with opened(place, "driver") as holder, opened(place, "driver") as connection:
         place.send.using(connection=holder, key="k").enqueue()
-        kept = place.send.using(connection=connection).enqueue()
+        committed = place.send.using(connection=connection).enqueue()
         connection.cursor().execute("SET lock_timeout='10ms'")
         with pytest.raises(TaskMQError, match="lock timeout"):
             place.send.using(connection=connection, key="k").enqueue()
         connection.commit()
-    assert list(work_off(place.app.store)) == [kept.id]
+    assert list(work_off(place.app.store)) == [committed.id]
 
 
 @pytest.mark.parametrize("place", ["postgresql"], indirect=True)
@@ -415,10 +415,10 @@ def stored_intervals(app):
     return {info.name: info.version.definition.trigger.every // 1_000_000 for info in list_schedules(app.store)}
 
 
-@pytest.mark.parametrize("way", ["driver with dictionaries", "sqlalchemy session"])
-def test_schedule_is_created_and_changed_with_the_transaction(place, way):
+@pytest.mark.parametrize("connection_kind", ["driver with dictionaries", "sqlalchemy session"])
+def test_schedule_is_created_and_changed_with_the_transaction(place, connection_kind):
     app, message = place.app, place.send.message()
-    with opened(place, way) as connection:
+    with opened(place, connection_kind) as connection:
         app.schedule("a", message, every=60, connection=connection)
         connection.rollback()
         assert stored_intervals(app) == {}

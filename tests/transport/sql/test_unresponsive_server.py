@@ -54,9 +54,9 @@ def proxy(side: FaultableServer) -> Iterator[SilentProxy]:
         yield proxy
 
 
-def _url(side: FaultableServer, place: str, *ports: int, scheme: str = "mariadb", **more: str) -> str:
-    words = {"read_timeout": "1", **more}
-    options = "".join(f"&{name}={value}" for name, value in words.items())
+def _url(side: FaultableServer, place: str, *ports: int, scheme: str = "mariadb", **extra_options: str) -> str:
+    parameters = {"read_timeout": "1", **extra_options}
+    options = "".join(f"&{name}={value}" for name, value in parameters.items())
     if isinstance(side, Mariadb):
         return f"{scheme}://root@127.0.0.1:{ports[0]}/{place}?{options[1:]}"
     hosts = ",".join(f"127.0.0.1:{port}" for port in ports)
@@ -66,19 +66,19 @@ def _url(side: FaultableServer, place: str, *ports: int, scheme: str = "mariadb"
 def test_operations_recover_from_dropped_connections(side: FaultableServer, place: str, proxy: SilentProxy) -> None:
     with closing(open_store(_url(side, place, proxy.port))) as store:
         publish(store)
-        (held,) = claim(store)
+        (delivery,) = claim(store)
         proxy.forget()
         (receipt,) = publish(store)
         assert not receipt.duplicate
         proxy.forget()
         assert store.wait(Wait(queues=["q"], timeout=5))
         proxy.forget()
-        assert not store.watch(held.id, 0.1)
+        assert not store.watch(delivery.id, 0.1)
         proxy.forget()
         with suppress(OutcomeUnknown):
-            acknowledge(store, [held])
-        acknowledge(store, [held])
-        (done,) = store.get([held.id])
+            acknowledge(store, [delivery])
+        acknowledge(store, [delivery])
+        (done,) = store.get([delivery.id])
         assert done is not None
         assert done.state is TaskState.SUCCEEDED
         assert work_off(store) == {receipt.id: 1}
@@ -119,12 +119,12 @@ def test_recovered_host_is_used_immediately(
         monkeypatch.setattr(lookout, "_is_silent", lambda: silences.pop() if silences else ask())
         engine = store._engine  # type: ignore[attr-defined]
 
-        def look(connection: object) -> object:
+        def select_one(connection: object) -> object:
             if silences:
                 proxy.forget()
             return engine._rows(connection, "SELECT 1", {})
 
-        assert engine._on_reader(look) == [(1,)]
+        assert engine._on_reader(select_one) == [(1,)]
 
 
 def test_the_second_host_takes_over() -> None:
@@ -184,10 +184,10 @@ def test_failover_behind_fixed_address_is_detected(name: str) -> None:
         url = _url(old, "moved", proxy.port).replace("root@", "secret:right@")
         with closing(open_store(url)) as store:
             publish(store)
-            (held,) = claim(store)
+            (delivery,) = claim(store)
             with _as_replica(old):
                 primary[0] = new
-                assert acknowledge(store, [held]) == [False]  # the new one never had it
+                assert acknowledge(store, [delivery]) == [False]  # the new one never had it
                 publish(store)
                 assert len(work_off(store)) == 1
 

@@ -26,10 +26,10 @@ wire = Path(os.environ.get("CREW_WIRE", "."))
 kept: list[bytes] = []
 
 
-def say(*words: object) -> None:
+def say(*values: object) -> None:
     """Tell the test, in one piece."""
     line = os.open(wire / "said", os.O_WRONLY)
-    os.write(line, " ".join(map(str, words)).encode() + b"\n")
+    os.write(line, " ".join(map(str, values)).encode() + b"\n")
     os.close(line)
 
 
@@ -108,15 +108,15 @@ def once(name: str) -> bool:
 
 
 @app.task(retry=Retry(max_attempts=2, base=0))
-def crash(how: str) -> str:
+def crash(failure: str) -> str:
     if current().attempt > 1:
         return "survived"
     say("crash", os.getpid())
-    if how == "null":
+    if failure == "null":
         ctypes.string_at(0)
-    elif how.startswith("exit"):
-        os._exit(int(how[4:]))
-    os.kill(os.getpid(), getattr(signal, how))
+    elif failure.startswith("exit"):
+        os._exit(int(failure[4:]))
+    os.kill(os.getpid(), getattr(signal, failure))
     raise AssertionError("still there")
 
 

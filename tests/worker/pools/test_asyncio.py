@@ -21,8 +21,8 @@ mark: ContextVar[str] = ContextVar("mark", default="none")
 
 def test_a_handler_that_blocks_the_loop_loses_no_lease(site: MakeSite) -> None:
     """A coroutine that blocks for many leases keeps its lease, and those of the coroutines it holds up."""
-    one = site(lease=0.2)
-    app: App = one.app
+    deployment = site(lease=0.2)
+    app: App = deployment.app
     gate, waits = Gate(), Record[int]()
 
     @app.task
@@ -37,7 +37,7 @@ def test_a_handler_that_blocks_the_loop_loses_no_lease(site: MakeSite) -> None:
     handles = [waiting.enqueue(), blocking.enqueue(), waiting.enqueue()]
     with app.worker(pool="asyncio", prefetch=8) as worker:
         gate.arrivals.wait()
-        one.faulty.calls.wait_until(lambda _: len(one.faulty.answered("extend")) >= 9, "nine heartbeats")
+        deployment.faulty.calls.wait_until(lambda _: len(deployment.faulty.answered("extend")) >= 9, "nine heartbeats")
         app.store.maintain(Maintain())
         assert app.store.reserve(Reserve(queues=("default",), limit=5, worker="other")).deliveries == []
         gate.open()
@@ -47,15 +47,15 @@ def test_a_handler_that_blocks_the_loop_loses_no_lease(site: MakeSite) -> None:
 
 def test_coroutines_wait_together_up_to_the_concurrency(site: MakeSite) -> None:
     app: App = site().app
-    most = 0
+    peak = 0
     running = 0
     together = Record[int]()
 
     @app.task
     async def work() -> None:
-        nonlocal most, running
+        nonlocal peak, running
         running += 1
-        most = max(most, running)
+        peak = max(peak, running)
         if running == 5:
             together.add(1)
         await asyncio.sleep(0.005)
@@ -65,7 +65,7 @@ def test_coroutines_wait_together_up_to_the_concurrency(site: MakeSite) -> None:
     with app.worker(pool="asyncio", concurrency=5) as worker:
         together.wait()
         assert worker.drain(TIMEOUT)
-    assert most == 5
+    assert peak == 5
 
 
 @pytest.mark.parametrize("waits", [False, True])
@@ -214,10 +214,10 @@ def test_an_exit_ends_its_task_and_not_the_loop(site: MakeSite, error: BaseExcep
     async def stay() -> str:
         return "here"
 
-    left, stayed = leave.enqueue(), stay.enqueue()
+    exited, stayed = leave.enqueue(), stay.enqueue()
     with app.worker(pool="asyncio") as worker:
         assert worker.drain(TIMEOUT)
-    assert app.get(left.id).state is TaskState.FAILED
+    assert app.get(exited.id).state is TaskState.FAILED
     assert stayed.result(timeout=1) == "here"
 
 
@@ -249,7 +249,7 @@ def test_a_coroutine_that_cancels_its_own_task_cancels_no_other(site: MakeSite, 
 
 def test_an_exit_in_a_background_task_leaves_the_loop_running(site: MakeSite, caplog: pytest.LogCaptureFixture) -> None:
     app: App = site().app
-    left = []
+    background_tasks = []
 
     async def leave() -> None:
         raise SystemExit(1)
@@ -257,7 +257,7 @@ def test_an_exit_in_a_background_task_leaves_the_loop_running(site: MakeSite, ca
     @app.task
     async def work(leaves: bool) -> str:
         if leaves:
-            left.append(asyncio.create_task(leave()))
+            background_tasks.append(asyncio.create_task(leave()))
             await asyncio.sleep(0)
         return "done"
 
@@ -267,13 +267,13 @@ def test_an_exit_in_a_background_task_leaves_the_loop_running(site: MakeSite, ca
         assert work.enqueue(False).result(timeout=TIMEOUT) == "done"
         assert worker.drain(TIMEOUT)
     assert "SystemExit escaped from a task" in caplog.text
-    assert isinstance(left[0].exception(), SystemExit)
+    assert isinstance(background_tasks[0].exception(), SystemExit)
 
 
 def test_background_tasks_are_cancelled_at_shutdown(site: MakeSite) -> None:
     app: App = site().app
     ended = Record[str]()
-    left = []
+    background_tasks = []
 
     async def background() -> None:
         try:
@@ -283,7 +283,7 @@ def test_background_tasks_are_cancelled_at_shutdown(site: MakeSite) -> None:
 
     @app.task
     async def work() -> None:
-        left.append(asyncio.create_task(background()))
+        background_tasks.append(asyncio.create_task(background()))
         await asyncio.sleep(0)
 
     work.enqueue()

@@ -72,7 +72,7 @@ MakeCrew = Callable[..., Crew]
 @pytest.fixture
 def crew(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[MakeCrew]:
     """Makes a crew; environment variables are given by name."""
-    made: list[Crew] = []
+    crews: list[Crew] = []
 
     def make(**environment: str) -> Crew:
         url = f"sqlite:///{tmp_path / 'q.db'}?synchronous=normal"
@@ -80,13 +80,13 @@ def crew(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[MakeCrew]:
             monkeypatch.setenv(f"CREW_{name}", value)
         sys.modules.pop("tests.worker.pools.child_handlers", None)
         module = importlib.import_module("tests.worker.pools.child_handlers")
-        made.append(Crew(tmp_path, url, module.Wire(tmp_path), module))
-        return made[-1]
+        crews.append(Crew(tmp_path, url, module.Wire(tmp_path), module))
+        return crews[-1]
 
     yield make
-    for one in made:
-        one.app.close()
-        one.wire.close()
+    for rig in crews:
+        rig.app.close()
+        rig.wire.close()
 
 
 def gone(pid: int) -> bool:
@@ -102,34 +102,36 @@ OF_A_CHILD = 1 + hasattr(os, "pidfd_open") + hasattr(os, "memfd_create")  # some
 
 def of_children() -> list[str]:
     """The descriptors of this process that are of the kinds a worker has for each child."""
-    found = []
+    descriptors = []
     for entry in os.scandir("/proc/self/fd"):
         with suppress(FileNotFoundError):  # that of the scan itself
-            found.append(os.readlink(entry.path))
-    return sorted(kind.split(":[")[0] for kind in found if re.match(r"socket:|anon_inode:.?pidfd|/memfd:taskmq", kind))
+            descriptors.append(os.readlink(entry.path))
+    return sorted(
+        kind.split(":[")[0] for kind in descriptors if re.match(r"socket:|anon_inode:.?pidfd|/memfd:taskmq", kind)
+    )
 
 
 def wait_until_gone(pid: int) -> None:
 
-    def gone() -> bool:
+    def has_exited() -> bool:
         try:
             return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "Z"
         except (FileNotFoundError, ProcessLookupError):
             return True
 
-    until(gone, f"process {pid} lives on", TIMEOUT)
+    until(has_exited, f"process {pid} lives on", TIMEOUT)
 
 
 # ── running ──
 
 
 def test_handlers_run_in_other_processes(crew: MakeCrew) -> None:
-    one = crew()
-    plain, cooperative, spread = one.tasks.where.enqueue(), one.tasks.awhere.enqueue(), one.tasks.spread.enqueue(3)
-    with one.worker(2) as worker:
+    rig = crew()
+    plain, cooperative, spread = rig.tasks.where.enqueue(), rig.tasks.awhere.enqueue(), rig.tasks.spread.enqueue(3)
+    with rig.worker(2) as worker:
         assert worker.drain(LONG)
         published = spread.result(timeout=1)
-        pids = {plain.result(timeout=1), cooperative.result(timeout=1), *(one.app.get(key).result for key in published)}
+        pids = {plain.result(timeout=1), cooperative.result(timeout=1), *(rig.app.get(key).result for key in published)}
     assert len(published) == 3
     assert os.getpid() not in pids
     assert 1 <= len(pids) <= 2
@@ -137,82 +139,82 @@ def test_handlers_run_in_other_processes(crew: MakeCrew) -> None:
 
 
 def test_children_run_at_the_same_time(crew: MakeCrew) -> None:
-    one = crew()
-    handles = [one.tasks.wait.enqueue(name) for name in ("a", "b")]
-    with one.worker(2) as worker:
-        one.wire.wait(2)
-        one.wire.open(2)
+    rig = crew()
+    handles = [rig.tasks.wait.enqueue(name) for name in ("a", "b")]
+    with rig.worker(2) as worker:
+        rig.wire.wait(2)
+        rig.wire.open(2)
         assert worker.drain(LONG)
     assert len({handle.result(timeout=1) for handle in handles}) == 2
 
 
 def test_result_larger_than_shared_memory_is_delivered(crew: MakeCrew) -> None:
     """Results up to the limit of the app come back whole, in whatever company."""
-    one = crew()
+    rig = crew()
     sizes = [10, 200_000, 255_000, 10, 255_000]
-    handles = [one.tasks.large.enqueue(size) for size in sizes]
-    with one.worker(1, prefetch=8) as worker:
+    handles = [rig.tasks.large.enqueue(size) for size in sizes]
+    with rig.worker(1, prefetch=8) as worker:
         assert worker.drain(LONG)
     assert [len(handle.result(timeout=1)) for handle in handles] == sizes
 
 
 def test_many_short_tasks_each_run_once(crew: MakeCrew) -> None:
-    one = crew()
-    one.app.enqueue_many([one.tasks.where.message() for _ in range(2000)])
-    with one.worker(2) as worker:
+    rig = crew()
+    rig.app.enqueue_many([rig.tasks.where.message() for _ in range(2000)])
+    with rig.worker(2) as worker:
         assert worker.drain(60)
         assert (worker.stats.succeeded, worker.stats.started) == (2000, 2000)
-    assert {(task.attempt, task.state) for task in one.app.tasks()} == {(1, TaskState.SUCCEEDED)}
+    assert {(task.attempt, task.state) for task in rig.app.tasks()} == {(1, TaskState.SUCCEEDED)}
 
 
 def test_ordered_partitions_keep_their_order(crew: MakeCrew) -> None:
-    one = crew()
-    note = one.tasks.note
-    one.app.enqueue_many([note.using(ordered_by=f"p{n % 3}").message(n) for n in range(60)])
-    with one.worker(3, prefetch=32) as worker:
+    rig = crew()
+    note = rig.tasks.note
+    rig.app.enqueue_many([note.using(ordered_by=f"p{n % 3}").message(n) for n in range(60)])
+    with rig.worker(3, prefetch=32) as worker:
         assert worker.drain(LONG)
-    said = [int(number) for _, number, _ in one.wire.wait(60)]
-    assert all([n for n in said if n % 3 == code] == list(range(code, 60, 3)) for code in range(3))
+    numbers = [int(number) for _, number, _ in rig.wire.wait(60)]
+    assert all([n for n in numbers if n % 3 == code] == list(range(code, 60, 3)) for code in range(3))
 
 
 def test_a_failing_head_runs_again_before_its_followers(crew: MakeCrew) -> None:
     """A fails twice, then B and C: A, A, A, B, C, and what had to wait has used no attempt."""
-    one = crew()
-    stumble = one.tasks.stumble
-    one.app.enqueue_many([stumble.using(ordered_by="x").message(name, 2 * (name == "A")) for name in "ABC"])
-    with one.worker(2, prefetch=16) as worker:
+    rig = crew()
+    stumble = rig.tasks.stumble
+    rig.app.enqueue_many([stumble.using(ordered_by="x").message(name, 2 * (name == "A")) for name in "ABC"])
+    with rig.worker(2, prefetch=16) as worker:
         assert worker.drain(LONG)
-    assert one.wire.drained() == [["A", "1"], ["A", "2"], ["A", "3"], ["B", "1"], ["C", "1"]]
+    assert rig.wire.drained() == [["A", "1"], ["A", "2"], ["A", "3"], ["B", "1"], ["C", "1"]]
 
 
 def test_next_ordered_task_waits_for_stored_outcome(crew: MakeCrew) -> None:
-    one = crew()
-    one.app.enqueue_many([one.tasks.note.using(ordered_by="x").message(number) for number in range(2)])
-    one.faulty.fail("settle", "settle_and_reserve")
-    with one.worker(2, prefetch=16) as worker:
-        one.faulty.faults.wait(3)
-        assert [number for _, number, _ in one.wire.drained()] == ["0"]
-        one.faulty.heal()
+    rig = crew()
+    rig.app.enqueue_many([rig.tasks.note.using(ordered_by="x").message(number) for number in range(2)])
+    rig.faulty.fail("settle", "settle_and_reserve")
+    with rig.worker(2, prefetch=16) as worker:
+        rig.faulty.faults.wait(3)
+        assert [number for _, number, _ in rig.wire.drained()] == ["0"]
+        rig.faulty.heal()
         assert worker.drain(LONG)
-    assert [number for _, number, _ in one.wire.drained()] == ["0", "1"]
+    assert [number for _, number, _ in rig.wire.drained()] == ["0", "1"]
 
 
 def test_blocked_partition_starts_no_tasks(crew: MakeCrew) -> None:
-    one = crew()
-    call = one.tasks.call.using(partition="api")
-    one.app.enqueue_many([call.message(number, number == 20) for number in range(60)])
-    with one.worker(1, prefetch=64) as worker:
+    rig = crew()
+    call = rig.tasks.call.using(partition="api")
+    rig.app.enqueue_many([call.message(number, number == 20) for number in range(60)])
+    with rig.worker(1, prefetch=64) as worker:
         assert worker.drain(LONG)
-    assert [int(number) for _, number in one.wire.drained()] == list(range(21))
+    assert [int(number) for _, number in rig.wire.drained()] == list(range(21))
 
 
 def test_in_transit_task_of_blocked_partition_does_not_start(crew: MakeCrew) -> None:
-    one = crew()
-    call = one.tasks.call.using(partition="api")
-    one.app.enqueue_many([call.message(number, number == 0) for number in range(3)])
-    claimed = one.app.store.reserve(Reserve(queues=("default",), limit=3, worker="w")).deliveries
-    home = AppLocation(("tests.worker.pools.child_handlers", "app"), [])
-    child = Process(protocol.frame(protocol.Hello(sys.path, sys.argv, home, logging.WARNING, "w")))
+    rig = crew()
+    call = rig.tasks.call.using(partition="api")
+    rig.app.enqueue_many([call.message(number, number == 0) for number in range(3)])
+    claimed = rig.app.store.reserve(Reserve(queues=("default",), limit=3, worker="w")).deliveries
+    app_location = AppLocation(("tests.worker.pools.child_handlers", "app"), [])
+    child = Process(protocol.frame(protocol.Hello(sys.path, sys.argv, app_location, logging.WARNING, "w")))
     heard: list[Any] = []
 
     def end_of(number: int) -> protocol.Ended:
@@ -231,34 +233,34 @@ def test_in_transit_task_of_blocked_partition_does_not_start(crew: MakeCrew) -> 
 
 
 def test_last_attempts_are_marked_before_they_start(crew: MakeCrew) -> None:
-    one = crew()
-    handles = one.app.enqueue_many([one.tasks.once.message(str(n)) for n in range(20)])
-    with one.worker(2, prefetch=8) as worker:
+    rig = crew()
+    handles = rig.app.enqueue_many([rig.tasks.once.message(str(n)) for n in range(20)])
+    with rig.worker(2, prefetch=8) as worker:
         assert worker.drain(LONG)
     assert [handle.result(timeout=1) for handle in handles] == [True] * 20
 
 
 def test_heartbeats_renew_lease_and_report_start(crew: MakeCrew) -> None:
-    one = crew(LEASE="0.3")
-    handle = one.tasks.wait.enqueue("long")
-    with one.worker() as worker:
-        one.wire.wait()
-        one.faulty.calls.wait_until(
-            lambda _: sum(item.started for call in one.faulty.answered("extend") for item in call.params[0].items) >= 6,
+    rig = crew(LEASE="0.3")
+    handle = rig.tasks.wait.enqueue("long")
+    with rig.worker() as worker:
+        rig.wire.wait()
+        rig.faulty.calls.wait_until(
+            lambda _: sum(item.started for call in rig.faulty.answered("extend") for item in call.params[0].items) >= 6,
             "six heartbeats",
         )
-        one.app.store.maintain(Maintain())
-        assert one.app.store.reserve(Reserve(queues=("default",), limit=5, worker="other")).deliveries == []
-        one.wire.open()
+        rig.app.store.maintain(Maintain())
+        assert rig.app.store.reserve(Reserve(queues=("default",), limit=5, worker="other")).deliveries == []
+        rig.wire.open()
         assert worker.drain(LONG)
-    assert (one.app.get(handle.id).epoch, one.app.get(handle.id).attempt) == (1, 1)
+    assert (rig.app.get(handle.id).epoch, rig.app.get(handle.id).attempt) == (1, 1)
 
 
 # ── crashes ──
 
 
 @pytest.mark.parametrize(
-    ("how", "words"),
+    ("failure", "expected_error"),
     [
         ("SIGSEGV", "was killed by SIGSEGV"),
         ("null", "was killed by SIGSEGV"),
@@ -268,31 +270,31 @@ def test_heartbeats_renew_lease_and_report_start(crew: MakeCrew) -> None:
         ("exit0", "exited with code 0"),
     ],
 )
-def test_a_crash_costs_one_attempt_of_one_task(crew: MakeCrew, how: str, words: str) -> None:
+def test_a_crash_costs_one_attempt_of_one_task(crew: MakeCrew, failure: str, expected_error: str) -> None:
     """The task that crashed is tried again, and each of its neighbours runs exactly once, at its first attempt."""
-    one = crew()
-    before = one.app.enqueue_many([one.tasks.note.message(n) for n in range(30)])
-    crashed = one.tasks.crash.enqueue(how)
-    after = one.app.enqueue_many([one.tasks.note.message(n) for n in range(30, 60)])
-    with one.worker(1, prefetch=100) as worker:
+    rig = crew()
+    before = rig.app.enqueue_many([rig.tasks.note.message(n) for n in range(30)])
+    crashed = rig.tasks.crash.enqueue(failure)
+    after = rig.app.enqueue_many([rig.tasks.note.message(n) for n in range(30, 60)])
+    with rig.worker(1, prefetch=100) as worker:
         assert worker.drain(LONG)
-    task = one.app.get(crashed.id)
+    task = rig.app.get(crashed.id)
     assert (task.result, task.attempt) == ("survived", 2)
-    assert (task.attempts[0].error or "").endswith(f"the process that ran it {words}")
-    ran = Counter(line[1] for line in one.wire.drained() if line[0] == "note")
+    assert (task.attempts[0].error or "").endswith(f"the process that ran it {expected_error}")
+    ran = Counter(line[1] for line in rig.wire.drained() if line[0] == "note")
     assert ran == {str(n): 1 for n in range(60)}
-    assert {one.app.get(handle.id).attempt for handle in before + after} == {1}
+    assert {rig.app.get(handle.id).attempt for handle in before + after} == {1}
 
 
 def test_a_child_that_dies_idle_is_replaced(crew: MakeCrew, caplog: pytest.LogCaptureFixture) -> None:
-    one = crew()
-    with one.worker() as worker:
-        first = one.tasks.where.enqueue().result(timeout=LONG)
+    rig = crew()
+    with rig.worker() as worker:
+        first = rig.tasks.where.enqueue().result(timeout=LONG)
         assert worker.drain(LONG)
         os.kill(first, signal.SIGKILL)
-        second = one.tasks.where.enqueue()
+        second = rig.tasks.where.enqueue()
         assert second.result(timeout=LONG) != first
-    assert one.app.get(second.id).attempt == 1
+    assert rig.app.get(second.id).attempt == 1
     assert "between two tasks" in caplog.text
 
 
@@ -301,26 +303,26 @@ def test_a_kill_from_outside_is_not_taken_for_the_timeout(crew: MakeCrew, monkey
     seen = threading.Event()
     begun = Enforcement.begun
     monkeypatch.setattr(Enforcement, "begun", lambda *args: (begun(*args), seen.set()))
-    one = crew()
-    handle = one.tasks.wait.using(timeout=60, retry=Retry(max_attempts=1)).enqueue("a")
-    with one.worker() as worker:
-        ((_, pid),) = one.wire.wait()
+    rig = crew()
+    handle = rig.tasks.wait.using(timeout=60, retry=Retry(max_attempts=1)).enqueue("a")
+    with rig.worker() as worker:
+        ((_, pid),) = rig.wire.wait()
         assert seen.wait(LONG)
         os.kill(int(pid), signal.SIGKILL)
         assert worker.drain(LONG)
-    assert one.app.get(handle.id).error == "ProcessDied: the process that ran it was killed by SIGKILL"
+    assert rig.app.get(handle.id).error == "ProcessDied: the process that ran it was killed by SIGKILL"
 
 
 def test_dead_child_leaks_no_descriptors(crew: MakeCrew) -> None:
-    one = crew()
+    rig = crew()
     before = of_children()
     gc.disable()  # nothing of a child is part of a circle, so nothing of it waits for the collector
     try:
-        with one.worker(1) as worker:
-            one.tasks.where.enqueue().result(timeout=LONG)
+        with rig.worker(1) as worker:
+            rig.tasks.where.enqueue().result(timeout=LONG)
             assert len(of_children()) == len(before) + OF_A_CHILD
             for _ in range(3):
-                one.tasks.crash.enqueue("SIGKILL").result(timeout=LONG)
+                rig.tasks.crash.enqueue("SIGKILL").result(timeout=LONG)
                 assert len(of_children()) == len(before) + OF_A_CHILD
             assert worker.drain(LONG)
         assert of_children() == before
@@ -329,13 +331,13 @@ def test_dead_child_leaks_no_descriptors(crew: MakeCrew) -> None:
 
 
 def test_children_leave_signals_to_the_worker(crew: MakeCrew) -> None:
-    one = crew()
-    handle = one.tasks.wait.enqueue("here")
-    with one.worker() as worker:
-        ((_, pid),) = one.wire.wait()
+    rig = crew()
+    handle = rig.tasks.wait.enqueue("here")
+    with rig.worker() as worker:
+        ((_, pid),) = rig.wire.wait()
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGINT):
             os.kill(int(pid), number)
-        one.wire.open()
+        rig.wire.open()
         assert worker.drain(LONG)
     assert handle.result(timeout=1) == int(pid)
 
@@ -345,21 +347,21 @@ def test_children_leave_signals_to_the_worker(crew: MakeCrew) -> None:
 
 def test_a_hard_timeout_ends_one_task_and_one_child(crew: MakeCrew) -> None:
     """A function that hangs is killed at its timeout; the task says so, and its neighbours run once, elsewhere."""
-    one = crew()
-    hung = one.tasks.hang.enqueue()
-    others = one.app.enqueue_many([one.tasks.note.message(n) for n in range(20)])
-    with one.worker(1, prefetch=32) as worker:
+    rig = crew()
+    hung = rig.tasks.hang.enqueue()
+    bystanders = rig.app.enqueue_many([rig.tasks.note.message(n) for n in range(20)])
+    with rig.worker(1, prefetch=32) as worker:
         assert worker.drain(LONG)
-    task = one.app.get(hung.id)
+    task = rig.app.get(hung.id)
     assert task.state is TaskState.FAILED
     assert task.error == (
         "TimeoutError: the attempt took longer than its timeout of 0.15 s; the process that ran it was killed"
     )
-    said = one.wire.drained()
-    assert Counter(line[1] for line in said if line[0] == "note") == {str(n): 1 for n in range(20)}
-    assert {one.app.get(handle.id).attempt for handle in others} == {1}
-    assert said[0][0] == "hang"
-    assert said[0][1] not in {line[2] for line in said[1:]}
+    reports = rig.wire.drained()
+    assert Counter(line[1] for line in reports if line[0] == "note") == {str(n): 1 for n in range(20)}
+    assert {rig.app.get(handle.id).attempt for handle in bystanders} == {1}
+    assert reports[0][0] == "hang"
+    assert reports[0][1] not in {line[2] for line in reports[1:]}
 
 
 def test_a_child_that_does_not_freeze_is_not_killed_but_tried_again(
@@ -376,50 +378,50 @@ def test_a_child_that_does_not_freeze_is_not_killed_but_tried_again(
     monkeypatch.setattr(Process, "freeze", hardly_freeze)
     monkeypatch.setattr(Process, "resume", lambda process: (acts.append("resume"), resume(process)))
     monkeypatch.setattr(Process, "kill", lambda process: (acts.append("kill"), kill(process)))
-    one = crew()
-    hung, then = one.tasks.hang.enqueue(), one.tasks.where.enqueue()
-    with one.worker() as worker:
+    rig = crew()
+    hung, then = rig.tasks.hang.enqueue(), rig.tasks.where.enqueue()
+    with rig.worker() as worker:
         assert worker.drain(LONG)
         *before, last, end, _group_kill_after_exit = acts
     assert (last, end) == ("freeze", "kill")
     assert len(before) >= 4
     assert before == ["freeze", "resume"] * (len(before) // 2)
-    assert (one.app.get(hung.id).error or "").startswith("TimeoutError")
-    assert one.app.get(then.id).attempt == 1
+    assert (rig.app.get(hung.id).error or "").startswith("TimeoutError")
+    assert rig.app.get(then.id).attempt == 1
 
 
 @pytest.mark.parametrize("block", [False, True])
 def test_a_coroutine_over_its_timeout_is_ended_by_its_loop_or_killed(crew: MakeCrew, block: bool) -> None:
     """A coroutine is cancelled and its child lives on; one that blocks is killed a moment later."""
-    one = crew()
-    hung, then = one.tasks.ahang.enqueue(block), one.tasks.where.enqueue()
-    with one.worker() as worker:
+    rig = crew()
+    hung, then = rig.tasks.ahang.enqueue(block), rig.tasks.where.enqueue()
+    with rig.worker() as worker:
         assert worker.drain(LONG)
-    assert (one.app.get(hung.id).error or "").startswith("TimeoutError: the attempt took longer than its timeout of")
-    ((_, pid),) = one.wire.drained()
+    assert (rig.app.get(hung.id).error or "").startswith("TimeoutError: the attempt took longer than its timeout of")
+    ((_, pid),) = rig.wire.drained()
     assert (then.result(timeout=1) == int(pid)) is not block
 
 
 @pytest.mark.parametrize("polite", [False, True])
 def test_a_cancel_ends_a_running_task(crew: MakeCrew, polite: bool) -> None:
     """A handler that is cancelled sees it and may end by itself; if it does not, its process is killed."""
-    one = crew(LEASE="0.3")
-    handle = one.tasks.patient.enqueue(polite)
-    with one.worker() as worker:
-        one.wire.wait()
-        one.app.store.cancel([handle.id])
+    rig = crew(LEASE="0.3")
+    handle = rig.tasks.patient.enqueue(polite)
+    with rig.worker() as worker:
+        rig.wire.wait()
+        rig.app.store.cancel([handle.id])
         assert worker.drain(LONG)
-    assert one.app.get(handle.id).state is TaskState.CANCELLED
-    assert (["saved"] in one.wire.drained()) is polite
+    assert rig.app.get(handle.id).state is TaskState.CANCELLED
+    assert (["saved"] in rig.wire.drained()) is polite
 
 
 # ── recycling ──
 
 
 def test_a_child_is_replaced_after_its_number_of_tasks(crew: MakeCrew) -> None:
-    one = crew()
-    handles = one.app.enqueue_many([one.tasks.where.message() for _ in range(25)])
-    with one.worker(1, max_tasks_per_child=10, prefetch=8) as worker:
+    rig = crew()
+    handles = rig.app.enqueue_many([rig.tasks.where.message() for _ in range(25)])
+    with rig.worker(1, max_tasks_per_child=10, prefetch=8) as worker:
         assert worker.drain(60)
     pids = Counter(handle.result(timeout=1) for handle in handles)
     assert max(pids.values()) <= 10
@@ -438,20 +440,20 @@ def test_worker_claims_again_after_settling_without_a_child(crew: MakeCrew, monk
 
     monkeypatch.setattr(prefetch, "expects_outcome_soon", lambda *_: True)
     monkeypatch.setattr(Fetch, "_poll_events", poll_late)
-    one = crew()
-    with one.worker(1, max_tasks_per_child=1, prefetch=8):
-        assert len({one.tasks.where.enqueue().result(timeout=LONG) for _ in range(3)}) == 3
+    rig = crew()
+    with rig.worker(1, max_tasks_per_child=1, prefetch=8):
+        assert len({rig.tasks.where.enqueue().result(timeout=LONG) for _ in range(3)}) == 3
 
 
 def test_child_is_replaced_above_memory_limit(crew: MakeCrew) -> None:
     """A child above max_memory_per_child works on until its successor is there; then it leaves."""
-    one = crew()
-    with one.worker(1, max_memory_per_child=150) as worker:
-        first = one.tasks.grow.enqueue(200).result(timeout=LONG)
-        while (latest := one.tasks.where.enqueue().result(timeout=LONG)) == first:
+    rig = crew()
+    with rig.worker(1, max_memory_per_child=150) as worker:
+        first = rig.tasks.grow.enqueue(200).result(timeout=LONG)
+        while (latest := rig.tasks.where.enqueue().result(timeout=LONG)) == first:
             pass
         wait_until_gone(first)
-        assert one.tasks.grow.enqueue(1).result(timeout=LONG) == latest
+        assert rig.tasks.grow.enqueue(1).result(timeout=LONG) == latest
         assert worker.stats.failed == 0
 
 
@@ -460,31 +462,31 @@ def test_child_is_replaced_above_memory_limit(crew: MakeCrew) -> None:
 
 def test_shutdown_releases_tasks_prefetched_by_children(crew: MakeCrew) -> None:
     """While one task still runs, the unstarted ones behind it in the child are with others already, in order."""
-    one = crew()
-    first = one.tasks.wait.enqueue("first")
-    held = one.app.enqueue_many([one.tasks.note.message(n) for n in range(12)])
-    with one.worker(1, prefetch=32, grace=60) as worker:
+    rig = crew()
+    first = rig.tasks.wait.enqueue("first")
+    prefetched = rig.app.enqueue_many([rig.tasks.note.message(n) for n in range(12)])
+    with rig.worker(1, prefetch=32, grace=60) as worker:
         worker._pool._run_time = 0.0001  # type: ignore[attr-defined]  # as if short ones had run: batches are large
-        one.wire.wait()
+        rig.wire.wait()
         worker.ask_to_stop()
-        one.faulty.calls.wait_until(lambda _: len(one.yields()) == 12, "twelve hand-backs")
-        other = one.app.store.reserve(Reserve(queues=("default",), limit=20, worker="other")).deliveries
-        assert [delivery.id for delivery in other] == [handle.id for handle in held]
+        rig.faulty.calls.wait_until(lambda _: len(rig.yields()) == 12, "twelve hand-backs")
+        other = rig.app.store.reserve(Reserve(queues=("default",), limit=20, worker="other")).deliveries
+        assert [delivery.id for delivery in other] == [handle.id for handle in prefetched]
         assert {delivery.attempt for delivery in other} == {1}
-        one.wire.open()
+        rig.wire.open()
         assert worker.join(TIMEOUT)
-    assert one.app.get(first.id).state is TaskState.SUCCEEDED
+    assert rig.app.get(first.id).state is TaskState.SUCCEEDED
 
 
 def test_task_exceeding_grace_is_killed_and_released(crew: MakeCrew) -> None:
-    one = crew()
-    handle = one.tasks.patient.enqueue(False)
-    worker = one.worker()
+    rig = crew()
+    handle = rig.tasks.patient.enqueue(False)
+    worker = rig.worker()
     worker.start()
-    ((_, pid),) = one.wire.wait()
+    ((_, pid),) = rig.wire.wait()
     worker.stop(grace=0)
     assert gone(int(pid))
-    task = one.app.get(handle.id)
+    task = rig.app.get(handle.id)
     assert (task.state, task.attempt) == (TaskState.QUEUED, 0)
 
 
@@ -517,44 +519,44 @@ def test_children_end_with_a_worker_that_is_killed(tmp_path: Path) -> None:
 
 
 def test_progress_of_a_child_reaches_the_store(crew: MakeCrew) -> None:
-    one = crew()
-    handle = one.tasks.report.enqueue(1000)
-    with one.worker() as worker:
-        one.wire.wait()
-        one.faulty.calls.wait_until(
+    rig = crew()
+    handle = rig.tasks.report.enqueue(1000)
+    with rig.worker() as worker:
+        rig.wire.wait()
+        rig.faulty.calls.wait_until(
             lambda _: any(
                 item.progress is not None and item.progress.done == 1000
-                for call in one.faulty.answered("extend")
+                for call in rig.faulty.answered("extend")
                 for item in call.params[0].items
             ),
             "the last progress",
         )
-        one.wire.open()
+        rig.wire.open()
         assert worker.drain(LONG)
-    assert one.app.get(handle.id).state is TaskState.SUCCEEDED
+    assert rig.app.get(handle.id).state is TaskState.SUCCEEDED
 
 
 def test_final_progress_is_stored_per_task(crew: MakeCrew) -> None:
     """Consecutive tasks in one child each keep their own value, although all of them are reported together."""
-    one = crew()
-    handles = one.app.enqueue_many([one.tasks.tell.message(number) for number in range(50)])
-    with one.worker(concurrency=1) as worker:
+    rig = crew()
+    handles = rig.app.enqueue_many([rig.tasks.tell.message(number) for number in range(50)])
+    with rig.worker(concurrency=1) as worker:
         assert worker.drain(LONG)
     assert [handle.info().progress for handle in handles] == [Progress(n, 50) for n in range(50)]
 
 
 def test_hooks_fire_where_handlers_run(crew: MakeCrew) -> None:
-    one = crew(HOOKS="1")
-    with one.worker() as worker:
-        pid = one.tasks.where.enqueue().result(timeout=LONG)
+    rig = crew(HOOKS="1")
+    with rig.worker() as worker:
+        pid = rig.tasks.where.enqueue().result(timeout=LONG)
         assert worker.drain(LONG)
-    here, there = str(os.getpid()), str(pid)
-    assert one.wire.wait(5) == [
-        ["start", "Worker", here],
-        ["start", "ChildWorker", there],
-        ["before", there],
-        ["stop", "ChildWorker", there],
-        ["stop", "Worker", here],
+    parent_pid, child_pid = str(os.getpid()), str(pid)
+    assert rig.wire.wait(5) == [
+        ["start", "Worker", parent_pid],
+        ["start", "ChildWorker", child_pid],
+        ["before", child_pid],
+        ["stop", "ChildWorker", child_pid],
+        ["stop", "Worker", parent_pid],
     ]
 
 
@@ -679,14 +681,14 @@ def test_a_worker_whose_children_never_come_up_ends(tmp_path: Path, start: str, 
 
 
 def test_memory_store_logs_warning(crew: MakeCrew, caplog: pytest.LogCaptureFixture) -> None:
-    one = crew()
-    one.app.close()
-    one.app._closed = False
-    one.app._store = open_store("memory://")
-    with caplog.at_level(logging.WARNING), one.worker():
-        assert one.tasks.where.enqueue().result(timeout=LONG) != os.getpid()
+    rig = crew()
+    rig.app.close()
+    rig.app._closed = False
+    rig.app._store = open_store("memory://")
+    with caplog.at_level(logging.WARNING), rig.worker():
+        assert rig.tasks.where.enqueue().result(timeout=LONG) != os.getpid()
         with pytest.raises(TaskFailed):
-            one.tasks.hang.enqueue().result(timeout=LONG)
+            rig.tasks.hang.enqueue().result(timeout=LONG)
     assert "in a child process are lost" in caplog.text
     assert "cannot stop a function" not in caplog.text
 
@@ -695,10 +697,10 @@ def test_memory_store_logs_warning(crew: MakeCrew, caplog: pytest.LogCaptureFixt
 @pytest.mark.parametrize("handler", ["newsletter", "anewsletter"])
 def test_handler_that_stops_for_a_shutdown_runs_again(crew: MakeCrew, pool: str, handler: str) -> None:
     """Its partial result is discarded, and the attempt is not counted."""
-    one = crew()
-    handle = getattr(one.tasks, handler).enqueue()
-    with one.app.worker(pool=pool, concurrency=1, grace=0):
-        one.wire.wait()
+    rig = crew()
+    handle = getattr(rig.tasks, handler).enqueue()
+    with rig.app.worker(pool=pool, concurrency=1, grace=0):
+        rig.wire.wait()
     task = handle.info()
     assert (task.state, task.attempt, task.result) == (TaskState.QUEUED, 0, None)
 
@@ -706,13 +708,13 @@ def test_handler_that_stops_for_a_shutdown_runs_again(crew: MakeCrew, pool: str,
 @pytest.mark.parametrize("pool", ["threads", "solo", "asyncio", "processes"])
 @pytest.mark.parametrize("call", [("newsletter",), ("wait", "stuck")])
 def test_death_by_shutdown_calls_the_dead_hook_once(crew: MakeCrew, pool: str, call: tuple[str, ...]) -> None:
-    one = crew(DEAD="1")
-    handle = getattr(one.tasks, call[0]).using(retry=Retry(max_attempts=1)).enqueue(*call[1:])
-    with one.app.worker(pool=pool, concurrency=1, grace=0):
-        one.wire.wait()
-    one.wire.open()
+    rig = crew(DEAD="1")
+    handle = getattr(rig.tasks, call[0]).using(retry=Retry(max_attempts=1)).enqueue(*call[1:])
+    with rig.app.worker(pool=pool, concurrency=1, grace=0):
+        rig.wire.wait()
+    rig.wire.open()
     assert (handle.info().state, handle.info().reason) == (TaskState.FAILED, "max_attempts")
-    assert one.wire.drained()[1:] == [["dead", handle.id]]
+    assert rig.wire.drained()[1:] == [["dead", handle.id]]
 
 
 def test_death_by_shutdown_is_logged_once(crew: MakeCrew, caplog: pytest.LogCaptureFixture) -> None:
@@ -725,27 +727,27 @@ def test_death_by_shutdown_is_logged_once(crew: MakeCrew, caplog: pytest.LogCapt
 
 @pytest.mark.parametrize("end", ["timeout", "crash", "shutdown"])
 def test_subprocesses_end_with_their_handler(crew: MakeCrew, end: str) -> None:
-    one = crew()
-    handle = one.tasks.encode.using(timeout=0.5 if end == "timeout" else 60).enqueue(end)
-    with one.worker(grace=0):
-        ((_, pid),) = one.wire.wait()
+    rig = crew()
+    handle = rig.tasks.encode.using(timeout=0.5 if end == "timeout" else 60).enqueue(end)
+    with rig.worker(grace=0):
+        ((_, pid),) = rig.wire.wait()
         if end != "shutdown":
             until(lambda: handle.info().state.terminal)
     until(lambda: gone(int(pid)))
 
 
 def test_child_over_the_memory_limit_starts_no_further_task(crew: MakeCrew) -> None:
-    one = crew()
-    handles = [one.tasks.grow.enqueue(150) for _ in range(3)]
-    with one.worker(max_memory_per_child=140):
+    rig = crew()
+    handles = [rig.tasks.grow.enqueue(150) for _ in range(3)]
+    with rig.worker(max_memory_per_child=140):
         assert len({handle.result(timeout=LONG) for handle in handles}) == 3
 
 
 @pytest.mark.parametrize("pool", ["threads", "asyncio"])
 def test_coroutine_that_catches_its_timeout_has_not_succeeded(crew: MakeCrew, pool: str) -> None:
-    one = crew()
-    handle = one.tasks.anewsletter.using(timeout=0.01, retry=Retry(max_attempts=1)).enqueue()
-    with one.app.worker(pool=pool, concurrency=1), pytest.raises(TaskFailed, match="TimeoutError"):
+    rig = crew()
+    handle = rig.tasks.anewsletter.using(timeout=0.01, retry=Retry(max_attempts=1)).enqueue()
+    with rig.app.worker(pool=pool, concurrency=1), pytest.raises(TaskFailed, match="TimeoutError"):
         handle.result(timeout=LONG)
 
 
