@@ -126,7 +126,7 @@ def test_duplicate_handler_name_is_rejected(app: App) -> None:
     @app.task(name="send")
     def first_handler() -> None: ...
 
-    with pytest.raises(ConfigError, match=r"two handlers are named 'send'.*one.*two"):
+    with pytest.raises(ConfigError, match=r"two handlers are named 'send'.*first_handler.*two"):
 
         @app.task(name="send")
         def two() -> None: ...

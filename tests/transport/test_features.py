@@ -15,7 +15,7 @@ def test_every_optional_protocol_is_exported_and_documented():
     manual = (Path(__file__).parents[2] / "docs/api.md").read_text(encoding="utf-8")
     for protocol, marker in MARKERS.items():
         assert protocol.__name__ in features.__all__
-        assert marker in vars(protocol)
+        assert hasattr(protocol, marker)
         assert f"| `{protocol.__name__}` | `{marker}` |" in manual
 
 
