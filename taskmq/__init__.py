@@ -59,7 +59,7 @@ if TYPE_CHECKING:
     from taskmq.handle import Handle
     from taskmq.message import Message
     from taskmq.policy.retry import Retry
-    from taskmq.queue import Limit, Partition, QueueConfig, Rate
+    from taskmq.queue import Budget, Limit, Partition, QueueConfig, Rate
     from taskmq.state import Checkpoint, Event, TaskInfo, TaskState, TaskStatus
     from taskmq.task import Task
     from taskmq.worker.worker import Worker
@@ -70,6 +70,7 @@ sys.meta_path.insert(0, _compat.MovedModuleFinder())
 
 __all__ = [
     "App",
+    "Budget",
     "Checkpoint",
     "Config",
     "ConfigError",

@@ -15,6 +15,7 @@ from taskmq.message import Message
 from taskmq.state import TaskInfo
 from taskmq.transport import aborted, batching, debouncing, external_ids, idempotency
 from taskmq.transport.base import Publish, Receipt, Store, Transactional
+from taskmq.transport.limit_control import require_budgets
 from taskmq.transport.markers import supports
 
 
@@ -35,12 +36,16 @@ class PublishingApp(Protocol):
 def prepare(app: PublishingApp, messages: Iterable[Message], connection: Any) -> list[Message]:
     """Check the messages, convert them for the store, and call the hooks."""
     batch = list(messages)
-    until_started = False
+    until_started = has_budget = False
     for message in batch:
         if not isinstance(message, Message):
             raise InvalidArgument(f"{short(message)} is not a message: pass the result of task.message(…)")
         if message.debounce is not None or message.key_until == "started":
             until_started = True
+        if message.limit is not None and message.limit.budget is not None:
+            has_budget = True
+    if has_budget:
+        require_budgets(app._enqueue_store)
     if until_started:
         batch = [for_store(message) for message in batch]
         debouncing.require_support(app._enqueue_store, batch, in_transaction=connection is not None)

@@ -29,7 +29,7 @@ from taskmq._utils.fork_safety import renew_in_forks
 from taskmq._utils.validation import as_text, check_code, check_id, check_key, check_name
 from taskmq._workflows.builder import Plan, decoder
 from taskmq.batch import BatchDecorator, Batching
-from taskmq.control import DeadLetters, PartitionControl, QueueControl, TaskQuery, task_query
+from taskmq.control import DeadLetters, LimitControl, PartitionControl, QueueControl, TaskQuery, busy_limits, task_query
 from taskmq.errors import InvalidArgument, TransportError
 from taskmq.handle import Handle, find_task, typed_by
 from taskmq.logs import sanitize_own_records
@@ -38,7 +38,7 @@ from taskmq.options import PublishOptions, refuse_unknown
 from taskmq.state import TaskInfo, TaskState
 from taskmq.task import DEFAULT_QUEUE, AsyncCaller, AsyncTask, P, R, Ref, Task, TaskOptions, ref
 from taskmq.transport import aborted, external_ids
-from taskmq.transport.base import Finding, Store, WorkerInfo
+from taskmq.transport.base import Finding, LimitInfo, Store, WorkerInfo
 from taskmq.transport.reconnect import RESTART_TIMEOUT, retry_while_unreachable
 from taskmq.transport.registry import open_store
 
@@ -662,6 +662,29 @@ class App:
         """
         return PartitionControl(self._open_store, check_name("queue", queue), check_code(as_text(code)))
 
+    def limit(self, key: str | int | UUID) -> LimitControl:
+        """Return an object for inspecting, pausing and resuming a limit key.
+
+        Raises:
+            InvalidArgument: The key is invalid.
+
+        """
+        return LimitControl(self._open_store, check_key("limit key", as_text(key)))
+
+    def limits(self, *, after: str | None = None, limit: int = 50) -> list[LimitInfo]:
+        """Return one page of the limit keys that have running or parked tasks or a pause, ordered by key.
+
+        Args:
+            after: The last key of the previous page.
+            limit: The page size, at most 200. A shorter page is the last.
+
+        Raises:
+            InvalidArgument: An argument is out of range.
+            ConfigError: The store is RabbitMQ or a server.
+
+        """
+        return busy_limits(self.store, after, limit)
+
     def why(self, task_id: str | UUID) -> str:
         """Return a sentence that explains what a task is waiting for, which worker runs it, or how it finished.
 
@@ -779,6 +802,7 @@ class App:
     aschedule = async_variant(schedule)
     aget = async_variant(get)
     aby_external_id = async_variant(by_external_id)
+    alimits = async_variant(limits)
     aworkers = async_variant(workers)
     awhy = async_variant(why)
     adoctor = async_variant(doctor)

@@ -9,6 +9,7 @@ import dataclasses
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from datetime import UTC, datetime, timedelta
 from re import Pattern
+from types import EllipsisType
 from typing import Any
 
 from taskmq._async import StoreUser, async_iterator_variant, async_variant
@@ -16,18 +17,20 @@ from taskmq._diagnostics.blockers import waiting_tasks
 from taskmq._handlers.child_outcomes import children_of
 from taskmq._handlers.replay import replay
 from taskmq._search import SCAN_SIZE, Matcher, NamesArguments
+from taskmq._utils.durations import TEN_YEARS, Duration, microseconds
 from taskmq._utils.ids import is_step
 from taskmq._utils.redaction import HIDE
-from taskmq._utils.validation import check_code, check_id, check_key, check_name, short
+from taskmq._utils.validation import check_code, check_id, check_int, check_key, check_name, short
 from taskmq._workflows import purge as purging
 from taskmq._workflows.runtime import cancel_tasks
 from taskmq.errors import InvalidArgument
 from taskmq.options import refuse_unknown
-from taskmq.queue import QueueConfig
+from taskmq.queue import Partition, QueueConfig
 from taskmq.state import TaskInfo, TaskState
-from taskmq.transport.base import Find, PartitionInfo, QueueStats, Store
+from taskmq.transport.base import Find, LimitInfo, PartitionInfo, QueueStats, Store
 from taskmq.transport.checkpoints import has_checkpoints, is_remote
-from taskmq.transport.markers import supports
+from taskmq.transport.limit_control import SUPPORTED_STORES, ControlsLimits
+from taskmq.transport.markers import require, supports
 from taskmq.transport.purge import SupportsPurge
 from taskmq.transport.queue_config import delete_queue
 
@@ -37,6 +40,8 @@ MAX_PAGE_SIZE = 1000
 """The maximum page size. Pages double up to this size because each may cost the store a full scan."""
 MAX_SCANNED = 20_000
 """The maximum number of tasks scanned for one page when no index matches the filters. This keeps every read short."""
+MAX_LIMIT_KEYS = 200
+"""The maximum number of limit keys on one page."""
 _DEAD = TaskState.FAILED
 WAITING = (TaskState.WAITING, TaskState.SCHEDULED, TaskState.QUEUED, TaskState.RETRYING)
 
@@ -214,6 +219,28 @@ class PartitionControl(StoreUser):
         """Allow workers to claim the partition's tasks again."""
         self._store.pause_partition(self.queue, self.code, False)
 
+    def configure(self, *, weight: int | None = None, max_running: int | EllipsisType | None = ...) -> bool:
+        """Change the settings of a live partition.
+
+        They apply until the partition is empty, or a task that sets them becomes due.
+
+        Args:
+            weight: The partition's share of claims within the queue.
+            max_running: The maximum number of running tasks, or None for no maximum. For parallel partitions only.
+
+        Returns:
+            False if the partition is not live, in which case nothing is changed.
+
+        Raises:
+            InvalidArgument: A setting is out of range.
+            ConfigError: The store is RabbitMQ or a server.
+
+        """
+        settings = Partition(self.code, weight, None if max_running is ... else max_running)
+        return _limit_store(self._store, "change a partition").change_partition(
+            self.queue, self.code, weight, 0 if max_running is None else settings.max_running
+        )
+
     def release(self) -> bool:
         """Retry the failed task that holds the partition, in its original position and with a new retry budget.
 
@@ -243,6 +270,7 @@ class PartitionControl(StoreUser):
     ainfo = async_variant(info)
     apause = async_variant(pause)
     aresume = async_variant(resume)
+    aconfigure = async_variant(configure)
     arelease = async_variant(release)
     askip_head = async_variant(skip_head)
     apurge = async_variant(purge)
@@ -389,3 +417,47 @@ def _state(value: Any) -> TaskState:
         return TaskState(value)
     except ValueError:
         raise InvalidArgument(f"state {short(value)} is not one of {', '.join(TaskState)}") from None
+
+
+class LimitControl(StoreUser):
+    """Controls for one limit key. Returned by ``app.limit(key)``.
+
+    Every method raises ConfigError on RabbitMQ, and with a server as the store.
+    """
+
+    def __init__(self, store: Store | Callable[[], Store], key: str) -> None:
+        super().__init__(store)
+        self.key = key
+
+    def info(self) -> LimitInfo | None:
+        """Return the key's status, or None if it has no running or parked tasks, no recent starts and no pause."""
+        return next(iter(_limit_store(self._store).busy_limits([self.key])), None)
+
+    def pause(self, duration: Duration | None = None) -> None:
+        """Stop workers from claiming the key's current and future tasks. Claimed tasks continue.
+
+        Args:
+            duration: Seconds, a string such as ``"5m"``, or a timedelta. None pauses the key until it is resumed. A
+                longer pause is kept.
+
+        """
+        duration_us = None if duration is None else microseconds("pause duration", duration, 0.0, TEN_YEARS)
+        _limit_store(self._store).pause_limit(self.key, duration_us)
+
+    def resume(self) -> None:
+        """End the key's pause, whether an operator or a handler has started it."""
+        _limit_store(self._store).resume_limit(self.key)
+
+    ainfo = async_variant(info)
+    apause = async_variant(pause)
+    aresume = async_variant(resume)
+
+
+def busy_limits(store: Store, after: str | None, limit: int) -> list[LimitInfo]:
+    """Return one page of the limit keys that have running or parked tasks or a pause."""
+    after = "" if after is None else check_key("after", after)
+    return _limit_store(store).busy_limits(after=after, limit=check_int("limit", limit, 1, MAX_LIMIT_KEYS))
+
+
+def _limit_store(store: Store, action: str = "list or pause limit keys") -> ControlsLimits:
+    return require(store, ControlsLimits, f"the store {store.name} cannot {action}; {SUPPORTED_STORES} can")

@@ -166,7 +166,8 @@ def _hash(content: bytes) -> str:
 
 def _terms(limit: Limit) -> tuple[object, ...]:
     rate = limit.pace
-    return (limit.key, limit.n) if rate is None else (limit.key, limit.n, rate.count, rate.period_us, rate.burst)
+    terms = (limit.key, limit.n) if rate is None else (limit.key, limit.n, rate.count, rate.period_us, rate.burst)
+    return terms if limit.budget is None else (*terms, limit.budget, limit.cost)
 
 
 def available_at(message: Message, now: int) -> int:
@@ -187,6 +188,7 @@ class Delivery(msgspec.Struct):
       priority.
     * ``token``: An opaque handle for the store's own use.
     * ``crashes``: The number of earlier attempts that ended because their worker died.
+    * ``reported_cost``: The cost that the handler has reported. Only workers set it.
 
     Some stores construct it positionally, so add new fields at the end.
     """
@@ -211,6 +213,7 @@ class Delivery(msgspec.Struct):
     limit_key: str | None = None
     token: Any = None
     crashes: int = 0
+    reported_cost: int | None = None
 
     @property
     def ordered(self) -> bool:

@@ -51,6 +51,10 @@ class Defer(msgspec.Struct, frozen=True, tag="defer"):
     partition: bool = False
 
 
+class DeferLimit(Defer, frozen=True, tag="defer_limit"):
+    """Defer the task, and pause its limit key for the same delay."""
+
+
 class Await(Defer, frozen=True, tag="await"):
     """Wait for the workflow steps that the handler returned. They are already stored.
 
@@ -104,7 +108,7 @@ class Dead(msgspec.Struct, frozen=True, tag="dead"):
         _make_storable(self, "reason", "error", "traceback")
 
 
-Outcome = Ack | Retry | Defer | Yield | Dead | Await | Leave | Rerun | Suspend
+Outcome = Ack | Retry | Defer | Yield | Dead | Await | Leave | Rerun | Suspend | DeferLimit
 
 
 def blocked_by(outcome: Outcome, partition: str | None) -> bool:

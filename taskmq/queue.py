@@ -18,6 +18,7 @@ OnDead = Literal["continue", "hold"]
 
 MAX_WEIGHT = 1_000_000
 MAX_COUNT = 1_000_000
+MAX_COST = 2_000_000_000
 MAX_RATED_KEY = 470
 _PERIODS = {
     **dict.fromkeys(("s", "sec", "second"), 1.0),
@@ -234,43 +235,123 @@ class Partition:
 
 
 @dataclass(frozen=True, slots=True)
-class Limit:
-    """A concurrency limit, a rate limit or both, shared by all tasks with the same key in any queue of the namespace.
-
-    For example, ``Limit("user:7", 2)`` or ``Limit("stripe", rate="100/m")``.
+class Budget:
+    """The total cost of the tasks that may start in any ``per`` seconds. ``"60000/m"`` means ``Budget(60_000, 60)``.
 
     Args:
-        key: The name of the limited resource. With a rate, it may have at most 470 bytes.
-        n: The maximum number of concurrently running tasks.
-        rate: How often tasks may start, as a ``Rate`` or a string such as ``"100/m"``.
+        amount: The total cost, from 1 to 2,000,000,000.
+        per: The period in seconds, from a millisecond to a day. It is rounded to whole milliseconds.
 
     Raises:
-        InvalidArgument: An argument is out of range, or neither ``n`` nor ``rate`` is given.
+        InvalidArgument: An argument is out of range.
+
+    """
+
+    amount: int
+    per: float = 1.0
+
+    def __post_init__(self) -> None:
+        check_int("budget", self.amount, 1, MAX_COST)
+        object.__setattr__(self, "per", round(seconds("budget per", self.per, 0.001, 86400.0), 3))
+
+    def __str__(self) -> str:
+        return f"{self.amount} in {self.per:g} s"
+
+    @property
+    def period_us(self) -> int:
+        """The period in microseconds."""
+        return round(self.per * 1e6)
+
+
+def _budget(value: Any) -> Budget:
+    """Convert a string, a Budget, or a Rate without a burst to a Budget."""
+    if isinstance(value, Budget):
+        return value
+    if isinstance(value, Rate) and value.burst is None:
+        return Budget(value.count, value.per)
+    amount, _, unit = value.partition("/") if isinstance(value, str) else ("", "", "")
+    if not amount.isascii() or not amount.isdigit() or len(amount) > 18 or unit not in _PERIODS:
+        raise InvalidArgument(f'budget {short(value)} must be a string such as "60000/m", or a Budget')
+    return Budget(int(amount), _PERIODS[unit])
+
+
+@dataclass(frozen=True, slots=True)
+class Limit:
+    """Bounds on concurrency, rate and cost, shared by all tasks with the same key in any queue of the namespace.
+
+    For example, ``Limit("user:7", 2)``, ``Limit("stripe", rate="100/m")`` or
+    ``Limit("llm", budget="60000/m", cost=800)``.
+
+    Args:
+        key: The name of the limited resource. With a rate or a budget, it may have at most 470 bytes.
+        n: The maximum number of concurrently running tasks.
+        rate: How often tasks may start, as a ``Rate`` or a string such as ``"100/m"``.
+        budget: The total cost of the tasks that may start in any period, as a ``Budget`` or a string such as
+            ``"60000/m"``.
+        cost: This task's share of the budget, as an integer from 0 to the whole budget. The default is 1.
+
+    Raises:
+        InvalidArgument: An argument is out of range, no bound is given, or there is a cost without a budget.
 
     """
 
     key: str
     n: int | None = None
     rate: Rate | str | None = None
+    budget: Budget | str | None = None
+    cost: int | None = None
 
     if TYPE_CHECKING:  # the constructor accepts more types than the attribute has
 
-        def __init__(self, key: Key, n: int | None = None, rate: Rate | str | None = None) -> None: ...
+        def __init__(
+            self,
+            key: Key,
+            n: int | None = None,
+            rate: Rate | str | None = None,
+            budget: Budget | Rate | str | None = None,
+            cost: int | None = None,
+        ) -> None: ...
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "key", check_key("limit key", as_text(self.key)))
-        if self.n is None and self.rate is None:
-            raise InvalidArgument(f'limit {short(self.key)} needs n, a rate such as "100/m", or both')
-        if self.n is not None or self.rate is None:
+        if self.budget is not None:
+            self._check_budget(_budget(self.budget))
+        elif self.cost is not None:
+            raise InvalidArgument(f'limit {short(self.key)} has a cost but no budget: add one, as in budget="60000/m"')
+        elif self.n is None and self.rate is None:
+            raise InvalidArgument(f'limit {short(self.key)} needs n, a rate such as "100/m", or a budget')
+        if self.n is not None:
             check_int("limit", self.n, 1, MAX_COUNT)
         if self.rate is not None:
             rate = _rate(self.rate)
             # round to the precision that stores keep
             object.__setattr__(self, "rate", replace(rate, per=rate.per_us / 1e6))
-            if len(self.key.encode()) > MAX_RATED_KEY:
-                raise InvalidArgument(
-                    f"limit key {short(self.key)} is too long for a rate: {MAX_RATED_KEY} bytes at most"
-                )
+        if self._has_timers and len(self.key.encode()) > MAX_RATED_KEY:
+            raise InvalidArgument(
+                f"limit key {short(self.key)} is too long for a rate or a budget: {MAX_RATED_KEY} bytes at most"
+            )
+
+    def _check_budget(self, budget: Budget) -> None:
+        cost = 1 if self.cost is None else self.cost
+        if isinstance(cost, int) and cost > budget.amount:
+            raise InvalidArgument(
+                f"cost {short(cost)} is above the whole budget of limit {short(self.key)}, {budget}, so the task could "
+                "never start: split the work or raise the budget"
+            )
+        object.__setattr__(self, "budget", budget)
+        object.__setattr__(self, "cost", check_int("cost", cost, 0, budget.amount))
+
+    def __repr__(self) -> str:
+        budget = "" if self.budget is None else f", budget={self.budget!r}, cost={self.cost}"
+        return f"Limit(key={self.key!r}, n={self.n}, rate={self.rate!r}{budget})"
+
+    @property
+    def _has_timers(self) -> bool:
+        return self.rate is not None or self.budget is not None
+
+    @property
+    def _budget(self) -> Budget | None:
+        return self.budget if isinstance(self.budget, Budget) else None
 
     @property
     def pace(self) -> Rate | None:
@@ -278,4 +359,4 @@ class Limit:
         return self.rate if isinstance(self.rate, Rate) else None
 
 
-__all__ = ["Duration", "Limit", "OnDead", "Order", "Partition", "QueueConfig", "Rate"]
+__all__ = ["Budget", "Duration", "Limit", "OnDead", "Order", "Partition", "QueueConfig", "Rate"]

@@ -19,6 +19,7 @@ from taskmq._utils.validation import covers
 from taskmq._workflows.runtime import IN_DEADLOCK, waits_for
 from taskmq.errors import ConfigError
 from taskmq.policy import key_rate
+from taskmq.policy.limits import UNTIL_RESUMED
 from taskmq.policy.order import Key, sort_key
 from taskmq.policy.quota import Allowance
 from taskmq.queue import Rate
@@ -284,6 +285,20 @@ def _limit_reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
     key, limit, rate = task.limit.key, task.limit.n, task.limit.pace
     info = next(iter(store.limits([key])), None)
     running, parked = (0, 0) if info is None else (info.running, info.parked)
+    if info is not None and info.paused_until is not None:
+        is_endless = info.paused_until == UNTIL_RESUMED
+        end = f"`taskmq limit resume {key}`" if is_endless else _time(info.paused_until)
+        yield Reason(
+            "limit",
+            f"its limit {key} is paused until {end}",
+            "resource_rate",
+            None if is_endless else info.paused_until,
+        )
+        return
+    if info is not None and (budget := task.limit._budget) and info.spent + (task.limit.cost or 0) > budget.amount:
+        text = f"its cost of {task.limit.cost} does not fit the budget of its limit {key} yet: {info.spent} of {budget} are spent"
+        yield Reason("limit", text, "resource_rate")
+        return
     full = limit is not None and running >= limit
     if full:
         text = (
@@ -303,7 +318,7 @@ def _limit_reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
         )
         yield Reason("limit", text, "resource_rate", opens_at)
     elif task.parked and not full:
-        terms = rate if limit is None else f"n={limit}"
+        terms = (rate or task.limit.budget) if limit is None else f"n={limit}"
         text = f"it was parked because its limit {key} ({terms}) was reached; a slot is free, and it waits its turn"
         yield Reason("limit", text, "parked")
     elif not full:

@@ -9,13 +9,16 @@ from contextvars import ContextVar
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Protocol
 
+from taskmq._handlers.control_flow import permanent
 from taskmq._handlers.long_task_runtime import Runtime
 from taskmq._handlers.long_tasks import Guard, LongTaskMethods
 from taskmq._handlers.running import current_context
 from taskmq._utils.durations import as_datetime
 from taskmq._utils.envelope import Envelope, decode
+from taskmq._utils.validation import check_int
 from taskmq.errors import InvalidArgument, TaskMQError
 from taskmq.message import Delivery
+from taskmq.queue import MAX_COST
 from taskmq.state import Progress
 
 if TYPE_CHECKING:
@@ -204,6 +207,22 @@ class Context(LongTaskMethods):
         )
         if self._report is not None:
             self._report(self._delivery, self._progress)
+
+    def report_cost(self, cost: int) -> None:
+        """Report what this attempt has really cost, in the unit of the budget of the task's limit.
+
+        When the attempt ends, the last reported cost replaces the estimate in ``Limit(cost=…)``, and the difference is
+        returned to the budget or taken from it. The call has no effect if the task has no budget.
+
+        Raises:
+            InvalidArgument: The cost is not an integer from 0 to 2,000,000,000, or this is a batch handler.
+
+        """
+        if self._runtime is None:
+            raise permanent(
+                InvalidArgument("a batch handler cannot report a cost: each of its tasks costs its estimate")
+            )
+        self._delivery.reported_cost = check_int("reported cost", cost, 0, MAX_COST)
 
     @property
     def log(self) -> _Adapter:

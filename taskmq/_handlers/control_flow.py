@@ -65,15 +65,17 @@ class Defer(Signal):
         delay: Seconds, a string such as ``"5m"``, or a timedelta. At most ten years.
         partition: Whether to block the task's whole parallel partition during the delay. An ordered partition is always
             blocked.
+        limit: Whether to pause the task's limit key during the delay, for all workers. Use it when an API answers 429.
 
     Raises:
         InvalidArgument: ``delay`` is not a valid duration.
 
     """
 
-    def __init__(self, delay: Duration, partition: bool = False) -> None:
+    def __init__(self, delay: Duration, partition: bool = False, *, limit: bool = False) -> None:
         super().__init__(delay)
         self.delay = microseconds("Defer delay", delay, 0.0, TEN_YEARS)
+        self.limit = limit
         self.partition = partition
 
 

@@ -175,6 +175,7 @@ def echo_dead(tasks: Iterable[TaskInfo], as_json: bool) -> None:
 def _limit_text(limit: Limit) -> str:
     bounds = [] if limit.n is None else [f"{limit.n} at once"]
     bounds += [] if limit.rate is None else [str(limit.rate)]
+    bounds += [] if limit.budget is None else [f"cost {limit.cost} of {limit.budget}"]
     return f"{limit.key}: {'; '.join(bounds)}"
 
 

@@ -154,6 +154,8 @@ def finish(task: Dispatched, run: Callable[[], Any]) -> dict[str, Any]:
             }
         return message | {"outcome": "retry", **_delay(signal)}
     except Defer as signal:
+        if signal.limit:
+            return message | {"outcome": "dead", "reason": "Defer takes only delay and partition here"}
         return message | {"outcome": "defer", **_delay(signal)}
     except Dead as signal:
         return message | {"outcome": "dead", "reason": storable(signal.reason).encode()[:256].decode("utf-8", "ignore")}

@@ -13,6 +13,7 @@ _LOCKS = "a server does its own maintenance, so clients get no named leases"
 _INITIAL_SETTINGS = "a queue on a server keeps its initial settings until they are changed on the server or overwritten"
 _STEPS = "on a server, workflows are started with POST /v1/workflows"
 _TICKS = "on a server, schedules are created with POST /v1/schedules"
+_BUDGETS = "a server has no budgets, and cannot pause a limit key or change a partition"
 
 LIMITATIONS: Mapping[str, str] = {
     "reserve_of_nothing_brings_nothing": _IDS,
@@ -42,4 +43,6 @@ LIMITATIONS: Mapping[str, str] = {
     "workflows": _STEPS,
     "steps": _STEPS,
     "schedules": _TICKS,
+    "budgets": _BUDGETS,
+    "limit_control": _BUDGETS,
 }

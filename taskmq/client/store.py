@@ -80,6 +80,7 @@ from taskmq.transport.base import (
     WorkerInfo,
 )
 from taskmq.transport.debouncing import held_until_started
+from taskmq.transport.limit_control import require_budgets
 from taskmq.transport.queue_config import config_drift
 from taskmq.transport.reconnect import RESTART_TIMEOUT, ServerUnreachable, until_stored
 from taskmq.transport.reordering import ORDER_SETTINGS
@@ -208,6 +209,8 @@ class ServerStore(ServerCheckpoints):
         messages = params.messages
         if not messages:
             return []
+        if any(message.limit and message.limit.budget for message in messages):  # an older server would ignore it
+            require_budgets(self)
         call = _call("publish", _encode(store_api.Publish(messages)), list[Receipt])
         try:
             return until_stored(lambda: self._into_queues(call), messages, RESTART_TIMEOUT)

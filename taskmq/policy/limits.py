@@ -20,6 +20,9 @@ least as many of a key's best tasks as the key has free slots, which is all that
   ordered partition it waits behind the head instead.
 * An ordered partition waits with its parked head, unless a more urgent task enters it. In a parallel partition, the
   next task can proceed.
+* A limit with a budget is also full for a task whose cost does not fit (budget.py). Tasks that differ only in their
+  cost share a list. Such a list does not count freed slots and tokens: when it opens, it returns all tasks that fit.
+* A paused key is full. The first claim after the end of the pause owes returns to all of the key's lists.
 
 Order of return
     Partitions that share a key take turns at its slots, as they do for workers (partition_fairness.py). Otherwise the
@@ -33,9 +36,11 @@ Stores keep the parked tasks, in the order of their lists. This module contains 
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Generic, TypeVar
 
 from taskmq.policy import key_rate
+from taskmq.policy.budget import Need, Spending
 from taskmq.policy.partition_fairness import U
 from taskmq.policy.window import Window
 from taskmq.queue import Limit
@@ -47,6 +52,13 @@ MAX_SCANNED = 100
 """How many tasks of a stopped partition are scanned for limits."""
 MAX_PARKED = 100
 """The maximum number of tasks that one claim parks, and that it returns to the ready lists of one queue."""
+UNTIL_RESUMED = 2**52
+"""The end of a pause that only an operator ends."""
+
+
+def list_limit(limit: Limit) -> Limit:
+    """Return the limit that identifies the parked list of a task with this limit."""
+    return replace(limit, cost=0) if limit.cost else limit
 
 
 class ParkedCounters:
@@ -78,16 +90,21 @@ class LimitedKey(Generic[L]):
     """The state of one limit key: its claimed tasks, its rate bookings, and its parked lists by (handler, limit).
 
     ``booked`` is the time until which the key is booked (``key_rate.py``), ``windows`` holds the recent starts of its
-    sliding-window rates, and ``now`` is the caller's current time.
+    sliding-window rates, and ``now`` is the caller's current time. ``paused_until`` is 0 unless the key is paused, or
+    its lists have not been resumed since the pause ended.
+
+    A ``priority`` argument is that of the task, or 0 in an aging queue. Only budgets use it.
     """
 
-    __slots__ = ("booked", "now", "parked_lists", "running", "windows")
+    __slots__ = ("booked", "now", "parked_lists", "paused_until", "running", "spending", "windows")
 
     def __init__(self, running: int = 0, booked: int = 0, now: int = 0) -> None:
         self.running = running
         self.booked = booked
         self.windows: list[Window] = []
         self.now = now
+        self.paused_until = 0
+        self.spending = Spending()
         self.parked_lists: dict[tuple[L, Limit], ParkedCounters] = {}
 
     @property
@@ -96,24 +113,68 @@ class LimitedKey(Generic[L]):
         return self.parked_lists
 
     def free(self, limit: Limit) -> int:
-        """Return how many tasks with this limit may start. The result may be negative."""
+        """Return how many tasks with this limit may start, whatever their costs. The result may be negative."""
+        return 0 if self.paused_until > self.now else self._free_unless_paused(limit)
+
+    def _free_unless_paused(self, limit: Limit) -> int:
         rate = limit.pace
         if rate is None:
-            return (limit.n or 0) - self.running
+            return MAX_PARKED if limit.n is None else limit.n - self.running
+        if self._yields_until(limit) > self.now:
+            return 0
         tokens = key_rate.tokens(rate, self.booked, self.now, self.windows)
         return tokens if limit.n is None else min(tokens, limit.n - self.running)
 
+    def _yields_until(self, limit: Limit) -> int:
+        """Return until when tasks with this limit leave the key's tokens to a list that has waited longer.
+
+        Of two rates with the same period, the one with the lower count needs more unbooked time for a token. It would
+        never get one while the other has a backlog.
+        """
+        rate = limit.pace
+        if rate is None or limit.budget is not None:
+            return 0
+        lists = [(other.pace, counters.seen) for (_, other), counters in self.parked_lists.items() if not other.budget]
+        own_seen = min((seen for other, seen in lists if other == rate), default=self.now)
+        times = (
+            key_rate.room_at(other, self.booked, 1)
+            for other, seen in lists
+            if other is not None and other.per_us == rate.per_us and other.count < rate.count and seen < own_seen
+        )
+        return max(times, default=0)
+
+    def _need(self, handler: L | None, limit: Limit, priority: int = 0) -> Need | None:
+        """Return a task's demand on the budget, or None if its limit has no budget."""
+        budget = limit._budget
+        if budget is None:
+            return None
+        self.spending.prune(self.now)
+        rate = limit.pace
+        of_rate = None if rate is None else (rate.count, rate.per_us, rate.burst)
+        owner = str((handler, limit.n, of_rate, budget.amount, budget.period_us))
+        return Need(owner, budget, limit.cost or 0, priority)
+
+    def admits(self, handler: L, limit: Limit, priority: int) -> bool:
+        """Return whether a task may start now."""
+        need = self._need(handler, limit, priority)
+        return self.free(limit) > 0 and (need is None or self.spending.fits(need, self.now))
+
+    def block(self, handler: L, limit: Limit, priority: int) -> None:
+        """Record that a claim has found a ready task that may not start."""
+        if need := self._need(handler, limit, priority):
+            self.spending.block(need, self.now)
+
     @property
     def kept_until(self) -> int:
-        """Return the time from which its past starts no longer matter."""
-        return max([self.booked, *(window.end for window in self.windows)])
+        """Return the time from which its past starts and its pause no longer matter."""
+        return max(self.booked, self.paused_until, self.spending.kept_until, *(window.end for window in self.windows))
 
     def empty(self) -> bool:
         """Return whether the key has no state left and can be deleted."""
         return not self.running and not self.parked_lists and self.kept_until <= self.now
 
-    def start(self, limit: Limit) -> None:
-        """Take a slot and, if the limit has a rate, a token."""
+    def start(self, limit: Limit, handler: L | None = None, priority: int = 0) -> None:
+        """Take a slot, a token if the limit has a rate, and the task's cost if it has a budget."""
         self.running += 1
         if limit.pace is not None:
             self.booked = key_rate.book(limit.pace, self.booked, self.now)
@@ -121,65 +182,130 @@ class LimitedKey(Generic[L]):
                 # parked lists still count from earlier times
                 needed = [window for window in self.windows if self.parked_lists or window.end > self.now]
                 self.windows = key_rate.count_start(limit.pace, needed, self.now)
+        if need := self._need(handler, limit, priority):
+            self.spending.start(need, self.now)
+
+    def correct(self, limit: Limit, cost: int | None, claimed_at: int, started_ago: int | None) -> None:
+        """Replace the charge of a finished attempt, before its slot is released. A cost of None keeps the estimate."""
+        if need := self._need(None, limit):
+            started_at = claimed_at if started_ago is None else max(claimed_at, self.now - started_ago)
+            actual_cost = need.cost if cost is None else cost
+            self.spending.correct(need.budget, need.cost, actual_cost, claimed_at, started_at, self.now)
 
     def release(self) -> None:
         """Free a slot. Every parked list that can use it is owed a return."""
         self.running -= 1
         for handler, limit in self.parked_lists:
-            self.missed(handler, limit)
+            self._owe(handler, limit)
 
     def missed(self, handler: L, limit: Limit) -> None:
         """Owe this list another return, if a slot is free, because the task that could have used it cannot start."""
+        if need := self._need(handler, limit):
+            self.spending.cancel(need.owner)
+        self._owe(handler, list_limit(limit))
+
+    def _owe(self, handler: L, limit: Limit) -> None:
         parked_list = self.parked_lists.get((handler, limit))
-        if parked_list is not None and parked_list.owed < _max_starts(limit) and self.free(limit) > 0:
+        if parked_list is None:
+            return
+        if limit.budget is not None:
+            if (opens_at := self.opens_at(handler, limit)) is not None and opens_at <= self.now:
+                parked_list.owed = _max_starts(limit)
+        # Also during a pause, so that a claim on the list's queue finds the pause and waits for its end.
+        elif parked_list.owed < _max_starts(limit) and self._free_unless_paused(limit) > 0:
             parked_list.owed += 1
 
+    def pause(self, until: int) -> None:
+        """Let no task start before this time, unless the key is already paused for longer."""
+        if until > self.now:
+            self.paused_until = max(self.paused_until, until)
+
+    def resume(self) -> None:
+        """End the pause."""
+        if self.paused_until:
+            self.paused_until = 0
+            for (handler, limit), parked_list in self.parked_lists.items():
+                if limit.budget is None:
+                    parked_list.owed = _max_starts(limit)
+                self._owe(handler, limit)
+
     def opens_at(self, handler: L, limit: Limit) -> int | None:
-        """Return when the next token for this list arrives, or None if none is pending or no slot is free."""
-        if limit.pace is None or (limit.n is not None and self.running >= limit.n):
+        """Return when this list may next return a task, or None if it waits for an event and not for a time."""
+        if self.paused_until:
+            return None if self.paused_until == UNTIL_RESUMED else self.paused_until
+        if limit.n is not None and self.running >= limit.n:
             return None
-        return key_rate.next_token_at(limit.pace, self.booked, self.parked_lists[handler, limit].seen, self.windows)
+        rate = limit.pace
+        if need := self._need(handler, limit):
+            token_at = None if rate is None else key_rate.opens_at(rate, self.booked, self.now, self.windows)
+            return max(token_at or 0, self.spending.opens_at(need.owner, need.budget))
+        if rate is None:
+            return None
+        token_at = key_rate.next_token_at(rate, self.booked, self.parked_lists[handler, limit].seen, self.windows)
+        return None if token_at is None else max(token_at, self._yields_until(limit))
 
     def open(self, handler: L, limit: Limit) -> None:
-        """Add one owed return to this list for each token that has arrived since it was last checked."""
+        """Owe this list the returns that have become possible since it was last checked: one for each new token."""
+        if self.paused_until <= self.now:
+            self.resume()
         parked_list = self.parked_lists.get((handler, limit))
-        if parked_list is not None and limit.pace is not None:
+        if limit.budget is not None:
+            self._owe(handler, limit)
+        elif parked_list is not None and limit.pace is not None:
             tokens_gained = key_rate.tokens_gained(limit.pace, self.booked, parked_list.seen, self.now, self.windows)
             parked_list.owed = min(_max_starts(limit), parked_list.owed + tokens_gained)
             parked_list.seen = self.now
 
-    def park(self, handler: L, limit: Limit) -> ParkedCounters:
+    def park(self, handler: L, limit: Limit, priority: int = 0) -> ParkedCounters:
         """Count a newly parked task and return its list."""
-        parked_list = self.parked_lists.setdefault((handler, limit), ParkedCounters(seen=self.now))
+        if need := self._need(handler, limit, priority):
+            self.spending.reserve(need, self.now).is_stale = True
+        parked_list = self.parked_lists.setdefault((handler, list_limit(limit)), ParkedCounters(seen=self.now))
         parked_list.parked += 1
         return parked_list
 
     def unpark(self, handler: L, limit: Limit, tag: int) -> None:
         """Remove a parked task from the counters, because it has returned or finished."""
+        limit = list_limit(limit)
         parked_list = self.parked_lists[handler, limit]
         parked_list.parked -= 1
         parked_list.v = max(parked_list.v, tag)
         if not parked_list.parked:
             del self.parked_lists[handler, limit]
+        need = self._need(handler, limit)
+        if need and (reservation := self.spending.reservation(need.owner)) and not reservation.granted:
+            reservation.is_stale = True
+            if not parked_list.parked:
+                self.spending.cancel(need.owner)
 
     def owed(self, handler: L, limit: Limit) -> int:
-        """Return how many of this list's tasks should return to their queue now."""
+        """Return how many of this list's tasks should return to their queue now, if their costs fit."""
         parked_list = self.parked_lists.get((handler, limit))
         if parked_list is None:
             return 0
         parked_list.owed = max(0, min(parked_list.owed, self.free(limit)))
         return min(parked_list.owed, parked_list.parked)
 
-    def returned(self, handler: L, limit: Limit) -> None:
-        """Record that an owed task is back in its ready list and can start."""
-        parked_list = self.parked_lists.get((handler, limit))
-        if parked_list is not None:
+    def grant(self, handler: L, limit: Limit, priority: int) -> bool:
+        """Return whether the cost of a list's next task fits. If not, the list is owed nothing more."""
+        need = self._need(handler, limit, priority)
+        if need is None or self.spending.grant(need, self.now):
+            return True
+        self.parked_lists[handler, list_limit(limit)].owed = 0
+        return False
+
+    def returned(self, handler: L, limit: Limit, can_start: bool = True) -> None:
+        """Record that an owed task is back in its ready list. If it cannot start, the list stays owed a return."""
+        if not can_start:
+            if need := self._need(handler, limit):
+                self.spending.revoke(need)
+        elif (parked_list := self.parked_lists.get((handler, list_limit(limit)))) is not None:
             parked_list.owed -= 1
 
 
 def _max_starts(limit: Limit) -> int:
-    """Return the maximum number of tasks with this limit that can ever start together."""
-    return limit.n if limit.n is not None else key_rate.burst(limit.pace) if limit.pace is not None else 0
+    """Return the maximum number of tasks with this limit that can start together, as far as it is known."""
+    return limit.n if limit.n is not None else key_rate.burst(limit.pace) if limit.pace is not None else MAX_PARKED
 
 
 class Parking:

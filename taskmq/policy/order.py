@@ -24,6 +24,11 @@ def sort_key(aging_us: int, priority: int, available_at: int, seq: int) -> tuple
     return (MAX_PRIORITY - priority, 0, seq)
 
 
+def band_of(key: Key) -> int:
+    """Return the priority with which a task competes for a budget: its own, or 0 in an aging queue."""
+    return 0 if is_aging(key[0]) else MAX_PRIORITY - key[0]
+
+
 def is_aging(first: int) -> bool:
     """Return whether a key with this first element belongs to an aging queue."""
     return not 0 <= first <= MAX_PRIORITY

@@ -13,6 +13,7 @@ OUTCOME_LABELS: dict[type[outcome.Outcome], str] = {
     outcome.Retry: "retry",
     outcome.Rerun: "retry",
     outcome.Defer: "defer",
+    outcome.DeferLimit: "defer",
     outcome.Suspend: "defer",
     outcome.Await: "await",
     outcome.Yield: "yield",

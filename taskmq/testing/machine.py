@@ -22,8 +22,8 @@ from taskmq._utils.ids import new_id
 from taskmq.debounce import for_store
 from taskmq.errors import IdempotencyConflict, QueueFull
 from taskmq.message import Debouncing, Delivery, Message
-from taskmq.outcome import Ack, Dead, Defer, Leave, Outcome, Retry, Suspend, Yield
-from taskmq.queue import Limit, Partition, QueueConfig, Rate
+from taskmq.outcome import Ack, Dead, Defer, DeferLimit, Leave, Outcome, Retry, Suspend, Yield
+from taskmq.queue import Budget, Limit, Partition, QueueConfig, Rate
 from taskmq.state import Progress, TaskInfo, TaskState
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import (
@@ -41,6 +41,8 @@ from taskmq.transport.base import (
 )
 from taskmq.transport.checkpoints import checkpoints_of, has_checkpoints, stored_values
 from taskmq.transport.delays import can_end_delays, end_delays
+from taskmq.transport.limit_control import ControlsLimits
+from taskmq.transport.markers import supports
 from taskmq.transport.memory import MemoryTransport
 
 SECOND = 1_000_000
@@ -71,8 +73,15 @@ limits = st.sampled_from(
         *(Limit("u:1", rate=Rate(count=2, per=3.0)), Limit("u:1", rate=Rate(count=1, per=5.0))),
         *(Limit("u:1", rate=Rate.window(2, 3)), Limit("u:2", 2, rate=Rate.window(3, 7))),
         Limit("u:2", 2, rate=Rate(count=3, per=7.0, burst=2)),
+        Limit("u:1", rate=Rate(count=1, per=3.0)),
+        *(Limit("u:3", budget=Budget(10, 4), cost=cost) for cost in (0, 2, 5, 10)),
+        *(Limit("u:3", 2, Rate.window(3, 7), Budget(12, 6), cost) for cost in (3, 8)),
+        Limit("u:1", 2, budget=Budget(10, 4), cost=6),
     ]
 )
+limit_keys = st.sampled_from(["u:1", "u:2", "u:3"])
+REPORTED_COSTS = (None, 1, None, 14, 0)
+"""The costs of the settlements in one call, by position."""
 handlers = st.sampled_from(["h", "h", "g"])
 versions = st.sampled_from(["", "", "v2"])
 capabilities = st.sampled_from([None, None, None, None, [("h", "")], [("g", ""), ("h", "v2")], [("h", ""), ("g", "")]])
@@ -110,6 +119,7 @@ outcomes: st.SearchStrategy[Outcome] = st.one_of(
     st.sampled_from([Ack(), Ack(b'{"n":1}'), Yield()]),
     st.builds(Retry, delays, st.sampled_from([None, "E: boom"]), st.none(), st.booleans()),
     st.builds(Defer, delays, st.booleans()),
+    st.builds(DeferLimit, delays),
     st.builds(Suspend, delays, key=st.sampled_from(["message:m", "message:m", "sleep:s"])),
     st.builds(Leave, st.sampled_from(["!", "!", "", "v2"]), st.just(encode(Envelope(headers={"left": "once"})))),
     st.builds(Dead, st.just("failed"), st.just("E: gone"), st.sampled_from([None, "Traceback"])),
@@ -169,6 +179,8 @@ class StoreMachine(RuleBasedStateMachine):
         odd = values.pop("odd")
         if self.plain and not odd:
             values |= dict.fromkeys(ODDITIES)
+        if values["limit"] and values["limit"].budget and not self.store.capabilities.budgets:
+            values["limit"] = None
         if self.apart and values["limit"]:
             values["limit"] = replace(values["limit"], key=f"{values['queue']}:{values['limit'].key}")
         code, weight, max_running = values.pop("code"), values.pop("weight"), values.pop("max_running")
@@ -268,9 +280,16 @@ class StoreMachine(RuleBasedStateMachine):
             picks = [
                 (index, Defer(outcome.delay) if isinstance(outcome, Suspend) else outcome) for index, outcome in picks
             ]
+        if not self.store.capabilities.budgets:
+            picks = [
+                (index, Defer(outcome.delay) if type(outcome) is DeferLimit else outcome) for index, outcome in picks
+            ]
         pairs = [(self.held[index % len(self.held)], outcome) for index, outcome in picks] if self.held else []
         sides = [
-            [Settlement(pair[side], outcome, 1000 * number) for number, (pair, outcome) in enumerate(pairs)]
+            [
+                Settlement(pair[side], outcome, 1000 * number, REPORTED_COSTS[number % 5])
+                for number, (pair, outcome) in enumerate(pairs)
+            ]
             for side in (0, 1)
         ]
         return Settle(items=sides[0]), Settle(items=sides[1])
@@ -369,6 +388,34 @@ class StoreMachine(RuleBasedStateMachine):
     def pause_partition(self, queue: str, code: str, paused: bool) -> None:
         """Pause or resume a partition."""
         self.both(lambda store: store.pause_partition(queue, code, paused))
+
+    @rule(key=limit_keys, duration=st.sampled_from([None, 2 * SECOND, 9 * SECOND]), paused=st.booleans())
+    def pause_limit(self, key: str, duration: int | None, paused: bool) -> None:
+        """Pause or resume a limit key."""
+        for store in (self.model, self.store) if supports(self.store, ControlsLimits) and not self.apart else ():
+            assert supports(store, ControlsLimits)
+            if paused:
+                store.pause_limit(key, duration)
+            else:
+                store.resume_limit(key)
+
+    @rule(after=st.sampled_from(["", "", "u:1"]), limit=st.integers(1, 3))
+    def list_limits(self, after: str, limit: int) -> None:
+        """List one page of the busy limit keys."""
+        if supports(self.store, ControlsLimits):
+            assert self.store.busy_limits(after=after, limit=limit) == self.model.busy_limits(after=after, limit=limit)
+
+    @rule(
+        queue=st.sampled_from(QUEUES),
+        code=st.sampled_from(["p", "q"]),
+        weight=st.sampled_from([None, 1, 4]),
+        max_running=st.sampled_from([None, 0, 1, 3]),
+    )
+    def change_partition(self, queue: str, code: str, weight: int | None, max_running: int | None) -> None:
+        """Change the settings of a partition, which may not be live."""
+        if supports(self.store, ControlsLimits):
+            change = (queue, code, weight, max_running)
+            assert self.store.change_partition(*change) == self.model.change_partition(*change)
 
     @rule(queue=st.sampled_from(QUEUES), code=st.sampled_from(["!x", "!y"]), skip=st.booleans())
     def free_partition(self, queue: str, code: str, skip: bool) -> None:

@@ -18,7 +18,7 @@ from typing import Any, Protocol, runtime_checkable
 import msgspec
 
 from taskmq.message import Delivery, Message
-from taskmq.outcome import Outcome
+from taskmq.outcome import Outcome, Yield
 from taskmq.policy.workflow import Stage
 from taskmq.queue import QueueConfig
 from taskmq.state import Progress
@@ -27,6 +27,7 @@ from taskmq.transport.inspection import (
     MAX_PAGE_SIZE,
     MAX_SCANNED,
     WAITS,
+    Backlog,
     Find,
     Finding,
     Found,
@@ -69,6 +70,8 @@ class Capabilities:
     """A running task that ``find`` returns can be settled, with its ``seq`` as the delivery's token."""
     topics: bool = False
     """``Checkpoints`` has topics, waits for several keys, rejected messages and renewed retry budgets."""
+    budgets: bool = False
+    """The store applies ``Limit.budget``, ``Settlement.cost`` and the outcome ``DeferLimit``."""
 
 
 # ── publish ──────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -147,12 +150,20 @@ class Settlement(msgspec.Struct, frozen=True, gc=False):
     """A delivery and its outcome.
 
     ``started_ago`` is the number of microseconds since the handler started, by the worker's clock, or None if the
-    handler never started.
+    handler never started. If the task's limit has a budget, ``cost`` replaces its estimate. ``claimed_at`` is the
+    store's time at the claim, and may be omitted while ``delivery.lease_until`` still has the value of the claim.
     """
 
     delivery: Delivery
     outcome: Outcome
     started_ago: int | None = None
+    cost: int | None = None
+    claimed_at: int | None = None
+
+    def correction(self) -> tuple[int | None, int, int | None]:
+        """Return the arguments of ``LimitedKey.correct``. A task that was handed back has cost nothing."""
+        claimed_at = self.claimed_at or self.delivery.lease_until - self.delivery.lease
+        return 0 if isinstance(self.outcome, Yield) else self.cost, claimed_at, self.started_ago
 
 
 class Settle(msgspec.Struct, frozen=True, kw_only=True):
@@ -463,6 +474,7 @@ __all__ = [
     "PUBLISH_BATCH",
     "WAITS",
     "AsyncWatch",
+    "Backlog",
     "Capabilities",
     "Extend",
     "Find",

@@ -9,6 +9,7 @@ from taskmq.transport.aborted import ReportsAborted
 from taskmq.transport.base import AsyncWatch, QuickCheckup, Transactional, Unblocking, Workflows
 from taskmq.transport.checkpoints import Checkpoints, Joining, Sent
 from taskmq.transport.delays import Delays
+from taskmq.transport.limit_control import ControlsLimits
 from taskmq.transport.markers import require, supports
 from taskmq.transport.purge import SupportsPurge
 from taskmq.transport.queue_config import Difference, FollowsApps, NamesQueues
@@ -26,6 +27,7 @@ from taskmq.transport.transfer import SupportsTransfer
 __all__ = [
     "AsyncWatch",
     "Checkpoints",
+    "ControlsLimits",
     "Delays",
     "Difference",
     "DueSchedules",

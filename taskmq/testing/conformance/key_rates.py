@@ -248,3 +248,17 @@ def key_rate_window_outlives_its_tasks(kit: Kit) -> None:
     kit.advance(61)
     kit.maintain()
     assert kit.store.limits() == []
+
+
+@needs("budgets")
+def key_rate_with_a_lower_count_gets_its_turn(kit: Kit) -> None:
+    """A backlog does not take every token from tasks whose rate has the same period and a lower count (§8)."""
+    kit.publish(*names("S", 40), partition="small", limit=Limit("k", rate=Rate(count=10, per=10.0)))
+    assert len(kit.work_off(n=9)) == 10
+    kit.advance(1)
+    kit.publish("large", partition="large", limit=Limit("k", rate=Rate(count=2, per=10.0)))
+    started = []
+    for _ in range(8):
+        started += kit.work_off(n=9)
+        kit.advance(1)
+    assert "large" in started

@@ -45,6 +45,8 @@ FAMILIES = (
         "rates",
         "limits",
         "key_rates",
+        "budgets",
+        "limit_control",
         "parking",
         "missed",
         "partition_limits",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from taskmq.policy.limits import Parking
-from taskmq.policy.order import Key
+from taskmq.policy.order import Key, band_of
 from taskmq.transport.base import Reserve
 from taskmq.transport.memory.ready_lists import Spec
 from taskmq.transport.memory.records import QueueRecord
@@ -33,11 +33,14 @@ class MemoryGate:
 
     def full(self, key: Key) -> bool:
         """Return whether the task's limit has no free slot."""
-        limit = self._queue.tasks[key[2]].limit
-        return limit is not None and self._queue.limits.free(limit) <= 0
+        task, limits = self._queue.tasks[key[2]], self._queue.limits
+        if task.limit is None or limits.admits(task.handler, task.limit, key):
+            return False
+        limits.block(task.handler, task.limit, key)
+        return True
 
     def start(self, key: Key) -> None:
         """Take a slot of the task's limit."""
-        limit = self._queue.tasks[key[2]].limit
-        if limit is not None:
-            self._queue.limits.start(limit)
+        task = self._queue.tasks[key[2]]
+        if task.limit is not None:
+            self._queue.limits.start(task.limit, task.handler, band_of(key))

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from itertools import islice, takewhile
 from typing import NamedTuple
 
 from sortedcontainers import SortedDict, SortedList
 
-from taskmq.policy.limits import LimitedKey
-from taskmq.policy.order import Key
+from taskmq.policy.limits import LimitedKey, list_limit
+from taskmq.policy.order import Key, band_of
 from taskmq.queue import Limit
 from taskmq.transport.base import LimitInfo
 from taskmq.transport.limit_encoding import terms
@@ -28,7 +28,7 @@ class ParkedList(NamedTuple):
     @classmethod
     def of(cls, limit: Limit, queue: str, spec: Spec) -> ParkedList:
         """Return the list for this limit, queue and handler."""
-        return cls((terms(limit), limit.key, limit.n or 0, queue, spec), limit)
+        return cls((terms(limit), limit.key, limit.n or 0, queue, spec), list_limit(limit))
 
     @property
     def key(self) -> str:
@@ -82,6 +82,10 @@ class ParkedTasks:
             del self._keys[code], self._of[code]
         return tag
 
+    def next_seqs(self, count: int) -> list[int]:
+        """Return the seqs of the tasks that have the next turns."""
+        return [entry[3] for entry in islice(self._order, count)]
+
     def first(self) -> Key:
         """Return the next task to unpark: the first task of the partition with the next turn, which gets that tag."""
         *_, seq, code = self._order[0]
@@ -100,7 +104,7 @@ class Limits:
 
     def __init__(self) -> None:
         self.now = 0
-        self._keys: dict[str, LimitedKey[QueueHandler]] = {}
+        self._keys: SortedDict[str, LimitedKey[QueueHandler]] = SortedDict()
         self._waiting: dict[ParkedList, ParkedTasks] = {}
         self._owing: dict[str, SortedDict[ParkedList, None]] = {}
         """For each queue, the lists that are owed an unparking."""
@@ -112,7 +116,9 @@ class Limits:
         """(booked until, key) for keys that may be kept only for their rate state."""
 
     def _key(self, key: str) -> LimitedKey[QueueHandler]:
-        key_state = self._keys.setdefault(key, LimitedKey())
+        key_state: LimitedKey[QueueHandler] | None = self._keys.get(key)
+        if key_state is None:
+            key_state = self._keys[key] = LimitedKey()
         key_state.now = self.now
         return key_state
 
@@ -120,10 +126,39 @@ class Limits:
         """Return how many tasks with this limit may start."""
         return (self._key(limit.key) if limit.key in self._keys else LimitedKey[QueueHandler]()).free(limit)
 
-    def start(self, limit: Limit) -> None:
-        """Take a slot."""
-        self._key(limit.key).start(limit)
+    def admits(self, place: QueueHandler, limit: Limit, key: Key) -> bool:
+        """Return whether the task with this sort key may start."""
+        if self.free(limit) <= 0:
+            return False
+        return (
+            limit.budget is None
+            or limit.key not in self._keys
+            or self._key(limit.key).admits(place, limit, band_of(key))
+        )
+
+    def block(self, place: QueueHandler, limit: Limit, key: Key) -> None:
+        """Record that a claim has found a ready task that may not start."""
+        self._key(limit.key).block(place, limit, band_of(key))
         self._reindex(limit.key)
+
+    def start(self, limit: Limit, place: QueueHandler | None = None, priority: int = 0) -> None:
+        """Take a slot."""
+        self._key(limit.key).start(limit, place, priority)
+        self._reindex(limit.key)
+
+    def correct(self, limit: Limit, cost: int | None, claimed_at: int, started_ago: int | None) -> None:
+        """Replace the charge of a finished attempt, before its slot is released."""
+        self._key(limit.key).correct(limit, cost, claimed_at, started_ago)
+
+    def pause(self, key: str, until: int) -> None:
+        """Pause a key."""
+        self._key(key).pause(until)
+        self._reindex(key)
+
+    def resume(self, key: str) -> None:
+        """End the pause of a key."""
+        self._key(key).resume()
+        self._reindex(key)
 
     def release(self, limit: Limit) -> None:
         """Release a slot."""
@@ -136,9 +171,9 @@ class Limits:
             self._key(parked_list.key).missed(parked_list.place, parked_list.limit)
             self._reindex(parked_list.key)
 
-    def park(self, parked_list: ParkedList, key: Key, code: str, weight: int, *, turns: bool) -> None:
-        """Park a task until a slot is free. With ``turns``, partitions take turns at the slots."""
-        parked = self._key(parked_list.key).park(parked_list.place, parked_list.limit)
+    def park(self, parked_list: ParkedList, key: Key, code: str, weight: int, *, turns: bool, limit: Limit) -> None:
+        """Park a task with this limit until it may start. With ``turns``, partitions take turns at the slots."""
+        parked = self._key(parked_list.key).park(parked_list.place, limit, band_of(key))
         waiting = self._waiting.setdefault(parked_list, ParkedTasks())
         waiting.add(key, parked.tag(waiting.last(code), weight) if turns else 0, code)
         self._reindex(parked_list.key)
@@ -187,10 +222,20 @@ class Limits:
             return None
         return self._waiting[parked_list].first()
 
-    def returned(self, parked_list: ParkedList) -> None:
-        """Record that an unparked task is back in its ready list and can start."""
+    def grant(self, parked_list: ParkedList, limit: Limit, key: Key) -> bool:
+        """Return whether the cost of a list's next task, which has this limit and sort key, fits the budget."""
+        if self._key(limit.key).grant(parked_list.place, limit, band_of(key)):
+            return True
+        self._update_owed(parked_list)
+        self._reindex(limit.key)
+        return False
+
+    def returned(self, parked_list: ParkedList, limit: Limit, can_start: bool) -> None:
+        """Record that an unparked task with this limit is back in its ready list."""
         if parked_list.key in self._keys:
-            self._key(parked_list.key).returned(parked_list.place, parked_list.limit)
+            self._key(parked_list.key).returned(parked_list.place, limit, can_start)
+            if limit.budget is not None:
+                self._reindex(limit.key)
 
     def _update_owed(self, parked_list: ParkedList) -> None:
         if parked_list.queue in self._owing:
@@ -212,8 +257,7 @@ class Limits:
             parked_list = ParkedList.of(limit, queue, spec)
             if parked.owed:
                 self._owing.setdefault(queue, SortedDict())[parked_list] = None
-            if limit.rate is not None:
-                self._expect(parked_list, key_state.opens_at((queue, spec), limit))
+            self._expect(parked_list, key_state.opens_at((queue, spec), limit))
         if key_state.kept_until > self.now and not (key_state.running or key_state.parked_lists):
             self._booked[key_state.kept_until, key] = None
         if key_state.empty():
@@ -229,15 +273,34 @@ class Limits:
     def infos(self, keys: Iterable[str]) -> list[LimitInfo]:
         """Return information about these keys, or all keys, in order."""
         self.forget()
-        return [
-            LimitInfo(
-                key=key,
-                running=key_state.running,
-                parked=sum(parked_list.parked for parked_list in key_state.parked_lists.values()),
-                booked_until=key_state.booked if key_state.booked > self.now else None,
-                windows=tuple(sorted(window for window in key_state.windows if window.end > self.now)),
-            )
-            for key, key_state in (
-                (key, self._keys[key]) for key in sorted(set(keys) or self._keys) if key in self._keys
-            )
-        ]
+        return [info_of(key, self._key(key)) for key in sorted(set(keys) or self._keys) if key in self._keys]
+
+    def busy_keys(self, after: str) -> Iterator[str]:
+        """Yield the keys behind ``after`` that have running or parked tasks or a pause, in order."""
+        for key in self._keys.irange(after, inclusive=(False, False)):
+            key_state = self._keys[key]
+            if key_state.running or key_state.parked_lists or key_state.paused_until > self.now:
+                yield key
+
+    def backlogs(self, key: str, count: int) -> Iterator[tuple[str, int, list[int], bool]]:
+        """Yield each parked list's queue and length, the seqs of its next tasks, and whether it may return one."""
+        key_state = self._key(key)
+        for (place, limit), counters in key_state.parked_lists.items():
+            parked_list = ParkedList.of(limit, *place)
+            is_due = counters.owed > 0 or self._opens.get(parked_list, self.now + 1) <= self.now
+            is_open = is_due and key_state.paused_until <= self.now
+            yield parked_list.queue, counters.parked, self._waiting[parked_list].next_seqs(count), is_open
+
+
+def info_of(key: str, key_state: LimitedKey[QueueHandler]) -> LimitInfo:
+    """Return the information about one key."""
+    now = key_state.now
+    return LimitInfo(
+        key=key,
+        running=key_state.running,
+        parked=sum(parked_list.parked for parked_list in key_state.parked_lists.values()),
+        booked_until=key_state.booked if key_state.booked > now else None,
+        windows=tuple(sorted(window for window in key_state.windows if window.end > now)),
+        paused_until=key_state.paused_until if key_state.paused_until > now else None,
+        spent=key_state.spending.spent(key_state.spending.period, now),
+    )

@@ -18,7 +18,7 @@ from taskmq.policy.limits import MAX_SCANNED
 from taskmq.policy.order import Key, sort_key
 from taskmq.queue import QueueConfig, Rate
 from taskmq.state import Attempt, Progress, TaskState, state_in_wait
-from taskmq.transport.memory.limits import Limits, ParkedList
+from taskmq.transport.memory.limits import Limits, ParkedList, QueueHandler
 from taskmq.transport.memory.ready_lists import ReadyLists, Spec
 from taskmq.transport.queue_config import StoredConfig
 
@@ -120,6 +120,11 @@ class TaskRecord:
     def code(self) -> str:
         """The task's partition code, or an empty string if it has no partition."""
         return self.message.partition.code if self.message.partition else claim.UNPARTITIONED
+
+    @property
+    def handler(self) -> QueueHandler:
+        """The task's queue and spec, which with its limit identify its parked list."""
+        return self.queue.name, self.spec
 
     def key(self) -> tuple[int, int, int]:
         """Return the task's sort key in its ready list."""
@@ -415,7 +420,11 @@ class QueueRecord:
             partition.weight = partition.weight if options.weight is None else options.weight
             partition.max_running = partition.max_running if options.max_running is None else options.max_running
         self.limited |= task.limit is not None
-        if task.limit is not None and not partition.ordered and self.limits.free(task.limit) <= 0:
+        if (
+            task.limit is not None
+            and not partition.ordered
+            and not self.limits.admits(task.handler, task.limit, task.key())
+        ):
             self.park(task)
         else:
             if partition.ordered and partition.live and task.key() < (head := self.head(partition)).key():
@@ -444,12 +453,20 @@ class QueueRecord:
         """Keep a task out of the ready list until its limit has a slot. This blocks an ordered partition."""
         partition = task.partition
         assert partition is not None
+        assert task.limit is not None
         task.place = task.PARKED
         task.worker = task.started_at = None
         partition.aside += 1
         if partition.ordered:
             partition.parked.add(task.key())
-        self.limits.park(self._parked_line(task), task.key(), partition.code, partition.weight, turns=not self.aging_us)
+        self.limits.park(
+            self._parked_line(task),
+            task.key(),
+            partition.code,
+            partition.weight,
+            turns=not self.aging_us,
+            limit=task.limit,
+        )
         self._watch_expiry(task)
 
     def unpark(self, task: TaskRecord) -> None:
@@ -469,13 +486,16 @@ class QueueRecord:
                 task = self.tasks[key[2]]
                 partition = task.partition
                 assert partition is not None
+                assert task.limit is not None
+                if not self.limits.grant(line, task.limit, key):
+                    break
                 self.leave(task)
                 self.make_ready(task, partition)
                 self.update_eligibility(partition)
                 moved += 1
                 # If this task cannot use the slot, the next one is unparked as well.
-                if partition.live and not (partition.ordered and partition.head() != key):
-                    self.limits.returned(line)
+                can_start = partition.live and not (partition.ordered and partition.head() != key)
+                self.limits.returned(line, task.limit, can_start)
         return max(moved, opened)
 
     def block(self, partition: PartitionRecord, until: int, seq: int) -> None:

@@ -46,6 +46,7 @@ from taskmq.transport.debouncing import Collapsed, Holder, claim_releases, key_e
 from taskmq.transport.idempotency import refusal
 from taskmq.transport.memory.checkpoints import MemoryCheckpoints
 from taskmq.transport.memory.eligibility import MemoryGate
+from taskmq.transport.memory.limit_control import MemoryLimitControl
 from taskmq.transport.memory.ready_lists import Runs, Spec
 from taskmq.transport.memory.records import BATCH, PartitionRecord, QueueRecord, TaskRecord
 from taskmq.transport.memory.transfer import MemoryTransfer
@@ -53,12 +54,19 @@ from taskmq.transport.queue_config import Difference, check_room, config_drift, 
 from taskmq.transport.scheduling import DueSchedules, LookForDue, ScheduleRow, WriteSchedule
 
 
-class MemoryTransport(MemoryCheckpoints, MemoryTransfer):
+class MemoryTransport(MemoryCheckpoints, MemoryTransfer, MemoryLimitControl):
     """A store in this process. ``clock`` overrides the wall clock in tests."""
 
     name = "memory"
     capabilities = Capabilities(
-        durable=False, shared=False, reruns=True, debounce=True, batches=True, lists_claims=True, topics=True
+        durable=False,
+        shared=False,
+        reruns=True,
+        debounce=True,
+        batches=True,
+        lists_claims=True,
+        topics=True,
+        budgets=True,
     )
     limitations: Mapping[str, str] = {}
 

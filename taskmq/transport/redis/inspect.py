@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 
 from taskmq._utils.clock import Clock
+from taskmq.policy.budget import Charge, Reservation, Spending
 from taskmq.policy.window import Window
 from taskmq.queue import QueueConfig
 from taskmq.state import TaskInfo, TaskState
@@ -317,19 +318,22 @@ class RedisInspect:
             if not keys:
                 limit_keys.update(self._runner.command("ZRANGE", at.limits, 0, -1))
                 limit_keys.update(self._runner.command("ZRANGEBYSCORE", at.booked, f"({now}", "+inf"))
-            replies = self._commands([("MGET", at.limit(key), at.rated(key)) for key in limit_keys])
-            for key, (text, rated) in zip(limit_keys, replies, strict=True):
+            replies = self._commands([("MGET", at.limit(key), at.rated(key), at.budget(key)) for key in limit_keys])
+            for key, (text, rated, budget) in zip(limit_keys, replies, strict=True):
                 booked = _first_number(rated)
                 windows = [window for window in _windows(rated) if window.end > now]
-                if text or booked > now or windows:
+                paused_until, spending = _budget(budget)
+                lines = [*parked_lines(text), *parked_lines(rated)]
+                if _first_number(text) or lines or windows or max(booked, paused_until, spending.kept_until) > now:
                     other = infos_by_key.get(key) or LimitInfo(key=key.decode(), running=0, parked=0)
-                    lines = [*parked_lines(text), *parked_lines(rated)]
                     infos_by_key[key] = LimitInfo(
                         key=other.key,
                         running=_first_number(text) + other.running,
                         parked=sum(parked for *_, parked in lines) + other.parked,
                         booked_until=max(booked if booked > now else 0, other.booked_until or 0) or None,
                         windows=tuple(sorted([*other.windows, *windows])),
+                        paused_until=max(paused_until if paused_until > now else 0, other.paused_until or 0) or None,
+                        spent=spending.spent(spending.period, now) + other.spent,
                     )
         return [infos_by_key[key] for key in sorted(infos_by_key)]
 
@@ -396,6 +400,17 @@ def _has_ended(letter: bytes) -> bool:
 def _first_number(text: bytes | None) -> int:
     """Return the number on the first line of a limit's string."""
     return int(text.partition(b"\n")[0]) if text else 0
+
+
+def _budget(text: bytes | None) -> tuple[int, Spending]:
+    """Return the end of a key's pause, and its charges and the expiry of its reservations (lua/include/budget.lua)."""
+    head, charges, *reservations = (text or b"0,0\n\n").split(b"\n")[:-1]
+    paused_until, period = map(int, head.split(b","))
+    return paused_until, Spending(
+        period,
+        [Charge(*map(int, charge.split(b","))) for charge in charges.split()],
+        [Reservation("", int(line.partition(b",")[0])) for line in reservations],
+    )
 
 
 def _windows(rated: bytes | None) -> list[Window]:

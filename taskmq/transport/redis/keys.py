@@ -40,6 +40,7 @@ NAMED_STRUCTURES = (
     *("conf", "state", "served", "specs", "flows", "counts", "delayed", "retries", "inplace", "blocks", "leases"),
     *("expiring", "done", "dead", "keys", "owing", "heads", "theirs", "tags", "waiting", "moved", "set"),
     *("stages", "waits", "seen", "ends", "rated", "opening", "returning", "rank", "ranked", "staged"),
+    *("budget", "resuming"),
 )
 """The fixed words after the prefix. ``ALONE`` are complete keys, and ``NAMED_STRUCTURES`` are followed by a name."""
 _IDS = ("t", "log", "values", "moved", "set", "ranked", "staged")
@@ -145,6 +146,10 @@ class Keys:
     def limit(self, key: str | bytes) -> bytes:
         """Return the key of a concurrency limit."""
         return self._start + b"limit:" + _bytes(key)
+
+    def budget(self, key: str | bytes) -> bytes:
+        """Return the key of a limit's spending and pause."""
+        return self._start + b"budget:" + _bytes(key)
 
     def rated(self, key: str | bytes) -> bytes:
         """Return the key of a limit's rate state."""

@@ -15,7 +15,7 @@ import msgspec
 from taskmq._utils import envelope as codec
 from taskmq._utils.durations import Moment
 from taskmq.message import DEFAULT_MAX_ATTEMPTS, Delivery, Message, Origin
-from taskmq.outcome import Ack, Await, Dead, Defer, Leave, Rerun, Retry, Suspend
+from taskmq.outcome import Ack, Await, Dead, Defer, DeferLimit, Leave, Rerun, Retry, Suspend
 from taskmq.queue import Limit, Partition, QueueConfig, Rate
 from taskmq.state import Attempt, Progress, TaskInfo, TaskState, state_in_wait
 from taskmq.transport.base import Settlement
@@ -166,6 +166,7 @@ def _special_head(message: Message, string_fields: bytes) -> bytes:
     if limit is not None:
         terms = terms_of(limit)
         cold += b"" if limit.n is None or terms else b"l%d" % limit.n
+        cold += b"l%d" % limit.cost if limit.cost else b""
         string_fields += b"\tl" + limit.key.encode() + (b"\tr" + terms.encode() if terms else b"")
     return _head(message, string_fields, cold)
 
@@ -205,6 +206,7 @@ def settlements(items: Sequence[Settlement]) -> Args:
     queues: dict[str, int] = {}
     groups: list[tuple[str, list[str], tuple[bytes | str, ...]]] = []
     outcome = queue = epoch = None
+    has_limits = False
     for item in items:
         delivery, ago = item.delivery, item.started_ago
         if item.outcome != outcome or delivery.queue != queue or delivery.epoch != epoch:
@@ -213,10 +215,24 @@ def settlements(items: Sequence[Settlement]) -> Args:
             tasks: list[str] = []
             groups.append((f"{kind},{queues.setdefault(queue, len(queues) + 1)},{epoch}", tasks, outcome_arguments))
         tasks.append(f"{delivery.id} {'' if ago is None else ago} ")
+        if delivery.limit_key is not None:
+            has_limits = True
     args: Args = [len(queues), *queues]
+    if has_limits:
+        corrections = [
+            f"{index} {_correction(item)} " for index, item in enumerate(items, 1) if item.delivery.limit_key
+        ]
+        args += ("c,1,0", "", "".join(corrections))
     for first, tasks, outcome_arguments in groups:
         args += (first, "".join(tasks), *outcome_arguments)
     return args
+
+
+def _correction(item: Settlement) -> str:
+    """Encode the effects of a settlement on its task's limit key."""
+    cost, claimed_at, _ = item.correction()
+    pause = item.outcome.delay if type(item.outcome) is DeferLimit else 0
+    return f"{'' if cost is None else cost},{claimed_at},{pause}"
 
 
 def _outcome(outcome: object) -> tuple[str, tuple[bytes | str, ...]]:
@@ -416,7 +432,7 @@ def _absolute(us: int | None) -> Moment | None:
 
 
 def _limit(key: str, n: int | None, terms: str | None) -> Limit:
-    return Limit(key, n) if terms is None else with_terms(key, terms)
+    return Limit(key, n) if terms is None else with_terms(key, terms, n or 0)
 
 
 def may_contain(record: bytes, task_id: str, text: bytes) -> bool:

@@ -65,6 +65,7 @@ from taskmq.transport.redis.client.runner import OnServer, Runner
 from taskmq.transport.redis.client.scripts import ScriptCall, script
 from taskmq.transport.redis.inspect import CONFIGURE, WORKER
 from taskmq.transport.redis.keys import WORKERS, lock_key_group
+from taskmq.transport.redis.limit_control import RedisLimitControl
 from taskmq.transport.redis.purge import RedisPurge
 from taskmq.transport.redis.receipts import is_rejection, receipts
 from taskmq.transport.redis.schedules import RedisSchedules, schedule_args
@@ -93,12 +94,19 @@ PUBLISH_STAGED = script("publish_staged")
 SUBSCRIBE, SET_HAS_WORK, NEEDS_MAINTENANCE = script("subscribe"), script("set_has_work"), script("needs_maintenance")
 
 
-class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisTransfer, RedisPurge):
+class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisTransfer, RedisPurge, RedisLimitControl):
     """A store in Redis or Valkey."""
 
     name = "redis"
     capabilities = Capabilities(
-        durable=True, shared=True, reruns=True, debounce=True, batches=True, lists_claims=True, topics=True
+        durable=True,
+        shared=True,
+        reruns=True,
+        debounce=True,
+        batches=True,
+        lists_claims=True,
+        topics=True,
+        budgets=True,
     )
     limitations: Mapping[str, str] = {}
 

@@ -6,7 +6,14 @@ from taskmq._utils.validation import MAX_PRIORITY
 from taskmq.state import TaskState
 
 SCHEMA_VERSION = 2
-ADDED_TABLES = ("taskmq_schedules", "taskmq_stages", "taskmq_rates", "taskmq_samples", "taskmq_checkpoints")
+ADDED_TABLES = (
+    "taskmq_schedules",
+    "taskmq_stages",
+    "taskmq_rates",
+    "taskmq_samples",
+    "taskmq_checkpoints",
+    "taskmq_budgets",
+)
 """Tables that an older database may lack (tables.py)."""
 ADDED_TO_FILES = ("taskmq_changes",)
 """Added tables that only SQLite has."""

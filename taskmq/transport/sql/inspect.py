@@ -11,6 +11,7 @@ import msgspec
 
 from taskmq._utils import envelope as codec
 from taskmq.errors import ConfigError
+from taskmq.policy.budget import Spending
 from taskmq.queue import QueueConfig
 from taskmq.state import Progress, TaskInfo, TaskState, state_in_wait
 from taskmq.transport import reordering
@@ -26,11 +27,10 @@ from taskmq.transport.base import (
     PartitionInfo,
     QueueStats,
 )
-from taskmq.transport.limit_encoding import part
 from taskmq.transport.listing import check_page
 from taskmq.transport.sql.constants import ENDED, PARKED, RUNNING
 from taskmq.transport.sql.engine import Engine
-from taskmq.transport.sql.operations import control, queue_admin
+from taskmq.transport.sql.operations import budgets, control, limit_control, queue_admin
 from taskmq.transport.sql.operations.aborted import mark_reported, unreported_ids
 from taskmq.transport.sql.operations.checkpoints import SqlCheckpoints
 from taskmq.transport.sql.operations.purge import SqlPurge
@@ -38,6 +38,7 @@ from taskmq.transport.sql.operations.samples import SqlSamples
 from taskmq.transport.sql.operations.stats import read_stats
 from taskmq.transport.sql.operations.transfer import SqlTransfer
 from taskmq.transport.sql.operations.workers import SqlWorkers
+from taskmq.transport.sql.rows import stored_limit
 from taskmq.transport.task_info import envelope_fields
 
 T = TypeVar("T")
@@ -127,8 +128,8 @@ class SqlInspect(SqlWorkers, SqlSamples, SqlTransfer, SqlPurge, SqlCheckpoints):
 
     def limits(self, keys: Sequence[str] = ()) -> list[LimitInfo]:
         infos_by_key = {info.key: info for info in self._engine.read(lambda queries: queries.limits(keys), long=True)}
+        now = self._clock.now()
         with suppress(ConfigError):  # an older database without the rates table
-            now = self._clock.now()
             booked = self._engine.read(lambda queries: queries.booked(keys, now), long=True)
             for row in booked:
                 info = infos_by_key.get(row.limit_key, LimitInfo(key=row.limit_key, running=0, parked=0))
@@ -137,7 +138,42 @@ class SqlInspect(SqlWorkers, SqlSamples, SqlTransfer, SqlPurge, SqlCheckpoints):
                 elif row.booked > now:
                     info = replace(info, booked_until=row.booked)
                 infos_by_key[row.limit_key] = info
-        return [infos_by_key[key] for key in sorted(infos_by_key)]
+        pauses = self._engine.read(lambda queries: limit_control.pauses(queries.query, keys, now))
+        spendings = {}
+        with suppress(ConfigError):  # an older database without the budgets table
+            spendings = self._engine.read(lambda queries: budgets.load(queries.query, [*infos_by_key, ""]), long=True)
+        infos = []
+        for key, info in sorted(infos_by_key.items()):
+            spending = spendings.get(key) or Spending()
+            if (
+                info.running
+                or info.parked
+                or info.booked_until
+                or info.windows
+                or max(spending.kept_until, pauses.get(key, 0)) > now
+            ):
+                infos.append(replace(info, paused_until=pauses.get(key), spent=spending.spent(spending.period, now)))
+        return infos
+
+    def busy_limits(self, keys: Sequence[str] = (), *, after: str = "", limit: int = 50) -> list[LimitInfo]:
+        now = self._clock.now()
+        keys = keys or self._engine.read(lambda queries: limit_control.busy_keys(queries.query, after, limit, now))
+        infos = self.limits(keys) if keys else []
+        return self._engine.read(lambda queries: limit_control.with_backlogs(queries.query, infos, now))
+
+    def pause_limit(self, key: str, duration: int | None) -> None:
+        self._engine.write(lambda session: limit_control.pause(session, key, duration))
+
+    def resume_limit(self, key: str) -> None:
+        self._engine.write(lambda session: limit_control.resume(session, key))
+        self._engine.signal()
+
+    def change_partition(self, queue: str, code: str, weight: int | None, max_running: int | None) -> bool:
+        is_live = self._engine.write(
+            lambda session: control.change_partition(session, queue, code, weight, max_running)
+        )
+        self._engine.signal()
+        return is_live
 
     def queue_names(self) -> list[str]:
         return self._engine.read(lambda queries: queries.queue_names())
@@ -205,7 +241,7 @@ def task_info(row: dict[str, Any], now: int, *, brief: bool = False) -> TaskInfo
         version=row["version"] or "",
         partition=row["code"],
         key=row["idem_key"],
-        limit=None if row["limit_key"] is None else part(row["limit_key"], row["limit_n"]),
+        limit=None if row["limit_key"] is None else stored_limit(row["limit_key"], row["limit_n"], row.get("batch")),
         parked=row["state"] == PARKED,
         tags=_or_none(_decode_tags, row["tags"]) or [],
         result=_or_none(codec.decode_value, row["result"]),

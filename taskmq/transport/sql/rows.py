@@ -132,6 +132,11 @@ class ReadyPrefix(NamedTuple):
         return self.complete or count <= len(self.keys)
 
 
+def stored_limit(key: str, n: int | None, batch: int | None) -> Limit:
+    """Return the limit in a task's columns. A parked task has its cost in ``batch`` (operations/budgets.py)."""
+    return part(key, n or max(0, -(batch or 0)))
+
+
 class TaskRow(msgspec.Struct, array_like=True):
     """The columns that settle, extend and reap need of a task that is claimed or about to be dropped.
 
@@ -182,7 +187,7 @@ class TaskRow(msgspec.Struct, array_like=True):
     @property
     def limit(self) -> Limit | None:
         """The task's concurrency limit."""
-        return None if self.limit_key is None else part(self.limit_key, self.limit_n)
+        return None if self.limit_key is None else stored_limit(self.limit_key, self.limit_n, self.batch)
 
 
 class DueTask(NamedTuple):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any, Protocol, TypeVar
@@ -38,7 +39,7 @@ from taskmq.transport.sql.constants import RATED
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.fast_session import Notice, Promise
 from taskmq.transport.sql.inspect import SqlInspect, task_info
-from taskmq.transport.sql.operations import leases, queue_admin, workflows
+from taskmq.transport.sql.operations import budgets, leases, limit_control, queue_admin, workflows
 from taskmq.transport.sql.operations.due import read_due_work
 from taskmq.transport.sql.operations.fast_path import FastPath
 from taskmq.transport.sql.operations.many_queues import ExtraQueues, select_queues_to_lock
@@ -379,13 +380,15 @@ class SqlTransport(SqlServing, SqlSchedules, SqlNamedLeases, SqlInspect):
         return Maintained(promoted=promoted, reaped=reaped, deleted=deleted, more=has_more)
 
     def _forget_rates(self, limit: int) -> bool:
-        """Delete rate state whose tokens are all replenished. Return whether there may be more."""
+        """Delete the state of keys whose tokens, costs and pauses are over. Return whether there may be more."""
         try:
             spent = self._engine.read(lambda queries: queries.spent(self._clock.now(), limit))
         except ConfigError:  # an older database without the table
             return False
         if spent:
-            self._engine.write(lambda session: session.forget_rates(spent, session.now()))
+            with suppress(ConfigError):  # an older database without the table
+                self._engine.write(lambda session: budgets.forget(session, spent))
+            self._engine.write(lambda session: limit_control.forget_keys(session, spent))
         return len(spent) >= limit
 
     def wait(self, params: Wait) -> bool:

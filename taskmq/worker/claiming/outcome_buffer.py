@@ -12,7 +12,7 @@ import logging
 from itertools import groupby
 from operator import attrgetter
 
-from taskmq.outcome import Ack, Dead, Defer, Leave, Rerun, Retry, Yield
+from taskmq.outcome import Ack, Dead, Defer, DeferLimit, Leave, Rerun, Retry, Yield
 from taskmq.worker.claiming.batcher import Batcher
 from taskmq.worker.claiming.isolation import Isolation
 from taskmq.worker.core.counters import DEAD, DEFERRED, FAILED, HANDED_BACK, LOST, SUCCEEDED, Meter
@@ -25,7 +25,7 @@ from taskmq.worker.core.unhandled import UnhandledTasks
 
 log = logging.getLogger("taskmq.worker")
 
-_WITH_BODY = frozenset({Leave, Rerun})
+_NEED_CHECK = frozenset({Leave, Rerun, DeferLimit})
 
 
 class OutcomeBuffer:
@@ -54,7 +54,7 @@ class OutcomeBuffer:
         self._last_end = 0.0
         self._queue = queue
         self._stats = stats
-        self.store_reruns = True
+        self.store_reruns = self.store_pauses_limits = True
 
     @property
     def in_flight(self) -> int:
@@ -80,8 +80,8 @@ class OutcomeBuffer:
                 self._stats.lost += 1
                 self.meter.ended([job], LOST)
             else:
-                if type(job.outcome) in _WITH_BODY:
-                    self._check_body(job)
+                if type(job.outcome) in _NEED_CHECK:
+                    self._check_outcome(job)
                 self.pending.append(job)
         if self._queue.stopped:
             self.give_back(self._queue.take_back_stopped())
@@ -93,10 +93,15 @@ class OutcomeBuffer:
         self._stats.started += len([task for task in tasks if task.started]) - len([job for job in jobs if job.started])
         return tasks
 
-    def _check_body(self, job: Job) -> None:
-        """Handle an outcome that replaces the task's body."""
+    def _check_outcome(self, job: Job) -> None:
+        """Handle an outcome that replaces the task's body or pauses its limit key."""
         if type(job.outcome) is Leave:
             self.unhandled.add(job)
+        elif type(job.outcome) is DeferLimit:
+            if not self.store_pauses_limits:
+                job.outcome = Dead("limit", "this store cannot pause a limit: raise Defer without limit=True")
+            elif job.delivery.limit_key is None:
+                log.warning("task %s raised Defer(limit=True) but has no limit, so only it waits", job.delivery.id)
         elif not self.store_reruns:
             job.outcome = Dead("arguments", "this store cannot change a task in a retry: enqueue a new task instead")
 

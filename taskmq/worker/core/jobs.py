@@ -101,6 +101,12 @@ def jobs_of(deliveries: Iterable[Delivery], sent: float, received: float) -> lis
 def settlements(jobs: Iterable[Job], now: float) -> list[Settlement]:
     """Build the settlements for finished jobs. Start times are sent as ages, because the store's clock may differ."""
     return [
-        Settlement(job.delivery, job.outcome or Yield(), floor((now - job.started) * 1e6) if job.started else None)
+        Settlement(
+            job.delivery,
+            job.outcome or Yield(),
+            floor((now - job.started) * 1e6) if job.started else None,
+            job.delivery.reported_cost,
+            job.at,
+        )
         for job in jobs
     ]

@@ -296,6 +296,7 @@ class Executor:
             if error is not None:
                 raise error
             if type(read_result) is not workflows.Arguments:
+                delivery.reported_cost = 0  # the handler is not called
                 return self._dead_unstarted(delivery, read_result) if type(read_result) is outcome.Dead else read_result
         except InvalidArgument as fault:
             return self._unusable(delivery, fault)
@@ -540,7 +541,7 @@ class Executor:
     ) -> Outcome:
         """Return the outcome that the handler requested by raising RetryLater, Defer or Dead."""
         if isinstance(signal, control_flow.Defer):
-            return outcome.Defer(signal.delay, partition=signal.partition)
+            return (outcome.DeferLimit if signal.limit else outcome.Defer)(signal.delay, partition=signal.partition)
         if isinstance(signal, control_flow.RetryLater):
             return retry_later(attempt, signal, self._app.config.max_payload)
         cause = signal.__cause__ or signal

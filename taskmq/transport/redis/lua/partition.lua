@@ -1,6 +1,6 @@
--- Operator actions on a partition: pause, resume, release it from the dead letter that holds it, or skip its head.
+-- Operator actions on a partition: pause, resume, change, release it from the dead letter that holds it, or skip its head.
 --
--- ARGV   3 action, 4 queue, 5 code
+-- ARGV   3 action, 4 queue, 5 code; to change it, 6 weight and 7 max_running, each "" to keep it
 -- reply  1, or 0 if there was nothing to do
 
 local queue = load_queue(ARGV[4])
@@ -13,6 +13,15 @@ if ARGV[3] == 'pause' or ARGV[3] == 'resume' then
   partition.paused = ARGV[3] == 'pause'
   touch(queue, partition)
   update_eligibility(queue, partition)
+elseif ARGV[3] == 'change' then
+  if partition.exists then
+    partition.weight = tonumber(ARGV[6]) or partition.weight
+    if ARGV[7] ~= '' then partition.max_running = ARGV[7] ~= '0' and tonumber(ARGV[7]) or nil end
+    touch(queue, partition)
+    update_eligibility(queue, partition)
+  else
+    done = 0
+  end
 elseif ARGV[3] == 'release' then
   if partition.exists and partition.held_by then
     local task = load_task(partition.held_by)

@@ -13,10 +13,11 @@
 --          l  leave            version, new body
 --          x  dead             reason, error, traceback
 --          w  wait for steps   workflow, new body
+--          c  no deliveries    "index cost,claimed_at,pause " for each delivery of the call that has a limit key
 -- reply  a character for each delivery, "1" or "0" if the lease was lost, then "+" if steps remain to be opened
 --        (open.lua)
 
-local ARGUMENTS = {A = 0, a = 1, r = 3, n = 5, d = 1, s = 2, y = 0, x = 3, w = 2, l = 2}
+local ARGUMENTS = {A = 0, a = 1, r = 3, n = 5, d = 1, s = 2, y = 0, x = 3, w = 2, l = 2, c = 1}
 
 -- Retry or defer a task. It blocks an ordered partition, or any partition if `blocks_partition` is set. Otherwise it
 -- waits outside its ready list.
@@ -67,7 +68,7 @@ local function suspend(task, awaited)
 end
 
 -- Settle one delivery. The arguments of its kind begin at ARGV[position]. Port of policy/transitions.py.
-local function settle(task, kind, ago, ARGV, position)
+local function settle(task, kind, ago, ARGV, position, correction)
   local queue = load_queue(task.texts.queue)
   local partition = get_partition(queue, partition_code(task))
   local rerun = kind == 'n'
@@ -78,6 +79,11 @@ local function settle(task, kind, ago, ARGV, position)
   -- a run is settled in order
   if partition.ordered and partition.run[1][2] ~= ready_member(task) and not is_returned then return '0' end
   if ago ~= '' then task.started_at = now - ago end
+  if correction and task.texts.limit then
+    local cost, claimed_at, pause = match(correction, '^(%d*),(%d+),(%d+)$')
+    limits.correct(task, tonumber(cost), tonumber(claimed_at), tonumber(ago))
+    if pause ~= '0' then limits.pause(task.texts.limit, now + pause) end
+  end
   local acked = kind == 'A' or kind == 'a'
   if kind ~= 'd' and not is_returned and kind ~= 'w' then task.attempts = task.attempts + 1 end
   local forced = not acked and forced_state(task)
@@ -141,6 +147,10 @@ end
 local position, names, ids, start_ages, positions, n = 4 + ARGV[3], {}, {}, {}, {}, 0
 for i = 4, position - 1 do names[i - 3] = ARGV[i] end
 load_queues(names)
+local corrections = {}
+if sub(ARGV[position], 1, 1) == 'c' then
+  for index, text in gmatch(ARGV[position + 2], pattern.ID_AND_AGO) do corrections[tonumber(index)] = text end
+end
 while ARGV[position] do
   for id, ago in gmatch(ARGV[position + 1], pattern.ID_AND_AGO) do
     n = n + 1
@@ -166,7 +176,7 @@ for i = 1, n do
   else
     local task = load_task(id)
     local holds = task and task.state == 'R' and task.epoch == tonumber(epoch)
-    reply[i] = holds and settle(task, kind, ago, ARGV, first + 2) or '0'
+    reply[i] = holds and settle(task, kind, ago, ARGV, first + 2, corrections[i]) or '0'
   end
 end
 for i = 1, #queue_list do finish_operation(queue_list[i]) end

@@ -71,7 +71,14 @@ class ServerEngine(ABC, Generic[C]):
 
     name: str
     capabilities = Capabilities(
-        durable=True, shared=True, reruns=True, debounce=True, batches=True, lists_claims=True, topics=True
+        durable=True,
+        shared=True,
+        reruns=True,
+        debounce=True,
+        batches=True,
+        lists_claims=True,
+        topics=True,
+        budgets=True,
     )
     batch: ClassVar[int] = SHARED_BATCH
     plain: ClassVar[bool] = True

@@ -193,6 +193,17 @@ def pause_partition(session: Session, queue: str, code: str, paused: bool) -> No
             queue_state.update_eligibility(partition)
 
 
+def change_partition(session: Session, queue: str, code: str, weight: int | None, max_running: int | None) -> bool:
+    """Change the given settings of a live partition, and return False if there is none."""
+    with locked_queues(session, [queue], new=False) as queue_states:
+        partition = _partition(queue_states[queue], code) if queue in queue_states else None
+        if partition is not None:
+            partition.weight, partition.dirty = weight or partition.weight, True
+            partition.max_running = partition.max_running if max_running is None else max_running or None
+            queue_states[queue].update_eligibility(partition)
+    return partition is not None
+
+
 def release_partition(session: Session, queue: str, code: str) -> bool:
     """Retry the dead head of a held partition in its original position."""
     with locked_queues(session, [queue]) as queue_states:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from taskmq.policy.limits import Parking
-from taskmq.policy.order import Key
+from taskmq.policy.order import Key, band_of
 from taskmq.queue import Limit
 from taskmq.transport.base import Reserve
 from taskmq.transport.sql.operations.queue_state import QueueState
@@ -54,13 +54,18 @@ class SqlGate:
         if key[3] not in self._keyed:
             return False
         limit = self._limit(key[2])
-        return self._queue_state.limits.peek(limit).free(limit) <= 0
+        limits = self._queue_state.limits
+        if limits.peek(limit).admits(key[3], limit, band_of(key)):
+            return False
+        if limit.budget is not None:
+            limits.change(limit).block(key[3], limit, band_of(key))
+        return True
 
     def start(self, key: Key) -> None:
         """Take a slot of the task's limit."""
         if key[3] in self._keyed:
             limit = self._limit(key[2])
-            self._queue_state.limits.change(limit).start(limit)
+            self._queue_state.limits.change(limit).start(limit, key[3], band_of(key))
 
     def limit(self, key: Key) -> Limit:
         """Return the limit of a task for which ``full`` returned True."""

@@ -1,19 +1,27 @@
 """The state of limit keys in one transaction, loaded on demand and written once. Rules: policy/limits.py.
 
 A key's row in ``taskmq_limits`` is its lock, which serializes claims from different queues that share the key. Rate
-state is in ``taskmq_rates``, which is accessed only for keys that have a rate.
+state is in ``taskmq_rates``, which is accessed only for keys that have a rate, a budget or a pause. Those rows also hold
+the timers of parked lists, and the time at which maintenance deletes an idle key. A pause is a row in ``taskmq_parked``
+that belongs to no handler, so that it is read with every key at no cost.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 
-from taskmq.policy.limits import LimitedKey, ParkedCounters
-from taskmq.policy.order import Key
+from taskmq.policy.limits import LimitedKey, ParkedCounters, list_limit
+from taskmq.policy.order import Key, band_of
 from taskmq.queue import Limit
-from taskmq.transport.limit_encoding import terms, with_terms
+from taskmq.transport.limit_encoding import short_terms, terms, with_terms
+from taskmq.transport.sql.operations import budgets
 from taskmq.transport.sql.rows import ParkedLane, ParkedList, ParkedRow, RateRow, TaskRow
 from taskmq.transport.sql.session import Session
+
+PAUSE_HANDLER = 0
+"""The ``handler_id`` of a key's pause, whose end is in ``v``. It has ``owed`` set, so that an index finds it."""
+_TIMER_TERMS = terms(Limit("timer", rate="1/s"))
+"""The terms in the timer row of a list whose limit has none. Older workers parse them but find no such list."""
 
 
 class LimitState:
@@ -32,23 +40,34 @@ class LimitState:
         self._opens_at: dict[str, dict[ParkedList, int | None]] = {}
         """For each key, when its parked lists get their next tokens, as stored."""
         self._turns: list[tuple[int, int]] = []
+        self._budgeted: set[str] = set()
+        """The keys whose spending is loaded."""
+        self._visible_costs: set[int] = set()
+        """The newly parked tasks whose costs are still in ``limit_n`` (budgets.py)."""
 
     def load(self, limits: Iterable[Limit | None]) -> None:
         """Load the keys of these limits, unless they are already loaded."""
         present_limits = [limit for limit in limits if limit is not None]
         self._load(
-            {limit.key for limit in present_limits}, {limit.key for limit in present_limits if limit.rate is not None}
+            {limit.key for limit in present_limits},
+            {limit.key for limit in present_limits if limit._has_timers},
+            {limit.key for limit in present_limits if limit.budget is not None},
         )
 
-    def _load(self, limit_keys: set[str], rated: set[str]) -> None:
-        """Load the ``limit_keys`` keys. ``rated`` are those known to have a rate."""
+    def _load(self, limit_keys: set[str], rated: set[str], budgeted: Iterable[str] = ()) -> None:
+        """Load the ``limit_keys`` keys. ``rated`` are known to have a rate or a budget, and ``budgeted`` a budget."""
+        budgeted = set(budgeted)
         keys = sorted(limit_keys - self._keys.keys())
         running, parked_lists = self._session.load_limits(keys) if keys else ({}, [])
         for key in keys:
             self._keys[key] = LimitedKey(running.get(key, 0), now=self._session.now())
-        rated = (rated | {row.limit_key for row in parked_lists if row.n < 0}) - self._rated.keys()
+        with_timers = {row.limit_key for row in parked_lists if row.n < 0 or row.handler_id == PAUSE_HANDLER}
+        rated = (rated | with_timers) - self._rated.keys()
         rates = self._load_rates(sorted(rated)) if rated else {}
         for row in parked_lists:
+            if row.handler_id == PAUSE_HANDLER:
+                self._keys[row.limit_key].paused_until = row.v
+        for row in [row for row in parked_lists if row.handler_id != PAUSE_HANDLER]:
             rate = rates.get((row.limit_key, row.n))
             limit = Limit(row.limit_key, row.n) if rate is None else self._rated[row.limit_key][row.n]
             parked_list = ParkedCounters(row.parked, row.owed, row.v, row.j, 0 if rate is None else rate.moment)
@@ -56,6 +75,14 @@ class LimitState:
             self._stored_lists.add((row.handler_id, limit))
             if rate is not None:
                 self._opens_at.setdefault(row.limit_key, {})[row.handler_id, limit] = rate.opens_at
+            elif paused_until := self._keys[row.limit_key].paused_until:
+                self._opens_at.setdefault(row.limit_key, {})[row.handler_id, limit] = paused_until
+            if limit.budget is not None:
+                budgeted.add(row.limit_key)
+        if missing := sorted(budgeted - self._budgeted):
+            self._budgeted.update(missing)
+            for key, spending in budgets.load(self._session.query, missing, namespace=self._session.namespace).items():
+                self._keys[key].spending = spending
 
     def _load_rates(self, keys: list[str]) -> dict[tuple[str, int], RateRow]:
         self._rated.update({key: {} for key in keys})
@@ -71,7 +98,7 @@ class LimitState:
 
     def peek(self, limit: Limit) -> LimitedKey[int]:
         """Return the state of a limit's key for reading."""
-        if limit.key not in (self._keys if limit.rate is None else self._rated):
+        if limit.key not in (self._budgeted if limit.budget else self._keys if limit.rate is None else self._rated):
             self.load([limit])
         return self._keys[limit.key]
 
@@ -79,6 +106,21 @@ class LimitState:
         """Return the state of a limit's key and mark it as changed."""
         self._dirty.add(limit.key)
         return self.peek(limit)
+
+    def pause(self, key: str, until: int) -> None:
+        """Pause a key."""
+        self._load({key}, {key})
+        self._dirty.add(key)
+        self._keys[key].pause(until)
+
+    def drop_past_pauses(self, keys: Sequence[str]) -> None:
+        """End the pauses of those of these keys that have no parked tasks, if the pauses are over."""
+        self._load(set(keys), set())
+        for key in keys:
+            key_state = self._keys[key]
+            if 0 < key_state.paused_until <= key_state.now and not key_state.parked_lists:
+                self._dirty.add(key)
+                key_state.resume()
 
     def open(self, queue_id: int, handlers: Mapping[int, tuple[str, str]], maximum: int) -> int:
         """Credit newly available tokens to at most ``maximum`` parked lists of this queue. Return the list count.
@@ -118,6 +160,7 @@ class LimitState:
 
     def load_turns(self, lanes: Iterable[ParkedLane]) -> None:
         """Load the last tags of these partitions in one round trip, before their tasks are parked."""
+        lanes = [(lane, handler_id, list_limit(limit)) for lane, handler_id, limit in lanes]
         missing = list({at: None for at in lanes if at not in self._last and at[1:] in self._stored_lists})
         if missing:
             self._last.update(zip(missing, self._session.last_turns(missing), strict=True))
@@ -125,10 +168,12 @@ class LimitState:
     def park(self, limit: Limit, key: Key, lane: int, weight: int | None, *, new_lane: bool = False) -> None:
         """Park a task. ``weight`` is its partition's weight, or None in an aging queue, which has no turns."""
         _, _, seq, handler_id = key
-        parked_list = self.change(limit).park(handler_id, limit)
+        parked_list = self.change(limit).park(handler_id, limit, band_of(key))
+        if limit.cost:
+            self._visible_costs.add(seq)
         tag = 0
         if weight is not None:
-            at = (lane, handler_id, limit)
+            at = (lane, handler_id, list_limit(limit))
             if not new_lane or lane in self._unparked_lanes:
                 self.load_turns([at])
             tag = self._last[at] = parked_list.tag(self._last.get(at), weight)
@@ -136,6 +181,10 @@ class LimitState:
 
     def unpark(self, limit: Limit, task: TaskRow) -> None:
         """Remove a task from the parked tasks."""
+        if limit.cost:
+            self._visible_costs.discard(task.seq)
+            budgets.restore_cost(self._session, task.seq, limit.cost)
+            limit = list_limit(limit)
         self._last.pop((task.lane, task.handler_id, limit), None)
         self._stored_lists.add((task.handler_id, limit))
         self._unparked_lanes.add(task.lane)
@@ -145,6 +194,9 @@ class LimitState:
         """Write the tags of newly parked tasks."""
         self._session.write_turns(self._turns)
         self._turns = []
+        if self._visible_costs:
+            budgets.hide_costs(self._session, sorted(self._visible_costs))
+            self._visible_costs.clear()
 
     def flush(self) -> None:
         """Write the changes."""
@@ -155,20 +207,23 @@ class LimitState:
         parked_lists, rates = [], []
         for key in running:
             key_state = self._keys[key]
+            if key in self._budgeted:
+                key_state.spending.prune(key_state.now)
+                budgets.write(self._session, key, key_state.spending)
+            if key_state.paused_until:
+                parked_lists.append(ParkedRow(key, PAUSE_HANDLER, 1, 0, 1, key_state.paused_until, 0))
             numbers = self._number(key)
             self._opens_at[key] = {at: key_state.opens_at(*at) for at in numbers}
-            if numbers or (
-                key in self._rated and key_state.kept_until > key_state.now
-            ):  # parked lists need these rows to count their tokens
-                booked = key_state.booked if key_state.windows else None
+            # parked lists need these rows to count their tokens
+            if numbers or key_state.paused_until or (key in self._rated and key_state.kept_until > key_state.now):
+                booked = key_state.booked if key_state.kept_until > key_state.booked else None
                 rates.append(RateRow(key, 1 if numbers else 0, key_state.kept_until, opens_at=booked))
                 rates += [RateRow.of_window(key, index, window) for index, window in enumerate(key_state.windows)]
             for (handler_id, limit), parked_list in key_state.parked_lists.items():
-                n = limit.n or 0
-                if limit.rate is not None:
-                    n = numbers[handler_id, limit]
-                    opens_at = self._opens_at[key][handler_id, limit]
-                    rates.append(RateRow(key, n, parked_list.seen, handler_id, terms(limit), opens_at))
+                if number := numbers.get((handler_id, limit)):
+                    text, opens_at = short_terms(limit) or _TIMER_TERMS, self._opens_at[key][handler_id, limit]
+                    rates.append(RateRow(key, number, parked_list.seen, handler_id, text, opens_at))
+                n = number if number and limit._has_timers else limit.n or 0
                 parked_lists.append(
                     ParkedRow(key, handler_id, n, parked_list.parked, parked_list.owed, parked_list.v, parked_list.j)
                 )
@@ -178,8 +233,9 @@ class LimitState:
         self._dirty.clear()
 
     def _number(self, key: str) -> dict[tuple[int, Limit], int]:
-        """Number each parked list whose limit has a rate, because taskmq_parked has no column for the rate."""
-        parked_lists = [parked_list for parked_list in self._keys[key].parked_lists if parked_list[1].rate is not None]
+        """Number each parked list that needs a row in taskmq_rates for its terms or its timer."""
+        key_state = self._keys[key]
+        parked_lists = [at for at in key_state.parked_lists if at[1]._has_timers or key_state.paused_until]
         if parked_lists:
             self._rated[key] = {-number: limit for number, (_, limit) in enumerate(parked_lists, 1)}
         return {parked_list: -number for number, parked_list in enumerate(parked_lists, 1)}

@@ -24,6 +24,7 @@ from typing import NamedTuple
 from taskmq.message import Message
 from taskmq.transport.base import Receipt
 from taskmq.transport.queue_config import check_room
+from taskmq.transport.sql.operations import budgets
 from taskmq.transport.sql.operations.idempotency import (
     At,
     CheckedBatch,
@@ -112,6 +113,8 @@ def _read_committed(session: Session, messages: Sequence[Message]) -> CommittedS
     queues = {row.name: row for row in rows}
     if any(message.limit is not None and message.limit.rate is not None for message in messages):
         session.load_rates([])  # raises before anything is stored if the rates table is missing
+    if any(message.limit is not None and message.limit.budget is not None for message in messages):
+        budgets.load(session.query, [""], namespace=session.namespace)  # likewise
     in_existing_queues = [message for message in messages if message.queue in queues]
     return CommittedState(
         queues, existing_ids, session.find_keys(wanted_keys(in_existing_queues, _ids(queues))), session.now()

@@ -23,7 +23,7 @@ import msgspec
 from taskmq.policy import partition_fairness
 from taskmq.policy.claim import UNPARTITIONED
 from taskmq.policy.limits import MAX_SCANNED
-from taskmq.policy.order import Key
+from taskmq.policy.order import Key, band_of
 from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import part
 from taskmq.transport.sql.constants import (
@@ -229,8 +229,8 @@ class QueueState:
         if max_running is not None and max_running != partition.max_running:
             partition.max_running, partition.dirty = max_running, True
         if limit is not None:
-            self._see_limit(limit)
-            if not partition.ordered and self.limits.peek(limit).free(limit) <= 0:
+            self.see_limit(limit)
+            if not partition.ordered and not self.limits.peek(limit).admits(key[3], limit, band_of(key)):
                 self.park(partition, limit, key)
                 self.update_eligibility(partition)
                 return PARKED
@@ -246,8 +246,9 @@ class QueueState:
         self.update_eligibility(partition)
         return READY
 
-    def _see_limit(self, limit: Limit) -> None:
-        seen = LIMITED if limit.rate is None else RATED
+    def see_limit(self, limit: Limit) -> None:
+        """Make claims on this queue handle limits, and also their timers if this limit needs one."""
+        seen = RATED if limit._has_timers or self.limits.peek(limit).paused_until else LIMITED
         if self.row.limited < seen:
             self.row.limited, self.row.dirty = seen, True
 
@@ -266,6 +267,7 @@ class QueueState:
 
     def park(self, partition: PartitionRow, limit: Limit, key: Key) -> None:
         """Keep a task out of the ready list until its limit has a slot. This blocks an ordered partition."""
+        self.see_limit(limit)
         weight = None if self.row.aging_us else partition.weight
         self.limits.park(limit, key, self.lane_of(partition, key[3]), weight, new_lane=partition.new)
         if partition is not self.plain:

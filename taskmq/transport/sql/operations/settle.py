@@ -13,7 +13,7 @@ import msgspec
 
 from taskmq._utils.ids import is_step
 from taskmq.message import DEFAULT_RETENTION_BAD, DEFAULT_RETENTION_OK, Delivery
-from taskmq.outcome import Ack, Await, Dead, Defer, Leave, Outcome, Rerun, Retry, Suspend, Yield
+from taskmq.outcome import Ack, Await, Dead, Defer, DeferLimit, Leave, Outcome, Rerun, Retry, Suspend, Yield
 from taskmq.policy import transitions
 from taskmq.policy.checkpoints import SUSPENDED, is_write_once, suspension
 from taskmq.policy.lease import forced_state
@@ -65,7 +65,7 @@ def settle(
     endings.load(leased_tasks)
     endings.load_logs([t.seq for t, i in zip(tasks, items, strict=True) if t and isinstance(i.outcome, (Retry, Dead))])
     results = [
-        task is not None and task.state == RUNNING and endings.settle(task, item.outcome, item.started_ago)
+        task is not None and task.state == RUNNING and endings.settle(task, item.outcome, item.started_ago, item)
         for task, item in zip(tasks, items, strict=True)
     ]
     endings.flush()
@@ -140,8 +140,11 @@ class Endings:
 
     # ── decisions ──
 
-    def settle(self, task: TaskRow, outcome: Outcome, started_ago: int | None) -> bool:
-        """Apply one outcome. Return False if an earlier task of its run, or its own completion, is still unsettled."""
+    def settle(self, task: TaskRow, outcome: Outcome, started_ago: int | None, item: Settlement | None = None) -> bool:
+        """Apply one outcome. Return False if an earlier task of its run, or its own completion, is still unsettled.
+
+        ``item`` is the settlement with the attempt's cost, if there is one.
+        """
         if self._mates and not isinstance(outcome, Yield) and self._is_follower(task):
             return False  # settling a follower before its head is rejected like a stale epoch
         if task.started == COMPLETING and not isinstance(outcome, Ack):
@@ -151,6 +154,11 @@ class Endings:
             outcome = completion or outcome
         if started_ago is not None:
             task.started_at = self.now - started_ago
+        if task.limit_key is not None and item is not None and (limit := task.limit):
+            limits = self.queue_states[task.queue_id].limits
+            limits.change(limit).correct(limit, *item.correction())
+            if type(outcome) is DeferLimit:
+                limits.pause(limit.key, self.now + outcome.delay)
         if task.lane < 0 and isinstance(outcome, Ack):  # unpartitioned, so no partition needs an update
             self.release(task)
             self.succeed(task, outcome.result)

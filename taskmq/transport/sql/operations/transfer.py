@@ -9,13 +9,12 @@ from typing import Any
 from taskmq._utils.durations import Moment
 from taskmq.message import Message, Origin
 from taskmq.queue import Partition
-from taskmq.transport.limit_encoding import part
 from taskmq.transport.sql.constants import RUNNING
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.operations.control import drop_waiting
 from taskmq.transport.sql.operations.lookup import locate_unfinished
 from taskmq.transport.sql.operations.queue_state import locked_queues
-from taskmq.transport.sql.rows import Row
+from taskmq.transport.sql.rows import Row, stored_limit
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.queries import Queries
 from taskmq.transport.transfer import BATCH, MOVED, MOVED_ERROR, key_fields, tags_of
@@ -23,7 +22,7 @@ from taskmq.transport.transfer import BATCH, MOVED, MOVED_ERROR, key_fields, tag
 COLUMNS = (
     *("seq", "id", "handler", "version", "body", "priority", "available_at", "code", "pweight", "pmax", "key_mode"),
     *("expires_at", "deadline_at", "max_attempts", "limit_key", "limit_n", "retention", "tags", "created_at", "epoch"),
-    "attempts",
+    *("attempts", "batch"),
 )
 WAITING = f"""
 SELECT {", ".join(f"t.{name}" for name in COLUMNS)}, q.name, k.idem_key, k.digest, k.expires_at
@@ -80,7 +79,7 @@ def _to_message(row: Mapping[str, Any], now: int) -> Message:
         expires=_absolute_moment(row["expires_at"]),
         deadline=_absolute_moment(row["deadline_at"]),
         max_attempts=row["max_attempts"],
-        limit=None if row["limit_key"] is None else part(row["limit_key"], row["limit_n"]),
+        limit=None if row["limit_key"] is None else stored_limit(row["limit_key"], row["limit_n"], row["batch"]),
         retention=row["retention"],
         tags=tags_of(row["tags"]),
         origin=Origin(row["created_at"], row["epoch"], row["attempts"], row["digest"]),

@@ -9,6 +9,7 @@ from collections import deque
 from collections.abc import Iterator
 from itertools import islice
 
+from taskmq.policy.order import band_of
 from taskmq.transport.sql.constants import RATED, READY
 from taskmq.transport.sql.operations.queue_state import QueueState
 from taskmq.transport.sql.rows import ParkedFront, ParkedList, TaskRow
@@ -29,21 +30,25 @@ def return_parked(session: Session, queue_state: QueueState, maximum: int) -> in
     queue_state.load_ids(sorted({turn.lane for front in fronts.values() for turn in front.turns}))
     for (handler_id, limit), count in owing.items():
         key = limits.change(limit)
+        queue_state.see_limit(limit)
         tasks = _in_turn(session, (handler_id, limit), fronts.get((handler_id, limit)), min(count, maximum))
         while moved < maximum and key.owed(handler_id, limit):
             task = next(tasks)
+            own_limit = task.limit or limit
+            if not key.grant(handler_id, own_limit, band_of(task.key)):
+                break
             session.move([task.seq], READY)
             queue_state.load_ids([task.lane])
             partition = queue_state.lane(task.lane)
-            queue_state.unpark(partition, limit, task)
+            queue_state.unpark(partition, own_limit, task)
             queue_state.make_ready(partition, task.key)
             queue_state.update_eligibility(partition)
             moved += 1
             # If this task cannot use the slot, the next one is unparked as well.
-            if partition is queue_state.plain or (
-                partition.live and not (partition.ordered and partition.head != task.key)
-            ):
-                key.returned(handler_id, limit)
+            is_displaced = partition.ordered and partition.head != task.key
+            key.returned(
+                handler_id, own_limit, partition is queue_state.plain or bool(partition.live and not is_displaced)
+            )
     return max(moved, opened)
 
 

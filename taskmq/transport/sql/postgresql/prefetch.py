@@ -14,7 +14,7 @@ from typing import Any
 
 from taskmq.message import Message
 from taskmq.outcome import Dead, Retry
-from taskmq.policy.limits import MAX_PARKED
+from taskmq.policy.limits import MAX_PARKED, list_limit
 from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import join, part, with_terms
 from taskmq.transport.sql.constants import KEYS_PER_READ, RATED, RUNNING, SHARED_BATCH
@@ -182,14 +182,16 @@ class Prefetch:
         limits = [part(*limit) for limit in set(stored)]
         limits += [message.limit for message in self._expected.messages if message.limit is not None]
         owing = self.rows(queries.OWING) or ()
-        rated = {limit.key for limit in limits if limit.rate is not None} | {row[2] for row in owing if row[3] < 0}
+        rated = {limit.key for limit in limits if limit._has_timers} | {row[2] for row in owing if row[3] < 0}
         rated.update(row[2] for row in self.rows(queries.OPENING) or ())
         return {limit.key for limit in limits} | {row[2] for row in owing} | rated, rated
 
     def ask_for_parked(self, cache: ReadAhead, queues: Sequence[QueueRow]) -> None:
         """Defer the queries for the tasks that may be unparked, and for the tags of those that may be parked."""
         counts = Counter(
-            (task.handler_id, task.limit) for task in cache.running.values() if task.limit and self._read_ahead
+            (task.handler_id, list_limit(task.limit))
+            for task in cache.running.values()
+            if task.limit and self._read_ahead
         )
         for _, handler_id, key, n, owed in self.rows(queries.OWING) or ():
             if n > 0:
@@ -222,7 +224,7 @@ class Prefetch:
             if message.limit and (number := known_handlers(queue.handlers).get(handler_of(message))):
                 code = message.partition.code if message.partition else None
                 lanes.add((lane_of(queue.queue_id, code, number), number, message.limit))
-        return lanes
+        return {(lane, handler_id, list_limit(limit)) for lane, handler_id, limit in lanes}
 
     def fill_parked(self, cache: ReadAhead) -> None:
         """Store the results of ``ask_for_parked``."""

@@ -445,6 +445,17 @@ COMMENT ON TABLE taskmq_checkpoints IS 'checkpoints, cursors and messages of lon
 COMMENT ON COLUMN taskmq_checkpoints.name IS 'kind and name of the value (policy/checkpoints.py)';
 COMMENT ON COLUMN taskmq_checkpoints.keep_until IS 'for a task that is being moved here: keep the value until then without the task';
 
+CREATE TABLE IF NOT EXISTS taskmq_budgets (
+    namespace VARCHAR(64) COLLATE "C" NOT NULL,
+    limit_key VARCHAR(512) COLLATE "C" NOT NULL,
+    kept_until BIGINT NOT NULL,
+    spending TEXT NOT NULL,
+    PRIMARY KEY (namespace, limit_key)
+);
+COMMENT ON TABLE taskmq_budgets IS 'budgets by key, while costs count or tasks are parked (policy/budget.py)';
+COMMENT ON COLUMN taskmq_budgets.kept_until IS 'when the row no longer matters';
+COMMENT ON COLUMN taskmq_budgets.spending IS 'recent costs and reservations, JSON';
+
 CREATE TABLE IF NOT EXISTS taskmq_schema (
     version INTEGER NOT NULL,
     PRIMARY KEY (version)

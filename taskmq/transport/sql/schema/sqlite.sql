@@ -307,6 +307,15 @@ CREATE TABLE IF NOT EXISTS taskmq_checkpoints (
     PRIMARY KEY (task_id, name)
 ) WITHOUT ROWID, STRICT;
 
+-- budgets by key, while costs count or tasks are parked (policy/budget.py)
+CREATE TABLE IF NOT EXISTS taskmq_budgets (
+    namespace TEXT NOT NULL,
+    limit_key TEXT NOT NULL,
+    kept_until INTEGER NOT NULL,  -- when the row no longer matters
+    spending TEXT NOT NULL,  -- recent costs and reservations, JSON
+    PRIMARY KEY (namespace, limit_key)
+) WITHOUT ROWID, STRICT;
+
 -- schema version of this database
 CREATE TABLE IF NOT EXISTS taskmq_schema (
     version INTEGER NOT NULL,

@@ -588,6 +588,18 @@ checkpoints = Table(
     sqlite_with_rowid=False,
 )
 
+budgets = Table(
+    "taskmq_budgets",
+    metadata,
+    Column("namespace", _bytes(64), primary_key=True),
+    Column("limit_key", _bytes(512), primary_key=True),
+    Column("kept_until", _Big, nullable=False, comment="when the row no longer matters"),
+    Column("spending", Text, nullable=False, comment="recent costs and reservations, JSON"),
+    comment="budgets by key, while costs count or tasks are parked (policy/budget.py)",
+    sqlite_strict=True,
+    sqlite_with_rowid=False,
+)
+
 ADDED = tuple(metadata.tables[name] for name in ADDED_TABLES)
 """Tables that were added later and that earlier versions can ignore."""
 

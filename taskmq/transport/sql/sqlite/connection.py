@@ -94,7 +94,14 @@ class SqliteEngine:
     plain = fast = False
     restart = 0.0
     capabilities = Capabilities(
-        durable=True, shared=True, reruns=True, debounce=True, batches=True, lists_claims=True, topics=True
+        durable=True,
+        shared=True,
+        reruns=True,
+        debounce=True,
+        batches=True,
+        lists_claims=True,
+        topics=True,
+        budgets=True,
     )
 
     def __init__(self, settings: Settings, namespace: str, clock: Clock | None = None) -> None:

@@ -27,7 +27,7 @@ _SHARED = (
     *("max_attempts", "replays", "created_at", "started_at", "worker", "idem_key", "tags", "attempt_log", "body"),
     *("version", "limit_key", "limit_n", "progress"),
 )
-_OF_TASK = ("retry_at", "due_at", "started", "cancel_requested")
+_OF_TASK = ("retry_at", "due_at", "started", "cancel_requested", "batch")
 _OF_HISTORY = ("finished_at", "delete_at", "reason", "error", "traceback", "result")
 _COLUMNS = ("queue", *_SHARED, *_OF_TASK, *_OF_HISTORY)
 

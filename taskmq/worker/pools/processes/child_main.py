@@ -189,7 +189,7 @@ class ChildMain:
             self._over_memory = memory > self._max_memory
         if blocked_by(outcome, work.partition):
             self._blocked.add((work.queue, work.partition))
-        return protocol.Ended(work.number, now, monotonic(), outcome, self._progress)
+        return protocol.Ended(work.number, now, monotonic(), outcome, self._progress, delivery.reported_cost)
 
     def _keep(self, ended: protocol.Ended) -> None:
         data = protocol.frame(ended)

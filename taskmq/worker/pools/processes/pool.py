@@ -374,7 +374,7 @@ class ProcessesPool(Pool):
         if message.number == child.running:
             child.deadline = child.verdict = None
             self._queue.running[slot.index] = None
-        job.ended = message.ended
+        job.ended, job.delivery.reported_cost = message.ended, message.reported_cost
         ran = None
         if message.started:
             job.started = message.started

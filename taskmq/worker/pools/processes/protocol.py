@@ -136,6 +136,7 @@ class Ended(msgspec.Struct, array_like=True, tag=2):
     ended: float
     outcome: Outcome
     progress: Progress | None = None
+    reported_cost: int | None = None
 
 
 class Returned(msgspec.Struct, array_like=True, tag=3):

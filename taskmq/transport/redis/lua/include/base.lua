@@ -6,6 +6,7 @@
 -- @include base             this file
 -- @include format           the string formats of tasks, partitions and queues, and their patterns
 -- @include window           a sliding window of starts
+-- @include budget           the budget of a limit key
 -- @include queue            a queue: settings, state, rate
 -- @include task             tasks as tables
 -- @include limits           concurrency limits by key

@@ -49,13 +49,15 @@ local function hides(candidate, member) return candidate.runs and not candidate.
 local function full(candidate, member)
   if not has_limit(candidate.q, spec_in(member)) then return false end
   local numbers, texts = numbers_and_texts(id_in(member))
-  return texts ~= nil and limits.free(texts.limit, texts.terms or numbers.slots) <= 0
+  if not texts or limits.admits(candidate.q, member, numbers, texts) then return false end
+  limits.block(candidate.q, member, numbers, texts)
+  return true
 end
 
 local function take_slot(candidate, member)
   if not has_limit(candidate.q, spec_in(member)) then return end
   local numbers, texts = numbers_and_texts(id_in(member))
-  if texts then limits.start(texts.limit, texts.terms or numbers.slots) end -- otherwise its record was deleted
+  if texts then limits.start(candidate.q, member, numbers, texts) end -- otherwise its record was deleted
 end
 
 -- Add a partition to the heap if this claim may take its next task.
@@ -291,7 +293,7 @@ local function park_ready(queue, partition, member, score)
     return
   end
   zrem(partition.plain and ready_list_of_spec(queue, spec_in(member)) or partition.line, member)
-  wait_for_slot(queue, partition, member, score, texts.limit, texts.terms or numbers.slots)
+  wait_for_slot(queue, partition, member, score, numbers, texts)
   raw[id] = as_text.parked(raw[id])
   sets[#sets + 1], sets[#sets + 2] = shared_prefix .. 't:' .. id, raw[id]
 end

@@ -58,7 +58,7 @@ local NUMBERS = {
   'z', 'delete_at',
   'w', 'weight', -- of its partition
   'n', 'max_running', -- of its partition
-  'l', 'slots', -- of its limit, if that has no rate
+  'l', 'slots', -- of its limit; or its cost, if the limit has terms
   't', 'retention',
   'k', 'key_life' -- its key's lifetime: 1 until it finishes, 2 a TTL, otherwise until it is deleted
 }

@@ -22,6 +22,10 @@
 -- opening:<q>      the same for lists that await a token, by the time when it becomes available
 -- booked           ZSET of the keys by the time when all their tokens are replenished, for listings and maintain.lua
 --
+-- A limit with a budget has terms too. budget.lua describes `budget:<key>`, which also holds the key's pause.
+--
+-- resuming:<q>     ZSET like `owing`, of the lists without terms whose key is paused, by the end of the pause
+--
 -- While a parked list is not empty, its tags grow by TURN_STEP in each round and stay far below 2^53. Once they exceed
 -- 2^49, a task that higher priorities have overtaken for that long may precede them once.
 --
@@ -31,6 +35,7 @@ local wake, wakes, limit_states
 do
 
 -- wakes: queue name → the number of waiters to wake
+limits.UNTIL_RESUMED = 2 ^ 52
 limit_states = {}
 resets[#resets + 1] = function()
   if next(limit_states) then limit_states = {} end
@@ -47,15 +52,21 @@ local function terms(encoded)
   if type(encoded) == 'number' then
     return remember_terms(encoded, {n = encoded, maximum = encoded, label = int_text(encoded)})
   end
-  local n, count, per, burst = match(encoded, '^(%d+),(%d+),(%d+),(%d+)$')
+  local n, count, per, burst, amount, milliseconds = match(encoded, '^(%d+),(%d+),(%d+),(%d+),?(%d*),?(%d*)$')
+  local rate, budget_period = count .. per .. burst, milliseconds ~= '' and milliseconds * 1000
   n, count, per, burst = tonumber(n), tonumber(count), tonumber(per), tonumber(burst)
   if n == 0 then n = nil end
+  if count == 0 then
+    return remember_terms(encoded,
+      {n = n, maximum = n or 100, label = encoded, amount = tonumber(amount), budget_period = budget_period})
+  end
   local period = burst == 0 and per % 1000 == 1 and per - 1 or nil -- marks a sliding window (queue.py)
   if burst == 0 then burst = count end
   local dividend = (period or per) + count - 1
   local cost = (dividend - dividend % count) / count
   return remember_terms(encoded, {
     n = n, maximum = n or burst, label = encoded, burst = burst, cost = cost,
+    rate = rate, count = count, per = per, amount = tonumber(amount), budget_period = budget_period,
     period = period and limits.window.span(count, period),
     legacy_period = period and limits.window.legacy_span(count, period),
   })
@@ -78,11 +89,14 @@ end
 local function limit(key)
   local limit_state = limit_states[key]
   if not limit_state then
-    local values = redis.call('MGET', shared_prefix .. 'limit:' .. key, shared_prefix .. 'rated:' .. key)
+    local values = redis.call('MGET', shared_prefix .. 'limit:' .. key, shared_prefix .. 'rated:' .. key,
+      shared_prefix .. 'budget:' .. key)
     local text, rated = values[1], values[2]
     limit_state = {
       key = key, running = 0, booked = 0, windows = {}, lines = {}, stored = text and true, rated = rated and true
     }
+    limit_state.budgeted = values[3] and true
+    limit_state.spending, limit_state.paused_until = limits.budget.parse(values[3])
     if text then
       limit_state.running = tonumber(match(text, '^%d+'))
       for name, spec, n, parked, owed, virtual_time, join_counter in
@@ -158,43 +172,107 @@ local function tokens_at(limit_state, limit_terms, time)
   return min(tokens, time >= window.last and limits.window.tokens(window, time) or 0)
 end
 
--- Return how many tasks with this limit may start. The result may be negative.
-local function free(limit_state, n)
+-- Return until when tasks with these terms leave the key's tokens to a list that has waited longer.
+local function yields_until(limit_state, limit_terms)
+  if limit_terms.amount then return 0 end
+  local own_seen, time = nil, 0
+  for _, parked_list in pairs(limit_state.lines) do
+    local other = terms(parked_list.n)
+    if other.rate == limit_terms.rate and not other.amount then own_seen = min(own_seen or math.huge, parked_list.seen) end
+  end
+  for _, parked_list in pairs(limit_state.lines) do
+    local other = terms(parked_list.n)
+    if other.per == limit_terms.per and not other.amount and other.count < limit_terms.count
+      and parked_list.seen < (own_seen or now)
+    then
+      time = max(time, limit_state.booked - (other.burst - 1) * other.cost)
+    end
+  end
+  return time
+end
+
+local function free_unless_paused(limit_state, n)
   local limit_terms = terms(n)
   local slots = limit_terms.n and limit_terms.n - limit_state.running
-  if not limit_terms.cost then return slots end
+  if not limit_terms.cost then return slots or limit_terms.maximum end
+  if yields_until(limit_state, limit_terms) > now then return 0 end
   local tokens = tokens_at(limit_state, limit_terms, now)
   return slots and min(slots, tokens) or tokens
 end
 
-function limits.free(key, n) return free(limit(key), n) end
+-- Return how many tasks with this limit may start, whatever their costs. The result may be negative.
+local function free(limit_state, n) return limit_state.paused_until > now and 0 or free_unless_paused(limit_state, n) end
 
--- Return the time of this parked list's next token, or nil if there is none or no slot is free for it.
-local function opens_at(limit_state, parked_list)
-  local limit_terms = terms(parked_list.n)
-  local token_count = max(0, tokens_at(limit_state, limit_terms, parked_list.seen)) + 1
-  if token_count > limit_terms.burst or (limit_terms.n and limit_state.running >= limit_terms.n) then return nil end
+-- Return a demand on the budget in these terms (budget.lua), or nil if they have none.
+local function new_need(name, spec, n, cost, priority)
+  local limit_terms = terms(n)
+  return limit_terms.amount and {
+    owner = parked_list_name(name, spec, n), amount = limit_terms.amount, period = limit_terms.budget_period,
+    cost = cost or 0, priority = priority
+  }
+end
+
+-- Return the state of a task's key, its n or terms, and its need. The task is given by its ready member and fields.
+local function demand(queue, member, numbers, texts)
+  local n, priority = texts.terms or numbers.slots, queue.aging > 0 and 0 or tonumber(priority_in(member))
+  return limit(texts.limit), n, new_need(queue.name, spec_in(member), n, numbers.slots, priority)
+end
+
+local function demand_of(queue, task) return demand(queue, ready_member(task), task.numbers, task.texts) end
+
+function limits.admits(queue, member, numbers, texts)
+  local limit_state, n, need = demand(queue, member, numbers, texts)
+  return free(limit_state, n) > 0 and (not need or limits.budget.fits(limit_state.spending, need))
+end
+
+-- Return when the first token comes that was not there at `seen`, or nil if none was missing.
+local function next_token_at(limit_state, limit_terms, seen)
+  local token_count = max(0, tokens_at(limit_state, limit_terms, seen)) + 1
+  if token_count > limit_terms.burst then return nil end
   local time = limit_state.booked - (limit_terms.burst - token_count) * limit_terms.cost
   return limit_terms.period and max(time, limits.window.room_at(window_of(limit_state, limit_terms), token_count))
     or time
 end
 
--- Record in the parked list's queue when its next token becomes available.
-local function expect(limit_state, parked_list)
-  local time = opens_at(limit_state, parked_list)
-  if time then
-    zadd(zset(queue_key('opening', parked_list.q)), parked_list.member, time)
-    mark_live(load_queue(parked_list.q))
-  else
-    zrem(zset(queue_key('opening', parked_list.q)), parked_list.member)
+-- Return when this parked list may next return a task, or nil if it waits for an event and not for a time.
+local function opens_at(limit_state, parked_list)
+  local limit_terms, paused_until = terms(parked_list.n), limit_state.paused_until
+  if paused_until > 0 then return paused_until ~= limits.UNTIL_RESUMED and paused_until or nil end
+  if limit_terms.n and limit_state.running >= limit_terms.n then return nil end
+  local need = new_need(parked_list.q, parked_list.spec, parked_list.n)
+  if need then
+    local lacks_token = limit_terms.cost and tokens_at(limit_state, limit_terms, now) <= 0
+    return max(lacks_token and next_token_at(limit_state, limit_terms, now) or 0,
+      limits.budget.opens_at(limit_state.spending, need))
+  end
+  local time = limit_terms.cost and next_token_at(limit_state, limit_terms, parked_list.seen)
+  return time and max(time, yields_until(limit_state, limit_terms))
+end
+
+local function timers(parked_list)
+  return zset(queue_key(parked_list.rated and 'opening' or 'resuming', parked_list.q))
+end
+
+-- Mark a key as changed, and record in the queue of each of its parked lists when the list opens.
+local function expect(limit_state)
+  limit_state.dirty = true
+  for _, parked_list in pairs(limit_state.lines) do
+    if parked_list.rated or limit_state.budgeted then
+      local time = opens_at(limit_state, parked_list)
+      if time then
+        zadd(timers(parked_list), parked_list.member, time)
+        mark_live(load_queue(parked_list.q))
+      else
+        zrem(timers(parked_list), parked_list.member)
+      end
+    end
   end
 end
 
 -- Mark a key as changed, and notify the queues whose parked lists are owed an unparking.
 local function save_limit(limit_state)
-  limit_state.dirty = true
+  expect(limit_state)
   for _, parked_list in pairs(limit_state.lines) do
-    if parked_list.rated then expect(limit_state, parked_list) end
     if parked_list.owed > 0 then
       zadd(zset(queue_key(parked_list.rated and 'returning' or 'owing', parked_list.q)), parked_list.member, 0)
       mark_live(load_queue(parked_list.q))
@@ -207,16 +285,28 @@ local function nothing_owed(parked_list)
   zrem(zset(queue_key(parked_list.rated and 'returning' or 'owing', parked_list.q)), parked_list.member)
 end
 
--- If a slot is free, allow one more task of this parked list to be unparked.
+-- If a slot is free, allow one more task of this parked list to be unparked, or with a budget all that fit.
 local function owe(limit_state, parked_list)
-  if parked_list and parked_list.owed < terms(parked_list.n).maximum and free(limit_state, parked_list.n) > 0 then
+  if not parked_list then return end
+  local limit_terms = terms(parked_list.n)
+  if limit_terms.amount then
+    if (opens_at(limit_state, parked_list) or math.huge) <= now then parked_list.owed = limit_terms.maximum end
+  elseif parked_list.owed < limit_terms.maximum and free_unless_paused(limit_state, parked_list.n) > 0 then
     parked_list.owed = parked_list.owed + 1
   end
 end
 
-function limits.start(key, n)
-  local limit_state, limit_terms = limit(key), terms(n)
-  limit_state.running, limit_state.dirty = limit_state.running + 1, true
+function limits.block(queue, member, numbers, texts)
+  local limit_state, _, need = demand(queue, member, numbers, texts)
+  if not need then return end
+  limits.budget.block(limit_state.spending, need)
+  expect(limit_state)
+end
+
+function limits.start(queue, member, numbers, texts)
+  local limit_state, n, need = demand(queue, member, numbers, texts)
+  local limit_terms = terms(n)
+  limit_state.running = limit_state.running + 1
   if limit_terms.cost then limit_state.booked = max(limit_state.booked, now) + limit_terms.cost end
   if limit_terms.period then
     local current_window, name = window_of(limit_state, limit_terms)
@@ -225,9 +315,16 @@ function limits.start(key, n)
     end
     limit_state.windows[name] = limits.window.add(current_window, 1, now)
   end
-  for _, parked_list in pairs(limit_state.lines) do
-    if parked_list.rated then expect(limit_state, parked_list) end
-  end
+  if need then limits.budget.start(limit_state.spending, need) end
+  expect(limit_state)
+end
+
+-- Replace the charge of a finished attempt, before its slot is released. `cost` and `started_ago` may be nil.
+function limits.correct(task, cost, claimed_at, started_ago)
+  local limit_state, _, need = demand_of(load_queue(task.texts.queue), task)
+  if not need then return end
+  local started_at = started_ago and max(claimed_at, now - started_ago) or claimed_at
+  limits.budget.correct(limit_state.spending, need, cost or need.cost, claimed_at, started_at)
 end
 
 function limits.release(key)
@@ -239,10 +336,31 @@ end
 
 -- Record that a ready task cannot use the free slot that it was counted for, so that another task may.
 function limits.missed(queue, task)
-  local key, n = limit_of(task)
-  if not key then return end
-  local limit_state = limit(key)
+  if not task.texts.limit then return end
+  local limit_state, n, need = demand_of(queue, task)
+  if need then limits.budget.cancel(limit_state.spending, need.owner) end
   owe(limit_state, limit_state.lines[parked_list_name(queue.name, task.spec, n)])
+  save_limit(limit_state)
+end
+
+-- ── pauses ──
+
+function limits.pause(key, time)
+  if time <= now then return end
+  local limit_state = limit(key)
+  limit_state.paused_until, limit_state.budgeted = max(limit_state.paused_until, time), true
+  expect(limit_state)
+end
+
+function limits.resume(key)
+  local limit_state = limit(key)
+  if limit_state.paused_until == 0 then return end
+  limit_state.paused_until = 0
+  for _, parked_list in pairs(limit_state.lines) do
+    local limit_terms = terms(parked_list.n)
+    if not limit_terms.amount then parked_list.owed = limit_terms.maximum end
+    owe(limit_state, parked_list)
+  end
   save_limit(limit_state)
 end
 
@@ -331,14 +449,15 @@ end
 -- ── parking and unparking ──
 
 -- Park a task. `member` and `score` are its entry in the ready list, and name and weight are those of its partition.
-function limits.park(queue, member, score, key, n, name, weight)
-  local spec = spec_in(member)
-  local limit_state, list_name = limit(key), parked_list_name(queue.name, spec, n)
-  local parked_list = limit_state.lines[list_name] or new_parked_list(key, queue.name, spec, n)
+function limits.park(queue, member, score, numbers, texts, name, weight)
+  local limit_state, n, need = demand(queue, member, numbers, texts)
+  if need then limits.budget.reserve(limit_state.spending, need).is_stale = true end
+  local list_name = parked_list_name(queue.name, spec_in(member), n)
+  local parked_list = limit_state.lines[list_name] or new_parked_list(texts.limit, queue.name, spec_in(member), n)
   limit_state.lines[list_name] = parked_list
-  parked_list.parked, limit_state.dirty = parked_list.parked + 1, true
+  parked_list.parked = parked_list.parked + 1
   add(queue, parked_list, member, score, name, weight)
-  if parked_list.rated then expect(limit_state, parked_list) end
+  expect(limit_state)
 end
 
 -- Remove a parked task that returns to its ready list or has finished.
@@ -351,7 +470,12 @@ function limits.unpark(queue, task)
   if parked_list.parked == 0 then
     limit_state.lines[list_name] = nil
     nothing_owed(parked_list)
-    if parked_list.rated then zrem(zset(queue_key('opening', parked_list.q)), parked_list.member) end
+    if parked_list.rated or limit_state.budgeted then zrem(timers(parked_list), parked_list.member) end
+  end
+  local reservation = limits.budget.reservation(limit_state.spending, list_name)
+  if reservation and reservation.granted == 0 then
+    reservation.is_stale = true
+    if parked_list.parked == 0 then limits.budget.cancel(limit_state.spending, list_name) end
   end
   save_limit(limit_state)
 end
@@ -389,24 +513,39 @@ function limits.owing_lines(queue)
   return parked_lists
 end
 
--- Credit newly available tokens to at most `maximum` parked lists of a queue. Returns the number of lists.
-function limits.open(queue, maximum)
-  local entries, due_members = walk({zset(queue_key('opening', queue.name))}, 1, HALF), {}
-  while #due_members < maximum do
+local function due_timers(queue, kind, maximum)
+  local entries, members = walk({zset(queue_key(kind, queue.name))}, 1, HALF), {}
+  while #members < maximum do
     local member, due_at = entries()
     if not member or due_at > now then break end
-    due_members[#due_members + 1] = member
+    members[#members + 1] = member
   end
-  for i = 1, #due_members do
-    local n, key, spec = match(due_members[i], pattern.RATED_MEMBER)
+  return members
+end
+
+-- Owe returns to at most `maximum` parked lists of a queue whose time has come. Returns the number of lists.
+function limits.open(queue, maximum)
+  local resuming = due_timers(queue, 'resuming', maximum)
+  local opening = due_timers(queue, 'opening', maximum - #resuming)
+  for i = 1, #resuming do
+    zrem(zset(queue_key('resuming', queue.name)), resuming[i]) -- an older worker may have emptied the list
+    limits.resume(match(resuming[i], '^(.*)%z%d+%z%d+$'))
+  end
+  for i = 1, #opening do
+    local n, key, spec = match(opening[i], pattern.RATED_MEMBER)
     local limit_state, limit_terms = limit(key), terms(n)
     local parked_list = limit_state.lines[parked_list_name(queue.name, tonumber(spec), n)]
-    local gained =
-      max(0, tokens_at(limit_state, limit_terms, now)) - max(0, tokens_at(limit_state, limit_terms, parked_list.seen))
-    parked_list.owed, parked_list.seen = min(limit_terms.maximum, parked_list.owed + gained), now
+    if limit_state.paused_until <= now then limits.resume(key) end
+    if limit_terms.amount then
+      owe(limit_state, parked_list)
+    else
+      local gained =
+        max(0, tokens_at(limit_state, limit_terms, now)) - max(0, tokens_at(limit_state, limit_terms, parked_list.seen))
+      parked_list.owed, parked_list.seen = min(limit_terms.maximum, parked_list.owed + gained), now
+    end
     save_limit(limit_state)
   end
-  return #due_members
+  return #resuming + #opening
 end
 
 -- Return the ids of up to `maximum` tasks that will probably be unparked from this list, so that they can be read
@@ -436,26 +575,39 @@ function limits.first_owed(queue, list_id)
   end
 end
 
--- Record that a task was unparked from this list and can start.
-function limits.returned(queue, list_id)
-  local limit_state = limit(list_id.key)
-  local parked_list = limit_state.lines[parked_list_name(queue.name, list_id.spec, list_id.n)]
-  if parked_list then
-    parked_list.owed, limit_state.dirty = parked_list.owed - 1, true
+-- Return whether the cost of a parked list's next task fits. If not, the list is owed nothing more.
+function limits.grant(queue, task)
+  local limit_state, _, need = demand_of(queue, task)
+  if not need or limits.budget.grant(limit_state.spending, need) then return true end
+  limit_state.lines[need.owner].owed = 0
+  nothing_owed(limit_state.lines[need.owner])
+  expect(limit_state)
+  return false
+end
+
+-- Record that a task was unparked. If it cannot start, its list stays owed a return.
+function limits.returned(queue, task, can_start)
+  local limit_state, n, need = demand_of(queue, task)
+  local parked_list = limit_state.lines[parked_list_name(queue.name, task.spec, n)]
+  if can_start and parked_list then parked_list.owed = parked_list.owed - 1 end
+  if need and not can_start then
+    limits.budget.revoke(limit_state.spending, need)
+    expect(limit_state)
   end
 end
 
--- Delete the rate state of some keys whose tokens are all replenished. That state has no TTL, because a full server
+-- Delete the state of some keys whose tokens, costs and pauses are over. That state has no TTL, because a full server
 -- with a volatile-… policy would evict it and let too many tasks start.
 function limits.forget(maximum)
   local spent =
     redis.call('ZRANGEBYSCORE', shared_prefix .. 'booked', '-inf', int_text(now), 'LIMIT', '0', int_text(maximum))
   if #spent == 0 then return end
-  local keys = {}
-  for i = 1, #spent do keys[i] = shared_prefix .. 'rated:' .. spent[i] end
-  local rate_states = redis.call('MGET', unpack(keys))
   for i = 1, #spent do
-    if rate_states[i] and not match(rate_states[i], '\t') then write('DEL', keys[i]) end -- it has no parked tasks
+    local limit_state = limit(spent[i])
+    if not next(limit_state.lines) then
+      if limit_state.paused_until <= now then limit_state.paused_until = 0 end
+      limit_state.dirty = true -- the commit deletes the state that no longer matters
+    end
   end
   write('ZREM', shared_prefix .. 'booked', unpack(spent))
 end

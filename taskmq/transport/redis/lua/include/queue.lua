@@ -332,8 +332,10 @@ end
 local function next_due_time(queue)
   local next_at = next_start_at(queue)
   if queue.limited then -- a token for a parked task also counts
-    local _, due_at = zfirst(zset(queue_key('opening', queue.name)))
-    if due_at and (not next_at or due_at < next_at) then next_at = due_at end
+    for _, kind in ipairs({'opening', 'resuming'}) do
+      local _, due_at = zfirst(zset(queue_key(kind, queue.name)))
+      if due_at and (not next_at or due_at < next_at) then next_at = due_at end
+    end
   end
   for i = 1, queue.due and 4 or 0 do -- an expiring task is not work
     local _, due_at = zfirst(queue_set(queue, DUE[i]))

@@ -67,15 +67,15 @@ end
 
 -- Keep a task out of its ready list until its limit has a slot. This blocks an ordered partition. `member` and `score`
 -- are its entry in the ready list.
-function wait_for_slot(queue, partition, member, score, key, n)
+function wait_for_slot(queue, partition, member, score, numbers, texts)
   count_aside(queue, partition, 1)
   if partition.ordered then add_parked(queue, partition, score, member) end
-  limits.park(queue, member, score, key, n, partition.code, partition.weight)
+  limits.park(queue, member, score, numbers, texts, partition.code, partition.weight)
 end
 
 function park(queue, task, partition)
   task.state = 'P'
-  wait_for_slot(queue, partition, ready_member(task), ready_score(queue, task), limit_of(task))
+  wait_for_slot(queue, partition, ready_member(task), ready_score(queue, task), task.numbers, task.texts)
   in_place(queue, task)
 end
 
@@ -98,10 +98,9 @@ end
 function enter(queue, task)
   local partition = partition_or_new(queue, partition_code(task))
   if not partition.plain then configure_partition(queue, partition, task) end
-  local key, n = limit_of(task)
-  if key then
+  if task.texts.limit then
     if not queue.limited then queue.limited, queue.dirty = true, true end
-    if not partition.ordered and limits.free(key, n) <= 0 then
+    if not partition.ordered and not limits.admits(queue, ready_member(task), task.numbers, task.texts) then
       park(queue, task, partition)
       return update_eligibility(queue, partition)
     end
@@ -241,15 +240,15 @@ function return_parked(queue, maximum)
       local member = limits.first_owed(queue, owing[i])
       if not member then break end
       local task = load_task(id_in(member))
+      if not limits.grant(queue, task) then break end
       local partition = get_partition(queue, partition_code(task))
       leave(queue, task, partition)
       make_ready(queue, task, partition)
       update_eligibility(queue, partition)
       moved = moved + 1
       -- If this task cannot use the slot now, the next one is unparked as well.
-      if partition.plain or (partition.live and not (partition.ordered and zfirst(partition.line) ~= member)) then
-        limits.returned(queue, owing[i])
-      end
+      limits.returned(queue, task,
+        partition.plain or (partition.live and not (partition.ordered and zfirst(partition.line) ~= member)))
     end
   end
   return max(moved, opened)

@@ -1,0 +1,227 @@
+"""The budget of a limit key (model.md §8): a sliding window of costs, and reservations for tasks that do not fit yet.
+
+Spending
+    A claim charges the task's cost. Charges are summed in slots of a hundredth of the period, and a slot counts until
+    one period after its last charge. A charge may therefore count slightly too long, and never too briefly. When the
+    attempt ends, ``correct`` moves the charge to the time at which the handler started, with the reported cost.
+
+Reservations
+    Small tasks would always fit before a large one. So each parked list (limits.py) *reserves* the cost of its next
+    task, and a task fits only if it leaves room for the reservations ahead of it: those of a higher priority, and
+    earlier ones of its own priority. After a start, the list's reservation moves to the end, so lists take turns.
+
+    A list returns tasks while their costs fit together. These are *granted*, and only they can use the reservation. The
+    list returns no more until they have started or are parked again.
+
+    Claims renew a reservation once in each period. It expires after two, so a queue without workers does not keep it.
+
+The Redis scripts have the same functions in ``lua/include/budget.lua``.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from taskmq.policy.window import MAX_MARGIN
+from taskmq.queue import Budget
+
+SLOTS = 100
+ALREADY = 1
+"""A time that has always passed."""
+
+
+def span(period: int) -> int:
+    """Return how long a charge counts. The margin allows for the time that a handler needs to make its request."""
+    return period + min(period // 120, MAX_MARGIN)
+
+
+class Charge(msgspec.Struct, array_like=True):
+    """The sum of the costs in one slot, and the time of the last."""
+
+    at: int
+    amount: int
+
+
+class Reservation(msgspec.Struct, array_like=True):
+    """One parked list's place in the order of a key.
+
+    * ``owner``: Identifies the list.
+    * ``cost``, ``priority``: Those of the list's next task.
+    * ``is_stale``: Whether another task may be next by now.
+    * ``granted``, ``granted_cost``: The number and the total cost of the returned tasks that have not started.
+    """
+
+    owner: str
+    expires_at: int
+    cost: int = 0
+    priority: int = 0
+    is_stale: bool = False
+    granted: int = 0
+    granted_cost: int = 0
+
+
+class Need(msgspec.Struct, frozen=True):
+    """A task's demand on a budget. ``owner`` identifies the list in which the task would be parked."""
+
+    owner: str
+    budget: Budget
+    cost: int
+    priority: int
+
+
+class Spending(msgspec.Struct, array_like=True):
+    """The recent charges and the reservations of one key. ``period`` is the longest period of the charged tasks.
+
+    Call ``prune`` before the other methods whenever the time has changed.
+    """
+
+    period: int = 0
+    charges: list[Charge] = []
+    reservations: list[Reservation] = []
+
+    def prune(self, now: int) -> None:
+        """Drop the charges that no longer count and the reservations that have expired."""
+        while self.charges and self.charges[0].at + span(self.period) <= now:
+            del self.charges[0]
+        if not self.charges:
+            self.period = 0
+        self.reservations = [reservation for reservation in self.reservations if reservation.expires_at > now]
+
+    @property
+    def kept_until(self) -> int:
+        """The time from which nothing here matters."""
+        charged_until = self.charges[-1].at + span(self.period) if self.charges else 0
+        return max([charged_until, *(reservation.expires_at for reservation in self.reservations)])
+
+    def spent(self, period: int, now: int) -> int:
+        """Return the sum of the charges that count against a budget with this period."""
+        cutoff = now - span(period)
+        return sum(charge.amount for charge in self.charges if charge.at > cutoff)
+
+    def room_at(self, budget: Budget, amount: int) -> int | None:
+        """Return the time from which this amount fits, or None if it exceeds the budget."""
+        if amount > budget.amount:
+            return None
+        for charge in reversed(self.charges):
+            amount += charge.amount
+            if amount > budget.amount:
+                return charge.at + span(min(budget.period_us, self.period))
+        return ALREADY
+
+    def _charge(self, budget: Budget, amount: int, at: int) -> None:
+        if not amount:
+            return
+        self.period = max(self.period, budget.period_us)
+        width = self.period // SLOTS
+        index = len(self.charges)
+        while index and self.charges[index - 1].at // width > at // width:
+            index -= 1
+        if index and (charge := self.charges[index - 1]).at // width == at // width:
+            charge.at, charge.amount = max(charge.at, at), charge.amount + amount
+        else:
+            self.charges.insert(index, Charge(at, amount))
+
+    def correct(self, budget: Budget, estimate: int, cost: int, claimed_at: int, started_at: int, now: int) -> None:
+        """Replace a claim's charge by the attempt's cost. The part above the estimate is charged now."""
+        if claimed_at + span(budget.period_us) > now:
+            for index, charge in enumerate(self.charges):
+                if charge.at >= claimed_at:
+                    charge.amount -= estimate
+                    if charge.amount <= 0:
+                        del self.charges[index]
+                    break
+        if started_at + span(budget.period_us) > now:
+            self._charge(budget, min(estimate, cost), started_at)
+        self._charge(budget, max(0, cost - estimate), now)
+
+    # ── reservations ──
+
+    def reservation(self, owner: str) -> Reservation | None:
+        """Return a list's reservation, if it has one."""
+        return next((reservation for reservation in self.reservations if reservation.owner == owner), None)
+
+    def _ahead(self, owner: str, priority: int) -> list[Reservation]:
+        """Return the reservations of other lists for which a task must leave room."""
+        ahead, lowest_priority = [], priority
+        for reservation in self.reservations:
+            if reservation.owner == owner:
+                lowest_priority = priority + 1
+            elif reservation.priority >= lowest_priority:
+                ahead.append(reservation)
+        return ahead
+
+    def _has_room(self, need: Need, extra: int, now: int) -> bool:
+        reserved = sum(reservation.cost for reservation in self._ahead(need.owner, need.priority))
+        return self.spent(need.budget.period_us, now) + reserved + extra + need.cost <= need.budget.amount
+
+    def fits(self, need: Need, now: int) -> bool:
+        """Return whether a ready task may start."""
+        own = self.reservation(need.owner)
+        return self._has_room(need, 0 if own is None or _takes_over(need, own) else own.cost, now)
+
+    def start(self, need: Need, now: int) -> None:
+        """Charge a claimed task."""
+        self._charge(need.budget, need.cost, now)
+        own = self.reservation(need.owner)
+        if own is not None and own.granted:
+            if _takes_over(need, own):
+                own.cost = 0
+                self.reservations.remove(own)
+                self.reservations.append(own)
+            self.revoke(need)
+
+    def reserve(self, need: Need, now: int) -> Reservation:
+        """Return the reservation of a task's list. If there is none, reserve the task's cost."""
+        own = self.reservation(need.owner)
+        if own is None:
+            own = Reservation(need.owner, now + 2 * span(need.budget.period_us), need.cost, need.priority)
+            self.reservations.append(own)
+        return own
+
+    def block(self, need: Need, now: int) -> None:
+        """Make the tasks behind a ready task wait, because a claim has found that it cannot start."""
+        own = self.reserve(need, now)
+        if not own.cost or need.priority > own.priority:
+            own.cost, own.priority = need.cost, need.priority
+        own.granted = own.granted_cost = 0
+
+    def grant(self, need: Need, now: int) -> bool:
+        """Return whether a list's next task fits with those that it has already returned, and count it if so."""
+        own, lifetime = self.reserve(need, now), span(need.budget.period_us)
+        if not own.granted:
+            own.cost, own.priority, own.is_stale = need.cost, need.priority, False
+            if own.expires_at - lifetime <= now:
+                own.expires_at = now + 2 * lifetime
+        if not self._has_room(need, own.granted_cost, now):
+            return False
+        own.granted, own.granted_cost = own.granted + 1, own.granted_cost + need.cost
+        return True
+
+    def revoke(self, need: Need) -> None:
+        """Stop counting a granted task. The reservation ends with the last."""
+        own = self.reservation(need.owner)
+        if own is not None:
+            own.granted, own.granted_cost = own.granted - 1, max(0, own.granted_cost - need.cost)
+            if own.granted <= 0:
+                self.cancel(need.owner)
+
+    def cancel(self, owner: str) -> None:
+        """End a list's reservation."""
+        self.reservations = [reservation for reservation in self.reservations if reservation.owner != owner]
+
+    def opens_at(self, owner: str, budget: Budget) -> int:
+        """Return when a claim should next examine a parked list."""
+        own = self.reservation(owner)
+        if own is not None and own.granted:
+            return own.expires_at
+        if own is None or own.is_stale:
+            return ALREADY
+        ahead = self._ahead(owner, own.priority)
+        room_at = self.room_at(budget, own.cost + sum(reservation.cost for reservation in ahead))
+        renewal_at = own.expires_at - span(budget.period_us)
+        return min(room_at or renewal_at, renewal_at, *(reservation.expires_at for reservation in ahead))
+
+
+def _takes_over(need: Need, own: Reservation) -> bool:
+    """Return whether a task may use the room that its list has reserved."""
+    return need.priority > own.priority or (own.granted > 0 and need.cost >= own.cost)

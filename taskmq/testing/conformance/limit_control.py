@@ -1,0 +1,83 @@
+"""Operators list, pause and resume limit keys, and change live partitions (§8)."""
+
+from __future__ import annotations
+
+from taskmq.queue import Limit
+from taskmq.testing.conformance.kit import SECOND, Kit, names, needs, occupy
+from taskmq.transport.base import Backlog, Maintain
+from taskmq.transport.limit_control import ControlsLimits
+from taskmq.transport.markers import require
+
+
+def _controls(kit: Kit) -> ControlsLimits:
+    return require(kit.store, ControlsLimits, "a store with budgets must implement ControlsLimits")
+
+
+@needs("budgets")
+def paused_key_waits_until_it_is_resumed(kit: Kit) -> None:
+    """A pause covers current and future tasks, and outlasts maintenance (§8)."""
+    for limit in (Limit("k", 5), Limit("k", rate="100/m"), Limit("k", budget="100/m")):
+        kit.store.flush()
+        kit.publish("T1", limit=limit)
+        _controls(kit).pause_limit("k", None)
+        kit.publish("T2", limit=limit)
+        kit.advance(3600)
+        kit.store.maintain(Maintain())
+        assert kit.claim(9) == []
+        _controls(kit).resume_limit("k")
+        assert kit.claim(9) == ["T1", "T2"]
+
+
+@needs("budgets")
+def pause_of_an_idle_key_ends_by_itself(kit: Kit) -> None:
+    """A key is listed while it is paused, and forgotten afterwards (§8)."""
+    kit.publish("T1", limit=Limit("k", 1))
+    assert kit.work_off() == ["T1"]
+    _controls(kit).pause_limit("k", 10 * SECOND)
+    assert [info.paused_until for info in _controls(kit).busy_limits()] == [kit.store.now() + 10 * SECOND]
+    kit.advance(10)
+    assert _controls(kit).busy_limits() == []
+    kit.store.maintain(Maintain())
+    assert kit.store.limits() == []
+    kit.publish("T2", limit=Limit("k", 1))
+    assert kit.claim() == ["T2"]
+
+
+@needs("budgets")
+def busy_keys_are_listed_in_pages(kit: Kit) -> None:
+    """Each page continues behind the last key of the previous one, and omits idle keys (§8)."""
+    kit.publish("idle", limit=Limit("k0", rate="1/h"))
+    assert kit.work_off() == ["idle"]
+    for key in names("k", 5):
+        occupy(kit, Limit(key, 1), key)
+    pages = [_controls(kit).busy_limits(after=after, limit=2) for after in ("", "k2", "k4", "k5")]
+    assert [[info.key for info in page] for page in pages] == [["k1", "k2"], ["k3", "k4"], ["k5"], []]
+
+
+@needs("budgets")
+def backlog_has_its_wait_and_says_whether_it_can_start(kit: Kit) -> None:
+    """A backlog is open once its limit has room, even if no worker has claimed since (§8)."""
+    limit, enqueued_at = Limit("k", rate="1/m"), kit.store.now()
+    occupy(kit, limit)
+    kit.publish("T1", "T2", priority=3, limit=limit)
+    for is_open in (False, True):
+        kit.advance(40)
+        (info,) = _controls(kit).busy_limits()
+        assert (info.running, info.parked, info.waiting_since) == (1, 2, enqueued_at)
+        assert info.backlogs == (Backlog(queue="q", parked=2, since=enqueued_at, priority=3, is_open=is_open),)
+
+
+@needs("budgets")
+def live_partition_takes_new_settings(kit: Kit) -> None:
+    """A changed ``max_running`` and ``weight`` apply to the next claim (§8)."""
+    change = _controls(kit).change_partition
+    assert not change("q", "a", 2, None)
+    kit.publish(*names("A", 12), partition="a", most=1)
+    assert kit.claim(9) == ["A1"]
+    assert change("q", "a", None, 3)
+    assert kit.claim(9) == ["A2", "A3"]
+    assert change("q", "a", 3, 0)
+    kit.publish(*names("B", 12), partition="b")
+    assert sum(name.startswith("A") for name in kit.claim(8)) == 6
+    assert not change("q", "absent", 2, None)
+    assert kit.partition("absent") is None

@@ -1,0 +1,55 @@
+"""The optional store operations with which operators control limit keys and the settings of partitions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Protocol, runtime_checkable
+
+from taskmq.errors import InvalidArgument
+from taskmq.transport.base import LimitInfo, Transport
+from taskmq.transport.inspection import Backlog
+from taskmq.transport.markers import marked_by
+
+BACKLOG_SAMPLE = 20
+"""How many of a parked list's next tasks are read to find its longest wait."""
+SUPPORTED_STORES = "redis://, postgresql://, mysql:// and sqlite://"
+
+
+@runtime_checkable
+@marked_by("busy_limits")
+class ControlsLimits(Protocol):
+    """A store that can list and pause limit keys, and change the settings of a partition."""
+
+    def busy_limits(self, keys: Sequence[str] = (), *, after: str = "", limit: int = 50) -> list[LimitInfo]:
+        """Return one page of the keys that have running or parked tasks or a pause, in order, with their backlogs.
+
+        The page begins behind the key ``after``. Its cost does not depend on the number of other keys. With ``keys``,
+        return those keys instead, also if they only have recent starts.
+        """
+        ...
+
+    def pause_limit(self, key: str, duration: int | None) -> None:
+        """Let no task with this key start for ``duration``, or until it is resumed. A longer pause is kept."""
+        ...
+
+    def resume_limit(self, key: str) -> None:
+        """End the pause of a key."""
+        ...
+
+    def change_partition(self, queue: str, code: str, weight: int | None, max_running: int | None) -> bool:
+        """Change the given settings of a live partition, and return False if there is none.
+
+        None keeps a setting, and a ``max_running`` of 0 removes the bound.
+        """
+        ...
+
+
+def require_budgets(store: Transport) -> None:
+    """Raise InvalidArgument if the store cannot enforce budgets."""
+    if not store.capabilities.budgets:
+        raise InvalidArgument(f"the store {store.name} does not support Limit(budget=…); {SUPPORTED_STORES} do")
+
+
+def in_order(backlogs: Iterable[Backlog]) -> tuple[Backlog, ...]:
+    """Sort backlogs in the same way for every store."""
+    return tuple(sorted(backlogs, key=lambda item: (item.queue, item.since, item.priority, item.parked, item.is_open)))

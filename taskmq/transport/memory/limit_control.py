@@ -1,0 +1,55 @@
+"""The memory store's operations of ``transport/limit_control.py``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from itertools import islice
+
+from taskmq.policy.limits import UNTIL_RESUMED
+from taskmq.transport.inspection import Backlog, LimitInfo
+from taskmq.transport.limit_control import BACKLOG_SAMPLE, in_order
+from taskmq.transport.memory.inspect import MemoryInspect
+
+
+class MemoryLimitControl(MemoryInspect):
+    """List and pause limit keys, and change the settings of partitions."""
+
+    def busy_limits(self, keys: Sequence[str] = (), *, after: str = "", limit: int = 50) -> list[LimitInfo]:
+        with self._lock:
+            self._now()
+            keys = keys or list(islice(self._limits.busy_keys(after), limit))
+            infos = self._limits.infos(keys) if keys else []
+            return [replace(info, backlogs=in_order(self._backlogs(info.key))) for info in infos]
+
+    def _backlogs(self, key: str) -> Iterator[Backlog]:
+        for queue, parked, seqs, is_open in self._limits.backlogs(key, BACKLOG_SAMPLE):
+            tasks = [self._queues[queue].tasks[seq] for seq in seqs]
+            since, priority = min((task.ready_at(), task.message.priority) for task in tasks)
+            yield Backlog(queue=queue, parked=parked, since=since, priority=priority, is_open=is_open)
+
+    def pause_limit(self, key: str, duration: int | None) -> None:
+        with self._lock:
+            now = self._now()
+            self._limits.pause(key, UNTIL_RESUMED if duration is None else now + duration)
+
+    def resume_limit(self, key: str) -> None:
+        with self._lock:
+            self._now()
+            self._limits.resume(key)
+            self._work.notify_all()
+
+    def change_partition(self, queue: str, code: str, weight: int | None, max_running: int | None) -> bool:
+        with self._lock:
+            now, record = self._now(), self._queues.get(queue)
+            if record is None:
+                return False
+            self._promote(record, now)
+            partition = record.partitions.get(code)
+            if partition is not None:
+                partition.weight = weight or partition.weight
+                partition.max_running = partition.max_running if max_running is None else max_running or None
+                record.update_eligibility(partition)
+            record.release_missed_slots()
+            self._work.notify_all()
+            return partition is not None

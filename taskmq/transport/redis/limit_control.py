@@ -1,0 +1,84 @@
+"""The Redis store's operations of ``transport/limit_control.py``. A cluster applies them to each queue's keys."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+from taskmq.transport.base import Backlog, LimitInfo
+from taskmq.transport.limit_control import BACKLOG_SAMPLE, in_order
+from taskmq.transport.redis.client.scripts import script
+from taskmq.transport.redis.inspect import PARTITION, RedisInspect
+from taskmq.transport.redis.records import Record
+
+PAUSE_LIMIT = script("pause_limit")
+_ID_OFFSET = 11
+"""Where the task's id begins in a ready member (lua/include/format.lua)."""
+
+
+class RedisLimitControl(RedisInspect):
+    """List and pause limit keys, and change the settings of partitions."""
+
+    def busy_limits(self, keys: Sequence[str] = (), *, after: str = "", limit: int = 50) -> list[LimitInfo]:
+        infos = self.limits(keys) if keys else self._busy_page(after, limit)
+        backlogs: dict[str, list[Backlog]] = {info.key: [] for info in infos}
+        for home in self._homes():
+            for key, backlog in self._backlogs(home, [info for info in infos if info.parked]):
+                backlogs[key].append(backlog)
+        return [replace(info, backlogs=in_order(backlogs[info.key])) for info in infos]
+
+    def _busy_page(self, after: str, limit: int) -> list[LimitInfo]:
+        """Return a page of busy keys. The index also has keys whose pause has ended, until maintenance removes them."""
+        infos: list[LimitInfo] = []
+        while len(infos) < limit:
+            count = limit - len(infos)
+            pages = self._commands(
+                [("ZRANGEBYLEX", self._at(home).limits, f"({after}", "+", "LIMIT", 0, count) for home in self._homes()]
+            )
+            keys = sorted({key.decode() for page in pages for key in page})[:count]
+            if not keys:
+                break
+            infos += [info for info in self.limits(keys) if info.running or info.parked or info.paused_until]
+            after = keys[-1]
+        return infos
+
+    def _backlogs(self, home: str, infos: Sequence[LimitInfo]) -> Iterator[tuple[str, Backlog]]:
+        at, now = self._at(home), self.now()
+        replies = self._commands([("MGET", at.limit(info.key), at.rated(info.key)) for info in infos])
+        for info, texts in zip(infos, replies, strict=True):
+            for line in (line for text in texts for line in (text or b"").decode().split("\n")[1:-1]):
+                queue, spec, terms, parked, owed, *_ = line.split("\t")
+                timers, member = (
+                    ("opening", f"{terms}\0{info.key}\0{spec:0>4}")
+                    if "," in terms
+                    else ("resuming", f"{info.key}\0{terms:0>7}\0{spec:0>4}")
+                )
+                members, opens_at = self._commands(
+                    [
+                        ("ZRANGE", at.parked(queue, int(spec), terms, info.key.encode()), 0, BACKLOG_SAMPLE - 1),
+                        ("ZSCORE", at.of_queue(timers, queue), member),
+                    ]
+                )
+                stored = self._commands([("GET", at.task(member[_ID_OFFSET:].decode())) for member in members])
+                tasks = [Record(record) for record in stored if record]
+                if tasks:
+                    since, priority = min((task.cold.get(b"r") or task.available_at(), task.priority) for task in tasks)
+                    is_open = not info.paused_until and (int(owed) > 0 or float(opens_at or "inf") <= now)
+                    yield (
+                        info.key,
+                        Backlog(queue=queue, parked=int(parked), since=since, priority=priority, is_open=is_open),
+                    )
+
+    def pause_limit(self, key: str, duration: int | None) -> None:
+        for home in self._homes():
+            self._run(PAUSE_LIMIT, key, "" if duration is None else duration, home=home, idempotent=True)
+
+    def resume_limit(self, key: str) -> None:
+        for home in self._homes():
+            self._run(PAUSE_LIMIT, key, "resume", home=home, idempotent=True)
+
+    def change_partition(self, queue: str, code: str, weight: int | None, max_running: int | None) -> bool:
+        if not self._runner.command("EXISTS", self._at(self._home(queue)).of_queue("state", queue)):
+            return False
+        settings = ("" if value is None else value for value in (weight, max_running))
+        return bool(self._run(PARTITION, "change", queue, code, *settings, home=self._home(queue), idempotent=True))

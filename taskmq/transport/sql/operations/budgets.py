@@ -1,0 +1,67 @@
+"""Store the budgets of limit keys and the costs of parked tasks. The rules are in policy/budget.py.
+
+``taskmq_budgets`` is accessed only for keys that have a budget, under the lock of the limits.
+
+A task's cost is in its column ``limit_n``. The indexes of parked tasks contain that column, but tasks with different
+costs share a parked list. While a task is parked, ``limit_n`` is therefore 0, and the negated cost is in ``batch``,
+which only running tasks need.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import msgspec
+
+from taskmq.policy.budget import Spending
+from taskmq.transport.sql.session import Session
+
+Query = Callable[..., Sequence[Sequence[Any]]]
+
+_LOAD = "SELECT limit_key, spending FROM taskmq_budgets WHERE namespace=:namespace AND limit_key IN @keys"
+_INSERT = """
+INSERT INTO taskmq_budgets(namespace, limit_key, kept_until, spending)
+VALUES (:namespace, :key, :kept_until, :spending)
+"""
+_DELETE_ALL = "DELETE FROM taskmq_budgets WHERE namespace=:namespace"
+_DELETE = f"{_DELETE_ALL} AND limit_key=:key"
+_DELETE_IF_OVER = f"{_DELETE} AND kept_until<=:now"
+_HIDE_COSTS = "UPDATE taskmq_tasks SET batch=-limit_n, limit_n=0 WHERE seq IN #seqs"
+_RESTORE_COST = "UPDATE taskmq_tasks SET limit_n=:cost WHERE seq=:seq"
+
+_decode = msgspec.json.Decoder(Spending).decode
+
+
+def load(query: Query, keys: Sequence[str], **parameters: str) -> dict[str, Spending]:
+    """Return the spending of those of these keys that have any. Raise ConfigError if the table is missing."""
+    return {key: _decode(text) for key, text in query(_LOAD, keys=keys, **parameters)}
+
+
+def write(session: Session, key: str, spending: Spending) -> None:
+    """Replace a key's spending."""
+    session.execute(_DELETE, namespace=session.namespace, key=key)
+    if kept_until := spending.kept_until:
+        text = msgspec.json.encode(spending).decode()
+        session.execute(_INSERT, namespace=session.namespace, key=key, kept_until=kept_until, spending=text)
+
+
+def forget(session: Session, keys: Sequence[str]) -> None:
+    """Delete the spending of those of these keys for which it no longer matters."""
+    for key in keys:
+        session.execute(_DELETE_IF_OVER, namespace=session.namespace, key=key, now=session.now())
+
+
+def flush(session: Session) -> None:
+    """Delete the spending of all keys."""
+    session.execute(_DELETE_ALL, namespace=session.namespace)
+
+
+def hide_costs(session: Session, seqs: Sequence[int]) -> None:
+    """Move the costs of newly parked tasks out of the indexes."""
+    session.execute(_HIDE_COSTS, seqs=seqs)
+
+
+def restore_cost(session: Session, seq: int, cost: int) -> None:
+    """Move back the cost of a task that is no longer parked."""
+    session.execute(_RESTORE_COST, seq=seq, cost=cost)
