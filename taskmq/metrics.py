@@ -21,7 +21,7 @@ from taskmq import __version__
 from taskmq._utils.extras import how_to_install
 from taskmq.errors import ConfigError
 from taskmq.message import Message
-from taskmq.transport.base import Finding, QueueStats, WorkerInfo
+from taskmq.transport.base import Backlog, Finding, LimitInfo, QueueStats, WorkerInfo
 from taskmq.worker.core.counters import BOUNDS, ENDS
 
 try:
@@ -52,25 +52,49 @@ def of_worker(worker: Worker) -> Collector:
 
 
 def of_store(
-    queues: Sequence[QueueStats], workers: Sequence[WorkerInfo], findings: Iterable[Finding], at: int
+    queues: Sequence[QueueStats],
+    workers: Sequence[WorkerInfo],
+    findings: Iterable[Finding],
+    at: int,
+    limits: Iterable[LimitInfo] = (),
 ) -> Iterator[Metric]:
-    """Yield the metrics of a store. Export them from one process only, not from every process that uses the store."""
+    """Yield the metrics of a store. Export them from one process only, not from every process that uses the store.
+
+    ``limits`` is a result of ``app.limits()``. Without it, the waits and the demand omit tasks that wait for a limit.
+    """
+    backlogs: dict[str, list[Backlog]] = {}
+    for backlog in (backlog for info in limits for backlog in info.backlogs):
+        backlogs.setdefault(backlog.queue, []).append(backlog)
+    demand = GaugeMetricFamily("taskmq_queue_demand", "tasks that run or wait only for a worker", labels=("queue",))
     tasks = GaugeMetricFamily("taskmq_queue_tasks", "tasks of a queue", labels=("queue", "state"))
     oldest = GaugeMetricFamily("taskmq_queue_oldest_seconds", "longest current wait", labels=("queue", "priority"))
     paused = GaugeMetricFamily("taskmq_queue_paused", "1 if the queue is paused", labels=("queue",))
     for queue in queues:
         for state in STATES:
             tasks.add_metric((queue.name, state), queue.counts[state])
-        for priority, age in queue.oldest.items():
+        ages = dict(queue.oldest)
+        for backlog in backlogs.get(queue.name, ()):
+            ages[backlog.priority] = max(ages.get(backlog.priority, 0), at - backlog.since)
+        demand.add_metric((queue.name,), _demand(queue, backlogs.get(queue.name, ())))
+        for priority, age in ages.items():
             oldest.add_metric((queue.name, str(priority)), age / 1e6)
         paused.add_metric((queue.name,), queue.config.paused)
     findings_gauge = GaugeMetricFamily("taskmq_findings", "findings of taskmq doctor", labels=("check", "level"))
     kinds = [(finding.check, finding.level) for finding in findings]
     for kind in sorted(set(kinds)):
         findings_gauge.add_metric(kind, kinds.count(kind))
-    yield from (tasks, oldest, paused, findings_gauge)
+    yield from (tasks, oldest, demand, paused, findings_gauge)
     yield GaugeMetricFamily("taskmq_workers", "live workers", len(workers))
     yield GaugeMetricFamily("taskmq_snapshot_timestamp_seconds", "when the store was last read", at / 1e6)
+
+
+def _demand(queue: QueueStats, backlogs: Sequence[Backlog]) -> int:
+    """Return how many worker slots the queue can use. A backlog whose limit has room counts as one task."""
+    if queue.config.paused:
+        return queue.running
+    claimable = max(0, queue.ready - sum(backlog.parked for backlog in backlogs)) if queue.oldest else 0
+    demand = queue.running + claimable + sum(backlog.is_open for backlog in backlogs)
+    return min(demand, queue.config.max_running or demand)
 
 
 def count_published(app: App, registry: CollectorRegistry = REGISTRY) -> None:

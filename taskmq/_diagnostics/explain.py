@@ -296,7 +296,8 @@ def _limit_reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
         )
         return
     if info is not None and (budget := task.limit._budget) and info.spent + (task.limit.cost or 0) > budget.amount:
-        text = f"its cost of {task.limit.cost} does not fit the budget of its limit {key} yet: {info.spent} of {budget} are spent"
+        usage = f"{info.spent} of {budget} are spent"
+        text = f"its cost of {task.limit.cost} does not fit the budget of its limit {key} yet: {usage}"
         yield Reason("limit", text, "resource_rate")
         return
     full = limit is not None and running >= limit

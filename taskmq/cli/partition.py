@@ -26,7 +26,7 @@ _COLUMNS = ("partition", "waiting", "running", "weight", "state", "worker")
 
 @click.group("partition")
 def command() -> None:
-    """List, pause, resume, release, skip and purge partitions.
+    """List, pause, resume, configure, release, skip and purge partitions.
 
     The CODE of an ordered partition starts with "!".
     You can omit the "!" while only the ordered partition of that name is active.
@@ -104,6 +104,28 @@ def resume(target: Target, queue: str, code: str) -> None:
     with _open_partition(target, queue, code) as partition:
         partition.resume()
     echo(f"partition {code} of queue {queue} is open")
+
+
+@command.command("configure")
+@target_options
+@_queue
+@_code
+@click.option("--weight", metavar="N", type=int, help="The partition's share of claims within the queue.")
+@click.option("--max-running", metavar="N|none", help="The maximum number of running tasks.")
+def configure(target: Target, queue: str, code: str, weight: int | None, max_running: str | None) -> None:
+    """Change the settings of an active partition.
+
+    They apply until the partition is empty, or a task that sets them becomes due.
+    """
+    settings: dict[str, Any] = {} if weight is None else {"weight": weight}
+    if max_running is not None:
+        settings["max_running"] = None if max_running == "none" else click.INT(max_running)
+    if not settings:
+        raise click.UsageError("pass --weight, --max-running or both")
+    with _open_partition(target, queue, code) as partition:
+        if not partition.configure(**settings):
+            raise CliError(f"partition {code} of queue {queue} is empty or does not exist", NOT_FOUND)
+    echo(f"partition {code} of queue {queue} is changed")
 
 
 @command.command("release")

@@ -1,7 +1,7 @@
 """Encode the terms of a ``Limit`` that has a rate or a budget as a string.
 
-The terms are "n,count,microseconds,burst", and a budget adds ",amount,milliseconds". Numbers are zero-padded so that the
-strings sort, and 0 means unset. The cost is not part of the terms.
+The terms are "n,count,microseconds,burst", and a budget adds ",amount,milliseconds". Numbers are zero-padded so that
+the strings sort, and 0 means unset. The cost is not part of the terms.
 
 Where a store has only a key and a number, the terms follow the key after a control character, and the number is the
 cost (``join``). A worker of a version that cannot read the terms rejects the task instead of running it unlimited.

@@ -15,7 +15,11 @@ from typing import TYPE_CHECKING, Any
 
 from taskmq._diagnostics.doctor import examine
 from taskmq._utils.redaction import HIDE
+from taskmq.control import MAX_LIMIT_KEYS
 from taskmq.errors import InvalidArgument, ScheduleNotFound, TaskMQError, TaskNotFound, TransportError
+from taskmq.transport.base import LimitInfo, Store
+from taskmq.transport.limit_control import ControlsLimits
+from taskmq.transport.markers import supports
 from taskmq.web import adapters
 from taskmq.web.access import Access, Rule, check_origin
 from taskmq.web.actions import act
@@ -107,6 +111,7 @@ class Dashboard:
         self._findings = Shared(
             lambda: examine(app, write=False, quick=True), FINDINGS_INTERVAL, partial(call, "findings")
         )
+        self._limits = Shared(lambda: _busy_limits(app.store), within=partial(call, "limits"))
         self._stopped = Shared(
             lambda: stopped_partitions_badge(app.store, self._snapshots.get()),
             FINDINGS_INTERVAL,
@@ -153,7 +158,8 @@ class Dashboard:
         snapshot = self._snapshots.get()
         if snapshot is None:
             return Response(status=503, body=f"{self._snapshots.error}\n".encode(), kind="text/plain; charset=utf-8")
-        kind, text = as_text(of_store(snapshot.queues, snapshot.workers, self._findings.get() or [], snapshot.at))
+        findings, limits = self._findings.get() or [], self._limits.get() or []
+        kind, text = as_text(of_store(snapshot.queues, snapshot.workers, findings, snapshot.at, limits))
         return Response(body=text, kind=kind)
 
     def answer(self, request: Request) -> Response:
@@ -228,3 +234,8 @@ def _page(context: PageContext) -> Page | Response:
         if (match := path.fullmatch(context.request.path)) is not None:
             return page(context, *match.groups())
     raise Refused(404, "there is no such page")
+
+
+def _busy_limits(store: Store) -> list[LimitInfo]:
+    """Return the first page of busy limit keys, or nothing if the store cannot list them."""
+    return store.busy_limits(limit=MAX_LIMIT_KEYS) if supports(store, ControlsLimits) else []

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from taskmq import App
+from taskmq import App, Limit
 from taskmq.cli.main import cli
 from taskmq.outcome import Dead
 from taskmq.transport.base import Reserve, Settle, Settlement
@@ -124,3 +124,34 @@ def test_ordered_partition_is_found_without_its_mark_unless_that_is_ambiguous(sh
     assert '"!customer-42"' in shell("task", "list", "--partition", "customer-42", "--json").output
     shell.put(partition="customer-42")
     assert json.loads(shell("partition", "info", "q", "customer-42", "--json").output)["code"] == "customer-42"
+
+
+def test_limit_is_listed_paused_and_resumed(shell: Shell) -> None:
+    assert shell("limit", "pause", "llm").output == "limit llm is paused\n"
+    assert "paused until" in shell("limit", "pause", "other", "--for", "10m").output
+    task = shell.put(limit=Limit("llm", budget="100/m", cost=7))
+    assert "taskmq limit resume llm" in shell("why", task).output
+    assert shell("limit", "list").output.splitlines()[1].split()[:3] == ["llm", "0", "1"]
+    first_page = shell("limit", "list", "--limit", "1", "--json")
+    assert json.loads(first_page.stdout)["paused"]
+    assert "--after" in first_page.stderr
+    assert json.loads(shell("limit", "list", "--after", "llm", "--json").stdout)["key"] == "other"
+    assert shell("limit", "pause", "llm", "--for", "soon").exit_code == 2
+    shell("limit", "resume", "llm")
+    shell.die()
+    assert shell.app.limit("llm").info().spent == 7
+
+
+def test_live_partition_is_configured(shell: Shell) -> None:
+    assert shell("partition", "configure", "q", "p", "--weight", "2").exit_code == 3
+    shell.put(partition="p")
+    for words in ((), ("--weight", "0"), ("--max-running", "many")):
+        assert shell("partition", "configure", "q", "p", *words).exit_code == 2
+    for words, expected in (
+        ("--weight 3 --max-running 2", (3, 2)),
+        ("--weight 4", (4, 2)),
+        ("--max-running none", (4, None)),
+    ):
+        shell("partition", "configure", "q", "p", *words.split())
+        info = shell.app.partition("q", "p").info()
+        assert (info.weight, info.max_running) == expected

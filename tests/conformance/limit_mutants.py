@@ -343,8 +343,8 @@ def key_rate_of_each_rate_its_own(patch: pytest.MonkeyPatch) -> None:
     """Tasks with different rates share no bucket."""
     booked: dict[tuple[int, Rate], int] = {}
 
-    def start(original: Any, key: LimitedKey[Any], limit: Limit) -> None:
-        original(key, limit)
+    def start(original: Any, key: LimitedKey[Any], limit: Limit, *rest: Any) -> None:
+        original(key, limit, *rest)
         if limit.pace is not None:
             at = (id(key), limit.pace)
             booked[at] = key_rate.book(limit.pace, booked.get(at, 0), key.now)

@@ -16,6 +16,7 @@ from taskmq.testing.clock import FakeClock
 from taskmq.testing.conformance import FAMILIES, conformance, run, scenarios
 from taskmq.transport.memory import MemoryTransport
 from tests.conformance import (  # noqa: F401
+    budget_mutants,
     checkpoint_mutants,
     claim_mutants,
     debounce_mutants,

@@ -22,8 +22,8 @@ class RedisLimitControl(RedisInspect):
     def busy_limits(self, keys: Sequence[str] = (), *, after: str = "", limit: int = 50) -> list[LimitInfo]:
         infos = self.limits(keys) if keys else self._busy_page(after, limit)
         backlogs: dict[str, list[Backlog]] = {info.key: [] for info in infos}
-        for home in self._homes():
-            for key, backlog in self._backlogs(home, [info for info in infos if info.parked]):
+        for key_group in self._key_groups():
+            for key, backlog in self._backlogs(key_group, [info for info in infos if info.parked]):
                 backlogs[key].append(backlog)
         return [replace(info, backlogs=in_order(backlogs[info.key])) for info in infos]
 
@@ -33,7 +33,10 @@ class RedisLimitControl(RedisInspect):
         while len(infos) < limit:
             count = limit - len(infos)
             pages = self._commands(
-                [("ZRANGEBYLEX", self._at(home).limits, f"({after}", "+", "LIMIT", 0, count) for home in self._homes()]
+                [
+                    ("ZRANGEBYLEX", self._keys_in(key_group).limits, f"({after}", "+", "LIMIT", 0, count)
+                    for key_group in self._key_groups()
+                ]
             )
             keys = sorted({key.decode() for page in pages for key in page})[:count]
             if not keys:
@@ -42,8 +45,8 @@ class RedisLimitControl(RedisInspect):
             after = keys[-1]
         return infos
 
-    def _backlogs(self, home: str, infos: Sequence[LimitInfo]) -> Iterator[tuple[str, Backlog]]:
-        at, now = self._at(home), self.now()
+    def _backlogs(self, key_group: str, infos: Sequence[LimitInfo]) -> Iterator[tuple[str, Backlog]]:
+        at, now = self._keys_in(key_group), self.now()
         replies = self._commands([("MGET", at.limit(info.key), at.rated(info.key)) for info in infos])
         for info, texts in zip(infos, replies, strict=True):
             for line in (line for text in texts for line in (text or b"").decode().split("\n")[1:-1]):
@@ -70,15 +73,17 @@ class RedisLimitControl(RedisInspect):
                     )
 
     def pause_limit(self, key: str, duration: int | None) -> None:
-        for home in self._homes():
-            self._run(PAUSE_LIMIT, key, "" if duration is None else duration, home=home, idempotent=True)
+        for key_group in self._key_groups():
+            self._run(PAUSE_LIMIT, key, "" if duration is None else duration, key_group=key_group, idempotent=True)
 
     def resume_limit(self, key: str) -> None:
-        for home in self._homes():
-            self._run(PAUSE_LIMIT, key, "resume", home=home, idempotent=True)
+        for key_group in self._key_groups():
+            self._run(PAUSE_LIMIT, key, "resume", key_group=key_group, idempotent=True)
 
     def change_partition(self, queue: str, code: str, weight: int | None, max_running: int | None) -> bool:
-        if not self._runner.command("EXISTS", self._at(self._home(queue)).of_queue("state", queue)):
+        if not self._runner.command("EXISTS", self._keys_in(self._key_group(queue)).of_queue("state", queue)):
             return False
         settings = ("" if value is None else value for value in (weight, max_running))
-        return bool(self._run(PARTITION, "change", queue, code, *settings, home=self._home(queue), idempotent=True))
+        return bool(
+            self._run(PARTITION, "change", queue, code, *settings, key_group=self._key_group(queue), idempotent=True)
+        )

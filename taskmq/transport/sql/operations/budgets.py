@@ -24,8 +24,7 @@ _INSERT = """
 INSERT INTO taskmq_budgets(namespace, limit_key, kept_until, spending)
 VALUES (:namespace, :key, :kept_until, :spending)
 """
-_DELETE_ALL = "DELETE FROM taskmq_budgets WHERE namespace=:namespace"
-_DELETE = f"{_DELETE_ALL} AND limit_key=:key"
+_DELETE = "DELETE FROM taskmq_budgets WHERE namespace=:namespace AND limit_key=:key"
 _DELETE_IF_OVER = f"{_DELETE} AND kept_until<=:now"
 _HIDE_COSTS = "UPDATE taskmq_tasks SET batch=-limit_n, limit_n=0 WHERE seq IN #seqs"
 _RESTORE_COST = "UPDATE taskmq_tasks SET limit_n=:cost WHERE seq=:seq"
@@ -33,28 +32,23 @@ _RESTORE_COST = "UPDATE taskmq_tasks SET limit_n=:cost WHERE seq=:seq"
 _decode = msgspec.json.Decoder(Spending).decode
 
 
-def load(query: Query, keys: Sequence[str], **parameters: str) -> dict[str, Spending]:
+def load(query: Query, keys: Sequence[str]) -> dict[str, Spending]:
     """Return the spending of those of these keys that have any. Raise ConfigError if the table is missing."""
-    return {key: _decode(text) for key, text in query(_LOAD, keys=keys, **parameters)}
+    return {key: _decode(text) for key, text in query(_LOAD, keys=keys)}
 
 
 def write(session: Session, key: str, spending: Spending) -> None:
     """Replace a key's spending."""
-    session.execute(_DELETE, namespace=session.namespace, key=key)
+    session.execute(_DELETE, key=key)
     if kept_until := spending.kept_until:
         text = msgspec.json.encode(spending).decode()
-        session.execute(_INSERT, namespace=session.namespace, key=key, kept_until=kept_until, spending=text)
+        session.execute(_INSERT, key=key, kept_until=kept_until, spending=text)
 
 
 def forget(session: Session, keys: Sequence[str]) -> None:
     """Delete the spending of those of these keys for which it no longer matters."""
     for key in keys:
-        session.execute(_DELETE_IF_OVER, namespace=session.namespace, key=key, now=session.now())
-
-
-def flush(session: Session) -> None:
-    """Delete the spending of all keys."""
-    session.execute(_DELETE_ALL, namespace=session.namespace)
+        session.execute(_DELETE_IF_OVER, key=key, now=session.now())
 
 
 def hide_costs(session: Session, seqs: Sequence[int]) -> None:

@@ -1,9 +1,9 @@
 """The state of limit keys in one transaction, loaded on demand and written once. Rules: policy/limits.py.
 
 A key's row in ``taskmq_limits`` is its lock, which serializes claims from different queues that share the key. Rate
-state is in ``taskmq_rates``, which is accessed only for keys that have a rate, a budget or a pause. Those rows also hold
-the timers of parked lists, and the time at which maintenance deletes an idle key. A pause is a row in ``taskmq_parked``
-that belongs to no handler, so that it is read with every key at no cost.
+state is in ``taskmq_rates``, which is accessed only for keys that have a rate, a budget or a pause. Those rows also
+hold the timers of parked lists, and the time at which maintenance deletes an idle key. A pause is a row in
+``taskmq_parked`` that belongs to no handler, so that it is read with every key at no cost.
 """
 
 from __future__ import annotations
@@ -81,7 +81,7 @@ class LimitState:
                 budgeted.add(row.limit_key)
         if missing := sorted(budgeted - self._budgeted):
             self._budgeted.update(missing)
-            for key, spending in budgets.load(self._session.query, missing, namespace=self._session.namespace).items():
+            for key, spending in budgets.load(self._session.query, missing).items():
                 self._keys[key].spending = spending
 
     def _load_rates(self, keys: list[str]) -> dict[tuple[str, int], RateRow]:

@@ -10,6 +10,7 @@ from typing import Any
 from taskmq.errors import ConfigError
 from taskmq.queue import QueueConfig
 from taskmq.transport.queue_config import StoredConfig, change
+from taskmq.transport.sql.constants import ADDED_TABLES
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.operations.limit_state import LimitState
 from taskmq.transport.sql.operations.queue_state import QueueState
@@ -36,8 +37,6 @@ FLUSH = (
     "DELETE FROM taskmq_locks WHERE substr(name, 1, length(:namespace)+1)=:scope",
     "DELETE FROM taskmq_queues WHERE namespace=:namespace",
 )
-LATER_TABLES = ("taskmq_schedules", "taskmq_stages", "taskmq_rates", "taskmq_samples", "taskmq_checkpoints")
-"""The tables that an older database may lack."""
 LOCK_ALL = "SELECT queue_id FROM taskmq_queues WHERE namespace=:namespace ORDER BY queue_id"
 QUEUE_ID = "SELECT queue_id FROM taskmq_queues WHERE namespace=:namespace AND name=:name"
 HAS_TASKS = "SELECT 1 FROM taskmq_tasks WHERE queue_id=:queue LIMIT 1"
@@ -101,7 +100,7 @@ def flush(engine: Engine) -> None:
     """Delete everything of the namespace."""
     engine.write(_flush_queues, long=True)
     with suppress(ConfigError):  # an older database without these tables
-        for table in LATER_TABLES:
+        for table in ADDED_TABLES:
             engine.write(partial(_flush_table, table=table), long=True)
 
 

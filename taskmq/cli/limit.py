@@ -1,0 +1,101 @@
+"""``taskmq limit``: list, pause and resume limit keys."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+
+import click
+
+from taskmq._utils.validation import check_key
+from taskmq.cli.output import RowLimit, duration, echo_json, echo_table, iso, json_option, short_time
+from taskmq.cli.target import Target, opened_store, target_options
+from taskmq.cli.terminal import echo
+from taskmq.control import MAX_LIMIT_KEYS, LimitControl, busy_limits
+from taskmq.policy.limits import UNTIL_RESUMED
+from taskmq.transport.base import LimitInfo, Store
+
+_key = click.argument("key", metavar="KEY")
+_COLUMNS = ("key", "running", "backlog", "longest wait", "spent", "state")
+
+
+@click.group("limit")
+def command() -> None:
+    """List, pause and resume limit keys."""
+
+
+@command.command("list")
+@target_options
+@click.option("--after", metavar="KEY", help="Begin behind this key.")
+@click.option("--limit", metavar="N", type=RowLimit(), default=100, show_default=True, help="Show at most N keys.")
+@json_option
+def list_limits(target: Target, after: str | None, limit: int, as_json: bool) -> None:
+    """List the keys that have running tasks, a backlog or a pause.
+
+    "spent" is the cost that counts against the key's budget now.
+    """
+    with opened_store(target) as store:
+        infos = list(islice(_busy_keys(store, after, min(limit + 1, MAX_LIMIT_KEYS)), limit + 1))
+        now = store.now()
+    if as_json:
+        for info in infos[:limit]:
+            echo_json(_as_json(info))
+    else:
+        echo_table(_COLUMNS, [_row(info, now) for info in infos[:limit]], numbers=_COLUMNS[1:-1])
+    if len(infos) > limit:
+        echo("taskmq: there are more keys; pass the last one as --after, or raise --limit", err=True)
+
+
+@command.command("pause")
+@target_options
+@_key
+@click.option("--for", "length", metavar="DURATION", help="Resume the key after this time, such as 10m.")
+def pause(target: Target, key: str, length: str | None) -> None:
+    """Pause a limit key.
+
+    Workers stop claiming its current and future tasks. Claimed tasks continue.
+    """
+    with opened_store(target) as store:
+        control = LimitControl(store, check_key("limit key", key))
+        control.pause(length)
+        info = control.info()
+    echo(f"limit {key} is {'open' if info is None else _state(info)}")
+
+
+@command.command("resume")
+@target_options
+@_key
+def resume(target: Target, key: str) -> None:
+    """Resume a limit key that an operator or a handler has paused."""
+    with opened_store(target) as store:
+        LimitControl(store, check_key("limit key", key)).resume()
+    echo(f"limit {key} is open")
+
+
+def _busy_keys(store: Store, after: str | None, page_size: int) -> Iterator[LimitInfo]:
+    while page := busy_limits(store, after, page_size):
+        yield from page
+        after = page[-1].key
+
+
+def _as_json(info: LimitInfo) -> dict[str, object]:
+    return {
+        "key": info.key,
+        "running": info.running,
+        "backlog": info.parked,
+        "waiting_since": iso(info.waiting_since),
+        "spent": info.spent,
+        "paused": info.paused_until is not None,
+        "paused_until": None if info.paused_until == UNTIL_RESUMED else iso(info.paused_until),
+    }
+
+
+def _row(info: LimitInfo, now: int) -> tuple[str, ...]:
+    wait = None if info.waiting_since is None else max(0, now - info.waiting_since)
+    return (info.key, str(info.running), str(info.parked), duration(wait), str(info.spent or ""), _state(info))
+
+
+def _state(info: LimitInfo) -> str:
+    if info.paused_until is None:
+        return "open"
+    return "paused" if info.paused_until == UNTIL_RESUMED else f"paused until {short_time(info.paused_until)}"
