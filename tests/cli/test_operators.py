@@ -127,7 +127,7 @@ def test_ordered_partition_is_found_without_its_mark_unless_that_is_ambiguous(sh
 
 
 def test_limit_is_listed_paused_and_resumed(shell: Shell) -> None:
-    assert shell("limit", "pause", "llm").output == "limit llm is paused\n"
+    assert shell("limit", "pause", "llm").stdout == "limit llm is paused\n"
     assert "paused until" in shell("limit", "pause", "other", "--for", "10m").output
     task = shell.put(limit=Limit("llm", budget="100/m", cost=7))
     assert "taskmq limit resume llm" in shell("why", task).output

@@ -412,7 +412,7 @@ def return_to_a_stopped_partition_counts(patch: pytest.MonkeyPatch) -> None:
         return key
 
     wrap(patch, Limits, "first_owed", first_owed)
-    patch.setattr(Limits, "returned", lambda limits, parked_list: None)
+    patch.setattr(Limits, "returned", lambda *_: None)
 
 
 # ── partition limits ──

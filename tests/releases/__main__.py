@@ -23,7 +23,7 @@ import traceback
 from pathlib import Path
 
 from tests.releases.prune import drop_unchanged_tests, prune_folder
-from tests.releases.upgrade import ROOT, STORES, check_upgrade
+from tests.releases.upgrade import ROOT, STORES, check_budget, check_upgrade
 
 RELEASES = ("6114b79", "a19ad39", "4f55eea9")
 """The commits of 0.1.0 (the first two) and 1.0.0."""
@@ -129,6 +129,8 @@ def _upgrade(folder: Path, selection: str) -> bool:
         (folder / store).mkdir()
         try:
             check_upgrade(store, folder / "package", folder / store)
+            (folder / store / "budget").mkdir()
+            check_budget(store, folder / "package", folder / store / "budget")
         except (AssertionError, subprocess.TimeoutExpired):
             traceback.print_exc()
             passed = False

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 import uuid
@@ -55,7 +56,7 @@ class Deployment:
         return process.stdout.strip()
 
     @contextmanager
-    def worker(self) -> Iterator[None]:
+    def worker(self, exit_codes: tuple[int, ...] = (0,)) -> Iterator[None]:
         """Run a worker, and stop it with SIGTERM."""
         command = [sys.executable, "-m", "taskmq", "worker", "--app", "program:app", "--concurrency", "2"]
         with (self._folder / "workers.log").open("a") as log:
@@ -63,10 +64,25 @@ class Deployment:
         try:
             yield
             process.terminate()
-            assert process.wait(TIMEOUT) == 0, (self._folder / "workers.log").read_text()
+            assert process.wait(TIMEOUT) in exit_codes, (self._folder / "workers.log").read_text()
         finally:
             process.kill()
             process.wait()
+
+
+def check_budget(store: str, package_folder: Path, folder: Path) -> None:
+    """Raise AssertionError if a worker of the release starts a task that has a budget, or loses it."""
+    url, ledger, log = STORES[store](folder), folder / "ledger", folder / "workers.log"
+    old, new = Deployment("old", package_folder, url, folder), Deployment("new", ROOT, url, folder)
+    ledger.touch()
+    if store == "postgresql":
+        new.run("taskmq", "migrate", "up", "--database", url)
+    new.run("program", "budget", "10")
+    with old.worker(exit_codes=(0, 1)):
+        until(lambda: re.search("WARNING|ERROR|CRITICAL", log.read_text()), f"no error in {log}", TIMEOUT)
+    assert not ledger.read_text(), "the old worker has started a task with a budget"
+    new.run("taskmq", "worker", "--app", "program:app", "--burst")
+    assert sorted(ledger.read_text().splitlines()) == [f"budget {number} new" for number in range(3)]
 
 
 def check_upgrade(store: str, package_folder: Path, folder: Path) -> None:

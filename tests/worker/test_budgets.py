@@ -53,7 +53,7 @@ def test_largest_limit_is_stored_exactly(tmp_path: Path) -> None:
     rate = Rate(count=1_000_000, per=86_400, burst=1_000_000)
     limit = Limit("k" * 470, 1_000_000, rate, Budget(2_000_000_000, 86_400), 2_000_000_000)
     with App(f"sqlite:///{tmp_path}/tasks.db") as app:
-        assert app.ref("ask").using(limit=limit).enqueue().info.limit == limit
+        assert app.ref("ask").using(limit=limit).enqueue().info().limit == limit
 
 
 def test_store_without_budgets_rejects_them_at_the_call(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -106,14 +106,14 @@ def test_long_task_pays_for_each_wake_up() -> None:
     with Sandbox(app) as sandbox:
         handle = agent.enqueue()
         sandbox.run("6m")
-        assert handle.state is TaskState.SUCCEEDED
+        assert handle.state() is TaskState.SUCCEEDED
         assert app.limit("llm").info().spent == 8
 
 
 def test_batch_handler_pays_the_estimates_and_can_pause_its_key() -> None:
     app, batches = App("memory://"), []
 
-    @app.task(batch=10, limit=Limit("llm", budget="100/m", cost=30))
+    @app.batch(size=10, limit=Limit("llm", budget="100/m", cost=30))
     def embed(texts: list[str]) -> None:
         batches.append(texts)
         with pytest.raises(InvalidArgument, match="batch handler cannot report"):
@@ -126,7 +126,7 @@ def test_batch_handler_pays_the_estimates_and_can_pause_its_key() -> None:
         sandbox.run("9m")
         assert batches == [["a", "b", "c"]]
         sandbox.run("5m")
-        assert [handle.state for handle in handles] == [TaskState.SUCCEEDED] * 4
+        assert [handle.state() for handle in handles] == [TaskState.SUCCEEDED] * 4
 
 
 def test_metrics_show_the_wait_and_the_demand_of_a_limited_backlog() -> None:
@@ -145,7 +145,7 @@ def test_metrics_show_the_wait_and_the_demand_of_a_limited_backlog() -> None:
         assert value("taskmq_queue_demand") == 50
         sandbox.run("30s")
         assert (value("taskmq_queue_oldest_seconds"), value("taskmq_queue_demand")) == (30, 0)
-        sandbox.clock.advance(60)
+        sandbox.advance(60)
         assert (value("taskmq_queue_oldest_seconds"), value("taskmq_queue_demand")) == (90, 1)
         app.queue("default").pause()
         assert value("taskmq_queue_demand") == 0

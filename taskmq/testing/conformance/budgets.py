@@ -109,13 +109,17 @@ def budget_serves_a_higher_priority_first(kit: Kit) -> None:
 def budget_is_not_held_by_a_task_that_cannot_start(kit: Kit) -> None:
     """Small tasks continue when the large one is cancelled, or after two periods if no worker runs it (§8)."""
     occupy(kit, _cost(50))
-    kit.publish("large", limit=_cost(100))
+    kit.publish("gone", handler="another", limit=_cost(100))
+    kit.cancel("gone")
     kit.publish("small1", limit=_cost(5))
+    assert kit.work_off() == ["small1"]
+    kit.publish("large", limit=_cost(100))
+    kit.publish("small2", limit=_cost(5))
     assert kit.claim(9) == []
     kit.cancel("large")
-    assert kit.work_off() == ["small1"]
+    assert kit.work_off() == ["small2"]
     kit.publish("unserved", queue="idle", limit=_cost(100))
-    kit.publish("small2", limit=_cost(5))
+    kit.publish("small3", limit=_cost(5))
     for _ in range(2):
         kit.work_off()
         kit.advance(PERIOD)

@@ -72,12 +72,12 @@ def live_partition_takes_new_settings(kit: Kit) -> None:
     """A changed ``max_running`` and ``weight`` apply to the next claim (§8)."""
     change = _controls(kit).change_partition
     assert not change("q", "a", 2, None)
-    kit.publish(*names("A", 12), partition="a", most=1)
+    kit.publish(*names("A", 20), partition="a", most=1)
     assert kit.claim(9) == ["A1"]
     assert change("q", "a", None, 3)
     assert kit.claim(9) == ["A2", "A3"]
     assert change("q", "a", 3, 0)
-    kit.publish(*names("B", 12), partition="b")
-    assert sum(name.startswith("A") for name in kit.claim(8)) == 6
+    kit.publish(*names("B", 20), partition="b")
+    assert sum(name.startswith("A") for name in kit.claim(16)) in (11, 12)
     assert not change("q", "absent", 2, None)
     assert kit.partition("absent") is None

@@ -12,7 +12,7 @@ from taskmq.transport.limit_control import BACKLOG_SAMPLE, in_order
 from taskmq.transport.limit_encoding import join, with_terms
 from taskmq.transport.sql.constants import PARKED
 from taskmq.transport.sql.operations.budgets import Query
-from taskmq.transport.sql.operations.limit_state import PAUSE_HANDLER, LimitState
+from taskmq.transport.sql.operations.limit_state import PAUSE_HANDLER, TIMER_TERMS, LimitState
 from taskmq.transport.sql.session import Session
 
 _BUSY_KEYS = f"""
@@ -59,7 +59,7 @@ def with_backlogs(query: Query, infos: Sequence[LimitInfo], now: int) -> list[Li
     paused = {info.key for info in infos if info.paused_until}
     timers = query(_TIMERS, keys=keys)
     terms = {(key, n): (text, opens_at) for key, n, _, text, opens_at in timers}
-    pause_ends = {(key, handler_id): opens_at for key, _, handler_id, _, opens_at in timers}
+    pause_ends = {(key, handler_id): opens_at for key, _, handler_id, text, opens_at in timers if text == TIMER_TERMS}
     backlogs: dict[str, list[Backlog]] = {key: [] for key in keys}
     for key, handler_id, n, queue, parked, owed in query(_LISTS, keys=keys):
         if n > 0:

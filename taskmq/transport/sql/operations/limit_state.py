@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from taskmq.policy.limits import LimitedKey, ParkedCounters, list_limit
 from taskmq.policy.order import Key, band_of
-from taskmq.queue import Limit
+from taskmq.queue import Limit, Rate
 from taskmq.transport.limit_encoding import short_terms, terms, with_terms
 from taskmq.transport.sql.operations import budgets
 from taskmq.transport.sql.rows import ParkedLane, ParkedList, ParkedRow, RateRow, TaskRow
@@ -20,7 +20,7 @@ from taskmq.transport.sql.session import Session
 
 PAUSE_HANDLER = 0
 """The ``handler_id`` of a key's pause, whose end is in ``v``. It has ``owed`` set, so that an index finds it."""
-_TIMER_TERMS = terms(Limit("timer", rate="1/s"))
+TIMER_TERMS = terms(Limit("timer", rate=Rate(count=1, per=0.001, burst=1)))
 """The terms in the timer row of a list whose limit has none. Older workers parse them but find no such list."""
 
 
@@ -221,7 +221,7 @@ class LimitState:
                 rates += [RateRow.of_window(key, index, window) for index, window in enumerate(key_state.windows)]
             for (handler_id, limit), parked_list in key_state.parked_lists.items():
                 if number := numbers.get((handler_id, limit)):
-                    text, opens_at = short_terms(limit) or _TIMER_TERMS, self._opens_at[key][handler_id, limit]
+                    text, opens_at = short_terms(limit) or TIMER_TERMS, self._opens_at[key][handler_id, limit]
                     rates.append(RateRow(key, number, parked_list.seen, handler_id, text, opens_at))
                 n = number if number and limit._has_timers else limit.n or 0
                 parked_lists.append(

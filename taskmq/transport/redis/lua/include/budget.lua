@@ -2,7 +2,7 @@
 --
 -- A spending is {period, charges, reservations}, and a need is {owner, amount, period, cost, priority}.
 --
--- budget:<key>  "paused_until,period\n", each charge as "at,amount ", and "\n"; then a line for each reservation:
+-- budget:<key>  "paused_until,period\n", each charge as "at,amount ", and "\n"; then a line for each reservation, as
 --               "expires_at,cost,priority,is_stale,granted,granted_cost,owner\n"
 
 limits.budget = {}
