@@ -97,4 +97,5 @@ def test_every_outcome_has_its_released_metric_label() -> None:
         "leave",
         "retry",
         "defer",
+        "defer",
     ]

@@ -354,6 +354,8 @@ def _implied_reads(name: str, args: Sequence[bytes], start: bytes) -> list[Read]
     ids: dict[bytes, None] = {}
     if name == "publish":
         at += 1 + 2 * int(args[at])
+    elif args[at].startswith(b"c"):  # the corrections of costs
+        at += 3
     while at < len(args):
         ids[args[at + 1]] = None
         if name == "publish":
