@@ -1,7 +1,7 @@
 """Count the instructions that a plain task costs the client and the server. Other load does not affect the counts.
 
 There are two phases: single ``enqueue`` calls, and a worker of eight threads that starts, runs the waiting tasks and
-stops. On Redis, a third phase, ``backlog``, repeats the second with twenty times as many tasks.
+stops. A third phase, ``backlog``, repeats the second with twenty times as many tasks, so that the start hardly counts.
 
 Callgrind counts the instructions (``bench.callgrind``). It cannot count a PostgreSQL or MariaDB server, so that row is
 CPU time in microseconds, and its ratio varies by a few percent on a busy machine.
@@ -39,6 +39,7 @@ ACCEPTED = HERE / "bench/accepted.json"
 """Thousands of instructions per task, by store, phase and process."""
 SQL = ("postgresql", "mariadb")
 STORES = ("memory", "sqlite", "redis", "redis-nolua", *SQL)
+WITH_BACKLOG = ("sqlite", "redis", "postgresql")
 ENQUEUED, WORKED, BACKLOG = 100, 500, 10_000
 """The number of tasks in a phase."""
 COUNTED, TIMED = 3, 25
@@ -136,7 +137,7 @@ def measure(store: str, checkouts: list[Path], *, timed: bool) -> list[Figures]:
         for number in range(TIMED if timed else COUNTED):
             for client in clients[:: -1 if number % 2 else 1]:
                 client.round()
-                if store == "redis":
+                if store in WITH_BACKLOG and not timed:
                     client.backlog()
         return [client.figures for client in clients]
 
