@@ -1,0 +1,1 @@
+"""A service that summarizes the documents of many customers through a rate-limited language model."""
