@@ -57,10 +57,12 @@ def of_store(
     findings: Iterable[Finding],
     at: int,
     limits: Iterable[LimitInfo] = (),
+    waits: Mapping[str, Mapping[str, int]] = {},
 ) -> Iterator[Metric]:
     """Yield the metrics of a store. Export them from one process only, not from every process that uses the store.
 
     ``limits`` is a result of ``app.limits()``. Without it, the waits and the demand omit tasks that wait for a limit.
+    ``waits`` has the number of waiting tasks by queue and reason.
     """
     backlogs: dict[str, list[Backlog]] = {}
     for backlog in (backlog for info in limits for backlog in info.backlogs):
@@ -83,7 +85,11 @@ def of_store(
     kinds = [(finding.check, finding.level) for finding in findings]
     for kind in sorted(set(kinds)):
         findings_gauge.add_metric(kind, kinds.count(kind))
-    yield from (tasks, oldest, demand, paused, findings_gauge)
+    waiting = GaugeMetricFamily("taskmq_queue_waiting_tasks", "tasks by what they wait for", labels=("queue", "reason"))
+    for name, counts in waits.items():
+        for reason, count in counts.items():
+            waiting.add_metric((name, reason), count)
+    yield from (tasks, waiting, oldest, demand, paused, findings_gauge)
     yield GaugeMetricFamily("taskmq_workers", "live workers", len(workers))
     yield GaugeMetricFamily("taskmq_snapshot_timestamp_seconds", "when the store was last read", at / 1e6)
 

@@ -31,6 +31,7 @@ from taskmq.policy.checkpoints import MESSAGE, OUTCOMES, SEPARATOR, SUSPENDED, a
 from taskmq.state import Checkpoint, Progress, TaskInfo, TaskState, TaskStatus
 from taskmq.transport.checkpoints import stored_values
 
+AWAITS_MESSAGE = "waiting for a message"
 _SUSPENDED_STATES = (TaskState.RETRYING, TaskState.SCHEDULED)
 
 
@@ -65,7 +66,7 @@ def activities(store: object, tasks: Sequence[TaskInfo]) -> dict[str, str]:
 
 def _activity(keys: list[str]) -> str:
     if any(key.startswith(MESSAGE) and topic_of(key) != OUTCOMES for key in keys):
-        return "waiting for a message"
+        return AWAITS_MESSAGE
     if any(key.startswith(RESULTS) for key in keys):
         return "waiting for children"
     return "sleeping" if any(key.startswith(SLEEP) for key in keys) else "retrying a checkpoint"

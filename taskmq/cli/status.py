@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from taskmq._diagnostics.wait_counts import REASONS, count_waits
 from taskmq._utils.validation import MAX_PRIORITY
 from taskmq.cli.formatters import queue_json, queue_rows, worker_json
 from taskmq.cli.output import duration, echo_json, echo_table, json_option
@@ -42,7 +43,9 @@ def command(target: Target, by_priority: bool, watch: bool, interval: float, as_
     scheduled  waiting for its start time
     retrying   waiting for its next attempt
     dead       failed permanently (see: taskmq dead --help)
-    waiting    waiting for the steps of a workflow; shown if there are any
+
+    If there are any, further columns count the tasks that wait for workflow steps (for_steps), the ready tasks that
+    wait for a limit (for_limit), and the retrying tasks that wait for a message (for_message).
     """  # noqa: D301 - click reads the \b
     with opened_store(target) as store:
         _show(store, by_priority, as_json)
@@ -55,18 +58,20 @@ def command(target: Target, by_priority: bool, watch: bool, interval: float, as_
 
 def _show(store: Store, by_priority: bool, as_json: bool) -> None:
     queues, workers = store.stats(), store.workers()
+    waits = count_waits(store, queues)
     if as_json:
-        echo_json({"queues": [queue_json(q) for q in queues], "workers": [worker_json(w) for w in workers]})
+        queue_objects = [{**queue_json(queue), "waiting_for": waits[queue.name]} for queue in queues]
+        echo_json({"queues": queue_objects, "workers": [worker_json(w) for w in workers]})
         return
     if by_priority:
         _echo_by_priority(queues)
     else:
-        columns: tuple[str, ...] = ("queue", *_COUNTS, "oldest", "weight", "order", "state")
-        rows = list(queue_rows(queues))
-        if any(queue.counts["waiting"] for queue in queues):  # last, because scripts select columns by position
-            columns += ("waiting",)
-            rows = [(*row, str(queue.counts["waiting"])) for row, queue in zip(rows, queues, strict=True)]
-        echo_table(columns, rows, numbers=(*_COUNTS, "oldest", "weight", "waiting"))
+        has_waits = any(any(counts.values()) for counts in waits.values())
+        reasons = REASONS if has_waits else ()
+        wait_columns = [f"for_{reason}" for reason in reasons]  # last, because scripts select columns by position
+        columns = ("queue", *_COUNTS, "oldest", "weight", "order", "state", *wait_columns)
+        rows = [(*row, *(str(waits[row[0]][reason]) for reason in reasons)) for row in queue_rows(queues)]
+        echo_table(columns, rows, numbers=(*_COUNTS, "oldest", "weight", *wait_columns))
     echo()
     echo_table(_WORKER, map(_worker_row, workers), numbers=("pid", "slots", "running", "held"))
 

@@ -14,6 +14,7 @@ from re import Pattern
 from typing import TYPE_CHECKING, Any
 
 from taskmq._diagnostics.doctor import examine
+from taskmq._diagnostics.wait_counts import WaitCounts, count_waits
 from taskmq._utils.redaction import HIDE
 from taskmq.control import MAX_LIMIT_KEYS
 from taskmq.errors import InvalidArgument, ScheduleNotFound, TaskMQError, TaskNotFound, TransportError
@@ -112,6 +113,7 @@ class Dashboard:
             lambda: examine(app, write=False, quick=True), FINDINGS_INTERVAL, partial(call, "findings")
         )
         self._limits = Shared(lambda: _busy_limits(app.store), within=partial(call, "limits"))
+        self._waits = Shared(self._count_waits, within=partial(call, "waits"))
         self._stopped = Shared(
             lambda: stopped_partitions_badge(app.store, self._snapshots.get()),
             FINDINGS_INTERVAL,
@@ -159,8 +161,13 @@ class Dashboard:
         if snapshot is None:
             return Response(status=503, body=f"{self._snapshots.error}\n".encode(), kind="text/plain; charset=utf-8")
         findings, limits = self._findings.get() or [], self._limits.get() or []
-        kind, text = as_text(of_store(snapshot.queues, snapshot.workers, findings, snapshot.at, limits))
+        waits = self._waits.get() or {}
+        kind, text = as_text(of_store(snapshot.queues, snapshot.workers, findings, snapshot.at, limits, waits))
         return Response(body=text, kind=kind)
+
+    def _count_waits(self) -> WaitCounts:
+        snapshot = self._snapshots.get()
+        return {} if snapshot is None else count_waits(self._app.store, snapshot.queues)
 
     def answer(self, request: Request) -> Response:
         """Return the response to a request. Invalid requests and store errors produce error pages, not exceptions."""

@@ -8,6 +8,7 @@ from typing import Any
 
 from taskmq._config.queue_settings import SETTINGS, Setting
 from taskmq._diagnostics.explain import describe_queue, why
+from taskmq._diagnostics.wait_counts import count_waits
 from taskmq.errors import ConfigError, TransportError
 from taskmq.queue import QueueConfig, Rate
 from taskmq.state import TaskState
@@ -68,6 +69,9 @@ def queue(context: PageContext, part: str) -> Page:
     if blocked and page.tasks and not stats.config.paused:
         with context.part("what blocks it"):
             reason = f"no ready task can start. For example, {why(context.store, page.tasks[0])}"
+    wait_counts: dict[str, int] = {}
+    with context.part("what its tasks wait for"):
+        wait_counts = count_waits(context.store, [stats])[name]
     rate = context.history.rates().get(name)
     return Page(
         "queue.html",
@@ -76,6 +80,7 @@ def queue(context: PageContext, part: str) -> Page:
             "queue": stats,
             "why": sentence(reason.removeprefix(f"its queue {name} ")),
             "blocked": blocked,
+            "wait_counts": wait_counts,
             "settings": _summary(stats.config),
             "forecast": _forecast(stats, rate),
             "workers": context.snapshot.serving(name),

@@ -1,0 +1,37 @@
+"""Count the tasks that wait for steps, a limit or a message, for ``status``, the metrics and the dashboard."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+
+from taskmq._handlers.checkpoint_listing import AWAITS_MESSAGE, activities
+from taskmq.errors import ConfigError
+from taskmq.state import TaskState
+from taskmq.transport.base import Line, QueueStats, Store
+from taskmq.transport.checkpoints import has_checkpoints
+from taskmq.transport.limit_control import ControlsLimits
+from taskmq.transport.markers import supports
+
+MAX_KEYS, MAX_TASKS, MAX_QUEUES = 200, 1000, 20
+"""The numbers of limit keys, of RETRYING tasks in each queue, and of such queues that are read."""
+
+REASONS = ("steps", "limit", "message")
+WaitCounts = dict[str, dict[str, int]]
+"""The number of waiting tasks by queue, and then by reason."""
+
+
+def count_waits(store: Store, queues: Sequence[QueueStats]) -> WaitCounts:
+    """Count the waits. Tasks that wait for a limit are also ready, and those that wait for a message also retrying."""
+    waits = {queue.name: {"steps": queue.counts["waiting"], "limit": 0, "message": 0} for queue in queues}
+    if supports(store, ControlsLimits) and any(queue.ready for queue in queues):
+        for backlog in (backlog for info in store.busy_limits(limit=MAX_KEYS) for backlog in info.backlogs):
+            if backlog.queue in waits:
+                waits[backlog.queue]["limit"] += backlog.parked
+    retrying_queues = [queue.name for queue in queues if queue.counts["retrying"]] if has_checkpoints(store) else []
+    for name in retrying_queues[:MAX_QUEUES]:
+        with suppress(ConfigError):  # a server's token may not read tasks
+            # Waits for messages usually end later than the delays of retries.
+            line = Line(queue=name, state=TaskState.RETRYING, limit=MAX_TASKS, brief=True, backwards=True)
+            waits[name]["message"] = list(activities(store, store.line(line).tasks).values()).count(AWAITS_MESSAGE)
+    return waits
