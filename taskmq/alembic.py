@@ -36,10 +36,10 @@ def upgrade(op: Any) -> None:
 
     """
     backend = _RevisionBackend(op)
-    if backend.engine == "sqlite" and not op.get_context().as_sql:
-        # Otherwise the store must change the mode when it opens, which fails during a transaction of the application.
-        if not op.get_bind().connection.driver_connection.in_transaction:  # SQLite would reject the statement
-            backend.query("PRAGMA journal_mode=WAL")
+    is_sqlite = backend.engine == "sqlite" and not op.get_context().as_sql
+    if is_sqlite and not op.get_bind().connection.driver_connection.in_transaction:
+        # No transaction can change the mode, so the store could not do it while the application has one open.
+        backend.query("PRAGMA journal_mode=WAL")
     for migrator in _migrators(op, backend):
         if op.get_context().as_sql:
             backend.together(migrator.sql())

@@ -29,7 +29,7 @@ signal.signal(signal.SIGTERM, signal.default_int_handler)
 alembic = [sys.executable, "-m", "alembic", "-c", str(Path(__file__).with_name("alembic.ini"))]
 subprocess.run([*alembic, "upgrade", "head"], check=True)
 
-with suppress(KeyboardInterrupt), ExitStack() as stack:
+with ExitStack() as stack, suppress(KeyboardInterrupt):
     for program in PROGRAMS:
         process = stack.enter_context(subprocess.Popen([sys.executable, "-m", *program.split()]))
         stack.callback(process.terminate)
