@@ -45,7 +45,7 @@ def status_of(store: object, task: TaskInfo) -> TaskStatus:
     status = task.status()
     if task.progress is None and task.epoch > 1:
         status = replace(status, progress=last_progress(stored_values(store, [task.id], LAST_PROGRESS)[0]))
-    if task.id not in activities(store, [task]):
+    if task.parked or task.id not in activities(store, [task]):
         return status
     return replace(status, waiting_for=[item.name for item in list_checkpoints(store, task) if item.waiting])
 
@@ -57,11 +57,12 @@ def last_progress(values: Mapping[str, str]) -> Progress | None:
 
 
 def activities(store: object, tasks: Sequence[TaskInfo]) -> dict[str, str]:
-    """Return what each suspended task is doing, such as "sleeping", by task id."""
+    """Return what each suspended or parked task is doing, such as "sleeping", by task id."""
     candidates = [task for task in tasks if task.state in _SUSPENDED_STATES and task.epoch]
     marks = stored_values(store, [task.id for task in candidates], SUSPENDED) if candidates else []
     keys = {task.id: suspended_on(mark, task.epoch) for task, mark in zip(candidates, marks, strict=True)}
-    return {task_id: _activity(task_keys) for task_id, task_keys in keys.items() if task_keys}
+    parked = {task.id: "waiting for a limit" for task in tasks if task.parked}
+    return {task_id: _activity(task_keys) for task_id, task_keys in keys.items() if task_keys} | parked
 
 
 def _activity(keys: list[str]) -> str:

@@ -9,6 +9,7 @@ from click.testing import CliRunner
 from taskmq import App, Limit, current
 from taskmq._diagnostics.wait_counts import count_waits
 from taskmq.cli.status import command
+from taskmq.cli.task import command as task_command
 from taskmq.web import Access, Dashboard
 from taskmq.web.http import Request
 from tests.support.waiting import until
@@ -36,6 +37,8 @@ def test_each_reason_has_the_same_count_everywhere(tmp_path):
         assert status["queues"][0]["waiting_for"] == expected
         header, row = CliRunner().invoke(command, ["--url", url]).output.splitlines()[:2]
         assert (header.split()[-3:], row.split()[-3:]) == (["for_steps", "for_limit", "for_message"], ["1", "3", "2"])
+
+        assert CliRunner().invoke(task_command, ["list", "--url", url]).output.count("waiting for a limit") == 3
 
         dashboard = Dashboard(app, access=lambda request: Access("kim"))
         try:
