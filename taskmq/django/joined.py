@@ -10,6 +10,7 @@ from taskmq.policy.workflow import Stage
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.inspect import task_info
+from taskmq.transport.sql.operations.workflows import stage_of
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.sqlite.connection import SqliteEngine
 from taskmq.transport.sql.sqlite.dialect import DIALECT, query_runner
@@ -47,7 +48,7 @@ class _ServerView(SqlTransport):
         def read_uncommitted(session: Session) -> list[Stage]:
             stages: list[Stage] = []
             number = 0
-            while (stage := session.stage_of(workflow, number)) is not None and stage.first == number:
+            while (stage := stage_of(session, workflow, number)) is not None and stage.first == number:
                 stages.append(stage)
                 number = max(stage.last, number) + 1
             return stages

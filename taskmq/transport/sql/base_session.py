@@ -9,7 +9,7 @@ from taskmq.message import Message
 from taskmq.transport.sql.rows import InsertTarget, ReadyPrefix
 from taskmq.transport.sql.session import Expected
 from taskmq.transport.sql.statements.dialect import Dialect
-from taskmq.transport.sql.statements.workflows import StageStatements
+from taskmq.transport.sql.statements.parked import ParkedStatements
 
 FREE_KEYS = "DELETE FROM taskmq_keys WHERE queue_id=:queue AND idem_key=:key AND task_id=:task"
 DELETE_KEYS = """
@@ -22,7 +22,7 @@ ON CONFLICT(namespace, name) DO UPDATE SET paused=excluded.paused
 """
 
 
-class BaseSession(StageStatements):
+class BaseSession(ParkedStatements):
     """The base class of all sessions. An engine provides ``query``, ``execute``, ``count`` and a ``Dialect``."""
 
     dialect: ClassVar[Dialect]

@@ -12,12 +12,11 @@ To prevent deadlocks, locks are always taken in this order: quotas, schedules, `
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from taskmq.message import Message
 from taskmq.policy.order import Key
-from taskmq.policy.workflow import Stage
 from taskmq.queue import Limit
 from taskmq.transport.base import Settlement
 from taskmq.transport.sql.fast_session import FastSession, PlainPublish, Promise, Unlocked
@@ -42,7 +41,6 @@ from taskmq.transport.sql.rows import (
     Success,
     TaskRow,
     TaskUpdate,
-    WaitingTask,
 )
 from taskmq.transport.sql.statements.dialect import Dialect
 
@@ -363,72 +361,6 @@ class Session(Protocol):
 
     def write_turns(self, rows: Sequence[tuple[int, int]]) -> None:
         """Store the (seq, tag) of parked tasks."""
-        ...
-
-    # ── workflows: workflows.py ──
-
-    def stage_of(self, workflow: str, number: int) -> Stage | None:
-        """Return a step's stage without locking it. Only its immutable fields are reliable."""
-        ...
-
-    def lock_stages(self, workflow: str, firsts: Iterable[int]) -> list[Stage]:
-        """Lock, in order, and return the stages that begin with these steps."""
-        ...
-
-    def add_stages(self, workflow: str, stages: Iterable[Stage], look_at: int) -> None:
-        """Insert stages."""
-        ...
-
-    def write_stages(self, workflow: str, stages: Iterable[Stage]) -> None:
-        """Update the mutable fields of stages."""
-        ...
-
-    def advance_review(self, workflow: str, when: int) -> None:
-        """Move the next check of a workflow forward to this time, unless it is earlier already."""
-        ...
-
-    def schedule_review(self, workflow: str, when: int) -> None:
-        """Set the time of a workflow's next check."""
-        ...
-
-    def forget_workflow(self, workflow: str) -> None:
-        """Delete the stages of a workflow."""
-        ...
-
-    def left_to_open(self, workflow: str) -> tuple[int, int] | None:
-        """Return the first and last number of a range of steps that are runnable but not yet opened."""
-        ...
-
-    def leave_to_open(self, workflow: str, first: int, last: int) -> None:
-        """Record a range of steps for a later transaction to open."""
-        ...
-
-    def take_to_open(self, workflow: str, first: int) -> None:
-        """Remove a recorded range of steps that is about to be opened."""
-        ...
-
-    def waiting_steps(self, first: str, last: str, limit: int) -> list[WaitingTask]:
-        """Return the waiting steps in this range of ids, in order."""
-        ...
-
-    def waiting_root(self, task_id: str) -> WaitingTask | None:
-        """Return the task if it is waiting for its workflow to finish."""
-        ...
-
-    def open_tasks(self, seqs: Sequence[int], now: int) -> None:
-        """Make waiting steps due, each after its own delay."""
-        ...
-
-    def open_in_line(self, seq: int, now: int) -> None:
-        """Like ``open_tasks``, for a task that blocks an ordered partition from within its ready list."""
-        ...
-
-    def write_body(self, seq: int, body: str) -> None:
-        """Replace a task's body."""
-        ...
-
-    def relabel(self, seq: int, lane: int, handler_id: int, version: str | None, body: str) -> None:
-        """Move a task to another version of its handler and that version's ready list, and replace its body."""
         ...
 
     # ── completing a task in the caller's transaction (operations/completion.py) ──

@@ -14,9 +14,7 @@ from taskmq.message import Message
 from taskmq.outcome import Await, Defer, Retry
 from taskmq.policy.queue_ranking import QueueRank
 from taskmq.policy.quota import SUBMITS
-from taskmq.policy.workflow import Stage, next_review
 from taskmq.queue import QueueConfig
-from taskmq.state import UNKNOWN
 from taskmq.transport import reordering
 from taskmq.transport.base import (
     Extend,
@@ -29,7 +27,6 @@ from taskmq.transport.base import (
     Reserved,
     Settle,
     Settlement,
-    Start,
     Wait,
 )
 from taskmq.transport.group_commit import Group, GroupCall
@@ -39,7 +36,7 @@ from taskmq.transport.sql.constants import RATED
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.fast_session import Notice, Promise
 from taskmq.transport.sql.inspect import SqlInspect, task_info
-from taskmq.transport.sql.operations import budgets, leases, limit_control, queue_admin, workflows
+from taskmq.transport.sql.operations import budgets, leases, limit_control, queue_admin
 from taskmq.transport.sql.operations.due import read_due_work
 from taskmq.transport.sql.operations.fast_path import FastPath
 from taskmq.transport.sql.operations.many_queues import ExtraQueues, select_queues_to_lock
@@ -52,7 +49,7 @@ from taskmq.transport.sql.operations.reserve import reserve
 from taskmq.transport.sql.operations.retention import delete_old
 from taskmq.transport.sql.operations.schedules import SqlSchedules
 from taskmq.transport.sql.operations.settle import settle
-from taskmq.transport.sql.operations.workflows import Opened
+from taskmq.transport.sql.operations.workflows import Opened, SqlWorkflows
 from taskmq.transport.sql.server_store import SqlServing
 from taskmq.transport.sql.session import Expected, Session
 from taskmq.transport.sql.statements.queries import tasks_by_id
@@ -71,7 +68,7 @@ def _empty_claim() -> Reserved:
     return Reserved(deliveries=[])
 
 
-class SqlTransport(SqlServing, SqlSchedules, SqlNamedLeases, SqlInspect):
+class SqlTransport(SqlServing, SqlSchedules, SqlWorkflows, SqlNamedLeases, SqlInspect):
     """A store in a SQL database."""
 
     limitations: Mapping[str, str] = {}
@@ -271,89 +268,6 @@ class SqlTransport(SqlServing, SqlSchedules, SqlNamedLeases, SqlInspect):
             return lambda: results
 
         return self._engine.write(renew, renewal=True)()
-
-    # ── workflows ──
-
-    def start_steps(self, params: Start, connection: Any = None) -> list[Receipt]:
-
-        def work(session: Session) -> list[Receipt]:
-            quota = of_submits(session, self._enforced)
-            receipts = workflows.start(session, params, quota)
-            if len(receipts) == len(params.messages):  # otherwise the root's key was already taken
-                for piece in params.more:
-                    workflows.start(session, piece, quota)
-            return receipts
-
-        queues = sorted({message.queue for piece in (params, *params.more) for message in piece.messages})
-        if connection is not None:
-            return self._engine.within(connection, queues, work)
-        receipts = until_stored(lambda: self._engine.write(work), params.messages, self._engine.restart)
-        self._engine.signal(queues)
-        return receipts
-
-    def stages(self, workflow: str) -> list[Stage]:
-        return self._engine.read(lambda queries: queries.stages(workflow))
-
-    def open_steps(self, workflow: str) -> bool:
-        opened = self._run_and_open(partial(workflows.open_left, workflow=workflow))
-        if opened.queues:
-            self._engine.signal(opened.queues)
-        return bool(opened.more)
-
-    def has_workflows(self) -> bool:
-        try:
-            return bool(self._engine.read(lambda queries: queries.stale_workflows(UNKNOWN, 1)))
-        except ConfigError:  # an older database without the table
-            return False
-
-    def stages_between(self, workflow: str, first: int, last: int) -> list[Stage]:
-        return self._engine.read(lambda queries: queries.stages_between(workflow, first, last))
-
-    def unblock_stages(self, workflow: str, firsts: Sequence[int]) -> None:
-        self._release_remaining_steps(self._run_and_open(partial(workflows.unblock, workflow=workflow, firsts=firsts)))
-
-    def wake_root(self, workflow: str) -> None:
-        self._release_remaining_steps(
-            self._run_and_open(partial(workflows.open_left, workflow=workflow, wake_root=True))
-        )
-
-    def check_workflow_in(self, workflow: str, delay: int) -> None:
-        self._engine.write(lambda session: session.advance_review(workflow, session.now() + delay))
-
-    def _run_and_open(self, operation: Callable[..., None]) -> Opened:
-        """Run an operation that opens steps in a separate transaction, and return what it has opened."""
-
-        def work(session: Session) -> Opened:
-            opened = Opened()
-            operation(session, now=session.now(), opened=opened)
-            return opened
-
-        return self._engine.write(work)
-
-    def stale_workflows(self, limit: int) -> list[str]:
-        try:
-            stale = self._engine.read(lambda queries: queries.stale_workflows(self._clock.now(), limit))
-        except ConfigError:  # an older database without the table
-            return []
-
-        def put_off(session: Session) -> None:
-            for workflow in stale:
-                session.schedule_review(workflow, next_review(workflow, session.now()))
-
-        if stale:
-            self._engine.write(put_off)
-        return stale
-
-    def forget_workflow(self, workflow: str) -> None:
-        self._engine.write(lambda session: session.forget_workflow(workflow))
-
-    def _release_remaining_steps(self, opened: Opened) -> None:
-        """After a commit, notify workers of the steps that it released, and release any remaining steps."""
-        if opened.queues:
-            self._engine.signal(opened.queues)
-        for workflow in opened.more:
-            while self.open_steps(workflow):
-                pass
 
     # ── housekeeping ──
 

@@ -41,6 +41,7 @@ from taskmq.transport.sql.operations.completion import OTHER_DATABASE, complete
 from taskmq.transport.sql.operations.lookup import locate_unfinished
 from taskmq.transport.sql.operations.queue_state import QueueState, locked_queues
 from taskmq.transport.sql.operations.settle import held_tasks
+from taskmq.transport.sql.operations.workflows import OPEN_IN_LINE
 from taskmq.transport.sql.rows import TaskRow
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.fragments import in_namespace
@@ -352,7 +353,8 @@ def _end_delay(session: Session, queue_state: QueueState, task: TaskRow) -> bool
         queue_state.row.due_at = now
         queue_state.promote(now, session.batch)
         return True
-    session.open_in_line(task.seq, now)  # the task is in the ready list of an ordered partition that it blocks
+    # The task is in the ready list of an ordered partition that it blocks.
+    session.execute(OPEN_IN_LINE, seq=task.seq, now=now)
     queue_state.load_ids([task.lane])
     partition = queue_state.lane(task.lane)
     if partition.blocked_seq == task.seq:

@@ -13,6 +13,7 @@ from taskmq.transport.sql.operations.queue_state import QueueState
 from taskmq.transport.sql.operations.removal import remove_from_queue
 from taskmq.transport.sql.rows import Ending, KeyRow, TaskRow
 from taskmq.transport.sql.session import Session
+from taskmq.transport.sql.statements.fragments import WRITE_BODY
 from taskmq.transport.sql.statements.queries import tasks_by_id
 
 
@@ -56,7 +57,7 @@ class KeyHolders:
     def replace(self, collapsed: Collapsed, now: int) -> None:
         """Store the new bodies, and delete the tasks that are about to be stored again."""
         for task_id, body in collapsed.bodies.items():
-            self._session.write_body(self._tasks[task_id].seq, body.decode())
+            self._session.execute(WRITE_BODY, seq=self._tasks[task_id].seq, body=body.decode())
         replaced = [self._tasks[message.id] for message in collapsed.messages if message.id in collapsed.replaced]
         for queue_state in self._queues.values():
             if queue_tasks := [task for task in replaced if task.queue_id == queue_state.row.queue_id]:

@@ -44,6 +44,9 @@ from taskmq.transport.sql.operations.queue_state import QueueState
 from taskmq.transport.sql.operations.workflows import Opened, count_ends, let_go, promote_opened
 from taskmq.transport.sql.rows import Ending, Success, TaskRow, TaskUpdate
 from taskmq.transport.sql.session import Session
+from taskmq.transport.sql.statements.fragments import WRITE_BODY
+
+RELABEL = "UPDATE taskmq_tasks SET lane=:lane, handler_id=:handler_id, version=:version, body=:body WHERE seq=:seq"
 
 RERUN = "UPDATE taskmq_tasks SET body=:body, max_attempts=:max_attempts WHERE seq=:seq"
 
@@ -177,7 +180,7 @@ class Endings:
         if isinstance(outcome, Rerun) and forced is None:
             self.session.execute(RERUN, seq=task.seq, body=outcome.body.decode(), max_attempts=outcome.max_attempts)
         if type(outcome) is Await and forced is None:
-            self.session.write_body(task.seq, outcome.body.decode())
+            self.session.execute(WRITE_BODY, seq=task.seq, body=outcome.body.decode())
             waits = let_go(self.session, outcome.workflow, self.now, self.opened)
             outcome = Defer(UNKNOWN - self.now if waits else 0)
         elif type(outcome) is Suspend and forced is None:
@@ -222,7 +225,14 @@ class Endings:
         ((name, keyed),) = [(at[0], at[2]) for at, number in queue_state.handlers.items() if number == task.handler_id]
         task.handler_id = queue_state.handler(name, outcome.version, keyed)
         task.lane = queue_state.lane_of(queue_state.lane(task.lane), task.handler_id)
-        self.session.relabel(task.seq, task.lane, task.handler_id, outcome.version or None, outcome.body.decode())
+        self.session.execute(
+            RELABEL,
+            seq=task.seq,
+            lane=task.lane,
+            handler_id=task.handler_id,
+            version=outcome.version or None,
+            body=outcome.body.decode(),
+        )
 
     def carry_out(self, task: TaskRow, end: transitions.End) -> None:
         """Move a released task to its next state."""

@@ -7,28 +7,81 @@ that queue is not already locked, the task is opened in a following transaction.
 
 One transaction opens a bounded number of steps. It records the rest (``leave_to_open``), and the same process opens
 them in further transactions. If that process dies, maintenance opens them.
+
+Tasks outside workflows never use ``taskmq_stages``. An older database may lack the table, and only workflows then fail.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from typing import Any
+
+import msgspec
 
 from taskmq._utils.ids import number_of, step_id, workflow_of
-from taskmq.policy.workflow import Ledger, Stage, fulfils, next_review
+from taskmq.errors import ConfigError
+from taskmq.policy.workflow import Edge, Ledger, Stage, fulfils, next_review
+from taskmq.state import UNKNOWN
 from taskmq.transport.base import Receipt, Start
+from taskmq.transport.reconnect import until_stored
+from taskmq.transport.sql.constants import DUE, READY
+from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.operations.publish import publish
 from taskmq.transport.sql.operations.publish_in_transaction import publish_in_caller_transaction
 from taskmq.transport.sql.operations.queue_state import QueueState, locked_queues
-from taskmq.transport.sql.operations.quotas import Quota
+from taskmq.transport.sql.operations.quotas import Quota, of_submits
 from taskmq.transport.sql.rows import StageCount, WaitingTask
 from taskmq.transport.sql.session import Session
+from taskmq.transport.sql.statements.fragments import in_namespace
 
 MAX_OPENED_STEPS = 5000
 """Maximum number of steps that one transaction opens."""
 MAX_CACHED_STAGES = 1000
+
+COLUMNS = "first, last, size, waits, opens, root"
+_OF = "namespace=:namespace AND workflow=:workflow"
+STAGE_OF = f"SELECT {COLUMNS} FROM taskmq_stages WHERE {_OF} AND first<=:number ORDER BY first DESC LIMIT 1"
+STAGES_AT = f"SELECT {COLUMNS} FROM taskmq_stages WHERE {_OF} AND first IN #firsts ORDER BY first"
+STAGES = f"SELECT {COLUMNS} FROM taskmq_stages WHERE {_OF} AND first>=0 ORDER BY first"
+STAGES_BETWEEN = f"""
+SELECT {COLUMNS} FROM taskmq_stages WHERE {_OF} AND first=0 UNION ALL
+SELECT {COLUMNS} FROM taskmq_stages WHERE {_OF} AND first>=:first AND first<=:last AND last<=:last
+"""
+STEPS_TO_OPEN = f"SELECT first, last FROM taskmq_stages WHERE {_OF} AND first<0 ORDER BY first DESC LIMIT 1"
+ADD = f"""
+INSERT INTO taskmq_stages(namespace, workflow, {COLUMNS}, look_at)
+VALUES (:namespace, :workflow, :first, :last, :size, :waits, :opens, :root, :look_at)
+"""
+WRITE = f"UPDATE taskmq_stages SET size=:size, waits=:waits WHERE {_OF} AND first=:first"
+SET_CHECK_TIME = f"UPDATE taskmq_stages SET look_at=:look_at WHERE {_OF} AND first=0"
+ADVANCE_REVIEW = f"{SET_CHECK_TIME} AND look_at>:look_at"
+STALE = """
+SELECT workflow FROM taskmq_stages WHERE namespace=:namespace AND look_at IS NOT NULL AND look_at<=:now AND first=0
+ORDER BY look_at LIMIT :limit
+"""
+DROP = f"DELETE FROM taskmq_stages WHERE {_OF} AND first IN #firsts"
+FORGET = f"DELETE FROM taskmq_stages WHERE {_OF}"
+
+_WAITING = "SELECT t.seq, t.id, t.state, t.lane, q.name FROM taskmq_tasks t JOIN taskmq_queues q USING (queue_id)"
+_IN_WAIT = f"(t.state={DUE} AND t.due_at>={UNKNOWN} OR t.state={READY} AND t.retry_at>={UNKNOWN})"
+WAITING = f"""
+{_WAITING} WHERE t.id>=:first AND t.id<=:last AND t.state={DUE} AND t.due_at>={UNKNOWN} ORDER BY t.id LIMIT :limit
+"""
+ROOT = f"{_WAITING} WHERE t.id=:root AND {in_namespace('t')} AND {_IN_WAIT}"
+_TIMES = ("due_at", "available_at", "retry_at", "expires_at", "deadline_at")
+OPEN = f"""
+UPDATE taskmq_tasks SET
+  {", ".join(f"{name}=CASE WHEN {name}>={UNKNOWN} THEN {name}-{UNKNOWN}+:now ELSE {name} END" for name in _TIMES)}
+WHERE seq IN #seqs AND state={DUE} AND due_at>={UNKNOWN}
+"""
+"""Makes waiting steps due, each after its own delay."""
+OPEN_IN_LINE = "UPDATE taskmq_tasks SET retry_at=:now WHERE seq=:seq"
+"""Does the same for a task that blocks an ordered partition from within its ready list."""
+
+_decode_edges = msgspec.json.Decoder(tuple[Edge, ...]).decode
 
 _stage_cache: dict[str, Stage] = {}
 """The most recently used stage of each workflow. All members of a group share one stage."""
@@ -44,6 +97,100 @@ class Opened:
 
     queues: set[str] = field(default_factory=set)
     more: set[str] = field(default_factory=set)
+
+
+class SqlWorkflows:
+    """``Workflows`` and ``Unblocking`` for the SQL store."""
+
+    _engine: Engine
+    _enforced: Collection[str]
+
+    def start_steps(self, params: Start, connection: Any = None) -> list[Receipt]:
+
+        def work(session: Session) -> list[Receipt]:
+            quota = of_submits(session, self._enforced)
+            receipts = start(session, params, quota)
+            if len(receipts) == len(params.messages):  # otherwise the root's key was already taken
+                for piece in params.more:
+                    start(session, piece, quota)
+            return receipts
+
+        queues = sorted({message.queue for piece in (params, *params.more) for message in piece.messages})
+        if connection is not None:
+            return self._engine.within(connection, queues, work)
+        receipts = until_stored(lambda: self._engine.write(work), params.messages, self._engine.restart)
+        self._engine.signal(queues)
+        return receipts
+
+    def stages(self, workflow: str) -> list[Stage]:
+        return [
+            _decode_stage(row) for row in self._engine.read(lambda queries: queries.query(STAGES, workflow=workflow))
+        ]
+
+    def open_steps(self, workflow: str) -> bool:
+        opened = self._run_and_open(partial(open_left, workflow=workflow))
+        if opened.queues:
+            self._engine.signal(opened.queues)
+        return bool(opened.more)
+
+    def has_workflows(self) -> bool:
+        try:
+            return bool(self._engine.read(lambda queries: queries.query(STALE, now=UNKNOWN, limit=1)))
+        except ConfigError:  # an older database without the table
+            return False
+
+    def stages_between(self, workflow: str, first: int, last: int) -> list[Stage]:
+        rows = self._engine.read(
+            lambda queries: queries.query(STAGES_BETWEEN, workflow=workflow, first=first, last=last)
+        )
+        return sorted(map(_decode_stage, rows), key=lambda stage: stage.first)
+
+    def unblock_stages(self, workflow: str, firsts: Sequence[int]) -> None:
+        self._release_remaining_steps(self._run_and_open(partial(unblock, workflow=workflow, firsts=firsts)))
+
+    def wake_root(self, workflow: str) -> None:
+        self._release_remaining_steps(self._run_and_open(partial(open_left, workflow=workflow, wake_root=True)))
+
+    def check_workflow_in(self, workflow: str, delay: int) -> None:
+        self._engine.write(
+            lambda session: session.execute(ADVANCE_REVIEW, workflow=workflow, look_at=session.now() + delay)
+        )
+
+    def _run_and_open(self, operation: Callable[..., None]) -> Opened:
+        """Run an operation that opens steps in a separate transaction, and return what it has opened."""
+
+        def work(session: Session) -> Opened:
+            opened = Opened()
+            operation(session, now=session.now(), opened=opened)
+            return opened
+
+        return self._engine.write(work)
+
+    def stale_workflows(self, limit: int) -> list[str]:
+        try:
+            rows = self._engine.read(lambda queries: queries.query(STALE, now=self._engine.clock.now(), limit=limit))
+        except ConfigError:  # an older database without the table
+            return []
+        stale = [row[0] for row in rows]
+
+        def postpone_reviews(session: Session) -> None:
+            for workflow in stale:
+                schedule_review(session, workflow, next_review(workflow, session.now()))
+
+        if stale:
+            self._engine.write(postpone_reviews)
+        return stale
+
+    def forget_workflow(self, workflow: str) -> None:
+        self._engine.write(lambda session: session.execute(FORGET, workflow=workflow))
+
+    def _release_remaining_steps(self, opened: Opened) -> None:
+        """After a commit, notify workers of the steps that it released, and release any remaining steps."""
+        if opened.queues:
+            self._engine.signal(opened.queues)
+        for workflow in opened.more:
+            while self.open_steps(workflow):
+                pass
 
 
 def start(session: Session, params: Start, quota: Quota | None = None) -> list[Receipt]:
@@ -63,10 +210,10 @@ def start(session: Session, params: Start, quota: Quota | None = None) -> list[R
             return receipts
     firsts = [stage.first for stage in params.stages]
     existing_firsts = (
-        {stage.first for stage in session.lock_stages(params.workflow, firsts)} if firsts and caller is None else ()
+        {stage.first for stage in lock_stages(session, params.workflow, firsts)} if firsts and caller is None else ()
     )
     new = [stage for stage in params.stages if stage.first not in existing_firsts]
-    session.add_stages(params.workflow, new, next_review(params.workflow, session.now()))
+    add_stages(session, params.workflow, new, next_review(params.workflow, session.now()))
     return receipts
 
 
@@ -79,7 +226,7 @@ def count_ends(
         by_workflow.setdefault(workflow_of(task_id), []).append((number_of(task_id), succeeded))
     for workflow, numbers in sorted(by_workflow.items()):
         if numbers[0][0] == 0 or any(number == 0 for number, _ in numbers):
-            session.schedule_review(workflow, now)  # maintenance handles the steps that outlive the root
+            schedule_review(session, workflow, now)  # maintenance handles the steps that outlive the root
             numbers = [end for end in numbers if end[0]]
         if numbers:
             _count(session, queue_states, workflow, numbers, now, opened)
@@ -100,7 +247,7 @@ def _count(
     turns = [stage for number, succeeded in ends for stage in ledger.end(number, succeeded)]
     _write(session, workflow, ledger, before)
     if ledger.root.waits and any(ledger.blocks(number, succeeded) for number, succeeded in ends):
-        session.schedule_review(workflow, now)
+        schedule_review(session, workflow, now)
     for stage in turns:
         _open_steps(session, workflow, stage.first, stage.last, now, opened)
     if not ledger.root.waits:
@@ -123,20 +270,20 @@ def _ledger(session: Session, workflow: str, numbers: Sequence[int]) -> Ledger |
     for number in numbers:
         stage = _stage_cache.get(workflow)
         if stage is None or not stage.first <= number <= stage.last:
-            stage = session.stage_of(workflow, number)
+            stage = stage_of(session, workflow, number)
             if stage is None:
                 return None
             if len(_stage_cache) > MAX_CACHED_STAGES:
                 _stage_cache.clear()
             _stage_cache[workflow] = stage
         firsts.update((stage.first, *(first for _, first in stage.opens)))
-    stages = session.lock_stages(workflow, firsts)
+    stages = lock_stages(session, workflow, firsts)
     return Ledger(stages) if len(stages) == len(firsts) else None
 
 
 def _write(session: Session, workflow: str, ledger: Ledger, before: Mapping[int, tuple[int, int]]) -> None:
-    session.write_stages(
-        workflow, [stage for stage in ledger.stages if before[stage.first] != (stage.size, stage.waits)]
+    write_stages(
+        session, workflow, [stage for stage in ledger.stages if before[stage.first] != (stage.size, stage.waits)]
     )
 
 
@@ -164,7 +311,7 @@ def counts_of(task_ids: Sequence[str]) -> list[StageCount] | None:
 
 def let_go(session: Session, workflow: str, now: int, opened: Opened) -> bool:
     """Release the steps that a handler returned, and return whether any of them can run."""
-    stages = session.lock_stages(workflow, [0])
+    stages = lock_stages(session, workflow, [0])
     if not stages:
         return False
     _open_steps(session, workflow, 1, stages[0].size, now, opened)
@@ -173,25 +320,25 @@ def let_go(session: Session, workflow: str, now: int, opened: Opened) -> bool:
 
 def unblock(session: Session, workflow: str, firsts: Sequence[int], now: int, opened: Opened) -> None:
     """Open the stages that begin with these steps, whatever they still wait for."""
-    stages = session.lock_stages(workflow, [0, *firsts])
+    stages = lock_stages(session, workflow, [0, *firsts])
     if len(stages) == len({0, *firsts}):
         ledger = Ledger(stages)
         turns = ledger.unblock(firsts)
-        session.write_stages(workflow, [ledger.root, *turns])
+        write_stages(session, workflow, [ledger.root, *turns])
         for stage in turns:
             _open_steps(session, workflow, stage.first, stage.last, now, opened)
 
 
 def open_left(session: Session, workflow: str, now: int, opened: Opened, *, wake_root: bool = False) -> None:
     """Open the steps that earlier transactions left. ``wake_root`` opens the root even while steps are live."""
-    root = session.stage_of(workflow, 0)
-    waiting = None if root is None or root.root is None else session.waiting_root(root.root)
+    root = stage_of(session, workflow, 0)
+    waiting = None if root is None or root.root is None else waiting_root(session, root.root)
     names = [waiting.queue] if waiting is not None and waiting.in_line else []
     with locked_queues(session, names) as locked_states:
-        stages = session.lock_stages(workflow, [0])
-        pending_steps = session.left_to_open(workflow)
+        stages = lock_stages(session, workflow, [0])
+        pending_steps = left_to_open(session, workflow)
         if pending_steps is not None:
-            session.take_to_open(workflow, pending_steps[0])
+            take_to_open(session, workflow, pending_steps[0])
             _open_steps(session, workflow, *pending_steps, now, opened)
         if stages and (wake_root or not stages[0].waits):
             queue_states = {queue_state.row.queue_id: queue_state for queue_state in locked_states.values()}
@@ -199,18 +346,18 @@ def open_left(session: Session, workflow: str, now: int, opened: Opened, *, wake
 
 
 def _open_steps(session: Session, workflow: str, first: int, last: int, now: int, opened: Opened) -> None:
-    tasks = session.waiting_steps(step_id(workflow, first), step_id(workflow, last), MAX_OPENED_STEPS)
+    tasks = waiting_steps(session, step_id(workflow, first), step_id(workflow, last), MAX_OPENED_STEPS)
     _open(session, tasks, now, opened)
     if len(tasks) == MAX_OPENED_STEPS and number_of(tasks[-1].id) < last:
-        session.leave_to_open(workflow, number_of(tasks[-1].id) + 1, last)
-        session.schedule_review(workflow, now)
+        leave_to_open(session, workflow, number_of(tasks[-1].id) + 1, last)
+        schedule_review(session, workflow, now)
         opened.more.add(workflow)
 
 
 def _open_root(
     session: Session, queue_states: Mapping[int, QueueState], workflow: str, root: str, now: int, opened: Opened
 ) -> None:
-    task = session.waiting_root(root)
+    task = waiting_root(session, root)
     if task is None:
         return
     if not task.in_line:
@@ -222,11 +369,11 @@ def _open_root(
     if queue_state is not None:
         _free_partition(session, queue_state, task, now, opened)
     elif session.shared:
-        session.schedule_review(workflow, now)
+        schedule_review(session, workflow, now)
         opened.more.add(workflow)
     else:
-        with locked_queues(session, [task.queue]) as found:
-            _free_partition(session, found[task.queue], task, now, opened)
+        with locked_queues(session, [task.queue]) as locked_states:
+            _free_partition(session, locked_states[task.queue], task, now, opened)
 
 
 def _free_partition(session: Session, queue_state: QueueState, task: WaitingTask, now: int, opened: Opened) -> None:
@@ -235,13 +382,13 @@ def _free_partition(session: Session, queue_state: QueueState, task: WaitingTask
     queue_state.load_ids([task.lane])
     partition = queue_state.lane(task.lane)
     partition.blocked_until, partition.blocked_seq, partition.dirty = now, task.seq, True
-    session.open_in_line(task.seq, now)
+    session.execute(OPEN_IN_LINE, seq=task.seq, now=now)
     opened.queues.add(task.queue)
 
 
 def _open(session: Session, tasks: Sequence[WaitingTask], now: int, opened: Opened) -> None:
     if tasks:
-        session.open_tasks([task.seq for task in tasks], now)
+        session.execute(OPEN, seqs=[task.seq for task in tasks], now=now)
         opened.queues.update(task.queue for task in tasks)
 
 
@@ -252,3 +399,84 @@ def promote_opened(session: Session, queue_states: Iterable[QueueState], now: in
             queue_state.flush_partitions()
             queue_state.row.due_at = queue_state.row.unblock_at = now
             queue_state.promote(now, session.batch)
+
+
+# ── the rows of stages ──
+
+
+def stage_of(session: Session, workflow: str, number: int) -> Stage | None:
+    """Return a step's stage without locking it. Only its immutable fields are reliable."""
+    rows = session.query(STAGE_OF, workflow=workflow, number=number)
+    return _decode_stage(rows[0]) if rows else None
+
+
+def lock_stages(session: Session, workflow: str, firsts: Iterable[int]) -> list[Stage]:
+    """Lock, in order, and return the stages that begin with these steps."""
+    parameters = {"workflow": workflow, "firsts": sorted(set(firsts))}
+    return [_decode_stage(row) for row in session.query(STAGES_AT + session.dialect.lock, **parameters)]
+
+
+def add_stages(session: Session, workflow: str, stages: Iterable[Stage], look_at: int) -> None:
+    """Insert stages."""
+    for new in stages:
+        opens = msgspec.json.encode(new.opens).decode() if new.opens else None
+        values = {"first": new.first, "last": new.last, "size": new.size, "waits": new.waits}
+        session.execute(
+            ADD,
+            workflow=workflow,
+            **values,
+            opens=opens,
+            root=new.root,
+            look_at=None if new.first else look_at,
+        )
+
+
+def write_stages(session: Session, workflow: str, stages: Iterable[Stage]) -> None:
+    """Update the mutable fields of stages."""
+    for changed_stage in stages:
+        values = {"first": changed_stage.first, "size": changed_stage.size, "waits": changed_stage.waits}
+        session.execute(WRITE, workflow=workflow, **values)
+
+
+def schedule_review(session: Session, workflow: str, when: int) -> None:
+    """Set the time of a workflow's next check."""
+    session.execute(SET_CHECK_TIME, workflow=workflow, look_at=when)
+
+
+def _decode_stage(row: Sequence[Any]) -> Stage:
+    """Build a stage from its columns."""
+    first, last, size, waits, opens, root = row
+    return Stage(first=first, last=last, size=size, waits=waits, opens=_decode_edges(opens) if opens else (), root=root)
+
+
+# ── ranges of steps still to open, stored as stages with a negated ``first`` ──
+
+
+def left_to_open(session: Session, workflow: str) -> tuple[int, int] | None:
+    """Return a range of steps that are runnable but not yet opened."""
+    rows = session.query(STEPS_TO_OPEN, workflow=workflow)
+    return (-rows[0][0], rows[0][1]) if rows else None
+
+
+def leave_to_open(session: Session, workflow: str, first: int, last: int) -> None:
+    """Record a range of steps for a later transaction to open."""
+    add_stages(session, workflow, [Stage(first=-first, last=last, size=0, waits=0)], 0)
+
+
+def take_to_open(session: Session, workflow: str, first: int) -> None:
+    """Remove a recorded range of steps that is about to be opened."""
+    session.execute(DROP, workflow=workflow, firsts=[-first])
+
+
+# ── waiting tasks ──
+
+
+def waiting_steps(session: Session, first: str, last: str, limit: int) -> list[WaitingTask]:
+    """Return the waiting steps in this range of ids, in order."""
+    return [WaitingTask(*row) for row in session.query(WAITING, first=first, last=last, limit=limit)]
+
+
+def waiting_root(session: Session, task_id: str) -> WaitingTask | None:
+    """Return the task if it is waiting for its workflow to finish."""
+    rows = session.query(ROOT, root=task_id)
+    return WaitingTask(*rows[0]) if rows else None

@@ -111,3 +111,6 @@ def next_due(least: str) -> str:
 SELECT coalesce(min({least}({", ".join(times)}, CASE WHEN open_at>:now THEN open_at ELSE {NEVER} END)), {NEVER})
 FROM taskmq_queues q WHERE namespace=:namespace AND name IN @names
 """
+
+
+WRITE_BODY = "UPDATE taskmq_tasks SET body=:body WHERE seq=:seq"

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
-from taskmq.policy.workflow import Stage
 from taskmq.state import TaskState
 from taskmq.transport.base import Find, LimitInfo, Line, Order, PartitionInfo
 from taskmq.transport.server_store import Keyed
@@ -16,7 +15,6 @@ from taskmq.transport.sql.statements.fragments import IN_LINE, JOIN_HANDLERS, TA
 from taskmq.transport.sql.statements.listing import Listings
 from taskmq.transport.sql.statements.parked import OPENS_AT, SPENT
 from taskmq.transport.sql.statements.search import BY_ID, HISTORY, TASKS, as_rows, find
-from taskmq.transport.sql.statements.workflows import STAGES, STAGES_BETWEEN, STALE, stage
 
 
 def _without(text: str, *columns: str) -> str:
@@ -159,16 +157,3 @@ class Queries:
     def spent(self, now: int, limit: int) -> list[str]:
         """Return keys whose rate tokens are all replenished."""
         return [row[0] for row in self.query(SPENT, now=now, limit=limit)]
-
-    def stages(self, workflow: str) -> list[Stage]:
-        """Return the stages of a workflow, the root's first."""
-        return [stage(row) for row in self.query(STAGES, workflow=workflow)]
-
-    def stages_between(self, workflow: str, first: int, last: int) -> list[Stage]:
-        """Return the root's stage and the stages in this range of steps, in order."""
-        rows = self.query(STAGES_BETWEEN, workflow=workflow, first=first, last=last)
-        return sorted(map(stage, rows), key=lambda stored_stage: stored_stage.first)
-
-    def stale_workflows(self, now: int, limit: int) -> list[str]:
-        """Return workflows that are due for a check."""
-        return [row[0] for row in self.query(STALE, now=now, limit=limit)]
