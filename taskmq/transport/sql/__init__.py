@@ -1,11 +1,11 @@
 """The SQL stores. They share one schema and one claim rule, and differ only in the SQL of frequent statements.
 
 * ``transport``: runs each operation as one short transaction.
-* ``operations``: the logic of each operation.
-* ``engine`` and ``session``: the interfaces that each database implements.
+* ``operations``: one module for each feature, with its logic and its portable SQL.
+* ``engine`` and ``session``: the interfaces that each database implements. ``base_session`` has defaults.
 * ``rows``: the records that pass between operations and engines.
 * ``schema``: tables and migrations.
-* ``statements``: SQL that the engines share.
+* ``statements``: the dialect, and SQL that several features share.
 * ``sqlite``, ``postgresql`` and ``mysql``: the engines.
 * ``networked``: code shared by PostgreSQL and MySQL.
 """

@@ -2,14 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, ClassVar
 
 from taskmq.message import Message
-from taskmq.transport.sql.rows import InsertTarget, ReadyPrefix
+from taskmq.queue import Limit
+from taskmq.transport.limit_encoding import join, with_terms
+from taskmq.transport.sql.constants import PARKED
+from taskmq.transport.sql.rows import (
+    InsertTarget,
+    ParkedFront,
+    ParkedLane,
+    ParkedList,
+    ParkedRow,
+    ParkedTurn,
+    RateRow,
+    ReadyPrefix,
+    TaskRow,
+)
 from taskmq.transport.sql.session import Expected
 from taskmq.transport.sql.statements.dialect import Dialect
-from taskmq.transport.sql.statements.parked import ParkedStatements
+from taskmq.transport.sql.statements.fragments import TASK_ROW
 
 FREE_KEYS = "DELETE FROM taskmq_keys WHERE queue_id=:queue AND idem_key=:key AND task_id=:task"
 DELETE_KEYS = """
@@ -21,13 +35,71 @@ INSERT INTO taskmq_queues(namespace, name, paused) VALUES (:namespace, :name, :p
 ON CONFLICT(namespace, name) DO UPDATE SET paused=excluded.paused
 """
 
+DELETE_LIMITS = tuple(
+    f"DELETE FROM taskmq_{table} WHERE namespace=:namespace AND limit_key=:key" for table in ("limits", "parked")
+)
+"""Delete one key at a time. With a list and statistics that show few keys, PostgreSQL scans the whole namespace."""
+INSERT_LIMIT = "INSERT INTO taskmq_limits(namespace, limit_key, running) VALUES (:namespace, :key, :running)"
+INSERT_PARKED = """
+INSERT INTO taskmq_parked(namespace, limit_key, handler_id, n, parked, owed, v, j)
+VALUES (:namespace, :limit_key, :handler_id, :n, :parked, :owed, :v, :j)
+"""
+OWING = """
+SELECT h.handler_id, limit_key, n FROM taskmq_handlers h JOIN taskmq_parked p ON p.handler_id=h.handler_id AND owed>0
+WHERE h.queue_id=:queue ORDER BY h.name, h.version
+"""
+_OF_LIST = f"handler_id=:handler AND limit_key=:key AND limit_n=:n AND state={PARKED}"
+FIRST_TURNS = (
+    f"SELECT s1, s2, rtag, seq, lane FROM taskmq_tasks WHERE {_OF_LIST} ORDER BY s1, s2, rtag, seq LIMIT :limit"
+)
+FIRST_OF_LANE = (
+    f"SELECT {TASK_ROW} FROM taskmq_tasks t WHERE lane=:lane AND {_OF_LIST} ORDER BY s1, s2, seq LIMIT :limit"
+)
+LAST_TURN = f"SELECT max(rtag) FROM taskmq_tasks WHERE lane=:lane AND {_OF_LIST}"
 
-class BaseSession(ParkedStatements):
+LOAD_RATES = """
+SELECT limit_key, n, moment, handler_id, terms, opens_at FROM taskmq_rates
+WHERE namespace=:namespace AND limit_key IN @keys
+"""
+DELETE_RATES = "DELETE FROM taskmq_rates WHERE namespace=:namespace AND limit_key=:key"
+INSERT_RATE = """
+INSERT INTO taskmq_rates(namespace, limit_key, n, moment, handler_id, terms, opens_at)
+VALUES (:namespace, :limit_key, :n, :moment, :handler_id, :terms, :opens_at)
+"""
+OPENING = """
+SELECT r.handler_id, limit_key, terms FROM taskmq_handlers h JOIN taskmq_rates r ON r.handler_id=h.handler_id
+WHERE h.queue_id=:queue AND opens_at<=:now ORDER BY opens_at, terms, limit_key, h.name, h.version LIMIT :limit
+"""
+
+
+def _list_values(handler_id: int, limit: Limit) -> dict[str, Any]:
+    key, n = join(limit)
+    return {"handler": handler_id, "key": key, "n": n}
+
+
+class BaseSession:
     """The base class of all sessions. An engine provides ``query``, ``execute``, ``count`` and a ``Dialect``."""
 
+    namespace: str
     dialect: ClassVar[Dialect]
     delete_keys: ClassVar[str] = DELETE_KEYS
     pause_text: ClassVar[str] = PAUSE
+
+    def query(self, statement: str, /, **parameters: Any) -> list[tuple[Any, ...]]:
+        """Run a statement and return all rows."""
+        raise NotImplementedError
+
+    def execute(self, statement: str, /, **parameters: Any) -> None:
+        """Run a statement that returns no rows."""
+        raise NotImplementedError
+
+    def query_later(self, statement: str, /, **parameters: Any) -> Callable[[], Sequence[Sequence[Any]]]:
+        """Run a query whose rows are needed only after ``send`` or the commit, so that it shares their round trip."""
+        rows = self.query(statement, **parameters)
+        return lambda: rows
+
+    def send(self) -> None:
+        """Send the deferred statements. By default, none are deferred."""
 
     def count(self, statement: str, /, **parameters: Any) -> int:
         """Run a statement and return the number of rows changed."""
@@ -58,7 +130,7 @@ class BaseSession(ParkedStatements):
         return None
 
     def pause(self, queue: str, paused: bool) -> None:
-        self.execute(self.pause_text, namespace=self.namespace, name=queue, paused=int(paused))
+        self.execute(self.pause_text, name=queue, paused=int(paused))
 
     def delete_old_keys(self, now: int, limit: int) -> int:
         return self.count(self.delete_keys, now=now, limit=limit)
@@ -69,3 +141,59 @@ class BaseSession(ParkedStatements):
 
     def guard_names(self, names: Sequence[str]) -> None:
         """Do nothing. By default, enqueueing always takes the queue lock."""
+
+    # ── limits, rates and parked tasks, which PostgreSQL reads ahead (policy/limits.py) ──
+
+    def write_limits(self, running: Mapping[str, int], rows: Sequence[ParkedRow]) -> None:
+        for key in running:
+            for statement in DELETE_LIMITS:
+                self.execute(statement, key=key)
+        waiting = {row.limit_key for row in rows}
+        for key, count in running.items():
+            if count or key in waiting:
+                self.execute(INSERT_LIMIT, key=key, running=count)
+        for row in rows:
+            self.execute(INSERT_PARKED, **row._asdict())
+
+    def parked_lists_owed_slots(self, queue_id: int) -> list[tuple[int, str, int]]:
+        return [(handler_id, key, n) for handler_id, key, n in self.query(OWING, queue=queue_id)]
+
+    def load_rates(self, keys: Sequence[str]) -> list[RateRow]:
+        return [RateRow(*row) for row in self.query(LOAD_RATES, keys=keys)]
+
+    def write_rates(self, keys: Sequence[str], rows: Sequence[RateRow]) -> None:
+        for key in keys:
+            self.execute(DELETE_RATES, key=key)
+        for row in rows:
+            self.execute(INSERT_RATE, **row._asdict())
+
+    def parked_lists_with_tokens(self, queue_id: int, now: int, limit: int) -> list[tuple[int, Limit]]:
+        rows = self.query(OPENING, queue=queue_id, now=now, limit=limit)
+        return [(handler_id, with_terms(key, text)) for handler_id, key, text in rows]
+
+    def parked_fronts(self, counts: Mapping[ParkedList, int]) -> dict[ParkedList, ParkedFront]:
+        results = [self.query_later(FIRST_TURNS, **_list_values(*at), limit=count) for at, count in counts.items()]
+        if results:
+            self.send()
+        fronts = {
+            at: ParkedFront([ParkedTurn(*row) for row in rows()], []) for at, rows in zip(counts, results, strict=True)
+        }
+        tasks = [
+            (front, self.query_later(FIRST_OF_LANE, **_list_values(*at), lane=lane, limit=count))
+            for at, front in fronts.items()
+            for lane, count in Counter(turn.lane for turn in front.turns).items()
+        ]
+        if tasks:
+            self.send()
+        for front, rows in tasks:
+            front.tasks.extend(TaskRow(*row) for row in rows())
+        return fronts
+
+    def last_turns(self, lanes: Sequence[ParkedLane]) -> list[int | None]:
+        results = [
+            self.query_later(LAST_TURN, lane=lane, **_list_values(handler_id, limit))
+            for lane, handler_id, limit in lanes
+        ]
+        if results:
+            self.send()
+        return [rows()[0][0] for rows in results]

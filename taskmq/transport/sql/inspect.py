@@ -3,15 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
-from dataclasses import replace
 from typing import Any, TypeVar
 
 import msgspec
 
 from taskmq._utils import envelope as codec
-from taskmq.errors import ConfigError
-from taskmq.policy.budget import Spending
 from taskmq.queue import QueueConfig
 from taskmq.state import Progress, TaskInfo, TaskState, state_in_wait
 from taskmq.transport import reordering
@@ -21,7 +17,6 @@ from taskmq.transport.base import (
     Find,
     Finding,
     Found,
-    LimitInfo,
     Line,
     Order,
     PartitionInfo,
@@ -30,9 +25,10 @@ from taskmq.transport.base import (
 from taskmq.transport.listing import check_page
 from taskmq.transport.sql.constants import ENDED, PARKED, RUNNING
 from taskmq.transport.sql.engine import Engine
-from taskmq.transport.sql.operations import budgets, control, limit_control, queue_admin
+from taskmq.transport.sql.operations import control, queue_admin
 from taskmq.transport.sql.operations.aborted import mark_reported, unreported_ids
 from taskmq.transport.sql.operations.checkpoints import SqlCheckpoints
+from taskmq.transport.sql.operations.limit_control import SqlLimits
 from taskmq.transport.sql.operations.purge import SqlPurge
 from taskmq.transport.sql.operations.samples import SqlSamples
 from taskmq.transport.sql.operations.stats import read_stats
@@ -46,7 +42,7 @@ _decode_tags = msgspec.json.Decoder(list[str]).decode
 _decode_progress = msgspec.json.Decoder(Progress).decode
 
 
-class SqlInspect(SqlWorkers, SqlSamples, SqlTransfer, SqlPurge, SqlCheckpoints):
+class SqlInspect(SqlLimits, SqlWorkers, SqlSamples, SqlTransfer, SqlPurge, SqlCheckpoints):
     """``Inspect`` over the tables."""
 
     def __init__(self, engine: Engine) -> None:
@@ -125,55 +121,6 @@ class SqlInspect(SqlWorkers, SqlSamples, SqlTransfer, SqlPurge, SqlCheckpoints):
 
     def quick_checkup(self) -> list[Finding]:
         return self._engine.checkup()
-
-    def limits(self, keys: Sequence[str] = ()) -> list[LimitInfo]:
-        infos_by_key = {info.key: info for info in self._engine.read(lambda queries: queries.limits(keys), long=True)}
-        now = self._clock.now()
-        with suppress(ConfigError):  # an older database without the rates table
-            booked = self._engine.read(lambda queries: queries.booked(keys, now), long=True)
-            for row in booked:
-                info = infos_by_key.get(row.limit_key, LimitInfo(key=row.limit_key, running=0, parked=0))
-                if row.n > 1:
-                    info = replace(info, windows=tuple(sorted([*info.windows, row.window()])))
-                elif row.booked > now:
-                    info = replace(info, booked_until=row.booked)
-                infos_by_key[row.limit_key] = info
-        pauses = self._engine.read(lambda queries: limit_control.pauses(queries.query, keys, now))
-        spendings = {}
-        with suppress(ConfigError):  # an older database without the budgets table
-            spendings = self._engine.read(lambda queries: budgets.load(queries.query, [*infos_by_key, ""]), long=True)
-        infos = []
-        for key, info in sorted(infos_by_key.items()):
-            spending = spendings.get(key) or Spending()
-            if (
-                info.running
-                or info.parked
-                or info.booked_until
-                or info.windows
-                or max(spending.kept_until, pauses.get(key, 0)) > now
-            ):
-                infos.append(replace(info, paused_until=pauses.get(key), spent=spending.spent(spending.period, now)))
-        return infos
-
-    def busy_limits(self, keys: Sequence[str] = (), *, after: str = "", limit: int = 50) -> list[LimitInfo]:
-        now = self._clock.now()
-        keys = keys or self._engine.read(lambda queries: limit_control.busy_keys(queries.query, after, limit, now))
-        infos = self.limits(keys) if keys else []
-        return self._engine.read(lambda queries: limit_control.with_backlogs(queries.query, infos, now))
-
-    def pause_limit(self, key: str, duration: int | None) -> None:
-        self._engine.write(lambda session: limit_control.pause(session, key, duration))
-
-    def resume_limit(self, key: str) -> None:
-        self._engine.write(lambda session: limit_control.resume(session, key))
-        self._engine.signal()
-
-    def change_partition(self, queue: str, code: str, weight: int | None, max_running: int | None) -> bool:
-        is_live = self._engine.write(
-            lambda session: control.change_partition(session, queue, code, weight, max_running)
-        )
-        self._engine.signal()
-        return is_live
 
     def queue_names(self) -> list[str]:
         return self._engine.read(lambda queries: queries.queue_names())

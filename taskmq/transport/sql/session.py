@@ -1,9 +1,9 @@
-"""The statements that a SQL engine must provide within one transaction.
+"""The statements of one transaction whose SQL or round trips differ between engines.
 
 The operations (operations/publish.py, operations/reserve.py, operations/settle.py, operations/leases.py) are written
 once against ``Session``. Statements take and return simple values and the records in rows.py. Each engine chooses its
-own SQL and number of round trips. Every read that a decision depends on happens under the lock that ``lock_queues``
-takes.
+own SQL and number of round trips. Portable SQL is not declared here: an operation keeps it in its own module, and runs
+it with ``query`` or ``execute``. Every read that a decision depends on happens under the lock from ``lock_queues``.
 
 To prevent deadlocks, locks are always taken in this order: quotas, schedules, ``guard_names``, queues by id,
 ``load_limits``, everything else. A queue's tasks, partitions and counts change only under its lock. The exceptions
@@ -123,7 +123,7 @@ class Session(Protocol):
     ) -> list[QueueRow]:
         """Lock these queues in id order. Create missing queues if ``new`` is true, and omit them otherwise.
 
-        ``read_committed`` is the number of ready tasks about to be read, and ``seqs`` are the tasks about to be locked.
+        ``read_ahead`` is the number of ready tasks about to be read, and ``seqs`` are the tasks about to be locked.
         An engine may prefetch both in the same round trip.
         """
         ...
@@ -192,7 +192,7 @@ class Session(Protocol):
 
     # ── ready lists ──
 
-    def line(self, lane: int, offset: int, limit: int) -> list[Key]:
+    def ready_keys(self, lane: int, offset: int, limit: int) -> list[Key]:
         """Return the sort keys of a ready list's tasks, in order."""
         ...
 
@@ -201,7 +201,7 @@ class Session(Protocol):
         ...
 
     def heads(self, lanes: Sequence[int], offset: int, limit: int) -> dict[int, list[Key]]:
-        """Like ``line``, for many ready lists in one round trip. Empty lists may be omitted."""
+        """Like ``ready_keys``, for many ready lists in one round trip. Empty lists may be omitted."""
         ...
 
     # ── tasks ──
@@ -264,7 +264,7 @@ class Session(Protocol):
         """Return the seq of the first running task of each of these batches, and of each run in them."""
         ...
 
-    def expired(self, queue_id: int, now: int, limit: int) -> list[TaskRow]:
+    def expired_tasks(self, queue_id: int, now: int, limit: int) -> list[TaskRow]:
         """Return waiting tasks that did not start in time, earliest first."""
         ...
 
@@ -316,10 +316,10 @@ class Session(Protocol):
         """Replace the state of these keys. Delete a key that has no running or parked tasks."""
         ...
 
-    def owing(self, queue_id: int) -> list[tuple[int, str, int]]:
+    def parked_lists_owed_slots(self, queue_id: int) -> list[tuple[int, str, int]]:
         """Return handler, key and n of the queue's parked lists that are owed an unparking.
 
-        Like ``opening``, this may ignore the changes of this transaction.
+        Like ``parked_lists_with_tokens``, this may ignore the changes of this transaction.
         """
         ...
 
@@ -331,16 +331,8 @@ class Session(Protocol):
         """Replace the rate state of these keys."""
         ...
 
-    def opening(self, queue_id: int, now: int, limit: int) -> list[tuple[int, Limit]]:
+    def parked_lists_with_tokens(self, queue_id: int, now: int, limit: int) -> list[tuple[int, Limit]]:
         """Return handler and limit of the queue's parked lists that have a token available, earliest first."""
-        ...
-
-    def next_token(self, names: Sequence[str]) -> Promise[int | None]:
-        """Return when the next rate token becomes available for a parked task of these queues."""
-        ...
-
-    def forget_rates(self, keys: Sequence[str], now: int) -> None:
-        """Delete the rate state of those keys whose tokens are all replenished."""
         ...
 
     def parked_fronts(self, counts: Mapping[ParkedList, int]) -> dict[ParkedList, ParkedFront]:
@@ -349,10 +341,6 @@ class Session(Protocol):
 
     def last_turns(self, lanes: Sequence[ParkedLane]) -> list[int | None]:
         """Return the largest tag of each partition's tasks in a parked list."""
-        ...
-
-    def first_parked(self, lane: int) -> Key | None:
-        """Return the key of the first parked task of an ordered partition."""
         ...
 
     def move(self, seqs: Sequence[int], state: int) -> None:

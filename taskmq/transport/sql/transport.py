@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from taskmq._utils.ids import is_step
-from taskmq.errors import ConfigError, IdempotencyConflict, RequestRejected, TaskMQError
+from taskmq.errors import IdempotencyConflict, RequestRejected, TaskMQError
 from taskmq.message import Message
 from taskmq.outcome import Await, Defer, Retry
 from taskmq.policy.queue_ranking import QueueRank
@@ -36,7 +35,7 @@ from taskmq.transport.sql.constants import RATED
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.fast_session import Notice, Promise
 from taskmq.transport.sql.inspect import SqlInspect, task_info
-from taskmq.transport.sql.operations import budgets, leases, limit_control, queue_admin
+from taskmq.transport.sql.operations import leases, queue_admin
 from taskmq.transport.sql.operations.due import read_due_work
 from taskmq.transport.sql.operations.fast_path import FastPath
 from taskmq.transport.sql.operations.many_queues import ExtraQueues, select_queues_to_lock
@@ -45,7 +44,7 @@ from taskmq.transport.sql.operations.publish import REJECTIONS, publish
 from taskmq.transport.sql.operations.publish_in_transaction import publish_in_caller_transaction
 from taskmq.transport.sql.operations.queue_state import locked_queues
 from taskmq.transport.sql.operations.quotas import of_submits
-from taskmq.transport.sql.operations.reserve import reserve
+from taskmq.transport.sql.operations.reserve import NEXT_TOKEN_AT, reserve
 from taskmq.transport.sql.operations.retention import delete_old
 from taskmq.transport.sql.operations.schedules import SqlSchedules
 from taskmq.transport.sql.operations.settle import settle
@@ -293,24 +292,12 @@ class SqlTransport(SqlServing, SqlSchedules, SqlWorkflows, SqlNamedLeases, SqlIn
             self._engine.signal()
         return Maintained(promoted=promoted, reaped=reaped, deleted=deleted, more=has_more)
 
-    def _forget_rates(self, limit: int) -> bool:
-        """Delete the state of keys whose tokens, costs and pauses are over. Return whether there may be more."""
-        try:
-            spent = self._engine.read(lambda queries: queries.spent(self._clock.now(), limit))
-        except ConfigError:  # an older database without the table
-            return False
-        if spent:
-            with suppress(ConfigError):  # an older database without the table
-                self._engine.write(lambda session: budgets.forget(session, spent))
-            self._engine.write(lambda session: limit_control.forget_keys(session, spent))
-        return len(spent) >= limit
-
     def wait(self, params: Wait) -> bool:
         excluded_ids: Sequence[int] = ()
         if params.without:
             excluded_ids = self._engine.read(lambda queries: queries.handler_ids(params.queues, params.without))
         rated = [name for name in params.queues if name in self._rated] if self._rated else []
-        token = self._engine.read(lambda queries: queries.next_token(rated)) if rated else None
+        token = self._engine.read(lambda queries: queries.query(NEXT_TOKEN_AT, names=rated))[0][0] if rated else None
         if token is None:
             return self._engine.wait(params, self._clock.now, excluded_ids)
         timeout = min(params.timeout, max(0.0, (token - self._clock.now()) / 1e6))

@@ -89,7 +89,7 @@ class MysqlSession(NetworkedSession):
         self._pending.append(sent)
         return sent
 
-    def _now(self, statement: str, parameters: Parameters = ()) -> Sent:
+    def _send_now(self, statement: str, parameters: Parameters = ()) -> Sent:
         """Send the deferred statements and this one."""
         sent = self._defer(statement, parameters)
         self.send()
@@ -113,7 +113,7 @@ class MysqlSession(NetworkedSession):
         self._defer(*self._bind(statement, parameters))
 
     def count(self, statement: str, /, **parameters: Any) -> int:
-        return self._now(*self._bind(statement, parameters)).rowcount
+        return self._send_now(*self._bind(statement, parameters)).rowcount
 
     # ── queues ──
 
@@ -137,7 +137,7 @@ class MysqlSession(NetworkedSession):
     def _read_queues(self, parameters: Mapping[str, Any], seqs: Sequence[int]) -> list[QueueRow]:
         locked = self._defer(statements.LOCK, parameters)
         tasks = self._defer(statements.BY_SEQ.format(numbers(seqs)), (self.namespace,)) if seqs else None
-        queues, handlers = self._defer(statements.QUEUES, parameters), self._now(statements.HANDLERS, parameters)
+        queues, handlers = self._defer(statements.QUEUES, parameters), self._send_now(statements.HANDLERS, parameters)
         self._prefetched = None if tasks is None else (list(seqs), tasks)
         if len(locked.rows) < len(queues.rows):  # a queue was created concurrently and is not locked yet
             return self._read_queues(parameters, seqs)
@@ -146,7 +146,7 @@ class MysqlSession(NetworkedSession):
         return rows
 
     def add_handler(self, queue_id: int, name: str, version: str, keyed: bool) -> int:
-        return self._now(statements.ADD_HANDLER, (queue_id, name, version, int(keyed))).first_id
+        return self._send_now(statements.ADD_HANDLER, (queue_id, name, version, int(keyed))).first_id
 
     def add_counts(self, rows: Sequence[CountRow]) -> None:
         if rows:
@@ -254,7 +254,7 @@ class MysqlSession(NetworkedSession):
 
     # ── ready lists ──
 
-    def line(self, lane: int, offset: int, limit: int) -> list[Key]:
+    def ready_keys(self, lane: int, offset: int, limit: int) -> list[Key]:
         return [(row[0], row[1], row[2], row[3]) for row in self._rows(statements.LINE, (lane, limit, offset))]
 
     def heads(self, lanes: Sequence[int], offset: int, limit: int) -> dict[int, list[Key]]:
@@ -368,7 +368,7 @@ class MysqlSession(NetworkedSession):
         parameters = (self.namespace, list(keys))
         running, lines = (
             self._defer(statements.LIMITS_RUNNING, parameters),
-            self._now(statements.LIMITS_PARKED, parameters),
+            self._send_now(statements.LIMITS_PARKED, parameters),
         )
         return {row[0]: row[1] for row in running.rows}, [ParkedRow(*row) for row in lines.rows]
 

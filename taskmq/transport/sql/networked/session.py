@@ -116,7 +116,7 @@ class NetworkedSession(ServerTime, BaseSession):
 
         return result
 
-    def expired(self, queue_id: int, now: int, limit: int) -> list[TaskRow]:
+    def expired_tasks(self, queue_id: int, now: int, limit: int) -> list[TaskRow]:
         return self._tasks(self.statements.EXPIRED, (queue_id, now, limit))
 
     def _tasks(self, statement: str, parameters: Any = ()) -> list[TaskRow]:

@@ -124,7 +124,7 @@ def _count(endings: Endings, task: TaskRow, guessed: bool) -> None:
 
 def expire(session: Session, queue_state: QueueState, now: int, limit: int) -> int:
     """Expire waiting tasks that did not start in time. They use no turn."""
-    tasks = session.expired(queue_state.row.queue_id, now, limit)
+    tasks = session.expired_tasks(queue_state.row.queue_id, now, limit)
     drop(session, queue_state, tasks, EXPIRED, now)
     queue_state.row.expire_at = None
     return len(tasks)

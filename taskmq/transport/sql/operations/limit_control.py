@@ -3,17 +3,27 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 
+from taskmq.errors import ConfigError
+from taskmq.policy.budget import Spending
 from taskmq.policy.limits import UNTIL_RESUMED
 from taskmq.queue import Limit
-from taskmq.transport.base import Backlog, LimitInfo
+from taskmq.transport.base import (
+    Backlog,
+    LimitInfo,
+)
 from taskmq.transport.limit_control import BACKLOG_SAMPLE, in_order
 from taskmq.transport.limit_encoding import join, with_terms
 from taskmq.transport.sql.constants import PARKED
+from taskmq.transport.sql.engine import Engine
+from taskmq.transport.sql.operations import budgets, control
 from taskmq.transport.sql.operations.budgets import Query
 from taskmq.transport.sql.operations.limit_state import PAUSE_HANDLER, TIMER_TERMS, LimitState
+from taskmq.transport.sql.rows import RateRow
 from taskmq.transport.sql.session import Session
+from taskmq.transport.sql.statements.queries import Queries
 
 _BUSY_KEYS = f"""
 SELECT limit_key FROM taskmq_limits l WHERE namespace=:namespace AND limit_key>:after AND (running>0 OR (
@@ -38,6 +48,108 @@ SELECT coalesce(retry_at, available_at), priority FROM taskmq_tasks
 WHERE handler_id=:handler AND limit_key=:key AND limit_n=:n AND state={PARKED}
 ORDER BY s1, s2, rtag, seq LIMIT {BACKLOG_SAMPLE}
 """
+LIMITS = """
+SELECT limit_key, running, (SELECT coalesce(sum(parked), 0) FROM taskmq_parked p
+  WHERE p.namespace=l.namespace AND p.limit_key=l.limit_key)
+FROM taskmq_limits l WHERE namespace=:namespace{key_filter} ORDER BY limit_key
+"""
+BOOKED = """
+SELECT limit_key, n, moment, handler_id, terms, opens_at FROM taskmq_rates
+WHERE namespace=:namespace AND n>=0 AND moment>:now{key_filter}
+"""
+SPENT = "SELECT limit_key FROM taskmq_rates WHERE namespace=:namespace AND n=0 AND moment<=:now LIMIT :limit"
+FORGET_RATES = (
+    "DELETE FROM taskmq_rates WHERE namespace=:namespace AND limit_key=:key AND (n=0 OR n>1) AND moment<=:now"
+)
+
+
+class SqlLimits:
+    """The operations of the SQL store on limit keys."""
+
+    _engine: Engine
+
+    def limits(self, keys: Sequence[str] = ()) -> list[LimitInfo]:
+        infos_by_key = {
+            info.key: info for info in self._engine.read(lambda queries: _read_counts(queries, keys), long=True)
+        }
+        now = self._engine.clock.now()
+        with suppress(ConfigError):  # an older database without the rates table
+            booked = self._engine.read(lambda queries: _read_bookings(queries, keys, now), long=True)
+            for row in booked:
+                info = infos_by_key.get(row.limit_key, LimitInfo(key=row.limit_key, running=0, parked=0))
+                if row.n > 1:
+                    info = replace(info, windows=tuple(sorted([*info.windows, row.window()])))
+                elif row.booked > now:
+                    info = replace(info, booked_until=row.booked)
+                infos_by_key[row.limit_key] = info
+        pause_ends = self._engine.read(lambda queries: pauses(queries.query, keys, now))
+        spendings = {}
+        with suppress(ConfigError):  # an older database without the budgets table
+            spendings = self._engine.read(lambda queries: budgets.load(queries.query, [*infos_by_key, ""]), long=True)
+        infos = []
+        for key, info in sorted(infos_by_key.items()):
+            spending = spendings.get(key) or Spending()
+            if (
+                info.running
+                or info.parked
+                or info.booked_until
+                or info.windows
+                or max(spending.kept_until, pause_ends.get(key, 0)) > now
+            ):
+                infos.append(
+                    replace(info, paused_until=pause_ends.get(key), spent=spending.spent(spending.period, now))
+                )
+        return infos
+
+    def busy_limits(self, keys: Sequence[str] = (), *, after: str = "", limit: int = 50) -> list[LimitInfo]:
+        now = self._engine.clock.now()
+        keys = keys or self._engine.read(lambda queries: busy_keys(queries.query, after, limit, now))
+        infos = self.limits(keys) if keys else []
+        return self._engine.read(lambda queries: with_backlogs(queries.query, infos, now))
+
+    def pause_limit(self, key: str, duration: int | None) -> None:
+        self._engine.write(lambda session: pause(session, key, duration))
+
+    def resume_limit(self, key: str) -> None:
+        self._engine.write(lambda session: resume(session, key))
+        self._engine.signal()
+
+    def change_partition(self, queue: str, code: str, weight: int | None, max_running: int | None) -> bool:
+        is_live = self._engine.write(
+            lambda session: control.change_partition(session, queue, code, weight, max_running)
+        )
+        self._engine.signal()
+        return is_live
+
+    def _forget_rates(self, limit: int) -> bool:
+        """Delete the state of keys whose tokens, costs and pauses are over. Return whether there may be more."""
+        try:
+            spent = self._engine.read(lambda queries: _spent_keys(queries, self._engine.clock.now(), limit))
+        except ConfigError:  # an older database without the table
+            return False
+        if spent:
+            with suppress(ConfigError):  # an older database without the table
+                self._engine.write(lambda session: budgets.forget(session, spent))
+            self._engine.write(lambda session: forget_keys(session, spent))
+        return len(spent) >= limit
+
+
+def _read_counts(queries: Queries, keys: Sequence[str]) -> list[LimitInfo]:
+    """Return the limit keys that have running or parked tasks, or only ``keys``."""
+    key_filter, parameters = (" AND limit_key IN @keys", {"keys": keys}) if keys else ("", {})
+    rows = queries.query(LIMITS.format(key_filter=key_filter), **parameters)
+    return [LimitInfo(key=key, running=running, parked=int(parked)) for key, running, parked in rows]
+
+
+def _read_bookings(queries: Queries, keys: Sequence[str], now: int) -> list[RateRow]:
+    """Return the bookings and windows that have not ended, of these keys or of all."""
+    key_filter, parameters = (" AND limit_key IN @keys", {"keys": keys}) if keys else ("", {})
+    return [RateRow(*row) for row in queries.query(BOOKED.format(key_filter=key_filter), now=now, **parameters)]
+
+
+def _spent_keys(queries: Queries, now: int, limit: int) -> list[str]:
+    """Return keys whose rate tokens are all replenished."""
+    return [row[0] for row in queries.query(SPENT, now=now, limit=limit)]
 
 
 def busy_keys(query: Query, after: str, limit: int, now: int) -> list[str]:
@@ -95,4 +207,6 @@ def forget_keys(session: Session, keys: Sequence[str]) -> None:
     limits = LimitState(session)
     limits.drop_past_pauses(keys)
     limits.flush()
-    session.forget_rates(keys, session.now())
+    now = session.now()
+    for key in keys:
+        session.execute(FORGET_RATES, key=key, now=now)

@@ -129,7 +129,7 @@ class LimitState:
         """
         self.flush()
         now = self._session.now()
-        self.load(limit for _, limit in self._session.opening(queue_id, now, maximum))
+        self.load(limit for _, limit in self._session.parked_lists_with_tokens(queue_id, now, maximum))
         due = {
             (handler_id, limit): (opens_at, terms(limit), limit.key, handlers[handler_id])
             for lists in self._opens_at.values()
@@ -143,7 +143,7 @@ class LimitState:
 
     def owing(self, queue_id: int, handlers: Mapping[int, tuple[str, str]]) -> dict[ParkedList, int]:
         """Return how many unparkings the queue's lists are owed at most, ordered by terms, key, n and handler."""
-        rows = self._session.owing(queue_id)
+        rows = self._session.parked_lists_owed_slots(queue_id)
         self._load({key for _, key, _ in rows}, {key for _, key, n in rows if n < 0})
         owed = [
             ((handler_id, limit), min(counters.owed, counters.parked))

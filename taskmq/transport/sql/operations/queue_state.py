@@ -41,6 +41,8 @@ from taskmq.transport.sql.operations.reordering import partition_ids, rekey, unf
 from taskmq.transport.sql.rows import CountRow, DueTask, Entry, PartitionRow, QueueRow, TaskRow
 from taskmq.transport.sql.session import Session
 
+FIRST_PARKED = f"SELECT s1, s2, seq FROM taskmq_tasks WHERE lane=:lane AND state={PARKED} ORDER BY s1, s2, seq LIMIT 1"
+
 _SOME_HEAD: Key = (0, 0, 0, 0)
 """A placeholder meaning that unpartitioned tasks are ready. Only a claim reads the real head."""
 
@@ -281,7 +283,7 @@ class QueueState:
         if partition is not self.plain:
             partition.n_wait, partition.dirty = partition.n_wait - 1, True
             if partition.ordered:
-                partition.parked = self.session.first_parked(partition.flow_id) if partition.n_wait else None
+                partition.parked = _first_parked(self.session, partition.flow_id) if partition.n_wait else None
 
     def update_eligibility(self, partition: PartitionRow) -> None:
         """After a change to a partition, add it to or remove it from the serving order, or delete it if empty."""
@@ -382,7 +384,7 @@ class QueueState:
             self._release_displaced(partition.head)
         partition.head = None if partition.ordered and partition.n_run else head
         if partition.parked is not None:
-            partition.parked = self.session.first_parked(partition.flow_id)
+            partition.parked = _first_parked(self.session, partition.flow_id)
         partition.tag, partition.live = (
             0,
             int(partition.live or partition.eligible()),
@@ -440,3 +442,9 @@ class QueueState:
         )
         state = self.enter(partition, (task.s1, task.s2, task.seq, task.handler_id), task.pweight, task.pmax, limit)
         return Entry(task.seq, self.lane_of(partition, task.handler_id), state)
+
+
+def _first_parked(session: Session, lane: int) -> Key | None:
+    """Return the key of the first parked task of an ordered partition."""
+    rows = session.query(FIRST_PARKED, lane=lane)
+    return tuple(rows[0]) if rows else None

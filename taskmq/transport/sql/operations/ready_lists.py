@@ -33,7 +33,7 @@ class ReadyLists:
         """Return up to ``limit`` keys from ``offset`` on. The result is empty only at the end of the list."""
         lane = partition.flow_id
         if not self._session.shared:  # a query has no round trip
-            return self._session.line(lane, offset, limit)
+            return self._session.ready_keys(lane, offset, limit)
         prefixes = self._prefixes[partition.ordered]
         if not prefixes[lane].has(offset + 1):
             short = [other for other, prefix in prefixes.items() if other != lane and not prefix.has(offset + limit)]

@@ -33,6 +33,14 @@ from taskmq.transport.sql.operations.unparking import return_parked
 from taskmq.transport.sql.queue_config import stored_rate
 from taskmq.transport.sql.rows import ClaimedTask, PartitionRow, QueueRow
 from taskmq.transport.sql.session import Session
+from taskmq.transport.sql.statements.fragments import JOIN_HANDLERS
+
+NEXT_TOKEN_AT = f"""
+SELECT min((SELECT opens_at FROM taskmq_rates r WHERE r.handler_id=h.handler_id AND opens_at IS NOT NULL
+  ORDER BY opens_at LIMIT 1))
+FROM taskmq_queues q {JOIN_HANDLERS} WHERE q.namespace=:namespace AND q.name IN @names
+"""
+"""Selects when the next rate token becomes available for a parked task of these queues."""
 
 Shares = Sequence[tuple[str, int]]
 """Workers, and how many tasks each of them takes."""
@@ -95,12 +103,13 @@ def reserve(
     rated = [queue_state.row.name for queue_state in queue_states if queue_state.row.limited == RATED]
     if rated:
         queue_states[0].limits.flush()
-    next_token = session.next_token(rated) if rated else lambda: None
+    token_rows = session.query_later(NEXT_TOKEN_AT, names=rated) if rated else None
     opens_at = None if quota is None else quota.opens_at(now)
     next_due = session.next_due([queue_state.row.name for queue_state in queue_states], now)
 
     def reserved() -> Reserved:
-        times = [at for at in (next_due(), next_token(), opens_at) if at is not None]
+        token_at = None if token_rows is None else token_rows()[0][0]
+        times = [at for at in (next_due(), token_at, opens_at) if at is not None]
         return Reserved(deliveries=deliveries(), more=has_more, next_due=min(times, default=None))
 
     return reserved
@@ -247,7 +256,7 @@ def _unpartitioned_view(session: Session, queue_state: QueueState, gate: SqlGate
     if queue_state.partitioned and not queue_state.plain.live and not queue_state.sync_unpartitioned():
         return None
     lanes, page = gate.lanes(), max(1, page + queue_state.partitioned)  # with partitions, the next head is needed too
-    heads = {lanes[0]: session.line(lanes[0], 0, page)} if len(lanes) == 1 else session.heads(lanes, 0, page)
+    heads = {lanes[0]: session.ready_keys(lanes[0], 0, page)} if len(lanes) == 1 else session.heads(lanes, 0, page)
     lines = [_pages(partial(_line, session, lane), page, first) for lane, first in heads.items()]
     keys = lines[0] if len(lines) == 1 else merge(*lines)
     start = list(islice(keys, page))
@@ -262,7 +271,7 @@ def _unpartitioned_view(session: Session, queue_state: QueueState, gate: SqlGate
 
 
 def _line(session: Session, lane: int, offset: int, k: int) -> list[Key]:
-    return session.line(lane, offset, k)
+    return session.ready_keys(lane, offset, k)
 
 
 def _take_batches(picks: list[claim.Pick], sizes: Mapping[str, int], maximum: int) -> None:

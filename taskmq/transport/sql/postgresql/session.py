@@ -10,7 +10,7 @@ after its queues.
 lock therefore reads stale data from all other rows. The lock is a separate statement, and the next statement in the
 same round trip reads the current data.
 
-*Round trips.* Writes are deferred (``_later``) and pipelined with the next query or with COMMIT. BEGIN, the lock and
+*Round trips.* Writes are deferred (``_defer``) and pipelined with the next query or with COMMIT. BEGIN, the lock and
 the rows that the operation will read take one round trip, and limits take another (prefetch.py). The claimed tasks come
 back with COMMIT, as a ``Promise``. An operation thus takes two or three round trips, and the fast path takes one
 (operations/fast_path.py).
@@ -309,7 +309,7 @@ class PgSession(PlainStatements, NetworkedSession):
 
     # ── ready lists ──
 
-    def line(self, lane: int, offset: int, limit: int) -> list[Key]:
+    def ready_keys(self, lane: int, offset: int, limit: int) -> list[Key]:
         keys = self._ahead.line(lane, offset, limit)
         if keys is None:
             keys = [(row[0], row[1], row[2], row[3]) for row in self._rows(statements.LINE, (lane, limit, offset))]
@@ -489,14 +489,18 @@ class PgSession(PlainStatements, NetworkedSession):
         if rows:
             self._defer(statements.INSERT_RATES, (self.namespace, _json([row._asdict() for row in rows])))
 
-    def owing(self, queue_id: int) -> list[tuple[int, str, int]]:
+    def parked_lists_owed_slots(self, queue_id: int) -> list[tuple[int, str, int]]:
         rows = self._prefetch.rows(prefetch_statements.OWING) if self._prefetch else None
-        return super().owing(queue_id) if rows is None else [row[1:4] for row in rows if row[0] == queue_id]
+        return (
+            super().parked_lists_owed_slots(queue_id)
+            if rows is None
+            else [row[1:4] for row in rows if row[0] == queue_id]
+        )
 
-    def opening(self, queue_id: int, now: int, limit: int) -> list[tuple[int, Limit]]:
+    def parked_lists_with_tokens(self, queue_id: int, now: int, limit: int) -> list[tuple[int, Limit]]:
         rows = self._prefetch.rows(prefetch_statements.OPENING) if self._prefetch else None
         if rows is None or len(rows) >= MAX_PARKED:
-            return super().opening(queue_id, now, limit)
+            return super().parked_lists_with_tokens(queue_id, now, limit)
         return [(row[1], with_terms(row[2], row[3])) for row in rows if row[0] == queue_id]
 
     def parked_fronts(self, counts: Mapping[ParkedList, int]) -> dict[ParkedList, ParkedFront]:

@@ -199,7 +199,7 @@ class SqliteSession(BaseSession):
 
     # ── ready lists ──
 
-    def line(self, lane: int, offset: int, limit: int) -> list[Key]:
+    def ready_keys(self, lane: int, offset: int, limit: int) -> list[Key]:
         return [tuple(row) for row in self._read(statements.LINE, (lane, limit, offset))]
 
     def heads(self, lanes: Sequence[int], offset: int, limit: int) -> dict[int, list[Key]]:
@@ -271,7 +271,7 @@ class SqliteSession(BaseSession):
     def first_running(self, queue_id: int, batches: Sequence[int]) -> list[int]:
         return [row[0] for row in self._run(statements.FIRST_RUNNING, (queue_id, as_json_list(batches)))]
 
-    def expired(self, queue_id: int, now: int, limit: int) -> list[TaskRow]:
+    def expired_tasks(self, queue_id: int, now: int, limit: int) -> list[TaskRow]:
         return self._tasks(statements.EXPIRED, (queue_id, now, limit))
 
     def attempt_logs(self, seqs: Sequence[int]) -> dict[int, str | None]:

@@ -6,14 +6,13 @@ from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
 from taskmq.state import TaskState
-from taskmq.transport.base import Find, LimitInfo, Line, Order, PartitionInfo
+from taskmq.transport.base import Find, Line, Order, PartitionInfo
 from taskmq.transport.server_store import Keyed
 from taskmq.transport.sql.constants import RUNNING
-from taskmq.transport.sql.rows import RateRow, Row
+from taskmq.transport.sql.rows import Row
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import IN_LINE, JOIN_HANDLERS, TASK, any_due
 from taskmq.transport.sql.statements.listing import Listings
-from taskmq.transport.sql.statements.parked import OPENS_AT, SPENT
 from taskmq.transport.sql.statements.search import BY_ID, HISTORY, TASKS, as_rows, find
 
 
@@ -37,15 +36,6 @@ QUEUE_NAMES = "SELECT name FROM taskmq_queues WHERE namespace=:namespace ORDER B
 QUEUES_WITH = f"""
 SELECT q.name FROM taskmq_queues q {JOIN_HANDLERS}
 WHERE q.namespace=:namespace AND h.name=:handler AND ({IN_LINE} OR {any_due(TASK)})
-"""
-LIMITS = """
-SELECT limit_key, running, (SELECT coalesce(sum(parked), 0) FROM taskmq_parked p
-  WHERE p.namespace=l.namespace AND p.limit_key=l.limit_key)
-FROM taskmq_limits l WHERE namespace=:namespace{wanted} ORDER BY limit_key
-"""
-BOOKED = """
-SELECT limit_key, n, moment, handler_id, terms, opens_at FROM taskmq_rates
-WHERE namespace=:namespace AND n>=0 AND moment>:now{wanted}
 """
 KEYED = """
 SELECT idem_key, task_id, digest FROM taskmq_keys k JOIN taskmq_queues q USING (queue_id)
@@ -137,23 +127,3 @@ class Queries:
         """Return the live partitions, or only those in ``codes``, ordered by code or turn."""
         listings = Listings(self.query, self.dialect, queue)
         return list(listings.partitions(codes, stopped, after, limit, by))
-
-    def limits(self, keys: Sequence[str]) -> list[LimitInfo]:
-        """Return the limit keys that have running or parked tasks, or only ``keys``."""
-        key_filter, parameters = (" AND limit_key IN @keys", {"keys": keys}) if keys else ("", {})
-        rows = self.query(LIMITS.format(wanted=key_filter), **parameters)
-        return [LimitInfo(key=key, running=running, parked=int(parked)) for key, running, parked in rows]
-
-    def booked(self, keys: Sequence[str], now: int) -> list[RateRow]:
-        """Return the bookings and windows that have not ended, of these keys or of all."""
-        key_filter, parameters = (" AND limit_key IN @keys", {"keys": keys}) if keys else ("", {})
-        return [RateRow(*row) for row in self.query(BOOKED.format(wanted=key_filter), now=now, **parameters)]
-
-    def next_token(self, queues: Sequence[str]) -> int | None:
-        """Return when the next rate token becomes available for a parked task of these queues."""
-        opens_at: int | None = self.query(OPENS_AT, names=queues)[0][0]
-        return opens_at
-
-    def spent(self, now: int, limit: int) -> list[str]:
-        """Return keys whose rate tokens are all replenished."""
-        return [row[0] for row in self.query(SPENT, now=now, limit=limit)]
