@@ -16,7 +16,7 @@ from pathlib import Path
 
 from bench.instructions import HERE, STORES, measure, show
 
-NO_COUNTING = "\nassert Meter.ended\nMeter.ended = slice\n"
+NO_COUNTING = "\nassert AttemptCounters.count_ended\nAttemptCounters.count_ended = slice\n"
 """A builtin that takes any two arguments: the call of an empty Python function would hide a part of the cost."""
 
 

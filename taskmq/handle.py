@@ -303,7 +303,7 @@ class Handle(StoreUser, Generic[R]):
                     self._store.watch(
                         self.id, min(remaining_seconds, MAX_WATCH_SECONDS)
                     )  # may return early, so check the state again
-                    outage.over()
+                    outage.record_success()
                 return self._result(info)
             about_to_block(*_BLOCKING)
             time.sleep(next(pauses, 0.0))
@@ -335,7 +335,7 @@ class Handle(StoreUser, Generic[R]):
                     about_to_wait(info.queue if info else self._queue or "")
                     store = self._store
                     await (store.awatch(self.id, pause) if supports(store, AsyncWatch) else asyncio.sleep(pause))
-                    outage.over()
+                    outage.record_success()
                 return self._result(info)
             await asyncio.sleep(next(pauses, 0.0))
 
@@ -385,7 +385,7 @@ class _Outage:
         self._end = end
         self._since: float | None = None
 
-    def over(self) -> None:
+    def record_success(self) -> None:
         """Record that the store is reachable again."""
         self._since = None
 
@@ -428,7 +428,7 @@ class StreamFollower:
             if not self._is_finished and (now >= self._state_due_at or self.substitute is not None):
                 self._check_state(now)
             events = self._reader.read(checkpoints)  # after the state, so that the last events are not missed
-            self._outage.over()
+            self._outage.record_success()
             stall, self._stall = self._stall, None
             if stall is not None and not events:
                 raise stall

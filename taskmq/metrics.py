@@ -36,8 +36,8 @@ try:
     from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
     from prometheus_client.registry import Collector
 except ImportError as error:
-    how = how_to_install("metrics")
-    raise ConfigError(f"metrics need prometheus_client, which is not installed: {how}") from error
+    install_hint = how_to_install("metrics")
+    raise ConfigError(f"metrics need prometheus_client, which is not installed: {install_hint}") from error
 
 if TYPE_CHECKING:
     from taskmq.app import App

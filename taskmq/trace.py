@@ -27,8 +27,8 @@ try:
     from opentelemetry import propagate, trace
     from opentelemetry.trace import Link, Span, SpanKind, StatusCode, TracerProvider
 except ImportError as error:
-    how = how_to_install("trace")
-    raise ConfigError(f"traces need OpenTelemetry, which is not installed: {how}") from error
+    install_hint = how_to_install("trace")
+    raise ConfigError(f"traces need OpenTelemetry, which is not installed: {install_hint}") from error
 
 if TYPE_CHECKING:
     from taskmq._handlers.context import Context

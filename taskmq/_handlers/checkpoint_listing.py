@@ -81,7 +81,7 @@ class _Listing:
                 if key.startswith((*OWN_PREFIXES, MESSAGE)):
                     self._entries[key] = parse_entry(text)
         self._awaited = set(awaited_keys(values, task.epoch) if task.state in _SUSPENDED_STATES else ())
-        self._taken = {entry.message for entry in self._entries.values()}
+        self._received_messages = {entry.message for entry in self._entries.values()}
         self._finished_children: set[str] = set()
         self._child_deadlines: dict[int, int | None] = {}
         for key, entry in self._entries.items():
@@ -113,7 +113,9 @@ class _Listing:
             return replace(_message(name, message), until=entry.until, topic=topic)
         if key.startswith(MESSAGE):
             is_plain = topic_of(key) is None
-            is_hidden = RECEIVE + name in self._entries if is_plain else key in self._taken or entry.timed_out
+            is_hidden = (
+                RECEIVE + name in self._entries if is_plain else key in self._received_messages or entry.timed_out
+            )
             return (
                 None if is_hidden or topic_of(key) == OUTCOMES else replace(_message(name, entry), topic=topic_of(key))
             )

@@ -281,9 +281,11 @@ class ResultsWait(Wait):
         if not self._child_ids or (entry is not None and entry.timed_out) or (failures and failures.value != _NONE):
             return None
         if entry is None:
-            self._remaining(values.Awaited([children.positions[child_id] for child_id in self._child_ids], self._now()))
+            self._remaining_time(
+                values.Awaited([children.positions[child_id] for child_id in self._child_ids], self._now())
+            )
         unfinished = children.unfinished(self._child_ids)
-        remaining = self._remaining() if unfinished else 0
+        remaining = self._remaining_time() if unfinished else 0
         self._is_late = bool(unfinished)
         if not remaining:
             return None

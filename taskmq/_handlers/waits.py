@@ -83,7 +83,7 @@ class Wait(ABC):
         finally:
             self.journal.passed(self.key)
 
-    def _remaining(self, first_value: Any = None) -> int:
+    def _remaining_time(self, first_value: Any = None) -> int:
         """Return the microseconds until the wait's time is up. The first call sets that time."""
         journal = self.journal
         entry, claimed_at = journal.get(self.key), journal.delivery.lease_until - journal.delivery.lease
@@ -134,7 +134,7 @@ class Sleep(Wait):
         return now if traits_of(self.journal.open_store()).skips_sleep else end
 
     def _poll(self) -> Pending | None:
-        remaining = self._remaining()
+        remaining = self._remaining_time()
         return Pending((self.key,), remaining) if remaining else None
 
     def take(self) -> None:
@@ -176,7 +176,7 @@ class Receive(Wait):
                 del journal.load()[REJECTED + self._name]
                 journal.load().pop(key, None)
         self._message = self._message or self._read(key)
-        remaining = 0 if self._message and journal.get(self.key) else self._remaining()
+        remaining = 0 if self._message and journal.get(self.key) else self._remaining_time()
         if self._message is None:
             if remaining:
                 return Pending((key,), remaining)
@@ -231,7 +231,7 @@ class TopicReceive(Receive):
         if entry is not None and (entry.timed_out or entry.message is not None):
             self._message = entry if entry.message is None else self._read(entry.message)
             return None
-        remaining = self._remaining(self._topic)
+        remaining = self._remaining_time(self._topic)
         self._polled_index = self._index = self._next_index()
         while (message := self._read(topic_key(self._topic, self._index))) is not None and message.timed_out:
             self._index += 1  # a retry from a checkpoint has dropped this message

@@ -469,7 +469,7 @@ class Move:
         for message in messages:
             if (key := ordered_partition(message)) is not None:
                 self._appended[key].add(message.id)
-        moved = self._let_go([message.id for message in messages])
+        moved = self._mark_moved([message.id for message in messages])
         checkpoints.forward_messages(self.source, self.target, messages)
         return moved
 
@@ -479,7 +479,7 @@ class Move:
         self._blocked |= keys
         self._split |= keys
 
-    def _let_go(self, task_ids: Sequence[str]) -> int:
+    def _mark_moved(self, task_ids: Sequence[str]) -> int:
         """Release these tasks at the source and return how many moved. Delete the copies of any that no longer wait."""
         if self.source.let_go(task_ids) == len(task_ids):
             return len(task_ids)

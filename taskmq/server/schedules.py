@@ -53,7 +53,7 @@ class Schedules:
     def close(self) -> None:
         """Release the scheduler leases, so that other nodes can take over immediately."""
         for scheduler in self._schedulers.values():
-            if scheduler.right.mine:
+            if scheduler.right.is_leader:
                 scheduler.right.give_up()
 
 
@@ -67,7 +67,7 @@ class _EnvironmentScheduler:
 
     def _is_leader(self) -> bool:
         """Return whether this node may fire ticks. Without schedules, skip the write that acquires the lease."""
-        return not self._poller.has_schedules or self.right.ask()
+        return not self._poller.has_schedules or self.right.acquire()
 
     def poll(self) -> PollResult:
         if monotonic() < self._next:

@@ -44,7 +44,7 @@ def retry_goes_to_the_tail(patch: pytest.MonkeyPatch) -> None:
             task.queue.tasks[task.seq] = task
         original(store, task, partition, end, now)
 
-    wrap(patch, MemoryTransport, "_carry_out", carry_out)
+    wrap(patch, MemoryTransport, "_apply_transition", carry_out)
 
 
 @mutant("order")

@@ -176,7 +176,7 @@ def workflow_never_runs_again(patch: pytest.MonkeyPatch) -> None:
 def steps_run_before_their_task_waits(patch: pytest.MonkeyPatch) -> None:
     def start(original: Any, store: Any, params: Start, connection: Any = None) -> list[Receipt]:
         receipts: list[Receipt] = original(store, params, connection)
-        store._let_go(params.workflow, store._now())
+        store._release_returned_steps(params.workflow, store._now())
         return receipts
 
     wrap(patch, MemoryTransport, "start_steps", start)

@@ -43,8 +43,8 @@ def test_shared_outage_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
         for _ in range(2):
             fetch.failed(ConfigError(f"{reason} of 1"))
             waiter.failed(ConfigError(f"{reason} of 2, too"))
-    fetch.over()
-    waiter.over()
+    fetch.record_success()
+    waiter.record_success()
     log_messages = [message.partition(";")[0] for message in caplog.messages]
     assert log_messages == [
         "fetch fails (password of 1)",
@@ -63,11 +63,11 @@ def test_outage_and_recovery_are_each_logged_once(caplog: pytest.LogCaptureFixtu
     caplog.set_level(logging.DEBUG, "taskmq.worker")
     outage = Outage("the store", 0.05, 2.0)
     for _ in range(2):
-        outage.over()
+        outage.record_success()
         outage.failed(OSError("gone"), "3 outcomes kept")
         outage.failed(OSError("gone"))
-        outage.over()
-        outage.over()
+        outage.record_success()
+        outage.record_success()
     levels = [record.levelno for record in caplog.records]
     assert levels == [logging.WARNING, logging.DEBUG, logging.INFO] * 2
     first, second, end = caplog.messages[:3]

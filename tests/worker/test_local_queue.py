@@ -87,7 +87,7 @@ def test_take_back_returns_the_last_first() -> None:
     queue = LocalQueue(1)
     queue.put([job(0, name="a"), job(5, name="b"), job(0, name="c"), job(5, name="d")], wake=0)
     assert names(queue.take_back()) == ["c", "a", "d", "b"]
-    assert queue.offered() == 0
+    assert queue.available_count() == 0
 
 
 def test_take_back_keeps_higher_priorities() -> None:

@@ -12,7 +12,7 @@ from taskmq.outcome import Ack, Dead, Defer, Outcome, Retry, Yield
 from taskmq.transport.base import WAITS, Totals
 from taskmq.worker.claiming.batcher import Batcher
 from taskmq.worker.claiming.outcome_buffer import OutcomeBuffer
-from taskmq.worker.core.counters import DEAD, FAILED, SUCCEEDED, Meter
+from taskmq.worker.core.counters import DEAD, FAILED, SUCCEEDED, AttemptCounters
 from taskmq.worker.core.failure import STOPPED, after_shutdown
 from taskmq.worker.core.jobs import NEVER, YIELD, Job, jobs_of
 from taskmq.worker.core.local_queue import LocalQueue
@@ -71,7 +71,7 @@ class Bench:
         return [(job.delivery.id, type(job.outcome).__name__) for job in self.outcome_buffer.pending]
 
     def answer(self, *answers: bool) -> None:
-        self.outcome_buffer.answered(self.outcome_buffer.pending[: len(answers)], list(answers))
+        self.outcome_buffer.apply_response(self.outcome_buffer.pending[: len(answers)], list(answers))
 
 
 @pytest.fixture
@@ -115,7 +115,7 @@ def test_rejected_release_is_not_lost_lease(bench: Bench, caplog: pytest.LogCapt
 def test_rejection_after_lost_response_is_not_reported(bench: Bench, caplog: pytest.LogCaptureFixture) -> None:
     bench.end(bench.job(), Ack())
     bench.outcome_buffer.collect()
-    bench.outcome_buffer.unanswered()
+    bench.outcome_buffer.mark_unconfirmed()
     with caplog.at_level(logging.WARNING):
         bench.answer(False)
     assert caplog.text == ""
@@ -202,18 +202,18 @@ def test_yield_outcome_is_singleton() -> None:
 
 def test_counters_track_outcomes_and_waits_by_queue() -> None:
     """Each confirmed end is counted for its queue, with the wait of first attempts; beyond 200 pairs together."""
-    meter = Meter()
+    meter = AttemptCounters()
     for queue, attempt, waited, ending_kind in (("q", 1, 0, SUCCEEDED), ("q", 2, 9, FAILED), ("q", 1, 7200, DEAD)):
         job = jobs_of([delivery(attempt=attempt)], SENT, RECEIVED)[0]
         job.delivery.queue, job.delivery.available_at = queue, job.at - waited * 1_000_000
         job.delivery.lease_until += 60_000_000  # a heartbeat's: it runs long, and has not waited for that
         job.started = RECEIVED + 0.02
-        meter.ended([job], ending_kind)
+        meter.count_ended([job], ending_kind)
     assert meter.totals() == {"q": Totals(succeeded=1, failed=1, dead=1, waits={0: [0, 1, *[0] * 8, 1]})}
     for number in range(300):
         job = jobs_of([delivery()], SENT, RECEIVED)[0]
         job.delivery.queue, job.started = f"q{number}", RECEIVED
-        meter.ended([job], SUCCEEDED)
+        meter.count_ended([job], SUCCEEDED)
     totals = meter.totals()
     assert (len(totals), totals["q198"].succeeded, totals[""].succeeded) == (201, 1, 101)
     assert (len(meter.waits), sum(totals[""].waits[0])) == (201, 101)
@@ -227,9 +227,9 @@ def test_each_job_of_a_claim_has_its_own_lease() -> None:
 def test_batched_jobs_are_bucketed_by_own_wait_time() -> None:
     """In one batch, a wait that equals a bound counts below it, and a microsecond more counts above it."""
     waits = [WAITS[1], WAITS[1] + 1, WAITS[1], 0, WAITS[-1] + 1]
-    jobs, meter = jobs_of([delivery() for _ in waits], SENT, RECEIVED), Meter()
+    jobs, meter = jobs_of([delivery() for _ in waits], SENT, RECEIVED), AttemptCounters()
     for job, wait in zip(jobs, waits, strict=True):
         job.started = job.ended = RECEIVED
         job.delivery.available_at = job.at - wait
-    meter.ended(jobs, SUCCEEDED)
+    meter.count_ended(jobs, SUCCEEDED)
     assert meter.waits["q", 0].counts == [1, 2, 1, *[0] * (len(WAITS) - 3), 1]

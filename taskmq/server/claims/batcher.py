@@ -1,10 +1,10 @@
 """Batch the store operations of an environment's workers.
 
 Every start, finish or claim costs a thread switch, a transaction and a commit, and a hundred connections may send them
-at once. Each environment therefore runs one batch at a time. Requests that arrive meanwhile form the next batch: steps
-of any number of sessions, and the claims whose turn it is. A lone request does not wait for others, and batches grow
-with the load. A worker that sends a finish and a claim together has both handled in one transaction, like a library
-worker.
+concurrently. Each environment therefore runs one batch at a time. Requests that arrive meanwhile form the next batch:
+steps of any number of sessions, and the claims whose turn it is. A lone request does not wait for others, and batches
+grow with the load. A worker that sends a finish and a claim together has both handled in one transaction, like a
+library worker.
 
 Steps are applied in order of arrival and before the claims of their batch, so those claims can take the tasks that the
 steps unblock. Operations on one task are never reordered.

@@ -446,7 +446,7 @@ class MemoryInspect(MemoryWorkflows):
         with self._lock:
             self._now()
             record = self._queue(queue)
-            record.configure(*change(record.known(), changes))
+            record.configure(*change(record.stored_config(), changes))
             self._work.notify_all()
             return record.settings()
 

@@ -209,7 +209,7 @@ class Limits:
         """Return when the next token becomes available for a parked task of this queue."""
         return self._opening[queue][0][0] if self._opening.get(queue) else None
 
-    def owing(self, queue: str) -> list[ParkedList]:
+    def lists_owed_slots(self, queue: str) -> list[ParkedList]:
         """Return the lists that are owed an unparking, ordered by terms, key, n and handler."""
         return list(self._owing.get(queue, ()))
 

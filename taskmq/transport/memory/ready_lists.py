@@ -52,6 +52,6 @@ class ReadyLists(Generic[E]):
         ready_lists = [ready_list for spec, ready_list in self._by_spec.items() if runs is None or runs(spec)]
         return iter(ready_lists[0]) if len(ready_lists) == 1 else merge(*ready_lists)  # type: ignore[type-var]
 
-    def each(self) -> Iterator[Iterator[E]]:
+    def by_spec(self) -> Iterator[Iterator[E]]:
         """Return an iterator over each spec's list."""
         return map(iter, self._by_spec.values())

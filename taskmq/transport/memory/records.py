@@ -283,7 +283,7 @@ class QueueRecord:
                 self._release_missed_slot(head)
         self.release_missed_slots()
 
-    def known(self) -> StoredConfig:
+    def stored_config(self) -> StoredConfig:
         """Return the settings and the names of those that operators have set."""
         marked = self.marked if self.paused == self.config.paused else self.marked | {"paused"}
         return StoredConfig(self.settings(), marked)
@@ -325,7 +325,7 @@ class QueueRecord:
 
         An aging queue has one order for all priorities.
         """
-        for line in self.plain.ready.each():
+        for line in self.plain.ready.by_spec():
             yield from (self.tasks[key[2]] for key in self._first_of_each_rank(line))
         for turn in self._first_of_each_rank(self.turns.walk()):
             yield self.head(self.partitions[turn[-1]])
@@ -481,7 +481,7 @@ class QueueRecord:
     def return_parked(self, limit: int) -> int:
         """Move parked tasks that are owed a slot back to their ready lists, in key order, and return the count."""
         moved, opened = 0, self.limits.open(self.name, limit)
-        for line in self.limits.owing(self.name):
+        for line in self.limits.lists_owed_slots(self.name):
             while moved < limit and (key := self.limits.first_owed(line)) is not None:
                 task = self.tasks[key[2]]
                 partition = task.partition

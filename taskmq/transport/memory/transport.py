@@ -455,7 +455,7 @@ class MemoryTransport(MemoryCheckpoints, MemoryTransfer, MemoryLimitControl):
             due = any(line and line[0][0] <= now for line in (queue.due, queue.leases))
             due |= opens_at is not None and opens_at <= now
             lines = queue.plain.ready.walk(runs), queue.turns.walk(runs)
-            work = any(next(line, None) for line in lines) or self._limits.owing(queue.name)
+            work = any(next(line, None) for line in lines) or self._limits.lists_owed_slots(queue.name)
             if due or (work and not queue.paused and queue.room(now) != 0):
                 return True
         return False
@@ -514,7 +514,7 @@ class MemoryTransport(MemoryCheckpoints, MemoryTransfer, MemoryLimitControl):
             for name, declared in queues.items():
                 queue = self._queue(name)
                 stored, queue_differences = follow(
-                    name, declared, queue.known() if queue.configured else None, name in in_use
+                    name, declared, queue.stored_config() if queue.configured else None, name in in_use
                 )
                 queue.configure(*stored)
                 differences += queue_differences

@@ -87,7 +87,7 @@ class MemoryWorkflows(MemoryCore):
             if not ledger.root.waits:
                 self._open(ledger.root.root or "", now)
 
-    def _let_go(self, workflow: str, now: int) -> bool:
+    def _release_returned_steps(self, workflow: str, now: int) -> bool:
         """Release the steps that a handler returned, and return whether any of them can run."""
         ledger = self._ledgers.get(workflow)
         if ledger is None:

@@ -139,6 +139,13 @@ class SqlInspect(SqlLimits, SqlWorkers, SqlSamples, SqlTransfer, SqlPurge, SqlCh
         self._scan_at = 0  # the next maintenance deletes the checkpoints of the queue's tasks
         return self._engine.write(lambda session: queue_admin.delete(session, queue), long=True)
 
+    def change_partition(self, queue: str, code: str, weight: int | None, max_running: int | None) -> bool:
+        is_live = self._engine.write(
+            lambda session: control.change_partition(session, queue, code, weight, max_running)
+        )
+        self._engine.signal()
+        return is_live
+
     def pause_partition(self, queue: str, code: str, paused: bool) -> None:
         self._engine.write(lambda session: control.pause_partition(session, queue, code, paused))
         self._engine.signal()

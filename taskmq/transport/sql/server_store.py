@@ -56,7 +56,7 @@ from taskmq.transport.sql.operations.due import namespaces_with_due_work
 from taskmq.transport.sql.operations.lookup import locate_unfinished
 from taskmq.transport.sql.operations.queue_state import QueueState, locked_queues
 from taskmq.transport.sql.operations.reserve import divide_claim, reserve
-from taskmq.transport.sql.operations.settle import Endings
+from taskmq.transport.sql.operations.settle import SettleBatch
 from taskmq.transport.sql.operations.workflows import count_again, promote_opened
 from taskmq.transport.sql.rows import DeadLetter, Position, Renewal, TaskRow, TaskUpdate
 from taskmq.transport.sql.session import Session
@@ -166,7 +166,7 @@ class SqlServing(SqlInspect):
         self._engine.write(lambda session: queue_admin.close(session, queue))
 
     def keyed(self, queue: str, keys: Sequence[str]) -> dict[str, Keyed]:
-        return self._engine.read(lambda queries: queries.keyed(queue, keys, self._clock.now()))
+        return self._engine.read(lambda queries: queries.key_holders(queue, keys, self._clock.now()))
 
 
 def _may_log(step: Step) -> bool:
@@ -208,8 +208,8 @@ class _Steps:
         self._now = self._session.now()
         if any(row.run_lane is not None or self._too_late(row) for row in leased_tasks):
             raise _Conflict
-        endings = Endings(self._session, self._now, ())
-        results = [[self._step(endings, owner, step) for step in steps] for owner, steps in calls]
+        settle_batch = SettleBatch(self._session, self._now, ())
+        results = [[self._step(settle_batch, owner, step) for step in steps] for owner, steps in calls]
         self._session.renew(self._renewals, self._now)
         return results, []
 
@@ -253,16 +253,16 @@ class _Steps:
         if not seqs:
             return [[LOST for _ in steps] for _, steps in calls]
         leased_tasks = self._index_leased(self._session.tasks_by_seq(seqs, lock=True), {owner for owner, _ in calls})
-        endings = Endings(self._session, self._now, queue_states.values())
-        endings.load(leased_tasks)
+        settle_batch = SettleBatch(self._session, self._now, queue_states.values())
+        settle_batch.load(leased_tasks)
         if any(map(_may_log, (step for _, steps in calls for step in steps))):
-            endings.load_logs([row.seq for row in leased_tasks])
-        results = [[self._step(endings, owner, step) for step in steps] for owner, steps in calls]
+            settle_batch.load_logs([row.seq for row in leased_tasks])
+        results = [[self._step(settle_batch, owner, step) for step in steps] for owner, steps in calls]
         self._session.renew(self._renewals, self._now)
-        endings.flush()
-        self._queues.update(endings.opened.queues)
-        if endings.opened.queues:
-            promote_opened(self._session, queue_states.values(), self._now, endings.opened)
+        settle_batch.flush()
+        self._queues.update(settle_batch.opened.queues)
+        if settle_batch.opened.queues:
+            promote_opened(self._session, queue_states.values(), self._now, settle_batch.opened)
         for queue_state in queue_states.values():
             queue_state.release_missed_slots()
         return results
@@ -282,41 +282,41 @@ class _Steps:
             or (task.deadline_at is not None and task.deadline_at <= self._now)
         )
 
-    def _step(self, endings: Endings, owner: str, step: Step) -> StepResult:
+    def _step(self, settle_batch: SettleBatch, owner: str, step: Step) -> StepResult:
         task = self._tasks.get((owner, step.task_id, step.epoch))
         if task is None or task.state != RUNNING:
             return LOST
         if isinstance(step, StartTask):
-            return self._begin(endings, task, step)
+            return self._begin(settle_batch, task, step)
         if isinstance(step, FinishTask):
-            return self._end(endings, task, step)
+            return self._end(settle_batch, task, step)
         if isinstance(step, HandBack):
-            return self._hand_back(endings, task) if _is_only_reserved(task) else LOST
-        return self._forfeit(endings, task)
+            return self._hand_back(settle_batch, task) if _is_only_reserved(task) else LOST
+        return self._forfeit(settle_batch, task)
 
-    def _begin(self, endings: Endings, task: TaskRow, step: StartTask) -> StepResult:
+    def _begin(self, settle_batch: SettleBatch, task: TaskRow, step: StartTask) -> StepResult:
         if task.started:
             return StartResult(task.attempts + 1, task.due_at, self._now, repeated=True)
         if self._too_late(task):
-            self._hand_back(endings, task)
+            self._hand_back(settle_batch, task)
             return LOST
-        if any(member.key < task.key for member in endings.run_members(task)):
+        if any(member.key < task.key for member in settle_batch.run_members(task)):
             return Refusal("not_next")
         task.started, task.started_at = 1, self._now
         task.due_at = _lease_end(task, self._now, step.lease, step.timeout)
         self._renewals.append(Renewal(task.seq, task.due_at, True, None))
         return StartResult(task.attempts + 1, task.due_at, self._now)
 
-    def _end(self, endings: Endings, task: TaskRow, step: FinishTask) -> StepResult:
+    def _end(self, settle_batch: SettleBatch, task: TaskRow, step: FinishTask) -> StepResult:
         if not task.started:
             return Refusal("not_started")
         outcome = step.outcome
         if isinstance(outcome, Retry) and task.attempts + 1 >= task.max_attempts:
             outcome = Dead(MAX_ATTEMPTS, outcome.error, outcome.traceback)
-        behind = [member for member in endings.run_members(task) if member.key > task.key]
-        endings.receipt = step.digest
-        settled = endings.settle(task, outcome, None)
-        endings.receipt = None
+        behind = [member for member in settle_batch.run_members(task) if member.key > task.key]
+        settle_batch.receipt = step.digest
+        settled = settle_batch.settle(task, outcome, None)
+        settle_batch.receipt = None
         if not settled:
             return Refusal("not_next")
         if step.progress is not None:  # written before the task is released
@@ -328,15 +328,15 @@ class _Steps:
         delay = outcome.delay if isinstance(outcome, (Retry, Defer)) else 0
         return FinishResult(state, self._now + delay, released)
 
-    def _hand_back(self, endings: Endings, task: TaskRow) -> StepResult:
-        endings.settle(task, Yield(), None)
+    def _hand_back(self, settle_batch: SettleBatch, task: TaskRow) -> StepResult:
+        settle_batch.settle(task, Yield(), None)
         return FinishResult(ENDED.get(task.state, TaskState.QUEUED))
 
-    def _forfeit(self, endings: Endings, task: TaskRow) -> StepResult:
+    def _forfeit(self, settle_batch: SettleBatch, task: TaskRow) -> StepResult:
         if _is_only_reserved(task):
-            return self._hand_back(endings, task)
+            return self._hand_back(settle_batch, task)
         task.due_at = self._now
-        leases.lose(endings, task, {task.seq}, self._now)
+        leases.reap_task(settle_batch, task, {task.seq}, self._now)
         return FinishResult(ENDED.get(task.state, TaskState.RETRYING))
 
 
@@ -410,12 +410,12 @@ def _withdraw(session: Session, task_ids: Sequence[str]) -> dict[str, TaskState]
     with locked_queues(session, {queue for _, queue in locations.values()}) as queue_states:
         rows = session.tasks_by_seq([seq for seq, _ in locations.values()], lock=True)
         reserved = [row for row in rows if row.state == RUNNING and _is_only_reserved(row)]
-        endings = Endings(session, session.now(), queue_states.values())
-        endings.load(reserved)
+        settle_batch = SettleBatch(session, session.now(), queue_states.values())
+        settle_batch.load(reserved)
         for row in reserved:
-            endings.settle(row, Yield(), None)  # with a cancel request pending, a hand-back cancels the task
+            settle_batch.settle(row, Yield(), None)  # with a cancel request pending, a hand-back cancels the task
             states[row.id] = ENDED.get(row.state, TaskState.CANCELLED)
-        endings.flush()
+        settle_batch.flush()
         for queue_state in queue_states.values():
             queue_state.release_missed_slots()
     return states

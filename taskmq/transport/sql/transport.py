@@ -48,7 +48,7 @@ from taskmq.transport.sql.operations.reserve import NEXT_TOKEN_AT, reserve
 from taskmq.transport.sql.operations.retention import delete_old
 from taskmq.transport.sql.operations.schedules import SqlSchedules
 from taskmq.transport.sql.operations.settle import settle
-from taskmq.transport.sql.operations.workflows import Opened, SqlWorkflows
+from taskmq.transport.sql.operations.workflows import ReleasedSteps, SqlWorkflows
 from taskmq.transport.sql.server_store import SqlServing
 from taskmq.transport.sql.session import Expected, Session
 from taskmq.transport.sql.statements.queries import tasks_by_id
@@ -203,7 +203,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlWorkflows, SqlNamedLeases, SqlIn
         selection = select_queues_to_lock(self._engine, claim, _queues(items), self._clock.now(), self._spare.queues)
         settled, reserved = self._settle_and_claim(items, selection.claim, write, selection.unopened)
         self._spare.learn(selection, reserved)
-        return results or settled, selection.reserved(reserved)
+        return results or settled, selection.result_for_all_queues(reserved)
 
     def _settle_and_claim(
         self, items: Sequence[Settlement], claim: Reserve | None, write: Writer, unopened: QueueRank | None = None
@@ -231,7 +231,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlWorkflows, SqlNamedLeases, SqlIn
 
     def _exchange(
         self, session: Session, items: Sequence[Settlement], claim: Reserve | None, unopened: QueueRank | None
-    ) -> tuple[list[bool], Promise[Reserved], Opened]:
+    ) -> tuple[list[bool], Promise[Reserved], ReleasedSteps]:
         """Settle and then claim, loading and writing each queue's state once. Missing queues are not created."""
         names = [item.delivery.queue for item in items]
         read_ahead = 0 if claim is None else claim.limit
@@ -247,7 +247,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlWorkflows, SqlNamedLeases, SqlIn
         ) as queue_states:
             now = session.now()
             served = {name: state.row.served for name, state in queue_states.items()}
-            opened = Opened()
+            opened = ReleasedSteps()
             results = settle(session, items, queue_states, now, opened) if items else []
             reserved = _empty_claim if claim is None else reserve(session, claim, queue_states, now, unopened=unopened)
             self._rated.update(name for name, state in queue_states.items() if state.row.limited == RATED)

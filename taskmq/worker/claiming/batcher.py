@@ -48,7 +48,7 @@ class Batcher:
     """
 
     def __init__(self, handlers: Mapping[str, Task[..., Any]]) -> None:
-        self.held = 0
+        self.task_count = 0
         self.max_heads: int | None = None
         self.growth = 0
         self._handlers = handlers
@@ -125,7 +125,7 @@ class Batcher:
             min(len(gathering.jobs), gathering.size - len(gathering.jobs)) for gathering in self._gatherings.values()
         )
         self.growth = 0 if unbatched_jobs or plans else max(growth, default=0)
-        self.held += len(heads) + len(followers) - len(unbatched_jobs) - len(other_followers)
+        self.task_count += len(heads) + len(followers) - len(unbatched_jobs) - len(other_followers)
         return unbatched_jobs, other_followers[::-1]
 
     def _add(self, job: Job, has_more_tasks: bool) -> None:
@@ -187,7 +187,7 @@ class Batcher:
                 self._running[calls[-1]] = plan
             elif plan.calls:
                 self._ready[plan] = False
-        self.held -= len(dropped)
+        self.task_count -= len(dropped)
         return calls, dropped
 
     def finished(self, jobs: list[Job]) -> list[Job]:
@@ -200,7 +200,7 @@ class Batcher:
                 continue
             decided = plan.end()
             tasks += decided
-            self.held -= len(decided)
+            self.task_count -= len(decided)
             if plan.calls:
                 self._ready[plan] = False
         return tasks
@@ -213,7 +213,7 @@ class Batcher:
             self._close(kind)
         jobs = [job for plan in (*self._ready, *self._running.values()) for job in plan.release()]
         self._ready.clear()
-        self.held -= len(jobs)
+        self.task_count -= len(jobs)
         return jobs
 
     def abandon(self) -> None:
@@ -222,5 +222,5 @@ class Batcher:
             if plan.current[0].given_up:
                 call.given_up = True
                 handed_back(plan.current[1:] if plan.ordered else [])
-                self.held -= len(plan.current)
+                self.task_count -= len(plan.current)
                 del self._running[call]

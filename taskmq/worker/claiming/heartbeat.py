@@ -88,7 +88,7 @@ class Heartbeat:
             self._watch_loop()
             try:
                 self._beat()
-                self._outage.over()
+                self._outage.record_success()
                 self._idle.prolong()
                 pause = min(max(0.0, self._last + self._period - monotonic()), POLL_INTERVAL)
             except FAILURES as error:

@@ -15,7 +15,7 @@ from operator import attrgetter
 from taskmq.outcome import Ack, Dead, Defer, DeferLimit, Leave, Rerun, Retry, Yield
 from taskmq.worker.claiming.batcher import Batcher
 from taskmq.worker.claiming.isolation import Isolation
-from taskmq.worker.core.counters import DEAD, DEFERRED, FAILED, HANDED_BACK, LOST, SUCCEEDED, Meter
+from taskmq.worker.core.counters import DEAD, DEFERRED, FAILED, HANDED_BACK, LOST, SUCCEEDED, AttemptCounters
 from taskmq.worker.core.failure import after_shutdown
 from taskmq.worker.core.jobs import YIELD, Job
 from taskmq.worker.core.local_queue import LocalQueue
@@ -45,7 +45,7 @@ class OutcomeBuffer:
         self.batcher = batcher
         self.isolation = Isolation()
         self.unhandled = unhandled
-        self.meter = Meter()
+        self.meter = AttemptCounters()
         self.ledger: set[Job] = set()
         self.pending: list[Job] = []
         self.run_time: float | None = None
@@ -63,7 +63,7 @@ class OutcomeBuffer:
         A batch counts as one job, and tasks that wait for their batch to fill as none.
         """
         count, batcher = len(self.ledger) - len(self.pending), self.batcher
-        return count - batcher.held + batcher.batches if batcher.held else count
+        return count - batcher.task_count + batcher.batches if batcher.task_count else count
 
     def collect(self) -> int:
         """Collect the outcomes from the handler threads and return how many handlers have finished."""
@@ -72,13 +72,13 @@ class OutcomeBuffer:
         if not count:
             return 0
         jobs = [outcomes.popleft() for _ in range(count)]
-        for job in self._tasks_of(jobs) if self.batcher.held else jobs:
+        for job in self._tasks_of(jobs) if self.batcher.task_count else jobs:
             if job.given_up:
                 continue  # handed back while still running, so discard the late result
             if job.lost and not job.started:
                 self.ledger.discard(job)
                 self._stats.lost += 1
-                self.meter.ended([job], LOST)
+                self.meter.count_ended([job], LOST)
             else:
                 if type(job.outcome) in _NEED_CHECK:
                     self._check_outcome(job)
@@ -126,7 +126,7 @@ class OutcomeBuffer:
         """Hand back unstarted jobs, in the given order."""
         for job in jobs:
             job.outcome = YIELD
-        self.pending += self.batcher.finished(jobs) if self.batcher.held else jobs
+        self.pending += self.batcher.finished(jobs) if self.batcher.task_count else jobs
 
     def give_up(self, jobs: list[Job]) -> None:
         """Hand back jobs that are still running. Their handlers' later results are discarded."""
@@ -136,7 +136,7 @@ class OutcomeBuffer:
         self.batcher.abandon()
         self.pending += jobs
 
-    def unanswered(self) -> None:
+    def mark_unconfirmed(self) -> None:
         """Record that the settle of all pending jobs was sent but got no response."""
         for job in self.pending:
             job.settle_unconfirmed = True
@@ -147,9 +147,9 @@ class OutcomeBuffer:
         self.ledger.discard(job)
         self._queue.forget_stopped([job])
         self._stats.lost += 1
-        self.meter.ended([job], LOST)
+        self.meter.count_ended([job], LOST)
 
-    def answered(self, jobs: list[Job], answers: list[bool]) -> None:
+    def apply_response(self, jobs: list[Job], answers: list[bool]) -> None:
         """Process the store's response for these jobs, which are the first in ``pending``."""
         del self.pending[: len(jobs)]
         self.ledger.difference_update(jobs)
@@ -166,7 +166,7 @@ class OutcomeBuffer:
                 self._record_rejection(job)
 
     def _count(self, jobs: list[Job]) -> None:
-        stats, ended = self._stats, self.meter.ended
+        stats, ended = self._stats, self.meter.count_ended
         for kind, group in groupby(jobs, attrgetter("outcome.__class__")):
             batch = list(group)
             if kind is Ack:
@@ -193,7 +193,7 @@ class OutcomeBuffer:
             log.info("task %s: already settled, or its lease was lost (the first response was lost)", job.delivery.id)
             return
         self._stats.lost += 1
-        self.meter.ended([job], LOST)
+        self.meter.count_ended([job], LOST)
         log.warning(
             "task %s (%s, epoch %d): LeaseLost: its outcome was rejected because the worker no longer holds the task",
             job.delivery.id,

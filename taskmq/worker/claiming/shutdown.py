@@ -46,7 +46,7 @@ class Shutdown:
         self._grace_end = float("inf")
         self._begun = False
 
-    def ask(self, grace: float | None = None) -> None:
+    def request(self, grace: float | None = None) -> None:
         """Start the shutdown, or shorten its grace period. Safe to call from any thread or a signal handler."""
         self._grace_end = min(self._grace_end, monotonic() + (self._grace if grace is None else grace))
         self._queue.closed = True  # nothing starts from now on, even the results of a claim in progress
@@ -63,7 +63,9 @@ class Shutdown:
         if not self._begun:
             self._begun = True
             log.info(
-                "stopping: %d running, %d prefetched are handed back", self._count_running(), self._queue.offered()
+                "stopping: %d running, %d prefetched are handed back",
+                self._count_running(),
+                self._queue.available_count(),
             )
             self._queue.close()
             self._pool.withdraw()
@@ -76,7 +78,7 @@ class Shutdown:
         if now >= self._grace_end + STOP_DELAY:
             self._give_up()
 
-    def over(self, now: float, store_failed: bool) -> bool:
+    def is_finished(self, now: float, store_failed: bool) -> bool:
         """Return whether the loop may end: all jobs are settled, or none is running and the store rejects the rest.
 
         ``store_failed`` means that the store has failed permanently, for example because it is closed.

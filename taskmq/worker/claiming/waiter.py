@@ -110,7 +110,7 @@ class Waiter:
                 self._idle.note_store_failure()
                 self._backoff = self._outage.failed(error)
             return
-        self._outage.over()
+        self._outage.record_success()
         self._soon = work and monotonic() - began < FALSE_ALARM_TIME
 
     def _pause(self) -> None:

@@ -126,7 +126,7 @@ class Outage:
         log.log(level, "%s fails (%s); %snext try in %.2f s", self._operation, error, also, seconds)
         return seconds
 
-    def over(self) -> None:
+    def record_success(self) -> None:
         """Record a success."""
         self.failures, self._last_error = 0, None
         tries = self._shared_failures.ends(self._operation)

@@ -57,14 +57,14 @@ class WaitHistogram:
         self.microseconds = 0.0
 
 
-class Meter:
+class AttemptCounters:
     """The counters of one worker."""
 
     def __init__(self) -> None:
         self.handlers: dict[tuple[str, str], Counts] = {}
         self.waits: dict[tuple[str, int], WaitHistogram] = {}
 
-    def ended(self, jobs: Iterable[Job], outcome_index: int) -> None:
+    def count_ended(self, jobs: Iterable[Job], outcome_index: int) -> None:
         """Count settled attempts with the outcome ``outcome_index``. Consecutive jobs reuse lookups where they can."""
         queue = handler = priority = None
         shortest, above, up_to = _DURATION_SECONDS[0], 0.0, 0.0  # above and up_to bound the last wait's bucket

@@ -80,7 +80,7 @@ class LocalQueue:
 
     def wake_parked(self) -> None:
         """Wake as many threads as there are jobs to take."""
-        self._release(self.offered())
+        self._release(self.available_count())
 
     def _release(self, count: int) -> None:
         parked = self._parked
@@ -153,7 +153,7 @@ class LocalQueue:
         """Return whether a job is available."""
         return bool(self.cleared) or any(self._bands)
 
-    def offered(self) -> int:
+    def available_count(self) -> int:
         """Return the number of available jobs."""
         return len(self.cleared) + sum(map(len, self._bands))
 

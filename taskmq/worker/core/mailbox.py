@@ -54,7 +54,7 @@ class Mailbox(Generic[MessageT]):
 
     # ── its own thread ──
 
-    def opened(self) -> None:
+    def begin_read(self) -> None:
         """Record that the thread is about to read, so that later messages wake it again."""
         self._signalled = False
 

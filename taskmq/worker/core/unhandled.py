@@ -44,7 +44,7 @@ class _Exclusion(NamedTuple):
     task_id: str
     since: float
     until: float
-    known: bool
+    had_handler: bool
     misfit: Misfit | None
 
 
@@ -115,7 +115,7 @@ class UnhandledTasks:
         tasks = get_tasks([met.task_id for met in self._exclusions.values()])
         for (pair, met), task in zip(list(self._exclusions.items()), tasks, strict=True):
             waits = task is not None and not task.state.terminal and task.state is not TaskState.RUNNING
-            learned = not met.known and pair[0] in self._handlers
+            learned = not met.had_handler and pair[0] in self._handlers
             if not waits or learned or now >= met.until:
                 del self._exclusions[pair]
         self._update_pairs()

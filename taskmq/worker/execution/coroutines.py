@@ -53,7 +53,7 @@ class CoroutineRun:
     # ── on the loop ──
 
     def _begin(self, context: Context) -> None:
-        self._task = self._loop.create_task(self.answer(), context=context)
+        self._task = self._loop.create_task(self.await_result(), context=context)
         self._task.add_done_callback(self._end)
 
     def _end(self, task: asyncio.Task[AwaitResult]) -> None:
@@ -61,7 +61,7 @@ class CoroutineRun:
         self._result = (None, interruption_error()) if task.cancelled() else task.result()
         self._ended.release()
 
-    async def answer(self) -> AwaitResult:
+    async def await_result(self) -> AwaitResult:
         """Await the pause and return its result and exception. Run this as a task, in the attempt's context."""
         # Return exceptions as values: a SystemExit that escapes an asyncio task would stop the loop and all its tasks.
         pause = self._pause

@@ -150,7 +150,7 @@ class Executor:
         return self._handlers.get(delivery.handler)
 
     @property
-    def known(self) -> frozenset[str]:
+    def handler_names(self) -> frozenset[str]:
         """The names of the registered handlers."""
         return frozenset(self._handlers)
 

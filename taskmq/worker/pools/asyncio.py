@@ -79,7 +79,7 @@ class AsyncioPool(Pool):
     # ── on the loop ──
 
     def _on_mail(self) -> None:
-        self._mail.opened()
+        self._mail.begin_read()
         self._ensure_runner()
 
     def _ensure_runner(self) -> None:
@@ -101,7 +101,7 @@ class AsyncioPool(Pool):
         if waiting is None:
             return
         slot_index, job, drive = waiting
-        self._end(slot_index, job, await drive.rest())
+        self._end(slot_index, job, await drive.run_to_end())
         self._ensure_runner()
 
     async def _run_short_ones(self) -> tuple[int, Job, Drive] | None:

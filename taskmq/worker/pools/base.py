@@ -24,7 +24,7 @@ STOP_DELAY = 0.2
 class FetchLoop(Protocol):
     """The part of the fetch loop that pools use. The holder of ``turn`` may call ``step`` until ``over`` is set."""
 
-    over: bool
+    is_finished: bool
     turn: Lock
 
     def step(self, ready: Callable[[], bool]) -> None: ...
@@ -56,7 +56,7 @@ class Pool:
     def serve(self, fetch: FetchLoop) -> None:
         """Run the fetch loop until it is over. Called on the fetch thread."""
         with fetch.turn:
-            while not fetch.over:
+            while not fetch.is_finished:
                 fetch.step(_never_ready)
 
     # ── while it runs ──

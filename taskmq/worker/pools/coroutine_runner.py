@@ -57,7 +57,7 @@ class Drive:
         """Run the first step. Return the outcome if the attempt finished, or None if ``rest`` must be awaited."""
         return self._advance(self._context.run(self._executor.start, delivery))
 
-    async def rest(self) -> Outcome:
+    async def run_to_end(self) -> Outcome:
         """Run the attempt from its first wait to its outcome. The current task now belongs to this attempt."""
         self._task = asyncio.current_task()
         ended = None

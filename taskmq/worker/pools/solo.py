@@ -46,9 +46,9 @@ class SoloPool(Pool):
 
     def serve(self, fetch: FetchLoop) -> None:
         """Alternate between stepping the fetch loop and running the jobs that it claims."""
-        while not fetch.over:
+        while not fetch.is_finished:
             with fetch.turn:
-                if not fetch.over:
+                if not fetch.is_finished:
                     fetch.step(self._queue.waiting)
             self._work()
         self._is_finished = True
@@ -96,7 +96,7 @@ class SoloPool(Pool):
             job = self._queue.running[0]
             if job is not None and monotonic() - job.started >= LONG_RUN:
                 self._take_over_loop(fetch, job)
-                if fetch.over:  # the loop ended here, and the fetch thread is stuck in an abandoned handler
+                if fetch.is_finished:  # the loop ended here, and the fetch thread is stuck in an abandoned handler
                     ended()
                     return
             quiet = quiet + 1 if job is None and self._served == served else 0
@@ -116,5 +116,5 @@ class SoloPool(Pool):
             return self._queue.running[0] is not job
 
         with fetch.turn:
-            while not has_ended() and not fetch.over:
+            while not has_ended() and not fetch.is_finished:
                 fetch.step(has_ended)

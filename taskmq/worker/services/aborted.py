@@ -57,7 +57,7 @@ class AbortedReporter:
         while not idle.wait(self._stopped, pause):
             try:
                 pause = 0.0 if self.report_some() else POLL_INTERVAL
-                outage.over()
+                outage.record_success()
             except FAILURES as error:
                 pause = outage.failed(error)
 

@@ -6,7 +6,7 @@ from taskmq._diagnostics import handler_stats
 from taskmq._diagnostics.handler_stats import DAY, HOUR, Attempts, Period
 from taskmq._utils.clock import monotonic
 from taskmq.transport.base import Store
-from taskmq.worker.core.counters import Meter
+from taskmq.worker.core.counters import AttemptCounters
 
 INTERVAL = 15.0
 """Seconds between reports. A worker that has finished no attempt since the last one writes nothing."""
@@ -17,7 +17,7 @@ LEASE = 10_000_000
 class HandlerStatsReporter:
     """Reports the increase of a meter's counts. If another worker holds the lock, the next call reports it."""
 
-    def __init__(self, store: Store, owner: str, meter: Meter) -> None:
+    def __init__(self, store: Store, owner: str, meter: AttemptCounters) -> None:
         self._store = store
         self._owner = owner
         self._meter = meter

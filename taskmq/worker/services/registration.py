@@ -65,7 +65,7 @@ class Registration:
             try:
                 if monotonic() >= self._due_at or not process_ids().items() <= self._process_ids.items():
                     self.renew()
-                    outage.over()
+                    outage.record_success()
                 pause = self._due_at - monotonic()
             except FAILURES as error:
                 pause = outage.failed(error, at_most=self._interval / 2)

@@ -100,8 +100,8 @@ class SchedulerThread:
                 if result.had_due_schedules:  # only the next poll tells when they are due again
                     next_tick = min(next_tick, POLL_INTERVAL)
                 pause = 0.0 if result.more else min(POLL_INTERVAL, next_tick)
-                self._outage.over()
-                self._missing.over()
+                self._outage.record_success()
+                self._missing.record_success()
             except FAILURES as error:
                 pause = next_tick = self._pause_after(error)
             if pause:

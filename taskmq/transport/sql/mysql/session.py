@@ -59,7 +59,7 @@ LIMITS, NEW_QUEUES_GUARD = "", "*"
 
 
 class MysqlSession(NetworkedSession):
-    """One transaction. ``begin`` has the statements that open it, and ``held`` overrides its time in tests."""
+    """One transaction. ``begin`` has the statements that open it, and ``fixed_time`` overrides its time in tests."""
 
     dialect: ClassVar[Dialect] = DIALECT
     delete_keys: ClassVar[str] = statements.DELETE_KEYS

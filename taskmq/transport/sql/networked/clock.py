@@ -59,7 +59,7 @@ class ServerTime:
 
     clock_text: ClassVar[str]
     """The query for the server's time."""
-    held: int | None
+    fixed_time: int | None
     _reported: int | None
     _time_result: DeferredResult | None = None
     _pending: list[Any]
@@ -72,11 +72,11 @@ class ServerTime:
         raise NotImplementedError
 
     def _hold(self, fixed_time: int | None) -> None:
-        self.held = self._reported = fixed_time
+        self.fixed_time = self._reported = fixed_time
 
     def _read_clock(self, rows: Sequence[QueueRow]) -> None:
         """Take the time from the queue rows."""
-        if self.held is None and rows:
+        if self.fixed_time is None and rows:
             self._reported = rows[0].read_at
 
     def prefetch_time(self) -> None:

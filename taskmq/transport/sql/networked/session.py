@@ -34,7 +34,7 @@ class Statements(Protocol):
 class NetworkedSession(ServerTime, BaseSession):
     """One transaction whose writes are deferred and sent with the next query or with COMMIT.
 
-    ``begin`` has the deferred statements that open it, and ``held`` overrides its time in tests.
+    ``begin`` has the deferred statements that open it, and ``fixed_time`` overrides its time in tests.
     """
 
     statements: ClassVar[Statements]

@@ -35,7 +35,7 @@ class KeyHolders:
     def _at(self, message: Message) -> At:
         return self._queues[message.queue].row.queue_id, message.key or ""
 
-    def claimed(self) -> dict[At, int | None]:
+    def claimed_key_expiries(self) -> dict[At, int | None]:
         """Return the expiry time of each key whose holder has been claimed."""
         return {at: row.expires_at for at, row in self._keys.items() if self._tasks[row.task_id].epoch}
 

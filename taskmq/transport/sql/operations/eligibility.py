@@ -20,7 +20,7 @@ class SqlGate:
 
     def __init__(self, queue_state: QueueState, claim: Reserve, parking: Parking) -> None:
         self._queue_state = queue_state
-        self._keyed = queue_state.keyed() if queue_state.row.limited else frozenset()
+        self._keyed = queue_state.limited_handler_ids() if queue_state.row.limited else frozenset()
         self._limits: dict[int, Limit] = {}
         self.pages: list[list[Key]] = []
         self.ready_lists = ReadyLists(queue_state.session, self.pages)

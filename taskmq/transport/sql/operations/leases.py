@@ -19,7 +19,7 @@ from taskmq.transport.sql.constants import (
 from taskmq.transport.sql.operations.completion import RECHECK_DELAY, Undecided, completion_of
 from taskmq.transport.sql.operations.queue_state import QueueState, locked_queues
 from taskmq.transport.sql.operations.removal import remove_from_queue
-from taskmq.transport.sql.operations.settle import Endings, held_tasks
+from taskmq.transport.sql.operations.settle import SettleBatch, held_tasks
 from taskmq.transport.sql.rows import Renewal, TaskRow
 from taskmq.transport.sql.session import Session
 
@@ -57,48 +57,48 @@ def reap(session: Session, queue_state: QueueState, now: int, limit: int, reap_u
     if queue_state.row.lease_end is None or queue_state.row.lease_end > cutoff:
         return 0
     ended = session.ended_leases(queue_state.row.queue_id, cutoff, limit)
-    endings = Endings(session, now, [queue_state])
-    endings.load(ended)
-    endings.load_logs([task.seq for task in ended])
+    settle_batch = SettleBatch(session, now, [queue_state])
+    settle_batch.load(ended)
+    settle_batch.load_logs([task.seq for task in ended])
     batches = sorted({task.batch for task in ended if task.batch is not None and task.batch > 0})
     guessed = set(session.first_running(queue_state.row.queue_id, batches))
     for task in ended:
-        if task.state == RUNNING and not (task.started == COMPLETING and _keep_completion(endings, task)):
-            lose(endings, task, guessed, now)
-    endings.flush()
+        if task.state == RUNNING and not (task.started == COMPLETING and _keep_completion(settle_batch, task)):
+            reap_task(settle_batch, task, guessed, now)
+    settle_batch.flush()
     queue_state.row.lease_end = None
     return len(ended)
 
 
-def _keep_completion(endings: Endings, task: TaskRow) -> bool:
+def _keep_completion(settle_batch: SettleBatch, task: TaskRow) -> bool:
     """Let a task succeed if its transaction has committed, or wait while that is open. Return False otherwise."""
-    completion = completion_of(endings.session, task)
+    completion = completion_of(settle_batch.session, task)
     if completion is Undecided.OPEN:
-        task.due_at = endings.now + RECHECK_DELAY
-        endings.session.renew([Renewal(task.seq, task.due_at, True, None)], endings.now)
+        task.due_at = settle_batch.now + RECHECK_DELAY
+        settle_batch.session.renew([Renewal(task.seq, task.due_at, True, None)], settle_batch.now)
         return True
-    return completion is not None and endings.settle(task, completion, None)
+    return completion is not None and settle_batch.settle(task, completion, None)
 
 
-def lose(endings: Endings, task: TaskRow, guessed: set[int], now: int) -> None:
+def reap_task(settle_batch: SettleBatch, task: TaskRow, guessed: set[int], now: int) -> None:
     """Reap a task and the rest of its run. Count expired leases, and hand the other tasks back at no cost.
 
     ``guessed`` has the tasks assumed to have started: the first unsettled task of each batch in this queue and of each
     run.
     """
-    run = endings.run_members(task)
+    run = settle_batch.run_members(task)
     first = next(position for position, member in enumerate(run) if member.due_at <= now)
     for member in reversed(run[first:]):
         if member.due_at > now:
-            endings.hand_back(member)
+            settle_batch.hand_back(member)
     for member in run[first:]:
         if member.due_at <= now:
-            _count(endings, member, member.seq in guessed or (member.batch or 0) >= STARTS_TOGETHER)
-    queue_state = endings.queue_states[task.queue_id]
+            _count(settle_batch, member, member.seq in guessed or (member.batch or 0) >= STARTS_TOGETHER)
+    queue_state = settle_batch.queue_states[task.queue_id]
     queue_state.update_eligibility(queue_state.lane(task.lane))
 
 
-def _count(endings: Endings, task: TaskRow, guessed: bool) -> None:
+def _count(settle_batch: SettleBatch, task: TaskRow, guessed: bool) -> None:
     """Count an expired lease, and requeue or finish the task."""
     task.expiries += 1
     if consumes_attempt(
@@ -107,9 +107,9 @@ def _count(endings: Endings, task: TaskRow, guessed: bool) -> None:
         task.blamed += 1
         task.attempts += 1
         task.expires_at = task.deadline_at
-        endings.log(task, "lease expired")
-    queue_state = endings.queue_states[task.queue_id]
-    endings.release(task)
+        settle_batch.log(task, "lease expired")
+    queue_state = settle_batch.queue_states[task.queue_id]
+    settle_batch.release(task)
     end = transitions.lost(
         attempts=task.attempts,
         max_attempts=task.max_attempts,
@@ -117,9 +117,9 @@ def _count(endings: Endings, task: TaskRow, guessed: bool) -> None:
         expiries=task.expiries,
         ordered=queue_state.lane(task.lane).ordered,
         hold=bool(queue_state.row.hold),
-        forced=endings.forced_state(task),
+        forced=settle_batch.forced_state(task),
     )
-    endings.carry_out(task, end)
+    settle_batch.apply_transition(task, end)
 
 
 def expire(session: Session, queue_state: QueueState, now: int, limit: int) -> int:
@@ -141,11 +141,11 @@ def drop(
     error: str | None = None,
 ) -> None:
     """Finish waiting tasks of one queue without running them."""
-    endings = Endings(session, now, [queue_state])
+    settle_batch = SettleBatch(session, now, [queue_state])
     with remove_from_queue(queue_state, tasks):
         for task in tasks:
-            endings.finish(task, state, reason=reason, error=error)
-        endings.flush()
+            settle_batch.finish(task, state, reason=reason, error=error)
+        settle_batch.flush()
 
 
 def maintain_queue(session: Session, queue: str, limit: int, reap_until: int | None) -> Maintained:

@@ -18,7 +18,7 @@ from taskmq.transport.limit_control import BACKLOG_SAMPLE, in_order
 from taskmq.transport.limit_encoding import join, with_terms
 from taskmq.transport.sql.constants import PARKED
 from taskmq.transport.sql.engine import Engine
-from taskmq.transport.sql.operations import budgets, control
+from taskmq.transport.sql.operations import budgets
 from taskmq.transport.sql.operations.budgets import Query
 from taskmq.transport.sql.operations.limit_state import PAUSE_HANDLER, TIMER_TERMS, LimitState
 from taskmq.transport.sql.rows import RateRow
@@ -113,13 +113,6 @@ class SqlLimits:
     def resume_limit(self, key: str) -> None:
         self._engine.write(lambda session: resume(session, key))
         self._engine.signal()
-
-    def change_partition(self, queue: str, code: str, weight: int | None, max_running: int | None) -> bool:
-        is_live = self._engine.write(
-            lambda session: control.change_partition(session, queue, code, weight, max_running)
-        )
-        self._engine.signal()
-        return is_live
 
     def _forget_rates(self, limit: int) -> bool:
         """Delete the state of keys whose tokens, costs and pauses are over. Return whether there may be more."""

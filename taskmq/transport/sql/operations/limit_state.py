@@ -141,7 +141,7 @@ class LimitState:
             self.change(limit).open(handler_id, limit)
         return len(opening)
 
-    def owing(self, queue_id: int, handlers: Mapping[int, tuple[str, str]]) -> dict[ParkedList, int]:
+    def owed_unparkings(self, queue_id: int, handlers: Mapping[int, tuple[str, str]]) -> dict[ParkedList, int]:
         """Return how many unparkings the queue's lists are owed at most, ordered by terms, key, n and handler."""
         rows = self._session.parked_lists_owed_slots(queue_id)
         self._load({key for _, key, _ in rows}, {key for _, key, n in rows if n < 0})

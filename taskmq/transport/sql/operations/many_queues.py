@@ -28,7 +28,7 @@ class QueueSelection(NamedTuple):
     unopened: QueueRank | None
     next_due: int | None
 
-    def reserved(self, reserved: Reserved) -> Reserved:
+    def result_for_all_queues(self, reserved: Reserved) -> Reserved:
         """Convert the result from the opened queues to a result for all queues."""
         if len(reserved.deliveries) == self.claim.limit:
             return reserved

@@ -299,7 +299,9 @@ def _admit(
     key_rows = session.find_keys(requested_keys)
     holders = KeyHolders(session, queues, messages, key_rows)
     collapsed = holders.collapse(messages, existing_ids, now)
-    batch = check_batch(collapsed.messages, queue_ids, existing_ids, holders_of(key_rows, now), now, holders.claimed())
+    batch = check_batch(
+        collapsed.messages, queue_ids, existing_ids, holders_of(key_rows, now), now, holders.claimed_key_expiries()
+    )
     _check_room(queues, [message for message in batch.accepted if message.id not in collapsed.replaced], quota, now)
     holders.replace(collapsed, now)
     new_keys = {(row.queue_id, row.idem_key) for row in batch.keys}

@@ -43,7 +43,7 @@ class CommittedState(NamedTuple):
     """Committed state: the queues by name, the task ids that exist, the holders of the keys, and the time."""
 
     queues: dict[str, QueueRow]
-    known: set[str]
+    existing_ids: set[str]
     keys: list[KeyRow]
     now: int
 
@@ -54,7 +54,7 @@ def publish_in_caller_transaction(
     """Store the messages, all or none. ``final`` means that no later step of the call may have to undo this one."""
     seen = _registered_state(caller, messages)
     if final and caller.insert_all and all(row.max_queued is None for row in seen.queues.values()):
-        batch = check_batch(messages, _ids(seen.queues), seen.known, holders_of(seen.keys, seen.now), seen.now)
+        batch = check_batch(messages, _ids(seen.queues), seen.existing_ids, holders_of(seen.keys, seen.now), seen.now)
         tasks, deltas, _ = unlocked_rows(batch.accepted, seen.queues, seen.now)
         if not tasks or caller.insert_all(batch.keys, tasks, deltas):
             return batch.receipts
@@ -91,7 +91,7 @@ def _reject_if_full(caller: CallerTransaction, messages: Sequence[Message], seen
     """Reject what the committed state rules out, before taking a lock that would keep workers from making room."""
     queue_ids = _ids(seen.queues)
     own_keys = caller.find_keys(wanted_keys(messages, queue_ids))
-    batch = check_batch(messages, queue_ids, seen.known, holders_of(own_keys + seen.keys, seen.now), seen.now)
+    batch = check_batch(messages, queue_ids, seen.existing_ids, holders_of(own_keys + seen.keys, seen.now), seen.now)
     for name, count in Counter(message.queue for message in batch.accepted).items():
         check_room(name, seen.queues[name].max_queued, seen.queues[name].queued, count)
 
@@ -156,7 +156,7 @@ def _take_keys(
     if stale_keys := expired_keys(seen.keys, now):
         caller.own.write(lambda session: session.free_keys(stale_keys))
     while True:
-        batch = check_batch(messages, queue_ids, seen.known, holders, now)
+        batch = check_batch(messages, queue_ids, seen.existing_ids, holders, now)
         free = [row for row in batch.keys if (row.queue_id, row.idem_key) not in acquired_keys]
         if not free or caller.add_keys(free) == len(free):
             acquired_keys.update({(row.queue_id, row.idem_key): row.task_id for row in free})

@@ -161,7 +161,7 @@ class QueueState:
         """Return the ready-list ids of the unpartitioned tasks, one for each handler."""
         return [-number for number in self.handlers.values()]
 
-    def keyed(self) -> frozenset[int]:
+    def limited_handler_ids(self) -> frozenset[int]:
         """Return the ids of the handlers whose tasks have a concurrency limit."""
         return frozenset(number for (_, _, keyed), number in self.handlers.items() if keyed)
 
@@ -256,7 +256,7 @@ class QueueState:
 
     def _release_displaced(self, head: Key) -> None:
         """Give up the limit slot of an ordered partition's head that a more urgent task has displaced."""
-        if head[3] in self.keyed():
+        if head[3] in self.limited_handler_ids():
             for limit in self.session.limits_of([head[2]]).values():
                 self.limits.change(limit).missed(head[3], limit)
 
@@ -328,7 +328,7 @@ class QueueState:
         ]
         if not lanes:
             return
-        heads, keyed = self.session.heads(sorted(set(lanes)), 0, MAX_SCANNED), self.keyed()
+        heads, keyed = self.session.heads(sorted(set(lanes)), 0, MAX_SCANNED), self.limited_handler_ids()
         keys = [key for lane in lanes for key in heads.get(lane, ()) if key[3] in keyed]
         limits = self.session.limits_of(sorted({key[2] for key in keys}))
         self.limits.load(limits.values())

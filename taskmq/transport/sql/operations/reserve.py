@@ -107,12 +107,12 @@ def reserve(
     opens_at = None if quota is None else quota.opens_at(now)
     next_due = session.next_due([queue_state.row.name for queue_state in queue_states], now)
 
-    def reserved() -> Reserved:
+    def read_result() -> Reserved:
         token_at = None if token_rows is None else token_rows()[0][0]
         times = [at for at in (next_due(), token_at, opens_at) if at is not None]
         return Reserved(deliveries=deliveries(), more=has_more, next_due=min(times, default=None))
 
-    return reserved
+    return read_result
 
 
 def _free(quota: Quota, queue_states: Sequence[QueueState], now: int) -> int:

@@ -41,7 +41,7 @@ from taskmq.transport.sql.operations.aborted import seqs_to_report
 from taskmq.transport.sql.operations.checkpoint_values import read_values, write_values
 from taskmq.transport.sql.operations.completion import Undecided, completion_of
 from taskmq.transport.sql.operations.queue_state import QueueState
-from taskmq.transport.sql.operations.workflows import Opened, count_ends, let_go, promote_opened
+from taskmq.transport.sql.operations.workflows import ReleasedSteps, count_ends, promote_opened, release_returned_steps
 from taskmq.transport.sql.rows import Ending, Success, TaskRow, TaskUpdate
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.fragments import WRITE_BODY
@@ -54,7 +54,7 @@ _STATE_OF = {code: state for state, code in CODE_OF.items()}
 
 
 def settle(
-    session: Session, items: Sequence[Settlement], queue_states: dict[str, QueueState], now: int, opened: Opened
+    session: Session, items: Sequence[Settlement], queue_states: dict[str, QueueState], now: int, opened: ReleasedSteps
 ) -> list[bool]:
     """Settle deliveries in order, returning False for each lost lease. Their queues must be locked.
 
@@ -64,14 +64,16 @@ def settle(
     leased_tasks = [task for task in tasks if task is not None]
     if not leased_tasks:
         return [False] * len(items)
-    endings = Endings(session, now, queue_states.values(), opened)
-    endings.load(leased_tasks)
-    endings.load_logs([t.seq for t, i in zip(tasks, items, strict=True) if t and isinstance(i.outcome, (Retry, Dead))])
+    settle_batch = SettleBatch(session, now, queue_states.values(), opened)
+    settle_batch.load(leased_tasks)
+    settle_batch.load_logs(
+        [t.seq for t, i in zip(tasks, items, strict=True) if t and isinstance(i.outcome, (Retry, Dead))]
+    )
     results = [
-        task is not None and task.state == RUNNING and endings.settle(task, item.outcome, item.started_ago, item)
+        task is not None and task.state == RUNNING and settle_batch.settle(task, item.outcome, item.started_ago, item)
         for task, item in zip(tasks, items, strict=True)
     ]
-    endings.flush()
+    settle_batch.flush()
     if opened.queues:
         promote_opened(session, queue_states.values(), now, opened)
     for queue_state in queue_states.values():
@@ -91,11 +93,11 @@ def held_tasks(session: Session, deliveries: Sequence[Delivery], *, lock: bool =
     ]
 
 
-class Endings:
+class SettleBatch:
     """Releases claimed tasks and stores their outcomes, within one transaction."""
 
     def __init__(
-        self, session: Session, now: int, queue_states: Iterable[QueueState], opened: Opened | None = None
+        self, session: Session, now: int, queue_states: Iterable[QueueState], opened: ReleasedSteps | None = None
     ) -> None:
         self.session = session
         self.now = now
@@ -109,7 +111,7 @@ class Endings:
         self._freed: list[tuple[int, str, str]] = []
         self._ends: list[tuple[str, bool]] = []
         """The workflow steps that have finished, and whether each succeeded."""
-        self.opened = opened or Opened()
+        self.opened = opened or ReleasedSteps()
         self.receipt: str | None = None
         """The digest to record in the history for the next settle. Set by callers whose requests may be repeated."""
 
@@ -181,7 +183,7 @@ class Endings:
             self.session.execute(RERUN, seq=task.seq, body=outcome.body.decode(), max_attempts=outcome.max_attempts)
         if type(outcome) is Await and forced is None:
             self.session.execute(WRITE_BODY, seq=task.seq, body=outcome.body.decode())
-            waits = let_go(self.session, outcome.workflow, self.now, self.opened)
+            waits = release_returned_steps(self.session, outcome.workflow, self.now, self.opened)
             outcome = Defer(UNKNOWN - self.now if waits else 0)
         elif type(outcome) is Suspend and forced is None:
             outcome = self._suspend(task, outcome)
@@ -208,7 +210,7 @@ class Endings:
                     before, task.available_at = task.available_at, end.due or self.now
                     if is_aging(task.s1):  # by the task's own row and not its queue's
                         task.s1 += task.available_at - before
-            self.carry_out(task, end)
+            self.apply_transition(task, end)
         queue_state.update_eligibility(partition)
         return True
 
@@ -234,7 +236,7 @@ class Endings:
             body=outcome.body.decode(),
         )
 
-    def carry_out(self, task: TaskRow, end: transitions.End) -> None:
+    def apply_transition(self, task: TaskRow, end: transitions.End) -> None:
         """Move a released task to its next state."""
         queue_state = self.queue_states[task.queue_id]
         partition = queue_state.lane(task.lane)

@@ -24,7 +24,7 @@ def return_parked(session: Session, queue_state: QueueState, maximum: int) -> in
     handlers = {handler_id: (name, version) for (name, version, _), handler_id in queue_state.handlers.items()}
     moved = 0
     opened = limits.open(row.queue_id, handlers, maximum) if row.limited == RATED else 0
-    owing = limits.owing(row.queue_id, handlers)
+    owing = limits.owed_unparkings(row.queue_id, handlers)
     limits.flush_turns()
     fronts = session.parked_fronts({at: min(count, maximum) for at, count in islice(owing.items(), maximum)})
     queue_state.load_ids(sorted({turn.lane for front in fronts.values() for turn in front.turns}))

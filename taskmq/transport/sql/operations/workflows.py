@@ -5,8 +5,8 @@ without those queues' locks, because a waiting step is only a row with a due tim
 the same stage locks. Only a task that blocks its ordered partition needs its queue locked. On a database server, if
 that queue is not already locked, the task is opened in a following transaction.
 
-One transaction opens a bounded number of steps. It records the rest (``leave_to_open``), and the same process opens
-them in further transactions. If that process dies, maintenance opens them.
+One transaction opens a bounded number of steps. It records the rest (``_record_unopened_range``), and the same process
+opens them in further transactions. If that process dies, maintenance opens them.
 
 Tasks outside workflows never use ``taskmq_stages``. An older database may lack the table, and only workflows then fail.
 """
@@ -88,15 +88,15 @@ _stage_cache: dict[str, Stage] = {}
 
 
 @dataclass(slots=True)
-class Opened:
+class ReleasedSteps:
     """The steps that a transaction has released.
 
     * ``queues``: the queues that now have due tasks.
-    * ``more``: the workflows that have more steps to open.
+    * ``unfinished_workflows``: the workflows that have more steps to open.
     """
 
     queues: set[str] = field(default_factory=set)
-    more: set[str] = field(default_factory=set)
+    unfinished_workflows: set[str] = field(default_factory=set)
 
 
 class SqlWorkflows:
@@ -128,10 +128,10 @@ class SqlWorkflows:
         ]
 
     def open_steps(self, workflow: str) -> bool:
-        opened = self._run_and_open(partial(open_left, workflow=workflow))
+        opened = self._run_and_open(partial(open_remaining, workflow=workflow))
         if opened.queues:
             self._engine.signal(opened.queues)
-        return bool(opened.more)
+        return bool(opened.unfinished_workflows)
 
     def has_workflows(self) -> bool:
         try:
@@ -149,18 +149,18 @@ class SqlWorkflows:
         self._release_remaining_steps(self._run_and_open(partial(unblock, workflow=workflow, firsts=firsts)))
 
     def wake_root(self, workflow: str) -> None:
-        self._release_remaining_steps(self._run_and_open(partial(open_left, workflow=workflow, wake_root=True)))
+        self._release_remaining_steps(self._run_and_open(partial(open_remaining, workflow=workflow, wake_root=True)))
 
     def check_workflow_in(self, workflow: str, delay: int) -> None:
         self._engine.write(
             lambda session: session.execute(ADVANCE_REVIEW, workflow=workflow, look_at=session.now() + delay)
         )
 
-    def _run_and_open(self, operation: Callable[..., None]) -> Opened:
+    def _run_and_open(self, operation: Callable[..., None]) -> ReleasedSteps:
         """Run an operation that opens steps in a separate transaction, and return what it has opened."""
 
-        def work(session: Session) -> Opened:
-            opened = Opened()
+        def work(session: Session) -> ReleasedSteps:
+            opened = ReleasedSteps()
             operation(session, now=session.now(), opened=opened)
             return opened
 
@@ -184,11 +184,11 @@ class SqlWorkflows:
     def forget_workflow(self, workflow: str) -> None:
         self._engine.write(lambda session: session.execute(FORGET, workflow=workflow))
 
-    def _release_remaining_steps(self, opened: Opened) -> None:
+    def _release_remaining_steps(self, opened: ReleasedSteps) -> None:
         """After a commit, notify workers of the steps that it released, and release any remaining steps."""
         if opened.queues:
             self._engine.signal(opened.queues)
-        for workflow in opened.more:
+        for workflow in opened.unfinished_workflows:
             while self.open_steps(workflow):
                 pass
 
@@ -218,7 +218,11 @@ def start(session: Session, params: Start, quota: Quota | None = None) -> list[R
 
 
 def count_ends(
-    session: Session, queue_states: Mapping[int, QueueState], ends: Iterable[tuple[str, bool]], now: int, opened: Opened
+    session: Session,
+    queue_states: Mapping[int, QueueState],
+    ends: Iterable[tuple[str, bool]],
+    now: int,
+    opened: ReleasedSteps,
 ) -> None:
     """Count finished steps, successful or not, and release the steps that waited for them."""
     by_workflow: dict[str, list[tuple[int, bool]]] = {}
@@ -238,7 +242,7 @@ def _count(
     workflow: str,
     ends: Sequence[tuple[int, bool]],
     now: int,
-    opened: Opened,
+    opened: ReleasedSteps,
 ) -> None:
     ledger = _ledger(session, workflow, [number for number, _ in ends])
     if ledger is None:
@@ -309,7 +313,7 @@ def counts_of(task_ids: Sequence[str]) -> list[StageCount] | None:
     return counts
 
 
-def let_go(session: Session, workflow: str, now: int, opened: Opened) -> bool:
+def release_returned_steps(session: Session, workflow: str, now: int, opened: ReleasedSteps) -> bool:
     """Release the steps that a handler returned, and return whether any of them can run."""
     stages = lock_stages(session, workflow, [0])
     if not stages:
@@ -318,7 +322,7 @@ def let_go(session: Session, workflow: str, now: int, opened: Opened) -> bool:
     return stages[0].waits > 0
 
 
-def unblock(session: Session, workflow: str, firsts: Sequence[int], now: int, opened: Opened) -> None:
+def unblock(session: Session, workflow: str, firsts: Sequence[int], now: int, opened: ReleasedSteps) -> None:
     """Open the stages that begin with these steps, whatever they still wait for."""
     stages = lock_stages(session, workflow, [0, *firsts])
     if len(stages) == len({0, *firsts}):
@@ -329,33 +333,35 @@ def unblock(session: Session, workflow: str, firsts: Sequence[int], now: int, op
             _open_steps(session, workflow, stage.first, stage.last, now, opened)
 
 
-def open_left(session: Session, workflow: str, now: int, opened: Opened, *, wake_root: bool = False) -> None:
+def open_remaining(
+    session: Session, workflow: str, now: int, opened: ReleasedSteps, *, wake_root: bool = False
+) -> None:
     """Open the steps that earlier transactions left. ``wake_root`` opens the root even while steps are live."""
     root = stage_of(session, workflow, 0)
     waiting = None if root is None or root.root is None else waiting_root(session, root.root)
     names = [waiting.queue] if waiting is not None and waiting.in_line else []
     with locked_queues(session, names) as locked_states:
         stages = lock_stages(session, workflow, [0])
-        pending_steps = left_to_open(session, workflow)
+        pending_steps = _next_unopened_range(session, workflow)
         if pending_steps is not None:
-            take_to_open(session, workflow, pending_steps[0])
+            _remove_unopened_range(session, workflow, pending_steps[0])
             _open_steps(session, workflow, *pending_steps, now, opened)
         if stages and (wake_root or not stages[0].waits):
             queue_states = {queue_state.row.queue_id: queue_state for queue_state in locked_states.values()}
             _open_root(session, queue_states, workflow, stages[0].root or "", now, opened)
 
 
-def _open_steps(session: Session, workflow: str, first: int, last: int, now: int, opened: Opened) -> None:
+def _open_steps(session: Session, workflow: str, first: int, last: int, now: int, opened: ReleasedSteps) -> None:
     tasks = waiting_steps(session, step_id(workflow, first), step_id(workflow, last), MAX_OPENED_STEPS)
     _open(session, tasks, now, opened)
     if len(tasks) == MAX_OPENED_STEPS and number_of(tasks[-1].id) < last:
-        leave_to_open(session, workflow, number_of(tasks[-1].id) + 1, last)
+        _record_unopened_range(session, workflow, number_of(tasks[-1].id) + 1, last)
         schedule_review(session, workflow, now)
-        opened.more.add(workflow)
+        opened.unfinished_workflows.add(workflow)
 
 
 def _open_root(
-    session: Session, queue_states: Mapping[int, QueueState], workflow: str, root: str, now: int, opened: Opened
+    session: Session, queue_states: Mapping[int, QueueState], workflow: str, root: str, now: int, opened: ReleasedSteps
 ) -> None:
     task = waiting_root(session, root)
     if task is None:
@@ -370,13 +376,15 @@ def _open_root(
         _free_partition(session, queue_state, task, now, opened)
     elif session.shared:
         schedule_review(session, workflow, now)
-        opened.more.add(workflow)
+        opened.unfinished_workflows.add(workflow)
     else:
         with locked_queues(session, [task.queue]) as locked_states:
             _free_partition(session, locked_states[task.queue], task, now, opened)
 
 
-def _free_partition(session: Session, queue_state: QueueState, task: WaitingTask, now: int, opened: Opened) -> None:
+def _free_partition(
+    session: Session, queue_state: QueueState, task: WaitingTask, now: int, opened: ReleasedSteps
+) -> None:
     """Unblock the ordered partition that waited with this task."""
     assert task.lane is not None
     queue_state.load_ids([task.lane])
@@ -386,13 +394,13 @@ def _free_partition(session: Session, queue_state: QueueState, task: WaitingTask
     opened.queues.add(task.queue)
 
 
-def _open(session: Session, tasks: Sequence[WaitingTask], now: int, opened: Opened) -> None:
+def _open(session: Session, tasks: Sequence[WaitingTask], now: int, opened: ReleasedSteps) -> None:
     if tasks:
         session.execute(OPEN, seqs=[task.seq for task in tasks], now=now)
         opened.queues.update(task.queue for task in tasks)
 
 
-def promote_opened(session: Session, queue_states: Iterable[QueueState], now: int, opened: Opened) -> None:
+def promote_opened(session: Session, queue_states: Iterable[QueueState], now: int, opened: ReleasedSteps) -> None:
     """Promote the steps released in these queues, so that a claim in the same transaction can take them."""
     for queue_state in queue_states:
         if queue_state.row.name in opened.queues:
@@ -452,18 +460,18 @@ def _decode_stage(row: Sequence[Any]) -> Stage:
 # ── ranges of steps still to open, stored as stages with a negated ``first`` ──
 
 
-def left_to_open(session: Session, workflow: str) -> tuple[int, int] | None:
+def _next_unopened_range(session: Session, workflow: str) -> tuple[int, int] | None:
     """Return a range of steps that are runnable but not yet opened."""
     rows = session.query(STEPS_TO_OPEN, workflow=workflow)
     return (-rows[0][0], rows[0][1]) if rows else None
 
 
-def leave_to_open(session: Session, workflow: str, first: int, last: int) -> None:
+def _record_unopened_range(session: Session, workflow: str, first: int, last: int) -> None:
     """Record a range of steps for a later transaction to open."""
     add_stages(session, workflow, [Stage(first=-first, last=last, size=0, waits=0)], 0)
 
 
-def take_to_open(session: Session, workflow: str, first: int) -> None:
+def _remove_unopened_range(session: Session, workflow: str, first: int) -> None:
     """Remove a recorded range of steps that is about to be opened."""
     session.execute(DROP, workflow=workflow, firsts=[-first])
 

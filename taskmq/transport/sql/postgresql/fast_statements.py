@@ -128,7 +128,7 @@ class PlainStatements:
 
     namespace: str
     slots: Sequence[int]
-    held: int | None
+    fixed_time: int | None
     """Replaces the server's time in tests."""
 
     def _defer(self, statement: str, parameters: Parameters = ()) -> Sent:
@@ -141,14 +141,14 @@ class PlainStatements:
     def publish_plain(self, messages: Sequence[Message]) -> Promise[bool]:
         self.keep_queues([message.queue for message in messages])
         statement, parameters = plain_enqueue(messages)
-        parameters.update(namespace=self.namespace, now=self.held, slot=random.choice(self.slots))
+        parameters.update(namespace=self.namespace, now=self.fixed_time, slot=random.choice(self.slots))
         stored = self._defer(statement, parameters)
         return lambda: stored.count > 0
 
     def publish_locked(self, message: Message) -> Promise[bool]:
         self._defer(LOCK_FOR_TURN, {"namespace": self.namespace, "name": message.queue, "id": message.id})
         statement, parameters = plain_enqueue([message], locked=True)
-        parameters.update(namespace=self.namespace, now=self.held, slot=random.choice(self.slots))
+        parameters.update(namespace=self.namespace, now=self.fixed_time, slot=random.choice(self.slots))
         stored = self._defer(statement, parameters)
         return lambda: stored.count > 0
 
@@ -165,7 +165,11 @@ class PlainStatements:
             for item in items
         ]
         self._defer(LOCK_TASKS, (integers(request.seq for request in requests),))
-        parameters = {"rows": msgspec.json.encode(requests).decode(), "namespace": self.namespace, "now": self.held}
+        parameters = {
+            "rows": msgspec.json.encode(requests).decode(),
+            "namespace": self.namespace,
+            "now": self.fixed_time,
+        }
         sent = self._defer(EXTEND, parameters)
 
         def results() -> list[Renewed]:
@@ -184,7 +188,7 @@ class PlainStatements:
             "namespace": self.namespace,
             "names": list(queues),
             "slot": random.choice(self.slots),
-            "now": self.held,
+            "now": self.fixed_time,
             "keep": keep,
         }
         if counts:
@@ -201,7 +205,7 @@ class PlainStatements:
             "worker": claim.worker,
             "lease": claim.lease,
             "batch": batch,
-            "now": self.held,
+            "now": self.fixed_time,
         }
         sent = self._defer(CLAIM_PLAIN, parameters)
 

@@ -89,7 +89,7 @@ def key_columns(rows: Sequence[KeyRow]) -> Parameters:
 
 
 class PgSession(PlainStatements, NetworkedSession):
-    """One transaction. ``begin`` has the statements that open it, and ``held`` overrides its time in tests."""
+    """One transaction. ``begin`` has the statements that open it, and ``fixed_time`` overrides its time in tests."""
 
     dialect: ClassVar[Dialect] = DIALECT
     delete_keys: ClassVar[str] = statements.DELETE_KEYS
@@ -181,7 +181,7 @@ class PgSession(PlainStatements, NetworkedSession):
         sorted_names = sorted(set(names))
         if not sorted_names:
             return []
-        parameters = {"namespace": self.namespace, "names": sorted_names, "look": read_ahead, "now": self.held}
+        parameters = {"namespace": self.namespace, "names": sorted_names, "look": read_ahead, "now": self.fixed_time}
         locked, rows = self._lock(parameters, seqs)
         if locked < (len(sorted_names) if new else len(rows)):
             if new:

@@ -79,7 +79,7 @@ class Listings:
         self._dialect = dialect
         self._name = queue
         rows = query(_QUEUE, queue=queue)
-        self.known = bool(rows)
+        self.queue_exists = bool(rows)
         row: Sequence[int] = rows[0] if rows else (0, 0, 0, 0, 0)
         self._queue_id, self._aging_us, self._v, self._tag, self._partitions = row
 
@@ -116,7 +116,7 @@ class Listings:
         entries: Iterator[tuple[Moment | Place, Entry]] = iter(())
         if params.state is TaskState.QUEUED:
             entries = self._claimable(params, now)
-        elif self.known:
+        elif self.queue_exists:
             entries = self._by_time(params, now)
 
         def fits(entry: Entry) -> bool:

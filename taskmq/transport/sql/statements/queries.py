@@ -87,7 +87,7 @@ class Queries:
             f"{TASKS} WHERE q.namespace=:namespace AND t.state={RUNNING} AND t.worker=:worker", worker=worker
         )
 
-    def keyed(self, queue: str, keys: Sequence[str], now: int) -> dict[str, Keyed]:
+    def key_holders(self, queue: str, keys: Sequence[str], now: int) -> dict[str, Keyed]:
         """Return the holders of these idempotency keys."""
         rows = self.query(self.dialect.keyed or KEYED, queue=queue, keys=keys, now=now) if keys else ()
         return {key: Keyed(task_id, digest) for key, task_id, digest in rows}

@@ -220,7 +220,7 @@ class ChildMain:
             self._send_kept()
 
     def _send_kept(self) -> None:
-        buffered_messages = self._box.kept()
+        buffered_messages = self._box.unsent_outcomes()
         if buffered_messages:
             self._deliver(buffered_messages)
             self._box.sent()

@@ -96,7 +96,7 @@ class Process:
 
     def unsent(self) -> Iterator[Any]:
         """Return the outcomes that the child has not sent. Reliable only while it is frozen or dead."""
-        return map(protocol.to_worker.decode, protocol.Frames().feed(self.box.kept()))
+        return map(protocol.to_worker.decode, protocol.Frames().feed(self.box.unsent_outcomes()))
 
     # ── process control ──
 

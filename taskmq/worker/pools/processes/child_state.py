@@ -53,7 +53,7 @@ class ChildState:
         self.marking: Job | None = None
         self.retiring = False
         self.dead = False
-        self.noted: ProgressReport | None = None
+        self.latest_progress: ProgressReport | None = None
         """The latest progress report that was read."""
 
     @property

@@ -75,7 +75,7 @@ class Dispatch:
                 if self._mail.parked or self._mail.park(queue):
                     return
                 continue
-            share = -(-queue.offered() // len(openings))
+            share = -(-queue.available_count() // len(openings))
             for slot, child, maximum in openings:
                 if not self._fill(slot, child, min(maximum, share), now):
                     return

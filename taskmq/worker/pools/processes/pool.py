@@ -156,7 +156,7 @@ class ProcessesPool(Pool):
         self._supervisor.open()
         self._waker = system.Waker()
         self._selector.register(self._waker.read_fd, selectors.EVENT_READ, self._on_mail)
-        self._mail.opened()  # reset any wake-up that was lost before the waker existed
+        self._mail.begin_read()  # reset any wake-up that was lost before the waker existed
         self._thread = services.start("children", self._serve)
 
     # ── from other threads ──
@@ -182,12 +182,12 @@ class ProcessesPool(Pool):
             job = flight.job
             if not job.started:
                 job.started = at
-            self._note(child, number, job, child.process.box.noted())
+            self._note(child, number, job, child.process.box.latest_progress())
 
     def _note(self, child: ChildState, number: int, job: Job, noted: ProgressReport | None) -> None:
         """Record a progress report if it is new and belongs to the job with this number."""
-        if noted is not None and noted.number == number and noted != child.noted:
-            child.noted = noted
+        if noted is not None and noted.number == number and noted != child.latest_progress:
+            child.latest_progress = noted
             self._progress.report(job.delivery, noted.progress)
 
     def problem(self) -> Problem | None:
@@ -240,7 +240,7 @@ class ProcessesPool(Pool):
     def _on_mail(self, events: int) -> None:
         assert self._waker is not None
         self._waker.clear()
-        self._mail.opened()  # after the read, which could consume the byte of a concurrent wake-up
+        self._mail.begin_read()  # after the read, which could consume the byte of a concurrent wake-up
         messages = self._mail.messages
         while messages:
             messages.popleft()()
@@ -446,7 +446,7 @@ class ProcessesPool(Pool):
             child.process.kill()  # after a crash, the handler's subprocesses are still running
             job = crashed.job
             job.started, job.ended = at, monotonic()
-            self._note(child, number, job, child.process.box.noted())
+            self._note(child, number, job, child.process.box.latest_progress())
             self._queue.done(job, self._enforcement.outcome(child, number, job, exit_description))
         if self._withdrawing:
             self._returned |= remaining_jobs

@@ -88,7 +88,7 @@ class SharedStatus:
         (at,) = _TIME.unpack_from(self._map, _STARTED_AT)
         return number, at
 
-    def kept(self) -> bytes:
+    def unsent_outcomes(self) -> bytes:
         """Return the unsent outcomes as frames. Reliable only while the child is frozen or dead."""
         (length,) = _NUMBER.unpack_from(self._map, _LENGTH)
         return self._map[_OUTCOMES : _OUTCOMES + length]
@@ -98,7 +98,7 @@ class SharedStatus:
         (memory,) = _NUMBER.unpack_from(self._map, _MEMORY)
         return int(memory)
 
-    def noted(self) -> ProgressReport | None:
+    def latest_progress(self) -> ProgressReport | None:
         """Return the latest progress with its job number, or None if there is none or it is being written."""
         number, length, check = _NOTE.unpack_from(self._map, _PROGRESS)
         if not length or length > _OUTCOMES - _PROGRESS - _NOTE.size:

@@ -211,7 +211,7 @@ class Supervisor:
 
     def _check_first_child(self, message: protocol.Ready) -> None:
         """Log the problems that the first child reveals, since they apply to all children."""
-        missing = sorted(self._executor.known - set(message.handlers))
+        missing = sorted(self._executor.handler_names - set(message.handlers))
         if missing:
             log.error(
                 "child processes do not know the handlers %s: they are not registered when the app's modules are "
