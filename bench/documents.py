@@ -88,8 +88,8 @@ def _serve_provider(listener: socket.socket) -> Provider:
 
 
 def _start_worker(stack: ExitStack) -> subprocess.Popen[bytes]:
-    words = "-m taskmq worker examples.documents.tasks:app --pool asyncio --log-level error"
-    worker = stack.enter_context(subprocess.Popen([sys.executable, *words.split()]))
+    arguments = "-m taskmq worker examples.documents.tasks:app --pool asyncio --log-level error"
+    worker = stack.enter_context(subprocess.Popen([sys.executable, *arguments.split()]))
     stack.callback(worker.terminate)
     return worker
 

@@ -47,6 +47,8 @@ MAX_TRIES = 50
 FULL_QUEUE_DELAY = 1_000_000
 """Microseconds before retrying a tick whose queue was full."""
 _HORIZON = policy.HOUR + policy.MINUTE
+_LIMIT_KEY, _BUDGET_KEY = '"limit":{"key":', '"limit":{"budget_key":'
+"""A schedule with a budget renames a required field. Older workers would otherwise fire it without the budget."""
 
 _encode = msgspec.json.Encoder().encode
 _decode_versions = msgspec.json.Decoder(tuple[Version, ...]).decode
@@ -66,10 +68,20 @@ class Stored(NamedTuple):
 def read(row: ScheduleRow) -> Stored:
     """Decode a schedule from its row. Raise InvalidArgument if the row is damaged."""
     try:
-        return Stored(row, policy.Schedule(row.name, _decode_versions(row.versions), _read_state(row.state)))
+        return Stored(row, policy.Schedule(row.name, _read_versions(row.versions), _read_state(row.state)))
     except (msgspec.DecodeError, ValueError) as error:
         text = f"schedule {row.name} is damaged ({error}) and does not run: delete it and create it again"
         raise InvalidArgument(text) from error
+
+
+def _read_versions(text: str) -> tuple[Version, ...]:
+    return _decode_versions(text.replace(_BUDGET_KEY, _LIMIT_KEY))
+
+
+def _versions_text(versions: Sequence[Version]) -> str:
+    text = _encode(versions).decode()
+    limits = (version.definition.task.limit for version in versions)
+    return text.replace(_LIMIT_KEY, _BUDGET_KEY) if any(limit and limit.budget for limit in limits) else text
 
 
 def _read_state(text: str) -> State:
@@ -117,7 +129,7 @@ def build_write(
         queue=schedule.queue,
         revision=random.getrandbits(53),
         due_at=due_at,
-        versions="" if same else _encode(schedule.versions).decode(),
+        versions="" if same else _versions_text(schedule.versions),
         state=_state_text(schedule.state),
     )
     return WriteSchedule(name=name, seen=revision, queue=queue, row=row, messages=messages)

@@ -8,7 +8,7 @@ Spending
 Reservations
     Small tasks would always fit before a large one. So each parked list (limits.py) *reserves* the cost of its next
     task, and a task fits only if it leaves room for the reservations ahead of it: those of a higher priority, and
-    earlier ones of its own priority. After a start, the list's reservation moves to the end, so lists take turns.
+    earlier ones of the same priority. After a start, the list's reservation moves to the end, so lists take turns.
 
     A list returns tasks while their costs fit together. These are *granted*, and only they can use the reservation. The
     list returns no more until they have started or are parked again.
@@ -156,53 +156,58 @@ class Spending(msgspec.Struct, array_like=True):
 
     def fits(self, need: Need, now: int) -> bool:
         """Return whether a ready task may start."""
-        own = self.reservation(need.owner)
-        return self._has_room(need, 0 if own is None or _takes_over(need, own) else own.cost, now)
+        reservation = self.reservation(need.owner)
+        return self._has_room(
+            need, 0 if reservation is None or _takes_over(need, reservation) else reservation.cost, now
+        )
 
     def start(self, need: Need, now: int) -> None:
         """Charge a claimed task."""
         self._charge(need.budget, need.cost, now)
-        own = self.reservation(need.owner)
-        if own is not None and own.granted:
-            if _takes_over(need, own):
-                own.cost = 0
-                self.reservations.remove(own)
-                self.reservations.append(own)
+        reservation = self.reservation(need.owner)
+        if reservation is not None and reservation.granted:
+            if _takes_over(need, reservation):
+                reservation.cost = 0
+                self.reservations.remove(reservation)
+                self.reservations.append(reservation)
             self.revoke(need)
 
     def reserve(self, need: Need, now: int) -> Reservation:
         """Return the reservation of a task's list. If there is none, reserve the task's cost."""
-        own = self.reservation(need.owner)
-        if own is None:
-            own = Reservation(need.owner, now + 2 * span(need.budget.period_us), need.cost, need.priority)
-            self.reservations.append(own)
-        return own
+        reservation = self.reservation(need.owner)
+        if reservation is None:
+            reservation = Reservation(need.owner, now + 2 * span(need.budget.period_us), need.cost, need.priority)
+            self.reservations.append(reservation)
+        return reservation
 
     def block(self, need: Need, now: int) -> None:
         """Make the tasks behind a ready task wait, because a claim has found that it cannot start."""
-        own = self.reserve(need, now)
-        if not own.cost or need.priority > own.priority:
-            own.cost, own.priority = need.cost, need.priority
-        own.granted = own.granted_cost = 0
+        reservation = self.reserve(need, now)
+        if not reservation.cost or need.priority > reservation.priority:
+            reservation.cost, reservation.priority = need.cost, need.priority
+        reservation.granted = reservation.granted_cost = 0
 
     def grant(self, need: Need, now: int) -> bool:
         """Return whether a list's next task fits with those that it has already returned, and count it if so."""
-        own, lifetime = self.reserve(need, now), span(need.budget.period_us)
-        if not own.granted:
-            own.cost, own.priority, own.is_stale = need.cost, need.priority, False
-            if own.expires_at - lifetime <= now:
-                own.expires_at = now + 2 * lifetime
-        if not self._has_room(need, own.granted_cost, now):
+        reservation, lifetime = self.reserve(need, now), span(need.budget.period_us)
+        if not reservation.granted:
+            reservation.cost, reservation.priority, reservation.is_stale = need.cost, need.priority, False
+            if reservation.expires_at - lifetime <= now:
+                reservation.expires_at = now + 2 * lifetime
+        if not self._has_room(need, reservation.granted_cost, now):
             return False
-        own.granted, own.granted_cost = own.granted + 1, own.granted_cost + need.cost
+        reservation.granted, reservation.granted_cost = reservation.granted + 1, reservation.granted_cost + need.cost
         return True
 
     def revoke(self, need: Need) -> None:
         """Stop counting a granted task. The reservation ends with the last."""
-        own = self.reservation(need.owner)
-        if own is not None:
-            own.granted, own.granted_cost = own.granted - 1, max(0, own.granted_cost - need.cost)
-            if own.granted <= 0:
+        reservation = self.reservation(need.owner)
+        if reservation is not None:
+            reservation.granted, reservation.granted_cost = (
+                reservation.granted - 1,
+                max(0, reservation.granted_cost - need.cost),
+            )
+            if reservation.granted <= 0:
                 self.cancel(need.owner)
 
     def cancel(self, owner: str) -> None:
@@ -211,17 +216,17 @@ class Spending(msgspec.Struct, array_like=True):
 
     def opens_at(self, owner: str, budget: Budget) -> int:
         """Return when a claim should next examine a parked list."""
-        own = self.reservation(owner)
-        if own is not None and own.granted:
-            return own.expires_at
-        if own is None or own.is_stale:
+        reservation = self.reservation(owner)
+        if reservation is not None and reservation.granted:
+            return reservation.expires_at
+        if reservation is None or reservation.is_stale:
             return ALREADY
-        ahead = self._ahead(owner, own.priority)
-        room_at = self.room_at(budget, own.cost + sum(reservation.cost for reservation in ahead))
-        renewal_at = own.expires_at - span(budget.period_us)
+        ahead = self._ahead(owner, reservation.priority)
+        room_at = self.room_at(budget, reservation.cost + sum(reservation.cost for reservation in ahead))
+        renewal_at = reservation.expires_at - span(budget.period_us)
         return min(room_at or renewal_at, renewal_at, *(reservation.expires_at for reservation in ahead))
 
 
-def _takes_over(need: Need, own: Reservation) -> bool:
+def _takes_over(need: Need, reservation: Reservation) -> bool:
     """Return whether a task may use the room that its list has reserved."""
-    return need.priority > own.priority or (own.granted > 0 and need.cost >= own.cost)
+    return need.priority > reservation.priority or (reservation.granted > 0 and need.cost >= reservation.cost)

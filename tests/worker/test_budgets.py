@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import json
 from pathlib import Path
 
 import pytest
@@ -93,6 +94,14 @@ def test_workflow_pays_only_when_a_handler_runs() -> None:
         sandbox.run("1s")
         assert handle.result() == [10, 30]
         assert app.limit("llm").info().spent == 20 + 9 + 29
+
+
+def test_schedule_keeps_its_budget_in_a_form_that_older_workers_reject() -> None:
+    app, limit = App("memory://"), Limit("llm", 2, budget="100/h", cost=30)
+    schedule = app.schedule("nightly", app.ref("ask").using(limit=limit).message(), cron="0 3 * * *")
+    assert schedule.run().info().limit == limit
+    (version,) = json.loads(app.store.schedules()[0].versions)
+    assert "key" not in version["definition"]["task"]["limit"]
 
 
 def test_long_task_pays_for_each_wake_up() -> None:

@@ -1,4 +1,4 @@
--- Operator actions on a partition: pause, resume, change, release it from the dead letter that holds it, or skip its head.
+-- Pause, resume or change a partition, release it from the dead letter that holds it, or skip its head.
 --
 -- ARGV   3 action, 4 queue, 5 code; to change it, 6 weight and 7 max_running, each "" to keep it
 -- reply  1, or 0 if there was nothing to do

@@ -20,7 +20,8 @@ function budget.parse(text)
   period = tonumber(period)
   for time, amount in gmatch(charges, '(%d+),(%d+) ') do
     if tonumber(time) + span(period) > now then
-      spending.period, spending.charges[#spending.charges + 1] = period, {at = tonumber(time), amount = tonumber(amount)}
+      spending.period = period
+      spending.charges[#spending.charges + 1] = {at = tonumber(time), amount = tonumber(amount)}
     end
   end
   for expires_at, cost, priority, is_stale, granted, granted_cost, owner in
@@ -43,12 +44,13 @@ function budget.text(spending, paused_until)
     kept_until = max(kept_until, charge.at + span(spending.period))
   end
   parts[#parts + 1] = '\n'
-  for _, own in ipairs(spending.reservations) do
+  for _, reservation in ipairs(spending.reservations) do
     parts[#parts + 1] = concat({
-      int_text(own.expires_at), int_text(own.cost), int_text(own.priority), own.is_stale and '1' or '0',
-      int_text(own.granted), int_text(own.granted_cost), own.owner
+      int_text(reservation.expires_at), int_text(reservation.cost), int_text(reservation.priority),
+      reservation.is_stale and '1' or '0', int_text(reservation.granted), int_text(reservation.granted_cost),
+      reservation.owner
     }, ',') .. '\n'
-    kept_until = max(kept_until, own.expires_at)
+    kept_until = max(kept_until, reservation.expires_at)
   end
   return concat(parts), kept_until
 end
@@ -94,8 +96,8 @@ end
 
 -- Return a list's reservation and its index, if it has one.
 function budget.reservation(spending, owner)
-  for i, own in ipairs(spending.reservations) do
-    if own.owner == owner then return own, i end
+  for i, reservation in ipairs(spending.reservations) do
+    if reservation.owner == owner then return reservation, i end
   end
 end
 
@@ -120,11 +122,13 @@ local function has_room(spending, need, extra)
   return total <= need.amount
 end
 
-local function takes_over(need, own) return need.priority > own.priority or (own.granted > 0 and need.cost >= own.cost) end
+local function takes_over(need, reservation)
+  return need.priority > reservation.priority or (reservation.granted > 0 and need.cost >= reservation.cost)
+end
 
 function budget.fits(spending, need)
-  local own = budget.reservation(spending, need.owner)
-  return has_room(spending, need, own and not takes_over(need, own) and own.cost or 0)
+  local reservation = budget.reservation(spending, need.owner)
+  return has_room(spending, need, reservation and not takes_over(need, reservation) and reservation.cost or 0)
 end
 
 function budget.cancel(spending, owner)
@@ -133,59 +137,61 @@ function budget.cancel(spending, owner)
 end
 
 function budget.revoke(spending, need)
-  local own = budget.reservation(spending, need.owner)
-  if not own then return end
-  own.granted, own.granted_cost = own.granted - 1, max(0, own.granted_cost - need.cost)
-  if own.granted <= 0 then budget.cancel(spending, need.owner) end
+  local reservation = budget.reservation(spending, need.owner)
+  if not reservation then return end
+  reservation.granted, reservation.granted_cost = reservation.granted - 1, max(0, reservation.granted_cost - need.cost)
+  if reservation.granted <= 0 then budget.cancel(spending, need.owner) end
 end
 
 function budget.start(spending, need)
   add_charge(spending, need, need.cost, now)
-  local own, index = budget.reservation(spending, need.owner)
-  if not own or own.granted == 0 then return end
-  if takes_over(need, own) then
-    own.cost = 0
+  local reservation, index = budget.reservation(spending, need.owner)
+  if not reservation or reservation.granted == 0 then return end
+  if takes_over(need, reservation) then
+    reservation.cost = 0
     table.remove(spending.reservations, index)
-    table.insert(spending.reservations, own)
+    table.insert(spending.reservations, reservation)
   end
   budget.revoke(spending, need)
 end
 
 function budget.reserve(spending, need)
-  local own = budget.reservation(spending, need.owner)
-  if own then return own end
-  own = {
+  local reservation = budget.reservation(spending, need.owner)
+  if reservation then return reservation end
+  reservation = {
     owner = need.owner, expires_at = now + 2 * span(need.period), cost = need.cost, priority = need.priority,
     granted = 0, granted_cost = 0
   }
-  table.insert(spending.reservations, own)
-  return own
+  table.insert(spending.reservations, reservation)
+  return reservation
 end
 
 function budget.block(spending, need)
-  local own = budget.reserve(spending, need)
-  if own.cost == 0 or need.priority > own.priority then own.cost, own.priority = need.cost, need.priority end
-  own.granted, own.granted_cost = 0, 0
+  local reservation = budget.reserve(spending, need)
+  if reservation.cost == 0 or need.priority > reservation.priority then
+    reservation.cost, reservation.priority = need.cost, need.priority
+  end
+  reservation.granted, reservation.granted_cost = 0, 0
 end
 
 function budget.grant(spending, need)
-  local own, lifetime = budget.reserve(spending, need), span(need.period)
-  if own.granted == 0 then
-    own.cost, own.priority, own.is_stale = need.cost, need.priority, false
-    if own.expires_at - lifetime <= now then own.expires_at = now + 2 * lifetime end
+  local reservation, lifetime = budget.reserve(spending, need), span(need.period)
+  if reservation.granted == 0 then
+    reservation.cost, reservation.priority, reservation.is_stale = need.cost, need.priority, false
+    if reservation.expires_at - lifetime <= now then reservation.expires_at = now + 2 * lifetime end
   end
-  if not has_room(spending, need, own.granted_cost) then return false end
-  own.granted, own.granted_cost = own.granted + 1, own.granted_cost + need.cost
+  if not has_room(spending, need, reservation.granted_cost) then return false end
+  reservation.granted, reservation.granted_cost = reservation.granted + 1, reservation.granted_cost + need.cost
   return true
 end
 
 function budget.opens_at(spending, need)
-  local own = budget.reservation(spending, need.owner)
-  if own and own.granted > 0 then return own.expires_at end
-  if not own or own.is_stale then return ALREADY end
-  local reserved, expires_at = ahead(spending, need.owner, own.priority)
-  local renewal_at = own.expires_at - span(need.period)
-  return min(room_at(spending, need, own.cost + reserved) or renewal_at, renewal_at, expires_at)
+  local reservation = budget.reservation(spending, need.owner)
+  if reservation and reservation.granted > 0 then return reservation.expires_at end
+  if not reservation or reservation.is_stale then return ALREADY end
+  local reserved, expires_at = ahead(spending, need.owner, reservation.priority)
+  local renewal_at = reservation.expires_at - span(need.period)
+  return min(room_at(spending, need, reservation.cost + reserved) or renewal_at, renewal_at, expires_at)
 end
 
 end

@@ -178,7 +178,9 @@ local function yields_until(limit_state, limit_terms)
   local own_seen, time = nil, 0
   for _, parked_list in pairs(limit_state.lines) do
     local other = terms(parked_list.n)
-    if other.rate == limit_terms.rate and not other.amount then own_seen = min(own_seen or math.huge, parked_list.seen) end
+    if other.rate == limit_terms.rate and not other.amount then
+      own_seen = min(own_seen or math.huge, parked_list.seen)
+    end
   end
   for _, parked_list in pairs(limit_state.lines) do
     local other = terms(parked_list.n)
@@ -201,7 +203,9 @@ local function free_unless_paused(limit_state, n)
 end
 
 -- Return how many tasks with this limit may start, whatever their costs. The result may be negative.
-local function free(limit_state, n) return limit_state.paused_until > now and 0 or free_unless_paused(limit_state, n) end
+local function free(limit_state, n)
+  return limit_state.paused_until > now and 0 or free_unless_paused(limit_state, n)
+end
 
 -- Return a demand on the budget in these terms (budget.lua), or nil if they have none.
 local function new_need(name, spec, n, cost, priority)
