@@ -11,7 +11,6 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from taskmq._diagnostics.blockers import WorkflowView, describe_deadlock, find_deadlock, partition_holder
-from taskmq._diagnostics.suspensions import awaited, finished_text
 from taskmq._handlers.checkpoint_listing import list_checkpoints
 from taskmq._utils.ids import number_of
 from taskmq._utils.text import counted
@@ -25,6 +24,8 @@ from taskmq.policy.quota import Allowance
 from taskmq.queue import Rate
 from taskmq.state import UNKNOWN, Checkpoint, TaskInfo, TaskState
 from taskmq.transport.base import Line, PartitionInfo, QueueStats, Store, WorkerInfo
+
+MAX_NAMED = 3
 
 MAX_NESTING = 20
 """Levels of returned steps that one explanation follows."""
@@ -90,7 +91,7 @@ def _reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
         yield Reason("state", _waits(store, task), "steps")
         return
     due = _time(task.available_at)
-    suspension = awaited(checkpoints)
+    suspension = _awaited_checkpoint(checkpoints)
     if suspension is not None:
         yield _suspension_reason(task, suspension, finished)
     elif task.state is TaskState.SCHEDULED:
@@ -265,8 +266,8 @@ def _suspension_reason(task: TaskInfo, awaits: Checkpoint, finished: str) -> Rea
     if awaits.kind == "child":
         text = f"it waits for child {awaits.name!r}{timeout} (taskmq why {awaits.value}){finished}"
         return Reason("due", text, "child", awaits.until)
-    verb, name = ("send", awaits.name) if awaits.topic is None else ("post", awaits.topic)
-    command = f"taskmq task {verb} {task.id} {shlex.quote(name)} VALUE"
+    subcommand, name = ("send", awaits.name) if awaits.topic is None else ("post", awaits.topic)
+    command = f"taskmq task {subcommand} {task.id} {shlex.quote(name)} VALUE"
     return Reason(
         "due", f"it waits for message {awaits.name!r}{timeout} ({command}){finished}", "message", awaits.until
     )
@@ -393,3 +394,17 @@ def _similar_handlers(handler: str, workers: Sequence[WorkerInfo]) -> str:
 def _time(us: int | None) -> str:
     when = TaskInfo.when(us)
     return "?" if when is None else when.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+def _awaited_checkpoint(checkpoints: Sequence[Checkpoint]) -> Checkpoint | None:
+    """Return the first wait or child on which the task is suspended, if any."""
+    return next((checkpoint for checkpoint in checkpoints if checkpoint.waiting), None)
+
+
+def finished_text(checkpoints: Sequence[Checkpoint]) -> str:
+    """Return a clause that names the latest finished checkpoints, or an empty string if there are none."""
+    names = [repr(checkpoint.name) for checkpoint in checkpoints if checkpoint.kind == "checkpoint"]
+    if not names:
+        return ""
+    listed_names = ["…", *names[-MAX_NAMED:]] if len(names) > MAX_NAMED else names
+    return f"; it has finished {counted(len(names), 'checkpoint')}: {', '.join(listed_names)}"

@@ -6,6 +6,7 @@ which it may bind as tuples or encode in any other way.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 import msgspec
@@ -471,6 +472,24 @@ class PartitionValues(msgspec.Struct):
     p1: int | None
     p2: int | None
     pseq: int | None
+
+
+def partition_changes(
+    partitions: Sequence[PartitionRow], queue_id: int, aging: bool
+) -> tuple[list[int], list[PartitionValues], list[PartitionValues]]:
+    """Return the ids of the partitions to delete, and the stored forms of those to update and to insert.
+
+    Write them in this order, because a partition may have been recreated with the same code.
+    """
+    deleted_ids: list[int] = []
+    updates: list[PartitionValues] = []
+    inserts: list[PartitionValues] = []
+    for partition in partitions:
+        if not partition.gone:
+            (inserts if partition.new else updates).append(partition_values(partition, queue_id, aging))
+        elif not partition.new:
+            deleted_ids.append(partition.flow_id)
+    return deleted_ids, updates, inserts
 
 
 def partition_values(partition: PartitionRow, queue_id: int, aging: bool) -> PartitionValues:

@@ -49,7 +49,7 @@ from taskmq.transport.sql.rows import (
     Success,
     TaskRow,
     TaskUpdate,
-    partition_values,
+    partition_changes,
 )
 from taskmq.transport.sql.session import OwnTransactions, Session
 from taskmq.transport.sql.statements.dialect import Dialect
@@ -221,23 +221,13 @@ class MysqlSession(NetworkedSession):
         return self._partitions(statements.PARTITIONS_IN_TURN, (queue_id, limit, offset))
 
     def write_partitions(self, queue_id: int, aging: bool, partitions: Sequence[PartitionRow]) -> None:
-        deleted_ids = [partition.flow_id for partition in partitions if partition.gone and not partition.new]
-        old = [
-            astuple(partition_values(partition, queue_id, aging))
-            for partition in partitions
-            if not partition.new and not partition.gone
-        ]
-        new = [
-            astuple(partition_values(partition, queue_id, aging))
-            for partition in partitions
-            if partition.new and not partition.gone
-        ]
-        if deleted_ids:  # delete first, because a partition may have been recreated with the same code
+        deleted_ids, updates, inserts = partition_changes(partitions, queue_id, aging)
+        if deleted_ids:
             self._defer(statements.DELETE_PARTITIONS.format(seq_table(deleted_ids)))
-        if old:
-            self._join(statements.UPDATE_PARTITIONS, statements.PARTITION_NAMES, old)
-        if new:
-            self._insert(statements.INSERT_PARTITIONS, new)
+        if updates:
+            self._join(statements.UPDATE_PARTITIONS, statements.PARTITION_NAMES, [astuple(row) for row in updates])
+        if inserts:
+            self._insert(statements.INSERT_PARTITIONS, [astuple(row) for row in inserts])
 
     def _join(self, statement: str, names: Sequence[str], rows: Sequence[Sequence[Any]], *before: Any) -> None:
         """Defer a statement that joins the rows as a table. ``before`` are the parameters that precede the table."""

@@ -66,7 +66,7 @@ from taskmq.transport.sql.rows import (
     Success,
     TaskRow,
     TaskUpdate,
-    partition_values,
+    partition_changes,
 )
 from taskmq.transport.sql.session import Expected
 from taskmq.transport.sql.statements.dialect import Dialect
@@ -289,23 +289,13 @@ class PgSession(PlainStatements, NetworkedSession):
         self._ahead.forget_partitions()
         if any(partition.blocked_until is not None for partition in partitions):
             self.hints.expect_timers(self._locked_names)
-        deleted_ids = [partition.flow_id for partition in partitions if partition.gone and not partition.new]
-        old = [
-            partition_values(partition, queue_id, aging)
-            for partition in partitions
-            if not partition.new and not partition.gone
-        ]
-        new = [
-            partition_values(partition, queue_id, aging)
-            for partition in partitions
-            if partition.new and not partition.gone
-        ]
-        if deleted_ids:  # delete first, because a partition may have been recreated with the same code
+        deleted_ids, updates, inserts = partition_changes(partitions, queue_id, aging)
+        if deleted_ids:
             self._defer(statements.DELETE_PARTITIONS, (integers(deleted_ids),))
-        if old:
-            self._defer(statements.UPDATE_PARTITIONS, (_json(old),))
-        if new:
-            self._defer(statements.INSERT_PARTITIONS, (_json(new),))
+        if updates:
+            self._defer(statements.UPDATE_PARTITIONS, (_json(updates),))
+        if inserts:
+            self._defer(statements.INSERT_PARTITIONS, (_json(inserts),))
 
     # ── ready lists ──
 

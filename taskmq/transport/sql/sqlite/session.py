@@ -42,7 +42,7 @@ from taskmq.transport.sql.rows import (
     Success,
     TaskRow,
     TaskUpdate,
-    partition_values,
+    partition_changes,
 )
 from taskmq.transport.sql.session import CallerTransaction
 from taskmq.transport.sql.sqlite import statements
@@ -179,23 +179,13 @@ class SqliteSession(BaseSession):
         return self._partitions(statements.PARTITIONS_DUE, queue_id, now, limit)
 
     def write_partitions(self, queue_id: int, aging: bool, partitions: Sequence[PartitionRow]) -> None:
-        new = [
-            astuple(partition_values(partition, queue_id, aging))
-            for partition in partitions
-            if partition.new and not partition.gone
-        ]
-        old = [
-            astuple(partition_values(partition, queue_id, aging))
-            for partition in partitions
-            if not partition.new and not partition.gone
-        ]
-        deleted_ids = [partition.flow_id for partition in partitions if partition.gone and not partition.new]
-        if deleted_ids:  # delete first, because a partition may have been recreated with the same code
+        deleted_ids, updates, inserts = partition_changes(partitions, queue_id, aging)
+        if deleted_ids:
             self._run(statements.DELETE_PARTITIONS, (as_json_list(deleted_ids),))
-        if old:
-            self._run(statements.UPDATE_PARTITIONS, (as_json_list(old),))
-        if new:
-            self._run(statements.INSERT_PARTITIONS, (as_json_list(new),))
+        if updates:
+            self._run(statements.UPDATE_PARTITIONS, (as_json_list(map(astuple, updates)),))
+        if inserts:
+            self._run(statements.INSERT_PARTITIONS, (as_json_list(map(astuple, inserts)),))
 
     # ── ready lists ──
 
