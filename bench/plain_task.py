@@ -41,10 +41,10 @@ def main(url: str) -> None:
 
     # Under valgrind everything takes fifty times as long, and threads would interrupt each other fifty times as often.
     sys.setswitchinterval(0.25)
-    verbs: dict[str, Callable[..., None]] = {"enqueue": enqueue, "fill": fill, "work": work, "backlog": work}
+    operations: dict[str, Callable[..., None]] = {"enqueue": enqueue, "fill": fill, "work": work, "backlog": work}
     for line in sys.stdin:
-        verb, *counts = line.split()
-        verbs[verb](*map(int, counts))
+        operation, *counts = line.split()
+        operations[operation](*map(int, counts))
         print(flush=True)
     app.close()
 

@@ -63,26 +63,26 @@ class Watched:
     def work(self, name: str, claim: int = CLAIM) -> None:
         """Alternate claims and maintenance, as workers do, and print the longest calls."""
         store = self.store
-        verbs: dict[str, Callable[[], object]] = {
+        operations: dict[str, Callable[[], object]] = {
             "reserve": lambda: store.reserve(Reserve(queues=["q"], limit=claim, worker="w", lease=LATER * SECOND)),
             "tidy": lambda: store.maintain(Maintain()),
         }
-        cpu: dict[str, list[float]] = {verb: [] for verb in verbs}
+        cpu: dict[str, list[float]] = {operation: [] for operation in operations}
         self._raw.command("SLOWLOG", "RESET")
         for _ in range(ROUNDS):
-            for verb, call in verbs.items():
+            for operation, call in operations.items():
                 before = self._cpu()
                 call()
-                cpu[verb].append((self._cpu() - before) * 1e3)
+                cpu[operation].append((self._cpu() - before) * 1e3)
         calls = [
             (entry[2] / 1e3, entry[3][1].rpartition(b"_")[2].decode())
             for entry in self._raw.command("SLOWLOG", "GET", -1)
             if entry[3][0] == b"FCALL"
         ]
-        for verb, used in cpu.items():
-            took = sorted(ms for ms, script in calls if script == verb)
+        for operation, used in cpu.items():
+            took = sorted(ms for ms, script in calls if script == operation)
             print(
-                f"{name + ': ' + verb:<58} longest {took[-1]:6.2f} ms  p95 {took[len(took) * 95 // 100]:6.2f}  "
+                f"{name + ': ' + operation:<58} longest {took[-1]:6.2f} ms  p95 {took[len(took) * 95 // 100]:6.2f}  "
                 f"p50 {took[len(took) // 2]:6.2f}   longest by processor time {max(used):6.2f} ms   (goal {GOAL:g})",
                 flush=True,
             )

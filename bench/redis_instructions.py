@@ -28,7 +28,7 @@ KINDS: dict[str, Callable[[int], Message]] = {
 }
 
 
-def verbs(kind: str, batch: int) -> dict[str, float]:
+def operations(kind: str, batch: int) -> dict[str, float]:
     """Return each operation's instructions per task."""
     make = KINDS[kind]
     queues = QUEUES if kind == "queues" else QUEUES[:1]
@@ -61,15 +61,19 @@ def verbs(kind: str, batch: int) -> dict[str, float]:
             counts[step.__name__] = meter()
         store.close()
         server.stop()
-    return {verb: instructions / (CALLS * batch) / 1000 for verb, instructions in counts.items()}
+    return {operation: instructions / (CALLS * batch) / 1000 for operation, instructions in counts.items()}
 
 
 def main(kinds: list[str]) -> None:
     """Print the operations of each kind, for batches of 1, 10 and 100."""
     for kind in kinds:
         for batch in (1, 10, 100):
-            counts = verbs(kind, batch)
-            print(f"{kind} by {batch:<4}", *(f"{verb} {count:8.1f}" for verb, count in counts.items()), flush=True)
+            counts = operations(kind, batch)
+            print(
+                f"{kind} by {batch:<4}",
+                *(f"{operation} {count:8.1f}" for operation, count in counts.items()),
+                flush=True,
+            )
 
 
 if __name__ == "__main__":

@@ -85,15 +85,15 @@ def claims_meanwhile(store: str, count: int) -> tuple[float, float]:
             acknowledge(opened, deliveries)
             return took
 
-        def beside(work: Future[None]) -> float:
+        def claim_time_during(work: Future[None]) -> float:
             claims = []
             while not work.done():
                 claims.append(time_claim())
             work.result()
             return statistics.median(claims)
 
-        quiet = beside(other.submit(compute, time.time() + 3))
-        busy = beside(other.submit(decide_all, url))
+        quiet = claim_time_during(other.submit(compute, time.time() + 3))
+        busy = claim_time_during(other.submit(decide_all, url))
         assert opened.stats(["q"])[0].ready == count
         return quiet, busy
 

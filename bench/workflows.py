@@ -30,10 +30,10 @@ def measure(store: str, tasks: int) -> None:
             publish(app, tasks)
             return work_off(app.store, tasks, 50)
 
-        def crowd(app: App, publish: Publish) -> float:
+        def in_processes(app: App, publish: Publish) -> float:
             return together(PROCESSES, worker, (app.config.url,), partial(publish, app, tasks))
 
-        ways = {"claiming and settling steps": alone, f"the same by {PROCESSES} processes at once": crowd}
+        ways = {"claiming and settling steps": alone, f"the same by {PROCESSES} processes at once": in_processes}
         for name, run_tasks in ways.items():
             if run_tasks is alone or plain_app.store.capabilities.shared:
                 plain, batch = alternate(

@@ -8,8 +8,10 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 import msgspec
 
-from taskmq._utils import envelope as codec
 from taskmq._utils.durations import Moment
+from taskmq._utils.envelope import decode as decode_envelope
+from taskmq._utils.envelope import encode as encode_envelope
+from taskmq._utils.envelope import without_ciphertext
 from taskmq.queue import Limit, Partition
 
 if TYPE_CHECKING:
@@ -128,9 +130,13 @@ class Message(msgspec.Struct, Generic[R_co], frozen=True, kw_only=True, omit_def
         """Return the digest that the message would have with these labels instead of its own."""
         headers, tags, timeout, soft_timeout = labels
         envelope = msgspec.structs.replace(
-            codec.decode(self.body), headers=dict(headers), tags=list(tags), timeout=timeout, soft_timeout=soft_timeout
+            decode_envelope(self.body),
+            headers=dict(headers),
+            tags=list(tags),
+            timeout=timeout,
+            soft_timeout=soft_timeout,
         )
-        return msgspec.structs.replace(self, body=codec.encode(envelope), tags=tuple(tags), origin=None).digest()
+        return msgspec.structs.replace(self, body=encode_envelope(envelope), tags=tuple(tags), origin=None).digest()
 
     def digest(self) -> str:
         """Return a hash of the message's content, excluding its id and key. A default value counts as absent."""
@@ -142,7 +148,7 @@ class Message(msgspec.Struct, Generic[R_co], frozen=True, kw_only=True, omit_def
         now = self.run_after == Moment(0, relative=True)
         content = (
             (self.handler, self.version) if self.version else self.handler,
-            codec.without_ciphertext(self.body),
+            without_ciphertext(self.body),
             self.priority,
             None if now else self.run_after,
             (partition.code, partition.weight, partition.max_running) if partition else None,

@@ -16,7 +16,7 @@ from taskmq._diagnostics.schedule_health import Block
 from taskmq._handlers.signature import Signature
 from taskmq._handlers.unwrap import may_fit
 from taskmq._scheduler import Stored, change, declare, declared_by, delete, made_by_hand, note_run, read_all, task_of
-from taskmq._utils import envelope as codec
+from taskmq._utils import envelope
 from taskmq._utils.annotations import signature_of
 from taskmq._utils.durations import Duration, as_datetime, microseconds, to_moment
 from taskmq._utils.validation import check_name, short
@@ -127,7 +127,7 @@ def _one_of(name: str, value: Any, kind: Any) -> Any:
 def _check_message(message: Message, overlap: str) -> None:
     if message.key is not None:
         raise InvalidArgument("a schedule's task takes no key, because every tick creates its own task")
-    if codec.decode(message.body).external_id is not None:
+    if envelope.decode(message.body).external_id is not None:
         raise InvalidArgument("a schedule's task takes no external_id, because every tick creates its own task")
     if message.debounce is not None:
         raise InvalidArgument("a schedule's task takes no debounce, because every tick creates its own task")

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from taskmq import App, Config, InvalidArgument, Limit, Partition, PayloadTooLarge, Retry, Task
-from taskmq._utils import envelope as codec
 from taskmq._utils.durations import Moment
+from taskmq._utils.envelope import RetryWire, decode_envelope
 from taskmq.message import Message
 from taskmq.task import default_name
 
@@ -187,9 +187,9 @@ def test_each_option_becomes_its_field(send: Task[..., Any], options: Any, field
 def test_envelope_carries_timeout_retry_headers_and_tags(send: Task[..., Any]) -> None:
     options: Any = {"timeout": 5, "headers": {"trace": "1"}, "tags": ["a"]}
     message = send.using(retry=Retry(base="2s", backoff="fixed"), **options).message("a")
-    envelope = codec.decode(message.body)
+    envelope = decode_envelope(message.body)
     assert (envelope.timeout, envelope.headers, envelope.tags) == (5_000_000, {"trace": "1"}, ["a"])
-    assert envelope.retry == codec.RetryWire(backoff="fixed", base=2.0)
+    assert envelope.retry == RetryWire(backoff="fixed", base=2.0)
 
 
 def test_later_options_win_over_earlier_ones(send: Task[..., Any]) -> None:

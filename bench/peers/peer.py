@@ -59,10 +59,10 @@ def coroutines(send, start, hundred=None):
         for value in values:
             await send(value)
 
-    async def at_once(values):
+    async def concurrently(values):
         await asyncio.gather(*map(send, values))
 
-    by_hundred = hundred or at_once
+    by_hundred = hundred or concurrently
 
     async def parts(values):
         for begin in range(0, len(values), 100):

@@ -36,11 +36,13 @@ def _message(queue: str, handler: str, run_after: Moment | None = None) -> Messa
 
 def claims(store: ServingStore, queue: str) -> float:
     """Return the median seconds of a claim of ten tasks from this queue."""
-    wish = Reserve(queues=[queue], limit=BATCH, worker="w", handlers=(("bench", "v1"),), keys=False, reservation=True)
+    request = Reserve(
+        queues=[queue], limit=BATCH, worker="w", handlers=(("bench", "v1"),), keys=False, reservation=True
+    )
 
     def time_claim() -> float:
         deliveries: list[Delivery] = []
-        took = seconds(lambda: deliveries.extend(store.reserve(wish).deliveries))
+        took = seconds(lambda: deliveries.extend(store.reserve(request).deliveries))
         assert len(deliveries) == BATCH
         store.steps("w", [HandBack(delivery.id, delivery.epoch) for delivery in deliveries])
         return took

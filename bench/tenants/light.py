@@ -20,17 +20,17 @@ RATE, ROUNDS = 50.0, 5
 def during_a_flood(at: Served, elsewhere: Served, tasks: int) -> None:
     """Measure the time from submit to start with and without the flood, and the flood's throughput."""
     alone: list[tuple[float, float]] = []
-    beside: list[tuple[float, float]] = []
+    during_flood: list[tuple[float, float]] = []
     free: list[float] = []
     yielding: list[float] = []
     with at.client() as api:
         for _ in range(ROUNDS):
-            for flooded, samples, rates in ((elsewhere, alone, free), (at, beside, yielding)):
+            for flooded, samples, rates in ((elsewhere, alone, free), (at, during_flood, yielding)):
                 with Flood(flooded, "flood") as flood:
                     samples.append(_quantiles(waits(api, tasks, RATE)))
                 rates.append(flood.rate)
     for number, name in enumerate(("median", "99th percentile")):
-        quiet, busy = (Median([quantiles[number] for quantiles in side]) for side in (alone, beside))
+        quiet, busy = (Median([quantiles[number] for quantiles in side]) for side in (alone, during_flood))
         label = f"a light application's time to start during a flood, {name}, relative to being alone"
         report(label, at.name, busy, duration, busy.over(quiet))
     shared = Median(yielding)

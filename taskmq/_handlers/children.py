@@ -24,9 +24,11 @@ from taskmq._handlers.inheritance import Heritage, inherit
 from taskmq._handlers.journal import Journal, Pending
 from taskmq._handlers.step_failures import failure_key
 from taskmq._handlers.waits import Wait
-from taskmq._utils import envelope as codec
 from taskmq._utils.clock import SECOND
 from taskmq._utils.durations import Duration
+from taskmq._utils.envelope import decode as decode_envelope
+from taskmq._utils.envelope import decode_value
+from taskmq._utils.envelope import encode as encode_envelope
 from taskmq._utils.ids import new_id
 from taskmq._utils.validation import short
 from taskmq._workflows.runtime import with_step_results
@@ -73,7 +75,7 @@ class Children:
     @cached_property
     def _heritage(self) -> Heritage:
         journal = self.journal
-        envelope = codec.decode(journal.delivery.body)
+        envelope = decode_envelope(journal.delivery.body)
         return journal.retrying(lambda: Heritage.of(journal.open_store(), journal.delivery, envelope))
 
     # ── spawning ──
@@ -136,9 +138,9 @@ class Children:
         if message.partition is not None and message.partition.ordered:
             self._reject_deadlock(name, message.queue, message.partition.code)
         message = inherit(message, self._heritage, sets_priority=journal.runtime.spawner.sets_priority(message))
-        envelope = replace(codec.decode(message.body), parent=journal.delivery.id)
+        envelope = replace(decode_envelope(message.body), parent=journal.delivery.id)
         task_id = (child_id or new_id()) if envelope.external_id is None else message.id
-        return replace(message, id=task_id, body=codec.encode(envelope))
+        return replace(message, id=task_id, body=encode_envelope(envelope))
 
     def _reject_deadlock(self, name: str, queue: str, partition: str) -> None:
         """Raise InvalidArgument if this task or one of its unfinished ancestors blocks the child's partition."""
@@ -323,7 +325,7 @@ class ResultsWait(Wait):
             raise permanent(InvalidArgument(text))
         task = TaskInfo(
             id=outcome.id, queue="", handler=outcome.handler, state=outcome.state, priority=0, seq=0, attempt=0,
-            max_attempts=0, epoch=outcome.epoch, result=codec.decode_value(outcome.result), reason=outcome.reason,
+            max_attempts=0, epoch=outcome.epoch, result=decode_value(outcome.result), reason=outcome.reason,
             error=outcome.error,
         )  # fmt: skip
         return self.journal.runtime.spawner.handle(outcome.id, "")._result(task)

@@ -7,8 +7,9 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from taskmq._utils import envelope as codec
 from taskmq._utils.envelope import Envelope
+from taskmq._utils.envelope import decode as decode_envelope
+from taskmq._utils.envelope import encode as encode_envelope
 from taskmq.message import Delivery, Message
 from taskmq.options import Fields, check_labels
 from taskmq.queue import Partition
@@ -63,10 +64,12 @@ def inherit(message: Message, heritage: Heritage, *, sets_priority: bool) -> Mes
     Headers are inherited one by one. A debounced message keeps the ordered partition that its key stands for.
     """
     if heritage.tags or heritage.headers:
-        envelope = codec.decode(message.body)
+        envelope = decode_envelope(message.body)
         tags, headers = list(envelope.tags or heritage.tags), {**heritage.headers, **envelope.headers}
         check_labels({"headers": headers, "tags": tags})
-        message = replace(message, tags=tuple(tags), body=codec.encode(replace(envelope, tags=tags, headers=headers)))
+        message = replace(
+            message, tags=tuple(tags), body=encode_envelope(replace(envelope, tags=tags, headers=headers))
+        )
     return replace(
         message,
         partition=message.partition or (heritage.partition if message.debounce is None else None),

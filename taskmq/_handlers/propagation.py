@@ -10,7 +10,8 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 
 from msgspec.structs import replace
 
-from taskmq._utils import envelope as codec
+from taskmq._utils.envelope import decode as decode_envelope
+from taskmq._utils.envelope import encode as encode_envelope
 from taskmq.errors import PayloadTooLarge
 from taskmq.message import Message
 from taskmq.options import check_labels
@@ -33,7 +34,7 @@ def with_headers(message: Message, headers: Mapping[str, str]) -> Message:
     """Return the message with these headers added, unless it already has one of them or would exceed the size limit."""
     if not headers:
         return message
-    envelope = codec.decode(message.body)
+    envelope = decode_envelope(message.body)
     if any(name in envelope.headers for name in headers):
         return message
     merged = {**envelope.headers, **headers}
@@ -41,4 +42,4 @@ def with_headers(message: Message, headers: Mapping[str, str]) -> Message:
         check_labels({"headers": merged, "tags": envelope.tags})
     except PayloadTooLarge:
         return message
-    return replace(message, body=codec.encode(replace(envelope, headers=merged)))
+    return replace(message, body=encode_envelope(replace(envelope, headers=merged)))

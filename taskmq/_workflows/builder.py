@@ -32,10 +32,11 @@ from taskmq._handlers.hooks import Hooks
 from taskmq._handlers.inheritance import Heritage, inherit
 from taskmq._handlers.propagation import Carrier, carried, with_headers
 from taskmq._handlers.signature import Signature
-from taskmq._utils import envelope as codec
 from taskmq._utils.clock import SECOND, monotonic
 from taskmq._utils.durations import TEN_YEARS, Moment
 from taskmq._utils.envelope import Envelope, Place, Returned
+from taskmq._utils.envelope import decode as decode_envelope
+from taskmq._utils.envelope import encode as encode_envelope
 from taskmq._utils.ids import is_step, new_workflow, step_id, workflow_of
 from taskmq._utils.validation import short
 from taskmq._workflows.runtime import ROOT, STALLED_AFTER, START, tasks_of, withdraw, workflows_in
@@ -131,7 +132,9 @@ class Call:
             **self.fields.envelope,
         )
         fields = {**self.fields.message, "retention": STEP_RETENTION}
-        message = Message(id=step_id(workflow, self.number), handler=self.name, body=codec.encode(envelope), **fields)
+        message = Message(
+            id=step_id(workflow, self.number), handler=self.name, body=encode_envelope(envelope), **fields
+        )
         return as_waiting(message) if gated or self.edges else message
 
 
@@ -495,7 +498,7 @@ class Plan:
         root = Message(
             id=step_id(workflow, 0),
             handler=ROOT,
-            body=codec.encode(Envelope(returned=self.returned(workflow), **fields.envelope)),
+            body=encode_envelope(Envelope(returned=self.returned(workflow), **fields.envelope)),
             run_after=Moment(UNKNOWN, relative=False) if calls else None,
             max_attempts=ROOT_ATTEMPTS,
             **message,
@@ -520,8 +523,8 @@ class Plan:
 
     def _contents(self, root: Message) -> Iterator[Message]:
         """Yield the content that an idempotency key compares: the root and the steps, without the workflow's id."""
-        envelope = msgspec.structs.replace(codec.decode(root.body), returned=self.returned(""))
-        yield msgspec.structs.replace(root, body=codec.encode(envelope), content=None, bare_content=None)
+        envelope = msgspec.structs.replace(decode_envelope(root.body), returned=self.returned(""))
+        yield msgspec.structs.replace(root, body=encode_envelope(envelope), content=None, bare_content=None)
         for call in self.calls:
             yield call.message("", gated=False)
 

@@ -22,9 +22,10 @@ from msgspec.structs import replace
 
 from taskmq._handlers.context import Context, current
 from taskmq._handlers.control_flow import Dead, Defer, RetryLater
-from taskmq._utils import envelope as codec
 from taskmq._utils.annotations import resolved_annotations
 from taskmq._utils.django_connections import close_django_connections
+from taskmq._utils.envelope import decode as decode_envelope
+from taskmq._utils.envelope import decode_value
 from taskmq._utils.field_types import has_encrypted_part
 from taskmq.app import App
 from taskmq.celery import broker, control, transactions
@@ -222,7 +223,7 @@ class Handlers:
     ) -> None:
         """Store the retries that a task has sent. The last one stays the same task unless it needs other options."""
         message, new = sent[-1]
-        envelope, delivery = codec.decode(new.body), context._delivery
+        envelope, delivery = decode_envelope(new.body), context._delivery
         same_task = (
             reason is not None
             and delivery.max_attempts < MAX_ATTEMPTS
@@ -236,7 +237,7 @@ class Handlers:
             broker.enqueue(self._app, replace(task, partition=task.partition or partition))
         if same_task:
             due = 0.0 if new.run_after is None else new.run_after.us / 1e6 - datetime.now(UTC).timestamp()
-            args, kwargs = codec.decode_value(envelope.args), codec.decode_value(envelope.kwargs)
+            args, kwargs = decode_value(envelope.args), decode_value(envelope.kwargs)
             raise RetryLater(
                 max(0.0, due), args=args, kwargs=kwargs, attachment=envelope.attachment, extra_attempt=True
             ) from (reason.exc if isinstance(reason.exc, BaseException) else reason)
@@ -257,7 +258,7 @@ class Handlers:
         if task is None or _reported.get():
             return
         envelope = context._envelope
-        args, kwargs = codec.decode_value(envelope.args), codec.decode_value(envelope.kwargs)
+        args, kwargs = decode_value(envelope.args), decode_value(envelope.kwargs)
         request = self._request_with_body(from_task(args, kwargs, envelope.attachment), context)
         if isinstance(error, TimeoutError):
             time_limit = (request.get("timelimit") or [None])[0] or task.time_limit or self._celery.conf.task_time_limit

@@ -80,7 +80,7 @@ class OpenSocket:
         self._filled = asyncio.Event()
         self._closing: asyncio.Task[None] | None = None
 
-    def say(self, data: str) -> None:
+    def send_text(self, data: str) -> None:
         """Queue a message. Messages are sent in order."""
         self._unsent.append(data)
         self._call(self._filled.set)
@@ -154,7 +154,7 @@ class Connection:
             self._ref += 1
             if message["type"] in LEASE_REQUESTS:
                 self._sent[self._ref] = monotonic()
-            self.socket.say(strict_json.pack({**message, "ref": self._ref}).decode())
+            self.socket.send_text(strict_json.pack({**message, "ref": self._ref}).decode())
             return self._ref
 
     def close(self) -> None:

@@ -126,9 +126,9 @@ class Execution:
         now = monotonic()
         if now - self._progress_sent_at >= 1.0:
             self._progress_sent_at = now
-            self.say_rest()
+            self.flush_progress()
 
-    def say_rest(self) -> None:
+    def flush_progress(self) -> None:
         """Send the latest progress update if it has not been sent."""
         update, self._pending_progress = self._pending_progress, None
         if update is not None:

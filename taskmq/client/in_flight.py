@@ -84,7 +84,7 @@ class InFlightTasks:
         for entry in list(self._tasks.values()):
             if entry.running and entry.result is None:
                 self.record_result(entry, finish_at_shutdown(entry.execution.task), alone=False)
-        self.say()
+        self.send_outcomes()
 
     def has_unconfirmed(self) -> bool:
         """Return whether the server has yet to confirm a result."""
@@ -110,13 +110,13 @@ class InFlightTasks:
         self._lost_running.discard(entry)
         self.unsent_count += 1
         if self.is_held(entry) and entry.result is None:
-            entry.execution.say_rest()
+            entry.execution.flush_progress()
             entry.result = result
             self._ends.add(_token(entry), result)
         if alone:
-            self.say()
+            self.send_outcomes()
 
-    def say(self) -> None:
+    def send_outcomes(self) -> None:
         """Send the pending outcomes."""
         self.unsent_count = 0
         self._ends.go()

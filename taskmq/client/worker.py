@@ -333,7 +333,7 @@ class Worker:
         """Send outcomes and claim again, unless more tasks are about to run, so that a burst is sent as one batch."""
         with self._lock:
             if self._in_flight.unsent_count and (not self._in_flight.unbegun or self._stopping.is_set()):
-                self._in_flight.say()
+                self._in_flight.send_outcomes()
                 self._claim_more()
 
     def _run(self, function: Handler | None, execution: Execution) -> Any:

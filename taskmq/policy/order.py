@@ -15,6 +15,10 @@ from taskmq._utils.validation import MAX_PRIORITY
 
 Key = tuple[int, ...]
 """A sort key. A store may append its own fields, since ``seq`` is unique and decides every comparison."""
+SEQ = 2
+"""The index of the task's ``seq`` in a key. Keys are plain tuples for speed."""
+HANDLER_ID = 3
+"""The index of the handler id that the SQL stores append to a key."""
 
 
 def sort_key(aging_us: int, priority: int, available_at: int, seq: int) -> tuple[int, int, int]:

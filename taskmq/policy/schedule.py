@@ -19,9 +19,10 @@ from typing import Literal, NamedTuple, get_args
 import msgspec
 from msgspec.structs import fields, replace
 
-from taskmq._utils import envelope as codec
 from taskmq._utils.durations import Moment
 from taskmq._utils.envelope import Tick
+from taskmq._utils.envelope import decode as decode_envelope
+from taskmq._utils.envelope import encode as encode_envelope
 from taskmq.errors import InvalidArgument
 from taskmq.message import Message
 from taskmq.queue import Partition
@@ -424,12 +425,12 @@ def message(name: str, version: Version, tick: int, start: int, now: int, task_i
     """Return the message for a tick, built from the version that fires it. Its durations count from ``start``."""
     definition, tag = version.definition, f"schedule:{name}"
     task = definition.task
-    envelope = codec.decode(task.body)
+    envelope = decode_envelope(task.body)
     tick_info = Tick(name, version.number, tick, definition.zone, None if start == tick else start)
     return replace(
         task,
         id=task_id,
-        body=codec.encode(replace(envelope, tags=[*envelope.tags, tag], tick=tick_info)),
+        body=encode_envelope(replace(envelope, tags=[*envelope.tags, tag], tick=tick_info)),
         tags=(*task.tags, tag),
         run_after=Moment(start, relative=False) if start > now else None,
         expires=_from(start, task.expires),

@@ -118,13 +118,13 @@ class Authorizer:
         return _without_errors(task) if has_errors and not self.allows_steps(READ, task) else task
 
     def stored_text(self, text: str | None) -> str | None:
-        """Return the value for ``Find.text``. Selecting by it could reveal errors that ``redacted`` removes."""
+        """Return the value for ``Find.text``. Selecting by it could reveal errors that ``redact`` removes."""
         return text if self.allows_all(READ) else None
 
     def without_step_errors(self, tasks: Sequence[TaskInfo]) -> list[TaskInfo]:
         """Return a brief listing without the errors that quote steps which the token may not read. Blocking.
 
-        A brief listing omits ``returned``, so ``redacted`` cannot tell which of its tasks wait for steps.
+        A brief listing omits ``returned``, so ``redact`` cannot tell which of its tasks wait for steps.
         """
         if self.allows_all(READ):
             return list(tasks)

@@ -12,8 +12,9 @@ from collections.abc import Sequence
 
 import msgspec
 
-from taskmq._utils import envelope as codec
 from taskmq._utils.clock import SECOND, monotonic
+from taskmq._utils.envelope import decode as decode_envelope
+from taskmq._utils.envelope import encode as encode_envelope
 from taskmq._utils.ids import is_step
 from taskmq._workflows.runtime import ROOT, recover_workflows
 from taskmq.errors import InvalidArgument, TransportError
@@ -58,7 +59,7 @@ def resolve_deliveries(store: ServingStore, deliveries: Sequence[Delivery]) -> l
 
 def _resolve(store: ServingStore, delivery: Delivery) -> Delivery | Outcome:
     try:
-        envelope = codec.decode(delivery.body)
+        envelope = decode_envelope(delivery.body)
         if not envelope.needs_store:
             return delivery
         resolution = resolve_step(store, delivery, envelope)
@@ -73,7 +74,7 @@ def _resolve(store: ServingStore, delivery: Delivery) -> Delivery | Outcome:
     except TransportError as error:
         log.warning("task %s is deferred by 1 s: cannot read the results of its steps: %s", delivery.id, error)
         return Defer(SECOND)
-    body = codec.encode(
+    body = encode_envelope(
         msgspec.structs.replace(envelope, args=resolution.args, kwargs=resolution.kwargs, places=[], optional=())
     )
     return msgspec.structs.replace(delivery, body=body)

@@ -10,9 +10,9 @@ from typing import Any
 from taskmq._handlers.context import Context, _current
 from taskmq._handlers.conversion import encode
 from taskmq._handlers.long_task_runtime import Runtime
-from taskmq._utils import envelope as codec
 from taskmq._utils.clock import SystemClock
 from taskmq._utils.envelope import Envelope, Tick
+from taskmq._utils.envelope import encode as encode_envelope
 from taskmq._utils.ids import new_id
 from taskmq._utils.validation import check_int
 from taskmq.message import Message
@@ -48,7 +48,7 @@ def running(task: BoundTask[..., Any], /, *, attempt: int = 1, tick: datetime | 
     scheduled = None if tick is None else Tick(task.name, 1, round(tick.timestamp() * 1e6), str(tick.tzinfo))
     envelope = Envelope(tick=scheduled, **task._fields.envelope)
     fields = {**task._fields.message, "run_after": None}
-    message = Message(id=new_id(), handler=task.name, body=codec.encode(envelope), **fields)
+    message = Message(id=new_id(), handler=task.name, body=encode_envelope(envelope), **fields)
     store = SandboxStore(SystemClock())
     store.publish(Publish(messages=[message]))
     (delivery,) = store.reserve(Reserve(queues=[message.queue], limit=1, worker="")).deliveries

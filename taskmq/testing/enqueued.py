@@ -9,9 +9,9 @@ from typing import Any, Generic, TypeVar
 import msgspec
 
 from taskmq._handlers.signature import Signature
-from taskmq._utils import envelope as codec
 from taskmq._utils.durations import Moment
 from taskmq._utils.envelope import Envelope
+from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._utils.validation import short
 from taskmq.errors import InvalidArgument
 from taskmq.handle import Handle
@@ -81,7 +81,7 @@ class Published:
 
     def record(self, message: Message, handle: Handle[Any]) -> Enqueued[Any]:
         """Return the ``Enqueued`` record of a message."""
-        envelope, signature = codec.decode(message.body), self._signature(message.handler)
+        envelope, signature = decode_envelope(message.body), self._signature(message.handler)
         try:
             args, kwargs = signature.decode(envelope.args, envelope.kwargs)
         except InvalidArgument:  # a workflow step with incomplete arguments, or an invalid call by name
@@ -109,7 +109,7 @@ class Published:
         handlers, fields = self._handlers, check_options(task._options, keyed=True)
         if handlers.get(message.handler, message.handler) != handlers.get(task.name, task.name):
             return False
-        envelope = codec.decode(message.body)
+        envelope = decode_envelope(message.body)
         return all(getattr(message, name) == value for name, value in fields.message.items()) and all(
             getattr(envelope, name) == value for name, value in fields.envelope.items()
         )

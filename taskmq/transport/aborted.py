@@ -12,7 +12,7 @@ from typing import Protocol, runtime_checkable
 
 from msgspec.structs import replace
 
-from taskmq._utils import envelope as codec
+from taskmq._utils import envelope
 from taskmq.message import Message
 from taskmq.policy.lease import DIED
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
@@ -53,7 +53,7 @@ def with_report_tag(message: Message) -> Message:
     if TAG in message.tags:
         return message
     tags = (*message.tags, TAG)
-    return replace(message, tags=tags, body=codec.encode(replace(codec.decode(message.body), tags=list(tags))))
+    return replace(message, tags=tags, body=envelope.encode(replace(envelope.decode(message.body), tags=list(tags))))
 
 
 HELD = UNREPORTED  # the name that stores written for 1.0 import

@@ -14,7 +14,8 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from taskmq._utils import envelope as codec
+from taskmq._utils.envelope import decode as decode_envelope
+from taskmq._utils.envelope import decode_value
 from taskmq._utils.ids import is_step, new_id
 from taskmq.message import Message
 from taskmq.state import TaskInfo
@@ -56,7 +57,7 @@ def clear_slots(store: object, messages: Sequence[Message], connection: Any) -> 
 
 
 def _may_reuse_id(message: Message) -> bool:
-    external_id = codec.decode(message.body).external_id if b'"external_id":' in message.body else None
+    external_id = decode_envelope(message.body).external_id if b'"external_id":' in message.body else None
     return external_id is not None and (message.retention == 0 or _as_uuid(external_id) is None)
 
 
@@ -74,11 +75,11 @@ def resolve_collision(
     A message with the same handler, arguments and attachment as a stored task stays a duplicate of that task. This also
     recognizes a message that was sent again after a lost response.
     """
-    envelope = codec.decode(message.body)
+    envelope = decode_envelope(message.body)
     if envelope.external_id is None:
         return receipt
     ids = [slot_id(envelope.external_id, slot) for slot in range(SLOTS)]
-    args, kwargs = codec.decode_value(envelope.args), codec.decode_value(envelope.kwargs)
+    args, kwargs = decode_value(envelope.args), decode_value(envelope.kwargs)
     content = (message.handler, args, kwargs, envelope.attachment)
     tried = set()
     while receipt.duplicate and receipt.id == message.id and message.id in ids:

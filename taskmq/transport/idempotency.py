@@ -15,7 +15,8 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from taskmq._utils import envelope as codec
+from taskmq._utils.envelope import decode as decode_envelope
+from taskmq._utils.envelope import decode_value, without_ciphertext
 from taskmq.errors import IdempotencyConflict
 from taskmq.message import Labels, Message
 from taskmq.state import TaskInfo
@@ -106,7 +107,7 @@ def differences(message: Message, task: TaskInfo | Message) -> tuple[str, ...]:
     """Return the names of the fields that differ. ``options`` stands for fields that the record does not show."""
     message_fields, other = _content_fields(message), _content_fields(task)
     names = [name for name in message_fields if name in other and message_fields[name] != other[name]]
-    if codec.decode(message.body).returned is not None:
+    if decode_envelope(message.body).returned is not None:
         return tuple(names) or ("steps",)
     # otherwise available_at may come from a retry
     if isinstance(task, TaskInfo) and not task.epoch and not task.replays:
@@ -125,12 +126,10 @@ def _content_fields(task: TaskInfo | Message) -> dict[str, Any]:
     if isinstance(task, TaskInfo):
         args, kwargs, code = task.args, task.kwargs, task.partition
     else:
-        envelope = codec.decode(task.body)
-        args, kwargs = codec.decode_value(envelope.args), codec.decode_value(envelope.kwargs)
+        envelope = decode_envelope(task.body)
+        args, kwargs = decode_value(envelope.args), decode_value(envelope.kwargs)
         code = None if task.partition is None else task.partition.code
-    facts["arguments"] = codec.without_ciphertext(
-        msgspec.json.encode((args, kwargs))
-    )  # in Python 1, 1.0 and True are equal
+    facts["arguments"] = without_ciphertext(msgspec.json.encode((args, kwargs)))  # in Python 1, 1.0 and True are equal
     return facts | {
         "priority": task.priority,
         "partition": code,

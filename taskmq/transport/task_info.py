@@ -5,8 +5,8 @@ from __future__ import annotations
 from operator import attrgetter
 from typing import Any
 
-from taskmq._utils import envelope as codec
-from taskmq._utils.envelope import Envelope
+from taskmq._utils.envelope import Envelope, decode_value
+from taskmq._utils.envelope import decode as decode_envelope
 from taskmq.state import TaskInfo
 
 _COPIED = [
@@ -26,13 +26,13 @@ def envelope_fields(body: bytes | str | None) -> dict[str, Any]:
     if body is None:
         return {"damaged": False}
     try:
-        envelope = codec.decode(body)
+        envelope = decode_envelope(body)
     except ValueError:
         return {"damaged": True}
     fields = dict(zip(_COPIED, _copied_values(envelope), strict=True), damaged=False)
     for name, kind in (("args", list), ("kwargs", dict)):
         try:
-            value = codec.decode_value(getattr(envelope, name))
+            value = decode_value(getattr(envelope, name))
         except ValueError:
             value = None
         if isinstance(value, kind):
@@ -45,6 +45,6 @@ def envelope_fields(body: bytes | str | None) -> dict[str, Any]:
 def decode_result(result: bytes | str | None) -> Any:
     """Decode a stored result. Return None if it is unreadable, so that one bad record does not hide the others."""
     try:
-        return None if result is None else codec.decode_value(result)
+        return None if result is None else decode_value(result)
     except ValueError:
         return None

@@ -31,14 +31,14 @@ def stops_a_helper():
     helper.start()
     ours.recv()
     os.kill(helper.pid, signal.SIGINT)  # as a Ctrl-C in the terminal, which the worker answers for all
-    at_once = fork.Process(target=signal.pause)
-    at_once.start()
-    for one in (at_once, helper):
-        one.terminate()
-        one.join({timeout})
-    codes = [helper.exitcode, at_once.exitcode]
-    for one in (at_once, helper):
-        one.kill()
+    just_started = fork.Process(target=signal.pause)
+    just_started.start()
+    for child in (just_started, helper):
+        child.terminate()
+        child.join({timeout})
+    codes = [helper.exitcode, just_started.exitcode]
+    for child in (just_started, helper):
+        child.kill()
     return codes
 
 @app.task(name="plain", retry=Retry(max_attempts=1))

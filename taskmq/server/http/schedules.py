@@ -12,8 +12,8 @@ from taskmq._protocol import strict_json
 from taskmq._protocol.fields import TEN_YEARS_MS
 from taskmq._protocol.tasks import DEFAULTS, ENVELOPE_FIELDS, SHOWN_FIELDS, from_stored
 from taskmq._protocol.times import format_time, parse_time
-from taskmq._utils import envelope as codec
 from taskmq._utils.durations import Moment
+from taskmq._utils.envelope import decode as decode_envelope
 from taskmq.message import Message
 from taskmq.policy.cron import check_cron, check_zone
 from taskmq.policy.schedule import Cron, Decision, Definition, Interval, Once, Version
@@ -161,7 +161,7 @@ def trigger_object(trigger: Cron | Interval | Once) -> dict[str, Any]:
 
 def _task_object(task: Message, queues: Mapping[str, str]) -> dict[str, Any]:
     """Serialize a task's non-default fields. Further arguments and options of a library task are omitted."""
-    envelope = codec.decode(task.body)
+    envelope = decode_envelope(task.body)
     extras = read_extras(envelope.headers, None)
     args = strict_json.loads(bytes(envelope.args))
     fields = {

@@ -12,8 +12,8 @@ from msgspec import UNSET, UnsetType
 from taskmq._handlers.signature import Signature
 from taskmq._protocol import strict_json
 from taskmq._protocol.tasks import ENVELOPE_FIELDS
-from taskmq._utils import envelope as codec
 from taskmq._utils.durations import Moment
+from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._utils.validation import short
 from taskmq._workflows.builder import Call, Plan, Step, ended, failed, optional
 from taskmq.errors import InvalidArgument
@@ -102,7 +102,7 @@ def _step(name: str, task: StepFields, after: Any, steps: Steps, queue: QueueRec
         )
     except ApiError as error:
         raise error.at("task") from None
-    envelope = codec.decode(message.body)
+    envelope = decode_envelope(message.body)
     fields = Fields(
         {field: getattr(message, field) for field in _OF_MESSAGE},
         {field: getattr(envelope, field) for field in ("retry", "headers", *ENVELOPE_FIELDS.values())},

@@ -13,7 +13,7 @@ from taskmq._protocol import strict_json
 from taskmq._protocol.codes import MAX_MESSAGE
 from taskmq._protocol.tasks import DispatchedOptions
 from taskmq._protocol.times import format_time, parse_time
-from taskmq._utils import envelope as codec
+from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._utils.validation import covers
 from taskmq.errors import InvalidArgument, TaskMQError
 from taskmq.message import Delivery
@@ -241,7 +241,7 @@ def encode_dispatch(delivery: Delivery, queue: QueueRecord, reserve_ms: int, run
     """Encode one task of a dispatch. The stored payload is copied verbatim, preserving digits and key order."""
     payload, extras = b"null", {}
     try:
-        envelope = codec.decode(delivery.body)
+        envelope = decode_envelope(delivery.body)
         args = _decode_args(envelope.args)
         payload = bytes(args[0]) if args else b"null"
         extras = read_extras(envelope.headers, envelope.tick)

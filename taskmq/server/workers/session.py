@@ -14,8 +14,8 @@ from typing import Any, Literal, Protocol
 
 import msgspec
 
-from taskmq._utils import envelope as codec
 from taskmq._utils.envelope import RetryWire
+from taskmq._utils.envelope import decode as decode_envelope
 from taskmq.errors import InvalidArgument
 from taskmq.message import Delivery
 from taskmq.policy.retry import Retry
@@ -149,7 +149,7 @@ def held_of(body: bytes, queue_id: str, lease: int, lasts: int) -> HeldTask:
     """Return the session's record for a task body. ``lease`` and ``lasts`` are in microseconds."""
     claimed_task = HeldTask(queue_id, lease, until_of(lasts))
     try:
-        envelope = codec.decode(body)
+        envelope = decode_envelope(body)
     except InvalidArgument:
         return claimed_task
     claimed_task.timeout, claimed_task.retry = envelope.timeout, envelope.retry

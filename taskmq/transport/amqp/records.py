@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from taskmq._utils import envelope as codec
+from taskmq._utils import envelope
 from taskmq._utils.ids import new_id
 from taskmq.message import DEFAULT_RETENTION_BAD, DEFAULT_RETENTION_OK, Delivery, Message
 from taskmq.state import Attempt, TaskInfo, TaskState
@@ -81,7 +81,7 @@ def decode_task(body: bytes, queue: str) -> StoredTask:
     try:
         return decode(body)
     except (msgspec.DecodeError, UnicodeDecodeError):
-        placeholder_body = codec.encode(codec.Envelope(args=msgspec.Raw(b'["%b"]' % base64.b64encode(body))))
+        placeholder_body = envelope.encode(envelope.Envelope(args=msgspec.Raw(b'["%b"]' % base64.b64encode(body))))
         now = time.time_ns() // 1000
         return StoredTask(new_id(), queue, UNREADABLE, placeholder_body, 0, 1, now, now, reason=UNREADABLE)
 
@@ -154,7 +154,7 @@ def info(task: StoredTask, state: TaskState, **overrides: Any) -> TaskInfo:
         "version": task.version,
         "partition": task.partition,
         "key": task.key,
-        "tags": codec.decode(task.body).tags,
+        "tags": envelope.decode(task.body).tags,
         "reason": task.reason,
         "error": task.error or (last and last.error),
         "traceback": task.traceback or (last and last.traceback),

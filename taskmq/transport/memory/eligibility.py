@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from taskmq.policy.limits import Parking
-from taskmq.policy.order import Key, band_of
+from taskmq.policy.order import SEQ, Key, band_of
 from taskmq.transport.base import Reserve
 from taskmq.transport.memory.ready_lists import Spec
 from taskmq.transport.memory.records import QueueRecord
@@ -29,11 +29,11 @@ class MemoryGate:
 
     def hides(self, key: Key) -> bool:
         """Return whether the claim cannot run the task."""
-        return not self.runs(self._queue.tasks[key[2]].spec)
+        return not self.runs(self._queue.tasks[key[SEQ]].spec)
 
     def full(self, key: Key) -> bool:
         """Return whether the task's limit has no free slot."""
-        task, limits = self._queue.tasks[key[2]], self._queue.limits
+        task, limits = self._queue.tasks[key[SEQ]], self._queue.limits
         if task.limit is None or limits.admits(task.handler, task.limit, key):
             return False
         limits.block(task.handler, task.limit, key)
@@ -41,6 +41,6 @@ class MemoryGate:
 
     def start(self, key: Key) -> None:
         """Take a slot of the task's limit."""
-        task = self._queue.tasks[key[2]]
+        task = self._queue.tasks[key[SEQ]]
         if task.limit is not None:
             self._queue.limits.start(task.limit, task.handler, band_of(key))

@@ -12,7 +12,7 @@ from typing import Any
 
 from msgspec.structs import astuple
 
-from taskmq.policy.order import Key
+from taskmq.policy.order import SEQ, Key
 from taskmq.queue import QueueConfig
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
 from taskmq.transport import reordering
@@ -104,7 +104,7 @@ class MemoryInspect(MemoryWorkflows):
                     yield Place((key[0], key[1], key[2])), queue.tasks[key[2]]
         elif start.due is None:
             for position, key in self._in_turn(queue, start):
-                yield position, queue.tasks[key[2]]
+                yield position, queue.tasks[key[SEQ]]
         for due, seq, code in queue.due:
             if due > now:
                 return

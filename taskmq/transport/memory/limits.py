@@ -9,7 +9,7 @@ from typing import NamedTuple
 from sortedcontainers import SortedDict, SortedList
 
 from taskmq.policy.limits import LimitedKey, list_limit
-from taskmq.policy.order import Key, band_of
+from taskmq.policy.order import SEQ, Key, band_of
 from taskmq.queue import Limit
 from taskmq.transport.base import LimitInfo
 from taskmq.transport.limit_encoding import terms
@@ -67,8 +67,8 @@ class ParkedTasks:
 
     def add(self, key: Key, tag: int, code: str) -> None:
         """Add a parked task."""
-        self._tags[key[2]] = (key, tag, code)
-        self._order.add((key[0], key[1], tag, key[2], code))
+        self._tags[key[SEQ]] = (key, tag, code)
+        self._order.add((key[0], key[1], tag, key[SEQ], code))
         self._keys.setdefault(code, SortedList()).add(key)
         self._of.setdefault(code, SortedList()).add(tag)
 
@@ -191,7 +191,7 @@ class Limits:
 
     def reorder(self, parked_list: ParkedList, key: Key, code: str) -> None:
         """Give a parked task its new key, and reset its turn."""
-        self._waiting[parked_list].remove(key[2])
+        self._waiting[parked_list].remove(key[SEQ])
         self._waiting[parked_list].add(key, 0, code)
 
     def open(self, queue: str, maximum: int) -> int:

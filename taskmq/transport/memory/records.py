@@ -15,7 +15,7 @@ from sortedcontainers import SortedList
 from taskmq.message import DEFAULT_RETENTION_BAD, DEFAULT_RETENTION_OK, HERE, Message, available_at
 from taskmq.policy import claim, partition_fairness, queue_rate
 from taskmq.policy.limits import MAX_SCANNED
-from taskmq.policy.order import Key, sort_key
+from taskmq.policy.order import SEQ, Key, sort_key
 from taskmq.queue import QueueConfig, Rate
 from taskmq.state import Attempt, Progress, TaskState, state_in_wait
 from taskmq.transport.memory.limits import Limits, ParkedList, QueueHandler
@@ -266,10 +266,10 @@ class QueueRecord:
         self.aging_us = aging_us
         for partition in partitions:
             line, partition.ready = partition.ready, ReadyLists()
-            for task in (self.tasks[key[2]] for key in line.walk()):
+            for task in (self.tasks[key[SEQ]] for key in line.walk()):
                 partition.ready.add(task.key(), task.spec)
-            partition.running = SortedList(self.tasks[key[2]].key() for key in partition.running)
-            partition.parked = SortedList(self.tasks[key[2]].key() for key in partition.parked)
+            partition.running = SortedList(self.tasks[key[SEQ]].key() for key in partition.running)
+            partition.parked = SortedList(self.tasks[key[SEQ]].key() for key in partition.parked)
             partition.tag, partition.live = (
                 0,
                 partition.live or partition.eligible(),
@@ -326,7 +326,7 @@ class QueueRecord:
         An aging queue has one order for all priorities.
         """
         for line in self.plain.ready.by_spec():
-            yield from (self.tasks[key[2]] for key in self._first_of_each_rank(line))
+            yield from (self.tasks[key[SEQ]] for key in self._first_of_each_rank(line))
         for turn in self._first_of_each_rank(self.turns.walk()):
             yield self.head(self.partitions[turn[-1]])
 
@@ -399,7 +399,7 @@ class QueueRecord:
         stopped, self._stopped = self._stopped, []
         for partition in stopped:
             for key in islice(partition.ready.walk(), MAX_SCANNED if self.limited and not partition.live else 0):
-                self._release_missed_slot(self.tasks[key[2]])
+                self._release_missed_slot(self.tasks[key[SEQ]])
 
     def _release_missed_slot(self, task: TaskRecord) -> None:
         """Record that a ready task cannot use the limit slot that it was counted for."""
@@ -483,7 +483,7 @@ class QueueRecord:
         moved, opened = 0, self.limits.open(self.name, limit)
         for line in self.limits.lists_owed_slots(self.name):
             while moved < limit and (key := self.limits.first_owed(line)) is not None:
-                task = self.tasks[key[2]]
+                task = self.tasks[key[SEQ]]
                 partition = task.partition
                 assert partition is not None
                 assert task.limit is not None
@@ -549,7 +549,7 @@ class QueueRecord:
         partition = task.partition
         if partition is not None and partition.ordered:
             for key in reversed(list(partition.running.irange(task.key(), inclusive=(False, False)))):
-                yield self.tasks[key[2]]
+                yield self.tasks[key[SEQ]]
 
     def promote(self, now: int, limit: int) -> int:
         """Make due tasks ready and unblock due partitions, ordered by due time and then seq. Return the count."""

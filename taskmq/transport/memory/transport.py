@@ -24,7 +24,7 @@ from taskmq.errors import ConfigError, InvalidArgument
 from taskmq.message import Delivery, Message
 from taskmq.policy import claim
 from taskmq.policy.limits import MAX_PARKED, Parking
-from taskmq.policy.order import Key
+from taskmq.policy.order import SEQ, Key
 from taskmq.policy.workflow import Ledger, next_review
 from taskmq.queue import QueueConfig
 from taskmq.state import TaskState
@@ -313,7 +313,7 @@ class MemoryTransport(MemoryCheckpoints, MemoryTransfer, MemoryLimitControl):
         deliveries = []
         for position, (candidate, partition, key) in enumerate(picks):
             queue: QueueRecord = candidate.ref
-            task = queue.tasks[key[2]]
+            task = queue.tasks[key[SEQ]]
             lease = queue.config.lease_us or params.lease
             queue.leave(task)
             partition.ref.running.add(key)
@@ -361,7 +361,7 @@ class MemoryTransport(MemoryCheckpoints, MemoryTransfer, MemoryLimitControl):
         queue.served, queue.v = candidate.served, candidate.v
         queue.count_starts(candidate.taken, now)
         for _, key in candidate.parked:
-            task = queue.tasks[key[2]]
+            task = queue.tasks[key[SEQ]]
             queue.leave(task)
             queue.park(task)
         plain = candidate.plain
@@ -531,7 +531,7 @@ class MemoryTransport(MemoryCheckpoints, MemoryTransfer, MemoryLimitControl):
 def _take_batches(picks: list[claim.Pick], sizes: Mapping[str, int]) -> None:
     def spec_of(queue: claim.Queue, key: Key) -> Spec:
         record: QueueRecord = queue.ref
-        return record.tasks[key[2]].spec
+        return record.tasks[key[SEQ]].spec
 
     claim.take_batches(picks, lambda queue, key: sizes.get(spec_of(queue, key).handler, 1), spec_of)
 

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from taskmq._utils import envelope as codec
+from taskmq._utils import envelope
 from taskmq._utils.durations import Moment
 from taskmq.message import DEFAULT_MAX_ATTEMPTS, Delivery, Message, Origin
 from taskmq.outcome import Ack, Await, Dead, Defer, DeferLimit, Leave, Rerun, Retry, Suspend
@@ -408,7 +408,7 @@ class Record:
             reason=end.get("reason"),
             error=end.get("error")
             or (last.error if last else None)
-            or (codec.DAMAGED if from_body["damaged"] else None),
+            or (envelope.DAMAGED if from_body["damaged"] else None),
             traceback=None if brief else end.get("traceback") or (last.traceback if last else None),
             attempts=[] if brief else attempts,
             created_at=cold[b"c"],

@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from taskmq._utils import envelope as codec
+from taskmq._utils import envelope
 from taskmq.queue import QueueConfig
 from taskmq.state import Progress, TaskInfo, TaskState, state_in_wait
 from taskmq.transport import reordering
@@ -198,9 +198,9 @@ def task_info(row: dict[str, Any], now: int, *, brief: bool = False) -> TaskInfo
         limit=None if row["limit_key"] is None else stored_limit(row["limit_key"], row["limit_n"], row.get("batch")),
         parked=row["state"] == PARKED,
         tags=_or_none(_decode_tags, row["tags"]) or [],
-        result=_or_none(codec.decode_value, row["result"]),
+        result=_or_none(envelope.decode_value, row["result"]),
         reason=row["reason"],
-        error=row["error"] or (last.error if last else None) or (codec.DAMAGED if from_body["damaged"] else None),
+        error=row["error"] or (last.error if last else None) or (envelope.DAMAGED if from_body["damaged"] else None),
         traceback=row["traceback"] or (last.traceback if last and not brief else None),
         attempts=[] if brief else log,
         created_at=row["created_at"],

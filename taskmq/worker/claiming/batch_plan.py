@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator
 
-from taskmq._utils import envelope as codec
+from taskmq._utils import envelope
 from taskmq._utils.ids import is_step
 from taskmq.errors import InvalidArgument
 from taskmq.message import BatchDelivery, Delivery, are_one_run
@@ -119,6 +119,6 @@ def _calls(jobs: list[Job], ordered: bool) -> Iterator[list[Job]]:
 
 def _needs_store(delivery: Delivery) -> bool:
     try:
-        return codec.decode(delivery.body).needs_store
+        return envelope.decode(delivery.body).needs_store
     except InvalidArgument:  # the attempt reports the damaged body
         return False

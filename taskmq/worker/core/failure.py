@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from itertools import groupby
 from types import TracebackType
 
-from taskmq._utils import envelope as codec
+from taskmq._utils import envelope
 from taskmq.errors import InvalidArgument
 from taskmq.logs import safe_traceback
 from taskmq.message import Delivery
@@ -51,7 +51,7 @@ def after_shutdown(delivery: Delivery) -> Outcome:
 
 def _extra_attempts(delivery: Delivery) -> int:
     try:
-        return codec.decode(delivery.body).extra_attempts
+        return envelope.decode(delivery.body).extra_attempts
     except InvalidArgument:
         return 0
 

@@ -20,7 +20,7 @@ from typing import Any, cast
 import msgspec
 
 from taskmq._handlers import control_flow
-from taskmq._utils import envelope as codec
+from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._utils.validation import short
 from taskmq._workflows.builder import has_steps
 from taskmq.batch import ItemSignature
@@ -50,7 +50,7 @@ def decode_items(task: Task[..., Any], deliveries: Sequence[Delivery]) -> list[A
     for delivery in deliveries:
         args: Sequence[Any] | None = signature.plain_item(delivery.body)
         if args is None:
-            envelope = codec.decode(delivery.body)
+            envelope = decode_envelope(delivery.body)
             args = signature.decode(envelope.args, envelope.kwargs)[0]
         items.append(args[0])
     return items

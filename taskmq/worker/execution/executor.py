@@ -31,9 +31,10 @@ from taskmq._handlers import control_flow
 from taskmq._handlers.context import Context, Host, Report, enter, killed_after
 from taskmq._handlers.journal import Journal
 from taskmq._handlers.long_task_runtime import Runtime
-from taskmq._utils import envelope as codec
 from taskmq._utils.clock import SECOND, monotonic
 from taskmq._utils.envelope import Envelope, Misfit
+from taskmq._utils.envelope import decode as decode_envelope
+from taskmq._utils.envelope import encode as encode_envelope
 from taskmq._workflows.builder import has_steps
 from taskmq._workflows.runtime import ROOT, STEPS, WorkflowsUnsupported
 from taskmq.errors import ConfigError, EncryptionError, InvalidArgument, PayloadTooLarge, TaskMQError, TransportError
@@ -158,7 +159,7 @@ class Executor:
         """Return the attempt's timeout in seconds and whether its handler is a coroutine, or None without a timeout."""
         task = self._handlers.get(delivery.handler)
         try:
-            timeout = _timeout(codec.decode(delivery.body), task)
+            timeout = _timeout(decode_envelope(delivery.body), task)
         except InvalidArgument:  # the attempt itself reports the damaged body
             return None
         return None if timeout is None else (timeout, bool(task and task.can_be_cancelled))
@@ -328,7 +329,7 @@ class Executor:
                 return outcome.Leave(delivery.version, b"")
             task = self._root
         try:
-            envelope = codec.decode(delivery.body)
+            envelope = decode_envelope(delivery.body)
         except InvalidArgument as error:
             return outcome.Retry(0) if type(delivery) is BatchDelivery else self._unusable(delivery, error)
         args: list[Any]
@@ -597,7 +598,7 @@ class Executor:
         misfit = Misfit(
             self._host.worker if self._host else "", outcome.storable(str(error))[:MAX_MISFIT], until, delivery.epoch
         )
-        return outcome.Leave(version, codec.encode(msgspec.structs.replace(envelope, misfit=misfit)), misfit)
+        return outcome.Leave(version, encode_envelope(msgspec.structs.replace(envelope, misfit=misfit)), misfit)
 
     def _retry_for_key(self, task: Task[..., Any], delivery: Delivery, error: EncryptionError) -> Outcome | Pause:
         """Retry a task whose values this worker cannot decrypt or encrypt. Another worker may have the key."""

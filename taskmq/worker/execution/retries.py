@@ -7,7 +7,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from taskmq._handlers.control_flow import RetryLater
-from taskmq._utils import envelope as codec
+from taskmq._utils import envelope
 from taskmq.errors import InvalidArgument
 from taskmq.message import Delivery
 from taskmq.outcome import Dead, Outcome, Rerun, Retry
@@ -46,7 +46,7 @@ def _new_body(attempt: Execution, signal: RetryLater, extra: int, max_payload: i
         changes.update(args=args, kwargs=kwargs, places=[], optional=())
     if signal.attachment is not None:
         changes["attachment"] = signal.attachment
-    body = codec.encode(replace(old, **changes))
+    body = envelope.encode(replace(old, **changes))
     if len(body) > max_payload and (signal.call is not None or signal.attachment is not None):
         raise InvalidArgument(
             f"the new arguments are {len(body):,} bytes; {max_payload:,} are allowed (max_payload): store the data "

@@ -23,9 +23,9 @@ from taskmq._diagnostics.blockers import (
     ready_near,
 )
 from taskmq._handlers.inheritance import Heritage
-from taskmq._utils import envelope as codec
 from taskmq._utils.clock import SECOND, monotonic
 from taskmq._utils.envelope import Envelope, Returned
+from taskmq._utils.envelope import encode as encode_envelope
 from taskmq._utils.ids import new_workflow, step_id, workflow_of
 from taskmq._utils.text import counted
 from taskmq._workflows.builder import Plan, reject_old_workers
@@ -182,7 +182,7 @@ def _reject_own_partition(plan: Plan, delivery: Delivery) -> None:
 
 
 def _await(delivery: Delivery, envelope: Envelope, returned: Returned) -> Await:
-    body = codec.encode(msgspec.structs.replace(envelope, returned=returned))
+    body = encode_envelope(msgspec.structs.replace(envelope, returned=returned))
     return Await(UNKNOWN, workflow=returned.workflow, body=body)
 
 

@@ -7,7 +7,7 @@ BY_ITSELF = "the broker lets go what is due, and takes back what was lost, witho
 SHOWN = "it asks what a waiting task looks like, and a broker shows none"
 FORGOTTEN = "a death takes no attempt and leaves no trace in the history: ten deaths make a task dead"
 LAST = "what was due later goes to the end of its line"
-PUSHED = "the broker says when something is due, not before: nobody need wake up for it"
+PUSHED = "the broker delivers a task when it is due, so no worker waits for the due time"
 RUNS = "there are no runs"
 TURNS = "a broker has no turns"
 
@@ -17,7 +17,7 @@ NOT_ASKED = {
     "maintain_tells_of_more_that_expired": BY_ITSELF,
     "reserve_does_not_depend_on_when_a_promoter_ran": BY_ITSELF,
     "reserve_promotes_without_maintenance": BY_ITSELF,
-    "expires_is_noticed_by_maintenance": "an expired task ends when somebody would run it",
+    "expires_is_noticed_by_maintenance": "an expired task ends when a worker would run it",
     "retry_in_an_ordered_partition_shows_the_same_states": SHOWN,
     "retry_keeps_its_partition_alive": SHOWN,
     "reserve_puts_a_due_task_where_its_seq_says": LAST,

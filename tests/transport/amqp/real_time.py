@@ -24,7 +24,7 @@ class RealTime(Kit):
         end = time.monotonic() + TIMEOUT
         queue_names = queues or ("q",)
         while len(claimed_names) < count:
-            assert time.monotonic() < end, f"waited in vain for {count} tasks; so far: {claimed_names}"
+            assert time.monotonic() < end, f"timed out waiting for {count} tasks; so far: {claimed_names}"
             (store or self.store).wait(Wait(queues=queue_names, timeout=1.0))
             claimed_names += self.claim(min(batch_size, count - len(claimed_names)), *queue_names, store=store)
         return claimed_names

@@ -47,9 +47,9 @@ def promotion(address: str, failure: str) -> tuple[Log, float]:
 def _to_primary(watched: Watched) -> socket.socket:
     with suppress(OSError):
         return socket.create_connection(("127.0.0.1", watched.primary()))
-    nobody, other = socket.socketpair()
+    silent_socket, other = socket.socketpair()
     other.close()
-    return nobody
+    return silent_socket
 
 
 def main(times: int) -> None:

@@ -1,6 +1,6 @@
 """What MariaDB does for a claim, a settlement and a publish when there are hundreds of thousands of tasks.
 
-The server plans each statement anew, from statistics that may be of an empty table. The bad forms that were measured,
+The server plans each statement again, from statistics that may be of an empty table. The bad forms that were measured,
 and why they are not in the code:
 
 * ``UPDATE … ORDER BY … LIMIT``: it changes a column of its own index, so it sorts first, 93 ms at 100,000 tasks

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from taskmq.policy.limits import Parking
-from taskmq.policy.order import Key, band_of
+from taskmq.policy.order import HANDLER_ID, SEQ, Key, band_of
 from taskmq.queue import Limit
 from taskmq.transport.base import Reserve
 from taskmq.transport.sql.operations.queue_state import QueueState
@@ -47,33 +47,35 @@ class SqlGate:
 
     def hides(self, key: Key) -> bool:
         """Return whether the claim cannot run the task."""
-        return self.handlers is not None and key[3] not in self.handlers
+        return self.handlers is not None and key[HANDLER_ID] not in self.handlers
 
     def full(self, key: Key) -> bool:
         """Return whether the task's limit has no free slot."""
-        if key[3] not in self._keyed:
+        if key[HANDLER_ID] not in self._keyed:
             return False
-        limit = self._limit(key[2])
+        limit = self._limit(key[SEQ])
         limits = self._queue_state.limits
-        if limits.peek(limit).admits(key[3], limit, band_of(key)):
+        if limits.peek(limit).admits(key[HANDLER_ID], limit, band_of(key)):
             return False
         if limit.budget is not None:
-            limits.change(limit).block(key[3], limit, band_of(key))
+            limits.change(limit).block(key[HANDLER_ID], limit, band_of(key))
         return True
 
     def start(self, key: Key) -> None:
         """Take a slot of the task's limit."""
-        if key[3] in self._keyed:
-            limit = self._limit(key[2])
-            self._queue_state.limits.change(limit).start(limit, key[3], band_of(key))
+        if key[HANDLER_ID] in self._keyed:
+            limit = self._limit(key[SEQ])
+            self._queue_state.limits.change(limit).start(limit, key[HANDLER_ID], band_of(key))
 
     def limit(self, key: Key) -> Limit:
         """Return the limit of a task for which ``full`` returned True."""
-        return self._limits[key[2]]
+        return self._limits[key[SEQ]]
 
     def _limit(self, seq: int) -> Limit:
         if seq not in self._limits:
-            unknown = {key[2] for page in self.pages for key in page if key[3] in self._keyed} - self._limits.keys()
+            unknown = {
+                key[SEQ] for page in self.pages for key in page if key[HANDLER_ID] in self._keyed
+            } - self._limits.keys()
             self._limits.update(self._queue_state.session.limits_of(sorted({seq, *unknown})))
             self._queue_state.limits.load(self._limits.values())
         return self._limits[seq]

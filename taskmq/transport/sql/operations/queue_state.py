@@ -23,7 +23,7 @@ import msgspec
 from taskmq.policy import partition_fairness
 from taskmq.policy.claim import UNPARTITIONED
 from taskmq.policy.limits import MAX_SCANNED
-from taskmq.policy.order import Key, band_of
+from taskmq.policy.order import HANDLER_ID, SEQ, Key, band_of
 from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import part
 from taskmq.transport.sql.constants import (
@@ -232,7 +232,7 @@ class QueueState:
             partition.max_running, partition.dirty = max_running, True
         if limit is not None:
             self.see_limit(limit)
-            if not partition.ordered and not self.limits.peek(limit).admits(key[3], limit, band_of(key)):
+            if not partition.ordered and not self.limits.peek(limit).admits(key[HANDLER_ID], limit, band_of(key)):
                 self.park(partition, limit, key)
                 self.update_eligibility(partition)
                 return PARKED
@@ -271,7 +271,7 @@ class QueueState:
         """Keep a task out of the ready list until its limit has a slot. This blocks an ordered partition."""
         self.see_limit(limit)
         weight = None if self.row.aging_us else partition.weight
-        self.limits.park(limit, key, self.lane_of(partition, key[3]), weight, new_lane=partition.new)
+        self.limits.park(limit, key, self.lane_of(partition, key[HANDLER_ID]), weight, new_lane=partition.new)
         if partition is not self.plain:
             partition.n_wait, partition.dirty = partition.n_wait + 1, True
             if partition.ordered and (partition.parked is None or key < partition.parked):
@@ -329,8 +329,8 @@ class QueueState:
         if not lanes:
             return
         heads, keyed = self.session.heads(sorted(set(lanes)), 0, MAX_SCANNED), self.limited_handler_ids()
-        keys = [key for lane in lanes for key in heads.get(lane, ()) if key[3] in keyed]
-        limits = self.session.limits_of(sorted({key[2] for key in keys}))
+        keys = [key for lane in lanes for key in heads.get(lane, ()) if key[HANDLER_ID] in keyed]
+        limits = self.session.limits_of(sorted({key[SEQ] for key in keys}))
         self.limits.load(limits.values())
         for _, _, seq, handler_id in keys:
             self.limits.change(limits[seq]).missed(handler_id, limits[seq])

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from taskmq.message import Delivery
 from taskmq.policy import claim, queue_rate
 from taskmq.policy.limits import MAX_PARKED, Parking
-from taskmq.policy.order import Key, priority_of
+from taskmq.policy.order import HANDLER_ID, SEQ, Key, priority_of
 from taskmq.policy.queue_ranking import QueueRank
 from taskmq.transport.base import Reserve, Reserved
 from taskmq.transport.limit_encoding import plain_key
@@ -276,9 +276,11 @@ def _line(session: Session, lane: int, offset: int, k: int) -> list[Key]:
 
 def _take_batches(picks: list[claim.Pick], sizes: Mapping[str, int], maximum: int) -> None:
     def size_of(queue: claim.Queue, key: Key) -> int:
-        return next(sizes.get(name, 1) for (name, _, _), number in queue.ref.handlers.items() if number == key[3])
+        return next(
+            sizes.get(name, 1) for (name, _, _), number in queue.ref.handlers.items() if number == key[HANDLER_ID]
+        )
 
-    claim.take_batches(picks, size_of, lambda _, key: key[3], maximum)
+    claim.take_batches(picks, size_of, lambda _, key: key[HANDLER_ID], maximum)
 
 
 # ── storing the result ──
@@ -309,11 +311,11 @@ def _mark(
     marks: dict[tuple[str, int, int], list[tuple[int, int | None]]] = {}
     workers = chain.from_iterable(repeat(worker, limit) for worker, limit in shares)
     for (queue, partition, key), worker in zip(picks, workers, strict=False):
-        queue.ref.count(key[3], priority_of(key), out=COUNT_READY, into=COUNT_RUNNING)
+        queue.ref.count(key[HANDLER_ID], priority_of(key), out=COUNT_READY, into=COUNT_RUNNING)
         run = partition.ref.flow_id if partition.ordered and partition.taken > 1 else None
         lease = params.lease if params.reservation else queue.ref.row.lease_us or params.lease
         group = batch + STARTS_TOGETHER if run is not None and params.batches else batch
-        marks.setdefault((worker, lease, group), []).append((key[2], run))
+        marks.setdefault((worker, lease, group), []).append((key[SEQ], run))
     queues: dict[int, QueueRow] = {queue.ref.row.queue_id: queue.ref.row for queue, _, _ in picks}
     answers = [
         (session.claim(seqs, worker, now + lease, group), lease) for (worker, lease, group), seqs in marks.items()
@@ -325,7 +327,7 @@ def _mark(
             for task in tasks():
                 row = queues[task.queue_id]
                 deliveries_by_seq[task.seq] = delivery(task, row.name, bool(row.aging_us), now + lease, lease)
-        return [deliveries_by_seq[key[2]] for _, _, key in picks]
+        return [deliveries_by_seq[key[SEQ]] for _, _, key in picks]
 
     return deliveries
 
@@ -361,10 +363,10 @@ def _park(session: Session, candidate: claim.Queue) -> None:
     if candidate.parked:
         queue_state, gate = candidate.ref, candidate.gate
         assert isinstance(gate, SqlGate)
-        queue_state.load_turns((view.ref, key[3], gate.limit(key)) for view, key in candidate.parked)
+        queue_state.load_turns((view.ref, key[HANDLER_ID], gate.limit(key)) for view, key in candidate.parked)
         for view, key in candidate.parked:
             queue_state.park(view.ref, gate.limit(key), key)
-        session.move([key[2] for _, key in candidate.parked], PARKED)
+        session.move([key[SEQ] for _, key in candidate.parked], PARKED)
 
 
 def _write_back(session: Session, candidate: claim.Queue, now: int) -> None:

@@ -15,6 +15,7 @@ from typing import Any
 from taskmq.message import Message
 from taskmq.outcome import Dead, Retry
 from taskmq.policy.limits import MAX_PARKED, list_limit
+from taskmq.policy.order import HANDLER_ID, SEQ
 from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import join, part, with_terms
 from taskmq.transport.sql.constants import KEYS_PER_READ, RATED, RUNNING, SHARED_BATCH
@@ -212,7 +213,7 @@ class Prefetch:
         def lane_of(queue_id: int, code: str | None, handler_id: int) -> int:
             return -handler_id if code is None else (cache.by_code.get((queue_id, code)) or (0,))[0]
 
-        tasks = [(lane, key[3], key[2]) for lane, prefix in cache.prefixes.items() for key in prefix.keys]
+        tasks = [(lane, key[HANDLER_ID], key[SEQ]) for lane, prefix in cache.prefixes.items() for key in prefix.keys]
         tasks += [(task.lane, task.handler_id, task.seq) for task in cache.running.values()]
         for queue_id, due in cache.due.items():
             tasks += [(lane_of(queue_id, task.code, task.handler_id), task.handler_id, task.seq) for task in due]
