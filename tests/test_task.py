@@ -13,7 +13,8 @@ import pytest
 
 from taskmq import App, Config, InvalidArgument, Limit, Partition, PayloadTooLarge, Retry, Task
 from taskmq._utils.durations import Moment
-from taskmq._utils.envelope import RetryWire, decode_envelope
+from taskmq._utils.envelope import RetryWire
+from taskmq._utils.envelope import decode as decode_envelope
 from taskmq.message import Message
 from taskmq.task import default_name
 

@@ -1,4 +1,4 @@
-"""A real pgbouncer in transaction mode between us and PostgreSQL; the conformance suite runs over it, too."""
+"""PostgreSQL behind a real PgBouncer in transaction mode. The conformance suite also runs through it."""
 
 from __future__ import annotations
 
