@@ -46,9 +46,9 @@ class Side:
         }
         if store == "sqlite" or store in SQL:
             server = SqliteFile(url[len("sqlite:///") :].partition("?")[0]) if store == "sqlite" else server_of(store)
-            place = re.findall(r"bench\d+", url)[-1]
+            database_name = re.findall(r"bench\d+", url)[-1]
             names = {
-                kind: fill_queues(server, place, kind, count, waiting, tasks_per_queue)
+                kind: fill_queues(server, database_name, kind, count, waiting, tasks_per_queue)
                 for kind, (count, waiting) in sizes.items()
             }
             self.store = open_store(url)

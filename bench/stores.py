@@ -100,8 +100,8 @@ def settle_down(store: str) -> None:
     """Update a database server's statistics and clean up its tables, as it would some time after many changes."""
     if store == "mariadb":
         databases = server_of(store).execute("SHOW DATABASES LIKE 'bench%'")
-        for (place,) in databases:
-            server_of(store).execute("ANALYZE TABLE taskmq_tasks, taskmq_flows", place)
+        for (database_name,) in databases:
+            server_of(store).execute("ANALYZE TABLE taskmq_tasks, taskmq_flows", database_name)
     elif store in SQL:
         server_of(store).execute("VACUUM ANALYZE")
 

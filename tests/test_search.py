@@ -23,11 +23,11 @@ LITERALS = ["50%", "a_b", "x*y", "it's", 'say "hi"', "C:\\dir", "[1]", "Žofie",
 def app(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[App]:
     for module in ("_search", "control"):
         monkeypatch.setattr(f"taskmq.{module}.SCAN_SIZE", 4)  # so that every search takes several pages
-    place = tmp_path / f"s{uuid.uuid4().hex}"
-    place.mkdir()
+    folder = tmp_path / f"s{uuid.uuid4().hex}"
+    folder.mkdir()
     with App("memory://") as app:
         app.clock = FakeClock()
-        app._store = STORES[request.param](app.clock, place)
+        app._store = STORES[request.param](app.clock, folder)
         app.task(name="send")(lambda to, password=None, extra=None: None)
         yield app
 

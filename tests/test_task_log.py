@@ -47,10 +47,10 @@ def app(tmp_path: Path) -> Iterator[App]:
 
 @pytest.mark.parametrize("store", ["memory", "sqlite", "redis", "redis-cluster", "postgresql", "mariadb"])
 def test_each_attempt_has_its_own_lines(store: str, tmp_path: Path) -> None:
-    place = tmp_path / f"s{uuid.uuid4().hex}"
-    place.mkdir()
+    folder = tmp_path / f"s{uuid.uuid4().hex}"
+    folder.mkdir()
     with App("memory://", task_log=True) as app:
-        app._store = STORES[store](SystemClock(), place)
+        app._store = STORES[store](SystemClock(), folder)
         task = app.task(name="talk", retry=Retry(base=0))(talk)
         first, second = task.enqueue("first", failures=1), task.enqueue("second\0")
         with app.worker():

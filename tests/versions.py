@@ -86,23 +86,23 @@ _LIBRARIES = (
 )
 
 
-def _conda(package: str, place: Path) -> None:
+def _conda(package: str, folder: Path) -> None:
     """Install a package from conda-forge."""
     maker = next(filter(None, map(shutil.which, MAKERS)), None)
     if maker is None:
         sys.exit(f"make servers needs one of {', '.join(MAKERS)} on PATH: https://mamba.readthedocs.io")
     subprocess.run(
-        [maker, "create", "-q", "-y", "-p", place, "--override-channels", "-c", "conda-forge", package], check=True
+        [maker, "create", "-q", "-y", "-p", folder, "--override-channels", "-c", "conda-forge", package], check=True
     )
 
 
-def _python(package: str, place: Path) -> None:
+def _python(package: str, folder: Path) -> None:
     """Install a Python from conda-forge, with the test dependencies."""
-    _conda(package, place)
-    _environment(place / "bin" / "python", place, f"{HOME}[dev]")
+    _conda(package, folder)
+    _environment(folder / "bin" / "python", folder, f"{HOME}[dev]")
 
 
-def _oldest(tools: str, place: Path) -> None:
+def _oldest(tools: str, folder: Path) -> None:
     """Create an environment with each of taskmq's dependencies at its lower bound."""
     project = tomllib.loads((HOME / "pyproject.toml").read_text())["project"]
     extras = [line for name, lines in project["optional-dependencies"].items() if name != "dev" for line in lines]
@@ -113,40 +113,40 @@ def _oldest(tools: str, place: Path) -> None:
         for bound in requirement.specifier
         if bound.operator == ">="
     ]
-    _environment(Path(sys.executable), place, f"{HOME}[all]", *pins, *tools.split())
+    _environment(Path(sys.executable), folder, f"{HOME}[all]", *pins, *tools.split())
 
 
-def _celery(packages: str, place: Path) -> None:
+def _celery(packages: str, folder: Path) -> None:
     """Create an environment with one version of Celery."""
-    _environment(Path(sys.executable), place, f"{HOME}[all]", *packages.split(), *_TOOLS.split())
+    _environment(Path(sys.executable), folder, f"{HOME}[all]", *packages.split(), *_TOOLS.split())
 
 
-def _environment(python: Path, place: Path, project: str, *pip_arguments: str) -> None:
-    subprocess.run([python, "-m", "venv", place / "venv"], check=True)
+def _environment(python: Path, folder: Path, project: str, *pip_arguments: str) -> None:
+    subprocess.run([python, "-m", "venv", folder / "venv"], check=True)
     subprocess.run(
-        [place / "venv/bin/pip", "install", "-q", "--no-compile", "--editable", project, *pip_arguments], check=True
+        [folder / "venv/bin/pip", "install", "-q", "--no-compile", "--editable", project, *pip_arguments], check=True
     )
 
 
-def _go(package: str, place: Path) -> None:
+def _go(package: str, folder: Path) -> None:
     """Install Go from conda-forge, and the library that the example worker needs."""
-    _conda(package, place)
-    _unpacked("trixie", "golang-github-gorilla-websocket-dev", place)
+    _conda(package, folder)
+    _unpacked("trixie", "golang-github-gorilla-websocket-dev", folder)
     # Fill Go's build cache now. On a busy machine, compiling takes longer than a test's timeout.
-    subprocess.run([place / "bin/go", "build", "net/http"], env={**os.environ, "CGO_ENABLED": "0"}, check=True)
+    subprocess.run([folder / "bin/go", "build", "net/http"], env={**os.environ, "CGO_ENABLED": "0"}, check=True)
 
 
-def _mariadb(release: str, place: Path) -> None:
+def _mariadb(release: str, folder: Path) -> None:
     """Unpack the MariaDB of another Debian release, and make it use that release's libraries."""
-    root = _unpacked(release, "mariadb-server", place)
+    root = _unpacked(release, "mariadb-server", folder)
     (loader,) = root.glob("usr/lib/*/ld-linux*")
     server = root / "usr/sbin/mariadbd"
-    (place / "bin").mkdir()
+    (folder / "bin").mkdir()
     for program in (server, root / "usr/bin/my_print_defaults"):
         _script(program, loader, "--library-path", loader.parent, program.rename(program.with_suffix(".real")))
-    _script(place / "bin/mariadbd", server)
+    _script(folder / "bin/mariadbd", server)
     _script(
-        place / "bin/mariadb-install-db",
+        folder / "bin/mariadb-install-db",
         root / "usr/bin/mariadb-install-db",
         last=f"--force --basedir={shlex.quote(f'{root}/usr')}",
     )
@@ -237,14 +237,14 @@ def _run(version: Version, processes: str) -> str:
     began = time.monotonic()
     programs = _installed(version)
     python = shutil.which(programs.with_name("venv") / "bin/python") or sys.executable
-    place = {**os.environ, "PATH": f"{programs}{os.pathsep}{os.environ['PATH']}", "CI": "true"}
-    place["TASKMQ_TEST_ALL"] = "1"
-    place["GOPATH"] = str(programs.with_name("root") / "usr/share/gocode")
+    variables = {**os.environ, "PATH": f"{programs}{os.pathsep}{os.environ['PATH']}", "CI": "true"}
+    variables["TASKMQ_TEST_ALL"] = "1"
+    variables["GOPATH"] = str(programs.with_name("root") / "usr/share/gocode")
     select = ["-k", version.selection] if version.selection else []
     done = subprocess.run(
         [python, "-m", "pytest", "-n", processes, "--dist", "loadgroup", "-q", *select, *version.tests],
         cwd=HOME,
-        env=place,
+        env=variables,
         check=False,
     )
     took = f"{(time.monotonic() - began) / 60:.0f} min"
@@ -253,13 +253,13 @@ def _run(version: Version, processes: str) -> str:
 
 def _installed(version: Version) -> Path:
     """Return the programs' folder, reinstalling it if it is incomplete or was built for other requirements."""
-    place = FOLDER / version.name
-    ready, project = place / "ready", (HOME / "pyproject.toml").read_text()
-    if not ready.exists() or ((place / "venv").exists() and ready.read_text() != project):
-        shutil.rmtree(place, ignore_errors=True)
-        version.install(version.package, place)
+    folder = FOLDER / version.name
+    ready, project = folder / "ready", (HOME / "pyproject.toml").read_text()
+    if not ready.exists() or ((folder / "venv").exists() and ready.read_text() != project):
+        shutil.rmtree(folder, ignore_errors=True)
+        version.install(version.package, folder)
         ready.write_text(project)
-    return place / "bin"
+    return folder / "bin"
 
 
 if __name__ == "__main__":

@@ -67,9 +67,9 @@ class Served:
     def environment(self) -> str:
         """The environment's id, which is its store's namespace."""
         with closing(Database(self.database)) as database, database.read() as connection:
-            place = tenants.find_scope(connection, APPLICATION, APPLICATION, ENVIRONMENT)
-        assert place is not None
-        return place.environment_id
+            scope = tenants.find_scope(connection, APPLICATION, APPLICATION, ENVIRONMENT)
+        assert scope is not None
+        return scope.environment_id
 
     @contextmanager
     def another(self, arguments: Sequence[str] = SERVER, **variables: str) -> Iterator[Served]:

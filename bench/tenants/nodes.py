@@ -105,7 +105,7 @@ def peak(at: Served) -> None:
 
     def measure(*servers: Served) -> float:
         with ExitStack() as stack:
-            floods = [stack.enter_context(Flood(place, f"peak{i}")) for i, place in enumerate(servers)]
+            floods = [stack.enter_context(Flood(node, f"peak{i}")) for i, node in enumerate(servers)]
             used = processor(at.process.pid)
             time.sleep(SECONDS)
             used = processor(at.process.pid) - used

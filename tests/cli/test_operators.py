@@ -19,8 +19,8 @@ class Shell:
         self.url = url
         self.app = App(url)
 
-    def __call__(self, *words: str) -> Result:
-        return CliRunner().invoke(cli, [*words, "--url", self.url], catch_exceptions=False)
+    def __call__(self, *arguments: str) -> Result:
+        return CliRunner().invoke(cli, [*arguments, "--url", self.url], catch_exceptions=False)
 
     def put(self, **options: object) -> str:
         return self.app.ref("h", queue="q").using(**options).enqueue().id  # type: ignore[arg-type]
@@ -145,13 +145,13 @@ def test_limit_is_listed_paused_and_resumed(shell: Shell) -> None:
 def test_live_partition_is_configured(shell: Shell) -> None:
     assert shell("partition", "configure", "q", "p", "--weight", "2").exit_code == 3
     shell.put(partition="p")
-    for words in ((), ("--weight", "0"), ("--max-running", "many")):
-        assert shell("partition", "configure", "q", "p", *words).exit_code == 2
-    for words, expected in (
+    for arguments in ((), ("--weight", "0"), ("--max-running", "many")):
+        assert shell("partition", "configure", "q", "p", *arguments).exit_code == 2
+    for arguments, expected in (
         ("--weight 3 --max-running 2", (3, 2)),
         ("--weight 4", (4, 2)),
         ("--max-running none", (4, None)),
     ):
-        shell("partition", "configure", "q", "p", *words.split())
+        shell("partition", "configure", "q", "p", *arguments.split())
         info = shell.app.partition("q", "p").info()
         assert (info.weight, info.max_running) == expected

@@ -20,10 +20,10 @@ def apps(project: Path) -> None:
         (project / f"{place}.py").write_text(source)
 
 
-def name_in(place: str, setting: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def name_in(source: str, setting: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Let the environment or the project name an app or a URL."""
-    value = f"{place}:app" if setting == "app" else f"sqlite:///{place}_url.db"
-    if place == "environment":
+    value = f"{source}:app" if setting == "app" else f"sqlite:///{source}_url.db"
+    if source == "environment":
         monkeypatch.setenv(f"TASKMQ_{setting.upper()}", value)
     else:
         with Path("pyproject.toml").open("a") as file:

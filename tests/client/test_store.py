@@ -346,9 +346,9 @@ def test_a_server_that_is_too_old_is_named() -> None:
     with HTTPServer((LOOPBACK, 0), Old) as old:
         Thread(target=old.serve_forever, daemon=True).start()
         url = f"http://{LOOPBACK}:{old.server_port}"
-        for place in (url, f"{url}/other"):
+        for target_url in (url, f"{url}/other"):
             with pytest.raises(ConfigError, match="upgrade the server"):
-                App(place, credentials=Credentials(token=TOKEN)).store  # noqa: B018
+                App(target_url, credentials=Credentials(token=TOKEN)).store  # noqa: B018
         old.shutdown()
     with pytest.raises(TransportUnavailable):
         ServerStore(partial(Client, url, Credentials(token=TOKEN), max_retries=0))

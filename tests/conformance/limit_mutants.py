@@ -75,10 +75,10 @@ def _release_own(store: Any, task: TaskRecord) -> None:
         task.queue.limits.release(task.limit)
 
 
-def _lost_without_release(original: Any, store: Any, task: TaskRecord, *rest: Any) -> None:
+def _lost_without_release(original: Any, store: Any, task: TaskRecord, *args: Any) -> None:
     limit, task.limit = task.limit, None
     try:
-        original(store, task, *rest)
+        original(store, task, *args)
     finally:
         task.limit = limit
 
@@ -299,13 +299,13 @@ def parallel_partition_waits_for_its_parked_task(patch: pytest.MonkeyPatch) -> N
 @mutant("parking")
 def parked_tasks_do_not_expire(patch: pytest.MonkeyPatch) -> None:
     def expire(original: Any, store: Any, queue: QueueRecord, now: int, limit: int) -> int:
-        kept = [at for at in queue.expiring if queue.tasks[at[1]].place == TaskRecord.PARKED]
-        for at in kept:
+        parked_entries = [at for at in queue.expiring if queue.tasks[at[1]].place == TaskRecord.PARKED]
+        for at in parked_entries:
             queue.expiring.remove(at)
         try:
             return int(original(store, queue, now, limit))
         finally:
-            queue.expiring.update(kept)
+            queue.expiring.update(parked_entries)
 
     wrap(patch, MemoryTransport, "_expire", expire)
 
@@ -343,8 +343,8 @@ def key_rate_of_each_rate_its_own(patch: pytest.MonkeyPatch) -> None:
     """Tasks with different rates share no bucket."""
     booked: dict[tuple[int, Rate], int] = {}
 
-    def start(original: Any, key: LimitedKey[Any], limit: Limit, *rest: Any) -> None:
-        original(key, limit, *rest)
+    def start(original: Any, key: LimitedKey[Any], limit: Limit, *args: Any) -> None:
+        original(key, limit, *args)
         if limit.pace is not None:
             at = (id(key), limit.pace)
             booked[at] = key_rate.book(limit.pace, booked.get(at, 0), key.now)
@@ -363,7 +363,7 @@ def key_rate_of_each_rate_its_own(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("key_rates")
 def key_rate_token_is_not_passed_on(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Limits, "open", lambda limits, queue, most: 0)
+    patch.setattr(Limits, "open", lambda limits, queue, maximum: 0)
 
 
 @mutant("key_rates")
@@ -426,10 +426,10 @@ def partition_max_running_ignored(patch: pytest.MonkeyPatch) -> None:
 @mutant("partition_limits")
 def partition_max_running_set_by_the_first_task_only(patch: pytest.MonkeyPatch) -> None:
     def enter(original: Any, queue: QueueRecord, task: TaskRecord) -> None:
-        most = queue.partition_for(task.code).max_running
+        max_running = queue.partition_for(task.code).max_running
         original(queue, task)
-        if most is not None and task.partition is not None and task.partition is not queue.plain:
-            task.partition.max_running = most
+        if max_running is not None and task.partition is not None and task.partition is not queue.plain:
+            task.partition.max_running = max_running
             queue.update_eligibility(task.partition)
 
     wrap(patch, QueueRecord, "enter", enter)

@@ -140,7 +140,7 @@ def interval_counts_from_the_last_restart(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("schedules")
 def skipped_time_fires_an_hour_later(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(cron, "_exists", lambda wall, place: True)
+    patch.setattr(cron, "_exists", lambda wall, zone: True)
 
 
 # ── what the task is like ──

@@ -13,10 +13,10 @@ from taskmq.transport.registry import open_store
 from tests.sizes import size
 
 
-def _opened(clock: FakeClock, place: Path) -> Store:
+def _opened(clock: FakeClock, folder: Path) -> Store:
     need_mysqldb()
     server = mariadb_server()
-    return open_store(server.url(server.place(str(place)), scheme="mariadb+mysqldb"), clock=clock)
+    return open_store(server.url(server.place(str(folder)), scheme="mariadb+mysqldb"), clock=clock)
 
 
 FAMILIES = ("publish", "idempotency", "settle", "runs", "limits")

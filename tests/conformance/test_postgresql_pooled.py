@@ -12,9 +12,9 @@ from taskmq.transport.registry import open_store
 from tests.sizes import size
 
 
-def _opened(clock: FakeClock, place: Path) -> Store:
+def _opened(clock: FakeClock, folder: Path) -> Store:
     pooler = pgbouncer()
-    return open_store(pooler.url(pooler.server.place(str(place)), prepared="off"), clock=clock)
+    return open_store(pooler.url(pooler.server.place(str(folder)), prepared="off"), clock=clock)
 
 
 FAMILIES = ("publish", "order", "turns", "settle", "leases", "limits", "watch", "processes", "checkpoints")

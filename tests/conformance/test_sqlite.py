@@ -3,4 +3,4 @@
 from taskmq.testing.conformance import conformance
 from taskmq.transport.registry import open_store
 
-globals().update(conformance(lambda clock, place: open_store(f"sqlite:///{place}/q.db?synchronous=off", clock=clock)))
+globals().update(conformance(lambda clock, folder: open_store(f"sqlite:///{folder}/q.db?synchronous=off", clock=clock)))

@@ -6,8 +6,8 @@ from taskmq.transport.registry import open_store
 FAMILIES = ("idempotency", "limits", "parking", "stats", "watch", "control", "locks", "workers", "lifecycle")
 globals().update(
     conformance(
-        lambda clock, place: open_store(
-            f"sqlite:///{place.parent}/q.db?synchronous=off", namespace=place.name, clock=clock
+        lambda clock, folder: open_store(
+            f"sqlite:///{folder.parent}/q.db?synchronous=off", namespace=folder.name, clock=clock
         ),
         FAMILIES,
     )

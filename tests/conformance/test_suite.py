@@ -30,7 +30,7 @@ from tests.conformance import (  # noqa: F401
 from tests.conformance.mutants import MUTANTS
 
 
-def memory(clock: FakeClock, place: Path) -> MemoryTransport:
+def memory(clock: FakeClock, folder: Path) -> MemoryTransport:
     return MemoryTransport(clock)
 
 
@@ -39,7 +39,7 @@ def limited(limitations: Mapping[str, str]) -> Callable[[FakeClock, Path], Memor
         pass
 
     Limited.limitations = limitations
-    return lambda clock, place: Limited(clock)
+    return lambda clock, folder: Limited(clock)
 
 
 @pytest.mark.parametrize("name", MUTANTS)
@@ -81,8 +81,8 @@ def test_a_limitation_must_name_a_scenario_and_a_reason(limitations: Mapping[str
 def test_a_store_that_is_not_shared_is_not_opened_twice(tmp_path: Path) -> None:
     opened: list[Path] = []
 
-    def factory(clock: FakeClock, place: Path) -> MemoryTransport:
-        opened.append(place)
+    def factory(clock: FakeClock, folder: Path) -> MemoryTransport:
+        opened.append(folder)
         return MemoryTransport(clock)
 
     with pytest.raises(pytest.skip.Exception, match="not shared"):
@@ -91,23 +91,26 @@ def test_a_store_that_is_not_shared_is_not_opened_twice(tmp_path: Path) -> None:
 
 
 def test_each_test_gets_own_directory(tmp_path: Path) -> None:
-    places: list[Path] = []
+    folders: list[Path] = []
 
-    def factory(clock: FakeClock, place: Path) -> MemoryTransport:
-        assert list(place.iterdir()) == []
-        places.append(place)
+    def factory(clock: FakeClock, folder: Path) -> MemoryTransport:
+        assert list(folder.iterdir()) == []
+        folders.append(folder)
         return MemoryTransport(clock)
 
     for name in ("test_publish_of_nothing_is_harmless", "test_settle_of_nothing_is_harmless"):
         conformance(factory)[name](tmp_path)
-    assert len(set(places)) == 2
-    assert all(re.fullmatch(r"[a-z][a-z0-9]{1,30}", place.name) for place in places)
+    assert len(set(folders)) == 2
+    assert all(re.fullmatch(r"[a-z][a-z0-9]{1,30}", folder.name) for folder in folders)
 
 
 def test_supports_chooses_families() -> None:
     tests = conformance(memory, supports=["order", "locks"])
-    wanted = {f"test_{name}" for name in scenarios(["order", "locks"])}
-    assert set(tests) == wanted | {"test_limitations_name_scenarios_that_exist", "test_capabilities_are_as_declared"}
+    expected_names = {f"test_{name}" for name in scenarios(["order", "locks"])}
+    assert set(tests) == expected_names | {
+        "test_limitations_name_scenarios_that_exist",
+        "test_capabilities_are_as_declared",
+    }
     with pytest.raises(ValueError, match="unknown scenario family: odrer"):
         conformance(memory, supports=["odrer"])
 
@@ -129,9 +132,9 @@ def test_conformance_page_names_existing_scenarios() -> None:
     rows = re.findall(
         r"^\| (?!---|rule)(.*) \| (.*) \|$", page.split("## Rules that are tested elsewhere")[0], re.MULTILINE
     )
-    named = {sentence: re.findall(r"`(\w+)`", cell) for sentence, cell in rows}
-    assert [sentence for sentence, names in named.items() if not names] == []
-    assert sorted({name for names in named.values() for name in names} - set(scenarios())) == []
+    scenarios_by_sentence = {sentence: re.findall(r"`(\w+)`", cell) for sentence, cell in rows}
+    assert [sentence for sentence, names in scenarios_by_sentence.items() if not names] == []
+    assert sorted({name for names in scenarios_by_sentence.values() for name in names} - set(scenarios())) == []
 
 
 def test_every_scenario_states_its_promise() -> None:

@@ -57,7 +57,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def test_manual_is_self_contained(site: Path) -> None:
     for page in site.rglob("*.html"):
         loaded = re.findall(r"<(?:script|img|link)\b[^>]*(?:src|href)=\"([^\"]+)", page.read_text())
-        assert [place for place in loaded if "//" in place] == []
+        assert [resource_url for resource_url in loaded if "//" in resource_url] == []
 
 
 @pytest.mark.xdist_group("site")

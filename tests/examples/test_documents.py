@@ -131,7 +131,7 @@ def test_manifests_run_valid_taskmq_commands() -> None:
     pods = [manifest["spec"]["template"]["spec"] for manifest in manifests if manifest["kind"] == "Deployment"]
     commands = [pod["containers"][0]["command"] for pod in pods]
     names = []
-    for _, name, *arguments in (words for words in commands if words[0] == "taskmq"):
+    for _, name, *arguments in (arguments for arguments in commands if arguments[0] == "taskmq"):
         subcommand = cli.get_command(None, name)
         subcommand.make_parser(subcommand.context_class(subcommand)).parse_args(arguments)
         names.append(name)

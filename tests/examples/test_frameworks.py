@@ -34,9 +34,9 @@ def load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Load]:
         example.tasks.close()
 
 
-def wait(example: Any, place: str) -> None:
+def wait(example: Any, status_url: str) -> None:
     """Until the task of this URL has ended."""
-    assert example.tasks.store.watch(place.rpartition("/")[2], 60)
+    assert example.tasks.store.watch(status_url.rpartition("/")[2], 60)
 
 
 @contextmanager
@@ -58,9 +58,9 @@ def test_fastapi_example_runs_task(load: Load) -> None:
             response = client.post("/orders/7/invoice")
             assert response.status_code == 202
             assert client.post("/orders/7/invoice").json() == response.json()
-            place = response.json()["status"]
-            wait(example, place)
-        status = client.get(place).json()
+            status_url = response.json()["status"]
+            wait(example, status_url)
+        status = client.get(status_url).json()
         assert (status["state"], status["result"], "args" in status) == ("SUCCEEDED", "/invoices/7.pdf", False)
         assert client.get("/tasks/7").status_code == 404
 
@@ -69,8 +69,8 @@ def test_fastapi_with_its_worker_inside(load: Load, monkeypatch: pytest.MonkeyPa
     monkeypatch.setenv("EMBEDDED", "1")
     example = load("examples.with_fastapi")
     with TestClient(example.api) as client:
-        place = client.post("/orders/7/invoice").json()["status"]
-        wait(example, place)
+        status_url = client.post("/orders/7/invoice").json()["status"]
+        wait(example, status_url)
 
 
 def test_flask_example_runs_task(load: Load, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -78,7 +78,7 @@ def test_flask_example_runs_task(load: Load, monkeypatch: pytest.MonkeyPatch) ->
     example = load("examples.with_flask")
     client = example.create_app().test_client()
     with worker("flask", "--app", "examples.with_flask", "taskmq", "worker", "examples.with_flask:tasks"):
-        place = client.post("/orders/7").json["receipt"]
-        wait(example, place)
-    assert client.get(place).json == {"state": "SUCCEEDED", "result": "Ada's shop thanks you for order 7"}
+        status_url = client.post("/orders/7").json["receipt"]
+        wait(example, status_url)
+    assert client.get(status_url).json == {"state": "SUCCEEDED", "result": "Ada's shop thanks you for order 7"}
     assert client.get("/tasks/7").status_code == 404

@@ -140,10 +140,10 @@ def test_only_the_annotated_field_is_encrypted_even_in_a_subclass_or_an_untyped_
 @pytest.mark.parametrize("store", ["sqlite", "postgresql", "redis"])
 def test_no_feature_stores_or_logs_plaintext(store, tmp_path, caplog):
     caplog.set_level(logging.DEBUG, "taskmq")
-    place = tmp_path / f"q{abs(hash(tmp_path)):x}"
-    place.mkdir()
+    folder = tmp_path / f"q{abs(hash(tmp_path)):x}"
+    folder.mkdir()
     app = App("memory://", encryption_keys=[KEY], task_log=True)
-    app._store = STORES[store](None, place)
+    app._store = STORES[store](None, folder)
 
     @app.task
     def echo(text: Secret) -> Secret:
@@ -194,7 +194,7 @@ def test_no_feature_stores_or_logs_plaintext(store, tmp_path, caplog):
         task_ids = [task.id for task in app.tasks()]
         stored = repr([app.store.get(task_ids), app.store.load_checkpoints(task_ids), app.store.schedules()]).encode()
         if store == "sqlite":
-            stored = b"".join(path.read_bytes() for path in place.rglob("*") if path.is_file())
+            stored = b"".join(path.read_bytes() for path in folder.rglob("*") if path.is_file())
     assert b"$encrypted" in stored
     assert SECRET.encode() not in stored
     assert SECRET not in caplog.text

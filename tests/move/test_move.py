@@ -152,8 +152,8 @@ def check(old: Store, new: Store, model: Store, clock: FakeClock) -> None:
 def test_killed_move_is_repeated(source: str, target: str, tmp_path: Path) -> None:
     """Killed between its steps and repeated, a move loses and doubles nothing, from and to each kind of store."""
     clock, folders = FakeClock(), [tmp_path / name for name in ("a", "b")]
-    for place in folders:
-        place.mkdir()
+    for folder in folders:
+        folder.mkdir()
     with (
         closing(STORES[source](clock, folders[0])) as old,
         closing(STORES[target](clock, folders[1])) as new,
@@ -217,8 +217,8 @@ def drain(store: Store) -> list[str]:
 @pytest.mark.parametrize(("source", "target"), list(pairwise(RING)))
 def test_partition_in_both_stores_runs_in_order_of_acceptance(source: str, target: str, tmp_path: Path) -> None:
     clock, folders = FakeClock(), [tmp_path / name for name in ("merge-a", "merge-b")]
-    for place in folders:
-        place.mkdir()
+    for folder in folders:
+        folder.mkdir()
     with closing(STORES[source](clock, folders[0])) as old, closing(STORES[target](clock, folders[1])) as new:
         ids = interleave(old, new, clock)
         move = Move(moving(old), moving(new), batch=BATCH)

@@ -88,7 +88,7 @@ def needed(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def test_the_quick_start_runs_from_each_package(
     source: str, built: tuple[Path, Path], needed: Path, tmp_path: Path
 ) -> None:
-    place = {"wheel": str(built[0]), "sdist": str(built[1]), "git": f"git+file://{ROOT}"}[source]
+    requirement = {"wheel": str(built[0]), "sdist": str(built[1]), "git": f"git+file://{ROOT}"}[source]
     pip = (
         sys.executable,
         "-m",
@@ -99,7 +99,7 @@ def test_the_quick_start_runs_from_each_package(
         "--no-index",
         "--no-compile",
     )
-    run(tmp_path, *pip, "--no-deps", "--no-build-isolation", "--target", tmp_path / "installed", place)
+    run(tmp_path, *pip, "--no-deps", "--no-build-isolation", "--target", tmp_path / "installed", requirement)
     (code,) = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
     (tmp_path / "shop.py").write_text(code)
     paths = {"PYTHONPATH": f"{tmp_path / 'installed'}{os.pathsep}{needed}"}

@@ -47,10 +47,10 @@ ANSWERS = [
 """Zone, expression, after, the next five; local times of 2027. By brute force over zoneinfo, and no cron library."""
 
 
-@pytest.mark.parametrize(("place", "expression", "after", "expected"), [(*row[:3], row[3:]) for row in ANSWERS])
-def test_fire_times_across_dst_changes(place: str, expression: str, after: str, expected: tuple[str, ...]) -> None:
+@pytest.mark.parametrize(("zone_name", "expression", "after", "expected"), [(*row[:3], row[3:]) for row in ANSWERS])
+def test_fire_times_across_dst_changes(zone_name: str, expression: str, after: str, expected: tuple[str, ...]) -> None:
     """A fixed time fires once a day, whatever the clocks do; a running one whenever they show a match."""
-    zone = ZoneInfo(place)
+    zone = ZoneInfo(zone_name)
     start = datetime.fromisoformat(f"2027-{after}").replace(tzinfo=zone)
     actual = [at.astimezone(zone).isoformat(" ", "minutes")[5:] for at in islice(ticks(expression, zone, start), 5)]
     assert [at if "+" in text else at[:11] for at, text in zip(actual, expected, strict=True)] == list(expected)

@@ -42,13 +42,13 @@ def _taken(picks: Sequence[claim.Pick]) -> list[tuple[str, claim.Key, float]]:
 def test_top_ranked_queues_give_same_claims_as_all(specs: list[Wanted], n: int) -> None:
     want = _taken(claim.choose([_queue(number, spec) for number, spec in enumerate(specs)], n))
     queues = [_queue(number, spec) for number, spec in enumerate(specs)]
-    got: list[claim.Pick] = []
-    while len(got) < len(want):
+    actual_picks: list[claim.Pick] = []
+    while len(actual_picks) < len(want):
         turns = in_turn(_line(queue) for queue in queues if queue.best() is not None)
-        wished = n - len(got)
+        wished = n - len(actual_picks)
         chosen = {line.name for line in turns[:wished]}.union(q.name for q in queues if specs[int(q.name[1:])][4])
         unopened = turns[wished] if len(turns) > wished else None
         picks = claim.choose([queue for queue in queues if queue.name in chosen], wished, unopened=unopened)
         assert picks, "a claim took nothing, and so would the next"
-        got += picks
-    assert _taken(got) == want
+        actual_picks += picks
+    assert _taken(actual_picks) == want

@@ -84,12 +84,12 @@ class Running:
         """A new token of an environment, and the environment's id; all bootstrap scopes if none are named."""
         token_grants = grants or tuple(Grant(scope) for scope in (*BOOTSTRAP, *WORKER))
         with self.database.write() as connection:
-            place = tenants.make_scope(connection, application, namespace, environment)
-            tenants.make_queue(connection, place.environment_id, "initial")
-            created = tenants.make_token(connection, place.environment_id, "test", token_grants, expires_at)
+            scope = tenants.make_scope(connection, application, namespace, environment)
+            tenants.make_queue(connection, scope.environment_id, "initial")
+            created = tenants.make_token(connection, scope.environment_id, "test", token_grants, expires_at)
         if hasattr(self, "application"):
             self.application.node._finish_changes()
-        return created.token, place.environment_id
+        return created.token, scope.environment_id
 
     def tenant(self, name: str) -> Running:
         """Return a view of the same server for a new environment."""

@@ -69,14 +69,14 @@ def stop_server() -> None:
     _places.clear()
 
 
-def _enter(clock: FakeClock, place: Path) -> tuple[str, str]:
-    if place not in _places:
+def _enter(clock: FakeClock, folder: Path) -> tuple[str, str]:
+    if folder not in _places:
         server = _server()
         with server.database.write() as connection:
-            environment = tenants.make_scope(connection, "app", "ns", place.name).environment_id
+            environment = tenants.make_scope(connection, "app", "ns", folder.name).environment_id
             grants = [Grant(scope) for scope in (*BOOTSTRAP, *WORKER)]
             token = tenants.make_token(connection, environment, "test", grants, None).token
-        _places[place] = token, environment
+        _places[folder] = token, environment
         opened = server.application.node.stores._open
         opened[environment] = cast(
             ServingStore, open_store(server.settings.database_url, namespace=environment, clock=clock)
@@ -84,14 +84,14 @@ def _enter(clock: FakeClock, place: Path) -> tuple[str, str]:
         while len(_places) > PLACES:
             _, (_, old) = _places.popitem(last=False)
             opened.pop(old).close()
-    return _places[place]
+    return _places[folder]
 
 
 class SteeredStore(ServerStore):
     """The store of a place, with a hand on its server."""
 
-    def __init__(self, clock: FakeClock, place: Path) -> None:
-        token, self._environment = _enter(clock, place)
+    def __init__(self, clock: FakeClock, folder: Path) -> None:
+        token, self._environment = _enter(clock, folder)
         super().__init__(partial(Client, _server().url, Credentials(token=token)))
 
     @property

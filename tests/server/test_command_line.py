@@ -270,8 +270,8 @@ def test_quotas_are_set_and_shown_for_an_application(migrated: Path) -> None:
     assert (code, out.splitlines()[1:5]) == (
         0, ["max_queued\t\t", "max_running\t3\t", "connections\t\t", "submit_rate\t\t"],
     )  # fmt: skip
-    place = ("admin", "environment", "create", "--application", "payer", "--namespace", "its", "test")
-    assert run(migrated, *place)[0] == 0
+    arguments = ("admin", "environment", "create", "--application", "payer", "--namespace", "its", "test")
+    assert run(migrated, *arguments)[0] == 0
     printed = json.loads(run(migrated, *limits, "--json")[1])
     assert printed["application"]["start_rate"] == {"count": 5, "period_ms": 60_000, "burst": 5}
     assert printed["usage"] == {"queued": 0, "running": 0, "connections": 0, "submits": None, "starts": 0}

@@ -172,7 +172,7 @@ def test_progress_is_answered_like_a_renewal(own: Running, worker: Socket) -> No
 
 
 @pytest.mark.parametrize(
-    ("kind", "fields", "place"),
+    ("kind", "fields", "field"),
     [
         ("claim", {"queues": [], "n": 1}, "queues"),
         ("claim", {"queues": ["initial"] * 65, "n": 1}, "queues"),
@@ -191,11 +191,11 @@ def test_progress_is_answered_like_a_renewal(own: Running, worker: Socket) -> No
         ("nonsense", {}, "type"),
     ],
 )
-def test_invalid_message_error_names_field(server: Running, kind: str, fields: dict[str, Any], place: str) -> None:
+def test_invalid_message_error_names_field(server: Running, kind: str, fields: dict[str, Any], field: str) -> None:
     with Socket(server) as worker:
         worker.hello()
         reply = worker.ask(kind, **fields)
-        assert (reply["type"], reply["code"], reply["field"]) == ("error", "INVALID_ARGUMENT", place)
+        assert (reply["type"], reply["code"], reply["field"]) == ("error", "INVALID_ARGUMENT", field)
         assert worker.ask("renew", items=[])["type"] == "renewed"
 
 

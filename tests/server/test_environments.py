@@ -68,8 +68,8 @@ def test_environment_management_is_limited_to_own_application(server: Running, o
     listed = {item["environment_id"] for item in pages(owner, "/v1/environments")}
     assert {environment_id, owner.environment} <= listed
     assert foreign not in listed
-    taken = http.post("/v1/environments", json={"namespace": "rival", "environment": "x"})
-    assert error(taken) == (409, "ALREADY_EXISTS", "namespace")
+    conflict = http.post("/v1/environments", json={"namespace": "rival", "environment": "x"})
+    assert error(conflict) == (409, "ALREADY_EXISTS", "namespace")
     new = {"name": "t", "scopes": [READ]}
     for response in (
         http.get(f"/v1/environments/{foreign}"),

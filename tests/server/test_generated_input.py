@@ -77,12 +77,12 @@ def test_random_requests_never_cause_server_error(server: Running, seed: int) ->
     for path, operations in document["paths"].items():
         for method, operation in operations.items():
             for _ in range(12):
-                place, query, headers = path, {}, {"Content-Type": "application/json"}
+                filled_path, query, headers = path, {}, {"Content-Type": "application/json"}
                 for parameter in operation["parameters"]:
                     value = made(parameter["schema"], components, rng)
                     if parameter["in"] == "path":
                         text = rng.choice([*ids, "x", "%00"])
-                        place = place.replace(f"{{{parameter['name']}}}", text)
+                        filled_path = filled_path.replace(f"{{{parameter['name']}}}", text)
                     elif parameter["in"] == "query":
                         query[parameter["name"]] = "0" if parameter["name"] == "wait_ms" else str(value)
                     else:
@@ -94,11 +94,11 @@ def test_random_requests_never_cause_server_error(server: Running, seed: int) ->
                     content = json.dumps(made(schema, components, rng)).encode("utf-8", "surrogatepass")
                 some_parameters = {name: query[name] for name in query if rng.random() < 0.4}
                 with own.http.stream(
-                    method.upper(), place, params=some_parameters, content=content, headers=headers
+                    method.upper(), filled_path, params=some_parameters, content=content, headers=headers
                 ) as response:
                     is_endless = response.headers.get("content-type") == "text/event-stream"
                     text = "" if is_endless else response.read().decode()
-                assert response.status_code < 500, (method, place, some_parameters, content, text)
+                assert response.status_code < 500, (method, filled_path, some_parameters, content, text)
                 documented = {*operation["responses"], "404"}
-                assert str(response.status_code) in documented, (method, place, some_parameters, content, text)
+                assert str(response.status_code) in documented, (method, filled_path, some_parameters, content, text)
     own.http.close()

@@ -27,9 +27,9 @@ def test_environments_share_connections_and_nothing_else(kind: str, tmp_path: Pa
     url = database(kind, tmp_path)
     migrations.up(url)
 
-    def use(place: str) -> int:
-        stores.of(place).maintain(Maintain())
-        assert not stores.of(place).wait(Wait(queues=["q"], timeout=0.001))
+    def use(environment_name: str) -> int:
+        stores.of(environment_name).maintain(Maintain())
+        assert not stores.of(environment_name).wait(Wait(queues=["q"], timeout=0.001))
         return len(os.listdir("/proc/self/fd"))
 
     with closing(Stores(url)) as stores:
@@ -57,11 +57,11 @@ def test_sweep_finds_due_work_among_many_environments(tmp_path: Path, monkeypatc
         definition = {"task": task, "trigger": {"type": "interval", "every_ms": 1000}}
         assert tenants[1].http.post("/v1/schedules", json={"name": "s", "definition": definition}).status_code == 201
 
-        def state(place: Running) -> list[str]:
-            return [item["state"] for item in place.http.get("/v1/tasks").json()["data"]["items"]]
+        def state(tenant: Running) -> list[str]:
+            return [item["state"] for item in tenant.http.get("/v1/tasks").json()["data"]["items"]]
 
         until(lambda: tenants[0].task(expiring["task_id"])["state"] == "EXPIRED")
         until(lambda: state(tenants[1]))
         assert state(tenants[2]) == []
-        for place in tenants:
-            place.http.close()
+        for tenant in tenants:
+            tenant.http.close()

@@ -58,7 +58,7 @@ def test_quotas_are_set_and_shown_with_what_is_used(team: Running) -> None:
 
 
 @pytest.mark.parametrize(
-    ("body", "place"),
+    ("body", "field"),
     [
         ({"max_queued": 0}, "max_queued"),
         ({"max_running": -1}, "max_running"),
@@ -70,8 +70,8 @@ def test_quotas_are_set_and_shown_with_what_is_used(team: Running) -> None:
         ({"max_sleeping": 5}, "max_sleeping"),
     ],
 )
-def test_a_bad_quota_is_refused_by_its_name(team: Running, body: dict[str, Any], place: str) -> None:
-    assert error(team.http.put("/v1/limits/application", json=body)) == (400, "INVALID_ARGUMENT", place)
+def test_a_bad_quota_is_refused_by_its_name(team: Running, body: dict[str, Any], field: str) -> None:
+    assert error(team.http.put("/v1/limits/application", json=body)) == (400, "INVALID_ARGUMENT", field)
     assert team.http.get("/v1/limits").json()["data"]["application"]["revision"] == 0
 
 

@@ -52,8 +52,8 @@ def test_imminent_timeout_does_not_shorten_other_leases(own: Running, worker: So
 def test_repeated_start_and_finish_are_idempotent(own: Running, worker: Socket) -> None:
     own.submit("k")
     task = worker.take()
-    again = worker.ask("start", **token(task))
-    assert (again["type"], again["attempt"], again["repeated"]) == ("started", 1, True)
+    second_start = worker.ask("start", **token(task))
+    assert (second_start["type"], second_start["attempt"], second_start["repeated"]) == ("started", 1, True)
     assert worker.ask("start", task_id=task["task_id"], epoch=7)["code"] == "LEASE_LOST"
     end = {**token(task), "outcome": "retry", "delay_ms": 60_000, "error": {"type": "E", "message": "m"}}
     first = worker.ask("finish", **end)

@@ -70,9 +70,9 @@ def test_closed_queues_have_their_turns(
     monkeypatch.setattr(many_queues, "EXTRA_QUEUES", 0)
     for seed in range(size(1 + programs // 5, programs)):
         clock, dice = FakeClock(), random.Random(seed)
-        place = tmp_path / str(seed)
-        place.mkdir()
-        with closing(STORES["memory"](clock, place)) as model, closing(STORES[name](clock, place)) as store:
+        folder = tmp_path / str(seed)
+        folder.mkdir()
+        with closing(STORES["memory"](clock, folder)) as model, closing(STORES[name](clock, folder)) as store:
             _run(model, store, clock, dice)
             store.flush()
 

@@ -24,9 +24,9 @@ PROGRAMS = [
 def test_partitions_are_claimed_like_the_memory_model(name: str, programs: int, tmp_path: Path) -> None:
     for seed in range(size(1 + programs // 8, programs)):
         clock = FakeClock()
-        place = tmp_path / uuid.uuid4().hex
-        place.mkdir()
-        store = STORES[name](clock, place)
+        folder = tmp_path / uuid.uuid4().hex
+        folder.mkdir()
+        store = STORES[name](clock, folder)
         try:
             Program(seed, MemoryTransport(clock=clock), store, clock).run(40)
         except AssertionError as error:

@@ -50,13 +50,13 @@ def account(request: pytest.FixtureRequest) -> Iterator[Account]:
         server.stop()
         return
     side = shared_server(request.param)
-    place, user = side.new_location(), side.create_password_user()
+    location, user = side.new_location(), side.create_password_user()
     if request.param == "postgresql":
         change = "ALTER ROLE secret SUPERUSER PASSWORD '{}'"
         close = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename='secret'"
         restore = "ALTER ROLE secret NOSUPERUSER PASSWORD 'right'"
     else:
-        side.execute(f"GRANT ALL ON {place}.* TO secret@localhost")
+        side.execute(f"GRANT ALL ON {location}.* TO secret@localhost")
         change, close, restore = "ALTER USER secret@localhost IDENTIFIED BY '{}'", None, "DROP USER secret@localhost"
 
     def rotate(password: str) -> None:
@@ -64,9 +64,9 @@ def account(request: pytest.FixtureRequest) -> Iterator[Account]:
         if close:
             side.execute(close)
         else:
-            side.kill_sessions(place, 100)
+            side.kill_sessions(location, 100)
 
-    yield Account(side.url(place, user=user), rotate)
+    yield Account(side.url(location, user=user), rotate)
     side.execute(restore)
 
 

@@ -48,9 +48,9 @@ def test_claims_that_open_few_queues_follow_the_rule(
 
 def _run(name: str, program: dict[str, Any], tmp_path: Path) -> None:
     clock = FakeClock()
-    place = tmp_path / uuid.uuid4().hex
-    place.mkdir()
-    store = STORES[name](clock, place)
+    folder = tmp_path / uuid.uuid4().hex
+    folder.mkdir()
+    store = STORES[name](clock, folder)
     try:
         Program(program, store, clock, together=name not in IN_PROCESS).run()
         store.flush()

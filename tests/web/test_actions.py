@@ -194,9 +194,9 @@ def test_read_only_user_cannot_act(app: App) -> None:
 )
 def test_redirect_stays_within_dashboard(app: App, back: str) -> None:
     with opened(app) as visitor:
-        place = visitor.post("/do/pause_queue", queue="mail", back=back).headers["location"]
-    assert place.startswith("/")
-    assert not place.startswith(("//", "/\\"))
+        redirect = visitor.post("/do/pause_queue", queue="mail", back=back).headers["location"]
+    assert redirect.startswith("/")
+    assert not redirect.startswith(("//", "/\\"))
 
 
 def test_every_action_is_logged(app: App, caplog: pytest.LogCaptureFixture) -> None:

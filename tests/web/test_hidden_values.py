@@ -28,11 +28,11 @@ OVERRIDE = "\N{RIGHT-TO-LEFT OVERRIDE}"
 
 @pytest.fixture(params=["memory", "sqlite", "redis", "redis-cluster", "postgresql", "mariadb"])
 def app(request, tmp_path):
-    place = tmp_path / f"s{uuid.uuid4().hex}"
-    place.mkdir()
+    folder = tmp_path / f"s{uuid.uuid4().hex}"
+    folder.mkdir()
     with App("memory://") as app:
         app.clock = FakeClock()
-        app._store = STORES[request.param](app.clock, place)
+        app._store = STORES[request.param](app.clock, folder)
         yield app
 
 

@@ -223,7 +223,7 @@ def test_links_stay_where_the_dashboard_is_mounted(app: App) -> None:
     page = dashboard.answer(Request(method="GET", path="/queues/mail", root="/ops/tasks"))
     dashboard.close()
     targets = re.findall(r'(?:href|src|action)="([^"]+)"', page.body.decode())
-    assert {place.split("/")[1:3] == ["ops", "tasks"] for place in targets if not place.startswith("#")} == {True}
+    assert {target.split("/")[1:3] == ["ops", "tasks"] for target in targets if not target.startswith("#")} == {True}
 
 
 def test_task_links_to_its_blocker(app: App) -> None:
@@ -239,7 +239,7 @@ def test_time_zone_persists_across_links(app: App) -> None:
         for link in ("/", "/partitions", "/failures", "/queues/mail"):
             html = visitor.get(f"{link}?tz=Europe/Amsterdam").body.decode()
             targets = re.findall(r'<a[^>]* href="(/[^"]+)"|<form[^>]* method="post" action="([^"]+)"', html)
-            assert all("tz=Europe%2FAmsterdam" in "".join(place) for place in targets)
+            assert all("tz=Europe%2FAmsterdam" in "".join(target) for target in targets)
             searches = re.findall(r"<form(?![^>]*post)[^>]*>.*?</form>", html, re.DOTALL)
             assert searches
             assert all('name="tz" value="Europe/Amsterdam"' in form for form in searches)

@@ -189,14 +189,14 @@ def test_batch_starts_before_an_item_expires(app: App) -> None:
 
 
 def test_store_failure_before_a_call_loses_no_item(site: Callable[..., Site]) -> None:
-    place = site()
-    task = recording(place.app)
-    place.faulty.fail("extend")
-    handles = enqueue(task, range(8), place.app)
-    with place.app.worker():
-        until(lambda: "extend" in place.faulty.faults.items)
+    deployment = site()
+    task = recording(deployment.app)
+    deployment.faulty.fail("extend")
+    handles = enqueue(task, range(8), deployment.app)
+    with deployment.app.worker():
+        until(lambda: "extend" in deployment.faulty.faults.items)
         assert task.calls == []
-        place.faulty.heal()
+        deployment.faulty.heal()
         handles[-1].result(20)
     assert task.calls == [list(range(8))]
 
@@ -290,25 +290,25 @@ def test_coroutine_that_times_out_is_split(app: App) -> None:
 
 
 def test_lost_lease_stops_the_call(site: Callable[..., Site], clock: FakeClock) -> None:
-    place = site(clock, lease=0.3)
+    deployment = site(clock, lease=0.3)
     stopped = threading.Event()
 
     def reaped() -> bool:
         clock.advance(1)
-        place.faulty.inner.maintain(Maintain())
+        deployment.faulty.inner.maintain(Maintain())
         return all(handle.info().state is TaskState.QUEUED for handle in handles)
 
     def behaviour(items: list[int]) -> None:
         if len(task.calls) == 1:
-            place.faulty.hang("extend")
+            deployment.faulty.hang("extend")
             until(reaped)
-            place.faulty.heal()
+            deployment.faulty.heal()
             until(lambda: current().cancelled)
             stopped.set()
 
-    task = recording(place.app, behaviour, ordered_by="x")
-    handles = enqueue(task, range(3), place.app)
-    assert finish(place.app, handles, concurrency=1) == [TaskState.SUCCEEDED] * 3
+    task = recording(deployment.app, behaviour, ordered_by="x")
+    handles = enqueue(task, range(3), deployment.app)
+    assert finish(deployment.app, handles, concurrency=1) == [TaskState.SUCCEEDED] * 3
     assert stopped.is_set()
     assert task.calls == [[0, 1, 2]] * 2
 

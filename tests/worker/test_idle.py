@@ -37,9 +37,9 @@ def redis_script_calls():
 
 
 STORES = {
-    "postgresql": (lambda place: postgres_server().url(postgres_server().place(place)), latest_postgresql_statement),
-    "mariadb": (lambda place: mariadb_server().url(mariadb_server().place(place)), mariadb_commits_and_selects),
-    "redis": (lambda place: redis_server().url(f"{place}:"), redis_script_calls),
+    "postgresql": (lambda name: postgres_server().url(postgres_server().place(name)), latest_postgresql_statement),
+    "mariadb": (lambda name: mariadb_server().url(mariadb_server().place(name)), mariadb_commits_and_selects),
+    "redis": (lambda name: redis_server().url(f"{name}:"), redis_script_calls),
 }
 
 

@@ -79,21 +79,21 @@ def _redis(stack: ExitStack) -> Place:
 def _postgresql(stack: ExitStack) -> Place:
     side = private_server("postgresql")
     assert isinstance(side, Postgres)
-    place = side.new_location()
-    url, user, writer = side.url(place), side.create_password_user(), side.create_writer(place)
+    location = side.new_location()
+    url, user, writer = side.url(location), side.create_password_user(), side.create_writer(location)
     side.execute(f"GRANT {writer} TO {user}")
     for objects, rights in (("TABLES", "SELECT, INSERT, UPDATE, DELETE"), ("SEQUENCES", "USAGE")):
-        side.execute(f"ALTER DEFAULT PRIVILEGES IN SCHEMA {place} GRANT {rights} ON {objects} TO {writer}")
+        side.execute(f"ALTER DEFAULT PRIVILEGES IN SCHEMA {location} GRANT {rights} ON {objects} TO {writer}")
 
     def leave_out(statement: str) -> None:
         side.execute(statement)
-        side.kill_sessions(place, 99)
+        side.kill_sessions(location, 99)
 
     def run(statement: str) -> Do:
         return partial(side.execute, statement)
 
     return Place(
-        side.url(place, user=f"{user}:right"),
+        side.url(location, user=f"{user}:right"),
         side.halt,
         side.start,
         [
@@ -116,20 +116,20 @@ def _postgresql(stack: ExitStack) -> Place:
 def _mariadb(stack: ExitStack) -> Place:
     side = private_server("mariadb")
     assert isinstance(side, Mariadb)
-    place = side.new_location()
-    url, user = side.url(place), side.create_password_user()
-    rights = f"SELECT, INSERT, UPDATE, DELETE ON {place}.*"
+    location = side.new_location()
+    url, user = side.url(location), side.create_password_user()
+    rights = f"SELECT, INSERT, UPDATE, DELETE ON {location}.*"
     side.execute(f"GRANT {rights} TO {user}@localhost")
 
     def leave_out(statement: str) -> None:
         side.execute(statement)
-        side.kill_sessions(place, 99)
+        side.kill_sessions(location, 99)
 
     def run(statement: str) -> Do:
         return partial(side.execute, statement)
 
     return Place(
-        side.url(place, user=f"{user}:right"),
+        side.url(location, user=f"{user}:right"),
         side.halt,
         side.start,
         [
@@ -186,24 +186,26 @@ def test_worker_survives_recoverable_config_errors(name: str, tmp_path: Path) ->
     but not ready. It logs each later fault and recovery once, and then resumes work.
     """
     with ExitStack() as stack:
-        place = PLACES[name](stack)
-        _, hurt, repair = place.ills[-1]
+        backend = PLACES[name](stack)
+        _, hurt, repair = backend.ills[-1]
         hurt()
-        with _worker(place.url, tmp_path) as stopped_worker:
+        with _worker(backend.url, tmp_path) as stopped_worker:
             stopped_worker.send_signal(signal.SIGTERM)
             assert stopped_worker.wait(20) == 0
         repair()
-        place.halt()
-        with _worker(place.url, tmp_path) as worker:
+        backend.halt()
+        with _worker(backend.url, tmp_path) as worker:
             if sys.platform == "linux":
                 assert health.ask(worker.pid, health.ALIVE) == health.ALIVE
                 assert "waiting for its store" in health.ask(worker.pid, health.READY)
-            place.start()
-            with App(place.url) as app:
+            backend.start()
+            with App(backend.url) as app:
                 pack = app.ref("shop.pack")
                 assert pack.enqueue(8).result(timeout=60) == 8
                 assert app.queue("default").stats().config.weight == 2
-                for number, (expected_error, hurt, repair) in enumerate([("", place.halt, place.start), *place.ills]):
+                for number, (expected_error, hurt, repair) in enumerate(
+                    [("", backend.halt, backend.start), *backend.ills]
+                ):
                     hurt()
                     log_lines = _until(worker, expected_error or " WARNING ")
                     repair()

@@ -41,8 +41,8 @@ def test_workflows_add_no_sql_to_ordinary_tasks(server: str | None, tmp_path: Pa
         app = App(f"sqlite:///{tmp_path}/q.db")
         app.store._engine._connection.set_trace_callback(sent.append)  # type: ignore[attr-defined]
     else:
-        place = shared_server(server)
-        app = App(place.url(place.new_location()))
+        sql_server = shared_server(server)
+        app = App(sql_server.url(sql_server.new_location()))
         note_statements(app.store, sent)
     life(app.store)
     counts = []

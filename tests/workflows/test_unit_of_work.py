@@ -39,10 +39,10 @@ class Documents:
 
 @pytest.fixture(params=["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-cluster"])
 def stored(request, tmp_path):
-    place = tmp_path / f"q{abs(hash(tmp_path)):x}"
-    place.mkdir()
+    folder = tmp_path / f"q{abs(hash(tmp_path)):x}"
+    folder.mkdir()
     with App("memory://") as app:
-        app._store = STORES[request.param](None, place)
+        app._store = STORES[request.param](None, folder)
         yield Documents(app)
 
 

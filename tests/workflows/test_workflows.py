@@ -23,9 +23,9 @@ from tests.transport.sql.server_faults import shared_server
 class Shop:
     """An app with the handlers of the manual, on any store."""
 
-    def __init__(self, store: str, place: Path) -> None:
+    def __init__(self, store: str, folder: Path) -> None:
         self.app = app = App("memory://", misfit_wait=0)
-        app._store = STORES[store](None, place)  # type: ignore[arg-type]  # the real clock
+        app._store = STORES[store](None, folder)  # type: ignore[arg-type]  # the real clock
         self.declined = False
         self.ran: list[str] = []
 
@@ -81,9 +81,9 @@ def shop(tmp_path: Path) -> Iterator[Shop]:
 )
 def test_the_workflows_of_the_manual_give_their_results(store: str, tmp_path: Path) -> None:
     """Chain, group, diamond, returned steps, and steps after a failure or an end have the right results and states."""
-    place = tmp_path / f"q{abs(hash(tmp_path)):x}"
-    place.mkdir()
-    shop = Shop(store, place)
+    folder = tmp_path / f"q{abs(hash(tmp_path)):x}"
+    folder.mkdir()
+    shop = Shop(store, folder)
     app = shop.app
     with app, app.worker(concurrency=4):
         chain = app.start(shop.charge.step(shop.fetch.step(7)))
@@ -394,9 +394,9 @@ def _retried(settle: Any) -> Any:
 @pytest.mark.parametrize("server", ["postgresql", "mariadb"])
 def test_pre_workflow_database_needs_migration_to_start(server: str) -> None:
     side = shared_server(server)
-    place = side.new_location()
-    side.execute("DROP TABLE taskmq_stages", place)
-    with App(side.url(place)) as app:
+    location = side.new_location()
+    side.execute("DROP TABLE taskmq_stages", location)
+    with App(side.url(location)) as app:
 
         @app.task(name="fetch")
         def fetch(order: int) -> int:
@@ -407,6 +407,6 @@ def test_pre_workflow_database_needs_migration_to_start(server: str) -> None:
             recover_workflows(app.store)
             with pytest.raises(ConfigError, match="run taskmq migrate up"):
                 app.start(fetch.step(7))
-            open_schema(side.url(place)).up()
+            open_schema(side.url(location)).up()
             assert app.start(fetch.step(8)).result(TIMEOUT) == 8
         app.store.flush()

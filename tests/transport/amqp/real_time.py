@@ -15,8 +15,8 @@ TIMEOUT = 20.0
 class RealTime(Kit):
     """``advance`` moves what workers say of deadlines; delays take their time."""
 
-    def __init__(self, place: Path, factory: Factory = rabbitmq) -> None:
-        super().__init__(factory, place)
+    def __init__(self, folder: Path, factory: Factory = rabbitmq) -> None:
+        super().__init__(factory, folder)
 
     def soon(self, count: int, *queues: str, store: Store | None = None, batch_size: int = 100) -> list[str]:
         """Claim the next ``count`` tasks as they arrive. Raise AssertionError on timeout."""

@@ -34,9 +34,9 @@ def under(tmp_path: Path) -> Iterator[Callable[..., RealTime]]:
     with ExitStack() as stack:
 
         def open_namespace(policy, factory=rabbitmq):
-            place = tmp_path / f"{policy}-{uuid.uuid4().hex[:12]}"
-            place.mkdir()
-            return stack.enter_context(RealTime(place, factory))
+            folder = tmp_path / f"{policy}-{uuid.uuid4().hex[:12]}"
+            folder.mkdir()
+            return stack.enter_context(RealTime(folder, factory))
 
         yield open_namespace
 
@@ -83,7 +83,7 @@ def test_delivery_limit_survives_many_process_starts_and_dead_letter_listings(un
 
 @pytest.mark.parametrize("factory", [rabbitmq, rabbitmq_with_state])
 def test_task_removed_by_a_policy_becomes_a_dead_letter_that_can_be_replayed(under, factory):
-    kit = under("limited", lambda _, place: factory(None, place))  # the broker dates the eviction
+    kit = under("limited", lambda _, folder: factory(None, folder))  # the broker dates the eviction
     kit.publish("A")
     store = kit.store
 

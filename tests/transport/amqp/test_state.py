@@ -27,13 +27,13 @@ from tests.support.waiting import until
 pytestmark = GROUP
 
 
-def _state(kind: str, place: Path) -> str:
+def _state(kind: str, folder: Path) -> str:
     if kind == "postgresql":
         server = postgres_server()
-        return server.url(server.place(str(place)))
+        return server.url(server.place(str(folder)))
     if kind == "mariadb":
-        return mariadb_server().url(mariadb_server().place(str(place)))
-    return f"sqlite:///{place}/state.db"
+        return mariadb_server().url(mariadb_server().place(str(folder)))
+    return f"sqlite:///{folder}/state.db"
 
 
 @pytest.fixture
@@ -48,20 +48,20 @@ def app(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[App]:
 @pytest.mark.parametrize("app", ["sqlite", "postgresql", "mariadb"], indirect=True)
 def test_state_database_stores_results_keys_and_running_tasks(app: App) -> None:
     """In each kind of database: a result of any text, a key, a failure, and a task while it runs."""
-    over = threading.Event()
+    is_finished = threading.Event()
     echo = app.task(name="echo", queue="q")(lambda text: text)
-    wait = app.task(name="wait", queue="q")(lambda: over.wait(30))
+    wait = app.task(name="wait", queue="q")(lambda: is_finished.wait(30))
     fail = app.task(name="fail", queue="q", retry=Retry(max_attempts=1))(lambda: 1 / 0)
     with app.worker():
         first = echo.using(key="k").enqueue("zażółć 🐇 " * 10_000)
-        again = echo.using(key="k").enqueue("zażółć 🐇 " * 10_000)
-        assert (again.id, again.duplicate) == (first.id, True)
+        repeated = echo.using(key="k").enqueue("zażółć 🐇 " * 10_000)
+        assert (repeated.id, repeated.duplicate) == (first.id, True)
         assert first.result(timeout=20) == "zażółć 🐇 " * 10_000
         with pytest.raises(TaskFailed, match="ZeroDivisionError"):
             fail.enqueue().result(timeout=20)
         running = wait.enqueue()
         until(lambda: [task.id for task in app.tasks(state="RUNNING")] == [running.id])
-        over.set()
+        is_finished.set()
         assert running.result(timeout=20) is True
         assert {task.state for task in app.tasks()} == {TaskState.SUCCEEDED, TaskState.FAILED}
 
@@ -90,12 +90,12 @@ def test_interrupted_keyed_publish_is_completed_on_retry(app: App, monkeypatch: 
 def test_a_second_message_of_a_task_is_dropped(app: App) -> None:
     """A task resent after an unknown outcome runs once, even while the first copy is running."""
     ran: list[int] = []
-    going, over = threading.Event(), threading.Event()
+    going, is_finished = threading.Event(), threading.Event()
 
     def work(number: int) -> None:
         ran.append(number)
         going.set()
-        over.wait(20)
+        is_finished.wait(20)
 
     task = app.task(name="work", queue="q")(work)
     store = app.store
@@ -109,7 +109,7 @@ def test_a_second_message_of_a_task_is_dropped(app: App) -> None:
         assert going.wait(20)
         last = task.enqueue(2)
         until(lambda: 2 in ran)
-        over.set()
+        is_finished.set()
         last.result(timeout=20)
         until(lambda: store.stats()[0].ready == 0)
     assert ran == [1, 2]

@@ -29,9 +29,9 @@ TASK_QUEUE = {**QUORUM, "x-consumer-timeout": 10**10}
 @pytest.fixture
 def old(tmp_path):
     """Yield a namespace whose broker queues were declared as layout 1 has them, under a max-length policy."""
-    place = tmp_path / f"short-{uuid.uuid4().hex[:12]}"
-    place.mkdir()
-    prefix = f"taskmq.{place.name}"
+    folder = tmp_path / f"short-{uuid.uuid4().hex[:12]}"
+    folder.mkdir()
+    prefix = f"taskmq.{folder.name}"
     queues = {"directory": QUORUM, "workers": QUORUM, "q.q.0": TASK_QUEUE, "dead.q": TASK_QUEUE}
     queues |= {f"q.q.!{number}": {**TASK_QUEUE, "x-single-active-consumer": True} for number in range(8)}
     entry = {"config": None, "marked": [], "priorities": [0], "pairs": [], "shards": True, "dead": True}
@@ -46,8 +46,8 @@ def old(tmp_path):
         link.ask(declare)
         contents = json.dumps({"revision": 3, "queues": {"q": entry}, "steps": 0}).encode()
         link.publish([message(f"{prefix}.directory", contents, "")])
-    with RealTime(place) as kit:
-        kit.namespace = place.name
+    with RealTime(folder) as kit:
+        kit.namespace = folder.name
         yield kit
 
 

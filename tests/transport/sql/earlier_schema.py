@@ -138,22 +138,23 @@ FROM {numbers} JOIN taskmq_queues q ON q.name='q' JOIN taskmq_handlers h USING (
 FIRST = 100_000
 
 
-def make_earlier(server: Server, place: str, tasks: int) -> None:
+def make_earlier(server: Server, location: str, tasks: int) -> None:
     """Create schema 1 in an empty location, with the given number of ready tasks in the queue ``q``."""
-    open_schema(server.url(place)).up()
-    with closing(open_store(server.url(place))) as store:
+    open_schema(server.url(location)).up()
+    with closing(open_store(server.url(location))) as store:
         task = message()
         publish_all(store, task)
         store.cancel([task.id])
     mariadb = isinstance(server, MariadbServer)
     for statement in _EARLIER_MARIADB if mariadb else _EARLIER_POSTGRESQL:
-        server.execute(statement, place)
-    server.execute(_FILL.format(first=FIRST, numbers=server.numbers(tasks)), place)
+        server.execute(statement, location)
+    server.execute(_FILL.format(first=FIRST, numbers=server.numbers(tasks)), location)
     after = FIRST + tasks + 1
     server.execute(
-        f"ALTER TABLE taskmq_seqs AUTO_INCREMENT={after}" if mariadb else f"SELECT setval('taskmq_seq', {after})", place
+        f"ALTER TABLE taskmq_seqs AUTO_INCREMENT={after}" if mariadb else f"SELECT setval('taskmq_seq', {after})",
+        location,
     )
-    server.execute("UPDATE taskmq_schema SET version=1", place)
+    server.execute("UPDATE taskmq_schema SET version=1", location)
 
 
 _INSERT = """
@@ -179,14 +180,14 @@ class EarlierWorker:
     _slots = itertools.count(5)
     """Each has a separate row of counts."""
 
-    def __init__(self, server: Server, place: str) -> None:
+    def __init__(self, server: Server, location: str) -> None:
         self._mariadb = isinstance(server, MariadbServer)
         self._slot = next(self._slots) % 16
         self.connection: Any
         if isinstance(server, MariadbServer):
-            self.connection = pymysql.connect(unix_socket=server.socket, user="root", database=place)
+            self.connection = pymysql.connect(unix_socket=server.socket, user="root", database=location)
         else:
-            self.connection = psycopg.connect(server.dsn(), options=f"-csearch_path={place}")
+            self.connection = psycopg.connect(server.dsn(), options=f"-csearch_path={location}")
         self._cursor = self.connection.cursor()
         self.longest = 0.0
         """Seconds of its slowest transaction."""

@@ -17,9 +17,9 @@ from taskmq.transport.base import Publish, Receipt, Reserve, Settle, Settlement,
 def message(
     queue: str = "q", partition: str | None = None, limit: Limit | None = None, key: str | None = None
 ) -> Message:
-    place = None if partition is None else Partition(partition)
+    task_partition = None if partition is None else Partition(partition)
     return Message(
-        id=new_id(), queue=queue, handler="h", body=encode(Envelope()), partition=place, limit=limit, key=key
+        id=new_id(), queue=queue, handler="h", body=encode(Envelope()), partition=task_partition, limit=limit, key=key
     )
 
 

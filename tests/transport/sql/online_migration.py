@@ -45,20 +45,20 @@ class Report:
     """The priorities of the first tasks that the new version took."""
 
 
-def migrator(server: Server, place: str, *steps: Step) -> Schema:
+def migrator(server: Server, location: str, *steps: Step) -> Schema:
     """From schema 1; ``steps`` instead of the one there is."""
     chosen = steps or ((MARIADB,) if isinstance(server, MariadbServer) else (POSTGRESQL,))
 
     def plan(engine: str, collation: str = "") -> Plan:
         return replace(store_plan(engine, collation), steps=chosen)
 
-    return open_schema(server.url(place), plan)
+    return open_schema(server.url(location), plan)
 
 
-def run(server: Server, place: str, tasks: int, together: int = 30) -> Report:
+def run(server: Server, location: str, tasks: int, together: int = 30) -> Report:
     """Migrate schema 1 under load. ``together`` is the number of rounds in which both versions run side by side."""
-    make_earlier(server, place, tasks)
-    workers = [EarlierWorker(server, place) for _ in range(2)]
+    make_earlier(server, location, tasks)
+    workers = [EarlierWorker(server, location) for _ in range(2)]
     stop, calls, failures = threading.Event(), [0], []
 
     def keep_running(call: Callable[[], None]) -> None:
@@ -75,11 +75,11 @@ def run(server: Server, place: str, tasks: int, together: int = 30) -> Report:
         thread.start()
     began = time.monotonic()
     try:
-        migrator(server, place).up()
+        migrator(server, location).up()
         took, meanwhile = time.monotonic() - began, calls[0]
         longest = max(worker.longest for worker in workers)
         new: list[int] = []
-        with closing(open_store(server.url(place))) as store:
+        with closing(open_store(server.url(location))) as store:
             publish_all(store, *(with_priority(message(), priority=9) for _ in range(5)))
             urgent = claim(store, 5)
             for _ in range(together):
@@ -103,10 +103,10 @@ def run(server: Server, place: str, tasks: int, together: int = 30) -> Report:
 def main(name: str, tasks: int) -> None:
     """Print what was seen."""
     server = shared_server(name).server
-    place = f"online{uuid.uuid4().hex[:8]}"
+    location = f"online{uuid.uuid4().hex[:8]}"
     kind = "DATABASE" if isinstance(server, MariadbServer) else "SCHEMA"
-    server.execute(f"CREATE {kind} {place}")
-    seen = run(server, place, tasks)
+    server.execute(f"CREATE {kind} {location}")
+    seen = run(server, location, tasks)
     sys.stdout.write(
         f"{name}, {tasks:,} tasks: migrated in {seen.seconds:.1f} s; meanwhile {seen.calls:,} transactions of workers, "
         f"the slowest {seen.longest:.2f} s (reach <= 1 s and what the machine adds)\n"

@@ -85,12 +85,12 @@ def _sqlite(folder: Path) -> Iterator[FaultableServer]:
 
 def _server(kind: str, statistics: str = "none") -> Iterator[FaultableServer]:
     server: Server = shared_server(kind).server
-    place = new_place(server)
-    with closing(open_store(server.url(place))) as store:
+    location = new_place(server)
+    with closing(open_store(server.url(location))) as store:
         _begin(store)
     for statement in STATISTICS[statistics]:
-        server.execute(statement.format(numbers=server.numbers(MANY)), place)
-    yield FaultableServer(lambda ask: sum(rows_read(server, place, ask).values()), 1)
+        server.execute(statement.format(numbers=server.numbers(MANY)), location)
+    yield FaultableServer(lambda ask: sum(rows_read(server, location, ask).values()), 1)
 
 
 def _begin(store: Store) -> None:

@@ -140,10 +140,10 @@ def test_a_claim_from_thousands_of_queues_opens_a_few(tmp_path: Path, monkeypatc
 @pytest.mark.parametrize("name", ["sqlite", "postgresql"])
 def test_scan_of_many_queues_returns_top_ranked(name: str, tmp_path: Path) -> None:
     server = SqliteFile(str(tmp_path / "q.db")) if name == "sqlite" else shared_server(name).server
-    place = "" if name == "sqlite" else server.place(f"look{tmp_path.name}")  # type: ignore[union-attr]
-    queues = fill_queues(server, place, "busy", QUEUES, 1)
+    location = "" if name == "sqlite" else server.place(f"look{tmp_path.name}")  # type: ignore[union-attr]
+    queues = fill_queues(server, location, "busy", QUEUES, 1)
     row_counts: list[int] = []
-    with closing(open_store(server.url(place))) as store:
+    with closing(open_store(server.url(location))) as store:
         engine = store._engine  # type: ignore[attr-defined]
 
         def ask(statement: str, values: dict[str, Any]) -> list[Any]:
@@ -160,12 +160,12 @@ def test_scan_of_many_queues_returns_top_ranked(name: str, tmp_path: Path) -> No
 def test_postgresql_reads_each_queue_a_few_times_when_its_statistics_say_the_tables_are_empty() -> None:
     """Tables that were analyzed while they held only dead rows are planned as one row, however much they grow."""
     server, count = shared_server("postgresql").server, 400
-    place = new_place(server)
-    fill_queues(server, place, "deleted", count, 1)
+    location = new_place(server)
+    fill_queues(server, location, "deleted", count, 1)
     for table in ("tasks", "handlers", "counts", "queues"):
-        server.execute(f"DELETE FROM taskmq_{table}", place)
-    server.execute("ANALYZE taskmq_tasks, taskmq_handlers, taskmq_counts, taskmq_queues", place)
-    queues = fill_queues(server, place, "busy", count, 1)
+        server.execute(f"DELETE FROM taskmq_{table}", location)
+    server.execute("ANALYZE taskmq_tasks, taskmq_handlers, taskmq_counts, taskmq_queues", location)
+    queues = fill_queues(server, location, "busy", count, 1)
 
     def work(store: Store) -> None:
         assert store.wait(Wait(queues=queues, timeout=0))
@@ -173,7 +173,7 @@ def test_postgresql_reads_each_queue_a_few_times_when_its_statistics_say_the_tab
         assert len(store.stats()) == count
         _tidy(store)
 
-    read = rows_read(server, place, work, (*OF_QUEUES, "taskmq_tasks", "taskmq_counts"))
+    read = rows_read(server, location, work, (*OF_QUEUES, "taskmq_tasks", "taskmq_counts"))
     assert count < sum(read.values()) < 100 * count, read
 
 
@@ -194,11 +194,11 @@ def _rows(engine: Any, statement: str, values: dict[str, Any]) -> list[Any]:
 def test_servers_read_no_other_queues(kind: str, work: Callable[[Store], None]) -> None:
     """Among thousands of queues, task operations and idle maintenance read only a few queue rows."""
     server = shared_server(kind).server
-    place = new_place(server)
-    fill_queues(server, place, "other", QUEUES, 1)
+    location = new_place(server)
+    fill_queues(server, location, "other", QUEUES, 1)
     if kind == "postgresql":  # does this itself within a minute; statistics of fewer rows make plans that read them all
-        server.execute("ANALYZE", place)
-    read = rows_read(server, place, work, (*OF_QUEUES, "taskmq_tasks"))
+        server.execute("ANALYZE", location)
+    read = rows_read(server, location, work, (*OF_QUEUES, "taskmq_tasks"))
     assert 10 < sum(read.values()) < QUEUES, read
 
 
@@ -273,11 +273,11 @@ def test_claims_scan_few_of_many_busy_queues(kind: str, monkeypatch: pytest.Monk
     """Twenty claims read fewer tasks than eight looks at the head of each queue would."""
     monkeypatch.setattr(queue_ranking, "REFRESH_INTERVAL", 3600)
     server = shared_server(kind).server
-    place = new_place(server)
-    queues = fill_queues(server, place, "busy", QUEUES, 2)
+    location = new_place(server)
+    queues = fill_queues(server, location, "busy", QUEUES, 2)
 
     def work(store: Store) -> None:
         for _ in range(20):
             assert len(store.reserve(Reserve(queues=queues, limit=2, worker="w")).deliveries) == 2
 
-    assert QUEUES < sum(rows_read(server, place, work).values()) < 8 * QUEUES
+    assert QUEUES < sum(rows_read(server, location, work).values()) < 8 * QUEUES

@@ -35,7 +35,7 @@ def server() -> Iterator[str]:
         file.chmod(0o755)  # it is read as another user, and keeps no secret
     server.execute("CREATE USER secure IDENTIFIED BY 'right'")
     server.execute("GRANT ALL ON *.* TO secure")
-    place = server.place("tls")
+    location = server.place("tls")
     server.halt()
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
@@ -43,7 +43,7 @@ def server() -> Iterator[str]:
         *("--skip-networking=0", "--bind-address=*", f"--port={port}"),
         *(f"--ssl-cert={folder}/server.pem", f"--ssl-key={folder}/server.key"),
     )
-    yield f"://secure:right@HOST:{port}/{place}?ssl_ca={folder}/"
+    yield f"://secure:right@HOST:{port}/{location}?ssl_ca={folder}/"
     server.stop()
 
 

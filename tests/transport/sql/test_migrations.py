@@ -149,9 +149,9 @@ def test_the_database_checks_the_priority(server: Server, empty: str) -> None:
         open_schema(server.url(new)).up()
         with closing(open_store(server.url(new))) as store:
             publish(store)
-        for place, priority in itertools.product((empty, new), (-1, 10)):
+        for location, priority in itertools.product((empty, new), (-1, 10)):
             with pytest.raises((psycopg.errors.CheckViolation, pymysql.OperationalError), match="priority"):
-                server.execute(f"UPDATE taskmq_tasks SET priority={priority}", place)
+                server.execute(f"UPDATE taskmq_tasks SET priority={priority}", location)
 
 
 @pytest.mark.parametrize("side", ["postgresql", "mariadb"], indirect=True)
@@ -184,12 +184,12 @@ def test_a_migrated_table_has_what_a_new_one_has(server: Server, old: str) -> No
         assert _shape(server, old) - {"ix_taskmq_tasks_first"} == _shape(server, new)
 
 
-def _shape(server: Server, place: str) -> set[str]:
-    columns = f"SELECT column_name FROM information_schema.columns WHERE table_schema='{place}'"
+def _shape(server: Server, location: str) -> set[str]:
+    columns = f"SELECT column_name FROM information_schema.columns WHERE table_schema='{location}'"
     indexes = (
-        f"SELECT index_name FROM information_schema.statistics WHERE table_schema='{place}'"
+        f"SELECT index_name FROM information_schema.statistics WHERE table_schema='{location}'"
         if isinstance(server, MariadbServer)
-        else f"SELECT indexname FROM pg_indexes WHERE schemaname='{place}'"
+        else f"SELECT indexname FROM pg_indexes WHERE schemaname='{location}'"
     )
     of_tasks = " AND table_name='taskmq_tasks'"
     index_filter = of_tasks if isinstance(server, MariadbServer) else " AND tablename='taskmq_tasks'"
@@ -284,7 +284,7 @@ def test_the_script_of_a_step_says_how_to_run_it(server: Server, old: str) -> No
     script = migrator(server, old).sql(1)
     assert "-- 2: priorities" in script
     assert script[-1] == "UPDATE taskmq_schema SET version=2"
-    before = {script[place + 1].split()[0]: line for place, line in enumerate(script[:-1]) if line.startswith("-- ")}
+    before = {script[index + 1].split()[0]: line for index, line in enumerate(script[:-1]) if line.startswith("-- ")}
     assert "a few thousand rows at a time" in before["UPDATE"]
     assert any("outside of a transaction" in line for line in script)
 

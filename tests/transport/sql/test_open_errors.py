@@ -25,9 +25,9 @@ def side(request: pytest.FixtureRequest) -> FaultableServer:
 
 
 def test_wrong_password_is_reported(side: FaultableServer) -> None:
-    place, user = side.new_location(), side.create_password_user()
+    location, user = side.new_location(), side.create_password_user()
     with pytest.raises(ConfigError, match="check user, password") as caught:
-        open_store(side.url(place, user=f"{user}:wr0ng"))
+        open_store(side.url(location, user=f"{user}:wr0ng"))
     assert "wr0ng" not in str(caught.value)
 
 
@@ -104,21 +104,21 @@ def test_missing_schema_is_reported(side: FaultableServer) -> None:
 
 @pytest.mark.parametrize(("version", "expected_error"), [(1, "older: run taskmq migrate up"), (99, "newer taskmq")])
 def test_schema_version_mismatch_is_reported(side: FaultableServer, version: int, expected_error: str) -> None:
-    place = side.new_location()
-    ((right,),) = side.execute("SELECT version FROM taskmq_schema", place)
-    side.execute(f"UPDATE taskmq_schema SET version={version}", place)
+    location = side.new_location()
+    ((right,),) = side.execute("SELECT version FROM taskmq_schema", location)
+    side.execute(f"UPDATE taskmq_schema SET version={version}", location)
     try:
         with pytest.raises(ConfigError, match=expected_error):
-            open_store(side.url(place))
+            open_store(side.url(location))
         with pytest.raises(ConfigError, match="newer taskmq" if version == 99 else "cannot migrate from schema 1"):
-            open_schema(side.url(place)).up()
+            open_schema(side.url(location)).up()
     finally:
-        side.execute(f"UPDATE taskmq_schema SET version={right}", place)
+        side.execute(f"UPDATE taskmq_schema SET version={right}", location)
 
 
 def test_missing_privileges_are_reported(side: FaultableServer) -> None:
-    place = side.new_location()
-    store = open_store(side.url(place, user=side.create_reader(place)))
+    location = side.new_location()
+    store = open_store(side.url(location, user=side.create_reader(location)))
     with pytest.raises(TransportError, match=r"(INSERT|UPDATE|permission denied).*taskmq_") as caught:
         publish(store)
     if isinstance(side, Postgres):
@@ -140,8 +140,8 @@ def test_inaccessible_postgresql_schema_is_reported() -> None:
 
 
 def test_documented_privileges_are_sufficient(side: FaultableServer) -> None:
-    place = side.new_location()
-    store = open_store(side.url(place, user=side.create_writer(place)))
+    location = side.new_location()
+    store = open_store(side.url(location, user=side.create_writer(location)))
     store.publish(Publish(messages=[message(key="k"), message("q", "!p")]))
     assert len(work_off(store)) == 2
     assert [finding for finding in store.checkup() if finding.check == "rights"] == []
@@ -149,12 +149,12 @@ def test_documented_privileges_are_sufficient(side: FaultableServer) -> None:
 
 
 @contextmanager
-def _replica(side: FaultableServer, place: str) -> Iterator[str]:
+def _replica(side: FaultableServer, location: str) -> Iterator[str]:
     """The server takes no writes; the URL of its store."""
     if isinstance(side, Mariadb):
-        user = side.create_writer(place)
+        user = side.create_writer(location)
         side.execute("SET GLOBAL read_only=1")
-        yield side.url(place, user=user)
+        yield side.url(location, user=user)
         side.execute("SET GLOBAL read_only=0")
     else:
         assert isinstance(side, Postgres)
@@ -162,7 +162,7 @@ def _replica(side: FaultableServer, place: str) -> Iterator[str]:
         signal = Path(side.server.folder, "data", "standby.signal")
         signal.touch()
         side.start()
-        yield side.url(place)
+        yield side.url(location)
         signal.unlink()
         side.restart(crash=False)
 
@@ -180,23 +180,23 @@ def test_read_only_replica_is_reported(name: str) -> None:
 
 
 @contextmanager
-def _forced(side: FaultableServer, place: str, level: str) -> Iterator[str]:
+def _forced(side: FaultableServer, location: str, level: str) -> Iterator[str]:
     """Change the server's default isolation level, and return a store URL."""
     if isinstance(side, Mariadb):
         side.execute(f"SET GLOBAL TRANSACTION ISOLATION LEVEL {level}")
-        yield side.url(place)
+        yield side.url(location)
         side.execute("SET GLOBAL TRANSACTION ISOLATION LEVEL REPEATABLE READ")
     else:
-        user = side.create_writer(place)
+        user = side.create_writer(location)
         side.execute(f"ALTER ROLE {user} SET default_transaction_isolation='{level.lower()}'")
-        yield side.url(place, user=user)
+        yield side.url(location, user=user)
 
 
 @pytest.mark.parametrize("level", ["REPEATABLE READ", "SERIALIZABLE"])
 def test_a_forced_isolation_level_changes_nothing(side: FaultableServer, level: str) -> None:
     """READ COMMITTED is set by ourselves: two workers get each task once, and wait for nothing again and again."""
-    place = side.new_location()
-    with _forced(side, place, level) as url:
+    location = side.new_location()
+    with _forced(side, location, level) as url:
         stores = [open_store(url) for _ in range(2)]
         publish(stores[0], 100)
         done = work_off_by_all(stores)

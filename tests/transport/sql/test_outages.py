@@ -94,7 +94,7 @@ def test_a_publish_outlasts_a_restart(apart: FaultableServer) -> None:
 
 def test_a_worker_continues_after_kills_and_a_crash(apart: FaultableServer) -> None:
     """While it works its sessions are ended, then the server crashes: what comes next is done within five seconds."""
-    app = App(Config(url=apart.url(place := apart.new_location()), lease=0.5))
+    app = App(Config(url=apart.url(location := apart.new_location()), lease=0.5))
 
     @app.task(queue="q")
     def work(n: int) -> int:
@@ -103,7 +103,7 @@ def test_a_worker_continues_after_kills_and_a_crash(apart: FaultableServer) -> N
     with closing(app), app.worker(queues=["q"], concurrency=4):
         handles = [work.enqueue(n) for n in range(30)]
         for number in range(6):
-            apart.kill_sessions(place, 2)
+            apart.kill_sessions(location, 2)
             with _tolerating_outages():
                 handles.append(work.enqueue(100 + number))
         apart.restart(crash=True)
@@ -131,7 +131,7 @@ def _tolerating_outages() -> Iterator[None]:
 
 
 def test_killed_sessions_lose_no_tasks(side: FaultableServer) -> None:
-    store = open_store(side.url(place := side.new_location()))
+    store = open_store(side.url(location := side.new_location()))
     stop = threading.Event()
     published: list[str] = []
     done: list[str] = []
@@ -155,7 +155,7 @@ def test_killed_sessions_lose_no_tasks(side: FaultableServer) -> None:
         thread.start()
     for _ in range(12):
         before = len(done)
-        side.kill_sessions(place, 2)
+        side.kill_sessions(location, 2)
         until(lambda before=before: len(done) > before, "work did not resume", RECOVERY)  # type: ignore[misc]
     stop.set()
     for thread in threads:
@@ -216,11 +216,11 @@ def test_conflicting_transaction_is_retried(side: FaultableServer, monkeypatch: 
 
 def test_a_real_deadlock_is_run_again(side: FaultableServer) -> None:
     """Another program locks our queues in the wrong order: ours is undone and run again, and the publish is done."""
-    place = side.new_location()
-    store = open_store(side.url(place))
+    location = side.new_location()
+    store = open_store(side.url(location))
     publish(store, queue="a"), publish(store, queue="b")
     batch = [message("a", "!1"), message("b", "!1")]
-    with side.connect(place) as other:
+    with side.connect(location) as other:
         for number in range(20):  # the transaction that has written more is not the one rolled back
             other.execute(f"INSERT INTO taskmq_locks(name, owner, expires_at) VALUES ('other{number}', 'x', 0)")
         other.execute("SELECT 1 FROM taskmq_queues WHERE name='b' FOR UPDATE")
@@ -236,10 +236,10 @@ def test_a_real_deadlock_is_run_again(side: FaultableServer) -> None:
 
 def test_heartbeats_continue_when_all_connections_are_busy(side: FaultableServer) -> None:
     """A caller that gets no connection in time gets a clear error. Lease renewals have a dedicated connection."""
-    place = side.new_location()
-    store = open_store(side.url(place, pool="1", timeout="0.2"))
+    location = side.new_location()
+    store = open_store(side.url(location, pool="1", timeout="0.2"))
     publish(store)
-    with side.connect(place) as other:
+    with side.connect(location) as other:
         other.execute("SELECT 1 FROM taskmq_queues FOR UPDATE")
         stuck = threading.Thread(target=claim, args=(store,))
         stuck.start()
@@ -261,10 +261,10 @@ def test_heartbeats_continue_when_all_connections_are_busy(side: FaultableServer
 def test_a_transaction_that_was_left_open_is_named(
     side: FaultableServer, blocking_statement: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    place = side.new_location()
-    store = open_store(side.url(place))
+    location = side.new_location()
+    store = open_store(side.url(location))
     side.treat_transactions_as_old(monkeypatch)
-    with side.connect(place) as other:
+    with side.connect(location) as other:
         if "SELECT" in blocking_statement:
             other.execute("ROLLBACK")
             other.execute(

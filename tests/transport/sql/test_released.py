@@ -54,7 +54,7 @@ def released(request: pytest.FixtureRequest, tmp_path: Path) -> str:
     ]
     if request.param == "mariadb" and mariadb_server().is_mysql:
         statements = [statement.replace(COLLATIONS["mariadb"], COLLATIONS["mysql"]) for statement in statements]
-    with closing(Database(url)) as made, made.write() as connection:
+    with closing(Database(url)) as server_database, server_database.write() as connection:
         for statement in (*statements, *NUMBERS[request.param]):
             connection.exec_driver_sql(statement)
     return url
@@ -91,7 +91,7 @@ def test_migrated_schema_matches_new_database(released: str, tmp_path: Path) -> 
     new = database(released.partition(":")[0], tmp_path / "new")
     migrations.up(new)
     assert shape(released) == shape(new)
-    with closing(Database(released)) as made, made.read() as connection:
+    with closing(Database(released)) as server_database, server_database.read() as connection:
         migrations_applied = connection.execute(text("SELECT version, applied_at FROM taskmq_migrations")).all()
     assert {row.version: row.applied_at for row in migrations_applied} == dict.fromkeys(
         (1, 2, 3), 1_750_000_000_000_000

@@ -51,9 +51,9 @@ def take(store: Store, n: int, queues: Sequence[str]) -> list[Delivery]:
 class StorePair:
     """The model and a database, in which ``worker`` claims and an ``other`` store does everything else."""
 
-    def __init__(self, kind: str, place: str) -> None:
+    def __init__(self, kind: str, location: str) -> None:
         self.kind, self.server, self.clock = kind, shared_server(kind).server, FakeClock()
-        self.place = self.server.place(place)
+        self.place = self.server.place(location)
         self.url = self.server.url(self.place)
         self.model, self.worker, self.other = (
             open_store(url, clock=self.clock) for url in ("memory://", self.url, self.url)

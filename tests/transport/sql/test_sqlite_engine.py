@@ -125,13 +125,13 @@ def public() -> Iterator[Path]:
 
 
 @pytest.mark.skipif(os.name != "posix" or os.getuid() != 0, reason="needs root to drop its rights")
-@pytest.mark.parametrize("place", ["q.db", "made.db", "closed/q.db", "closed/inner/q.db"])
-def test_unwritable_path_raises_clear_error(public: Path, place: str) -> None:
-    path = public / place
-    if place.startswith("closed"):
+@pytest.mark.parametrize("relative_path", ["q.db", "made.db", "closed/q.db", "closed/inner/q.db"])
+def test_unwritable_path_raises_clear_error(public: Path, relative_path: str) -> None:
+    path = public / relative_path
+    if relative_path.startswith("closed"):
         path.parent.mkdir(parents=True)
         (public / "closed").chmod(0o700)
-    if place == "made.db":
+    if relative_path == "made.db":
         open_store(f"sqlite:///{path}").close()
         path.chmod(0o644)
     code = f"import sys; sys.path[:0] = {sys.path!r}\n{_AS_NOBODY}"
