@@ -21,7 +21,7 @@ from taskmq.policy import key_rate
 from taskmq.policy.limits import UNTIL_RESUMED
 from taskmq.policy.order import Key, sort_key
 from taskmq.policy.quota import Allowance
-from taskmq.queue import Rate
+from taskmq.queue import Limit, Rate
 from taskmq.state import UNKNOWN, Checkpoint, TaskInfo, TaskState
 from taskmq.transport.base import Line, PartitionInfo, QueueStats, Store, WorkerInfo
 
@@ -51,7 +51,20 @@ class Reason(NamedTuple):
 
 def why(store: Store, task: TaskInfo) -> str:
     """Return one sentence that says how a task finished, which worker runs it, or what it is waiting for."""
-    return next(reason.text for reason in _reasons(store, task) if reason.rule is not None)
+    return blocking_reason(store, task).text
+
+
+def blocking_reason(store: Store, task: TaskInfo) -> Reason:
+    """Return the first rule that blocks the task. Every task has one."""
+    return next(reason for reason in _reasons(store, task) if reason.rule is not None)
+
+
+def describe_limit(limit: Limit) -> str:
+    """Describe the settings of a limit, without its key."""
+    terms = [] if limit.n is None else [f"at most {counted(limit.n, 'running task')}"]
+    terms += [] if limit.rate is None else [f"rate {limit.rate}"]
+    terms += [] if limit.budget is None else [f"budget {limit.budget}"]
+    return "; ".join(terms)
 
 
 def reasons(store: Store, task: TaskInfo) -> list[Reason]:

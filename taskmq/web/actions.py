@@ -13,7 +13,7 @@ from taskmq._utils.validation import check_code, check_id, check_name
 from taskmq._workflows.runtime import cancel_tasks, retry_tasks
 from taskmq.control import check_deletable
 from taskmq.errors import InvalidArgument, QueueFull
-from taskmq.queue import QueueConfig
+from taskmq.queue import MAX_COUNT, MAX_WEIGHT, QueueConfig
 from taskmq.transport.base import Store
 from taskmq.transport.queue_config import delete_queue
 from taskmq.web.bulk import BULK_ACTIONS
@@ -61,6 +61,24 @@ def _partition_paused(paused: bool) -> Do:
     return pause
 
 
+def _limit_paused(paused: bool) -> Do:
+    def pause(context: PageContext, form: Mapping[str, str]) -> bool:
+        limit = context.app.limit(form.get("key", ""))
+        limit.pause() if paused else limit.resume()
+        return True
+
+    return pause
+
+
+def _configure_partition(context: PageContext, form: Mapping[str, str]) -> bool:
+    """Change a partition's weight, and its ``max_running`` if the form has that field. An empty field removes it."""
+    settings: dict[str, Any] = {"weight": number_of(form.get("weight", "").strip(), "the weight", 1, MAX_WEIGHT)}
+    if "max_running" in form:
+        text = form["max_running"].strip()
+        settings["max_running"] = number_of(text, "the maximum of running tasks", 1, MAX_COUNT) if text else None
+    return context.app.partition(context.queue(_queue(form)).name, _code(form)).configure(**settings)
+
+
 def _schedule_paused(paused: bool) -> Do:
     def pause(context: PageContext, form: Mapping[str, str]) -> bool:
         schedule = context.app.schedule(form.get("schedule", ""))
@@ -93,6 +111,9 @@ ACTIONS: Mapping[str, Do] = {
     "delete_queue": _delete_queue,
     "pause_partition": _partition_paused(True),
     "resume_partition": _partition_paused(False),
+    "configure_partition": _configure_partition,
+    "pause_limit": _limit_paused(True),
+    "resume_limit": _limit_paused(False),
     "release_head": lambda context, form: context.store.release_partition(_queue(form), _code(form)),
     "skip_head": _skip_head,
     "pause_schedule": _schedule_paused(True),
@@ -110,6 +131,9 @@ NOTICES: Mapping[str, tuple[str, str | None]] = {
     "delete_queue": ("Queue {queue} is deleted.", None),
     "pause_partition": ("Partition {code} is paused.", "resume_partition"),
     "resume_partition": ("Partition {code} is resumed.", "pause_partition"),
+    "configure_partition": ("The settings of partition {code} are changed.", None),
+    "pause_limit": ("Limit {key} is paused.", "resume_limit"),
+    "resume_limit": ("Limit {key} is resumed.", "pause_limit"),
     "release_head": ("The first task of {code} is retried in its original position.", None),
     "skip_head": ("Partition {code} continues without its first task.", None),
     "pause_schedule": ("Schedule {schedule} is paused.", "resume_schedule"),
@@ -132,7 +156,7 @@ NOTICES: Mapping[str, tuple[str, str | None]] = {
     "cancel": ("Cancelled {n}; none are left.", None),
 }
 """The notice shown after each action, and the action that undoes it."""
-ON = ("queue", "code", "schedule", "task")
+ON = ("queue", "code", "key", "schedule", "task")
 """The form fields that identify an action's target."""
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from taskmq._protocol.metrics_auth import may_scrape
-from taskmq.web.dashboard import Dashboard
+from taskmq.web.dashboard import HEALTH_PATHS, Dashboard
 from taskmq.web.http import Refused, Request, Response
 from taskmq.web.rendering import static
 from taskmq.web.signin import Key, SignIn, has_local_host
@@ -25,7 +25,8 @@ class AuthMiddleware:
                 return self._dashboard.metrics()
         # A browser that is already signed in may open the printed URL again.
         has_key = isinstance(self._sign_in, Key) and request.path == "/" and "key" in request.query
-        if static(request.path) is not None or (not has_key and self._sign_in.access(request) is not None):
+        is_public = request.path in HEALTH_PATHS or static(request.path) is not None
+        if is_public or (not has_key and self._sign_in.access(request) is not None):
             return self._dashboard.answer(request)
         renderer = self._dashboard.renderer
         try:

@@ -19,10 +19,11 @@ from taskmq.errors import ConfigError, TransportError
 from taskmq.state import TaskInfo
 from taskmq.transport.base import Finding, QueueStats, Store
 from taskmq.web.access import Access
+from taskmq.web.activity import Activity
 from taskmq.web.failures import Groups
 from taskmq.web.history import History
 from taskmq.web.http import Refused, Request
-from taskmq.web.snapshot import Shared, Snapshot
+from taskmq.web.snapshot import Shared, SharedByKey, Snapshot
 
 
 class Page(NamedTuple):
@@ -41,6 +42,7 @@ class PageContext:
 
     * ``findings``: the cached results of ``taskmq doctor``.
     * ``groups``: the grouped failed tasks.
+    * ``activity``: the recent starts and failures of each queue's partitions.
     * ``stopped``: the badge of the Partitions page.
     * ``missing``: the parts of this page that could not be read.
     * ``hide``: a pattern for the names of arguments whose values are hidden.
@@ -55,6 +57,7 @@ class PageContext:
     findings: Shared[list[Finding]]
     stopped: Shared[str]
     groups: Groups
+    activity: SharedByKey[Activity]
     hide: Pattern[str]
     trace_url: str | None = None
     missing: list[str] = field(default_factory=list)

@@ -24,6 +24,7 @@ from taskmq.transport.markers import supports
 from taskmq.web import adapters
 from taskmq.web.access import Access, Rule, check_origin
 from taskmq.web.actions import act
+from taskmq.web.activity import CACHE_SECONDS, Activity
 from taskmq.web.context import Page, PageContext
 from taskmq.web.failures import Groups
 from taskmq.web.history import History
@@ -32,6 +33,7 @@ from taskmq.web.pages.confirm import confirm
 from taskmq.web.pages.enqueue import enqueue
 from taskmq.web.pages.failures import bulk_progress, failures, first, preview
 from taskmq.web.pages.handlers import handlers
+from taskmq.web.pages.limits import limits
 from taskmq.web.pages.overview import overview
 from taskmq.web.pages.partitions import partitions
 from taskmq.web.pages.queue import queue, settings
@@ -42,13 +44,15 @@ from taskmq.web.pages.tasks import tasks
 from taskmq.web.pages.workers import workers
 from taskmq.web.pages.workflows import workflow, workflows
 from taskmq.web.rendering import Renderer, static
-from taskmq.web.snapshot import Shared, Snapshot, stopped_partitions_badge
+from taskmq.web.snapshot import Shared, SharedByKey, Snapshot, stopped_partitions_badge
 from taskmq.web.timeouts import CallTimeouts
 
 if TYPE_CHECKING:
     from taskmq.app import App
 
 FINDINGS_INTERVAL = 30.0
+HEALTH_PATHS = ("/healthz", "/readyz")
+"""The routes for probes, which need no sign-in. Only the second depends on the store."""
 PAGES: list[tuple[Pattern[str], Callable[..., Page | Response]]] = [
     (re.compile(path), page)
     for path, page in (
@@ -56,6 +60,7 @@ PAGES: list[tuple[Pattern[str], Callable[..., Page | Response]]] = [
         (r"/queues/(.+)/settings", settings),
         (r"/queues/(.+)", queue),
         (r"/partitions", partitions),
+        (r"/limits", limits),
         (r"/tasks", tasks),
         (r"/handlers", handlers),
         (r"/enqueue", enqueue),
@@ -81,7 +86,7 @@ class Dashboard:
     Example::
 
         dashboard = Dashboard(app, access=lambda request: Access("admin", act=True))
-        api.mount("/tasks", dashboard.asgi)
+        api.mount("/dashboard", dashboard.asgi)
 
     Args:
         app: The app whose store is shown.
@@ -119,6 +124,7 @@ class Dashboard:
             FINDINGS_INTERVAL,
             partial(call, "badge"),
         )
+        self._activity = SharedByKey[Activity](CACHE_SECONDS)
         self.renderer = Renderer(title or app.config.namespace, app.config.url)
 
     @cached_property
@@ -131,7 +137,7 @@ class Dashboard:
 
     @cached_property
     def asgi(self) -> Callable[..., Any]:
-        """An ASGI application, for ``fastapi_app.mount("/tasks", dashboard.asgi)`` or a server such as uvicorn."""
+        """An ASGI application, for ``api.mount("/dashboard", dashboard.asgi)`` or a server such as uvicorn."""
         return adapters.asgi(self.answer)
 
     @cached_property
@@ -141,7 +147,7 @@ class Dashboard:
 
     @cached_property
     def django(self) -> Callable[..., Any]:
-        """A Django view: ``re_path(r"^tasks/(?P<path>.*)$", staff_member_required(dashboard.django))``."""
+        """A Django view: ``re_path(r"^dashboard/(?P<path>.*)$", staff_member_required(dashboard.django))``."""
         return adapters.django(self.answer)
 
     def begin(self) -> None:
@@ -173,6 +179,8 @@ class Dashboard:
         """Return the response to a request. Invalid requests and store errors produce error pages, not exceptions."""
         if (file := static(request.path)) is not None:
             return file
+        if request.path in HEALTH_PATHS:
+            return self._health(request.path)
         try:
             return self._respond(request)
         except Refused as refused:
@@ -185,6 +193,11 @@ class Dashboard:
             return self.renderer.refusal(request, Refused(503, f"the store is not responding: {error}"))
         except TaskMQError as error:  # the store rejected the operation
             return self.renderer.refusal(request, Refused(409, str(error)))
+
+    def _health(self, path: str) -> Response:
+        is_healthy = path == "/healthz" or (self._snapshots.get() is not None and self._snapshots.error is None)
+        body = b"ok\n" if is_healthy else b"the store is not responding\n"
+        return Response(status=200 if is_healthy else 503, body=body, kind="text/plain; charset=utf-8")
 
     def _respond(self, request: Request) -> Response:
         access = self._access(request)
@@ -210,7 +223,7 @@ class Dashboard:
         try:
             return act(context, context.request.path.removeprefix("/do/"))
         finally:  # the next page must show the change
-            for shared in (self._snapshots, self._findings, self._groups):
+            for shared in (self._snapshots, self._findings, self._groups, self._activity):
                 shared.forget()
             if "sofar" not in context.request.form:  # not for every batch of a bulk action
                 self._stopped.forget()
@@ -231,6 +244,7 @@ class Dashboard:
             findings=self._findings,
             stopped=self._stopped,
             groups=self._groups,
+            activity=self._activity,
             hide=self._hide,
             trace_url=self._trace_url,
         )

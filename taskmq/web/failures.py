@@ -3,23 +3,21 @@
 from __future__ import annotations
 
 import re
-import threading
-from collections import Counter, OrderedDict, defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
-from taskmq.errors import TransportError
+from taskmq._workflows.runtime import STEPS
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import MAX_SCANNED, Line, QueueStats, Store
 from taskmq.web.formatting import MAX_TEXT_LENGTH, plain
-from taskmq.web.snapshot import Shared, Snapshot
+from taskmq.web.snapshot import SharedByKey, Snapshot
 
 MAX_MESSAGES = 20
 """An error type with more distinct messages than this becomes a single group."""
 CACHE_SECONDS = 15.0
 """Seconds for which groups are cached."""
-SELECTIONS = 16
 MAX_KEY_LENGTH = 200
 """Number of characters of an error type or message that distinguish groups."""
 MAX_QUEUES = 10
@@ -65,6 +63,11 @@ class Failures:
     def complete(self) -> bool:
         """Whether all failed tasks were scanned."""
         return self.looked_at >= self.all
+
+
+def is_failed_root(task: TaskInfo) -> bool:
+    """Return whether a task has failed only because one of its steps has."""
+    return task.state is TaskState.FAILED and task.reason == STEPS
 
 
 def kind_of(task: TaskInfo) -> Kind:
@@ -130,8 +133,7 @@ class Groups:
     def __init__(self, store: Store) -> None:
         self._store = store
         self._queues: Sequence[QueueStats] = ()
-        self._cache: OrderedDict[tuple[str | None, int], Shared[Failures]] = OrderedDict()
-        self._lock = threading.Lock()
+        self._cache = SharedByKey[Failures](CACHE_SECONDS)
 
     def get(self, snapshot: Snapshot, queue: str | None = None, since: int = 0) -> Failures:
         """Return the failures of one queue or all queues since a timestamp. May raise TransportError."""
@@ -141,17 +143,8 @@ class Groups:
             queues = [stats for stats in self._queues if queue in (None, stats.name)]
             return failures(self._store, queues, since)
 
-        with self._lock:
-            shared = self._cache.pop((queue, since), None) or Shared(read, CACHE_SECONDS)
-            self._cache[queue, since] = shared
-            while len(self._cache) > SELECTIONS:
-                self._cache.popitem(last=False)
-        result = shared.get()
-        if result is None:
-            raise shared.error or TransportError("the failures could not be read")
-        return result
+        return self._cache.get((queue, since), read)
 
     def forget(self) -> None:
         """Clear the cache after an action."""
-        with self._lock:
-            self._cache.clear()
+        self._cache.forget()

@@ -11,8 +11,10 @@ from typing import Any
 from urllib.parse import urlencode
 
 from taskmq import __version__
+from taskmq._diagnostics.explain import describe_limit
 from taskmq._utils.escaping import escape_controls
 from taskmq._utils.extras import how_to_install
+from taskmq._utils.ids import is_step
 from taskmq._utils.urls import without_secrets
 from taskmq.errors import ConfigError
 from taskmq.state import UNKNOWN
@@ -39,6 +41,7 @@ PAGES = {
     "/failures": "Failures",
     "/handlers": "Handlers",
     "/partitions": "Partitions",
+    "/limits": "Limits",
     "/schedules": "Schedules",
     "/workflows": "Workflows",
     "/workers": "Workers",
@@ -103,7 +106,9 @@ def _templates() -> Environment:
         "cut": formatting.plain,
         "sentence": formatting.sentence,
         "queue_path": queue_path,
+        "terms": describe_limit,
     }
+    templates.tests["step"] = is_step
     templates.globals["count"] = formatting.count
     return templates
 

@@ -4,19 +4,21 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections import OrderedDict
+from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass, field
 from operator import call
 from typing import Generic, TypeVar
 
 from taskmq._utils.validation import covers
-from taskmq.errors import TaskMQError
+from taskmq.errors import TaskMQError, TransportError
 from taskmq.transport.base import PartitionInfo, QueueStats, Store, WorkerInfo
 
 T = TypeVar("T")
 REFRESH_INTERVAL = 2.0
 BADGE, BADGE_QUEUES = 50, 20
 """Maximum numbers of partitions and queues that are read for the badge."""
+MAX_KEYS = 16
 SHARE = 20
 """The interval between reads is at least this multiple of a read's duration."""
 
@@ -93,6 +95,32 @@ class Shared(Generic[T]):
     def forget(self) -> None:
         """Refresh the value on its next use."""
         self._next = 0.0
+
+
+class SharedByKey(Generic[T]):
+    """A ``Shared`` value for each of the most recently used keys."""
+
+    def __init__(self, often: float) -> None:
+        self._often = often
+        self._cache: OrderedDict[Hashable, Shared[T]] = OrderedDict()
+        self._lock = threading.Lock()
+
+    def get(self, key: Hashable, read: Callable[[], T]) -> T:
+        """Return the key's value. The first ``read`` for a key also refreshes it. May raise the store's errors."""
+        with self._lock:
+            shared = self._cache.setdefault(key, Shared(read, self._often))
+            self._cache.move_to_end(key)
+            while len(self._cache) > MAX_KEYS:
+                self._cache.popitem(last=False)
+        value = shared.get()
+        if value is None:
+            raise shared.error or TransportError("the store could not be read")
+        return value
+
+    def forget(self) -> None:
+        """Clear the cache after an action."""
+        with self._lock:
+            self._cache.clear()
 
 
 def stopped_partitions_badge(store: Store, snapshot: Snapshot | None) -> str:

@@ -193,7 +193,7 @@ def test_failure_groups_include_new_queues(app: App) -> None:
     assert {group.kind.queue for group in groups.get(Snapshot.read(app.store)).groups} == {"mail", "orders"}
     app.ref("shop.bill", queue="bills", retry=Retry(max_attempts=1)).enqueue()
     end(app, "bills", Dead("failed", "KeyError: 'vat'"), 1)
-    for shared in groups._cache.values():
+    for shared in groups._cache._cache.values():
         shared.forget()
     assert {group.kind.queue for group in groups.get(Snapshot.read(app.store)).groups} == {"mail", "orders", "bills"}
 
@@ -368,9 +368,9 @@ def test_damaged_task_is_flagged(tmp_path: Path) -> None:
 def test_the_badge_counts_stopped_partitions(app: App) -> None:
     (partition,) = app.store.partitions("orders", stopped=True)
     with opened(app) as visitor:
-        assert "Partitions 1 Schedules" in text(visitor.get("/workers"))
+        assert "Partitions 1 Limits" in text(visitor.get("/workers"))
         visitor.post("/do/release_head", queue="orders", code=partition.code)
-        assert "Partitions Schedules" in text(visitor.get("/workers"))
+        assert "Partitions Limits" in text(visitor.get("/workers"))
 
 
 @pytest.mark.parametrize(

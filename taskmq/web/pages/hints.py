@@ -34,13 +34,20 @@ def remedies(context: PageContext, task: TaskInfo, rules: Sequence[Reason]) -> l
         "start_rate": Remedy(f"A higher rate for {task.queue}", queue),
         "partition_paused": Remedy("Resuming its partition", partition),
         "partition_held": Remedy("Retrying or skipping the failed task that blocks its partition", partition),
+        "partition_full": Remedy("A higher max_running for its partition", partition),
         "no_worker": Remedy(f"A worker for {task.queue}", command=start),
         "handler_unknown": Remedy(f"A worker whose app defines {task.handler}", command=start),
         "arguments": Remedy(f"A worker whose version of {task.handler} accepts these arguments"),
         "application_max_running": Remedy("A higher max_running in its application's quota"),
         "application_start_rate": Remedy("A higher start rate in its application's quota"),
     }
-    return [remedies_by_rule[rule] for rule in holding if rule in remedies_by_rule]
+    if task.limit is not None:
+        key = task.limit.key
+        raise_limit = Remedy(
+            f"Resuming the limit {key} if it is paused, or a higher limit", context.url("/limits", key=key)
+        )
+        remedies_by_rule |= dict.fromkeys(("resource_key", "resource_rate"), raise_limit)
+    return list(dict.fromkeys(remedies_by_rule[rule] for rule in holding if rule in remedies_by_rule))
 
 
 def _suggest_aging(context: PageContext, task: TaskInfo) -> Iterator[Remedy]:

@@ -1,15 +1,22 @@
-"""The search field of every page. It opens a task or a queue if the text names one, and otherwise searches tasks."""
+"""The search field of every page. It opens the task, queue or partition that the text names, or searches tasks."""
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from taskmq._search import id_part
+from taskmq._utils.validation import MAX_CODE_BYTES
+from taskmq.errors import ConfigError
 from taskmq.transport import external_ids
 from taskmq.web.context import PageContext, queue_path
 from taskmq.web.http import Response, redirect
 
+MAX_QUEUES = 20
+"""The number of queues in which a partition is looked up."""
+
 
 def search(context: PageContext) -> Response:
-    """Redirect to the task with this id or external id, the queue with this name, or the Tasks page."""
+    """Redirect to the task with this id or external id, the queue or partition with this name, or the Tasks page."""
     text, store = context.query_parameters("q").get("q", "").strip(), context.store
     if text in context.snapshot.by_name:
         return redirect(context.url(queue_path(text)))
@@ -18,4 +25,9 @@ def search(context: PageContext) -> Response:
         return redirect(context.url(f"/tasks/{task_id}"))
     if text and text.isprintable() and store.capabilities.waiting and (tasks := external_ids.find(store, text)):
         return redirect(context.url(f"/tasks/{tasks[-1].id}"))
+    if text and text.isprintable() and len(text.encode()) <= MAX_CODE_BYTES:
+        for queue in [queue.name for queue in context.snapshot.queues if queue.partitions][:MAX_QUEUES]:
+            with suppress(ConfigError):
+                if store.partitions(queue, [text]):
+                    return redirect(context.url("/partitions", queue=queue, code=text))
     return redirect(context.url("/tasks", q=text))

@@ -1,0 +1,151 @@
+"""Say why each partition of a page waits, by applying the rules of ``taskmq why`` to its next task."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import cache, cached_property
+from typing import Any, NamedTuple, cast
+
+from taskmq._diagnostics.explain import blocking_reason
+from taskmq.errors import ConfigError
+from taskmq.state import UNKNOWN, TaskInfo, TaskState
+from taskmq.transport.base import (
+    MAX_PAGE_SIZE,
+    MAX_SCANNED,
+    Find,
+    LimitInfo,
+    PartitionInfo,
+    QueueStats,
+    Store,
+    WorkerInfo,
+)
+from taskmq.web.context import PageContext
+from taskmq.web.formatting import clock, span
+
+PARKED_SCAN_SECONDS = 0.05
+"""How long a page looks for the tasks of partitions that wait for limits, which no index lists."""
+
+
+class Status(NamedTuple):
+    """A status label, its CSS class, and a sentence with details."""
+
+    text: str
+    looks: str = ""
+    detail: str = ""
+
+
+class Row(NamedTuple):
+    """A partition, the task that its other tasks wait for, and its status."""
+
+    partition: PartitionInfo
+    head: TaskInfo | None
+    status: Status
+    longest_wait: str
+
+
+_LABELS = {
+    "paused": "Queue paused",
+    "max_running": "Queue at its maximum",
+    "start_rate": "Queue at its rate",
+    "partition_full": "At its maximum",
+    "no_worker": "No worker",
+    **dict.fromkeys(("handler_unknown", "arguments"), "No suitable worker"),
+    **dict.fromkeys(("resource_key", "resource_rate", "parked"), "Waiting for a limit"),
+    **dict.fromkeys(("application_max_running", "application_start_rate"), "At the quota"),
+}
+"""The label for each rule that keeps a partition from taking its turn."""
+
+
+def describe_partitions(context: PageContext, partitions: Sequence[PartitionInfo]) -> list[Row]:
+    """Return a row for each partition."""
+    head_ids = list(dict.fromkeys(partition.head for partition in partitions if partition.head is not None))
+    tasks = {task.id: task for task in context.store.get(head_ids) if task is not None}
+    heads = {partition.code: tasks[partition.head] for partition in partitions if partition.head in tasks}
+    deadline = time.monotonic() + PARKED_SCAN_SECONDS
+    for partition in partitions:
+        has_time = time.monotonic() < deadline
+        if has_time and partition.head is None and partition.waiting and (task := _parked_task(context, partition)):
+            heads[partition.code] = task
+    store = cast("Store", _PageStore(context, partitions, list(heads.values())))
+    rows = []
+    for partition in partitions:
+        head = heads.get(partition.code)
+        status = _own_status(context, partition) or _head_status(store, partition, head)
+        rows.append(Row(partition, head, status, _longest_wait(context, partition, head)))
+    return rows
+
+
+def _parked_task(context: PageContext, partition: PartitionInfo) -> TaskInfo | None:
+    """Return the oldest of some ready tasks. A partition has no head while all of its ready tasks wait for limits."""
+    find = Find(
+        queue=partition.queue,
+        partition=partition.code,
+        states=[TaskState.QUEUED],
+        limit=MAX_PAGE_SIZE,
+        look=MAX_SCANNED,
+    )
+    with suppress(ConfigError):
+        return min(context.store.find(find).tasks, key=lambda task: task.available_at, default=None)
+    return None
+
+
+def _longest_wait(context: PageContext, partition: PartitionInfo, head: TaskInfo | None) -> str:
+    if partition.since is not None and partition.waiting:
+        return span(context.now - partition.since)
+    if head is None or not partition.waiting:
+        return "–"
+    return f"{'over ' if partition.waiting > MAX_PAGE_SIZE else ''}{span(context.now - head.available_at)}"
+
+
+def _own_status(context: PageContext, partition: PartitionInfo) -> Status | None:
+    if partition.held_by is not None:
+        return Status("Blocked by a failed task", "bad")
+    if partition.paused:
+        return Status("Paused", "warn", "an operator has paused this partition")
+    if partition.blocked_until is None:
+        return Status("Running") if partition.running and (partition.ordered or not partition.waiting) else None
+    if partition.blocked_until >= UNKNOWN:
+        return Status("Waiting for steps")
+    return Status(f"Retry at {clock(partition.blocked_until, context.zone, context.now)}")
+
+
+def _head_status(store: Store, partition: PartitionInfo, head: TaskInfo | None) -> Status:
+    if partition.head is None and head is None and partition.waiting:
+        return Status(_LABELS["parked"], "warn")
+    with suppress(ConfigError):  # a server's token may not read everything that the rules need
+        if head is not None and (reason := blocking_reason(store, head)).rule in _LABELS:
+            return Status(_LABELS[reason.rule], "warn", reason.text)
+    return Status("Waiting for its turn" if partition.waiting else "Running")
+
+
+class _PageStore:
+    """A store that answers the rules' questions from data that the page has already, instead of once for each row."""
+
+    def __init__(self, context: PageContext, partitions: Sequence[PartitionInfo], heads: Sequence[TaskInfo]) -> None:
+        self._context = context
+        self._partitions = {(partition.queue, partition.code): partition for partition in partitions}
+        self._limit_keys = sorted({task.limit.key for task in heads if task.limit is not None})
+        self.now = cache(context.store.now)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._context.store, name)
+
+    @cached_property
+    def _limits(self) -> list[LimitInfo]:
+        return self._context.store.limits(self._limit_keys)
+
+    def stats(self, queues: Sequence[str]) -> list[QueueStats]:
+        return [self._context.queue(name) for name in queues]
+
+    def workers(self) -> Sequence[WorkerInfo]:
+        return self._context.snapshot.workers
+
+    def partitions(self, queue: str, codes: Sequence[str]) -> list[PartitionInfo]:
+        return [self._partitions[queue, code] for code in codes if (queue, code) in self._partitions]
+
+    def limits(self, keys: Sequence[str]) -> list[LimitInfo]:
+        if not set(keys) <= set(self._limit_keys):
+            return self._context.store.limits(keys)
+        return [info for info in self._limits if info.key in keys]

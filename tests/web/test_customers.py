@@ -1,0 +1,143 @@
+"""The pages that answer why a customer is slow: partitions and limits."""
+
+from __future__ import annotations
+
+import pytest
+
+from taskmq import App, Limit, Partition
+from taskmq._workflows.runtime import ROOT
+from taskmq.outcome import Ack, Dead
+from taskmq.testing.servers import RedisServer
+from taskmq.transport.base import Reserve
+from taskmq.web import Dashboard
+from taskmq.web.http import Request
+from taskmq.web.pages import partition_status
+from tests.web.shop import EVIL, end, forms, links, opened, text, worker
+
+CUSTOMER = "/partitions?queue=default&code=customer-42"
+
+
+@pytest.fixture(scope="module")
+def redis_server():
+    server = RedisServer()
+    yield server
+    server.stop()
+
+
+@pytest.fixture(params=["memory", "sqlite", "redis"])
+def app(request, tmp_path, monkeypatch):
+    monkeypatch.setattr(partition_status, "PARKED_SCAN_SECONDS", 60)
+    urls = {"memory": "memory://", "sqlite": f"sqlite:///{tmp_path}/tasks.db"}
+    with App(urls.get(request.param) or request.getfixturevalue("redis_server").url()) as app:
+        app.store.flush()
+        app.store.heartbeat(worker(handlers=["ask", ROOT]), 600_000_000)
+        yield app
+
+
+def enqueue(app, count=5, partition="customer-42", **options):
+    ask = app.ref("ask").using(partition=partition, **options)
+    app.enqueue_many([ask.message() for _ in range(count)])
+
+
+def claim(app):
+    return app.store.reserve(Reserve(queues=["default"], limit=10, worker="w1")).deliveries
+
+
+def assert_both_pages_say(app, sentence):
+    with opened(app) as visitor:
+        for url in ("/partitions", "/partitions?q=42", CUSTOMER):
+            page = text(visitor.get(url))
+            assert "customer-42" in page
+            assert sentence in page, url
+
+
+def test_a_partition_at_its_maximum_can_be_given_a_higher_one(app):
+    enqueue(app, partition=Partition("customer-42", max_running=2))
+    assert len(claim(app)) == 2
+    assert_both_pages_say(app, "max_running=2")
+    with opened(app) as visitor:
+        form = dict(forms(visitor.get(CUSTOMER)))["/do/configure_partition"]
+        assert visitor.post("/do/configure_partition", **form | {"weight": "0"}).status == 400
+        page = visitor.follow(visitor.post("/do/configure_partition", **form | {"weight": "7", "max_running": "3"}))
+    assert "Running 2 of 3" in text(page)
+    assert "Weight 7" in text(page)
+    assert len(claim(app)) == 1
+
+
+def test_a_spent_budget_is_named(app):
+    enqueue(app, limit=Limit("llm", budget="100/h", cost=60))
+    assert len(claim(app)) == 1
+    assert_both_pages_say(app, "does not fit the budget of its limit llm")
+    with opened(app) as visitor:
+        assert "/limits?key=llm" in links(visitor.get(CUSTOMER))
+        assert "Reached 1 4" in text(visitor.get("/limits?key=llm"))
+
+
+def test_a_limit_is_paused_and_resumed_on_its_page(app):
+    enqueue(app, limit=Limit("llm", 1))
+    end(app, "default", Ack(), 1)
+    with opened(app) as visitor:
+        visitor.follow(visitor.post("/do/pause_limit", key="llm"))
+        assert claim(app) == []
+        assert_both_pages_say(app, "limit llm is paused")
+        form = dict(forms(visitor.get("/limits")))["/do/resume_limit"]
+        assert "Limit llm is resumed" in text(visitor.follow(visitor.post("/do/resume_limit", **form)))
+    assert len(claim(app)) == 1
+
+
+def test_a_paused_partition_is_named(app):
+    enqueue(app)
+    app.partition("default", "customer-42").pause()
+    assert_both_pages_say(app, "operator has paused this partition")
+
+
+def test_a_customer_with_only_a_failed_step_is_found(app):
+    app.start([app.ref("ask").using(partition="customer-42").step()])
+    end(app, "default", Dead("failed", "ValueError: refused"), 1)
+    assert_both_pages_say(app, "failed task")
+    with opened(app) as visitor:
+        assert "ValueError: refused A step of a workflow" in text(visitor.get(CUSTOMER))
+
+
+def test_shares_of_recent_starts(app):
+    enqueue(app, 20, Partition("heavy", weight=3))
+    enqueue(app, 20, "light")
+    end(app, "default", Ack(), 8)
+    with opened(app) as visitor:
+        page = text(visitor.get("/partitions"))
+        assert visitor.get("/search?q=light").headers["location"] == "/partitions?queue=default&code=light"
+    assert "75% 3" in page
+    assert "25% 1" in page
+
+
+def test_every_partition_can_be_reached_by_paging_and_by_search(app):
+    app.enqueue_many([app.ref("ask").using(partition=f"customer-{number:03}").message() for number in range(260)])
+    with opened(app) as visitor:
+        for start, expected in (("/partitions", 260), ("/partitions?q=mer-", 260), ("/partitions?q=259", 1)):
+            codes, url = set(), start
+            while url:
+                page_links = links(visitor.get(url))
+                codes |= {link for link in page_links if "code=" in link}
+                url = next((link for link in page_links if "from=" in link), None)
+            assert len(codes) == expected
+
+
+def test_names_stay_text_and_readers_cannot_change_anything(app):
+    enqueue(app, partition=EVIL, limit=Limit(EVIL, 1))
+    claim(app)
+    with opened(app, act=False) as visitor:
+        detail = next(link for link in links(visitor.get("/partitions")) if "code=" in link)
+        for page in map(visitor.get, ("/partitions", "/limits", detail)):
+            assert "alert" in text(page)
+            assert b"<script>alert" not in page.body
+            assert "\u202e" not in page.body.decode()
+            assert forms(page) == []
+        assert visitor.post("/do/pause_limit", key=EVIL).status == 403
+        assert visitor.post("/do/configure_partition", queue="default", code=EVIL, weight="2").status == 403
+
+
+def test_health_routes_need_no_access():
+    with App("memory://") as app:
+        dashboard = Dashboard(app, access=lambda request: None)
+        statuses = [dashboard.answer(Request(method="GET", path=path)).status for path in ("/healthz", "/readyz", "/")]
+    assert statuses == [200, 200, 403]
