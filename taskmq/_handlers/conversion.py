@@ -37,23 +37,23 @@ _COLLECTIONS: dict[str, Callable[[Iterable[Any]], Any]] = {"$tuple": tuple, "$se
 class Converter:
     """The encoder and decoder for one annotation.
 
-    ``typed`` is False for ``Any`` and ``object``. ``named`` is set if values have to be tagged with their class.
+    ``typed`` is False for ``Any`` and ``object``. ``tagged_codec`` is set if values have to be tagged with their class.
     """
 
-    __slots__ = ("annotation", "decode", "encode", "named", "typed")
+    __slots__ = ("annotation", "decode", "encode", "tagged_codec", "typed")
 
     def __init__(self, annotation: Any) -> None:
         self.annotation = annotation
         self.typed = annotation is not Any and annotation is not object
-        self.named: TaggedCodec | None = None
+        self.tagged_codec: TaggedCodec | None = None
         self.encode: Callable[[Any], bytes] = encode
         self.decode: Callable[[msgspec.Raw | bytes], Any] = decode_any
         if self.typed:
             try:
                 self.decode = msgspec.json.Decoder(annotation, dec_hook=from_data).decode
             except Exception:  # inspecting an annotation's classes may raise anything
-                self.named = TaggedCodec(annotation)
-                self.encode, self.decode = self.named.encode, self.named.decode
+                self.tagged_codec = TaggedCodec(annotation)
+                self.encode, self.decode = self.tagged_codec.encode, self.tagged_codec.decode
 
 
 # ── types that msgspec does not support ──────────────────────────────────────────────────────────────────────────────

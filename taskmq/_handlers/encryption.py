@@ -64,12 +64,12 @@ class Keyring:
             return data
         document = [decode_value(data)]
         try:
-            places = list(_encrypted_places(document, 0, value, (annotation,)))
+            encrypted_slots = list(_encrypted_places(document, 0, value, (annotation,)))
         except RecursionError:
             raise InvalidArgument("a value is nested too deeply to be searched for encrypted fields") from None
-        for container, key in places:
+        for container, key in encrypted_slots:
             container[key] = {CIPHERTEXT_KEY: self._fernet.encrypt(msgspec.json.encode(container[key])).decode()}
-        return msgspec.json.encode(document[0]) if places else data
+        return msgspec.json.encode(document[0]) if encrypted_slots else data
 
     def may_encrypt(self, value: Any, annotation: Any = Any) -> bool:
         """Return whether a value must be searched for encrypted parts. Without keys, only its own class is checked."""

@@ -61,7 +61,7 @@ class Parameter:
     def __init__(self, name: str, handler: str, annotation: Any, keyring: Keyring = NO_KEYS) -> None:
         self._annotation, self._keyring = annotation, keyring
         converter = Converter(annotation)
-        self._encode, self.decode, self._keyword_parameters = converter.encode, converter.decode, converter.named
+        self._encode, self.decode, self._keyword_parameters = converter.encode, converter.decode, converter.tagged_codec
         self._typed = converter.typed
         if not converter.typed:
             self._subject = f"argument {name!r} of {handler}"
@@ -237,7 +237,7 @@ class Signature:
         positional_hints = [hints.get(name, Any) for name in self._signature.parameters][: len(self._positional)]
         row: Any = tuple[*[Any if hint is object else hint for hint in positional_hints]]  # type: ignore[misc]
         together = Converter(row)
-        if together.named is None:
+        if together.tagged_codec is None:
             self._decode_all = together.decode
             plain = msgspec.defstruct(
                 "Plain",

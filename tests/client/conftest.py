@@ -1,5 +1,5 @@
 """The client's tests use the same servers as the server's tests."""
 
-from tests.server.conftest import alone, certificate, own, server
+from tests.server.conftest import alone, certificate, server, tenant
 
-__all__ = ["alone", "certificate", "own", "server"]
+__all__ = ["alone", "certificate", "server", "tenant"]

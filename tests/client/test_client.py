@@ -43,15 +43,15 @@ from tests.server.kit import LOOPBACK, Running
 UNKNOWN_TOKEN = Credentials(token="tmq_" + "0" * 16 + "_" + "a" * 43)
 
 
-def client(own: Running, **options: Any) -> Client:
-    return Client(own.url, own.credentials(), **options)
+def client(tenant: Running, **options: Any) -> Client:
+    return Client(tenant.url, tenant.credentials(), **options)
 
 
 def test_a_client_that_is_closed_while_it_connects_leaves_nothing_open(
-    own: Running, monkeypatch: pytest.MonkeyPatch
+    tenant: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A call that another thread has just begun gets its answer, and its connection ends with it."""
-    api, connect, sockets = client(own), socket.create_connection, []
+    api, connect, sockets = client(tenant), socket.create_connection, []
 
     def closed_meanwhile(*args: Any, **options: Any) -> socket.socket:
         api.close()
@@ -63,8 +63,8 @@ def test_a_client_that_is_closed_while_it_connects_leaves_nothing_open(
     assert [connection.fileno() for connection in sockets] == [-1]
 
 
-def test_a_task_is_submitted_found_and_cancelled(own: Running) -> None:
-    with client(own) as api:
+def test_a_task_is_submitted_found_and_cancelled(tenant: Running) -> None:
+    with client(tenant) as api:
         task = api.submit_task("k", queue="initial", handler="h", payload={"n": 2**70}, priority=3, delay=60)
         assert (task.state, task.priority, task.duplicate) == ("SCHEDULED", 3, False)
         assert api.submit_task("k", queue="initial", handler="h", payload={"n": 2**70}, priority=3, delay=60).duplicate
@@ -81,9 +81,9 @@ def test_a_task_is_submitted_found_and_cancelled(own: Running) -> None:
             api.get_task("0" * 32)
 
 
-def test_many_tasks_are_submitted_in_batches(own: Running) -> None:
+def test_many_tasks_are_submitted_in_batches(tenant: Running) -> None:
     items = [{"key": f"k{i}", "queue": "initial", "handler": "h", "priority": 10 * (i == 3)} for i in range(5)]
-    with client(own) as api:
+    with client(tenant) as api:
         with pytest.raises(InvalidArgument):
             api.submit_tasks(items)
         items[3] = {"key": "big", "queue": "initial", "handler": "h", "payload": "x" * 300_000}
@@ -92,8 +92,8 @@ def test_many_tasks_are_submitted_in_batches(own: Running) -> None:
     assert sum(not isinstance(result, Exception) for result in answers) == 4
 
 
-def test_queues_are_managed(own: Running) -> None:
-    with client(own) as api:
+def test_queues_are_managed(tenant: Running) -> None:
+    with client(tenant) as api:
         queue = api.create_queue("mail", weight=3)
         assert api.create_queue("mail", weight=3).queue_id == queue.queue_id
         changed = api.update_queue(queue.queue_id, if_match=queue.revision, weight=None, max_running=5)
@@ -108,11 +108,11 @@ def test_queues_are_managed(own: Running) -> None:
         assert api.delete_queue(queue.queue_id)
 
 
-def test_schedules_are_created_and_managed(own: Running) -> None:
+def test_schedules_are_created_and_managed(tenant: Running) -> None:
     noon = datetime(2029, 1, 1, 12, tzinfo=UTC)
     task = {"queue": "initial", "handler": "h", "timeout": 5, "deadline": timedelta(minutes=1)}
     definition = {"task": task, "trigger": {"type": "interval", "every": 3600}, "jitter": 60, "start_at": noon}
-    with client(own) as api:
+    with client(tenant) as api:
         created = api.create_schedule("hourly", definition)
         assert (created.definition["task"]["timeout_ms"], created.definition["jitter_ms"]) == (5000, 60_000)
         assert api.create_schedule("hourly", created.definition) == created
@@ -246,9 +246,9 @@ def test_configuration_is_checked_before_anything_is_sent(tmp_path: Path, monkey
         Client(credentials=str(tmp_path / "link"))
 
 
-def test_a_worker_runs_retries_and_gives_up(own: Running) -> None:
+def test_a_worker_runs_retries_and_gives_up(tenant: Running) -> None:
     calls: list[int] = []
-    with client(own) as api:
+    with client(tenant) as api:
         worker = Worker(api, ["initial"], capacity=3)
 
         @worker.handler("double")
@@ -271,8 +271,8 @@ def test_a_worker_runs_retries_and_gives_up(own: Running) -> None:
         assert worker.drain(0.0)
 
 
-def test_final_progress_is_stored(own: Running) -> None:
-    with client(own) as api:
+def test_final_progress_is_stored(tenant: Running) -> None:
+    with client(tenant) as api:
         worker = Worker(api, ["initial"])
 
         @worker.handler("count")
@@ -283,19 +283,19 @@ def test_final_progress_is_stored(own: Running) -> None:
         with worker:
             task = api.submit_task("k", queue="initial", handler="count")
             assert api.get_task(task.task_id, wait=10).state == "SUCCEEDED"
-    (info,) = own.store.get([task.task_id])
+    (info,) = tenant.store.get([task.task_id])
     assert info is not None
     assert info.progress == Progress(3, 3)
 
 
-def test_tokens_are_created_listed_and_revoked(own: Running) -> None:
-    secret, _ = own.grant(Grant("tokens:manage"), Grant("tasks:read"), environment=own.environment)
-    with Client(own.url, own.credentials(secret)) as api:
+def test_tokens_are_created_listed_and_revoked(tenant: Running) -> None:
+    secret, _ = tenant.grant(Grant("tokens:manage"), Grant("tasks:read"), environment=tenant.environment)
+    with Client(tenant.url, tenant.credentials(secret)) as api:
         who = api.whoami()
-        assert (who.application, who.environment) == ("app", own.environment)
+        assert (who.application, who.environment) == ("app", tenant.environment)
         created = api.create_token("reader", ["tasks:read"], expires_at=datetime.now(UTC) + timedelta(hours=1))
         assert created.credentials.token not in repr(created)
-        with Client(own.url, created.credentials) as reader:
+        with Client(tenant.url, created.credentials) as reader:
             assert (reader.whoami().scopes, list(reader.list_tasks())) == ([Scope("tasks:read")], [])
         assert api.revoke_token(created.token_id)
         ends = {token.token_id: token.revoked_at is not None for token in api.list_tokens()}
@@ -306,9 +306,9 @@ def test_tokens_are_created_listed_and_revoked(own: Running) -> None:
             api.create_token("text", "tasks:read")
 
 
-def test_worker_keeps_session_after_disconnect(own: Running) -> None:
+def test_worker_keeps_session_after_disconnect(tenant: Running) -> None:
     running, proceed = threading.Event(), threading.Event()
-    with client(own) as api:
+    with client(tenant) as api:
         worker = Worker(api, ["initial"])
 
         @worker.handler("slow")
@@ -328,9 +328,9 @@ def test_worker_keeps_session_after_disconnect(own: Running) -> None:
             assert (ended.state, ended.attempt, ended.result) == ("SUCCEEDED", 1, 1)
 
 
-def test_a_worker_with_a_wrong_token_stops(own: Running) -> None:
+def test_a_worker_with_a_wrong_token_stops(tenant: Running) -> None:
     token = "tmq_" + "0" * 16 + "_" + "a" * 43
-    with Client(own.url, Credentials(token=token)) as api:
+    with Client(tenant.url, Credentials(token=token)) as api:
         worker = Worker(api, ["initial"], handlers={"h": lambda e: None})
         with pytest.raises(Unauthenticated):
             api.get_task("0" * 32)
@@ -340,10 +340,10 @@ def test_a_worker_with_a_wrong_token_stops(own: Running) -> None:
         assert isinstance(worker._failure, Unauthenticated)
 
 
-def test_async_client_and_worker_run_task(own: Running) -> None:
+def test_async_client_and_worker_run_task(tenant: Running) -> None:
 
     async def scenario() -> None:
-        async with AsyncClient(own.url, own.credentials()) as api:
+        async with AsyncClient(tenant.url, tenant.credentials()) as api:
             worker = AsyncWorker(api, ["initial"], capacity=2)
 
             @worker.handler("h")
@@ -359,6 +359,6 @@ def test_async_client_and_worker_run_task(own: Running) -> None:
             schedule = await api.create_schedule("hourly", definition)
             assert [listed_schedule async for listed_schedule in api.list_schedules()] == [schedule]
             assert await api.delete_schedule(schedule.schedule_id)
-            assert (await api.whoami()).environment_id == own.environment
+            assert (await api.whoami()).environment_id == tenant.environment
 
     asyncio.run(scenario())

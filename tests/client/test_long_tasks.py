@@ -16,8 +16,8 @@ from tests.server.kit import Running
 from tests.support.waiting import until
 
 
-def test_library_worker_is_resumed_by_a_message_over_http(own: Running) -> None:
-    with App(own.url, credentials=own.credentials()) as app, Client(own.url, own.credentials()) as client:
+def test_library_worker_is_resumed_by_a_message_over_http(tenant: Running) -> None:
+    with App(tenant.url, credentials=tenant.credentials()) as app, Client(tenant.url, tenant.credentials()) as client:
         charges: list[int] = []
 
         @app.task
@@ -34,7 +34,7 @@ def test_library_worker_is_resumed_by_a_message_over_http(own: Running) -> None:
             assert [(hold.rule, hold.text) for hold in client.why_task(handle.id)] == [
                 ("not_due", "it waits for a message")
             ]
-            items = own.http.get(f"/v1/tasks/{handle.id}/checkpoints").json()["data"]["items"]
+            items = tenant.http.get(f"/v1/tasks/{handle.id}/checkpoints").json()["data"]["items"]
             assert [(checkpoint["kind"], checkpoint["waiting"]) for checkpoint in items] == [
                 ("checkpoint", False),
                 ("sleep", False),
@@ -54,12 +54,12 @@ def test_library_worker_is_resumed_by_a_message_over_http(own: Running) -> None:
             client.send_message("0" * 32, "approval")
 
 
-def test_token_without_read_scope_does_not_learn_an_earlier_message(own: Running) -> None:
-    with App(own.url, credentials=own.credentials()) as app:
+def test_token_without_read_scope_does_not_learn_an_earlier_message(tenant: Running) -> None:
+    with App(tenant.url, credentials=tenant.credentials()) as app:
         handle = app.ref("h").enqueue()
         handle.send("approval", "secret")
-        sender = own.seen_by(*own.grant(Grant("tasks:submit"), environment=own_name(own)))
-        with sender.http, App(own.url, credentials=sender.credentials()) as limited:
+        sender = tenant.seen_by(*tenant.grant(Grant("tasks:submit"), environment=own_name(tenant)))
+        with sender.http, App(tenant.url, credentials=sender.credentials()) as limited:
             body = {"task_id": handle.id, "key": "message:approval", "data": '{"value":1}'}
             assert sender.http.post("/v1/store/send_message", json=body).json()["data"]["existing"] is None
             limited.handle(handle.id).send("approval", "secret")
@@ -67,8 +67,8 @@ def test_token_without_read_scope_does_not_learn_an_earlier_message(own: Running
                 limited.handle(handle.id).send("approval", 1)
 
 
-def test_children_topics_and_streams_through_a_server(own: Running) -> None:
-    with App(own.url, credentials=own.credentials()) as app, Client(own.url, own.credentials()) as client:
+def test_children_topics_and_streams_through_a_server(tenant: Running) -> None:
+    with App(tenant.url, credentials=tenant.credentials()) as app, Client(tenant.url, tenant.credentials()) as client:
         child = app.task(name="child")(lambda number: number * 2)
 
         @app.task
@@ -83,7 +83,7 @@ def test_children_topics_and_streams_through_a_server(own: Running) -> None:
         handle = parent.using(partition="tenant", headers={"a": "b"}).enqueue()
         url = f"/v1/tasks/{handle.id}/events"
         with app.worker():
-            with own.http.stream("GET", url) as response:
+            with tenant.http.stream("GET", url) as response:
                 assert response.headers["content-type"] == "text/event-stream"
                 assert next(response.iter_lines()) == "id: 1"
             for duplicate in (False, True):
@@ -93,15 +93,15 @@ def test_children_topics_and_streams_through_a_server(own: Running) -> None:
             assert handle.retry(from_checkpoint="decision")
             assert handle.result(TIMEOUT) == "buy"
         assert [event.value for event in handle.events()] == [[2, 4], "line\nbreak"]
-        lines = own.http.get(url, headers={"Last-Event-ID": "1"}).text.splitlines()
+        lines = tenant.http.get(url, headers={"Last-Event-ID": "1"}).text.splitlines()
         assert (lines[0], json.loads(lines[1].removeprefix("data: "))["value"]) == ("id: 2", "line\nbreak")
         assert lines[2:] == ["", "event: end", "data: null", ""]
-        assert own.http.get(url, headers={"Last-Event-ID": "x"}).status_code == 400
+        assert tenant.http.get(url, headers={"Last-Event-ID": "x"}).status_code == 400
 
 
 @pytest.mark.parametrize("route", ["library", "http"])
-def test_server_cancels_the_children_of_a_cancelled_parent(own: Running, route: str) -> None:
-    with App(own.url, credentials=own.credentials()) as app, Client(own.url, own.credentials()) as client:
+def test_server_cancels_the_children_of_a_cancelled_parent(tenant: Running, route: str) -> None:
+    with App(tenant.url, credentials=tenant.credentials()) as app, Client(tenant.url, tenant.credentials()) as client:
 
         @app.task
         def parent() -> None:
@@ -114,8 +114,8 @@ def test_server_cancels_the_children_of_a_cancelled_parent(own: Running, route: 
         assert app.handle(handle.checkpoints()[0].value).state() == "CANCELLED"
 
 
-def test_returned_steps_fail_once_on_a_server(own: Running) -> None:
-    with App(own.url, credentials=own.credentials()) as app:
+def test_returned_steps_fail_once_on_a_server(tenant: Running) -> None:
+    with App(tenant.url, credentials=tenant.credentials()) as app:
         ship = app.task(name="ship")(lambda: None)
         handle = app.task(name="fulfil")(lambda: ship.step()).enqueue()
         with app.worker(), pytest.raises(TaskFailed, match="does not support workflows"):
@@ -123,9 +123,9 @@ def test_returned_steps_fail_once_on_a_server(own: Running) -> None:
         assert handle.info().epoch == 1
 
 
-def test_token_that_only_manages_tasks_can_run_a_delayed_task_now(own: Running) -> None:
-    task_id = own.submit("later", delay_ms=3_600_000)["task_id"]
-    manager = own.seen_by(*own.grant(Grant("tasks:manage"), environment=own_name(own)))
-    with manager.http, App(own.url, credentials=manager.credentials()) as app:
+def test_token_that_only_manages_tasks_can_run_a_delayed_task_now(tenant: Running) -> None:
+    task_id = tenant.submit("later", delay_ms=3_600_000)["task_id"]
+    manager = tenant.seen_by(*tenant.grant(Grant("tasks:manage"), environment=own_name(tenant)))
+    with manager.http, App(tenant.url, credentials=manager.credentials()) as app:
         assert [app.handle(task_id).run_now() for _ in range(2)] == [True, False]
-    assert own.task(task_id)["state"] == "QUEUED"
+    assert tenant.task(task_id)["state"] == "QUEUED"

@@ -36,8 +36,8 @@ CLAIM = Reserve(queues=["initial"], limit=1, worker="w")
 
 
 @pytest.fixture
-def app(own: Running) -> Iterator[App]:
-    with App(own.url, credentials=own.credentials()) as app:
+def app(tenant: Running) -> Iterator[App]:
+    with App(tenant.url, credentials=tenant.credentials()) as app:
         yield app
 
 
@@ -49,8 +49,8 @@ def opened() -> Iterator[Opener]:
     """Opens stores of a server's environment, and closes them."""
     with ExitStack() as stores:
 
-        def opener(own: Running, token: str | None = None, **options: Any) -> ServerStore:
-            store = ServerStore(partial(Client, own.url, own.credentials(token), **options))
+        def opener(tenant: Running, token: str | None = None, **options: Any) -> ServerStore:
+            store = ServerStore(partial(Client, tenant.url, tenant.credentials(token), **options))
             return stores.enter_context(closing(store))
 
         yield opener
@@ -75,7 +75,7 @@ def test_retry_with_new_arguments_and_external_id_work_through_a_server(app: App
         count.using(tags=["taskmq:report"]).enqueue(0)
 
 
-def test_the_same_handlers_run_behind_a_server(app: App, own: Running) -> None:
+def test_the_same_handlers_run_behind_a_server(app: App, tenant: Running) -> None:
     """Tasks of an app at a server run in its worker, are retried, and look alike from both sides."""
 
     @app.task(name="add", queue="sums", retry=Retry(base=0))
@@ -94,21 +94,21 @@ def test_the_same_handlers_run_behind_a_server(app: App, own: Running) -> None:
         assert [row.id for row in app.store.workers()] == [worker.name]
         several = app.enqueue_many([add.message(n, n) for n in range(3)])
         assert [pending.result(timeout=30) for pending in several] == [0, 2, 4]
-    info, http_task = app.get(handle.id), own.task(handle.id)
+    info, http_task = app.get(handle.id), tenant.task(handle.id)
     assert (info.queue, info.worker, info.attempt, info.tags) == ("sums", worker.name, 2, ["x"])
     assert (http_task["state"], http_task["result"], http_task["worker_id"]) == ("SUCCEEDED", 3, worker.name)
     assert app.queue("sums").stats().config == QueueConfig()
 
 
-def test_a_worker_of_the_library_runs_what_others_submit(app: App, own: Running) -> None:
+def test_a_worker_of_the_library_runs_what_others_submit(app: App, tenant: Running) -> None:
 
     @app.task(name="greet", queue="initial")
     def greet(name: str) -> str:
         return f"Hello {name}!"
 
-    created = own.submit("k", handler="greet", payload="Ada")
+    created = tenant.submit("k", handler="greet", payload="Ada")
     with app.worker(concurrency=1):
-        assert own.task(created["task_id"], 20_000)["result"] == "Hello Ada!"
+        assert tenant.task(created["task_id"], 20_000)["result"] == "Hello Ada!"
 
 
 # ── lost answers ──
@@ -130,21 +130,21 @@ class Lossy(httpx2.HTTPTransport):
         return response
 
 
-def test_publish_with_lost_response_creates_one_task(own: Running, opened: Opener) -> None:
+def test_publish_with_lost_response_creates_one_task(tenant: Running, opened: Opener) -> None:
     lossy = Lossy(b'"messages"', times=2)
-    (receipt,) = opened(own, transport=lossy).publish(Publish(messages=[message()]))
+    (receipt,) = opened(tenant, transport=lossy).publish(Publish(messages=[message()]))
     assert (lossy.left, receipt.duplicate) == (0, False)
-    assert [task["task_id"] for task in own.http.get("/v1/tasks").json()["data"]["items"]] == [receipt.id]
+    assert [task["task_id"] for task in tenant.http.get("/v1/tasks").json()["data"]["items"]] == [receipt.id]
 
 
-def test_settle_with_lost_response_is_resent(app: App, own: Running) -> None:
+def test_settle_with_lost_response_is_resent(app: App, tenant: Running) -> None:
 
     @app.task(name="h", queue="initial")
     def count() -> int:
         return current().attempt
 
     lossy = Lossy(b'"ended":[{')
-    app._store = ServerStore(partial(Client, own.url, own.credentials(), transport=lossy))
+    app._store = ServerStore(partial(Client, tenant.url, tenant.credentials(), transport=lossy))
     with app.worker(concurrency=1) as worker:
         handle = count.enqueue()
         assert worker.drain(timeout=30)
@@ -181,15 +181,17 @@ def test_idle_tls_connection_does_not_delay_shutdown(
 # ── what a token cannot do ──
 
 
-def test_delivery_token_cannot_be_forged_or_misused(own: Running, opened: Opener) -> None:
-    store = opened(own)
+def test_delivery_token_cannot_be_forged_or_misused(tenant: Running, opened: Opener) -> None:
+    store = opened(tenant)
     store.publish(Publish(messages=[message()]))
     (delivery,) = store.reserve(CLAIM).deliveries
     ends = Settle(items=[Settlement(delivery, Ack())])
-    elsewhere, _ = own.grant(environment="elsewhere")
-    limited, _ = own.grant(*(Grant(scope, ["0" * 32]) for scope in (*WORKER, "tasks:read")), environment=own_name(own))
+    elsewhere, _ = tenant.grant(environment="elsewhere")
+    limited, _ = tenant.grant(
+        *(Grant(scope, ["0" * 32]) for scope in (*WORKER, "tasks:read")), environment=own_name(tenant)
+    )
     for token in (elsewhere, limited):
-        assert opened(own, token).settle(ends) == [False]
+        assert opened(tenant, token).settle(ends) == [False]
     real, delivery.token = delivery.token, "AAAA" + delivery.token[4:]
     assert store.settle(ends) == [False]
     assert store.extend(Extend(items=[Renewal(delivery, True)]))[0].lease_until is None
@@ -200,24 +202,24 @@ def test_delivery_token_cannot_be_forged_or_misused(own: Running, opened: Opener
     assert store.settle(ends) == [True]
 
 
-def test_token_sees_only_permitted_tasks(own: Running, opened: Opener) -> None:
-    store = opened(own)
+def test_token_sees_only_permitted_tasks(tenant: Running, opened: Opener) -> None:
+    store = opened(tenant)
     store.publish(Publish(messages=[message(id=(task_id := new_id()), partition=Partition("x"), limit=Limit("k", 1))]))
     assert store.reserve(CLAIM).deliveries
     store.heartbeat(worker_of("initial"), 60_000_000)
-    outsider, _ = own.grant(application="other", namespace="theirs")
+    outsider, _ = tenant.grant(application="other", namespace="theirs")
     elsewhere = Grant("tasks:read", ["0" * 32]), Grant("tasks:manage", ["0" * 32])
-    narrow, _ = own.grant(*elsewhere, environment=own_name(own))
-    for other in (opened(own, outsider), opened(own, narrow)):
+    narrow, _ = tenant.grant(*elsewhere, environment=own_name(tenant))
+    for other in (opened(tenant, outsider), opened(tenant, narrow)):
         assert (other.find(Find()).tasks, other.workers()) == ([], [])
-    other = opened(own, outsider)
+    other = opened(tenant, outsider)
     assert (other.get([task_id]), other.cancel([task_id]), other.replay([task_id])) == ([None], [None], [False])
     assert (other.partitions("initial"), other.limits(), other.limits(["k"])) == ([], [], [])
-    for ask in (opened(own, narrow).get, opened(own, narrow).cancel, opened(own, narrow).replay):
+    for ask in (opened(tenant, narrow).get, opened(tenant, narrow).cancel, opened(tenant, narrow).replay):
         with pytest.raises(ConfigError, match="does not cover the"):
             ask([task_id])
     with pytest.raises(ConfigError, match="does not cover the queue"):
-        opened(own, narrow).partitions("initial")
+        opened(tenant, narrow).partitions("initial")
 
 
 def worker_of(queue: str) -> WorkerInfo:
@@ -227,9 +229,9 @@ def worker_of(queue: str) -> WorkerInfo:
     )
 
 
-def own_name(own: Running) -> str:
+def own_name(tenant: Running) -> str:
     """The environment's name."""
-    with Client(own.url, own.credentials()) as api:
+    with Client(tenant.url, tenant.credentials()) as api:
         return api.whoami().environment
 
 
@@ -256,9 +258,9 @@ def test_server_validates_messages(server: Running, wrong: dict[str, Any], opene
         opened(server).publish(Publish(messages=[message(**wrong)]))
 
 
-def test_a_missing_scope_is_named(own: Running) -> None:
-    reader, _ = own.grant(Grant("tasks:read"), environment=own_name(own))
-    with App(own.url, credentials=own.credentials(reader)) as app:
+def test_a_missing_scope_is_named(tenant: Running) -> None:
+    reader, _ = tenant.grant(Grant("tasks:read"), environment=own_name(tenant))
+    with App(tenant.url, credentials=tenant.credentials(reader)) as app:
         app.task(name="h")(print)
         with pytest.raises(ConfigError, match="workers:connect"):
             app.worker(concurrency=1).__enter__()
@@ -302,12 +304,12 @@ def test_missing_credentials_or_tls_fail_before_sending(
     assert TOKEN not in str(caught.value)
 
 
-def test_invalid_token_fails_on_first_use(own: Running) -> None:
-    revoked, _ = own.grant(environment=own_name(own))
-    with own.database.write() as connection:
+def test_invalid_token_fails_on_first_use(tenant: Running) -> None:
+    revoked, _ = tenant.grant(environment=own_name(tenant))
+    with tenant.database.write() as connection:
         assert tenants.revoke_token(connection, revoked[4:20])
     for token in (TOKEN, revoked):
-        app = App(own.url, credentials=Credentials(token=token))
+        app = App(tenant.url, credentials=Credentials(token=token))
         assert token not in f"{app!r} {app.config!r}"
         with pytest.raises(ConfigError, match="does not accept the token") as caught:
             app.ref("h").enqueue()
@@ -366,18 +368,18 @@ def double(n: int) -> int:
 """
 
 
-def test_commands_take_a_server_s_url(own: Running, tmp_path: Path) -> None:
+def test_commands_take_a_server_s_url(tenant: Running, tmp_path: Path) -> None:
     (tmp_path / "shop.py").write_text(TASKS)
     file = tmp_path / "credentials.json"
-    file.write_text(json.dumps({"format": 1, "token": own.token}))
+    file.write_text(json.dumps({"format": 1, "token": tenant.token}))
     file.chmod(0o600)
-    environment = {**os.environ, "TASKMQ_URL": own.url, "TASKMQ_CREDENTIALS_FILE": str(file)}
+    environment = {**os.environ, "TASKMQ_URL": tenant.url, "TASKMQ_CREDENTIALS_FILE": str(file)}
 
     def taskmq(*arguments: str) -> subprocess.Popen[str]:
         command = [sys.executable, "-m", "taskmq", *arguments]
         return subprocess.Popen(command, cwd=tmp_path, env=environment, text=True, stdout=-1, stderr=-1)
 
-    with App(own.url, credentials=str(file)) as app:
+    with App(tenant.url, credentials=str(file)) as app:
         handle = app.ref("shop.double").enqueue(21)
         output, _ = taskmq("why", handle.id).communicate(timeout=60)
         assert "no worker" in output
@@ -388,7 +390,7 @@ def test_commands_take_a_server_s_url(own: Running, tmp_path: Path) -> None:
             worker.terminate()
             _, log = worker.communicate(timeout=60)
     assert worker.returncode == 0
-    assert own.token not in log
+    assert tenant.token not in log
     assert "HTTP Request" not in log
     _, refusal = taskmq("bench").communicate(timeout=60)
     assert "pass the database's URL" in refusal

@@ -81,7 +81,7 @@ def message_wakes_no_task(patch: pytest.MonkeyPatch) -> None:
 @mutant("checkpoints")
 def message_leaves_the_partition_blocked(patch: pytest.MonkeyPatch) -> None:
     def resume(original: Any, store: Any, task: Any, now: int) -> None:
-        if task.place == task.DUE:
+        if task.location == task.DUE:
             original(store, task, now)
 
     wrap(patch, MemoryTransport, "_end_delay", resume)

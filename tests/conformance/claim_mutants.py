@@ -52,7 +52,7 @@ def aging_retry_keeps_its_time(patch: pytest.MonkeyPatch) -> None:
     def settle(original: Any, store: Any, task: TaskRecord, *args: Any) -> bool:
         before, partition = task.available_at, task.partition
         settled: bool = original(store, task, *args)
-        if partition is not None and not partition.ordered and task.place == task.WAITING:
+        if partition is not None and not partition.ordered and task.location == task.WAITING:
             partition.ready.remove(task.key(), task.spec)
             task.available_at = before
             partition.ready.add(task.key(), task.spec)

@@ -55,7 +55,7 @@ def debounce_moves_an_overdue_task_to_the_end(patch: pytest.MonkeyPatch) -> None
 
 @mutant("debounce")
 def debounce_replaces_a_retrying_task(patch: pytest.MonkeyPatch) -> None:
-    _change_holder(patch, lambda holder, task, *_: holder._replace(claimed=task.place == task.RUNNING))
+    _change_holder(patch, lambda holder, task, *_: holder._replace(claimed=task.location == task.RUNNING))
 
 
 @mutant("debounce")

@@ -225,7 +225,7 @@ def flush_keeps_limits(patch: pytest.MonkeyPatch) -> None:
 def watch_ends_with_a_retry(patch: pytest.MonkeyPatch) -> None:
     def watch(original: Any, store: Any, task_id: str, timeout: float) -> bool:
         task = store._tasks.get(task_id)
-        return task is None or task.place != task.RUNNING or bool(original(store, task_id, timeout))
+        return task is None or task.location != task.RUNNING or bool(original(store, task_id, timeout))
 
     wrap(patch, MemoryTransport, "watch", watch)
 

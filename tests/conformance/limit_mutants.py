@@ -299,7 +299,7 @@ def parallel_partition_waits_for_its_parked_task(patch: pytest.MonkeyPatch) -> N
 @mutant("parking")
 def parked_tasks_do_not_expire(patch: pytest.MonkeyPatch) -> None:
     def expire(original: Any, store: Any, queue: QueueRecord, now: int, limit: int) -> int:
-        parked_entries = [at for at in queue.expiring if queue.tasks[at[1]].place == TaskRecord.PARKED]
+        parked_entries = [at for at in queue.expiring if queue.tasks[at[1]].location == TaskRecord.PARKED]
         for at in parked_entries:
             queue.expiring.remove(at)
         try:
@@ -408,7 +408,7 @@ def return_to_a_stopped_partition_counts(patch: pytest.MonkeyPatch) -> None:
     def first_owed(original: Any, limits: Limits, parked_list: ParkedList) -> Key | None:
         key: Key | None = original(limits, parked_list)
         if key is not None:
-            limits._keys[parked_list.key].returned(parked_list.place, parked_list.limit)
+            limits._keys[parked_list.key].returned(parked_list.queue_handler, parked_list.limit)
         return key
 
     wrap(patch, Limits, "first_owed", first_owed)

@@ -22,7 +22,7 @@ from tests.conformance.mutants import mutant, wrap
 def settle_without_epoch_check(patch: pytest.MonkeyPatch) -> None:
     def leased_task(store: Any, delivery: Any) -> TaskRecord | None:
         task: TaskRecord | None = store._tasks.get(delivery.id)
-        return task if task and task.place == task.RUNNING else None
+        return task if task and task.location == task.RUNNING else None
 
     patch.setattr(MemoryTransport, "_leased_task", leased_task)
 

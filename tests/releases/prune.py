@@ -17,7 +17,17 @@ from tests.public_surface import MODULES
 PUBLIC_MODULES = {*MODULES, "taskmq.cli.main", "taskmq.django"}
 PUBLIC_NAMES = {*taskmq.__all__, "Envelope", "encode", "new_id", "Moment", "SECOND"}
 """The names that are public in any module. Stores need the last five to build a message."""
-WORDING_PARAMETERS = ("said", "says", "words", "complaint", "message", "told", "sentence")
+WORDING_PARAMETERS = (
+    "said",
+    "says",
+    "words",
+    "complaint",
+    "message",
+    "told",
+    "sentence",
+    "expected_error",
+    "expected_text",
+)
 """The names under which parametrized tests receive the expected wording."""
 _SENTENCE = re.compile(r"[A-Za-z]{2}[,:;]? [a-z0-9]+[,:;]? \S|^[a-z]+ [a-z]+$| [a-z]+ $")
 

@@ -17,12 +17,12 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
 
 
 @pytest.fixture
-def own(server: Running, request: pytest.FixtureRequest) -> Iterator[Running]:
+def tenant(server: Running, request: pytest.FixtureRequest) -> Iterator[Running]:
     """Create a separate environment on the module's server."""
     name = "".join(c if c.isalnum() else "-" for c in request.node.name)[:100]
-    tenant = server.tenant(name)
-    yield tenant
-    tenant.http.close()
+    environment = server.tenant(name)
+    yield environment
+    environment.http.close()
 
 
 @pytest.fixture
@@ -33,9 +33,9 @@ def alone(tmp_path: Path) -> Iterator[Running]:
 
 
 @pytest.fixture
-def worker(own: Running) -> Iterator[Socket]:
+def worker(tenant: Running) -> Iterator[Socket]:
     """Connect a worker and complete its handshake."""
-    with Socket(own) as socket:
+    with Socket(tenant) as socket:
         assert socket.hello()["type"] == "welcome"
         yield socket
 

@@ -12,15 +12,15 @@ from tests.server.kit import Running, Socket, token
 from tests.server.test_http import JSON, error
 
 
-def batch(own: Running, *items: dict[str, Any]) -> list[dict[str, Any]]:
+def batch(tenant: Running, *items: dict[str, Any]) -> list[dict[str, Any]]:
     body = {"items": [{"queue": "initial", "handler": "h", **item} for item in items]}
-    answers: list[dict[str, Any]] = own.http.post("/v1/tasks:batch", json=body).json()["data"]["items"]
+    answers: list[dict[str, Any]] = tenant.http.post("/v1/tasks:batch", json=body).json()["data"]["items"]
     return answers
 
 
-def test_batch_error_names_item_and_field(own: Running) -> None:
+def test_batch_error_names_item_and_field(tenant: Running) -> None:
     answers = batch(
-        own,
+        tenant,
         {"idempotency_key": "a"},
         {"idempotency_key": "b", "priority": 10},
         {"idempotency_key": "c", "delay_ms": 1, "available_at": "2030-01-01T00:00:00Z"},
@@ -32,21 +32,21 @@ def test_batch_error_names_item_and_field(own: Running) -> None:
 
 
 @pytest.mark.parametrize("name", ["partition", "resource_key"])
-def test_control_characters_in_key_filter_are_rejected(own: Running, name: str) -> None:
+def test_control_characters_in_key_filter_are_rejected(tenant: Running, name: str) -> None:
     for bad in ("\0", "a\x7f", "\x85"):
-        assert error(own.http.get("/v1/tasks", params={name: bad})) == (400, "INVALID_ARGUMENT", f"query.{name}")
-    assert own.http.get("/v1/tasks", params={name: "ż"}).status_code == 200
+        assert error(tenant.http.get("/v1/tasks", params={name: bad})) == (400, "INVALID_ARGUMENT", f"query.{name}")
+    assert tenant.http.get("/v1/tasks", params={name: "ż"}).status_code == 200
 
 
 @pytest.mark.parametrize(("limit", "status"), [("9" * 30, 200), ("0007", 200), ("0", 400), ("-1", 400), ("1.0", 400)])
-def test_limit_is_capped_at_1000(own: Running, limit: str, status: int) -> None:
-    assert own.http.get("/v1/tasks", params={"limit": limit}).status_code == status
+def test_limit_is_capped_at_1000(tenant: Running, limit: str, status: int) -> None:
+    assert tenant.http.get("/v1/tasks", params={"limit": limit}).status_code == status
 
 
-def test_the_longest_negative_integer_comes_back(own: Running, worker: Socket) -> None:
+def test_the_longest_negative_integer_comes_back(tenant: Running, worker: Socket) -> None:
     digits = "-" + "9" * 4300
     body = f'{{"queue":"initial","handler":"h","payload":{digits}}}'
-    response = own.http.post("/v1/tasks", content=body, headers={**JSON, "Idempotency-Key": "k"})
+    response = tenant.http.post("/v1/tasks", content=body, headers={**JSON, "Idempotency-Key": "k"})
     assert f'"payload":{digits}' in response.text
     task = worker.take()
     worker.ref += 1
@@ -55,22 +55,22 @@ def test_the_longest_negative_integer_comes_back(own: Running, worker: Socket) -
         + f',"result":[{digits}]}}'
     )
     assert worker.answer(worker.ref)["state"] == "SUCCEEDED"
-    seen = own.http.get(f"/v1/tasks/{task['task_id']}").text
+    seen = tenant.http.get(f"/v1/tasks/{task['task_id']}").text
     assert f'"payload":{digits}' in seen
     assert f'"result":[{digits}]' in seen
 
 
-def test_false_result_differs_from_no_result(own: Running, worker: Socket) -> None:
-    own.submit("k")
+def test_false_result_differs_from_no_result(tenant: Running, worker: Socket) -> None:
+    tenant.submit("k")
     end = {**token(worker.take()), "outcome": "success"}
     assert worker.ask("finish", **end, result=False, reason="done")["state"] == "SUCCEEDED"
     assert worker.ask("finish", **end)["code"] == "ALREADY_SETTLED"
     assert worker.ask("finish", **end, result=False)["repeated"] is True
 
 
-def test_rejected_finish_does_not_affect_rest_of_batch(own: Running, worker: Socket) -> None:
+def test_rejected_finish_does_not_affect_rest_of_batch(tenant: Running, worker: Socket) -> None:
     for key in ("a", "b", "c"):
-        own.submit(key)
+        tenant.submit(key)
     tasks = worker.claim(3)
     worker.ask("start", items=[token(task) for task in tasks])
     ends = [
@@ -87,11 +87,11 @@ def test_rejected_finish_does_not_affect_rest_of_batch(own: Running, worker: Soc
     assert (alone["task_id"], alone["epoch"], alone["code"]) == (*token(tasks[0]).values(), "PAYLOAD_TOO_LARGE")
 
 
-def test_the_head_of_an_ordered_partition_is_eligible(own: Running, worker: Socket) -> None:
-    ordinary, urgent = own.submit("a", partition="!p"), own.submit("b", partition="!p", priority=9)
+def test_the_head_of_an_ordered_partition_is_eligible(tenant: Running, worker: Socket) -> None:
+    ordinary, urgent = tenant.submit("a", partition="!p"), tenant.submit("b", partition="!p", priority=9)
 
     def rules(task: dict[str, Any]) -> list[str]:
-        return [hold["rule"] for hold in own.http.get(f"/v1/tasks/{task['task_id']}/why").json()["data"]["holds"]]
+        return [hold["rule"] for hold in tenant.http.get(f"/v1/tasks/{task['task_id']}/why").json()["data"]["holds"]]
 
     assert (rules(urgent), rules(ordinary)) == ([], ["behind"])
     head = worker.take()
@@ -100,57 +100,57 @@ def test_the_head_of_an_ordered_partition_is_eligible(own: Running, worker: Sock
     assert (rules(urgent), rules(ordinary)) == (["not_due", "partition_blocked"], ["partition_blocked", "behind"])
 
 
-def test_last_32_settles_are_idempotent(own: Running, worker: Socket) -> None:
-    own.submit("k", max_attempts=100)
+def test_last_32_settles_are_idempotent(tenant: Running, worker: Socket) -> None:
+    tenant.submit("k", max_attempts=100)
     ends = []
     for _ in range(40):
         ends.append({**token(worker.take()), "outcome": "retry", "delay_ms": 0})
         worker.ask("finish", **ends[-1])
     assert Counter(worker.ask("finish", **end).get("repeated") for end in ends[-32:]) == {True: 32}
-    assert len(own.task(ends[0]["task_id"])["attempts_history"]) == 32
+    assert len(tenant.task(ends[0]["task_id"])["attempts_history"]) == 32
 
 
-def test_lists_omit_tracebacks_and_flag_only_real_truncation(own: Running, worker: Socket) -> None:
-    own.submit("k")
+def test_lists_omit_tracebacks_and_flag_only_real_truncation(tenant: Running, worker: Socket) -> None:
+    tenant.submit("k")
     failure = {"type": "a: b", "message": "c: and so on…", "traceback": "tb"}
     claimed = worker.take()
     worker.ask("finish", **token(claimed), outcome="dead", error=failure)
-    (listed,) = own.http.get("/v1/tasks").json()["data"]["items"]
+    (listed,) = tenant.http.get("/v1/tasks").json()["data"]["items"]
     assert listed["error"] == {"type": "a: b", "message": "c: and so on…"}
-    assert own.task(claimed["task_id"])["error"] == failure
+    assert tenant.task(claimed["task_id"])["error"] == failure
 
 
-def test_resource_key_without_limit_does_not_block(own: Running) -> None:
-    own.submit("a", resource_key="r")
-    own.submit("b", resource_key="r")
-    with Socket(own) as worker:
+def test_resource_key_without_limit_does_not_block(tenant: Running) -> None:
+    tenant.submit("a", resource_key="r")
+    tenant.submit("b", resource_key="r")
+    with Socket(tenant) as worker:
         worker.hello(resource_keys=True)
         assert len(worker.claim(2)) == 2
 
 
-def test_a_key_s_rate_holds_tasks_back_and_says_until_when(own: Running) -> None:
+def test_a_key_s_rate_holds_tasks_back_and_says_until_when(tenant: Running) -> None:
     """Of two tasks of one key and rate one is claimed; why names the rate and the moment; it needs a key."""
     rate = {"count": 1, "period_ms": 3_600_000}
-    own.submit("a", resource_key="r", resource_rate=rate)
-    waiting_task = own.submit("b", resource_key="r", resource_rate=rate)
-    with Socket(own) as worker:
+    tenant.submit("a", resource_key="r", resource_rate=rate)
+    waiting_task = tenant.submit("b", resource_key="r", resource_rate=rate)
+    with Socket(tenant) as worker:
         worker.hello(resource_keys=True)
         assert len(worker.claim(2)) == 1
-    assert own.task(waiting_task["task_id"])["resource_rate"] == rate
-    holds = own.http.get(f"/v1/tasks/{waiting_task['task_id']}/why").json()["data"]["holds"]
+    assert tenant.task(waiting_task["task_id"])["resource_rate"] == rate
+    holds = tenant.http.get(f"/v1/tasks/{waiting_task['task_id']}/why").json()["data"]["holds"]
     assert [hold["rule"] for hold in holds if "until" in hold] == ["resource_rate"]
-    assert len(own.http.get("/v1/tasks?resource_key=r").json()["data"]["items"]) == 2
+    assert len(tenant.http.get("/v1/tasks?resource_key=r").json()["data"]["items"]) == 2
     body = {"queue": "initial", "handler": "h", "resource_rate": rate}
-    refused = own.http.post("/v1/tasks", json=body, headers={"Idempotency-Key": "k"})
+    refused = tenant.http.post("/v1/tasks", json=body, headers={"Idempotency-Key": "k"})
     assert error(refused) == (400, "INVALID_ARGUMENT", "resource_rate")
 
 
-def test_a_merge_patch_reaches_into_the_start_rate(own: Running) -> None:
+def test_a_merge_patch_reaches_into_the_start_rate(tenant: Running) -> None:
     rate = {"count": 3, "period_ms": 2000}
-    created = own.http.post("/v1/queues", json={"name": "q", "start_rate": rate}).json()["data"]
+    created = tenant.http.post("/v1/queues", json={"name": "q", "start_rate": rate}).json()["data"]
 
     def patch(value: Any) -> Any:
-        response = own.http.patch(f"/v1/queues/{created['queue_id']}", json={"start_rate": value})
+        response = tenant.http.patch(f"/v1/queues/{created['queue_id']}", json={"start_rate": value})
         return error(response) if response.status_code != 200 else response.json()["data"]["start_rate"]
 
     assert patch({"burst": 9}) == {**rate, "burst": 9}
@@ -160,99 +160,99 @@ def test_a_merge_patch_reaches_into_the_start_rate(own: Running) -> None:
     assert patch({"burst": 9}) == (400, "INVALID_ARGUMENT", "start_rate.count")
 
 
-def test_a_cancelled_task_says_why_until_it_is_replayed(own: Running, worker: Socket) -> None:
-    tasks = [own.submit("waits"), own.submit("runs")]
+def test_a_cancelled_task_says_why_until_it_is_replayed(tenant: Running, worker: Socket) -> None:
+    tasks = [tenant.submit("waits"), tenant.submit("runs")]
     worker.take()
     for task in tasks:
-        own.http.post(f"/v1/tasks/{task['task_id']}/cancel", json={"reason": "no need"})
+        tenant.http.post(f"/v1/tasks/{task['task_id']}/cancel", json={"reason": "no need"})
     (cancel,) = [worker.hear()]
     worker.ask("finish", task_id=cancel["task_id"], epoch=cancel["epoch"], outcome="retry")
     for task in tasks:
-        seen = own.task(task["task_id"])
+        seen = tenant.task(task["task_id"])
         assert (seen["state"], seen["reason"]) == ("CANCELLED", "no need")
         assert seen["cancel_requested_at"] <= seen["finished_at"]
-        replayed = own.http.post(f"/v1/tasks/{task['task_id']}/replay").json()["data"]
-        own.http.post(f"/v1/tasks/{task['task_id']}/cancel")
-        assert (replayed["state"], "reason" in own.task(task["task_id"])) == ("QUEUED", False)
+        replayed = tenant.http.post(f"/v1/tasks/{task['task_id']}/replay").json()["data"]
+        tenant.http.post(f"/v1/tasks/{task['task_id']}/cancel")
+        assert (replayed["state"], "reason" in tenant.task(task["task_id"])) == ("QUEUED", False)
 
 
 # ── states that the store calls otherwise ──
 
 
-def test_a_deferred_task_is_scheduled_wherever_it_is_shown(own: Running, worker: Socket) -> None:
-    own.submit("a")
-    own.submit("b")
+def test_a_deferred_task_is_scheduled_wherever_it_is_shown(tenant: Running, worker: Socket) -> None:
+    tenant.submit("a")
+    tenant.submit("b")
     for outcome in ("defer", "retry"):
         worker.ask("finish", **token(worker.take()), outcome=outcome, delay_ms=60_000)
     attempts = {}
     for state in ("SCHEDULED", "RETRYING"):
-        (task,) = own.http.get("/v1/tasks", params={"state": state}).json()["data"]["items"]
-        assert own.task(task["task_id"])["state"] == task["state"] == state
+        (task,) = tenant.http.get("/v1/tasks", params={"state": state}).json()["data"]["items"]
+        assert tenant.task(task["task_id"])["state"] == task["state"] == state
         attempts[state] = task["attempt"]
     assert attempts == {"SCHEDULED": 0, "RETRYING": 1}
-    queue = own.submit("c")["queue_id"]
-    purged = own.http.post(f"/v1/queues/{queue}/purge", json={"states": ["SCHEDULED"]})
+    queue = tenant.submit("c")["queue_id"]
+    purged = tenant.http.post(f"/v1/queues/{queue}/purge", json={"states": ["SCHEDULED"]})
     assert purged.json()["data"] == {"cancelled": 1}
 
 
-def test_purge_treats_reserved_tasks_as_queued(own: Running, worker: Socket) -> None:
-    created = own.submit("a")
+def test_purge_treats_reserved_tasks_as_queued(tenant: Running, worker: Socket) -> None:
+    created = tenant.submit("a")
     started = worker.take()
-    own.submit("b")
+    tenant.submit("b")
     (reserved,) = worker.claim()
-    purged = own.http.post(f"/v1/queues/{created['queue_id']}/purge", json={"states": ["QUEUED"]})
+    purged = tenant.http.post(f"/v1/queues/{created['queue_id']}/purge", json={"states": ["QUEUED"]})
     assert purged.json()["data"] == {"cancelled": 1}
-    assert own.task(started["task_id"])["state"] == "RUNNING"
+    assert tenant.task(started["task_id"])["state"] == "RUNNING"
     assert worker.ask("start", **token(reserved))["code"] == "LEASE_LOST"
 
 
 # ── deleted queues ──
 
 
-def test_submit_to_deleted_queue_fails_despite_cache(own: Running) -> None:
-    node = own.application.node
-    old = own.http.post("/v1/queues", json={"name": "q"}).json()["data"]
+def test_submit_to_deleted_queue_fails_despite_cache(tenant: Running) -> None:
+    node = tenant.application.node
+    old = tenant.http.post("/v1/queues", json={"name": "q"}).json()["data"]
     submission = {"queue": "q", "handler": "h"}
     by_id = {"queue_id": old["queue_id"], "handler": "h"}
-    ended = own.http.post("/v1/tasks", json=submission, headers={"Idempotency-Key": "0"}).json()["data"]
-    own.http.post(f"/v1/tasks/{ended['task_id']}/cancel")
-    cached_queue = node.remembered(own.environment, old["queue_id"])
+    ended = tenant.http.post("/v1/tasks", json=submission, headers={"Idempotency-Key": "0"}).json()["data"]
+    tenant.http.post(f"/v1/tasks/{ended['task_id']}/cancel")
+    cached_queue = node.remembered(tenant.environment, old["queue_id"])
     assert cached_queue is not None
-    assert own.http.delete(f"/v1/queues/{old['queue_id']}").status_code == 200
+    assert tenant.http.delete(f"/v1/queues/{old['queue_id']}").status_code == 200
 
     def submit(body: Any) -> Any:
         node.remember(cached_queue)  # as another node still does
-        return own.http.post("/v1/tasks", json=body, headers={"Idempotency-Key": "k"})
+        return tenant.http.post("/v1/tasks", json=body, headers={"Idempotency-Key": "k"})
 
     assert error(submit(submission))[:2] == (404, "NOT_FOUND")
     node.remember(cached_queue)
-    good, missing = batch(own, {"idempotency_key": "a"}, {"idempotency_key": "b", "queue": "q"})
+    good, missing = batch(tenant, {"idempotency_key": "a"}, {"idempotency_key": "b", "queue": "q"})
     assert (good["status"], missing["status"]) == (201, 404)
-    new = own.http.post("/v1/queues", json={"name": "q"}).json()["data"]
+    new = tenant.http.post("/v1/queues", json={"name": "q"}).json()["data"]
     assert error(submit(by_id))[:2] == (404, "NOT_FOUND")
     assert submit(submission).json()["data"]["queue_id"] == new["queue_id"]
     node.forget(cached_queue)
-    assert error(own.http.post(f"/v1/tasks/{ended['task_id']}/replay"))[:2] == (409, "FAILED_PRECONDITION")
+    assert error(tenant.http.post(f"/v1/tasks/{ended['task_id']}/replay"))[:2] == (409, "FAILED_PRECONDITION")
 
 
-def test_concurrent_submit_aborts_queue_deletion(own: Running, monkeypatch: pytest.MonkeyPatch) -> None:
-    created = own.http.post("/v1/queues", json={"name": "q"}).json()["data"]
-    cached_queue = own.application.node.remembered(own.environment, created["queue_id"])
+def test_concurrent_submit_aborts_queue_deletion(tenant: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+    created = tenant.http.post("/v1/queues", json={"name": "q"}).json()["data"]
+    cached_queue = tenant.application.node.remembered(tenant.environment, created["queue_id"])
     assert cached_queue is not None
-    close = type(own.store).close_queue
+    close = type(tenant.store).close_queue
 
     def close_queue_late(store: Any, queue: str) -> None:
-        own.application.node.remember(cached_queue)
-        own.submit("k", queue="q")
+        tenant.application.node.remember(cached_queue)
+        tenant.submit("k", queue="q")
         close(store, queue)
 
-    monkeypatch.setattr(type(own.store), "close_queue", close_queue_late)
-    assert error(own.http.delete(f"/v1/queues/{created['queue_id']}"))[:2] == (409, "FAILED_PRECONDITION")
-    assert own.submit("again", queue="q")["queue_id"] == created["queue_id"]
+    monkeypatch.setattr(type(tenant.store), "close_queue", close_queue_late)
+    assert error(tenant.http.delete(f"/v1/queues/{created['queue_id']}"))[:2] == (409, "FAILED_PRECONDITION")
+    assert tenant.submit("again", queue="q")["queue_id"] == created["queue_id"]
 
 
-def test_openapi_avoids_shapes_that_client_generators_mishandle(own: Running) -> None:
-    document = own.http.get("/openapi.json").json()
+def test_openapi_avoids_shapes_that_client_generators_mishandle(tenant: Running) -> None:
+    document = tenant.http.get("/openapi.json").json()
     schemas = document["components"]["schemas"].values()
     fields = [field for schema in schemas for field in schema.get("properties", {}).values()]
     assert [field for field in fields if "default" in field] == []
@@ -263,8 +263,8 @@ def test_openapi_avoids_shapes_that_client_generators_mishandle(own: Running) ->
     assert {tuple(schema.items()) for schema in errors} == {(("$ref", "#/components/schemas/ErrorEnvelope"),)}
 
 
-def test_openapi_requires_either_queue_or_queue_id(own: Running) -> None:
-    schemas = own.http.get("/openapi.json").json()["components"]["schemas"]
+def test_openapi_requires_either_queue_or_queue_id(tenant: Running) -> None:
+    schemas = tenant.http.get("/openapi.json").json()["components"]["schemas"]
     bound = {name for name, schema in schemas.items() if "exactly one of `queue`" in schema.get("description", "")}
     assert bound >= {"BatchItem", "ReplayMany"}
     assert all(schemas[name]["additionalProperties"] is False for name in bound)

@@ -211,9 +211,9 @@ def test_worker_message_reaches_only_what_the_token_covers(
             assert kind == "drain" or reply["type"] == "error" or reply.get("lost") or reply.get("unknown"), reply
         assert state(target) == before
 
-    own = world.own()
-    own.worker_token = tokens[WORKER]
-    reply = send(SCOPES, own)  # another token for the same queue, as after a rotation
+    own_target = world.own()
+    own_target.worker_token = tokens[WORKER]
+    reply = send(SCOPES, own_target)  # another token for the same queue, as after a rotation
     assert reply["resumed"]
     assert reply["type"] != "error"
     assert not reply.get("lost")
@@ -243,18 +243,18 @@ def mixed_workflow(world: World, first: Target, second: Target, when: str = "suc
 
 
 def test_root_gives_no_access_to_steps_in_other_queues(world: World) -> None:
-    own, other, token = world.own(), Target(world.admin, "second", "secret-second"), world.token(*QUEUE_SCOPES)
-    root, handler = mixed_workflow(world, other, own)
+    own_target, other, token = world.own(), Target(world.admin, "second", "secret-second"), world.token(*QUEUE_SCOPES)
+    root, handler = mixed_workflow(world, other, own_target)
     before = state(other)
     assert world.send(token, "POST", f"/v1/tasks/{root}/cancel").status_code == 403
-    assert world.send(token, "POST", "/v1/store/cancel", {"ids": [own.queued, root]}).status_code == 403
+    assert world.send(token, "POST", "/v1/store/cancel", {"ids": [own_target.queued, root]}).status_code == 403
     assert state(other) == before
-    assert own.admin.task(own.queued)["state"] == "QUEUED"
+    assert own_target.admin.task(own_target.queued)["state"] == "QUEUED"
     (step,) = world.send(token, "GET", f"/v1/workflows/{root}/steps").json()["data"]["items"]
     assert handler in world.admin.http.get(f"/v1/tasks/{step['task_id']}/why").text
     assert handler not in world.send(token, "GET", f"/v1/tasks/{step['task_id']}/why").text
 
-    own.run(own.enqueue(), outcome="dead", error={"message": "own error"})
+    own_target.run(own_target.enqueue(), outcome="dead", error={"message": "own error"})
     other.run(handler, outcome="dead", error={"message": other.secret})
     assert other.secret in str(world.admin.task(root, wait_ms=10_000)["error"])
     for method, path, body in (
@@ -273,7 +273,7 @@ def test_root_gives_no_access_to_steps_in_other_queues(world: World) -> None:
     assert world.send(token, "POST", "/v1/store/replay", {"ids": [root]}).status_code == 403
     assert world.send(token, "POST", "/v1/tasks:replay", {"queue": "own", "state": "FAILED", "limit": 1000}).is_success
     assert world.admin.task(root).get("replay_count") is None
-    both = world.token("tasks:manage", queues=[own.queue_id, other.queue_id])
+    both = world.token("tasks:manage", queues=[own_target.queue_id, other.queue_id])
     assert world.send(both, "POST", f"/v1/tasks/{root}/replay").is_success
 
 
@@ -290,19 +290,23 @@ def test_purge_does_not_cancel_steps_in_other_queues(world: World) -> None:
 
 
 def test_setting_a_push_target_needs_the_read_scope_for_its_queue(world: World) -> None:
-    token, own = world.token("queues:manage"), world.own()
-    put = ("PUT", f"{own.path}/push", {"url": "http://127.0.0.1/not-permitted"})
+    token, own_target = world.token("queues:manage"), world.own()
+    put = ("PUT", f"{own_target.path}/push", {"url": "http://127.0.0.1/not-permitted"})
     assert world.send(token, *put).status_code == 403
-    assert world.send(token, "DELETE", f"{own.path}/push").is_success
+    assert world.send(token, "DELETE", f"{own_target.path}/push").is_success
     elsewhere, _ = world.server.grant(Grant("queues:manage"), Grant("tasks:read", [world.other.queue_id]))
     assert "tasks:read" in world.send(elsewhere, *put).json()["error"]["message"]
     assert world.send(world.token("queues:manage", "tasks:read"), *put).json()["error"]["field"] == "url"
 
 
 def test_schedule_hides_versions_for_other_queues(world: World) -> None:
-    own, before, token = world.own(), Target(world.admin, "earlier", "secret-earlier"), world.token(*QUEUE_SCOPES)
+    own_target, before, token = (
+        world.own(),
+        Target(world.admin, "earlier", "secret-earlier"),
+        world.token(*QUEUE_SCOPES),
+    )
     task_id = before.post(f"{before.schedule}/run")["task_id"]
-    own.post(f"{before.schedule}/versions", {"definition": {"task": own.fields(), "trigger": IN_A_YEAR}})
+    own_target.post(f"{before.schedule}/versions", {"definition": {"task": own_target.fields(), "trigger": IN_A_YEAR}})
     for suffix in ("", "/versions", "/firings"):
         response = world.send(token, "GET", before.schedule + suffix)
         assert response.is_success
@@ -312,15 +316,15 @@ def test_schedule_hides_versions_for_other_queues(world: World) -> None:
 
 
 def test_repeated_submit_shows_the_outcome_only_with_the_read_scope(world: World) -> None:
-    own, producer = world.own(), world.token("tasks:submit")
+    own_target, producer = world.own(), world.token("tasks:submit")
     for outcome in (
         {"outcome": "success", "result": "the outcome"},
         {"outcome": "dead", "error": {"message": "the outcome"}},
     ):
         key = new_id()
-        fields = own.fields(key)
-        assert world.send(producer, "POST", "/v1/tasks", fields, key).json()["data"]["payload"] == own.secret
-        own.run(key, **outcome)
+        fields = own_target.fields(key)
+        assert world.send(producer, "POST", "/v1/tasks", fields, key).json()["data"]["payload"] == own_target.secret
+        own_target.run(key, **outcome)
         assert "the outcome" in world.send(world.admin.token, "POST", "/v1/tasks", fields, key).text
         for path, body in (("/v1/tasks", fields), ("/v1/tasks:batch", {"items": [fields | {"idempotency_key": key}]})):
             response = world.send(producer, "POST", path, body, key)
@@ -328,7 +332,7 @@ def test_repeated_submit_shows_the_outcome_only_with_the_read_scope(world: World
             assert "the outcome" not in response.text
         conflict = world.send(producer, "POST", "/v1/tasks", fields | {"payload": 1}, key)
         assert conflict.status_code == 409
-        assert own.secret not in conflict.text
+        assert own_target.secret not in conflict.text
 
 
 def test_cursor_reveals_no_foreign_task_id(world: World) -> None:
@@ -362,22 +366,25 @@ def test_id_of_an_inaccessible_task_is_not_a_duplicate(world: World) -> None:
 
 
 def test_worker_cannot_attach_another_workflow_to_a_task(world: World) -> None:
-    own, token = world.own(), world.token(*QUEUE_SCOPES)
+    own_target, token = world.own(), world.token(*QUEUE_SCOPES)
     returned = {"workflow": world.other.workflow[:26], "places": [[[], 1]]}
-    for body, status in (({"args": [own.secret], "returned": returned}, 400), ({"args": [own.secret]}, 200)):
-        ended = {"token": own.delivery, "outcome": {"type": "leave", "version": "!a", "body": encoded(body)}}
+    for body, status in (
+        ({"args": [own_target.secret], "returned": returned}, 400),
+        ({"args": [own_target.secret]}, 200),
+    ):
+        ended = {"token": own_target.delivery, "outcome": {"type": "leave", "version": "!a", "body": encoded(body)}}
         assert world.send(token, "POST", "/v1/store/exchange", {"ended": [ended]}).status_code == status
 
 
 def test_workflow_starts_while_protocol_workers_are_connected(world: World) -> None:
-    own = world.own()
+    own_target = world.own()
     assert world.send(world.token(*QUEUE_SCOPES), "POST", "/v1/store/heartbeat", worker_row("own")).is_success
     with Socket(world.admin) as socket:
         socket.hello("unused")
         socket.claim(1, "own")
         world.server.application.hub.heartbeat_times.clear()
-        until(lambda: any("unused" in row.handlers for row in own.admin.store.workers()))
-        assert own.workflow
+        until(lambda: any("unused" in row.handlers for row in own_target.admin.store.workers()))
+        assert own_target.workflow
 
 
 # ── revoking and narrowing ──

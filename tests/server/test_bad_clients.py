@@ -91,19 +91,19 @@ def test_request_id_cannot_inject_response_header(server: Running) -> None:
 
 
 def test_stalled_body_times_out(tmp_path: Path) -> None:
-    with running(tmp_path, body_idle=0.2) as own, line(own) as client_socket:
+    with running(tmp_path, body_idle=0.2) as own_server, line(own_server) as client_socket:
         client_socket.sendall(
             b"POST /v1/tasks HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\nIdempotency-Key: k\r\n"
-            b"Content-Length: 100\r\nAuthorization: Bearer %b\r\n\r\n{" % own.token.encode()
+            b"Content-Length: 100\r\nAuthorization: Bearer %b\r\n\r\n{" % own_server.token.encode()
         )
         assert until_closed(client_socket).startswith(b"HTTP/1.1 400")
 
 
 def test_slow_body_times_out(tmp_path: Path) -> None:
-    with running(tmp_path, body_idle=0.5) as own, line(own) as client_socket:
+    with running(tmp_path, body_idle=0.5) as own_server, line(own_server) as client_socket:
         client_socket.sendall(
             b"POST /v1/tasks HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\nIdempotency-Key: k\r\n"
-            b"Content-Length: 100000\r\nAuthorization: Bearer %b\r\n\r\n" % own.token.encode()
+            b"Content-Length: 100000\r\nAuthorization: Bearer %b\r\n\r\n" % own_server.token.encode()
         )
         for _ in range(1000):
             client_socket.sendall(b" ")
@@ -122,11 +122,14 @@ def test_a_flood_of_pings_ends_a_connection(server: Running) -> None:
 
 
 def test_non_reading_worker_is_disconnected(tmp_path: Path) -> None:
-    with running(tmp_path, write_stall=0.3, heartbeat_timeout=60.0) as own, line(own, room=4096) as client_socket:
-        uri = parse_uri(f"ws://{LOOPBACK}:{own.port}/v1/workers/connect")
+    with (
+        running(tmp_path, write_stall=0.3, heartbeat_timeout=60.0) as own_server,
+        line(own_server, room=4096) as client_socket,
+    ):
+        uri = parse_uri(f"ws://{LOOPBACK}:{own_server.port}/v1/workers/connect")
         talk = ClientProtocol(uri, subprotocols=[SUBPROTOCOL])  # type: ignore[list-item]
         request = talk.connect()
-        request.headers["Authorization"] = f"Bearer {own.token}"
+        request.headers["Authorization"] = f"Bearer {own_server.token}"
         talk.send_request(request)
         client_socket.sendall(b"".join(talk.data_to_send()))
         talk.receive_data(client_socket.recv(65536))
@@ -138,8 +141,8 @@ def test_non_reading_worker_is_disconnected(tmp_path: Path) -> None:
                 say(talk, client_socket, type="release", ref=(ref := ref + 1), items=items)
         except OSError:  # it has been let go, or it is not read from any more, being 64 answers behind
             pass
-        assert until_gone(own)
-        with Socket(own) as other:
+        assert until_gone(own_server)
+        with Socket(own_server) as other:
             assert other.hello()["type"] == "welcome"
 
 
@@ -149,26 +152,26 @@ def say(talk: ClientProtocol, client_socket: socket.socket, **message: object) -
     client_socket.sendall(b"".join(talk.data_to_send()))
 
 
-def until_gone(own: Running) -> bool:
+def until_gone(tenant: Running) -> bool:
     """Whether the server has no connection any more, within half a minute."""
     end = time.monotonic() + 30
-    while own.application.hub.connections and time.monotonic() < end:
+    while tenant.application.hub.connections and time.monotonic() < end:
         time.sleep(0.02)
-    return not own.application.hub.connections
+    return not tenant.application.hub.connections
 
 
 def test_server_reads_at_most_64_pending_requests(tmp_path: Path) -> None:
     """While the database hangs, the 65th message waits in the socket; afterwards each gets its answer."""
-    with running(tmp_path, store_timeout=20.0) as own, Socket(own) as worker:
+    with running(tmp_path, store_timeout=20.0) as own_server, Socket(own_server) as worker:
         worker.hello()
-        own.submit("k")
+        own_server.submit("k")
         task = worker.take()
-        path = Url(own.settings.database_url).path
+        path = Url(own_server.settings.database_url).path
         with closing(sqlite3.connect(path, isolation_level=None)) as lock:
             lock.execute("BEGIN IMMEDIATE")
             for ref in range(10, 100):
                 worker.say(type="start", ref=ref, **token(task))
-            (connection,) = own.application.hub.connections
+            (connection,) = own_server.application.hub.connections
             end = time.monotonic() + 5
             while connection.unanswered < MAX_UNANSWERED and time.monotonic() < end:
                 time.sleep(0.01)

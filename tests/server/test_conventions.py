@@ -26,31 +26,38 @@ KEY = {"Idempotency-Key": "k"}
 
 def test_first_failing_check_determines_status(tmp_path: Path) -> None:
     """404 path, 405, 401, 403 scope, 429, 415, 400, 404 resource, 403 queue, 412, 409."""
-    with running(tmp_path, request_rate=0.001, request_burst=20) as own:
-        reader, _ = own.grant(Grant("tasks:read"))
-        other = own.http.post("/v1/queues", json={"name": "other"}).json()["data"]["queue_id"]
-        created = own.submit("k", priority=1)
+    with running(tmp_path, request_rate=0.001, request_burst=20) as own_server:
+        reader, _ = own_server.grant(Grant("tasks:read"))
+        other = own_server.http.post("/v1/queues", json={"name": "other"}).json()["data"]["queue_id"]
+        created = own_server.submit("k", priority=1)
         queue = f"/v1/queues/{created['queue_id']}"
-        limited, _ = own.grant(Grant("queues:manage", [other]), Grant("tasks:submit", [other]))
+        limited, _ = own_server.grant(Grant("queues:manage", [other]), Grant("tasks:submit", [other]))
         bad = {"content": b"{", "headers": {"Content-Type": "text/plain"}}
-        with own.client(None) as missing, own.client(reader) as without, own.client(limited) as elsewhere:
+        with (
+            own_server.client(None) as missing,
+            own_server.client(reader) as without,
+            own_server.client(limited) as elsewhere,
+        ):
             assert error(missing.put("/v9", **bad))[0] == 404
             assert error(missing.put("/v1/tasks", **bad))[0] == 405
             assert error(missing.post("/v1/tasks", **bad))[0] == 401
             assert error(without.post("/v1/tasks", **bad))[0] == 403
-            assert error(own.http.post("/v1/tasks", **bad))[0] == 415
-            assert error(own.http.post("/v1/tasks", content=b"{", headers=JSON))[0] == 400
-            assert error(own.http.patch(f"/v1/queues/{'0' * 32}", content=b"{", headers=JSON))[0] == 400
+            assert error(own_server.http.post("/v1/tasks", **bad))[0] == 415
+            assert error(own_server.http.post("/v1/tasks", content=b"{", headers=JSON))[0] == 400
+            assert error(own_server.http.patch(f"/v1/queues/{'0' * 32}", content=b"{", headers=JSON))[0] == 400
             stale = {**JSON, "If-Match": '"9"'}
-            assert error(own.http.patch(f"/v1/queues/{'0' * 32}", json={"order": "strict"}, headers=stale))[0] == 404
+            assert (
+                error(own_server.http.patch(f"/v1/queues/{'0' * 32}", json={"order": "strict"}, headers=stale))[0]
+                == 404
+            )
             assert error(elsewhere.patch(queue, json={"order": "strict"}, headers=stale))[0] == 403
-            assert error(own.http.patch(queue, json={"order": "strict"}, headers=stale))[0] == 412
-            assert error(own.http.patch(queue, json={"order": "strict"}))[0] == 409
-            assert error(own.http.delete(queue, headers={"If-Match": '"9"'}))[0] == 412
+            assert error(own_server.http.patch(queue, json={"order": "strict"}, headers=stale))[0] == 412
+            assert error(own_server.http.patch(queue, json={"order": "strict"}))[0] == 409
+            assert error(own_server.http.delete(queue, headers={"If-Match": '"9"'}))[0] == 412
             assert error(elsewhere.post("/v1/tasks", json=TASK, headers=KEY))[0] == 403
             nowhere = {**TASK, "queue": "nowhere"}
             assert error(elsewhere.post("/v1/tasks", json=nowhere, headers=KEY)) == (404, "NOT_FOUND", None)
-            while (response := own.http.post("/v1/tasks", **bad)).status_code == 415:
+            while (response := own_server.http.post("/v1/tasks", **bad)).status_code == 415:
                 pass
             assert error(response)[:2] == (429, "RATE_LIMITED")
             details = response.json()["error"]["details"]
@@ -59,12 +66,12 @@ def test_first_failing_check_determines_status(tmp_path: Path) -> None:
 
 
 def test_remote_metrics_require_operator_token(tmp_path: Path) -> None:
-    with running(tmp_path, metrics_token="m" * 20, trusted_proxies=("127.0.0.1",)) as own:
+    with running(tmp_path, metrics_token="m" * 20, trusted_proxies=("127.0.0.1",)) as own_server:
         away = {"X-Forwarded-For": "203.0.113.7"}
-        with own.client(None) as http:
+        with own_server.client(None) as http:
             assert http.get("/metrics").status_code == 200
             assert error(http.get("/metrics", headers=away))[:2] == (401, "UNAUTHENTICATED")
-            wrong = {**away, "Authorization": f"Bearer {own.token}"}
+            wrong = {**away, "Authorization": f"Bearer {own_server.token}"}
             assert http.get("/metrics", headers=wrong).status_code == 401
             right = {**away, "Authorization": "Bearer " + "m" * 20}
             assert http.get("/metrics", headers=right).status_code == 200
@@ -116,8 +123,8 @@ def test_other_namespace_resources_return_404(server: Running) -> None:
         assert http.get("/v1/tasks", params={"queue_id": created["queue_id"]}).json()["data"]["items"] == []
 
 
-def test_write_is_retried_during_store_outage(own: Running) -> None:
-    with Client(own.url, own.credentials()) as api, faulty(own) as store:
+def test_write_is_retried_during_store_outage(tenant: Running) -> None:
+    with Client(tenant.url, tenant.credentials()) as api, faulty(tenant) as store:
         store.fail("publish")
         healing = threading.Thread(target=lambda: (store.faults.wait(1), store.heal()))
         healing.start()
@@ -129,9 +136,9 @@ def test_write_is_retried_during_store_outage(own: Running) -> None:
 # ── executions that the worker never finishes ──
 
 
-def test_an_attempt_beyond_its_timeout_ends_as_a_retry_would(own: Running) -> None:
-    created = own.submit("k", timeout_ms=1, retry={"backoff": "fixed", "base_ms": 60_000, "jitter": False})
-    with Socket(own) as worker:
+def test_an_attempt_beyond_its_timeout_ends_as_a_retry_would(tenant: Running) -> None:
+    created = tenant.submit("k", timeout_ms=1, retry={"backoff": "fixed", "base_ms": 60_000, "jitter": False})
+    with Socket(tenant) as worker:
         worker.hello()
         task = worker.take()
         while not (renewed := worker.ask("renew", items=[token(task)]))["cancel"]:
@@ -139,33 +146,33 @@ def test_an_attempt_beyond_its_timeout_ends_as_a_retry_would(own: Running) -> No
         assert renewed["cancel"] == [{**token(task), "reason": "timeout"}]
         assert renewed["lost"] == [token(task)]
         assert worker.ask("finish", **token(task), outcome="success")["code"] in ("ALREADY_SETTLED", "LEASE_LOST")
-    seen = own.task(created["task_id"])
+    seen = tenant.task(created["task_id"])
     assert seen["state"] == "RETRYING"
     assert seen["attempts_history"][0]["error"]["type"] == "Timeout"
 
 
-def test_a_task_beyond_its_deadline_is_expired(own: Running) -> None:
-    with Socket(own) as worker:
+def test_a_task_beyond_its_deadline_is_expired(tenant: Running) -> None:
+    with Socket(tenant) as worker:
         worker.hello()
-        created = own.submit("k", deadline_ms=1000)
+        created = tenant.submit("k", deadline_ms=1000)
         task = worker.take()
         assert 0 <= task["deadline_in_ms"] <= 1000
-        assert own.task(created["task_id"], 5000)["state"] == "EXPIRED"
+        assert tenant.task(created["task_id"], 5000)["state"] == "EXPIRED"
         assert worker.ask("finish", **token(task), outcome="success")["code"] == "LEASE_LOST"
 
 
-def test_progress_is_answered_like_a_renewal(own: Running, worker: Socket) -> None:
-    own.submit("k")
+def test_progress_is_answered_like_a_renewal(tenant: Running, worker: Socket) -> None:
+    tenant.submit("k")
     task = worker.take()
     for done in (1, 2):  # the second one within a second: merged, and answered all the same
         reply = worker.ask("progress", **token(task), done=done, total=2, note="half")
         assert (reply["type"], reply["lost"]) == ("renewed", [])
-    (info,) = own.store.get([task["task_id"]])
+    (info,) = tenant.store.get([task["task_id"]])
     assert info is not None
     assert info.progress is not None
     assert (info.progress.done, info.progress.total, info.progress.note) == (1, 2, "half")
     assert worker.ask("finish", **token(task), outcome="success")["type"] == "finished"
-    (info,) = own.store.get([task["task_id"]])
+    (info,) = tenant.store.get([task["task_id"]])
     assert info is not None
     assert info.progress is not None
     assert info.progress.done == 2
@@ -232,14 +239,14 @@ def test_invalid_hello_can_be_retried(server: Running) -> None:
         assert worker.closed() == (1008, "UNSUPPORTED_PROTOCOL")
 
 
-def test_pattern_errors_do_not_show_regex(own: Running) -> None:
+def test_pattern_errors_do_not_show_regex(tenant: Running) -> None:
     """Every pattern of a request or a worker's message has them, and no answer shows a regular expression."""
     kinds = [route.body for route in ROUTES if route.body is not None] + list(KINDS.values())
     schema_text = json.dumps(msgspec.json.schema_components(kinds))
     patterns = {json.loads(f'"{text}"') for text in re.findall(r'"pattern": "(.*?)"[,}]', schema_text)}
     assert patterns == set(FORMS)
     for name in ("a b", "", "a" * 129, "a\n"):
-        refused = own.http.post("/v1/queues", json={"name": name}).json()["error"]
+        refused = tenant.http.post("/v1/queues", json={"name": name}).json()["error"]
         assert (refused["field"], refused["message"]) == (
             "name", "not 1 to 128 characters of A-Z a-z 0-9 _ . : / { } -",
         )  # fmt: skip

@@ -42,9 +42,9 @@ def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
 
 @pytest.fixture
-def secure(own: Running, tmp_path: Path, certificate: tuple[str, str]) -> Iterator[Running]:
+def secure(tenant: Running, tmp_path: Path, certificate: tuple[str, str]) -> Iterator[Running]:
     """Another node over the same database, with TLS. The blocking client's two threads do not share a TLS line well."""
-    database_url, (cert, key) = own.settings.database_url, certificate
+    database_url, (cert, key) = tenant.settings.database_url, certificate
     with running(
         tmp_path, database_url=database_url, tls_cert=cert, tls_key=key, node="n2", request_rate=1e6
     ) as started_server:
@@ -52,9 +52,9 @@ def secure(own: Running, tmp_path: Path, certificate: tuple[str, str]) -> Iterat
 
 
 @contextmanager
-def locked(own: Running, *statements: str) -> Iterator[None]:
+def locked(tenant: Running, *statements: str) -> Iterator[None]:
     """Hold the locks of these statements in another transaction."""
-    with own.database.engine.connect() as connection:
+    with tenant.database.engine.connect() as connection:
         for statement in statements:
             connection.execute(text(statement))
         try:
@@ -66,19 +66,19 @@ def locked(own: Running, *statements: str) -> Iterator[None]:
                 connection.rollback()
 
 
-def queue_lock(own: Running, queue_id: str) -> str:
+def queue_lock(tenant: Running, queue_id: str) -> str:
     """What claims, starts and finishes of a queue lock, too."""
-    return f"SELECT * FROM taskmq_queues WHERE name='{queue_id}' AND namespace='{own.environment}' FOR UPDATE"
+    return f"SELECT * FROM taskmq_queues WHERE name='{queue_id}' AND namespace='{tenant.environment}' FOR UPDATE"
 
 
-def test_renewals_do_not_wait_for_queue_lock(own: Running) -> None:
-    with Socket(own) as worker, Socket(own) as other:
+def test_renewals_do_not_wait_for_queue_lock(tenant: Running) -> None:
+    with Socket(tenant) as worker, Socket(tenant) as other:
         worker.hello()
         other.hello()
-        own.submit("k")
-        own.submit("l")
+        tenant.submit("k")
+        tenant.submit("l")
         task = worker.take()
-        with locked(own, queue_lock(own, task["queue_id"])):
+        with locked(tenant, queue_lock(tenant, task["queue_id"])):
             other.say(type="claim", ref=1, queues=["initial"], n=1)  # hangs
             worker.say(type="finish", ref=10, outcome="success", **token(task))
             worker.ref = 10
@@ -87,39 +87,39 @@ def test_renewals_do_not_wait_for_queue_lock(own: Running) -> None:
         assert worker.stray[-1:] == [] or worker.stray[-1]["type"] == "finished"
 
 
-def test_a_lock_on_the_tasks_table_delays_no_heartbeat(own: Running) -> None:
+def test_a_lock_on_the_tasks_table_delays_no_heartbeat(tenant: Running) -> None:
     """Empty renewals and /healthz are answered while it is held, one that needs the table afterwards."""
-    postgres = own.database.engine.dialect.name == "postgresql"
+    postgres = tenant.database.engine.dialect.name == "postgresql"
     lock = "LOCK TABLE taskmq_tasks IN ACCESS EXCLUSIVE MODE" if postgres else "LOCK TABLES taskmq_tasks WRITE"
-    with Socket(own) as worker:
+    with Socket(tenant) as worker:
         worker.hello()
-        own.submit("k")
+        tenant.submit("k")
         task = worker.take()
-        with locked(own, lock):
+        with locked(tenant, lock):
             worker.say(type="renew", ref=10, items=[token(task)])  # needs the table
             worker.ref = 10
             for _ in range(5):
                 assert worker.ask("renew", items=[])["type"] == "renewed"
-            assert own.http.get("/healthz").status_code == 200
+            assert tenant.http.get("/healthz").status_code == 200
         assert worker.answer(10)["lost"] == []
         assert worker.ask("finish", **token(task), outcome="success")["state"] == "SUCCEEDED"
 
 
 @pytest.mark.parametrize("server", ["postgresql"], indirect=True, scope="module")  # elsewhere starts lock the queue
-def test_start_racing_reaper_is_rejected(own: Running) -> None:
+def test_start_racing_reaper_is_rejected(tenant: Running) -> None:
     """Starts of plain tasks do not take their queue's lock on PostgreSQL; the row's own lock keeps the two apart."""
-    with Socket(own) as worker:
+    with Socket(tenant) as worker:
         worker.hello()
-        own.submit("k")
+        tenant.submit("k")
         (task,) = worker.claim()
         back = text("UPDATE taskmq_tasks SET state=1, worker=NULL, due_at=NULL WHERE id=:id")
-        with own.database.write() as connection:
+        with tenant.database.write() as connection:
             connection.execute(back, {"id": task["task_id"]})
             worker.say(type="start", ref=10, **token(task))
             with pytest.raises(TimeoutError):
                 worker.hear(0.3)
         assert worker.hear()["code"] == "LEASE_LOST"
-    (info,) = own.store.get([task["task_id"]])
+    (info,) = tenant.store.get([task["task_id"]])
     assert info is not None
     assert (info.state, info.started_at) == ("QUEUED", None)
 
@@ -127,15 +127,15 @@ def test_start_racing_reaper_is_rejected(own: Running) -> None:
 # ── turns ──
 
 
-def applications(own: Running, queues: dict[str, int], tasks: int) -> dict[str, tuple[str, list[str], str]]:
+def applications(tenant: Running, queues: dict[str, int], tasks: int) -> dict[str, tuple[str, list[str], str]]:
     """For each application its token, queues and id, every queue with tasks."""
     applications = {}
     for name, count in queues.items():
-        secret, environment = own.grant(application=name, namespace=f"ns-{name}", environment=new_id())
-        with own.client(secret) as http:
+        secret, environment = tenant.grant(application=name, namespace=f"ns-{name}", environment=new_id())
+        with tenant.client(secret) as http:
             names = [f"{name}{i}" for i in range(count)]
             ids = [http.post("/v1/queues", json={"name": n}).json()["data"]["queue_id"] for n in names]
-        store = own.application.node.stores.of(environment)
+        store = tenant.application.node.stores.of(environment)
         for queue_id in ids:
             numbers = range(max(10, tasks // count))
             store.publish(Publish(messages=[message(queue_id) for _ in numbers]))
@@ -147,11 +147,11 @@ def message(queue_id: str) -> Message:
     return Message(id=new_id(), queue=queue_id, handler="h", version="v1", body=b'{"args":[null]}')
 
 
-async def worker(own: Running, secret: str, name: str) -> ClientConnection:
+async def worker(tenant: Running, secret: str, name: str) -> ClientConnection:
     headers = {"Authorization": f"Bearer {secret}"}
     link = await connect(
-        f"{own.url.replace('http', 'ws', 1)}/v1/workers/connect", additional_headers=headers,
-        subprotocols=[SUBPROTOCOL], compression=None, ssl=own.trusted, open_timeout=30,  # type: ignore[list-item]
+        f"{tenant.url.replace('http', 'ws', 1)}/v1/workers/connect", additional_headers=headers,
+        subprotocols=[SUBPROTOCOL], compression=None, ssl=tenant.trusted, open_timeout=30,  # type: ignore[list-item]
     )  # fmt: skip
     hello = {"type": "hello", "protocol": 1, "worker_id": name, "capabilities": [{"handler": "h"}], "capacity": 1000}
     await link.send(json.dumps(hello))
@@ -182,11 +182,11 @@ class Watched(ClaimPool):
         return ClaimPool._start(self, request)
 
 
-def watch(own: Running, slots: int) -> Watched:
+def watch(tenant: Running, slots: int) -> Watched:
     """Install a claim pool that records its turns, while no claim is running."""
     pool = Watched(slots=slots, t0=time.monotonic())
     pool.turns = []
-    own.application.node.claims.pool = pool
+    tenant.application.node.claims.pool = pool
     return pool
 
 
@@ -239,25 +239,25 @@ def test_fifty_queues_and_a_hundred_connections_win_no_turns(secure: Running) ->
     assert larger - fewer <= max(4, larger * 0.2), contested()
 
 
-def test_connections_that_are_spread_ten_to_one_win_no_turns(own: Running, tmp_path: Path) -> None:
+def test_connections_that_are_spread_ten_to_one_win_no_turns(tenant: Running, tmp_path: Path) -> None:
     """At each of two nodes one application has ten and the other one, which waits for one claim of theirs at most."""
-    apps = applications(own, {"E": 1, "F": 1}, 1000)
-    with running(tmp_path, database_url=own.settings.database_url, node="n2", request_rate=1e6) as other:
-        placements = ((own, "E", 10), (own, "F", 1), (other, "E", 1), (other, "F", 10))
+    apps = applications(tenant, {"E": 1, "F": 1}, 1000)
+    with running(tmp_path, database_url=tenant.settings.database_url, node="n2", request_rate=1e6) as other:
+        placements = ((tenant, "E", 10), (tenant, "F", 1), (other, "E", 1), (other, "F", 10))
         groups = [WorkerGroup(node, apps[name][0], count, apps[name][1]) for node, name, count in placements]
-        pools = [watch(node, slots=1) for node in (own, other)]
+        pools = [watch(node, slots=1) for node in (tenant, other)]
         asyncio.run(claiming(groups, lambda: min(len(pool.turns) for pool in pools) > 50))
     for pool in pools:
         check_turns(pool)
         assert len({app for app, _ in pool.turns}) == 2
 
 
-def test_hanging_claims_do_not_block_other_applications(own: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hanging_claims_do_not_block_other_applications(tenant: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     """Not even when more of its claims and finishes have timed out than there are threads."""
-    apps = applications(own, {"C": 1, "D": 1}, 100)
-    watch(own, slots=4)
-    node = own.application.node
-    stuck, free = own.seen_by(apps["C"][0], apps["C"][2]), own.seen_by(apps["D"][0], apps["D"][2])
+    apps = applications(tenant, {"C": 1, "D": 1}, 100)
+    watch(tenant, slots=4)
+    node = tenant.application.node
+    stuck, free = tenant.seen_by(apps["C"][0], apps["C"][2]), tenant.seen_by(apps["D"][0], apps["D"][2])
     with stuck.http, free.http, ExitStack() as stack:
         queue_id = stuck.http.get("/v1/queues", params={"name": "C0"}).json()["data"]["items"][0]["queue_id"]
         hanging = [stack.enter_context(Socket(stuck)) for _ in range(10)]
@@ -286,12 +286,12 @@ def test_hanging_claims_do_not_block_other_applications(own: Running, monkeypatc
 # ── the example ──
 
 
-def test_the_example_prints_exactly_its_two_lines(own: Running, tmp_path: Path) -> None:
+def test_the_example_prints_exactly_its_two_lines(tenant: Running, tmp_path: Path) -> None:
     file = tmp_path / "c.json"
     file.touch(mode=0o600)
-    file.write_text(json.dumps({"format": 1, "token": own.token}))
+    file.write_text(json.dumps({"format": 1, "token": tenant.token}))
     inherited = {name: value for name, value in os.environ.items() if not name.startswith("TASKMQ_")}
-    variables = {"TASKMQ_URL": own.url, "TASKMQ_CREDENTIALS_FILE": str(file)}
+    variables = {"TASKMQ_URL": tenant.url, "TASKMQ_CREDENTIALS_FILE": str(file)}
     began = time.monotonic()
     done = subprocess.run(
         [sys.executable, "-W", "error", str(ROOT / "examples/priority/main.py")],
@@ -302,25 +302,25 @@ def test_the_example_prints_exactly_its_two_lines(own: Running, tmp_path: Path) 
     assert time.monotonic() - began < 25
 
 
-def test_every_text_is_stored_and_a_deleted_queue_stays_closed(own: Running) -> None:
+def test_every_text_is_stored_and_a_deleted_queue_stays_closed(tenant: Running) -> None:
     """Emoji and NUL are taken in every text, and a node that remembers a deleted queue refuses tasks for it."""
     text = "😀\0"
-    with Socket(own) as worker:
+    with Socket(tenant) as worker:
         assert worker.hello(sdk=text)["type"] == "welcome"
-        created = own.submit("a", max_attempts=1)
+        created = tenant.submit("a", max_attempts=1)
         task = worker.take()
-        cancelled = own.http.post(f"/v1/tasks/{created['task_id']}/cancel", json={"reason": text})
+        cancelled = tenant.http.post(f"/v1/tasks/{created['task_id']}/cancel", json={"reason": text})
         assert cancelled.json()["data"]["state"] == "RUNNING"
         failure = {"type": text, "message": text, "traceback": text}
         assert worker.ask("finish", **token(task), outcome="dead", reason=text, error=failure)["state"] == "CANCELLED"
-        own.submit("b")
+        tenant.submit("b")
         task = worker.take()
         assert worker.ask("finish", **token(task), outcome="dead", reason=text, error=failure)["state"] == "FAILED"
-        assert own.task(task["task_id"])["error"]["message"] == "😀?"
-    queue = own.http.post("/v1/queues", json={"name": "q"}).json()["data"]["queue_id"]
-    cached_queue = own.application.node.remembered(own.environment, queue)
+        assert tenant.task(task["task_id"])["error"]["message"] == "😀?"
+    queue = tenant.http.post("/v1/queues", json={"name": "q"}).json()["data"]["queue_id"]
+    cached_queue = tenant.application.node.remembered(tenant.environment, queue)
     assert cached_queue is not None
-    assert own.http.delete(f"/v1/queues/{queue}").status_code == 200
-    own.application.node.remember(cached_queue)
-    response = own.http.post("/v1/tasks", json={"queue": "q", "handler": "h"}, headers={"Idempotency-Key": "k"})
+    assert tenant.http.delete(f"/v1/queues/{queue}").status_code == 200
+    tenant.application.node.remember(cached_queue)
+    response = tenant.http.post("/v1/tasks", json={"queue": "q", "handler": "h"}, headers={"Idempotency-Key": "k"})
     assert response.status_code == 404

@@ -27,40 +27,40 @@ TASK = {"queue": "initial", "handler": "h"}
 
 
 @contextmanager
-def locked(own: Running) -> Iterator[None]:
+def locked(tenant: Running) -> Iterator[None]:
     """Block all writes to the database."""
-    path = Url(own.settings.database_url).path
+    path = Url(tenant.settings.database_url).path
     with closing(sqlite3.connect(path, isolation_level=None)) as lock:
         lock.execute("BEGIN IMMEDIATE")
         yield
         lock.execute("ROLLBACK")
 
 
-def test_tasks_claimed_for_closed_socket_are_released(own: Running) -> None:
-    own.submit("k", max_attempts=1)
-    with Socket(own) as worker:
+def test_tasks_claimed_for_closed_socket_are_released(tenant: Running) -> None:
+    tenant.submit("k", max_attempts=1)
+    with Socket(tenant) as worker:
         worker.hello()
-        with locked(own):
+        with locked(tenant):
             worker.say(type="claim", ref=1, queues=["initial"], n=1)
-            until(lambda: own.application.node.claims.pool.in_flight == 1)
+            until(lambda: tenant.application.node.claims.pool.in_flight == 1)
             worker.link.close_socket()
-            until(lambda: not own.application.hub.connections)
-    with Socket(own) as other:
+            until(lambda: not tenant.application.hub.connections)
+    with Socket(tenant) as other:
         other.hello()
         (task,) = other.claim()
         assert (task["epoch"], task["attempt"]) == (2, 1)
 
 
 @contextmanager
-def faulty(own: Running) -> Iterator[Faulty]:
+def faulty(tenant: Running) -> Iterator[Faulty]:
     """The environment's store, which can be told to fail."""
-    stores, real = own.application.node.stores, own.store
+    stores, real = tenant.application.node.stores, tenant.store
     wrapped = Faulty(cast(Store, real))
-    stores._open[own.environment] = cast(ServingStore, wrapped)
+    stores._open[tenant.environment] = cast(ServingStore, wrapped)
     try:
         yield wrapped
     finally:
-        stores._open[own.environment] = real
+        stores._open[tenant.environment] = real
 
 
 @pytest.mark.parametrize(
@@ -68,10 +68,10 @@ def faulty(own: Running) -> Iterator[Faulty]:
     [("start", {"type": "started", "attempt": 1}), ("finish", {"type": "finished", "state": "SUCCEEDED"})],
 )
 def test_start_or_finish_with_unknown_commit_can_be_retried(
-    own: Running, step: str, expected_reply: dict[str, Any]
+    tenant: Running, step: str, expected_reply: dict[str, Any]
 ) -> None:
-    created = own.submit("k")
-    with Socket(own) as worker, faulty(own) as store:
+    created = tenant.submit("k")
+    with Socket(tenant) as worker, faulty(tenant) as store:
         worker.hello()
         (task,) = worker.claim()
         fields = token(task)
@@ -85,32 +85,32 @@ def test_start_or_finish_with_unknown_commit_can_be_retried(
         repeated = worker.ask(step, **fields)
         assert expected_reply.items() <= repeated.items()
         assert repeated["repeated"] is True
-    assert own.task(created["task_id"])["attempt"] == 1
+    assert tenant.task(created["task_id"])["attempt"] == 1
 
 
-def test_submit_with_unknown_commit_can_be_retried(own: Running) -> None:
-    with faulty(own) as store:
+def test_submit_with_unknown_commit_can_be_retried(tenant: Running) -> None:
+    with faulty(tenant) as store:
         store.lose_answers("publish")
-        lost = own.http.post("/v1/tasks", json=TASK, headers={"Idempotency-Key": "k"})
+        lost = tenant.http.post("/v1/tasks", json=TASK, headers={"Idempotency-Key": "k"})
         assert lost.status_code == 503
         assert lost.json()["error"]["details"]["outcome"] == "unknown"
         assert int(lost.headers["Retry-After"]) >= 1
         store.heal()
-        repeated = own.http.post("/v1/tasks", json=TASK, headers={"Idempotency-Key": "k"})
+        repeated = tenant.http.post("/v1/tasks", json=TASK, headers={"Idempotency-Key": "k"})
         assert (repeated.status_code, repeated.headers["Idempotency-Replayed"]) == (200, "true")
         store.fail("publish")
-        refused = own.http.post("/v1/tasks:batch", json={"items": [{**TASK, "idempotency_key": "l"}]})
+        refused = tenant.http.post("/v1/tasks:batch", json={"items": [{**TASK, "idempotency_key": "l"}]})
         assert (refused.status_code, refused.json()["error"]["details"]["outcome"]) == (503, "not_applied")
 
 
-def test_internal_error_and_timeout_have_distinct_codes(own: Running, monkeypatch: pytest.MonkeyPatch) -> None:
-    own.submit("k")
-    with Socket(own) as worker, faulty(own) as store:
+def test_internal_error_and_timeout_have_distinct_codes(tenant: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+    tenant.submit("k")
+    with Socket(tenant) as worker, faulty(tenant) as store:
         worker.hello()
         (task,) = worker.claim()
 
         def error_codes() -> list[tuple[str, bool]]:
-            response = own.http.post("/v1/tasks", json=TASK, headers={"Idempotency-Key": "l"})
+            response = tenant.http.post("/v1/tasks", json=TASK, headers={"Idempotency-Key": "l"})
             errors = response.json()["error"], worker.ask("start", **token(task))
             assert response.status_code == CODES[errors[0]["code"]].status
             return [(error["code"], error["retryable"]) for error in errors]
@@ -118,7 +118,7 @@ def test_internal_error_and_timeout_have_distinct_codes(own: Running, monkeypatc
         store.fail("publish", "exchange", error=ZeroDivisionError)
         assert error_codes() == [("INTERNAL", False)] * 2
         store.heal()
-        node = own.application.node
+        node = tenant.application.node
         monkeypatch.setattr(node, "settings", replace(node.settings, store_timeout=0.1))
         store.hang("publish", "exchange")
         assert error_codes() == [("TIMEOUT", True)] * 2
@@ -136,13 +136,13 @@ def test_database_error_on_hello_closes_with_retryable_code(alone: Running) -> N
 def test_a_killed_node_loses_nothing(tmp_path: Path) -> None:
     """The started task continues on another node. Reserved tasks return on resume or expiry and use no attempt."""
     database_url = environment(tmp_path)["TASKMQ_DATABASE_URL"]
-    with running(tmp_path, database_url=database_url, node="n2") as own:
+    with running(tmp_path, database_url=database_url, node="n2") as own_server:
         for key in ("started", "unheard", "orphan"):
-            own.submit(key, max_attempts=1)
+            own_server.submit(key, max_attempts=1)
         with (
             server(tmp_path, killed=True) as (process, url),
-            Socket(own, url=url) as worker,
-            Socket(own, url=url) as orphaning_worker,
+            Socket(own_server, url=url) as worker,
+            Socket(own_server, url=url) as orphaning_worker,
         ):
             session = worker.hello()["session_id"]
             orphaning_worker.hello()
@@ -151,14 +151,14 @@ def test_a_killed_node_loses_nothing(tmp_path: Path) -> None:
             (orphan,) = orphaning_worker.claim()
             process.kill()
             process.wait(10)
-        with Socket(own) as worker:
+        with Socket(own_server) as worker:
             welcome = worker.hello(resume={"session_id": session, "deliveries": [token(task)]})
             assert [item["phase"] for item in welcome["resumed"]] == ["started"]
             assert worker.ask("finish", **token(task), outcome="success")["state"] == "SUCCEEDED"
-            end_lease(own, orphan["task_id"])
+            end_lease(own_server, orphan["task_id"])
             back = {t["task_id"]: (t["epoch"], t["attempt"]) for t in worker.claim(5)}
         assert back == {unheard["task_id"]: (2, 1), orphan["task_id"]: (2, 1)}
-        assert own.task(task["task_id"])["attempt"] == 1
+        assert own_server.task(task["task_id"])["attempt"] == 1
 
 
 def test_database_auth_failure_is_reported_as_unavailable() -> None:

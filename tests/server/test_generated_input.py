@@ -66,13 +66,13 @@ def made(schema: dict[str, Any], components: dict[str, Any], rng: random.Random,
 @pytest.mark.parametrize("seed", range(size(2, 8)))
 def test_random_requests_never_cause_server_error(server: Running, seed: int) -> None:
     """Random requests to every route get a status that the document names for it, and none of 500 or above."""
-    own, rng = server.tenant(f"generated-{seed}"), random.Random(seed)
-    document = own.http.get("/openapi.json").json()
+    tenant, rng = server.tenant(f"generated-{seed}"), random.Random(seed)
+    document = tenant.http.get("/openapi.json").json()
     components = document["components"]["schemas"]
-    ids = [own.submit(f"seed{i}", delay_ms=i * 1000)["task_id"] for i in range(3)]
-    ids.append(own.http.get("/v1/queues").json()["data"]["items"][0]["queue_id"])
+    ids = [tenant.submit(f"seed{i}", delay_ms=i * 1000)["task_id"] for i in range(3)]
+    ids.append(tenant.http.get("/v1/queues").json()["data"]["items"][0]["queue_id"])
     definition = {"task": {"queue": "initial", "handler": "h"}, "trigger": {"type": "interval", "every_ms": 1000}}
-    made_schedule = own.http.post("/v1/schedules", json={"name": "seed", "definition": definition})
+    made_schedule = tenant.http.post("/v1/schedules", json={"name": "seed", "definition": definition})
     ids.append(made_schedule.json()["data"]["schedule_id"])
     for path, operations in document["paths"].items():
         for method, operation in operations.items():
@@ -93,7 +93,7 @@ def test_random_requests_never_cause_server_error(server: Running, seed: int) ->
                     schema = body["content"]["application/json"]["schema"]
                     content = json.dumps(made(schema, components, rng)).encode("utf-8", "surrogatepass")
                 some_parameters = {name: query[name] for name in query if rng.random() < 0.4}
-                with own.http.stream(
+                with tenant.http.stream(
                     method.upper(), filled_path, params=some_parameters, content=content, headers=headers
                 ) as response:
                     is_endless = response.headers.get("content-type") == "text/event-stream"
@@ -101,4 +101,4 @@ def test_random_requests_never_cause_server_error(server: Running, seed: int) ->
                 assert response.status_code < 500, (method, filled_path, some_parameters, content, text)
                 documented = {*operation["responses"], "404"}
                 assert str(response.status_code) in documented, (method, filled_path, some_parameters, content, text)
-    own.http.close()
+    tenant.http.close()

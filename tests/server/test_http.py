@@ -26,65 +26,65 @@ def error(response: httpx2.Response) -> tuple[int, str, str | None]:
     return response.status_code, content["code"], content.get("field")
 
 
-def post(own: Running, body: Any, key: str | None = "k", **headers: str) -> httpx2.Response:
+def post(tenant: Running, body: Any, key: str | None = "k", **headers: str) -> httpx2.Response:
     data = body if isinstance(body, (bytes, str)) else json.dumps(body)
     sent = {**JSON, **({} if key is None else {"Idempotency-Key": key}), **headers}
-    return own.http.post("/v1/tasks", content=data, headers=sent)
+    return tenant.http.post("/v1/tasks", content=data, headers=sent)
 
 
 TASK = {"queue": "initial", "handler": "h"}
 
 
-def test_every_response_has_required_headers(own: Running) -> None:
-    response = post(own, TASK, **{"Request-Id": "mine-1"})
+def test_every_response_has_required_headers(tenant: Running) -> None:
+    response = post(tenant, TASK, **{"Request-Id": "mine-1"})
     assert response.status_code == 201
     assert response.headers["request-id"] == "mine-1"
     assert response.headers["cache-control"] == "no-store"
     assert response.headers["taskmq-version"]
     assert response.headers["location"] == f"/v1/tasks/{response.json()['data']['task_id']}"
-    assert own.http.get("/healthz", headers={"Request-Id": "no spaces"}).headers["request-id"] != "no spaces"
-    head = own.http.head("/v1/tasks")
+    assert tenant.http.get("/healthz", headers={"Request-Id": "no spaces"}).headers["request-id"] != "no spaces"
+    head = tenant.http.head("/v1/tasks")
     assert (head.status_code, head.content) == (200, b"")
 
 
-def test_idempotency_key_deduplicates_submits(own: Running) -> None:
-    first = post(own, {**TASK, "payload": {"a": 1}})
-    repeated = post(own, {"handler": "h", "payload": {"a": 1}, "priority": 0, "retry": {}, "queue": "initial"})
+def test_idempotency_key_deduplicates_submits(tenant: Running) -> None:
+    first = post(tenant, {**TASK, "payload": {"a": 1}})
+    repeated = post(tenant, {"handler": "h", "payload": {"a": 1}, "priority": 0, "retry": {}, "queue": "initial"})
     assert (first.status_code, repeated.status_code) == (201, 200)
     assert repeated.headers["idempotency-replayed"] == "true"
     assert repeated.json()["data"]["task_id"] == first.json()["data"]["task_id"]
-    other = post(own, {**TASK, "payload": {"a": 1.0}})
+    other = post(tenant, {**TASK, "payload": {"a": 1.0}})
     assert error(other)[:2] == (409, "IDEMPOTENCY_CONFLICT")
     assert other.json()["error"]["details"] == {"task_id": first.json()["data"]["task_id"], "differs": ["payload"]}
 
 
 @pytest.mark.parametrize("extra_fields", [{}, {"key_ttl_ms": 86_400_000 * 8}], ids=["", "key_ttl"])
-def test_timeout_and_trace_do_not_affect_idempotency(own: Running, extra_fields: dict[str, int]) -> None:
+def test_timeout_and_trace_do_not_affect_idempotency(tenant: Running, extra_fields: dict[str, int]) -> None:
     trace = {"traceparent": f"00-{'1' * 32}-{'2' * 16}-01"}
     bodies = [{**TASK, **extra_fields, **other} for other in ({"timeout_ms": 5000}, {}, {"timeout_ms": 6000, **trace})]
-    first, *other_responses = [post(own, body, "k") for body in bodies]
+    first, *other_responses = [post(tenant, body, "k") for body in bodies]
     assert [first.status_code, *(other.status_code for other in other_responses)] == [201, 200, 200]
     items = [{**body, "idempotency_key": key} for key in ("k", "new") for body in bodies]
     items.append({**bodies[1], "idempotency_key": "k", "priority": 1})
-    answers = own.http.post("/v1/tasks:batch", json={"items": items}).json()["data"]["items"]
+    answers = tenant.http.post("/v1/tasks:batch", json={"items": items}).json()["data"]["items"]
     assert [item["status"] for item in answers] == [200, 200, 200, 201, 200, 200, 409]
     assert {item["data"]["task_id"] for item in answers[:3]} == {first.json()["data"]["task_id"]}
     assert answers[-1]["error"]["details"]["differs"] == ["priority"]
 
 
-def test_key_can_be_released_when_task_finishes(own: Running) -> None:
+def test_key_can_be_released_when_task_finishes(tenant: Running) -> None:
     body = {**TASK, "key_until": "finished"}
-    first, repeat, plain = (post(own, sent, "k") for sent in (body, body, TASK))
+    first, repeat, plain = (post(tenant, sent, "k") for sent in (body, body, TASK))
     assert [first.status_code, repeat.status_code, plain.status_code] == [201, 200, 200]
-    own.http.post(first.headers["location"] + "/cancel")
-    batch = own.http.post("/v1/tasks:batch", json={"items": [{**body, "idempotency_key": "k"}]}).json()
+    tenant.http.post(first.headers["location"] + "/cancel")
+    batch = tenant.http.post("/v1/tasks:batch", json={"items": [{**body, "idempotency_key": "k"}]}).json()
     assert batch["data"]["items"][0]["status"] == 201
     assert batch["data"]["items"][0]["data"]["task_id"] != first.json()["data"]["task_id"]
 
 
-def test_fifty_concurrent_submits_of_one_key_create_one_task(own: Running) -> None:
+def test_fifty_concurrent_submits_of_one_key_create_one_task(tenant: Running) -> None:
     answers: list[httpx2.Response] = []
-    threads = [threading.Thread(target=lambda: answers.append(post(own, TASK, "same"))) for _ in range(50)]
+    threads = [threading.Thread(target=lambda: answers.append(post(tenant, TASK, "same"))) for _ in range(50)]
     for thread in threads:
         thread.start()
     for thread in threads:
@@ -93,14 +93,14 @@ def test_fifty_concurrent_submits_of_one_key_create_one_task(own: Running) -> No
     assert len({response.json()["data"]["task_id"] for response in answers}) == 1
 
 
-def test_a_late_repeat_still_gets_its_task(own: Running) -> None:
+def test_a_late_repeat_still_gets_its_task(tenant: Running) -> None:
     soon = {**TASK, "expires_ms": 1}
-    assert post(own, soon, "soon").status_code == 201
+    assert post(tenant, soon, "soon").status_code == 201
     time.sleep(0.01)
     past = {**TASK, "expires_at": "2020-01-01T00:00:00Z"}
-    assert error(post(own, past, "past")) == (400, "INVALID_ARGUMENT", "expires_at")
-    assert error(post(own, past, "soon"))[:2] == (409, "IDEMPOTENCY_CONFLICT")
-    assert post(own, soon, "soon").status_code == 200
+    assert error(post(tenant, past, "past")) == (400, "INVALID_ARGUMENT", "expires_at")
+    assert error(post(tenant, past, "soon"))[:2] == (409, "IDEMPOTENCY_CONFLICT")
+    assert post(tenant, soon, "soon").status_code == 200
 
 
 @pytest.mark.parametrize(
@@ -142,13 +142,13 @@ def test_invalid_body_error_names_field(server: Running, body: Any, field: str |
     assert server.store.keyed(queue, ["bad"]) == {}
 
 
-def test_sixty_four_levels_and_a_4300_digit_integer_pass(own: Running) -> None:
+def test_sixty_four_levels_and_a_4300_digit_integer_pass(tenant: Running) -> None:
     deep: Any = 0
     for _ in range(64):
         deep = [deep]
     for key, payload in (("deep", deep), ("long", int("9" * 4300))):
-        data = post(own, {**TASK, "payload": payload}, key).json()["data"]
-        assert own.task(data["task_id"])["payload"] == payload
+        data = post(tenant, {**TASK, "payload": payload}, key).json()["data"]
+        assert tenant.task(data["task_id"])["payload"] == payload
 
 
 @pytest.mark.parametrize("key", [None, "", "a" * 513, "ä"])
@@ -158,8 +158,8 @@ def test_keys_are_printable_ascii(server: Running, key: str | None) -> None:
     assert error(response) == (400, "INVALID_ARGUMENT", "header.Idempotency-Key")
 
 
-def test_quotes_are_part_of_idempotency_key(own: Running) -> None:
-    assert own.submit("k")["task_id"] != own.submit('"k"')["task_id"]
+def test_quotes_are_part_of_idempotency_key(tenant: Running) -> None:
+    assert tenant.submit("k")["task_id"] != tenant.submit('"k"')["task_id"]
 
 
 @pytest.mark.parametrize(
@@ -171,12 +171,12 @@ def test_quotes_are_part_of_idempotency_key(own: Running) -> None:
     ],
 )
 def test_a_header_given_twice_is_refused(
-    own: Running, name: str, values: tuple[str, str], refused: tuple[int, str, str | None]
+    tenant: Running, name: str, values: tuple[str, str], refused: tuple[int, str, str | None]
 ) -> None:
-    sent = {"Idempotency-Key": "k", **JSON, "Authorization": f"Bearer {own.token}"}
+    sent = {"Idempotency-Key": "k", **JSON, "Authorization": f"Bearer {tenant.token}"}
     lines = [(key, value) for key, value in sent.items() if key != name]
     twice = [(name, value or sent[name]) for value in values]
-    with own.client(None) as http:
+    with tenant.client(None) as http:
         assert error(http.post("/v1/tasks", content=json.dumps(TASK), headers=[*lines, *twice])) == refused
 
 
@@ -210,15 +210,15 @@ def test_unknown_paths_methods_and_tokens(server: Running) -> None:
             assert response.headers["www-authenticate"] == "Bearer"
 
 
-def test_task_of_other_environment_returns_404(server: Running, own: Running) -> None:
-    created = own.submit("k")
+def test_task_of_other_environment_returns_404(server: Running, tenant: Running) -> None:
+    created = tenant.submit("k")
     assert error(server.http.get(f"/v1/tasks/{created['task_id']}"))[:2] == (404, "NOT_FOUND")
     assert error(server.http.get(f"/v1/queues/{created['queue_id']}"))[:2] == (404, "NOT_FOUND")
     assert error(server.http.post(f"/v1/tasks/{created['task_id']}/cancel"))[:2] == (404, "NOT_FOUND")
     assert error(server.http.get("/v1/tasks/nonsense"))[:2] == (404, "NOT_FOUND")
 
 
-def test_batch_returns_status_per_item(own: Running) -> None:
+def test_batch_returns_status_per_item(tenant: Running) -> None:
     items = [
         {"idempotency_key": "a", **TASK},
         {"idempotency_key": "a", **TASK},
@@ -229,99 +229,103 @@ def test_batch_returns_status_per_item(own: Running) -> None:
         {"idempotency_key": "d", **TASK, "payload": "x" * 300_000},
         7,
     ]
-    response = own.http.post("/v1/tasks:batch", json={"items": items})
+    response = tenant.http.post("/v1/tasks:batch", json={"items": items})
     assert response.status_code == 200
     answers = response.json()["data"]["items"]
     assert [item["status"] for item in answers] == [201, 200, 409, 400, 201, 404, 413, 400]
     assert answers[0]["data"]["task_id"] == answers[1]["data"]["task_id"]
     assert answers[3]["error"]["field"] == "items[3].priority"
     assert "payload" not in answers[0]["data"]
-    repeated = own.http.post("/v1/tasks:batch", json={"items": items[:2]}).json()["data"]["items"]
+    repeated = tenant.http.post("/v1/tasks:batch", json={"items": items[:2]}).json()["data"]["items"]
     assert [item["status"] for item in repeated] == [200, 200]
-    assert error(own.http.post("/v1/tasks:batch", json={"items": []}))[:2] == (400, "INVALID_ARGUMENT")
-    assert error(own.http.post("/v1/tasks:batch", json={"items": [1] * 1001}))[:2] == (413, "PAYLOAD_TOO_LARGE")
+    assert error(tenant.http.post("/v1/tasks:batch", json={"items": []}))[:2] == (400, "INVALID_ARGUMENT")
+    assert error(tenant.http.post("/v1/tasks:batch", json={"items": [1] * 1001}))[:2] == (413, "PAYLOAD_TOO_LARGE")
 
 
-def test_a_conflict_within_a_batch_names_the_task_that_has_the_key(own: Running) -> None:
+def test_a_conflict_within_a_batch_names_the_task_that_has_the_key(tenant: Running) -> None:
     for status in (201, 200):
         items = [{"idempotency_key": "a", **TASK, "priority": priority} for priority in (0, 1)]
-        response = own.http.post("/v1/tasks:batch", json={"items": items})
+        response = tenant.http.post("/v1/tasks:batch", json={"items": items})
         first, second = response.json()["data"]["items"]
         assert (first["status"], second["status"]) == (status, 409)
-        assert own.task(second["error"]["details"]["task_id"])["task_id"] == first["data"]["task_id"]
+        assert tenant.task(second["error"]["details"]["task_id"])["task_id"] == first["data"]["task_id"]
         assert second["error"]["request_id"] == response.headers["request-id"]
 
 
-def test_lists_page_newest_first_and_cursors_are_bound(own: Running) -> None:
-    ids = [own.submit(f"k{i}", priority=i % 3)["task_id"] for i in range(7)]
+def test_lists_page_newest_first_and_cursors_are_bound(tenant: Running) -> None:
+    ids = [tenant.submit(f"k{i}", priority=i % 3)["task_id"] for i in range(7)]
     seen, cursor = [], None
     while True:
         query = {"limit": 3, **({} if cursor is None else {"cursor": cursor})}
-        page = own.http.get("/v1/tasks", params=query).json()["data"]
+        page = tenant.http.get("/v1/tasks", params=query).json()["data"]
         seen += [item["task_id"] for item in page["items"]]
         cursor = page.get("next_cursor")
         if cursor is None:
             break
         last = cursor
     assert seen == ids[::-1]
-    assert error(own.http.get("/v1/tasks", params={"cursor": last, "priority": 1}))[2] == "query.cursor"
-    assert error(own.http.get("/v1/tasks", params={"cursor": "AAAA"}))[2] == "query.cursor"
-    only = own.http.get("/v1/tasks", params={"priority": 2, "state": "queued", "order": "asc"}).json()["data"]["items"]
+    assert error(tenant.http.get("/v1/tasks", params={"cursor": last, "priority": 1}))[2] == "query.cursor"
+    assert error(tenant.http.get("/v1/tasks", params={"cursor": "AAAA"}))[2] == "query.cursor"
+    only = tenant.http.get("/v1/tasks", params={"priority": 2, "state": "queued", "order": "asc"}).json()["data"][
+        "items"
+    ]
     assert [item["task_id"] for item in only] == [ids[2], ids[5]]
     for bad in ("0", "-1", "x", "1.5"):
-        assert error(own.http.get("/v1/tasks", params={"limit": bad}))[2] == "query.limit"
-    assert own.http.get("/v1/tasks", params={"limit": "5000"}).status_code == 200
-    assert error(own.http.get("/v1/tasks?limit=1&limit=2"))[2] == "query.limit"
+        assert error(tenant.http.get("/v1/tasks", params={"limit": bad}))[2] == "query.limit"
+    assert tenant.http.get("/v1/tasks", params={"limit": "5000"}).status_code == 200
+    assert error(tenant.http.get("/v1/tasks?limit=1&limit=2"))[2] == "query.limit"
 
 
-def test_a_task_can_be_waited_for(own: Running) -> None:
-    created = own.submit("k")
+def test_a_task_can_be_waited_for(tenant: Running) -> None:
+    created = tenant.submit("k")
     began = time.monotonic()
-    assert own.task(created["task_id"], 300)["state"] == "QUEUED"
+    assert tenant.task(created["task_id"], 300)["state"] == "QUEUED"
     assert time.monotonic() - began > 0.25
 
     def work() -> None:
-        with Socket(own) as worker:
+        with Socket(tenant) as worker:
             worker.hello()
             worker.ask("finish", **token(worker.take()), outcome="success")
 
     thread = threading.Thread(target=work)
     thread.start()
-    assert own.task(created["task_id"], 20_000)["state"] == "SUCCEEDED"
+    assert tenant.task(created["task_id"], 20_000)["state"] == "SUCCEEDED"
     thread.join()
 
 
-def test_cancel_and_replay(own: Running) -> None:
-    created = own.submit("k", delay_ms=60_000)
+def test_cancel_and_replay(tenant: Running) -> None:
+    created = tenant.submit("k", delay_ms=60_000)
     path = f"/v1/tasks/{created['task_id']}"
     assert created["state"] == "SCHEDULED"
-    assert own.http.post(f"{path}/cancel").json()["data"]["state"] == "CANCELLED"
-    assert own.http.post(f"{path}/cancel").status_code == 200
-    data = own.http.post(f"{path}/replay", json={"expected_replay_count": 0}).json()["data"]
+    assert tenant.http.post(f"{path}/cancel").json()["data"]["state"] == "CANCELLED"
+    assert tenant.http.post(f"{path}/cancel").status_code == 200
+    data = tenant.http.post(f"{path}/replay", json={"expected_replay_count": 0}).json()["data"]
     assert (data["state"], data["replay_count"]) == ("QUEUED", 1)
-    repeated = own.http.post(f"{path}/replay", json={"expected_replay_count": 0})
+    repeated = tenant.http.post(f"{path}/replay", json={"expected_replay_count": 0})
     assert (repeated.status_code, repeated.headers["idempotency-replayed"]) == (200, "true")
-    assert error(own.http.post(f"{path}/replay"))[:2] == (409, "FAILED_PRECONDITION")
-    own.http.post(f"{path}/cancel")
-    postponed = own.http.post(f"{path}/replay", json={"available_at": "2099-01-01T00:00:00Z"}).json()["data"]
+    assert error(tenant.http.post(f"{path}/replay"))[:2] == (409, "FAILED_PRECONDITION")
+    tenant.http.post(f"{path}/cancel")
+    postponed = tenant.http.post(f"{path}/replay", json={"available_at": "2099-01-01T00:00:00Z"}).json()["data"]
     assert (postponed["state"], postponed["available_at"]) == ("SCHEDULED", "2099-01-01T00:00:00.000000Z")
 
 
-def test_failed_tasks_of_a_queue_are_replayed_together(own: Running) -> None:
+def test_failed_tasks_of_a_queue_are_replayed_together(tenant: Running) -> None:
     for i in range(3):
-        own.submit(f"k{i}")
-    with Socket(own) as worker:
+        tenant.submit(f"k{i}")
+    with Socket(tenant) as worker:
         worker.hello()
         for _ in range(3):
             worker.ask("finish", **token(worker.take()), outcome="dead", reason="no")
-    summary = own.http.post("/v1/tasks:replay", json={"queue": "initial", "state": "FAILED", "limit": 2}).json()["data"]
+    summary = tenant.http.post("/v1/tasks:replay", json={"queue": "initial", "state": "FAILED", "limit": 2}).json()[
+        "data"
+    ]
     assert summary == {"replayed": 2, "remaining": 1}
 
 
-def test_why_names_the_rules(own: Running) -> None:
-    created = own.submit("k", delay_ms=60_000)
-    own.http.post(f"/v1/queues/{created['queue_id']}/pause")
-    holds = own.http.get(f"/v1/tasks/{created['task_id']}/why").json()["data"]["holds"]
+def test_why_names_the_rules(tenant: Running) -> None:
+    created = tenant.submit("k", delay_ms=60_000)
+    tenant.http.post(f"/v1/queues/{created['queue_id']}/pause")
+    holds = tenant.http.get(f"/v1/tasks/{created['task_id']}/why").json()["data"]["holds"]
     assert [hold["rule"] for hold in holds] == ["not_due", "paused", "no_worker"]
     assert holds[0]["until"] == created["available_at"]
 
@@ -329,58 +333,61 @@ def test_why_names_the_rules(own: Running) -> None:
 # ── queues ──
 
 
-def test_queues_are_made_changed_and_deleted(own: Running) -> None:
+def test_queues_are_made_changed_and_deleted(tenant: Running) -> None:
     body = {"name": "mail", "weight": 3, "start_rate": {"count": 5, "period_ms": 1000}}
-    response = own.http.post("/v1/queues", json=body)
+    response = tenant.http.post("/v1/queues", json=body)
     assert (response.status_code, response.headers["etag"]) == (201, '"1"')
     queue = response.json()["data"]
     assert (queue["order"], queue["start_rate"]["burst"], queue["revision"]) == ("aging", 5, 1)
-    assert own.http.post("/v1/queues", json=body).status_code == 200
-    assert error(own.http.post("/v1/queues", json={"name": "mail"}))[:2] == (409, "ALREADY_EXISTS")
+    assert tenant.http.post("/v1/queues", json=body).status_code == 200
+    assert error(tenant.http.post("/v1/queues", json={"name": "mail"}))[:2] == (409, "ALREADY_EXISTS")
     path = f"/v1/queues/{queue['queue_id']}"
-    changed = own.http.patch(path, json={"weight": 7, "start_rate": None}, headers={"If-Match": '"1"'})
+    changed = tenant.http.patch(path, json={"weight": 7, "start_rate": None}, headers={"If-Match": '"1"'})
     data = changed.json()["data"]
     assert (data["weight"], data["start_rate"], data["revision"]) == (7, None, 2)
-    stale = own.http.patch(path, json={"weight": 8}, headers={"If-Match": '"1"'})
+    stale = tenant.http.patch(path, json={"weight": 8}, headers={"If-Match": '"1"'})
     assert error(stale)[:2] == (412, "PRECONDITION_FAILED")
     assert stale.json()["error"]["details"]["revision"] == 2
-    own.submit("k", queue="mail")
-    assert error(own.http.patch(path, json={"order": "strict"}))[:2] == (409, "FAILED_PRECONDITION")
-    assert error(own.http.delete(path))[:2] == (409, "FAILED_PRECONDITION")
-    assert own.http.get(path).json()["data"]["counts"]["queued"] == 1
-    assert own.http.post(f"{path}/purge", json={"states": ["QUEUED"]}).json()["data"] == {"cancelled": 1}
-    assert own.http.delete(path).json()["data"] == {"queue_id": queue["queue_id"], "deleted": True}
-    assert error(own.http.get(path))[:2] == (404, "NOT_FOUND")
-    new = own.http.post("/v1/queues", json={"name": "mail"}).json()["data"]
+    tenant.submit("k", queue="mail")
+    assert error(tenant.http.patch(path, json={"order": "strict"}))[:2] == (409, "FAILED_PRECONDITION")
+    assert error(tenant.http.delete(path))[:2] == (409, "FAILED_PRECONDITION")
+    assert tenant.http.get(path).json()["data"]["counts"]["queued"] == 1
+    assert tenant.http.post(f"{path}/purge", json={"states": ["QUEUED"]}).json()["data"] == {"cancelled": 1}
+    assert tenant.http.delete(path).json()["data"] == {"queue_id": queue["queue_id"], "deleted": True}
+    assert error(tenant.http.get(path))[:2] == (404, "NOT_FOUND")
+    new = tenant.http.post("/v1/queues", json={"name": "mail"}).json()["data"]
     assert new["queue_id"] != queue["queue_id"]
-    assert own.http.get("/v1/tasks", params={"queue_id": queue["queue_id"]}).json()["data"]["items"]
+    assert tenant.http.get("/v1/tasks", params={"queue_id": queue["queue_id"]}).json()["data"]["items"]
 
 
-def test_a_paused_queue_gives_nothing(own: Running) -> None:
-    created = own.submit("k")
+def test_a_paused_queue_gives_nothing(tenant: Running) -> None:
+    created = tenant.submit("k")
     path = f"/v1/queues/{created['queue_id']}"
-    assert own.http.post(f"{path}/pause").json()["data"]["paused"] is True
-    with Socket(own) as worker:
+    assert tenant.http.post(f"{path}/pause").json()["data"]["paused"] is True
+    with Socket(tenant) as worker:
         worker.hello()
         assert worker.ask("claim", queues=["initial"], n=1)["reason"] == "paused"
-        own.http.post(f"{path}/resume")
+        tenant.http.post(f"{path}/resume")
         assert len(worker.claim()) == 1
 
 
-def test_partitions_can_be_listed_paused_and_purged(own: Running) -> None:
-    created = own.submit("k", partition="!p")
+def test_partitions_can_be_listed_paused_and_purged(tenant: Running) -> None:
+    created = tenant.submit("k", partition="!p")
     path = f"/v1/queues/{created['queue_id']}/partitions"
-    (partition,) = own.http.get(path).json()["data"]["items"]
+    (partition,) = tenant.http.get(path).json()["data"]["items"]
     assert (partition["partition"], partition["ordered"], partition["waiting"], partition["paused"]) == (
         "!p",
         True,
         1,
         False,
     )
-    assert own.http.post(path, json={"partition": "!p", "action": "pause"}).status_code == 200
-    assert own.http.get(path, params={"partition": "!p"}).json()["data"]["items"][0]["paused"] is True
-    assert error(own.http.post(path, json={"partition": "!p", "action": "release"}))[:2] == (409, "FAILED_PRECONDITION")
-    assert own.http.post(path, json={"partition": "!p", "action": "purge"}).json()["data"]["cancelled"] == 1
+    assert tenant.http.post(path, json={"partition": "!p", "action": "pause"}).status_code == 200
+    assert tenant.http.get(path, params={"partition": "!p"}).json()["data"]["items"][0]["paused"] is True
+    assert error(tenant.http.post(path, json={"partition": "!p", "action": "release"}))[:2] == (
+        409,
+        "FAILED_PRECONDITION",
+    )
+    assert tenant.http.post(path, json={"partition": "!p", "action": "purge"}).json()["data"]["cancelled"] == 1
 
 
 # ── permissions ──
@@ -394,9 +401,9 @@ def test_permission_matrix_matches_routes() -> None:
 
 @pytest.mark.parametrize("scope", SCOPES)
 def test_a_scope_opens_exactly_its_routes(server: Running, scope: str) -> None:
-    own = server.tenant(f"scope-{scope.replace(':', '-')}")
-    created = own.submit("k")
-    own.http.close()
+    tenant = server.tenant(f"scope-{scope.replace(':', '-')}")
+    created = tenant.submit("k")
+    tenant.http.close()
     alone, _ = server.grant(Grant(scope), environment=f"scope-{scope.replace(':', '-')}")
     with server.client(alone) as http:
         for route in ROUTES:
@@ -408,20 +415,20 @@ def test_a_scope_opens_exactly_its_routes(server: Running, scope: str) -> None:
                 assert (response.status_code != 403) is allowed, f"{route.name}: {response.read()!r}"
 
 
-def directory_name(own: Running) -> str:
+def directory_name(tenant: Running) -> str:
     """How the environment of these tests is called."""
-    with own.database.read() as connection:
-        query = select(environments.c.name).where(environments.c.environment_id == own.environment)
+    with tenant.database.read() as connection:
+        query = select(environments.c.name).where(environments.c.environment_id == tenant.environment)
         return str(connection.execute(query).scalar_one())
 
 
-def test_a_scope_for_one_queue_does_not_reach_another(own: Running) -> None:
-    created = own.submit("k")
-    other = own.http.post("/v1/queues", json={"name": "other"}).json()["data"]["queue_id"]
-    name = directory_name(own)
+def test_a_scope_for_one_queue_does_not_reach_another(tenant: Running) -> None:
+    created = tenant.submit("k")
+    other = tenant.http.post("/v1/queues", json={"name": "other"}).json()["data"]["queue_id"]
+    name = directory_name(tenant)
     scopes = ("tasks:submit", "tasks:read", "tasks:manage", "queues:manage")
-    limited, _ = own.grant(*(Grant(scope, [other]) for scope in scopes), environment=name)
-    with own.client(limited) as http:
+    limited, _ = tenant.grant(*(Grant(scope, [other]) for scope in scopes), environment=name)
+    with tenant.client(limited) as http:
         assert error(http.get(f"/v1/tasks/{created['task_id']}"))[:2] == (403, "PERMISSION_DENIED")
         assert error(http.get(f"/v1/queues/{created['queue_id']}"))[:2] == (403, "PERMISSION_DENIED")
         assert http.get("/v1/tasks").json()["data"]["items"] == []

@@ -9,9 +9,9 @@ from taskmq.queue import MAX_WEIGHT
 from tests.server.kit import Running
 
 
-def test_long_dead_reason_is_truncated_and_the_worker_continues(own: Running) -> None:
+def test_long_dead_reason_is_truncated_and_the_worker_continues(tenant: Running) -> None:
     assert outcome.Dead("x" * 10_000).reason == "x" * (outcome.MAX_REASON - 1) + "…"
-    with App(own.url, credentials=own.credentials()) as app:
+    with App(tenant.url, credentials=tenant.credentials()) as app:
 
         @app.task(queue="initial")
         def check(size: int) -> str:
@@ -26,8 +26,8 @@ def test_long_dead_reason_is_truncated_and_the_worker_continues(own: Running) ->
             assert check.enqueue(0).result(timeout=30) == "fine"
 
 
-def test_enqueue_many_is_split_only_when_it_exceeds_one_request(own: Running) -> None:
-    with App(own.url, credentials=own.credentials()) as app:
+def test_enqueue_many_is_split_only_when_it_exceeds_one_request(tenant: Running) -> None:
+    with App(tenant.url, credentials=tenant.credentials()) as app:
         task = app.ref("h", queue="initial")
         large = [task.message("x" * 200_000) for _ in range(45)]
         task.using(key="taken").enqueue(1)
@@ -38,8 +38,8 @@ def test_enqueue_many_is_split_only_when_it_exceeds_one_request(own: Running) ->
         assert app.store.stats()[0].ready == 46
 
 
-def test_partition_weight_has_the_range_of_the_library(own: Running) -> None:
+def test_partition_weight_has_the_range_of_the_library(tenant: Running) -> None:
     task = {"queue": "initial", "handler": "h", "partition": "p"}
     for weight, status in ((MAX_WEIGHT, 201), (MAX_WEIGHT + 1, 400)):
         body, headers = {**task, "partition_weight": weight}, {"Idempotency-Key": str(weight)}
-        assert own.http.post("/v1/tasks", json=body, headers=headers).status_code == status
+        assert tenant.http.post("/v1/tasks", json=body, headers=headers).status_code == status

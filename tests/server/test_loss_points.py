@@ -80,35 +80,35 @@ class Worker:
             yield socket, socket.hello(resume=resume)
 
 
-def test_a_lost_claim_took_nothing(own: Running) -> None:
-    created = own.submit("k")
-    with Worker(own, "claim").back() as (socket, welcome):
+def test_a_lost_claim_took_nothing(tenant: Running) -> None:
+    created = tenant.submit("k")
+    with Worker(tenant, "claim").back() as (socket, welcome):
         assert (welcome["resumed"], welcome["lost"]) == ([], [])
         (task,) = socket.claim()
         assert (task["task_id"], task["epoch"], task["attempt"]) == (created["task_id"], 1, 1)
 
 
-def test_a_lost_dispatch_costs_no_attempt_and_comes_back_at_resume(own: Running) -> None:
-    created = own.submit("k")
-    with Worker(own, "dispatch").back() as (socket, welcome):
+def test_a_lost_dispatch_costs_no_attempt_and_comes_back_at_resume(tenant: Running) -> None:
+    created = tenant.submit("k")
+    with Worker(tenant, "dispatch").back() as (socket, welcome):
         assert welcome["resumed"] == []
         (task,) = socket.claim()
         assert (task["task_id"], task["epoch"], task["attempt"]) == (created["task_id"], 2, 1)
-    assert "attempts_history" not in own.task(created["task_id"])
+    assert "attempts_history" not in tenant.task(created["task_id"])
 
 
-def test_a_lost_start_is_sent_again(own: Running) -> None:
-    own.submit("k")
-    worker = Worker(own, "start")
+def test_a_lost_start_is_sent_again(tenant: Running) -> None:
+    tenant.submit("k")
+    worker = Worker(tenant, "start")
     with worker.back() as (socket, welcome):
         assert [item["phase"] for item in welcome["resumed"]] == ["reserved"]
         started = socket.ask("start", **worker.held[0])
         assert (started["attempt"], started.get("repeated")) == (1, None)
 
 
-def test_lost_started_is_recovered_on_resume(own: Running) -> None:
-    own.submit("k")
-    worker = Worker(own, "started")
+def test_lost_started_is_recovered_on_resume(tenant: Running) -> None:
+    tenant.submit("k")
+    worker = Worker(tenant, "started")
     with worker.back() as (socket, welcome):
         assert [(item["phase"], item["attempt"]) for item in welcome["resumed"]] == [("started", 1)]
         started = socket.ask("start", **worker.held[0])
@@ -116,64 +116,64 @@ def test_lost_started_is_recovered_on_resume(own: Running) -> None:
         assert socket.ask("finish", **worker.held[0], outcome="success")["state"] == "SUCCEEDED"
 
 
-def test_a_lost_finish_is_sent_again(own: Running) -> None:
-    created = own.submit("k")
-    worker = Worker(own, "finish")
+def test_a_lost_finish_is_sent_again(tenant: Running) -> None:
+    created = tenant.submit("k")
+    worker = Worker(tenant, "finish")
     with worker.back() as (socket, welcome):
         assert [item["phase"] for item in welcome["resumed"]] == ["started"]
         finished = socket.ask("finish", **worker.held[0], outcome="success", result=1)
         assert (finished["state"], finished.get("repeated")) == ("SUCCEEDED", None)
-    assert own.task(created["task_id"])["attempt"] == 1
+    assert tenant.task(created["task_id"])["attempt"] == 1
 
 
-def test_lost_finished_response_is_repeated(own: Running) -> None:
-    created = own.submit("k")
-    worker = Worker(own, "finished")
+def test_lost_finished_response_is_repeated(tenant: Running) -> None:
+    created = tenant.submit("k")
+    worker = Worker(tenant, "finished")
     with worker.back() as (socket, welcome):
         assert welcome["lost"] == worker.held
         finished = socket.ask("finish", **worker.held[0], outcome="success", result=1)
         assert (finished["state"], finished["repeated"]) == ("SUCCEEDED", True)
         assert socket.ask("finish", **worker.held[0], outcome="success", result=2)["code"] == "ALREADY_SETTLED"
-    assert own.task(created["task_id"])["result"] == 1
+    assert tenant.task(created["task_id"])["result"] == 1
 
 
-def test_handler_continues_across_reconnect(own: Running) -> None:
-    created = own.submit("k")
-    with Socket(own) as socket:
+def test_handler_continues_across_reconnect(tenant: Running) -> None:
+    created = tenant.submit("k")
+    with Socket(tenant) as socket:
         session = socket.hello()["session_id"]
         task = token(socket.take())
-    with Socket(own) as socket:
+    with Socket(tenant) as socket:
         socket.hello(resume={"session_id": session, "deliveries": [task]})
         assert socket.ask("renew", items=[task])["lost"] == []
         assert socket.ask("finish", **task, outcome="success")["state"] == "SUCCEEDED"
-    assert own.task(created["task_id"])["attempt"] == 1
+    assert tenant.task(created["task_id"])["attempt"] == 1
 
 
-def test_finish_after_lease_expiry_is_rejected(own: Running) -> None:
-    created = own.submit("k")
-    with Socket(own) as socket:
+def test_finish_after_lease_expiry_is_rejected(tenant: Running) -> None:
+    created = tenant.submit("k")
+    with Socket(tenant) as socket:
         socket.hello()
         task = token(socket.take())
-        end_lease(own, created["task_id"])
+        end_lease(tenant, created["task_id"])
         assert socket.ask("finish", **task, outcome="success")["code"] == "LEASE_LOST"
-    seen = own.task(created["task_id"])
+    seen = tenant.task(created["task_id"])
     assert seen["state"] == "QUEUED"
     assert [attempt["outcome"] for attempt in seen["attempts_history"]] == ["lease_expired"]
 
 
-def test_expired_reservation_costs_no_attempt(own: Running) -> None:
-    created = own.submit("k", max_attempts=1)
-    with Socket(own) as socket:
+def test_expired_reservation_costs_no_attempt(tenant: Running) -> None:
+    created = tenant.submit("k", max_attempts=1)
+    with Socket(tenant) as socket:
         socket.hello()
         (task,) = socket.claim()
-        end_lease(own, created["task_id"])
+        end_lease(tenant, created["task_id"])
         assert socket.ask("start", **token(task))["code"] == "LEASE_LOST"
         (redelivered,) = socket.claim()
         assert (redelivered["epoch"], redelivered["attempt"]) == (2, 1)
 
 
-def end_lease(own: Running, task_id: str) -> None:
+def end_lease(tenant: Running, task_id: str) -> None:
     """Its time is over, and the sweeper comes."""
-    with own.database.write() as connection:
+    with tenant.database.write() as connection:
         connection.exec_driver_sql("UPDATE taskmq_tasks SET due_at=1 WHERE id=? AND state=2", (task_id,))
-    own.store.maintain(Maintain())
+    tenant.store.maintain(Maintain())

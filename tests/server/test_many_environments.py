@@ -50,8 +50,8 @@ def test_sweep_finds_due_work_among_many_environments(tmp_path: Path, monkeypatc
     """A delayed task and a schedule's tick run in environments whose turn never comes."""
     monkeypatch.setattr(node, "SWEEP_BATCH", 0)
     monkeypatch.setattr(driver, "MAX_LISTENERS", 0)
-    with running(tmp_path) as own:
-        tenants = [own.tenant(f"e{number}") for number in range(3)]
+    with running(tmp_path) as own_server:
+        tenants = [own_server.tenant(f"e{number}") for number in range(3)]
         expiring = tenants[0].submit("a", delay_ms=50, expires_ms=100)
         task = {"queue": "initial", "handler": "h"}
         definition = {"task": task, "trigger": {"type": "interval", "every_ms": 1000}}

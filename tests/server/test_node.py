@@ -27,18 +27,18 @@ from tests.server.test_http import directory_name
 from tests.support.waiting import until
 
 
-def test_a_locked_database_delays_no_heartbeat(own: Running, monkeypatch: pytest.MonkeyPatch) -> None:
-    node = own.application.node
-    with Socket(own) as worker, Socket(own) as other:
+def test_a_locked_database_delays_no_heartbeat(tenant: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+    node = tenant.application.node
+    with Socket(tenant) as worker, Socket(tenant) as other:
         worker.hello()
         other.hello()
-        own.submit("k")
+        tenant.submit("k")
         task = worker.take()
-        with locked(own):
+        with locked(tenant):
             other.say(type="claim", ref=1, queues=["initial"], n=1)
             until(lambda: node.claims.pool.in_flight == 1)
             assert worker.ask("renew", items=[])["type"] == "renewed"
-            assert own.http.get("/healthz").status_code == 200
+            assert tenant.http.get("/healthz").status_code == 200
             assert node.claims.pool.in_flight == 1  # the claim still hangs
             monkeypatch.setattr(node, "settings", replace(node.settings, store_timeout=0.1))
             refused = worker.ask("finish", **token(task), outcome="success")
@@ -87,24 +87,28 @@ def test_work_of_one_node_wakes_the_workers_of_another(
                 assert [dispatched["task_id"] for dispatched in worker.answer(1)["tasks"]] == [task["task_id"]]
 
 
-def test_a_revoked_token_acts_within_five_seconds(own: Running) -> None:
-    manager, _ = own.grant(Grant("tokens:manage"), environment=directory_name(own))
-    with Socket(own) as worker, own.client(manager) as http:
+def test_a_revoked_token_acts_within_five_seconds(tenant: Running) -> None:
+    manager, _ = tenant.grant(Grant("tokens:manage"), environment=directory_name(tenant))
+    with Socket(tenant) as worker, tenant.client(manager) as http:
         worker.hello()
         began = time.monotonic()
         for _ in range(2):  # an answer may be lost
-            revoked = http.delete(f"/v1/tokens/{own.token[4:20]}").json()["data"]
-            assert revoked == {"token_id": own.token[4:20], "revoked": True}
+            revoked = http.delete(f"/v1/tokens/{tenant.token[4:20]}").json()["data"]
+            assert revoked == {"token_id": tenant.token[4:20], "revoked": True}
         assert worker.closed() == (1008, "UNAUTHENTICATED")
         assert time.monotonic() - began < 5.0
-    assert own.http.get("/v1/tasks").status_code == 401
+    assert tenant.http.get("/v1/tasks").status_code == 401
 
 
 def test_node_limits_connections(tmp_path: Path) -> None:
-    with running(tmp_path, max_connections=2, max_anonymous=1) as own, Socket(own) as first, Socket(own, None):
+    with (
+        running(tmp_path, max_connections=2, max_anonymous=1) as own_server,
+        Socket(own_server) as first,
+        Socket(own_server, None),
+    ):
         first.hello()
         with pytest.raises(InvalidStatus) as caught:
-            Socket(own)
+            Socket(own_server)
         assert caught.value.response.status_code == 429
         assert caught.value.response.headers["Retry-After"] == "1"
         details = json.loads(caught.value.response.body)["error"]["details"]
@@ -112,11 +116,15 @@ def test_node_limits_connections(tmp_path: Path) -> None:
 
 
 def test_node_limits_claims(tmp_path: Path) -> None:
-    with running(tmp_path, max_claims=1, claim_cycle_ms=60_000) as own, Socket(own) as first, Socket(own) as second:
+    with (
+        running(tmp_path, max_claims=1, claim_cycle_ms=60_000) as own_server,
+        Socket(own_server) as first,
+        Socket(own_server) as second,
+    ):
         first.hello()
         second.hello()
         first.say(type="claim", ref=1, queues=["initial"], n=1)
-        until(lambda: own.application.node.claims.pool.pending == 1)
+        until(lambda: own_server.application.node.claims.pool.pending == 1)
         refused = second.ask("claim", queues=["initial"], n=1)
         assert (refused["code"], refused["retryable"]) == ("RATE_LIMITED", True)
         assert refused["details"] == {"limit": "node.claims", "max": 1, "retry_after_ms": 1000}
@@ -127,17 +135,17 @@ def test_node_limits_claims(tmp_path: Path) -> None:
 def test_claim_limit_can_include_successful_claims(tmp_path: Path, every: int) -> None:
     """Then the third claim of a cycle waits, although there is a task; ``welcome`` has said so."""
     with (
-        running(tmp_path, empty_claims=2, limit_every_claim=every, claim_cycle_ms=60_000) as own,
-        Socket(own) as worker,
+        running(tmp_path, empty_claims=2, limit_every_claim=every, claim_cycle_ms=60_000) as own_server,
+        Socket(own_server) as worker,
     ):
         limits = worker.hello()["limits"]
         assert (limits["empty_claims_a_cycle"], limits["claims_a_cycle"]) == (2, 2 if every else None)
         for key in "abc":
-            own.submit(key)
+            own_server.submit(key)
         assert [len(worker.claim()) for _ in range(2)] == [1, 1]
         if every:
             worker.say(type="claim", ref=3, queues=["initial"], n=1)
-            until(lambda: own.application.node.claims.pool.pending == 1)
+            until(lambda: own_server.application.node.claims.pool.pending == 1)
             with pytest.raises(TimeoutError):
                 worker.hear(0.3)
         else:
@@ -146,15 +154,15 @@ def test_claim_limit_can_include_successful_claims(tmp_path: Path, every: int) -
 
 def test_an_application_takes_no_more_than_its_share_of_connections(tmp_path: Path) -> None:
     """Its next worker is refused, whichever way the token comes, while another application's is welcome."""
-    with running(tmp_path, connections_per_application=1) as own, Socket(own) as first:
+    with running(tmp_path, connections_per_application=1) as own_server, Socket(own_server) as first:
         first.hello()
         with pytest.raises(InvalidStatus) as caught:
-            Socket(own)
+            Socket(own_server)
         assert (caught.value.response.status_code, caught.value.response.headers["Retry-After"]) == (429, "1")
-        with Socket(own, token=None) as second:
-            assert second.hello(token=own.token)["details"]["limit"] == "application.connections"
+        with Socket(own_server, token=None) as second:
+            assert second.hello(token=own_server.token)["details"]["limit"] == "application.connections"
             assert second.closed() == (1013, "QUOTA_EXCEEDED")
-        other = own.seen_by(*own.grant(application="other", namespace="other"))
+        other = own_server.seen_by(*own_server.grant(application="other", namespace="other"))
         with Socket(other) as third:
             assert third.hello()["type"] == "welcome"
         other.http.close()
@@ -162,42 +170,42 @@ def test_an_application_takes_no_more_than_its_share_of_connections(tmp_path: Pa
 
 def test_one_application_leaves_room_for_the_others(tmp_path: Path) -> None:
     """It may have every place while it is alone, else it leaves an eighth; but who comes back to a task is let in."""
-    with running(tmp_path, max_connections=16) as own, ExitStack() as stack:
+    with running(tmp_path, max_connections=16) as own_server, ExitStack() as stack:
 
         def join(server: Running, **fields: Any) -> tuple[Socket, dict[str, Any]]:
             worker = stack.enter_context(Socket(server))
             return worker, worker.hello(**fields)
 
         def leave(*workers: Socket) -> None:
-            connection_count = len(own.application.hub.connections) - len(workers)
+            connection_count = len(own_server.application.hub.connections) - len(workers)
             for worker in workers:
                 worker.link.close()
-            until(lambda: len(own.application.hub.connections) == connection_count)
+            until(lambda: len(own_server.application.hub.connections) == connection_count)
 
-        first, *other_workers = [join(own)[0] for _ in range(16)]
-        other = own.seen_by(*own.grant(application="other", namespace="other"))
+        first, *other_workers = [join(own_server)[0] for _ in range(16)]
+        other = own_server.seen_by(*own_server.grant(application="other", namespace="other"))
         stack.callback(other.http.close)
         leave(first, *other_workers[:2])
-        worker, welcome = join(own)
+        worker, welcome = join(own_server)
         with pytest.raises(InvalidStatus) as caught:
-            join(own)
+            join(own_server)
         details = json.loads(caught.value.response.body)["error"]["details"]
         assert details == {"limit": "application.connections", "max": 14, "current": 14, "retry_after_ms": 1000}
         for _ in range(2):
             join(other)
-        own.submit("k")
+        own_server.submit("k")
         lease = token(worker.take())
         leave(worker)
-        _, back = join(own, resume={"session_id": welcome["session_id"], "deliveries": [lease]})
+        _, back = join(own_server, resume={"session_id": welcome["session_id"], "deliveries": [lease]})
         assert [item["phase"] for item in back["resumed"]] == ["started"]
 
 
-def test_responses_are_not_delayed_by_nagle(own: Running) -> None:
+def test_responses_are_not_delayed_by_nagle(tenant: Running) -> None:
     """The fastest of twenty takes less than 30 ms; Nagle's algorithm would cost each of them 40."""
 
     def seconds() -> float:
         began = time.monotonic()
-        own.http.get("/healthz")
+        tenant.http.get("/healthz")
         return time.monotonic() - began
 
     assert min(seconds() for _ in range(20)) < 0.03
@@ -205,21 +213,21 @@ def test_responses_are_not_delayed_by_nagle(own: Running) -> None:
 
 def test_silent_connection_is_closed(tmp_path: Path) -> None:
     """One without a hello and one without heartbeats are closed, each with its reason."""
-    with running(tmp_path, hello_timeout=1.5, heartbeat_timeout=0.5) as own:
-        with Socket(own) as worker:
+    with running(tmp_path, hello_timeout=1.5, heartbeat_timeout=0.5) as own_server:
+        with Socket(own_server) as worker:
             assert worker.closed() == (1008, "HELLO_TIMEOUT")
-        with Socket(own) as worker:
+        with Socket(own_server) as worker:
             worker.hello()
             assert worker.closed() == (1008, "HEARTBEAT_TIMEOUT")
 
 
-def test_doctor_sees_the_workers_of_a_server(own: Running) -> None:
+def test_doctor_sees_the_workers_of_a_server(tenant: Running) -> None:
     """In the server's database a queue with a connected worker lacks none, and else is advised to connect one."""
-    own.submit("k", handler="other")
-    with App(own.settings.database_url, namespace=own.environment) as app:
+    tenant.submit("k", handler="other")
+    with App(tenant.settings.database_url, namespace=tenant.environment) as app:
         (lonely,) = (finding for finding in app.doctor() if finding.check == "workers")
         assert "connect one to the server" in lonely.fix
-        with Socket(own) as worker:
+        with Socket(tenant) as worker:
             worker.hello()
             worker.claim()
             until(lambda: app.store.workers())

@@ -27,13 +27,13 @@ def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
 @pytest.mark.parametrize("partition", [{}, {"partition": "!p"}], ids=["plain", "a run of a partition"])
 def test_identical_claims_are_served_in_one_batch(
-    own: Running, partition: dict[str, str], monkeypatch: pytest.MonkeyPatch
+    tenant: Running, partition: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each gets as many as it asked for, in the queue's order, and holds its own; a run stays in one pair of hands."""
-    pool = own.application.node.claims.pool
+    pool = tenant.application.node.claims.pool
     monkeypatch.setattr(pool, "cycle", 60.0)  # no claim gets an empty response
     monkeypatch.setattr(pool, "per_conn_cycle", 100)
-    with Socket(own) as first, Socket(own) as second, Socket(own) as third:
+    with Socket(tenant) as first, Socket(tenant) as second, Socket(tenant) as third:
         workers = (first, second, third)
         for count, worker in enumerate(workers, 1):
             worker.hello()
@@ -42,7 +42,7 @@ def test_identical_claims_are_served_in_one_batch(
         items = [
             {"queue": "initial", "handler": "h", "payload": i, "idempotency_key": f"{i}", **partition} for i in range(5)
         ]
-        assert own.http.post("/v1/tasks:batch", json={"items": items}).status_code == 200
+        assert tenant.http.post("/v1/tasks:batch", json={"items": items}).status_code == 200
         for worker, expected_payloads in zip(workers, ([0, 1], [2, 3], [4]), strict=True):
             tasks = worker.answer(1)["tasks"]
             worker.ref = 1
@@ -52,9 +52,9 @@ def test_identical_claims_are_served_in_one_batch(
                 assert worker.ask("finish", **token(task), outcome="success")["type"] == "finished"
 
 
-def due_ago(own: Running, task: dict[str, Any], seconds: float, other: dict[str, Any]) -> None:
+def due_ago(tenant: Running, task: dict[str, Any], seconds: float, other: dict[str, Any]) -> None:
     """Make the first task due the given time before the second."""
-    with own.database.write() as connection:
+    with tenant.database.write() as connection:
         find = text("SELECT available_at FROM taskmq_tasks WHERE id=:id")
         at = connection.execute(find, {"id": other["task_id"]}).scalar_one() - int(seconds * SECOND)
         change = text("UPDATE taskmq_tasks SET available_at=:at WHERE id=:id")
@@ -62,39 +62,39 @@ def due_ago(own: Running, task: dict[str, Any], seconds: float, other: dict[str,
 
 
 @pytest.mark.parametrize(("ago", "first"), [(5, "B"), (269, "B"), (271, "A")])
-def test_waiting_is_worth_a_priority_level_each_thirty_seconds(own: Running, ago: int, first: str) -> None:
-    a, b = own.submit("A"), own.submit("B", priority=9)
-    due_ago(own, a, ago, b)
-    with Socket(own) as worker:
+def test_waiting_is_worth_a_priority_level_each_thirty_seconds(tenant: Running, ago: int, first: str) -> None:
+    a, b = tenant.submit("A"), tenant.submit("B", priority=9)
+    due_ago(tenant, a, ago, b)
+    with Socket(tenant) as worker:
         worker.hello()
         order = [task["task_id"] for task in worker.claim(2)]
     names = {a["task_id"]: "A", b["task_id"]: "B"}
     assert names[order[0]] == first
 
 
-def test_future_task_is_ineligible_at_any_priority(own: Running) -> None:
-    a, _ = own.submit("A"), own.submit("B", priority=9, delay_ms=3_600_000)
-    with Socket(own) as worker:
+def test_future_task_is_ineligible_at_any_priority(tenant: Running) -> None:
+    a, _ = tenant.submit("A"), tenant.submit("B", priority=9, delay_ms=3_600_000)
+    with Socket(tenant) as worker:
         worker.hello()
         assert [task["task_id"] for task in worker.claim(5)] == [a["task_id"]]
 
 
-def test_equal_priorities_go_by_due_time_then_by_acceptance(own: Running) -> None:
-    submitted = [own.submit(f"k{i}") for i in range(3)]
-    due_ago(own, submitted[2], 1, submitted[0])
-    due_ago(own, submitted[1], 0, submitted[0])
-    with Socket(own) as worker:
+def test_equal_priorities_go_by_due_time_then_by_acceptance(tenant: Running) -> None:
+    submitted = [tenant.submit(f"k{i}") for i in range(3)]
+    due_ago(tenant, submitted[2], 1, submitted[0])
+    due_ago(tenant, submitted[1], 0, submitted[0])
+    with Socket(tenant) as worker:
         worker.hello()
         assert [task["task_id"] for task in worker.claim(3)] == [submitted[i]["task_id"] for i in (2, 0, 1)]
 
 
-def test_retry_keeps_priority_and_recomputes_position(own: Running) -> None:
-    created = own.submit("k", priority=4)
-    with Socket(own) as worker:
+def test_retry_keeps_priority_and_recomputes_position(tenant: Running) -> None:
+    created = tenant.submit("k", priority=4)
+    with Socket(tenant) as worker:
         worker.hello()
         task = worker.take()
         worker.ask("finish", **token(task), outcome="retry", delay_ms=60_000)
-    seen = own.task(created["task_id"])
+    seen = tenant.task(created["task_id"])
     assert seen["priority"] == 4
     assert seen["available_at"] > created["available_at"]
     assert seen["dispatch_at"] > created["dispatch_at"]
@@ -143,5 +143,11 @@ def test_tables_have_comments_and_no_foreign_keys(server: Running) -> None:
     assert not [name for name in tables if not seen.get_table_comment(name)["text"]]
     described = {column["name"] for column in seen.get_columns("taskmq_tasks") if column["comment"]}
     assert {"seq", "state", "available_at", "dispatch_at", "s1", "s2", "due_at"} <= described
-    own = ("taskmq_applications", "taskmq_namespaces", "taskmq_environments", "taskmq_tokens", "taskmq_sessions")
-    assert not [(name, c["name"]) for name in own for c in seen.get_columns(name) if not c["comment"]]
+    server_tables = (
+        "taskmq_applications",
+        "taskmq_namespaces",
+        "taskmq_environments",
+        "taskmq_tokens",
+        "taskmq_sessions",
+    )
+    assert not [(name, c["name"]) for name in server_tables for c in seen.get_columns(name) if not c["comment"]]

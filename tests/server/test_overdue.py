@@ -14,22 +14,22 @@ from tests.server.kit import Running, Socket, running, token
 RETRY = {"backoff": "fixed", "base_ms": 60_000, "jitter": False}
 
 
-def test_timeout_retries_attempt_and_notifies_worker(own: Running, worker: Socket) -> None:
-    own.submit("k", timeout_ms=100, retry=RETRY)
+def test_timeout_retries_attempt_and_notifies_worker(tenant: Running, worker: Socket) -> None:
+    tenant.submit("k", timeout_ms=100, retry=RETRY)
     task = worker.take()
     assert worker.hear() == {"type": "cancel", **token(task), "reason": "timeout"}
-    seen = own.task(task["task_id"])
+    seen = tenant.task(task["task_id"])
     assert (seen["state"], seen["attempt"]) == ("RETRYING", 1)
     (attempt,) = seen["attempts_history"]
     assert (attempt["outcome"], attempt["error"]["type"]) == ("retry", "Timeout")
     assert worker.ask("finish", **token(task), outcome="success")["code"] == "ALREADY_SETTLED"
 
 
-def test_deadline_expires_task_and_notifies_worker(own: Running, worker: Socket) -> None:
-    own.submit("k", deadline_ms=300, timeout_ms=60_000)
+def test_deadline_expires_task_and_notifies_worker(tenant: Running, worker: Socket) -> None:
+    tenant.submit("k", deadline_ms=300, timeout_ms=60_000)
     task = worker.take()
     assert worker.hear() == {"type": "cancel", **token(task), "reason": "deadline"}
-    seen = own.task(task["task_id"])
+    seen = tenant.task(task["task_id"])
     assert seen["state"] == "EXPIRED"
     assert "error" not in seen["attempts_history"][0]
     assert worker.ask("finish", **token(task), outcome="success")["code"] == "LEASE_LOST"
@@ -52,10 +52,10 @@ def test_resumed_session_keeps_timeouts_on_other_node(tmp_path: Path, fields: di
         assert first_node.task(task["task_id"])["state"] == state
 
 
-def test_a_slot_whose_task_was_lost_is_not_free_before_its_handler_ends(own: Running) -> None:
+def test_a_slot_whose_task_was_lost_is_not_free_before_its_handler_ends(tenant: Running) -> None:
     """A worker with one slot starts no second task while the handler of a timed-out one still runs."""
     submitted: SimpleQueue[str] = SimpleQueue()
-    with Client(own.url, own.credentials()) as api:
+    with Client(tenant.url, tenant.credentials()) as api:
         worker = Worker(api, ["initial"], handlers={"quick": lambda _: 1})
 
         @worker.handler("slow")

@@ -33,39 +33,39 @@ def claimed(server: Running, **fields: Any) -> tuple[dict[str, Any], dict[str, A
     return {"session_id": data["session_id"]}, task
 
 
-def test_a_task_goes_from_claim_to_finish_by_requests(own: Running) -> None:
+def test_a_task_goes_from_claim_to_finish_by_requests(tenant: Running) -> None:
     """A waiting claim gets a task that arrives; its steps have the answers of a socket's, also when repeated."""
-    submitting = threading.Timer(0.3, own.submit, ["k"], {"payload": {"n": 10**40}})
+    submitting = threading.Timer(0.3, tenant.submit, ["k"], {"payload": {"n": 10**40}})
     submitting.start()
-    session, task = claimed(own, wait_ms=20_000)
+    session, task = claimed(tenant, wait_ms=20_000)
     submitting.join()
     assert task["payload"] == {"n": 10**40}
     lease = {**session, **token(task)}
-    assert [say(own, "start", **lease)[1].get("repeated") for _ in range(2)] == [None, True]
-    assert say(own, "renew", **session, items=[token(task)])[1]["lost"] == []
+    assert [say(tenant, "start", **lease)[1].get("repeated") for _ in range(2)] == [None, True]
+    assert say(tenant, "renew", **session, items=[token(task)])[1]["lost"] == []
     end = {**lease, "outcome": "success", "result": {"n": 10**40}}
-    assert [say(own, "finish", **end)[1]["state"] for _ in range(2)] == ["SUCCEEDED"] * 2
-    assert own.task(task["task_id"])["result"] == {"n": 10**40}
-    status, error = say(own, "finish", **lease, outcome="retry")
+    assert [say(tenant, "finish", **end)[1]["state"] for _ in range(2)] == ["SUCCEEDED"] * 2
+    assert tenant.task(task["task_id"])["result"] == {"n": 10**40}
+    status, error = say(tenant, "finish", **lease, outcome="retry")
     assert (status, error["code"]) == (409, "ALREADY_SETTLED")
 
 
-def test_batched_steps_get_individual_results(own: Running) -> None:
+def test_batched_steps_get_individual_results(tenant: Running) -> None:
     for key in "abc":
-        own.submit(key)
-    data = say(own, "claim", **WORKER, n=3)[1]
+        tenant.submit(key)
+    data = say(tenant, "claim", **WORKER, n=3)[1]
     session, (first, second, third) = {"session_id": data["session_id"]}, data["tasks"]
     items = [token(first), token(second), {"task_id": "0" * 32, "epoch": 1}]
-    answers = say(own, "start", **session, items=items)[1]["items"]
+    answers = say(tenant, "start", **session, items=items)[1]["items"]
     assert [item.get("error", {}).get("code") for item in answers] == [None, None, "LEASE_LOST"]
-    assert say(own, "release", **session, items=[token(third)])[1]["items"] == [token(third)]
-    second_session, task = claimed(own)
+    assert say(tenant, "release", **session, items=[token(third)])[1]["items"] == [token(third)]
+    second_session, task = claimed(tenant)
     assert (second_session, task["task_id"], task["epoch"]) == (session, third["task_id"], 2)
 
 
-def test_an_empty_claim_ends_when_its_time_is_over(own: Running) -> None:
+def test_an_empty_claim_ends_when_its_time_is_over(tenant: Running) -> None:
     began = time.monotonic()
-    assert say(own, "claim", **WORKER, wait_ms=1500)[1]["tasks"] == []
+    assert say(tenant, "claim", **WORKER, wait_ms=1500)[1]["tasks"] == []
     assert time.monotonic() - began >= 1.5
 
 
@@ -85,49 +85,49 @@ def test_a_wrong_field_is_named(server: Running, step: str, fields: dict[str, An
     assert (status, error["field"]) == (400, wrong)
 
 
-def test_other_environment_cannot_use_session(own: Running, server: Running) -> None:
-    own.submit("k")
-    session, task = claimed(own)
+def test_other_environment_cannot_use_session(tenant: Running, server: Running) -> None:
+    tenant.submit("k")
+    session, task = claimed(tenant)
     other = server.tenant("stranger")
     for name in (session["session_id"], "0" * 32):
         status, error = say(other, "start", session_id=name, **token(task))
         assert (status, error["code"]) == (409, "LEASE_LOST")
     other.http.close()
-    assert say(own, "start", **session, **token(task))[0] == 200
+    assert say(tenant, "start", **session, **token(task))[0] == 200
 
 
-def test_claim_is_cancelled_when_caller_disconnects(own: Running) -> None:
+def test_claim_is_cancelled_when_caller_disconnects(tenant: Running) -> None:
 
     def call() -> None:
         with pytest.raises(httpx2.ReadTimeout):
-            own.http.post("/v1/worker/claim", json=WORKER, timeout=1.0)
+            tenant.http.post("/v1/worker/claim", json=WORKER, timeout=1.0)
 
     caller = threading.Thread(target=call)
     caller.start()
-    sessions = own.application.hub.sessions
-    until(lambda: any(s.connection for s in list(sessions.values()) if s.environment_id == own.environment))
-    assert say(own, "claim", **WORKER)[0] == 409
+    sessions = tenant.application.hub.sessions
+    until(lambda: any(s.connection for s in list(sessions.values()) if s.environment_id == tenant.environment))
+    assert say(tenant, "claim", **WORKER)[0] == 409
     caller.join()
-    with Socket(own) as worker:
+    with Socket(tenant) as worker:
         worker.hello()
-        own.submit("k")
+        tenant.submit("k")
         (task,) = worker.claim()
         assert (task["epoch"], task["attempt"]) == (1, 1)
 
 
-def test_renewing_worker_counts_as_alive(own: Running) -> None:
-    own.submit("k")
-    session, task = claimed(own)
-    say(own, "start", **session, **token(task))
+def test_renewing_worker_counts_as_alive(tenant: Running) -> None:
+    tenant.submit("k")
+    session, task = claimed(tenant)
+    say(tenant, "start", **session, **token(task))
 
     def seen() -> int:
-        with own.application.node.database.read() as connection:
+        with tenant.application.node.database.read() as connection:
             return session_rows.find(connection, [session["session_id"]])[0].last_seen_at
 
     before = seen()
-    say(own, "renew", **session, items=[token(task)])
-    assert own.loop is not None
-    asyncio.run_coroutine_threadsafe(own.application.hub._note_seen(), own.loop).result(10)
+    say(tenant, "renew", **session, items=[token(task)])
+    assert tenant.loop is not None
+    asyncio.run_coroutine_threadsafe(tenant.application.hub._note_seen(), tenant.loop).result(10)
     assert seen() > before
 
 

@@ -35,12 +35,12 @@ def heard_as_shown(documented: Any, heard: Any) -> bool:
     )
 
 
-def test_documented_exchange_matches_server(own: Running) -> None:
+def test_documented_exchange_matches_server(tenant: Running) -> None:
     """A real server answers each line of the worker with the lines that follow it."""
-    created = own.submit("k", handler="greet", payload="Ada")
+    created = tenant.submit("k", handler="greet", payload="Ada")
     lines = re.findall(r"^([→←]) (.+)$", PAGE, re.MULTILINE)
     assert len(lines) == 13
-    with Socket(own) as worker:
+    with Socket(tenant) as worker:
         for who, text in lines:
             if who == "→":
                 worker.say(**json.loads(text.replace(TASK, created["task_id"])))

@@ -53,14 +53,14 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
         yield started_server
 
 
-def path_of(own: Running) -> str:
-    queue = own.http.get("/v1/queues", params={"name": "initial"}).json()["data"]["items"][0]
+def path_of(tenant: Running) -> str:
+    queue = tenant.http.get("/v1/queues", params={"name": "initial"}).json()["data"]["items"][0]
     return f"/v1/queues/{queue['queue_id']}/push"
 
 
-def push(own: Running, url: str, **settings: Any) -> str:
+def push(tenant: Running, url: str, **settings: Any) -> str:
     """Deliver the tasks of ``initial`` there; the secret."""
-    response = own.http.put(path_of(own), json={"url": url, **settings})
+    response = tenant.http.put(path_of(tenant), json={"url": url, **settings})
     assert response.status_code == 201, response.text
     secret: str = response.json()["data"]["secret"]
     return secret
@@ -76,10 +76,10 @@ def test_the_signature_is_that_of_the_specification() -> None:
     }
 
 
-def test_a_task_is_delivered_and_its_answer_is_the_result(own: Running) -> None:
+def test_a_task_is_delivered_and_its_answer_is_the_result(tenant: Running) -> None:
     with receiving(lambda request: say({"doubled": 2 * request.event["data"]["n"]})) as receiver:
-        push(own, receiver.url + "/tasks?a=1")
-        task = own.submit("k", handler="order.paid", payload={"n": 9007199254740993}, priority=3)
+        push(tenant, receiver.url + "/tasks?a=1")
+        task = tenant.submit("k", handler="order.paid", payload={"n": 9007199254740993}, priority=3)
         heard = receiver.hear()
         assert (heard.path, heard.headers["content-type"]) == ("/tasks?a=1", "application/json")
         assert (heard.event["type"], heard.event["data"]) == ("order.paid", {"n": 9007199254740993})
@@ -87,11 +87,11 @@ def test_a_task_is_delivered_and_its_answer_is_the_result(own: Running) -> None:
         pushed_task = heard.event["task"]
         assert (pushed_task["task_id"], pushed_task["attempt"], pushed_task["queue"]) == (task["task_id"], 1, "initial")
         assert (pushed_task["priority"], heard.headers["webhook-id"]) == (3, task["task_id"])
-        done = own.task(task["task_id"], wait_ms=10_000)
+        done = tenant.task(task["task_id"], wait_ms=10_000)
         assert (done["state"], done["result"]) == ("SUCCEEDED", {"doubled": 18014398509481986})
 
 
-def test_response_status_determines_outcome(own: Running) -> None:
+def test_response_status_determines_outcome(tenant: Running) -> None:
     with receiving() as elsewhere:
         answers: dict[str, Answer] = {
             "text": (200, {"Content-Type": "text/plain"}, b"5"),
@@ -101,9 +101,9 @@ def test_response_status_determines_outcome(own: Running) -> None:
             "wrong": say("no luck", 400),
         }
         with receiving(lambda request: answers[request.event["type"]]) as receiver:
-            push(own, receiver.url)
-            tasks = {name: own.submit(name, handler=name, max_attempts=2, retry=ONCE)["task_id"] for name in answers}
-            done = {name: own.task(task_id, wait_ms=10_000) for name, task_id in tasks.items()}
+            push(tenant, receiver.url)
+            tasks = {name: tenant.submit(name, handler=name, max_attempts=2, retry=ONCE)["task_id"] for name in answers}
+            done = {name: tenant.task(task_id, wait_ms=10_000) for name, task_id in tasks.items()}
         for name in ("text", "broken", "large"):
             assert (done[name]["state"], done[name].get("result"), done[name]["attempt"]) == ("SUCCEEDED", None, 1)
         assert [done[name]["attempt"] for name in ("moved", "wrong")] == [2, 2]
@@ -111,7 +111,7 @@ def test_response_status_determines_outcome(own: Running) -> None:
         assert elsewhere.heard.empty()
 
 
-def test_retry_after_pauses_delivery(own: Running) -> None:
+def test_retry_after_pauses_delivery(tenant: Running) -> None:
     busy = [True]
     times = []
 
@@ -120,52 +120,52 @@ def test_retry_after_pauses_delivery(own: Running) -> None:
         return (503, {"Retry-After": "1"}, b"") if busy and busy.pop() else OK
 
     with receiving(decide) as receiver:
-        push(own, receiver.url)
-        first = own.submit("a", max_attempts=1)
+        push(tenant, receiver.url)
+        first = tenant.submit("a", max_attempts=1)
         receiver.hear()
-        second = own.submit("b", max_attempts=1)
+        second = tenant.submit("b", max_attempts=1)
         for task in (first, second):
-            assert own.task(task["task_id"], wait_ms=10_000)["state"] == "SUCCEEDED"
+            assert tenant.task(task["task_id"], wait_ms=10_000)["state"] == "SUCCEEDED"
     assert times[1] - times[0] >= 1.0
 
 
-def test_410_fails_only_its_task(own: Running) -> None:
+def test_410_fails_only_its_task(tenant: Running) -> None:
     statuses = [*[410] * (pusher.GONE_THRESHOLD - 1), 200] * 2
-    tasks = [own.submit(str(number))["task_id"] for number in range(len(statuses))]
+    tasks = [tenant.submit(str(number))["task_id"] for number in range(len(statuses))]
     responses = iter(statuses)
     with receiving(lambda _: say("answer", next(responses))) as receiver:
-        push(own, receiver.url, concurrency=1)
-        states = [own.task(task, wait_ms=10_000)["state"] for task in tasks]
+        push(tenant, receiver.url, concurrency=1)
+        states = [tenant.task(task, wait_ms=10_000)["state"] for task in tasks]
     assert states == ["FAILED" if status == 410 else "SUCCEEDED" for status in statuses]
-    assert own.http.get(path_of(own)).json()["data"].keys().isdisjoint({"paused", "trouble"})
+    assert tenant.http.get(path_of(tenant)).json()["data"].keys().isdisjoint({"paused", "trouble"})
 
 
 def test_repeated_410_pauses_the_target_until_it_is_set_again(
-    own: Running, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    tenant: Running, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Only the answered tasks fail. Neither the log nor the audit shows the secrets in the URL."""
     monkeypatch.setattr(pusher, "PAUSE_DELAY", 1.0)
-    tasks = [own.submit(key, max_attempts=1)["task_id"] for key in "abcdefg"][pusher.GONE_THRESHOLD - 1 :]
+    tasks = [tenant.submit(key, max_attempts=1)["task_id"] for key in "abcdefg"][pusher.GONE_THRESHOLD - 1 :]
     with receiving(lambda _: say("closed", 410)) as receiver:
         url = f"{receiver.url}/hunter2?code=hunter2"
-        push(own, url, concurrency=1)
-        assert own.task(tasks[0], wait_ms=10_000)["error"] == {"type": "HTTP 410", "message": '"closed"'}
-        assert own.http.get(path_of(own)).json()["data"]["paused"] is True
-        assert own.task(tasks[1], wait_ms=1500)["state"] == "QUEUED"  # longer than PAUSE_DELAY
+        push(tenant, url, concurrency=1)
+        assert tenant.task(tasks[0], wait_ms=10_000)["error"] == {"type": "HTTP 410", "message": '"closed"'}
+        assert tenant.http.get(path_of(tenant)).json()["data"]["paused"] is True
+        assert tenant.task(tasks[1], wait_ms=1500)["state"] == "QUEUED"  # longer than PAUSE_DELAY
         assert receiver.heard.qsize() == pusher.GONE_THRESHOLD
         receiver.decide = lambda _: OK
-        assert "paused" not in own.http.put(path_of(own), json={"url": url}).json()["data"]
-        assert [own.task(task, wait_ms=10_000)["state"] for task in tasks[1:]] == ["SUCCEEDED"] * 2
-    refusal = own.http.put(path_of(own), json={"url": f"{url}#hunter2"}).text
+        assert "paused" not in tenant.http.put(path_of(tenant), json={"url": url}).json()["data"]
+        assert [tenant.task(task, wait_ms=10_000)["state"] for task in tasks[1:]] == ["SUCCEEDED"] * 2
+    refusal = tenant.http.put(path_of(tenant), json={"url": f"{url}#hunter2"}).text
     logged = "".join(record.getMessage() for record in caplog.records if record.name.startswith("taskmq"))
-    with own.database.read() as connection:
+    with tenant.database.read() as connection:
         audited = str(connection.execute(select(tables.audit)).all())
     for output in (logged, audited, refusal):
         assert f"{receiver.url}/***" in output
         assert "hunter2" not in output
 
 
-def test_429_without_retry_after_slows_down_and_costs_no_attempt(own: Running) -> None:
+def test_429_without_retry_after_slows_down_and_costs_no_attempt(tenant: Running) -> None:
     """The delay doubles while the target answers 429."""
     times: list[float] = []
 
@@ -173,28 +173,28 @@ def test_429_without_retry_after_slows_down_and_costs_no_attempt(own: Running) -
         times.append(time.monotonic())
         return (429, {}, b"") if len(times) <= 2 else OK
 
-    tasks = [own.submit(key, max_attempts=1)["task_id"] for key in "abc"]
+    tasks = [tenant.submit(key, max_attempts=1)["task_id"] for key in "abc"]
     with receiving(decide) as receiver:
-        push(own, receiver.url, concurrency=1)
-        assert [own.task(task, wait_ms=15_000)["state"] for task in tasks] == ["SUCCEEDED"] * 3
+        push(tenant, receiver.url, concurrency=1)
+        assert [tenant.task(task, wait_ms=15_000)["state"] for task in tasks] == ["SUCCEEDED"] * 3
     assert times[1] - times[0] >= 1.0
     assert times[2] - times[1] >= 2.0
 
 
-def test_unreachable_target_costs_no_attempt(own: Running) -> None:
+def test_unreachable_target_costs_no_attempt(tenant: Running) -> None:
     port = free_port()
-    push(own, f"http://127.0.0.1:{port}", concurrency=1)  # concurrent requests can arrive in any order
-    tasks = [own.submit(key, max_attempts=1)["task_id"] for key in "abc"]
-    until(lambda: "trouble" in own.http.get(path_of(own)).json()["data"])
-    assert "Connect call failed" in own.http.get(path_of(own)).json()["data"]["trouble"]["error"]
-    assert {own.task(task_id)["state"] for task_id in tasks} == {"QUEUED"}
+    push(tenant, f"http://127.0.0.1:{port}", concurrency=1)  # concurrent requests can arrive in any order
+    tasks = [tenant.submit(key, max_attempts=1)["task_id"] for key in "abc"]
+    until(lambda: "trouble" in tenant.http.get(path_of(tenant)).json()["data"])
+    assert "Connect call failed" in tenant.http.get(path_of(tenant)).json()["data"]["trouble"]["error"]
+    assert {tenant.task(task_id)["state"] for task_id in tasks} == {"QUEUED"}
     with receiving(port=port) as receiver:
         assert [receiver.hear().headers["webhook-id"] for _ in tasks] == tasks
-        assert {own.task(task_id, wait_ms=10_000)["state"] for task_id in tasks} == {"SUCCEEDED"}
-        until(lambda: "trouble" not in own.http.get(path_of(own)).json()["data"])
+        assert {tenant.task(task_id, wait_ms=10_000)["state"] for task_id in tasks} == {"SUCCEEDED"}
+        until(lambda: "trouble" not in tenant.http.get(path_of(tenant)).json()["data"])
 
 
-def test_response_timeout_fails_attempt(own: Running) -> None:
+def test_response_timeout_fails_attempt(tenant: Running) -> None:
     is_finished = threading.Event()
 
     def decide(request: Request) -> Answer:
@@ -203,15 +203,15 @@ def test_response_timeout_fails_attempt(own: Running) -> None:
         return OK
 
     with receiving(decide) as receiver:
-        push(own, receiver.url, timeout_ms=1000)
-        tasks = [own.submit("a", retry=ONCE, timeout_ms=200), own.submit("b", retry=ONCE)]
-        done = [own.task(task["task_id"], wait_ms=10_000) for task in tasks]
+        push(tenant, receiver.url, timeout_ms=1000)
+        tasks = [tenant.submit("a", retry=ONCE, timeout_ms=200), tenant.submit("b", retry=ONCE)]
+        done = [tenant.task(task["task_id"], wait_ms=10_000) for task in tasks]
         is_finished.set()
     assert [(task["state"], task["attempt"]) for task in done] == [("SUCCEEDED", 2)] * 2
     assert [task["attempts_history"][0]["error"]["type"] for task in done] == ["Timeout"] * 2
 
 
-def test_ordering_and_concurrency_limit_are_enforced(own: Running) -> None:
+def test_ordering_and_concurrency_limit_are_enforced(tenant: Running) -> None:
     """Tasks of an ordered partition come one after the other, failures included; there are two requests at a time."""
     under_way, peak, mutex, two = [0], [0], threading.Lock(), threading.Barrier(2)
 
@@ -227,23 +227,23 @@ def test_ordering_and_concurrency_limit_are_enforced(own: Running) -> None:
         return say(None, 500) if (number, task["attempt"]) == (0, 1) else OK
 
     with receiving(decide) as receiver:
-        push(own, receiver.url, concurrency=2)
+        push(tenant, receiver.url, concurrency=2)
         for number in range(5):
-            own.submit(f"o{number}", payload=number, partition="!a", retry=ONCE)
-            own.submit(f"p{number}", payload="other" if number else "first")
+            tenant.submit(f"o{number}", payload=number, partition="!a", retry=ONCE)
+            tenant.submit(f"p{number}", payload="other" if number else "first")
         heard = [receiver.hear().event["data"] for _ in range(11)]
         assert [number for number in heard if isinstance(number, int)] == [0, 0, 1, 2, 3, 4]
         assert peak[0] == 2
         assert receiver.connections <= 4  # they are used again
 
 
-def test_idle_connections_are_closed(own: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idle_connections_are_closed(tenant: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     """The server closes the connections, because a target may keep its side open forever."""
     monkeypatch.setattr(pusher, "RETRY_INTERVAL", 0.05)
     monkeypatch.setattr(lines, "IDLE_TIMEOUT", 0.1)
     with receiving() as receiver:
-        push(own, receiver.url)
-        own.submit("a")
+        push(tenant, receiver.url)
+        tenant.submit("a")
         receiver.hear()
         until(lambda: receiver.ended == 1)
 
@@ -320,49 +320,51 @@ REFUSED = {
 }
 
 
-def test_a_url_that_is_not_permitted_is_refused(own: Running) -> None:
-    path = path_of(own)
+def test_a_url_that_is_not_permitted_is_refused(tenant: Running) -> None:
+    path = path_of(tenant)
     for url, expected_error in REFUSED.items():
-        error = own.http.put(path, json={"url": url}).json()["error"]
+        error = tenant.http.put(path, json={"url": url}).json()["error"]
         assert (error["code"], error["field"]) == ("INVALID_ARGUMENT", "url")
         assert expected_error in error["message"]
 
 
-def test_host_resolving_to_forbidden_address_is_rejected(own: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_host_resolving_to_forbidden_address_is_rejected(tenant: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     """The address that is connected to is the one that was checked, and the other address gets no request."""
     leads = ["127.0.0.1"]
 
     async def getaddrinfo(_: str, port: int, **__: Any) -> list[Any]:
         return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (leads[0], port))]
 
-    monkeypatch.setattr(own.loop, "getaddrinfo", getaddrinfo)
+    monkeypatch.setattr(tenant.loop, "getaddrinfo", getaddrinfo)
     with receiving() as meant, receiving(port=meant.port, host="127.0.0.2") as other:
-        push(own, f"http://hooks.test:{meant.port}")
-        own.submit("a")
+        push(tenant, f"http://hooks.test:{meant.port}")
+        tenant.submit("a")
         assert meant.hear().headers["host"] == f"hooks.test:{meant.port}"
         leads[0] = "127.0.0.2"
         monkeypatch.setattr("taskmq.server.push.connections.IDLE_TIMEOUT", 0.0)
-        task = own.submit("b")
-        until(lambda: "trouble" in own.http.get(path_of(own)).json()["data"])
-        error_text = own.http.get(path_of(own)).json()["data"]["trouble"]["error"]
+        task = tenant.submit("b")
+        until(lambda: "trouble" in tenant.http.get(path_of(tenant)).json()["data"])
+        error_text = tenant.http.get(path_of(tenant)).json()["data"]["trouble"]["error"]
         assert "hooks.test resolves to 127.0.0.2" in error_text
-        assert own.task(task["task_id"])["state"] == "QUEUED"
+        assert tenant.task(task["task_id"])["state"] == "QUEUED"
         assert (other.connections, meant.connections) == (0, 1)
-        own.http.delete(path_of(own))  # or the name is looked up again, and by then for real
+        tenant.http.delete(path_of(tenant))  # or the name is looked up again, and by then for real
 
 
-def test_certificates_are_verified(own: Running, monkeypatch: pytest.MonkeyPatch, certificate: tuple[str, str]) -> None:
+def test_certificates_are_verified(
+    tenant: Running, monkeypatch: pytest.MonkeyPatch, certificate: tuple[str, str]
+) -> None:
     """Nothing is sent to a target with an untrusted certificate. SSL_CERT_FILE names the trusted CAs."""
     with receiving(certificate=certificate) as receiver:
-        push(own, receiver.url)
-        task = own.submit("a")
-        until(lambda: "trouble" in own.http.get(path_of(own)).json()["data"])
-        error_text = own.http.get(path_of(own)).json()["data"]["trouble"]["error"]
+        push(tenant, receiver.url)
+        task = tenant.submit("a")
+        until(lambda: "trouble" in tenant.http.get(path_of(tenant)).json()["data"])
+        error_text = tenant.http.get(path_of(tenant)).json()["data"]["trouble"]["error"]
         assert "CERTIFICATE_VERIFY_FAILED" in error_text
         assert receiver.heard.empty()
         monkeypatch.setenv("SSL_CERT_FILE", certificate[0])
         lines.trust.cache_clear()
-        assert own.task(task["task_id"], wait_ms=10_000)["state"] == "SUCCEEDED"
+        assert tenant.task(task["task_id"], wait_ms=10_000)["state"] == "SUCCEEDED"
     lines.trust.cache_clear()
 
 
@@ -406,23 +408,23 @@ def test_other_node_takes_over_delivery(kind: str, tmp_path: Path) -> None:
 # ── secrets ──
 
 
-def test_the_receiver_of_the_manual_verifies_requests(own: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_receiver_of_the_manual_verifies_requests(tenant: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     """While a secret is replaced it takes requests by the old one and the new one, and afterwards by the new one."""
     (documented,) = re.findall(r"```python\n(.*?)```", (ROOT / "docs/protocol.md").read_text(), re.DOTALL)
     exec(documented, manual := {})  # type: ignore[var-annotated]
     verified = manual["verified"]
 
     def admin(*arguments: str) -> dict[str, str]:
-        database = ("--database", own.settings.database_url)
+        database = ("--database", tenant.settings.database_url)
         done = CliRunner().invoke(cli, ["admin", "push", *arguments, *database])
         assert done.exit_code == 0, done.output
         return dict(field.split("=", 1) for field in done.output.split())
 
     monkeypatch.setenv("TASKMQ_PUSH_HOSTS", "hooks.example.com http://127.0.0.1:*")
-    queue_id = path_of(own).split("/")[3]
+    queue_id = path_of(tenant).split("/")[3]
     with receiving() as receiver:
         old = admin("set", queue_id, receiver.url)["secret"]
-        own.submit("a", payload="é")
+        tenant.submit("a", payload="é")
         heard = receiver.hear()
         assert verified(old, heard.headers, heard.body)["data"] == "é"
         for wrong in (heard.headers | {"webhook-id": "other"}, heard.headers | {"webhook-timestamp": "1614265330"}):
@@ -432,7 +434,7 @@ def test_the_receiver_of_the_manual_verifies_requests(own: Running, monkeypatch:
         numbers = itertools.count()
 
         def next_is_signed(count: int) -> bool:
-            own.submit(f"r{next(numbers)}")
+            tenant.submit(f"r{next(numbers)}")
             request.append(receiver.hear())
             return len(request[-1].headers["webhook-signature"].split()) == count
 
@@ -440,9 +442,9 @@ def test_the_receiver_of_the_manual_verifies_requests(own: Running, monkeypatch:
         until(lambda: next_is_signed(2))
         for secret in (old, new):
             assert verified(secret, request[-1].headers, request[-1].body)["type"] == "h"
-        newest = own.http.post(f"{path_of(own)}/rotate", json={"overlap_ms": 0}).json()["data"]["secret"]
+        newest = tenant.http.post(f"{path_of(tenant)}/rotate", json={"overlap_ms": 0}).json()["data"]["secret"]
         until(lambda: next_is_signed(1))
         assert verified(newest, request[-1].headers, request[-1].body)
         assert admin("show", queue_id)["url"] == receiver.url
         assert admin("delete", queue_id)["deleted"] == "true"
-        assert own.http.get(path_of(own)).status_code == 404
+        assert tenant.http.get(path_of(tenant)).status_code == 404

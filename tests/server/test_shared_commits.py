@@ -38,15 +38,15 @@ def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 class Group:
     """Submits that wait for one group. ``transactions`` has the keys of each call to the store, in order."""
 
-    def __init__(self, own: Running, stack: ExitStack) -> None:
-        self.own = own
+    def __init__(self, tenant: Running, stack: ExitStack) -> None:
+        self.tenant = tenant
         self.transactions: list[list[str | None]] = []
         self.connections: list[http.client.HTTPConnection] = []
         self.errors: dict[str | None, Exception] = {}
         """The error that the store raises for a transaction that contains a key."""
         self.blocked, self.released = threading.Event(), threading.Event()
         self._stack = stack
-        self._publish = own.store.publish
+        self._publish = tenant.store.publish
 
     def publish(self, params: Publish) -> list[Receipt]:
         keys = [message.key for message in params.messages]
@@ -61,9 +61,9 @@ class Group:
 
     def send(self, key: str, token: str | None = None, **fields: Any) -> http.client.HTTPConnection:
         """Send a submit on a new connection without reading the response."""
-        connection = http.client.HTTPConnection(LOOPBACK, self.own.port, timeout=60)
+        connection = http.client.HTTPConnection(LOOPBACK, self.tenant.port, timeout=60)
         self._stack.enter_context(closing(connection))
-        headers = {"Authorization": f"Bearer {token or self.own.token}", "Content-Type": "application/json"}
+        headers = {"Authorization": f"Bearer {token or self.tenant.token}", "Content-Type": "application/json"}
         body = json.dumps({"queue": "initial", "handler": "h", **fields})
         connection.request("POST", "/v1/tasks", body, {**headers, "Idempotency-Key": key})
         return connection
@@ -71,7 +71,9 @@ class Group:
     def add(self, key: str, token: str | None = None, **fields: Any) -> None:
         """Send a submit and wait until it has joined the group."""
         self.connections.append(self.send(key, token, **fields))
-        until(lambda: self.own.application.node.submits.waiting_count(self.own.environment) == len(self.connections))
+        until(
+            lambda: self.tenant.application.node.submits.waiting_count(self.tenant.environment) == len(self.connections)
+        )
 
     def commit(self) -> tuple[list[int], list[dict[str, Any]]]:
         """Let the group run. Return the status, and the data or error, of each response."""
@@ -82,26 +84,26 @@ class Group:
 
 
 @contextmanager
-def gathering(own: Running) -> Iterator[Group]:
+def gathering(tenant: Running) -> Iterator[Group]:
     """Block the environment with a submit to another queue, so that the following submits form one group."""
-    assert own.http.post("/v1/queues", json={"name": "blocker"}).status_code == 201
+    assert tenant.http.post("/v1/queues", json={"name": "blocker"}).status_code == 201
     with ExitStack() as stack, pytest.MonkeyPatch.context() as patch:
-        group = Group(own, stack)
-        patch.setattr(own.store, "publish", group.publish)
+        group = Group(tenant, stack)
+        patch.setattr(tenant.store, "publish", group.publish)
         stack.callback(group.released.set)
         group.send("blocker", queue="blocker")
         assert group.blocked.wait(60)
         yield group
 
 
-def stored(own: Running, queue: str = "initial") -> list[str]:
+def stored(tenant: Running, queue: str = "initial") -> list[str]:
     """Return the ids of a queue's tasks, oldest first."""
-    page = own.http.get("/v1/tasks", params={"queue": queue, "order": "asc"}).json()["data"]
+    page = tenant.http.get("/v1/tasks", params={"queue": queue, "order": "asc"}).json()["data"]
     return [task["task_id"] for task in page["items"]]
 
 
 @on_every_database
-def test_concurrent_submits_share_a_transaction_and_return_the_stored_tasks(own: Running) -> None:
+def test_concurrent_submits_share_a_transaction_and_return_the_stored_tasks(tenant: Running) -> None:
     options: list[dict[str, Any]] = [
         {},
         {"payload": {"b": [1.5, 2**70, None], "a": "é\0"}, "payload_version": "v2", "handler_version": "v3"},
@@ -110,20 +112,20 @@ def test_concurrent_submits_share_a_transaction_and_return_the_stored_tasks(own:
         {"available_at": PAST, "partition": "!p", "partition_weight": 2, "payload": False},
         {"resource_key": "r", "resource_max_running": 2, "resource_rate": {"count": 5, "period_ms": 1000}},
     ]
-    assert own.http.post("/v1/queues", json={"name": "aging", "order": "aging"}).status_code == 201
-    with gathering(own) as group:
+    assert tenant.http.post("/v1/queues", json={"name": "aging", "order": "aging"}).status_code == 201
+    with gathering(tenant) as group:
         for number, fields in enumerate(options):
             group.add(str(number), **fields)
         statuses, tasks = group.commit()
     assert statuses == [201] * 6
     assert group.transactions == [list("012345")]
-    assert tasks == [own.task(task["task_id"]) for task in tasks]
+    assert tasks == [tenant.task(task["task_id"]) for task in tasks]
 
 
 @on_every_database
-def test_invalid_and_conflicting_submits_fail_alone(own: Running) -> None:
-    old = own.submit("old", payload=1)
-    with gathering(own) as group:
+def test_invalid_and_conflicting_submits_fail_alone(tenant: Running) -> None:
+    old = tenant.submit("old", payload=1)
+    with gathering(tenant) as group:
         group.add("a")
         group.add("old", payload=2)
         group.add("late", expires_at=PAST)
@@ -137,12 +139,12 @@ def test_invalid_and_conflicting_submits_fail_alone(own: Running) -> None:
     assert [error["field"] for error in results[2:5]] == ["expires_at", "payload", "available_at"]
     assert results[5] == old
     assert group.transactions[-1] == ["a", "b"]
-    assert stored(own) == [old["task_id"], results[0]["task_id"], results[6]["task_id"]]
+    assert stored(tenant) == [old["task_id"], results[0]["task_id"], results[6]["task_id"]]
 
 
 @on_every_database
-def test_key_repeated_within_a_transaction_creates_one_task(own: Running) -> None:
-    with gathering(own) as group:
+def test_key_repeated_within_a_transaction_creates_one_task(tenant: Running) -> None:
+    with gathering(tenant) as group:
         group.add("k", expires_at=PAST)
         group.add("k", payload=1)
         group.add("k", payload=1)
@@ -153,13 +155,13 @@ def test_key_repeated_within_a_transaction_creates_one_task(own: Running) -> Non
     assert statuses == [400, 201, 200, 200, 409, 409]
     assert results[1] == results[2] == results[3]
     assert [error["details"]["differs"] for error in results[4:]] == [["payload"], ["available_at"]]
-    assert stored(own) == [results[1]["task_id"]]
+    assert stored(tenant) == [results[1]["task_id"]]
 
 
 @on_every_database
-def test_full_queue_rejects_only_the_submits_that_do_not_fit(own: Running) -> None:
-    assert own.http.post("/v1/queues", json={"name": "small", "max_queued": 2}).status_code == 201
-    with gathering(own) as group:
+def test_full_queue_rejects_only_the_submits_that_do_not_fit(tenant: Running) -> None:
+    assert tenant.http.post("/v1/queues", json={"name": "small", "max_queued": 2}).status_code == 201
+    with gathering(tenant) as group:
         for key in "abca":
             group.add(key, queue="small")
         group.add("d")
@@ -168,7 +170,7 @@ def test_full_queue_rejects_only_the_submits_that_do_not_fit(own: Running) -> No
     assert statuses == [201, 201, 429, 200, 201, 201]
     assert ["d", "e"] in group.transactions
     assert results[2]["details"].items() >= {"limit": "queue.max_queued", "max": 2, "current": 2}.items()
-    assert [own.task(task["task_id"]) for task in results[:2]] == results[:2]
+    assert [tenant.task(task["task_id"]) for task in results[:2]] == results[:2]
 
 
 @on_every_database
@@ -190,12 +192,12 @@ def test_quota_rejects_only_the_submits_that_do_not_fit(server: Running, quota: 
 
 
 @on_every_database
-def test_submit_to_a_queue_deleted_meanwhile_fails_alone(own: Running) -> None:
-    queue = own.http.post("/v1/queues", json={"name": "doomed"}).json()["data"]
-    with gathering(own) as group:
+def test_submit_to_a_queue_deleted_meanwhile_fails_alone(tenant: Running) -> None:
+    queue = tenant.http.post("/v1/queues", json={"name": "doomed"}).json()["data"]
+    with gathering(tenant) as group:
         group.add("a", queue="doomed")
         group.add("b")
-        assert own.http.delete(f"/v1/queues/{queue['queue_id']}").is_success
+        assert tenant.http.delete(f"/v1/queues/{queue['queue_id']}").is_success
         assert group.commit()[0] == [404, 201]
 
 
@@ -209,44 +211,44 @@ def test_submit_to_a_queue_deleted_meanwhile_fails_alone(own: Running) -> None:
     ],
 )
 def test_store_error_fails_the_whole_group_only_in_an_outage(
-    own: Running, error: Exception, statuses: list[int]
+    tenant: Running, error: Exception, statuses: list[int]
 ) -> None:
-    with gathering(own) as group:
+    with gathering(tenant) as group:
         group.errors["b"] = error
         for key in "abc":
             group.add(key)
         assert group.commit()[0] == statuses
-    assert len(stored(own)) == statuses.count(201)
+    assert len(stored(tenant)) == statuses.count(201)
 
 
 @on_sqlite
-def test_committed_submit_is_acknowledged_if_its_task_cannot_be_read(own: Running) -> None:
+def test_committed_submit_is_acknowledged_if_its_task_cannot_be_read(tenant: Running) -> None:
     def unavailable(_: object) -> None:
         raise TransportUnavailable("the database is down")
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(own.store, "get", unavailable)
-        task = own.submit("k")
-    assert stored(own) == [task["task_id"]]
+        patch.setattr(tenant.store, "get", unavailable)
+        task = tenant.submit("k")
+    assert stored(tenant) == [task["task_id"]]
 
 
 @on_sqlite
-def test_disconnected_client_does_not_affect_its_group(own: Running) -> None:
-    with gathering(own) as group:
+def test_disconnected_client_does_not_affect_its_group(tenant: Running) -> None:
+    with gathering(tenant) as group:
         for key in "abc":
             group.add(key)
         group.connections.pop(0).close()
         statuses, tasks = group.commit()
     assert statuses == [201, 201]
-    assert stored(own)[-2:] == [task["task_id"] for task in tasks]
+    assert stored(tenant)[-2:] == [task["task_id"] for task in tasks]
 
 
 @on_sqlite
-def test_submit_that_times_out_before_its_group_is_not_stored(own: Running) -> None:
-    node = own.application.node
-    with gathering(own) as group:
+def test_submit_that_times_out_before_its_group_is_not_stored(tenant: Running) -> None:
+    node = tenant.application.node
+    with gathering(tenant) as group:
         with pytest.MonkeyPatch.context() as patch:
-            own.http.get("/v1/tasks", params={"queue": "initial"})  # caches the token and the queue
+            tenant.http.get("/v1/tasks", params={"queue": "initial"})  # caches the token and the queue
             patch.setattr(node, "settings", replace(node.settings, store_timeout=0.2))
             assert json.loads(group.send("impatient").getresponse().read())["error"]["code"] == "TIMEOUT"
         group.add("patient")
@@ -255,9 +257,9 @@ def test_submit_that_times_out_before_its_group_is_not_stored(own: Running) -> N
 
 
 @on_sqlite
-def test_groups_are_limited_in_size_and_keep_the_order(own: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_groups_are_limited_in_size_and_keep_the_order(tenant: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(submit_groups, "MAX_GROUP", 2)
-    with gathering(own) as group:
+    with gathering(tenant) as group:
         for key in "abcde":
             group.add(key)
         assert group.commit()[0] == [201] * 5
@@ -265,9 +267,9 @@ def test_groups_are_limited_in_size_and_keep_the_order(own: Running, monkeypatch
 
 
 @on_sqlite
-def test_blocked_group_does_not_delay_another_environment(own: Running) -> None:
-    other = own.tenant(new_id())
-    with closing(other.http), gathering(own) as group:
+def test_blocked_group_does_not_delay_another_environment(tenant: Running) -> None:
+    other = tenant.tenant(new_id())
+    with closing(other.http), gathering(tenant) as group:
         group.add("k")
         assert other.submit("k")["state"] == "QUEUED"
         assert group.commit()[0] == [201]

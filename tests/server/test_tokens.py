@@ -19,10 +19,10 @@ READ, SUBMIT = {"scope": "tasks:read", "queues": "*"}, {"scope": "tasks:submit",
 
 
 @pytest.fixture
-def manager(own: Running) -> Iterator[Running]:
+def manager(tenant: Running) -> Iterator[Running]:
     """Return a view of the test's environment with a token that can also create tokens."""
     grants = map(Grant, (*BOOTSTRAP, *WORKER, "tokens:manage"))
-    seen = own.seen_by(*own.grant(*grants, environment=directory_name(own)))
+    seen = tenant.seen_by(*tenant.grant(*grants, environment=directory_name(tenant)))
     yield seen
     seen.http.close()
 
@@ -84,12 +84,12 @@ def test_a_worker_whose_token_is_narrowed_claims_no_more(manager: Running) -> No
         until(lambda: worker.ask("claim", queues=["initial"], n=1).get("code") == "PERMISSION_DENIED")
 
 
-def test_token_cannot_grant_more_than_it_has(own: Running) -> None:
-    queue = own.http.get("/v1/queues").json()["data"]["items"][0]["queue_id"]
-    other = own.http.post("/v1/queues", json={"name": "other"}).json()["data"]["queue_id"]
-    name, end = directory_name(own), SystemClock().now() + 3_600_000_000
+def test_token_cannot_grant_more_than_it_has(tenant: Running) -> None:
+    queue = tenant.http.get("/v1/queues").json()["data"]["items"][0]["queue_id"]
+    other = tenant.http.post("/v1/queues", json={"name": "other"}).json()["data"]["queue_id"]
+    name, end = directory_name(tenant), SystemClock().now() + 3_600_000_000
     grants = (Grant("tokens:manage"), Grant("tasks:read", [queue]))
-    caller = own.seen_by(*own.grant(*grants, environment=name, expires_at=end))
+    caller = tenant.seen_by(*tenant.grant(*grants, environment=name, expires_at=end))
     future_time = (datetime.now(UTC) + timedelta(hours=2)).isoformat()
     read_scope = {"scope": "tasks:read", "queues": [queue]}
     for fields, refused in (
@@ -107,7 +107,7 @@ def test_token_cannot_grant_more_than_it_has(own: Running) -> None:
     ):
         response = caller.http.post("/v1/tokens", json={"name": "t", "scopes": [read_scope], **fields})
         assert error(response) == refused, fields
-    stronger = f"/v1/tokens/{own.token[4:20]}"
+    stronger = f"/v1/tokens/{tenant.token[4:20]}"
     assert error(caller.http.post(f"{stronger}/rotate"))[:2] == (403, "PERMISSION_DENIED")
     assert make(caller, read_scope)["expires_at"] == caller.http.get("/v1/tokens/self").json()["data"]["expires_at"]
     caller.http.close()

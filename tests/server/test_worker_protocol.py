@@ -16,8 +16,8 @@ from taskmq.server.workers import hub
 from tests.server.kit import Running, Socket, token
 
 
-def test_large_integers_survive_task_lifecycle(own: Running, worker: Socket) -> None:
-    created = own.submit("k", payload={"n": 9007199254740993, "f": 1.0, "big": 10**40}, priority=9)
+def test_large_integers_survive_task_lifecycle(tenant: Running, worker: Socket) -> None:
+    created = tenant.submit("k", payload={"n": 9007199254740993, "f": 1.0, "big": 10**40}, priority=9)
     (task,) = worker.claim()
     assert list(task)[:9] == [
         *("task_id", "epoch", "reserve_ms", "queue_id", "queue", "handler", "handler_version", "payload_version"),
@@ -25,32 +25,32 @@ def test_large_integers_survive_task_lifecycle(own: Running, worker: Socket) -> 
     ]
     assert task["payload"] == {"n": 9007199254740993, "f": 1.0, "big": 10**40}
     assert (task["attempt"], task["priority"], task["reserve_ms"]) == (1, 9, 10_000)
-    seen = own.task(created["task_id"])
+    seen = tenant.task(created["task_id"])
     assert (seen["state"], seen["reserved_by"], seen["attempt"]) == ("QUEUED", "w-7", 0)
     started = worker.ask("start", **token(task))
     assert (started["type"], started["attempt"]) == ("started", 1)
     assert 29_000 < started["lease_ms"] <= 30_000
-    assert own.task(created["task_id"])["state"] == "RUNNING"
+    assert tenant.task(created["task_id"])["state"] == "RUNNING"
     renewed = worker.ask("renew", items=[token(task)])
     assert (renewed["type"], renewed["lost"], renewed["cancel"]) == ("renewed", [], [])
     finished = worker.ask("finish", **token(task), outcome="success", result={"n": 9007199254740993})
     assert (finished["type"], finished["state"]) == ("finished", "SUCCEEDED")
-    done = own.task(created["task_id"], 5000)
+    done = tenant.task(created["task_id"], 5000)
     assert (done["state"], done["result"], done["attempt"]) == ("SUCCEEDED", {"n": 9007199254740993}, 1)
 
 
-def test_imminent_timeout_does_not_shorten_other_leases(own: Running, worker: Socket) -> None:
+def test_imminent_timeout_does_not_shorten_other_leases(tenant: Running, worker: Socket) -> None:
     """Renewed together with one that its timeout ends soon, a task has its whole lease."""
-    own.submit("k")
-    own.submit("l", timeout_ms=20_000)
+    tenant.submit("k")
+    tenant.submit("l", timeout_ms=20_000)
     tasks = worker.claim(2)
     leases = sorted(worker.ask("start", **token(task))["lease_ms"] for task in tasks)
     assert leases[0] < 25_000 < leases[1]
     assert worker.ask("renew", items=[token(task) for task in tasks])["lease_ms"] == 30_000
 
 
-def test_repeated_start_and_finish_are_idempotent(own: Running, worker: Socket) -> None:
-    own.submit("k")
+def test_repeated_start_and_finish_are_idempotent(tenant: Running, worker: Socket) -> None:
+    tenant.submit("k")
     task = worker.take()
     second_start = worker.ask("start", **token(task))
     assert (second_start["type"], second_start["attempt"], second_start["repeated"]) == ("started", 1, True)
@@ -86,32 +86,32 @@ def test_each_outcome_leads_to_its_state(server: Running, outcome: dict[str, Any
     assert seen["attempt"] == (0 if state == "SCHEDULED" else 1)
 
 
-def test_the_last_attempt_ends_a_task_that_retries(own: Running, worker: Socket) -> None:
-    created = own.submit("k", max_attempts=1)
+def test_the_last_attempt_ends_a_task_that_retries(tenant: Running, worker: Socket) -> None:
+    created = tenant.submit("k", max_attempts=1)
     task = worker.take()
     error = {"type": "OSError", "message": "x" * 5000, "traceback": "t"}
     assert worker.ask("finish", **token(task), outcome="retry", error=error)["state"] == "FAILED"
-    seen = own.task(created["task_id"])
+    seen = tenant.task(created["task_id"])
     assert seen["error"]["type"] == "OSError"
     assert len(seen["error"]["message"].encode()) <= 2048
     assert seen["error"]["truncated"] is True
     assert seen["attempts_history"][0]["worker_id"] == "w-7"
 
 
-def test_an_empty_claim_is_answered_within_about_a_second(own: Running, worker: Socket) -> None:
+def test_an_empty_claim_is_answered_within_about_a_second(tenant: Running, worker: Socket) -> None:
     began = time.monotonic()
     reply = worker.ask("claim", queues=["initial"], n=1)
     assert (reply["type"], reply["reason"]) == ("empty", "no_task")
     assert time.monotonic() - began > 0.5
 
 
-def test_waiting_claim_receives_task_immediately(own: Running, worker: Socket) -> None:
+def test_waiting_claim_receives_task_immediately(tenant: Running, worker: Socket) -> None:
     for i in range(3):
         submitted: list[float] = []
 
         def submit(i: int = i, submitted: list[float] = submitted) -> None:
             time.sleep(0.2)
-            own.submit(f"k{i}")
+            tenant.submit(f"k{i}")
             submitted.append(time.monotonic())
 
         thread = threading.Thread(target=submit)
@@ -121,15 +121,15 @@ def test_waiting_claim_receives_task_immediately(own: Running, worker: Socket) -
         assert time.monotonic() - submitted[0] < 5
 
 
-def test_claims_name_exact_capabilities_and_key_support(own: Running, worker: Socket) -> None:
-    own.submit("other", handler="g")
-    own.submit("version", handler_version="v2")
-    own.submit("keyed", resource_key="r")
-    own.submit("mine")
+def test_claims_name_exact_capabilities_and_key_support(tenant: Running, worker: Socket) -> None:
+    tenant.submit("other", handler="g")
+    tenant.submit("version", handler_version="v2")
+    tenant.submit("keyed", resource_key="r")
+    tenant.submit("mine")
     tasks = worker.claim(5)
     assert [task["handler"] for task in tasks] == ["h"]
     assert "resource_key" not in tasks[0]
-    with Socket(own) as other:
+    with Socket(tenant) as other:
         other.say(
             type="hello", protocol=1, worker_id="w2", capacity=5, resource_keys=True,
             capabilities=[{"handler": "h", "handler_version": "v2"}, {"handler": "h"}],
@@ -138,17 +138,17 @@ def test_claims_name_exact_capabilities_and_key_support(own: Running, worker: So
         assert {(t["handler_version"], t.get("resource_key")) for t in other.claim(5)} == {("v2", None), ("v1", "r")}
 
 
-def test_a_second_claim_and_one_beyond_capacity_are_refused(own: Running, worker: Socket) -> None:
+def test_a_second_claim_and_one_beyond_capacity_are_refused(tenant: Running, worker: Socket) -> None:
     worker.say(type="claim", ref=1, queues=["initial"], n=1)
     worker.ref = 1
     assert worker.ask("claim", queues=["initial"], n=1)["code"] == "FAILED_PRECONDITION"
     assert worker.ask("claim", queues=["initial"], n=6)["code"] in ("INVALID_ARGUMENT", "FAILED_PRECONDITION")
 
 
-def test_a_full_worker_gets_no_more(own: Running) -> None:
-    own.submit("a")
-    own.submit("b")
-    with Socket(own) as worker:
+def test_a_full_worker_gets_no_more(tenant: Running) -> None:
+    tenant.submit("a")
+    tenant.submit("b")
+    with Socket(tenant) as worker:
         worker.hello(capacity=1)
         task = worker.take()
         assert worker.ask("claim", queues=["initial"], n=1)["reason"] == "no_capacity"
@@ -156,8 +156,8 @@ def test_a_full_worker_gets_no_more(own: Running) -> None:
         assert len(worker.claim()) == 1
 
 
-def test_released_tasks_are_back_immediately_without_an_attempt(own: Running, worker: Socket) -> None:
-    created = own.submit("k")
+def test_released_tasks_are_back_immediately_without_an_attempt(tenant: Running, worker: Socket) -> None:
+    created = tenant.submit("k")
     (task,) = worker.claim()
     reply = worker.ask("release", items=[token(task), {"task_id": "0" * 32, "epoch": 1}])
     assert reply["items"] == [token(task)]
@@ -166,18 +166,18 @@ def test_released_tasks_are_back_immediately_without_an_attempt(own: Running, wo
     assert (redelivered["task_id"], redelivered["epoch"], redelivered["attempt"]) == (created["task_id"], 2, 1)
 
 
-def test_a_reservation_can_be_cancelled_and_its_start_is_lost(own: Running, worker: Socket) -> None:
-    created = own.submit("k")
+def test_a_reservation_can_be_cancelled_and_its_start_is_lost(tenant: Running, worker: Socket) -> None:
+    created = tenant.submit("k")
     (task,) = worker.claim()
-    reply = own.http.post(f"/v1/tasks/{created['task_id']}/cancel")
+    reply = tenant.http.post(f"/v1/tasks/{created['task_id']}/cancel")
     assert reply.json()["data"]["state"] == "CANCELLED"
     assert worker.ask("start", **token(task))["code"] == "LEASE_LOST"
 
 
-def test_a_running_task_is_asked_to_stop(own: Running, worker: Socket) -> None:
-    created = own.submit("k")
+def test_a_running_task_is_asked_to_stop(tenant: Running, worker: Socket) -> None:
+    created = tenant.submit("k")
     task = worker.take()
-    data = own.http.post(f"/v1/tasks/{created['task_id']}/cancel", json={"reason": "no"}).json()["data"]
+    data = tenant.http.post(f"/v1/tasks/{created['task_id']}/cancel", json={"reason": "no"}).json()["data"]
     assert data["state"] == "RUNNING"
     assert data["cancel_requested_at"] >= data["started_at"]
     assert worker.hear() == {"type": "cancel", **token(task), "reason": "user"}
@@ -185,9 +185,9 @@ def test_a_running_task_is_asked_to_stop(own: Running, worker: Socket) -> None:
     assert worker.ask("finish", **token(task), outcome="retry")["state"] == "CANCELLED"
 
 
-def test_drain_releases_unstarted_tasks_and_reports_drained(own: Running, worker: Socket) -> None:
-    own.submit("a")
-    own.submit("b")
+def test_drain_releases_unstarted_tasks_and_reports_drained(tenant: Running, worker: Socket) -> None:
+    tenant.submit("a")
+    tenant.submit("b")
     task = worker.take()
     worker.claim()
     assert worker.ask("drain")["type"] == "draining"
@@ -196,14 +196,14 @@ def test_drain_releases_unstarted_tasks_and_reports_drained(own: Running, worker
     worker.ask("finish", **token(task), outcome="success")
     drained = next((m for m in worker.stray if m["type"] == "drained"), None) or worker.hear()
     assert drained == {"type": "drained", "ref": ref}
-    with Socket(own) as other:
+    with Socket(tenant) as other:
         other.hello()
         assert len(other.claim()) == 1
 
 
-def test_an_ordered_run_starts_one_after_another(own: Running, worker: Socket) -> None:
+def test_an_ordered_run_starts_one_after_another(tenant: Running, worker: Socket) -> None:
     for i in range(3):
-        own.submit(f"k{i}", partition="!p")
+        tenant.submit(f"k{i}", partition="!p")
     tasks = worker.claim(3)
     assert [task["run"]["pos"] for task in tasks] == [0, 1, 2]
     assert worker.ask("start", **token(tasks[1]))["code"] == "FAILED_PRECONDITION"
@@ -212,9 +212,9 @@ def test_an_ordered_run_starts_one_after_another(own: Running, worker: Socket) -
     assert reply["released"] == [token(tasks[1]), token(tasks[2])]
 
 
-def test_batched_steps_get_individual_results(own: Running, worker: Socket) -> None:
+def test_batched_steps_get_individual_results(tenant: Running, worker: Socket) -> None:
     for i in range(3):
-        own.submit(f"k{i}")
+        tenant.submit(f"k{i}")
     tasks = worker.claim(3)
     missing = {"task_id": "0" * 32, "epoch": 1}
     items = worker.ask("start", items=[*map(token, tasks), missing])["items"]
@@ -227,16 +227,16 @@ def test_batched_steps_get_individual_results(own: Running, worker: Socket) -> N
 # ── resume ──
 
 
-def test_resume_keeps_listed_tasks_and_releases_others(own: Running) -> None:
+def test_resume_keeps_listed_tasks_and_releases_others(tenant: Running) -> None:
     for i in range(4):
-        own.submit(f"k{i}")
-    with Socket(own) as first:
+        tenant.submit(f"k{i}")
+    with Socket(tenant) as first:
         session = first.hello()["session_id"]
         tasks = first.claim(4)
         first.ask("start", **token(tasks[0]))
         first.ask("start", **token(tasks[1]))
         resumed_deliveries = [token(tasks[0]), token(tasks[2]), {"task_id": "0" * 32, "epoch": 1}]
-        with Socket(own) as second:
+        with Socket(tenant) as second:
             welcome = second.hello(resume={"session_id": session, "deliveries": resumed_deliveries})
             assert first.closed() == (4001, "SUPERSEDED")
             assert welcome["session_id"] == session
@@ -248,24 +248,24 @@ def test_resume_keeps_listed_tasks_and_releases_others(own: Running) -> None:
             assert second.ask("finish", **token(tasks[0]), outcome="success")["state"] == "SUCCEEDED"
             assert second.ask("start", **token(tasks[2]))["type"] == "started"
             assert second.ask("finish", **token(tasks[1]), outcome="success")["code"] == "LEASE_LOST"
-            back = own.task(tasks[3]["task_id"])
+            back = tenant.task(tasks[3]["task_id"])
             assert (back["state"], back["attempt"]) == ("QUEUED", 0)
-            expired = own.task(tasks[1]["task_id"])
+            expired = tenant.task(tasks[1]["task_id"])
             assert expired["attempts_history"][0]["outcome"] == "lease_expired"
 
 
-def test_an_unknown_session_loses_everything(own: Running) -> None:
+def test_an_unknown_session_loses_everything(tenant: Running) -> None:
     item = {"task_id": "1" * 32, "epoch": 1}
-    with Socket(own) as worker:
+    with Socket(tenant) as worker:
         welcome = worker.hello(resume={"session_id": "2" * 32, "deliveries": [item]})
         assert welcome["session_id"] != "2" * 32
         assert (welcome["resumed"], welcome["lost"]) == ([], [item])
 
 
-def test_another_session_may_not_touch_a_delivery(own: Running, worker: Socket) -> None:
-    own.submit("k")
+def test_another_session_may_not_touch_a_delivery(tenant: Running, worker: Socket) -> None:
+    tenant.submit("k")
     task = worker.take()
-    with Socket(own) as other:
+    with Socket(tenant) as other:
         other.hello()
         assert other.ask("finish", **token(task), outcome="success")["code"] == "LEASE_LOST"
         assert other.ask("renew", items=[token(task)])["lost"] == [token(task)]
@@ -377,16 +377,16 @@ def test_unknown_queues_and_foreign_ones_are_refused(server: Running) -> None:
 
 
 def test_shutdown_notifies_workers_and_closes_with_1012(alone: Running) -> None:
-    own, worker = alone, Socket(alone)
+    own_server, worker = alone, Socket(alone)
     worker.hello()
-    own.submit("a")
-    own.submit("b")
+    own_server.submit("a")
+    own_server.submit("b")
     started = worker.take()
     (reserved,) = worker.claim()
-    own.drain(0.3)
+    own_server.drain(0.3)
     assert worker.closed() == (1012, "SHUTDOWN")
     assert {"type": "drain", "reason": "shutdown", "grace_ms": 300} in worker.stray
-    store = own.store
+    store = own_server.store
     handed_back, running = store.get([reserved["task_id"], started["task_id"]])
     assert handed_back is not None
     assert (handed_back.state, handed_back.attempt) == ("QUEUED", 0)

@@ -34,22 +34,22 @@ def step(name: str, handler: str = "echo", payload: Any = None, *, after: Any = 
     return step_fields if after is None else {**step_fields, "after": after}
 
 
-def start(own: Running, steps: Steps, value: str, key: str = "k") -> httpx2.Response:
-    return own.http.post("/v1/workflows", json={"steps": steps, "value": value}, headers={"Idempotency-Key": key})
+def start(tenant: Running, steps: Steps, value: str, key: str = "k") -> httpx2.Response:
+    return tenant.http.post("/v1/workflows", json={"steps": steps, "value": value}, headers={"Idempotency-Key": key})
 
 
-def steps_of(own: Running, run: dict[str, Any], **query: Any) -> Steps:
-    items: Steps = data(own.http.get(f"/v1/workflows/{run['task_id']}/steps", params=query))["items"]
+def steps_of(tenant: Running, run: dict[str, Any], **query: Any) -> Steps:
+    items: Steps = data(tenant.http.get(f"/v1/workflows/{run['task_id']}/steps", params=query))["items"]
     return items
 
 
-def ended(own: Running, run: dict[str, Any]) -> dict[str, Any]:
-    root: dict[str, Any] = data(own.http.get(f"/v1/tasks/{run['task_id']}", params={"wait_ms": 20_000}))
+def ended(tenant: Running, run: dict[str, Any]) -> dict[str, Any]:
+    root: dict[str, Any] = data(tenant.http.get(f"/v1/tasks/{run['task_id']}", params={"wait_ms": 20_000}))
     return root
 
 
 @contextmanager
-def worker(own: Running, broken: list[str] | None = None) -> Iterator[list[Any]]:
+def worker(tenant: Running, broken: list[str] | None = None) -> Iterator[list[Any]]:
     """A worker that runs ``echo``, which returns its payload, and ``break``, which fails while it is in the list."""
     payloads: list[Any] = []
 
@@ -62,14 +62,14 @@ def worker(own: Running, broken: list[str] | None = None) -> Iterator[list[Any]]
             raise ValueError("CardDeclined")
         return "receipt"
 
-    with Client(own.url, own.credentials()) as api:
+    with Client(tenant.url, tenant.credentials()) as api:
         started_worker = Worker(api, ["initial"], handlers={"echo": echo, "break": fail})
         started_worker.start()
         yield payloads
         started_worker.stop()
 
 
-def test_results_enter_the_payloads_of_later_steps(own: Running) -> None:
+def test_results_enter_the_payloads_of_later_steps(tenant: Running) -> None:
     """A diamond runs in its order, and its root answers with the value; no worker sees the root or a gap."""
     order = {"$result": "order"}
     steps = [
@@ -78,118 +78,120 @@ def test_results_enter_the_payloads_of_later_steps(own: Running) -> None:
         step("right", payload={"order": order, "gift": True}, priority=5),
         step("ship", payload={"parts": [{"$result": "left"}, {"$result": "right"}]}),
     ]
-    response = start(own, steps, "ship")
+    response = start(tenant, steps, "ship")
     run = data(response, 201)
     assert (run["handler"], run["state"], "available_at" in run) == ("taskmq.workflow", "WAITING", False)
     assert response.headers["location"] == f"/v1/tasks/{run['task_id']}"
-    assert [(item["number"], item["step"], item["state"]) for item in steps_of(own, run)] == [
+    assert [(item["number"], item["step"], item["state"]) for item in steps_of(tenant, run)] == [
         (1, "order", "QUEUED"),
         (2, "left", "WAITING"),
         (3, "right", "WAITING"),
         (4, "ship", "WAITING"),
     ]
-    (hold,) = data(own.http.get(f"/v1/tasks/{steps_of(own, run)[3]['task_id']}/why"))["holds"]
+    (hold,) = data(tenant.http.get(f"/v1/tasks/{steps_of(tenant, run)[3]['task_id']}/why"))["holds"]
     assert (hold["rule"], hold["text"]) == ("steps", "it waits for step 2, echo and 1 other; that one is WAITING")
-    with worker(own) as payloads:
-        root = ended(own, run)
+    with worker(tenant) as payloads:
+        root = ended(tenant, run)
     combined = {"parts": [[{"n": 9007199254740993}, 1], {"order": {"n": 9007199254740993}, "gift": True}]}
     assert (root["state"], root["result"]) == ("SUCCEEDED", combined)
     assert payloads[-1] == combined
     assert len(payloads) == 4
 
 
-def test_idempotency_key_deduplicates_workflows(own: Running) -> None:
+def test_idempotency_key_deduplicates_workflows(tenant: Running) -> None:
     steps = [step("a"), step("b", payload=[{"$result": "a"}])]
-    run = data(start(own, steps, "b"), 201)
-    repeated = start(own, steps, "b")
+    run = data(start(tenant, steps, "b"), 201)
+    repeated = start(tenant, steps, "b")
     assert (data(repeated)["task_id"], repeated.headers["idempotency-replayed"]) == (run["task_id"], "true")
     traced = [step("a", traceparent=f"00-{'1' * 32}-{'2' * 16}-01", timeout_ms=5000), steps[1]]
-    assert data(start(own, traced, "b"))["task_id"] == run["task_id"]
-    other = start(own, steps[:1], "a")
+    assert data(start(tenant, traced, "b"))["task_id"] == run["task_id"]
+    other = start(tenant, steps[:1], "a")
     assert error(other)[:2] == (409, "IDEMPOTENCY_CONFLICT")
     assert other.json()["error"]["details"]["differs"] == ["steps"]
-    assert len(data(own.http.get("/v1/tasks"))["items"]) == 3
+    assert len(data(tenant.http.get("/v1/tasks"))["items"]) == 3
 
 
-def test_failure_runs_error_branch_and_replay_resumes(own: Running) -> None:
+def test_failure_runs_error_branch_and_replay_resumes(tenant: Running) -> None:
     steps = [
         step("pay", "break", max_attempts=1),
         step("refund", payload="refund", after={"failed": ["pay"]}),
         step("report", payload="report", after={"ended": ["pay", "refund"]}),
         step("ship", payload=[{"$result": "pay"}]),
     ]
-    run = data(start(own, steps, "ship"), 201)
+    run = data(start(tenant, steps, "ship"), 201)
     broken = ["yes"]
-    with worker(own, broken) as payloads:
-        root = ended(own, run)
+    with worker(tenant, broken) as payloads:
+        root = ended(tenant, run)
         assert (root["state"], root["reason"], root["error"]["type"]) == ("FAILED", "steps", "break ended FAILED")
         assert payloads == ["refund", "report"]
         broken.clear()
-        assert data(own.http.post(f"/v1/tasks/{run['task_id']}/replay"))["replay_count"] == 1
-        assert ended(own, run)["result"] == ["receipt"]
-    assert {item["step"]: item["state"] for item in steps_of(own, run)} == dict.fromkeys(
+        assert data(tenant.http.post(f"/v1/tasks/{run['task_id']}/replay"))["replay_count"] == 1
+        assert ended(tenant, run)["result"] == ["receipt"]
+    assert {item["step"]: item["state"] for item in steps_of(tenant, run)} == dict.fromkeys(
         ["pay", "refund", "report", "ship"], "SUCCEEDED"
     )
 
 
-def test_final_step_runs_behind_a_blocked_step_with_partial_results(own: Running) -> None:
+def test_final_step_runs_behind_a_blocked_step_with_partial_results(tenant: Running) -> None:
     steps = [
         step("pay", "break", max_attempts=1),
         step("pack", payload="parcel"),
         step("ship", payload=[{"$result": "pay"}, {"$result": "pack"}]),
         step("report", payload=[{"$optional_result": name} for name in ("pack", "ship")], after={"ended": ["ship"]}),
     ]
-    run = data(start(own, steps, "report"), 201)
-    with worker(own, ["yes"]):
-        assert ended(own, run)["result"] == ["parcel", None]
+    run = data(start(tenant, steps, "report"), 201)
+    with worker(tenant, ["yes"]):
+        assert ended(tenant, run)["result"] == ["parcel", None]
 
 
 @pytest.mark.parametrize("of_partition", [False, True])
-def test_purge_cancels_the_steps_that_it_would_start(own: Running, of_partition: bool) -> None:
-    run = data(start(own, [step("pay", partition="!x"), step("refund", after={"failed": ["pay"]})], "pay"), 201)
+def test_purge_cancels_the_steps_that_it_would_start(tenant: Running, of_partition: bool) -> None:
+    run = data(start(tenant, [step("pay", partition="!x"), step("refund", after={"failed": ["pay"]})], "pay"), 201)
     path, body = "purge", {"states": ["QUEUED"]}
     if of_partition:
         path, body = "partitions", {"partition": "!x", "action": "purge"}  # type: ignore[dict-item]
-    assert data(own.http.post(f"/v1/queues/{run['queue_id']}/{path}", json=body))["cancelled"] >= 1
-    assert [item["state"] for item in steps_of(own, run)] == ["CANCELLED"] * 2
+    assert data(tenant.http.post(f"/v1/queues/{run['queue_id']}/{path}", json=body))["cancelled"] >= 1
+    assert [item["state"] for item in steps_of(tenant, run)] == ["CANCELLED"] * 2
 
 
-def test_a_cancel_ends_all_steps(own: Running) -> None:
-    run = data(start(own, [step("a"), step("b", payload=[{"$result": "a"}])], "b"), 201)
-    assert data(own.http.post(f"/v1/tasks/{run['task_id']}/cancel"))["state"] == "CANCELLED"
-    assert [item["state"] for item in steps_of(own, run)] == ["CANCELLED"] * 2
+def test_a_cancel_ends_all_steps(tenant: Running) -> None:
+    run = data(start(tenant, [step("a"), step("b", payload=[{"$result": "a"}])], "b"), 201)
+    assert data(tenant.http.post(f"/v1/tasks/{run['task_id']}/cancel"))["state"] == "CANCELLED"
+    assert [item["state"] for item in steps_of(tenant, run)] == ["CANCELLED"] * 2
 
 
-def test_steps_are_paginated(own: Running) -> None:
-    run = data(start(own, [step(f"s{n}") for n in range(5)], "s0"), 201)
+def test_steps_are_paginated(tenant: Running) -> None:
+    run = data(start(tenant, [step(f"s{n}") for n in range(5)], "s0"), 201)
     names, query = [], {"limit": 2}
     while True:
-        page = data(own.http.get(f"/v1/workflows/{run['task_id']}/steps", params=query))
+        page = data(tenant.http.get(f"/v1/workflows/{run['task_id']}/steps", params=query))
         names += [item["step"] for item in page["items"]]
         if "next_cursor" not in page:
             break
         query = {"limit": 2, "cursor": page["next_cursor"]}
     assert names == [f"s{n}" for n in range(5)]
-    assert steps_of(own, steps_of(own, run)[0]) == steps_of(own, run)
-    plain = own.submit("plain")
-    assert error(own.http.get(f"/v1/workflows/{plain['task_id']}/steps"))[0] == 404
+    assert steps_of(tenant, steps_of(tenant, run)[0]) == steps_of(tenant, run)
+    plain = tenant.submit("plain")
+    assert error(tenant.http.get(f"/v1/workflows/{plain['task_id']}/steps"))[0] == 404
 
 
-def test_a_task_whose_handler_has_returned_steps_is_not_sent_again(own: Running) -> None:
-    created = own.submit("k", handler="break")
+def test_a_task_whose_handler_has_returned_steps_is_not_sent_again(tenant: Running) -> None:
+    created = tenant.submit("k", handler="break")
     with App("memory://") as app:
         size = app.ref("size", queue=created["queue_id"])
 
         def settle(outcome: Callable[[Delivery], Outcome]) -> None:
             request = Reserve(queues=[created["queue_id"]], limit=1, worker="library")
-            (delivery,) = own.store.reserve(request).deliveries
-            assert own.store.settle(Settle(items=[Settlement(delivery, outcome(delivery))])) == [True]
+            (delivery,) = tenant.store.reserve(request).deliveries
+            assert tenant.store.settle(Settle(items=[Settlement(delivery, outcome(delivery))])) == [True]
 
-        settle(lambda delivery: publish(own.store, delivery, decode(delivery.body), [size.step("abc")], new_workflow()))
-    assert own.task(created["task_id"])["state"] == "WAITING"
+        settle(
+            lambda delivery: publish(tenant.store, delivery, decode(delivery.body), [size.step("abc")], new_workflow())
+        )
+    assert tenant.task(created["task_id"])["state"] == "WAITING"
     settle(lambda _: Ack(b"3"))
-    with worker(own, ["it fails"]):
-        root = ended(own, created)
+    with worker(tenant, ["it fails"]):
+        root = ended(tenant, created)
     assert (root["state"], root["result"]) == ("SUCCEEDED", [3])
 
 
@@ -228,45 +230,47 @@ REFUSED: dict[str, tuple[Steps, str, str, str]] = {
 
 
 @pytest.mark.parametrize("name", REFUSED)
-def test_invalid_workflow_is_rejected(own: Running, name: str) -> None:
+def test_invalid_workflow_is_rejected(tenant: Running, name: str) -> None:
     steps, value, field, expected_error = REFUSED[name]
-    response = start(own, steps, value)
+    response = start(tenant, steps, value)
     assert error(response) == (400, "INVALID_ARGUMENT", field)
     assert expected_error in response.json()["error"]["message"]
-    assert data(own.http.get("/v1/tasks"))["items"] == []
+    assert data(tenant.http.get("/v1/tasks"))["items"] == []
 
 
-def test_every_queue_of_a_workflow_must_be_open_to_the_token(own: Running) -> None:
-    other = data(own.http.post("/v1/queues", json={"name": "other"}), 201)["queue_id"]
-    token, environment = own.grant(Grant("tasks:submit", [other]), environment=own_name(own))
-    limited = own.seen_by(token, environment)
+def test_every_queue_of_a_workflow_must_be_open_to_the_token(tenant: Running) -> None:
+    other = data(tenant.http.post("/v1/queues", json={"name": "other"}), 201)["queue_id"]
+    token, environment = tenant.grant(Grant("tasks:submit", [other]), environment=own_name(tenant))
+    limited = tenant.seen_by(token, environment)
     steps = [step("a", queue="other"), step("b", payload=[{"$result": "a"}])]
     assert error(start(limited, steps, "b"))[:2] == (403, "PERMISSION_DENIED")
     assert data(start(limited, steps[:1], "a"), 201)["state"] == "WAITING"
     limited.http.close()
 
 
-def own_name(own: Running) -> str:
+def own_name(tenant: Running) -> str:
     from sqlalchemy import select
 
     from taskmq.server.database.tables import environments
 
-    name_query = select(environments.c.name).where(environments.c.environment_id == own.environment)
-    with own.database.read() as connection:
+    name_query = select(environments.c.name).where(environments.c.environment_id == tenant.environment)
+    with tenant.database.read() as connection:
         return str(connection.execute(name_query).scalar_one())
 
 
-def test_the_examples_of_the_page_on_apps_work(own: Running, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_examples_of_the_page_on_apps_work(
+    tenant: Running, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The workflow of docs/server-app.md pays for its order, and the page's App reads the result."""
     (code,), (body,) = blocks("server-app", "python"), blocks("server-app", "json")
     monkeypatch.chdir(tmp_path)
     Path("shop.json").touch(0o600)
-    Path("shop.json").write_text(json.dumps({"format": 1, "token": own.token}))
+    Path("shop.json").write_text(json.dumps({"format": 1, "token": tenant.token}))
     page: dict[str, Any] = {"App": App}
-    exec(re.sub(r'https://[^"]+', own.url, code), page)
-    run = start(own, **json.loads(body.replace('"shop"', '"initial"'))).json()["data"]
+    exec(re.sub(r'https://[^"]+', tenant.url, code), page)
+    run = start(tenant, **json.loads(body.replace('"shop"', '"initial"'))).json()["data"]
     handlers = dict.fromkeys(("fetch", "charge", "refund"), lambda execution: execution.task.payload)
-    with page["app"] as app, Client(own.url, own.credentials()) as api:
+    with page["app"] as app, Client(tenant.url, tenant.credentials()) as api:
         started_worker = Worker(api, ["initial"], handlers=handlers)
         started_worker.start()
         try:

@@ -39,7 +39,7 @@ class TargetConnection:
     """One HTTP connection to a target."""
 
     def __init__(self, push_url: PushUrl, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self.place = push_url
+        self.push_url = push_url
         self._reader = reader
         self._writer = writer
         self._http = h11.Connection(h11.CLIENT)
@@ -49,11 +49,13 @@ class TargetConnection:
     async def post(self, headers: dict[str, str], body: bytes, max_body: int) -> TargetResponse:
         """Send a request and return the response, reading at most ``max_body`` bytes of its body. Raises NoAnswer."""
         standard_headers = {
-            "host": self.place.host,
+            "host": self.push_url.host,
             "user-agent": f"taskmq/{__version__}",
             "content-length": str(len(body)),
         }
-        request = h11.Request(method="POST", target=self.place.path, headers=list((standard_headers | headers).items()))
+        request = h11.Request(
+            method="POST", target=self.push_url.path, headers=list((standard_headers | headers).items())
+        )
         parts = (request, h11.Data(data=body), h11.EndOfMessage())
         self._writer.write(b"".join(self._http.send(part) or b"" for part in parts))
         with suppress(OSError):  # a target that rejects the body may respond before reading all of it
@@ -117,7 +119,7 @@ class TargetPool:
         push_url = self._hosts.place(self.url)
         while self._idle and not new:
             line = self._idle.pop()
-            if line.fresh() and line.place == push_url:  # the URL may have changed while it was in use
+            if line.fresh() and line.push_url == push_url:  # the URL may have changed while it was in use
                 return line
             line.close()
         addresses = await self._hosts.addresses(push_url)

@@ -43,7 +43,7 @@ class MemoryCheckpoints(MemorySettle):
                 return Sent("missing")
             if (earlier_key := earlier_message(key, values)) is not None:
                 return Sent("exists", values[earlier_key])
-            if task.place == task.ENDED and task.state is not TaskState.FAILED:
+            if task.location == task.ENDED and task.state is not TaskState.FAILED:
                 return Sent("finished")
             writes = accept_message(key, data, values)
             if writes is None:
@@ -61,11 +61,14 @@ class MemoryCheckpoints(MemorySettle):
 
     def _end_delay(self, task: TaskRecord, now: int) -> bool:
         """Make a task due now. Return False if it is not delayed, or waits for workflow steps."""
-        if task.place in (task.RUNNING, task.ENDED) or not now < max(task.available_at, task.retry_at or 0) < UNKNOWN:
+        if (
+            task.location in (task.RUNNING, task.ENDED)
+            or not now < max(task.available_at, task.retry_at or 0) < UNKNOWN
+        ):
             return False
         queue, partition = task.queue, task.partition
         self._promote(queue, now)
-        if task.place == task.DUE:
+        if task.location == task.DUE:
             queue.leave(task)
             task.available_at, task.retry_at = now, task.retry_at and now
             queue.enter(task)

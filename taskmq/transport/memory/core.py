@@ -70,7 +70,7 @@ class MemoryCore:
         return queue.promote(now, BATCH)
 
     def _finish(self, task: TaskRecord, state: TaskState, now: int) -> None:
-        task.place, task.state, task.finished_at = task.ENDED, state, now
+        task.location, task.state, task.finished_at = task.ENDED, state, now
         del task.queue.tasks[task.seq]
         task.delete_at = now + task.retention(state)
         if aborted.TAG in task.message.tags and aborted.is_aborted(state, task.error):

@@ -148,7 +148,7 @@ class MemoryInspect(MemoryWorkflows):
 
     def _info(self, task: TaskRecord, now: int) -> TaskInfo:
         message = task.message
-        running, ended = task.place == task.RUNNING, task.place == task.ENDED
+        running, ended = task.location == task.RUNNING, task.location == task.ENDED
         rank = task.available_at - message.priority * task.queue.aging_us
         return TaskInfo(
             id=task.id,
@@ -164,7 +164,7 @@ class MemoryInspect(MemoryWorkflows):
             partition=task.code or None,
             key=message.key,
             limit=task.limit,
-            parked=task.place == task.PARKED,
+            parked=task.location == task.PARKED,
             tags=list(message.tags),
             result=decode_result(task.result),
             reason=task.reason,
@@ -196,11 +196,11 @@ class MemoryInspect(MemoryWorkflows):
     def _cancel(self, task: TaskRecord | None, now: int) -> TaskState | None:
         if task is None:
             return None
-        if task.place != task.ENDED:
+        if task.location != task.ENDED:
             self._promote(task.queue, now)
-        if task.place == task.RUNNING:
+        if task.location == task.RUNNING:
             task.cancel_requested = True
-        elif task.place != task.ENDED:
+        elif task.location != task.ENDED:
             task.queue.drop(task)
             self._finish(task, TaskState.CANCELLED, now)
             if task.partition is not None:
@@ -289,7 +289,7 @@ class MemoryInspect(MemoryWorkflows):
     def purge(self, task_ids: Sequence[str]) -> int:
         with self._lock:
             now = self._now()
-            ended = [t for t in map(self._tasks.get, dict.fromkeys(task_ids)) if t and t.place == t.ENDED]
+            ended = [t for t in map(self._tasks.get, dict.fromkeys(task_ids)) if t and t.location == t.ENDED]
             for task in ended:
                 if self._holds(task):
                     self._promote(task.queue, now)
@@ -404,7 +404,7 @@ class MemoryInspect(MemoryWorkflows):
     def watch(self, task_id: str, timeout: float) -> bool:
         deadline = time.monotonic() + timeout
         with self._work:
-            while (task := self._tasks.get(task_id)) is not None and task.place != task.ENDED:
+            while (task := self._tasks.get(task_id)) is not None and task.location != task.ENDED:
                 remaining_seconds = deadline - time.monotonic()
                 if remaining_seconds <= 0 or self._closed:
                     return False

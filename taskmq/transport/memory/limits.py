@@ -41,7 +41,7 @@ class ParkedList(NamedTuple):
         return self.order[3]
 
     @property
-    def place(self) -> QueueHandler:
+    def queue_handler(self) -> QueueHandler:
         """The handler's queue and spec."""
         return self.order[3:]
 
@@ -126,24 +126,24 @@ class Limits:
         """Return how many tasks with this limit may start."""
         return (self._key(limit.key) if limit.key in self._keys else LimitedKey[QueueHandler]()).free(limit)
 
-    def admits(self, place: QueueHandler, limit: Limit, key: Key) -> bool:
+    def admits(self, queue_handler: QueueHandler, limit: Limit, key: Key) -> bool:
         """Return whether the task with this sort key may start."""
         if self.free(limit) <= 0:
             return False
         return (
             limit.budget is None
             or limit.key not in self._keys
-            or self._key(limit.key).admits(place, limit, band_of(key))
+            or self._key(limit.key).admits(queue_handler, limit, band_of(key))
         )
 
-    def block(self, place: QueueHandler, limit: Limit, key: Key) -> None:
+    def block(self, queue_handler: QueueHandler, limit: Limit, key: Key) -> None:
         """Record that a claim has found a ready task that may not start."""
-        self._key(limit.key).block(place, limit, band_of(key))
+        self._key(limit.key).block(queue_handler, limit, band_of(key))
         self._reindex(limit.key)
 
-    def start(self, limit: Limit, place: QueueHandler | None = None, priority: int = 0) -> None:
+    def start(self, limit: Limit, queue_handler: QueueHandler | None = None, priority: int = 0) -> None:
         """Take a slot."""
-        self._key(limit.key).start(limit, place, priority)
+        self._key(limit.key).start(limit, queue_handler, priority)
         self._reindex(limit.key)
 
     def correct(self, limit: Limit, cost: int | None, claimed_at: int, started_ago: int | None) -> None:
@@ -168,12 +168,12 @@ class Limits:
     def missed(self, parked_list: ParkedList) -> None:
         """Record that a ready task cannot use the free slot that it was counted for."""
         if parked_list.key in self._keys:
-            self._key(parked_list.key).missed(parked_list.place, parked_list.limit)
+            self._key(parked_list.key).missed(parked_list.queue_handler, parked_list.limit)
             self._reindex(parked_list.key)
 
     def park(self, parked_list: ParkedList, key: Key, code: str, weight: int, *, turns: bool, limit: Limit) -> None:
         """Park a task with this limit until it may start. With ``turns``, partitions take turns at the slots."""
-        parked = self._key(parked_list.key).park(parked_list.place, limit, band_of(key))
+        parked = self._key(parked_list.key).park(parked_list.queue_handler, limit, band_of(key))
         waiting = self._waiting.setdefault(parked_list, ParkedTasks())
         waiting.add(key, parked.tag(waiting.last(code), weight) if turns else 0, code)
         self._reindex(parked_list.key)
@@ -182,7 +182,7 @@ class Limits:
         """Remove a parked task that returns to its ready list or has finished."""
         waiting = self._waiting[parked_list]
         tag = waiting.remove(seq)
-        self._key(parked_list.key).unpark(parked_list.place, parked_list.limit, tag)
+        self._key(parked_list.key).unpark(parked_list.queue_handler, parked_list.limit, tag)
         if not waiting:
             del self._waiting[parked_list]
             self._update_owed(parked_list)
@@ -201,7 +201,7 @@ class Limits:
             parked_list for _, parked_list in takewhile(lambda entry: entry[0] <= self.now, islice(opening, maximum))
         ]
         for parked_list in parked_lists:
-            self._key(parked_list.key).open(parked_list.place, parked_list.limit)
+            self._key(parked_list.key).open(parked_list.queue_handler, parked_list.limit)
             self._reindex(parked_list.key)
         return len(parked_lists)
 
@@ -216,7 +216,7 @@ class Limits:
     def first_owed(self, parked_list: ParkedList) -> Key | None:
         """Return the next task to unpark from this list, or None if none is owed."""
         if parked_list.key not in self._keys or not self._key(parked_list.key).owed(
-            parked_list.place, parked_list.limit
+            parked_list.queue_handler, parked_list.limit
         ):
             self._update_owed(parked_list)
             return None
@@ -224,7 +224,7 @@ class Limits:
 
     def grant(self, parked_list: ParkedList, limit: Limit, key: Key) -> bool:
         """Return whether the cost of a list's next task, which has this limit and sort key, fits the budget."""
-        if self._key(limit.key).grant(parked_list.place, limit, band_of(key)):
+        if self._key(limit.key).grant(parked_list.queue_handler, limit, band_of(key)):
             return True
         self._update_owed(parked_list)
         self._reindex(limit.key)
@@ -233,7 +233,7 @@ class Limits:
     def returned(self, parked_list: ParkedList, limit: Limit, can_start: bool) -> None:
         """Record that an unparked task with this limit is back in its ready list."""
         if parked_list.key in self._keys:
-            self._key(parked_list.key).returned(parked_list.place, limit, can_start)
+            self._key(parked_list.key).returned(parked_list.queue_handler, limit, can_start)
             if limit.budget is not None:
                 self._reindex(limit.key)
 
@@ -285,8 +285,8 @@ class Limits:
     def backlogs(self, key: str, count: int) -> Iterator[tuple[str, int, list[int], bool]]:
         """Yield each parked list's queue and length, the seqs of its next tasks, and whether it may return one."""
         key_state = self._key(key)
-        for (place, limit), counters in key_state.parked_lists.items():
-            parked_list = ParkedList.of(limit, *place)
+        for (queue_handler, limit), counters in key_state.parked_lists.items():
+            parked_list = ParkedList.of(limit, *queue_handler)
             is_due = counters.owed > 0 or self._opens.get(parked_list, self.now + 1) <= self.now
             is_open = is_due and key_state.paused_until <= self.now
             yield parked_list.queue, counters.parked, self._waiting[parked_list].next_seqs(count), is_open

@@ -32,7 +32,7 @@ T = TypeVar("T", Key, Turn)
 
 
 class TaskRecord:
-    """A task. ``place`` is where the store currently keeps it, and ``state`` is set once it has finished."""
+    """A task. ``location`` is where the store currently keeps it, and ``state`` is set once it has finished."""
 
     __slots__ = (
         "attempt_log",
@@ -53,9 +53,9 @@ class TaskRecord:
         "id",
         "lease_until",
         "limit",
+        "location",
         "message",
         "partition",
-        "place",
         "position",
         "progress",
         "queue",
@@ -93,7 +93,7 @@ class TaskRecord:
         )
         self.deadline_at = message.deadline.at(now) if message.deadline else None
         self.partition: PartitionRecord | None = None
-        self.place = self.DUE
+        self.location = self.DUE
         self.state: TaskState | None = None
         self.epoch, self.attempts = origin.epoch, origin.attempts
         self.blamed = self.expiries = self.replays = 0
@@ -144,7 +144,7 @@ class TaskRecord:
         """Return the state that users see."""
         if self.state is not None:
             return self.state
-        if self.place == self.RUNNING:
+        if self.location == self.RUNNING:
             return TaskState.RUNNING
         return state_in_wait(self.available_at, self.retry_at, now)
 
@@ -276,7 +276,7 @@ class QueueRecord:
             )  # all partitions restart with the same tag
             self.update_eligibility(partition)
         for task in self.tasks.values():
-            if task.place == task.PARKED:
+            if task.location == task.PARKED:
                 self.limits.reorder(self._parked_line(task), task.key(), task.code)
         for partition, head in heads:
             if self.head(partition) is not head:
@@ -437,14 +437,14 @@ class QueueRecord:
     def make_ready(self, task: TaskRecord, partition: PartitionRecord) -> None:
         """Insert a task in its ready list without updating the partition's eligibility."""
         task.partition = partition
-        task.place = task.WAITING
+        task.location = task.WAITING
         task.worker = task.started_at = None
         partition.ready.add(task.key(), task.spec)
         self._watch_expiry(task)
 
     def wait_until(self, task: TaskRecord, due: int) -> None:
         """Keep a task out of the ready list until ``due``."""
-        task.place = task.DUE
+        task.location = task.DUE
         task.worker = task.started_at = None
         self.due.add((due, task.seq, None))
         self._watch_expiry(task)
@@ -454,7 +454,7 @@ class QueueRecord:
         partition = task.partition
         assert partition is not None
         assert task.limit is not None
-        task.place = task.PARKED
+        task.location = task.PARKED
         task.worker = task.started_at = None
         partition.aside += 1
         if partition.ordered:
@@ -517,9 +517,9 @@ class QueueRecord:
         if task.expires_at is not None:
             self.expiring.remove((task.expires_at, task.seq))
         partition = task.partition
-        if task.place == task.WAITING and partition is not None:
+        if task.location == task.WAITING and partition is not None:
             partition.ready.remove(task.key(), task.spec)
-        elif task.place == task.PARKED:
+        elif task.location == task.PARKED:
             self.unpark(task)
         else:
             self.due.remove((task.retry_at if task.retry_at is not None else task.available_at, task.seq, None))
@@ -528,7 +528,7 @@ class QueueRecord:
 
     def drop(self, task: TaskRecord) -> None:
         """Permanently remove a waiting task that is cancelled, expired or skipped."""
-        was_ready, partition = task.place == task.WAITING, task.partition
+        was_ready, partition = task.location == task.WAITING, task.partition
         self.leave(task)
         if was_ready:
             self._release_missed_slot(task)

@@ -29,7 +29,7 @@ class MemoryTransfer(MemoryInspect):
 
     @staticmethod
     def _waits(task: TaskRecord) -> bool:
-        return task.place not in (task.RUNNING, task.ENDED)
+        return task.location not in (task.RUNNING, task.ENDED)
 
     def _as_message(self, task: TaskRecord, now: int) -> Message:
         message = task.message

@@ -319,7 +319,7 @@ class MemoryTransport(MemoryCheckpoints, MemoryTransfer, MemoryLimitControl):
             partition.ref.running.add(key)
             queue.running += 1
             task.progress = None
-            task.place = task.RUNNING
+            task.location = task.RUNNING
             task.epoch += 1
             task.batch, task.position, task.run = batch, position, partition.ordered and partition.taken > 1
             task.together = task.run and bool(params.batches)

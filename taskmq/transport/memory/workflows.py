@@ -108,10 +108,10 @@ class MemoryWorkflows(MemoryCore):
     def _open(self, task_id: str, now: int) -> None:
         """Make a waiting step due after its own delay."""
         task = self._tasks.get(task_id)
-        if task is None or task.place == task.ENDED or max(task.available_at, task.retry_at or 0) < UNKNOWN:
+        if task is None or task.location == task.ENDED or max(task.available_at, task.retry_at or 0) < UNKNOWN:
             return
         queue, partition = task.queue, task.partition
-        if task.place != task.DUE:  # the task is in the ready list of an ordered partition that it blocks
+        if task.location != task.DUE:  # the task is in the ready list of an ordered partition that it blocks
             assert partition is not None
             task.retry_at = now
             queue.unblock(partition)

@@ -48,8 +48,8 @@ class RedisLimitControl(RedisInspect):
     def _backlogs(self, key_group: str, infos: Sequence[LimitInfo]) -> Iterator[tuple[str, Backlog]]:
         at, now = self._keys_in(key_group), self.now()
         replies = self._commands([("MGET", at.limit(info.key), at.rated(info.key)) for info in infos])
-        for info, texts in zip(infos, replies, strict=True):
-            for line in (line for text in texts for line in (text or b"").decode().split("\n")[1:-1]):
+        for info, replies_of_key in zip(infos, replies, strict=True):
+            for line in (line for text in replies_of_key for line in (text or b"").decode().split("\n")[1:-1]):
                 queue, spec, terms, parked, owed, *_ = line.split("\t")
                 timers, member = (
                     ("opening", f"{terms}\0{info.key}\0{spec:0>4}")

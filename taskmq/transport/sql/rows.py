@@ -93,7 +93,7 @@ class PartitionRow(msgspec.Struct, array_like=True):
     pseq: int | None = None
     new: bool = False
     dirty: bool = False
-    gone: bool = False
+    is_deleted: bool = False
     ordered: bool = False
     head: Key | None = None
     parked: Key | None = None
@@ -372,13 +372,13 @@ class QueueRanking(NamedTuple):
     * ``first``: the requested number of queues in serving order, for a claim that accepts every task.
     * ``leaders``: by priority level, the highest service count among queues whose eligibility only a claim can
       determine.
-    * ``others``: queues with more state than ready lists, as (name, first due time, first task expiry). The time is 0
+    * ``timers``: queues with more state than ready lists, as (name, first due time, first task expiry). The time is 0
       if only a claim can determine what may start, and NEVER if nothing is pending.
     """
 
     first: list[QueueRank]
     leaders: dict[int, float]
-    others: list[tuple[str, int, int]]
+    timers: list[tuple[str, int, int]]
 
 
 class Record(NamedTuple):
@@ -485,7 +485,7 @@ def partition_changes(
     updates: list[PartitionValues] = []
     inserts: list[PartitionValues] = []
     for partition in partitions:
-        if not partition.gone:
+        if not partition.is_deleted:
             (inserts if partition.new else updates).append(partition_values(partition, queue_id, aging))
         elif not partition.new:
             deleted_ids.append(partition.flow_id)
@@ -623,4 +623,4 @@ class CountRow(NamedTuple):
     handler_id: int
     kind: int
     priority: int
-    more: int
+    delta: int

@@ -187,7 +187,7 @@ class Session(Protocol):
         ...
 
     def write_partitions(self, queue_id: int, aging: bool, partitions: Sequence[PartitionRow]) -> None:
-        """Insert, update or delete by each row's ``new`` and ``gone``."""
+        """Insert, update or delete by each row's ``new`` and ``is_deleted``."""
         ...
 
     # ── ready lists ──
@@ -389,7 +389,7 @@ class OwnTransactions(Protocol):
 class CallerTransaction(Unlocked, Protocol):
     """The statements that run in the caller's transaction (see operations/publish_in_transaction.py)."""
 
-    own: OwnTransactions
+    own_transactions: OwnTransactions
     insert_all: InsertAll | None
     on_commit: Callable[[], None] | None
     """A function to call soon after the commit, if the engine can observe the commit."""

@@ -99,7 +99,7 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
 
     def _transaction(self, connection: MysqlConnection) -> MysqlSession:
         session = MysqlSession(self.driver.cursor(connection), self.namespace, [BEGIN], self._test_time())
-        session.own = self
+        session.own_transactions = self
         return session
 
     def _autocommit_session(self, connection: MysqlConnection) -> MysqlSession:

@@ -66,7 +66,7 @@ class MysqlSession(NetworkedSession):
     clock_text: ClassVar[str] = statements.NOW
     next_due_text: ClassVar[str] = NEXT_DUE
     statements: ClassVar[Statements] = statements
-    own: OwnTransactions
+    own_transactions: OwnTransactions
     """Runs other transactions on the same server."""
 
     def __init__(
@@ -379,7 +379,7 @@ class MysqlSession(NetworkedSession):
             cast(MysqlSession, session)._defer(statements.UNCOMMITTED)
             return bool(read_values(session, task_id, [COMPLETED]))
 
-        return self.own.read_committed(read)
+        return self.own_transactions.read_committed(read)
 
     # ── idempotency keys ──
 

@@ -62,7 +62,7 @@ class CallerSession(MysqlSession):
 
     def __init__(self, cursor: MysqlCursor, namespace: str, own_transactions: OwnTransactions) -> None:
         super().__init__(cursor, namespace, (), None)
-        self.own = own_transactions
+        self.own_transactions = own_transactions
         self.caller = self
         self.on_commit: Callable[[], None] | None = None
         self.insert_all: InsertAll | None = None
@@ -74,9 +74,9 @@ class CallerSession(MysqlSession):
     def keep_queues(self, names: Sequence[str]) -> None:
         """Take shared locks on these queues' guards, using the common guard for queues newer than the snapshot."""
         guard_names = {*names, NEW_QUEUES_GUARD}
-        missing = guard_names - self.own.read_committed(lambda session: _ours(session).guards(guard_names))
+        missing = guard_names - self.own_transactions.read_committed(lambda session: _ours(session).guards(guard_names))
         if missing:
-            self.own.write(lambda session: _ours(session).add_guards(missing))
+            self.own_transactions.write(lambda session: _ours(session).add_guards(missing))
         seen = {row[0] for row in self._one_by_one(statements.GUARD_SEEN, guard_names)}
         self._one_by_one(statements.GUARD_KEPT, {name if name in seen else NEW_QUEUES_GUARD for name in names})
 
@@ -104,7 +104,7 @@ class CallerSession(MysqlSession):
             ours._defer(statements.UNCOMMITTED)
             return sum(row[0] for row in ours._rows(query))
 
-        return self.own.read_committed(count)
+        return self.own_transactions.read_committed(count)
 
     def add_keys(self, rows: Sequence[KeyRow]) -> int:
         """Take the free keys and return how many."""

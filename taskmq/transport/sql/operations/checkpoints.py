@@ -241,7 +241,7 @@ def _add_for_caller(session: Session, delivery: Delivery, values: Mapping[str, s
     if session.caller is None:
         is_saved = _save(session, delivery, values)()
     else:
-        is_held = session.caller.own.read_committed(
+        is_held = session.caller.own_transactions.read_committed(
             lambda own_session: held_tasks(own_session, [delivery])[0] is not None
         )
         is_saved = is_held and all(add_value(session, delivery.id, key, data) for key, data in values.items())
@@ -304,7 +304,7 @@ def _send_for_caller(session: Session, task_id: str, key: str, data: str) -> Sen
         ]
         return any(is_open) if is_open else None, values, _earlier(source, task_id, key, values)
 
-    is_open, values, earlier = session.caller.own.read_committed(read)
+    is_open, values, earlier = session.caller.own_transactions.read_committed(read)
     if is_open is None:  # this transaction may have enqueued the task
         is_open, values, earlier = read(session)
     if is_open is None:
@@ -315,7 +315,7 @@ def _send_for_caller(session: Session, task_id: str, key: str, data: str) -> Sen
         return Sent("full")
     inserted = not key.startswith(POST) and key not in values
     if inserted and not add_value(session, task_id, key, data):
-        return session.caller.own.read_committed(read)[2] or read(session)[2] or Sent("conflict")
+        return session.caller.own_transactions.read_committed(read)[2] or read(session)[2] or Sent("conflict")
     add_value(session, OUTBOX, new_id(), msgspec.json.encode([task_id, key, data, inserted]).decode(), UNKNOWN)
     return Sent("stored")
 

@@ -51,7 +51,7 @@ def complete(session: Session, delivery: Delivery, result: str) -> None:
         own_session.execute(MARK_COMPLETING, seq=tasks[0].seq, now=own_session.now())
         return True
 
-    holds_lease = mark(session) if session.caller is None else session.caller.own.write(mark)
+    holds_lease = mark(session) if session.caller is None else session.caller.own_transactions.write(mark)
     if not (holds_lease and added):
         raise LeaseLost(delivery.id)
 

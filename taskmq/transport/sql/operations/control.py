@@ -250,4 +250,4 @@ def _partition(queue_state: QueueState, code: str) -> PartitionRow | None:
     """Return the partition, or None if it does not exist."""
     queue_state.load_codes([code])
     partition = queue_state.by_code.get(code)
-    return None if partition is None or partition.gone else partition
+    return None if partition is None or partition.is_deleted else partition

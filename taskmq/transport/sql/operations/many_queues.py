@@ -63,13 +63,13 @@ def select_queues_to_lock(
     """Choose the queues to open. ``settled`` are the queues with tasks being settled in the same transaction."""
     maximum = claim.limit + spare
     ranking = engine.rank_queues(claim.queues, maximum + 1, now, accepts_all_tasks=claim.takes_all)
-    has_expired_tasks = any(expiry <= now for _, _, expiry in ranking.others)
+    has_expired_tasks = any(expiry <= now for _, _, expiry in ranking.timers)
     if any(rank.is_uncertain(ranking.leaders.get(rank.band, 0.0), has_expired_tasks) for rank in ranking.first):
         ranking = engine.rank_queues(claim.queues, 0, now, accepts_all_tasks=False)
-    names = {name for name, due_at, expiry in ranking.others if min(due_at, expiry) <= now}
+    names = {name for name, due_at, expiry in ranking.timers if min(due_at, expiry) <= now}
     if settled:
         names.update(set(settled).intersection(claim.queues))
     names.update(rank.name for rank in ranking.first[:maximum])
     unopened = ranking.first[maximum] if len(ranking.first) > maximum else None
-    due_times = [due_at for name, due_at, _ in ranking.others if due_at < NEVER and name not in names]
+    due_times = [due_at for name, due_at, _ in ranking.timers if due_at < NEVER and name not in names]
     return QueueSelection(msgspec.structs.replace(claim, queues=sorted(names)), unopened, min(due_times, default=None))

@@ -98,11 +98,11 @@ def _reject_if_full(caller: CallerTransaction, messages: Sequence[Message], seen
 
 def _registered_state(caller: CallerTransaction, messages: Sequence[Message]) -> CommittedState:
     """Read the committed state, after registering any new queues and handlers."""
-    seen = caller.own.read_committed(lambda session: _read_committed(session, messages))
+    seen = caller.own_transactions.read_committed(lambda session: _read_committed(session, messages))
     if not _needs_registration(seen, messages):
         return seen
-    caller.own.write(lambda session: _register(session, messages))
-    return caller.own.read_committed(lambda session: _read_committed(session, messages))
+    caller.own_transactions.write(lambda session: _register(session, messages))
+    return caller.own_transactions.read_committed(lambda session: _read_committed(session, messages))
 
 
 def _read_committed(session: Session, messages: Sequence[Message]) -> CommittedState:
@@ -154,7 +154,7 @@ def _take_keys(
     requested_keys, own_ids = wanted_keys(messages, queue_ids), {message.id for message in messages}
     holders = holders_of(seen.keys, now)
     if stale_keys := expired_keys(seen.keys, now):
-        caller.own.write(lambda session: session.free_keys(stale_keys))
+        caller.own_transactions.write(lambda session: session.free_keys(stale_keys))
     while True:
         batch = check_batch(messages, queue_ids, seen.existing_ids, holders, now)
         free = [row for row in batch.keys if (row.queue_id, row.idem_key) not in acquired_keys]
@@ -162,7 +162,7 @@ def _take_keys(
             acquired_keys.update({(row.queue_id, row.idem_key): row.task_id for row in free})
             return batch
         # Another transaction has taken a key since the read, or this one did in an earlier call.
-        rows = caller.find_keys(requested_keys) + caller.own.read_committed(
+        rows = caller.find_keys(requested_keys) + caller.own_transactions.read_committed(
             lambda session: session.find_keys(requested_keys)
         )
         caller.free_keys(expired_keys(rows, now))

@@ -194,7 +194,7 @@ class QueueState:
         if code == UNPARTITIONED:
             return self.plain
         partition = self.by_code.get(code)
-        if partition is None or partition.gone:
+        if partition is None or partition.is_deleted:
             if not self.partitioned:
                 waiting = self._plain_entered or self.plain_waits()
                 self.plain.live, self.plain.head = int(waiting), _SOME_HEAD if waiting else None
@@ -297,8 +297,8 @@ class QueueState:
             self._stopped.append(partition)
         if eligible != partition.live:
             partition.live, partition.dirty = eligible, True
-        if partition is not self.plain and not eligible and not partition.gone and partition.empty():
-            partition.gone = partition.dirty = True
+        if partition is not self.plain and not eligible and not partition.is_deleted and partition.empty():
+            partition.is_deleted = partition.dirty = True
             self.row.flows -= 1
             self.row.dirty = True
 
@@ -343,7 +343,9 @@ class QueueState:
     def flush_partitions(self) -> None:
         """Write the changed partitions, so that later statements see them."""
         changed = [
-            partition for partition in self.by_id.values() if partition.dirty and not (partition.new and partition.gone)
+            partition
+            for partition in self.by_id.values()
+            if partition.dirty and not (partition.new and partition.is_deleted)
         ]
         self.session.write_partitions(self.row.queue_id, bool(self.row.aging_us), changed)
         for partition in changed:

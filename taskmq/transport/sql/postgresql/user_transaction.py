@@ -85,7 +85,7 @@ class CallerSession(PgSession):
         server_name: str,
     ) -> None:
         super().__init__(caller.connection, namespace, (), None)
-        self.own = own_transactions
+        self.own_transactions = own_transactions
         self.caller = self
         self.on_commit: Callable[[], None] | None = None
         self.slots = LONG_SLOTS
@@ -194,7 +194,7 @@ class CallerSession(PgSession):
             return sum(row[0] for query in queries for row in session._rows(query, parameters))
 
         waiting = count(self, " FOR SHARE")
-        if waiting < self.own.read_committed(lambda session: count(cast(PgSession, session))):
+        if waiting < self.own_transactions.read_committed(lambda session: count(cast(PgSession, session))):
             raise psycopg.errors.SerializationFailure("tasks were enqueued after this transaction's snapshot")
         return waiting
 

@@ -239,7 +239,7 @@ class QueueRanker:
         if len(names) < self.many:
             return names
         ranking = self.rank(query, names, 1, accepts_all_tasks=accepts_all_tasks)
-        return [*{line.name for line in ranking.first}.union(name for name, _, _ in ranking.others)]
+        return [*{line.name for line in ranking.first}.union(name for name, _, _ in ranking.timers)]
 
     def rank(self, query: Query, names: Sequence[str], maximum: int, *, accepts_all_tasks: bool) -> QueueRanking:
         """Rank these queues and return the first ``maximum``. ``accepts_all_tasks`` describes the claim."""

@@ -105,7 +105,7 @@ def find(query: Query, dialect: Dialect, params: Find, now: int) -> tuple[list[R
             values["last"] = last
     rows: list[Row] = []
     for part in parts:
-        text_columns = () if params.text is None else part.texts
+        text_columns = () if params.text is None else part.text_columns
         has_text = f"({' OR '.join(map(dialect.has_text.format, text_columns))})" if text_columns else ""
         conditions = " AND ".join(filter(None, [*filters, part.states, has_text, *([] if params.look else id_range)]))
         if params.look is None:
@@ -115,7 +115,7 @@ def find(query: Query, dialect: Dialect, params: Find, now: int) -> tuple[list[R
         # A subquery that only tests the tag lets SQLite read nothing but the index.
         tagged = f"t.id IN ({_ids(part, [*id_range, dialect.has_tag])})"
         scanned = _ids(part, id_range if params.tag is None else [tagged])
-        scanned = scanned.replace("t.id", ", ".join(dict.fromkeys([*part.asked, *text_columns])), 1)
+        scanned = scanned.replace("t.id", ", ".join(dict.fromkeys([*part.condition_columns, *text_columns])), 1)
         for column, same in _WITHOUT_JOIN:
             conditions = conditions.replace(column, same)
         id_rows = query(f"SELECT t.id FROM ({scanned} {order} :look) t WHERE {conditions} {order} :limit", **values)
@@ -131,15 +131,15 @@ class _Part(NamedTuple):
     * ``select``: the SELECT clause.
     * ``states``: the condition for the requested states.
     * ``ids``: the FROM and WHERE clauses that find candidate ids.
-    * ``asked``: the columns that the conditions use.
-    * ``texts``: the columns in which text is searched.
+    * ``condition_columns``: the columns that the conditions use.
+    * ``text_columns``: the columns in which text is searched.
     """
 
     select: str
     states: str
     ids: str
-    asked: Sequence[str]
-    texts: Sequence[str]
+    condition_columns: Sequence[str]
+    text_columns: Sequence[str]
 
 
 def _parts(params: Find) -> list[_Part]:
