@@ -91,6 +91,10 @@ class Session(Protocol):
         """Run a query whose rows are needed only after the transaction, so that it takes no extra round trip."""
         ...
 
+    def send(self) -> None:
+        """Send the deferred statements."""
+        ...
+
     def execute(self, statement: str, /, **parameters: Any) -> None:
         """Run a statement that returns no rows. An engine may defer it until the next query or the commit."""
         ...

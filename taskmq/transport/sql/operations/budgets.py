@@ -19,7 +19,10 @@ from taskmq.transport.sql.session import Session
 
 Query = Callable[..., Sequence[Sequence[Any]]]
 
-_LOAD = "SELECT limit_key, spending FROM taskmq_budgets WHERE namespace=:namespace AND limit_key IN @keys"
+AMONG_KEYS = "limit_key IN @keys AND limit_key BETWEEN :first AND :last"
+"""Selects the rows of ``key_parameters``. Without the range, PostgreSQL may scan the whole namespace."""
+_READ = f"SELECT limit_key, spending FROM taskmq_budgets WHERE namespace=:namespace AND {AMONG_KEYS}"
+_LOAD = "SELECT spending FROM taskmq_budgets WHERE namespace=:namespace AND limit_key=:key"
 _INSERT = """
 INSERT INTO taskmq_budgets(namespace, limit_key, kept_until, spending)
 VALUES (:namespace, :key, :kept_until, :spending)
@@ -32,9 +35,21 @@ _RESTORE_COST = "UPDATE taskmq_tasks SET limit_n=:cost WHERE seq=:seq"
 _decode = msgspec.json.Decoder(Spending).decode
 
 
-def load(query: Query, keys: Sequence[str]) -> dict[str, Spending]:
-    """Return the spending of those of these keys that have any. Raise ConfigError if the table is missing."""
-    return {key: _decode(text) for key, text in query(_LOAD, keys=keys)}
+def key_parameters(keys: Sequence[str]) -> dict[str, Any]:
+    """Return the parameters of ``AMONG_KEYS``."""
+    return {"keys": keys, "first": min(keys, default=""), "last": max(keys, default="")}
+
+
+def read(query: Query, keys: Sequence[str]) -> dict[str, Spending]:
+    """Return the spending of those keys of a listing that have any. Raise ConfigError if the table is missing."""
+    return {key: _decode(text) for key, text in query(_READ, **key_parameters(keys))} if keys else {}
+
+
+def load(session: Session, keys: Sequence[str]) -> dict[str, Spending]:
+    """Return the same as ``read`` for any keys, with one index lookup for each, in one round trip."""
+    results = [session.query_later(_LOAD, key=key) for key in keys]
+    session.send()
+    return {key: _decode(row[0]) for key, rows in zip(keys, results, strict=True) for row in rows()}
 
 
 def write(session: Session, key: str, spending: Spending) -> None:

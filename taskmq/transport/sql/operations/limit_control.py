@@ -19,7 +19,7 @@ from taskmq.transport.limit_encoding import join, with_terms
 from taskmq.transport.sql.constants import PARKED
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.operations import budgets
-from taskmq.transport.sql.operations.budgets import Query
+from taskmq.transport.sql.operations.budgets import AMONG_KEYS, Query, key_parameters
 from taskmq.transport.sql.operations.limit_state import PAUSE_HANDLER, TIMER_TERMS, LimitState
 from taskmq.transport.sql.rows import RateRow
 from taskmq.transport.sql.session import Session
@@ -34,14 +34,14 @@ ORDER BY limit_key LIMIT :limit
 _PAUSES = f"""
 SELECT limit_key, v FROM taskmq_parked WHERE namespace=:namespace AND handler_id={PAUSE_HANDLER} AND owed>0 AND v>:now
 """
-_LISTS = """
+_LISTS = f"""
 SELECT p.limit_key, p.handler_id, p.n, q.name, p.parked, p.owed FROM taskmq_parked p
 JOIN taskmq_handlers h ON h.handler_id=p.handler_id JOIN taskmq_queues q ON q.queue_id=h.queue_id
-WHERE p.namespace=:namespace AND p.limit_key IN @keys
+WHERE p.namespace=:namespace AND {AMONG_KEYS}
 """
-_TIMERS = """
+_TIMERS = f"""
 SELECT limit_key, n, handler_id, terms, opens_at FROM taskmq_rates
-WHERE namespace=:namespace AND limit_key IN @keys AND n<0
+WHERE namespace=:namespace AND {AMONG_KEYS} AND n<0
 """
 _NEXT_TASKS = f"""
 SELECT coalesce(retry_at, available_at), priority FROM taskmq_tasks
@@ -85,7 +85,7 @@ class SqlLimits:
         pause_ends = self._engine.read(lambda queries: pauses(queries.query, keys, now))
         spendings = {}
         with suppress(ConfigError):  # an older database without the budgets table
-            spendings = self._engine.read(lambda queries: budgets.load(queries.query, [*infos_by_key, ""]), long=True)
+            spendings = self._engine.read(lambda queries: budgets.read(queries.query, [*infos_by_key]), long=True)
         infos = []
         for key, info in sorted(infos_by_key.items()):
             spending = spendings.get(key) or Spending()
@@ -129,14 +129,14 @@ class SqlLimits:
 
 def _read_counts(queries: Queries, keys: Sequence[str]) -> list[LimitInfo]:
     """Return the limit keys that have running or parked tasks, or only ``keys``."""
-    key_filter, parameters = (" AND limit_key IN @keys", {"keys": keys}) if keys else ("", {})
+    key_filter, parameters = (f" AND {AMONG_KEYS}", key_parameters(keys)) if keys else ("", {})
     rows = queries.query(LIMITS.format(key_filter=key_filter), **parameters)
     return [LimitInfo(key=key, running=running, parked=int(parked)) for key, running, parked in rows]
 
 
 def _read_bookings(queries: Queries, keys: Sequence[str], now: int) -> list[RateRow]:
     """Return the bookings and windows that have not ended, of these keys or of all."""
-    key_filter, parameters = (" AND limit_key IN @keys", {"keys": keys}) if keys else ("", {})
+    key_filter, parameters = (f" AND {AMONG_KEYS}", key_parameters(keys)) if keys else ("", {})
     return [RateRow(*row) for row in queries.query(BOOKED.format(key_filter=key_filter), now=now, **parameters)]
 
 
@@ -152,7 +152,7 @@ def busy_keys(query: Query, after: str, limit: int, now: int) -> list[str]:
 
 def pauses(query: Query, keys: Sequence[str], now: int) -> dict[str, int]:
     """Return the end of the pause of each paused key, among ``keys`` unless that is empty."""
-    rows = query(f"{_PAUSES} AND limit_key IN @keys", now=now, keys=keys) if keys else query(_PAUSES, now=now)
+    rows = query(f"{_PAUSES} AND {AMONG_KEYS}", now=now, **key_parameters(keys)) if keys else query(_PAUSES, now=now)
     return {row[0]: row[1] for row in rows}
 
 
@@ -162,11 +162,11 @@ def with_backlogs(query: Query, infos: Sequence[LimitInfo], now: int) -> list[Li
     if not keys:
         return list(infos)
     paused = {info.key for info in infos if info.paused_until}
-    timers = query(_TIMERS, keys=keys)
+    timers = query(_TIMERS, **key_parameters(keys))
     terms = {(key, n): (text, opens_at) for key, n, _, text, opens_at in timers}
     pause_ends = {(key, handler_id): opens_at for key, _, handler_id, text, opens_at in timers if text == TIMER_TERMS}
     backlogs: dict[str, list[Backlog]] = {key: [] for key in keys}
-    for key, handler_id, n, queue, parked, owed in query(_LISTS, keys=keys):
+    for key, handler_id, n, queue, parked, owed in query(_LISTS, **key_parameters(keys)):
         if n > 0:
             limit, opens_at = Limit(key, n), pause_ends.get((key, handler_id))
         elif (key, n) in terms:

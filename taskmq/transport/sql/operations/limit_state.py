@@ -81,7 +81,7 @@ class LimitState:
                 budgeted.add(row.limit_key)
         if missing := sorted(budgeted - self._budgeted):
             self._budgeted.update(missing)
-            for key, spending in budgets.load(self._session.query, missing).items():
+            for key, spending in budgets.load(self._session, missing).items():
                 self._keys[key].spending = spending
 
     def _load_rates(self, keys: list[str]) -> dict[tuple[str, int], RateRow]:

@@ -114,7 +114,7 @@ def _read_committed(session: Session, messages: Sequence[Message]) -> CommittedS
     if any(message.limit is not None and message.limit.rate is not None for message in messages):
         session.load_rates([])  # raises before anything is stored if the rates table is missing
     if any(message.limit is not None and message.limit.budget is not None for message in messages):
-        budgets.load(session.query, [""])  # likewise
+        budgets.load(session, [""])  # likewise
     in_existing_queues = [message for message in messages if message.queue in queues]
     return CommittedState(
         queues, existing_ids, session.find_keys(wanted_keys(in_existing_queues, _ids(queues))), session.now()
