@@ -85,8 +85,10 @@ def test_soft_time_limit_is_rejected_in_a_thread_pool(app: Any) -> None:
 def test_doctor_lists_differences_before_the_move_without_opening_a_store(app: Any) -> None:
     app.conf.update(broker_url="memory://", worker_send_task_events=True)
     task(rate_limit="1/s")(app)
-    found = {finding.check: finding.level for finding in load(app).doctor()}
-    assert found == dict.fromkeys(("celery broker", "celery events", "celery rate_limit", "celery shutdown"), "warning")
+    levels = {finding.check: finding.level for finding in load(app).doctor()}
+    assert levels == dict.fromkeys(
+        ("celery broker", "celery events", "celery rate_limit", "celery shutdown"), "warning"
+    )
     assert app_for(app)._store is None
     with pytest.raises(ConfigError, match='set broker_url = "taskmq://"'):
         load(app).worker()
@@ -108,8 +110,8 @@ def test_crontab_entries_follow_celerys_rules(app: Any) -> None:
     runs: list[str] = []
 
     class Marking(Task):  # type: ignore[misc]
-        def apply_async(self, args: Any, *rest: Any, **options: Any) -> Any:
-            return super().apply_async([f"marked {args[0]}"], *rest, **options)
+        def apply_async(self, args: Any, *more_args: Any, **options: Any) -> Any:
+            return super().apply_async([f"marked {args[0]}"], *more_args, **options)
 
     define(app, "note", lambda text: runs.append(text))
     define(app, "marked", lambda text: runs.append(text), base=Marking)

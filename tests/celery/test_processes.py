@@ -63,7 +63,7 @@ def plain(folder: Path) -> Project:
 def test_time_limits_crashes_and_terminate_behave_as_in_celery(tmp_path: Path) -> None:
     project = plain(tmp_path)
     with project.process(*WORKER, "--concurrency", "2"):
-        shown = project.script("""
+        output = project.script("""
             from proj import *
             results = [
                 sleep.apply_async(["gentle"], soft_time_limit=0.5),
@@ -79,7 +79,7 @@ def test_time_limits_crashes_and_terminate_behave_as_in_celery(tmp_path: Path) -
             print(outcome(doomed))
         """)
         until(lambda: {"terminated True", "hard: TimeLimitExceeded"} <= set(project.lines()))
-    assert shown.split() == ["str", "TimeLimitExceeded", "WorkerLostError", "NoneType", "TaskRevokedError"]
+    assert output.split() == ["str", "TimeLimitExceeded", "WorkerLostError", "NoneType", "TaskRevokedError"]
     assert [project.lines().count(line) for line in ("once", "twice", "ready", "shutdown")] == [1, 2, 1, 1]
     assert project.lines().count("process") >= 2
 

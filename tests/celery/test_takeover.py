@@ -33,12 +33,12 @@ class Killed(BaseException):
 def old(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Any]:
     """Return a Celery app on a real broker, whose default queue is its own."""
     url = f"redis+socket://{redis_server().socket}?virtual_host=3" if request.param == "redis" else None
-    with Celery(broker=url or rabbitmq_server().url("guest"), set_as_current=False) as made:
-        made.conf.task_default_queue = tmp_path.name
+    with Celery(broker=url or rabbitmq_server().url("guest"), set_as_current=False) as celery_app:
+        celery_app.conf.task_default_queue = tmp_path.name
         if url:
-            with made.connection() as connection:
+            with celery_app.connection() as connection:
                 connection.default_channel.client.flushdb()
-        yield made
+        yield celery_app
 
 
 @pytest.fixture(autouse=True)
@@ -58,7 +58,7 @@ def test_interrupted_move_runs_every_task_once(
     for number in range(24):
         old.send_task("record", [number], **variants[number % 4])
     old.send_task("record", [24], chain=[record.s()])
-    later = old.send_task("record", [-1], countdown=3600)
+    delayed = old.send_task("record", [-1], countdown=3600)
     store, enqueue_many = load(app), App.enqueue_many
 
     def store_and_die(self: App, tasks: Any) -> None:
@@ -75,7 +75,7 @@ def test_interrupted_move_runs_every_task_once(
         assert takeover.Takeover(old.conf.broker_url, app, store).run().unreadable == []
         until(lambda: len(runs) >= 26)
     assert sorted(runs) == [*range(25), 124]
-    assert app_for(app).get(later.id).state is TaskState.SCHEDULED
+    assert app_for(app).get(delayed.id).state is TaskState.SCHEDULED
     assert takeover.Takeover(old.conf.broker_url, app, store).run().moved == {}
 
 
@@ -89,7 +89,7 @@ def test_unreadable_message_stays_and_is_named(old: Any, tmp_path: Path) -> None
         report = json.loads(result.output)
         assert (result.return_value, report["moved"]) == (1, moved)
         assert [
-            f"in queue {tmp_path.name}: the message is not a Celery task" in one for one in report["unreadable"]
+            f"in queue {tmp_path.name}: the message is not a Celery task" in problem for problem in report["unreadable"]
         ] == [True]
     with closing(App(url)) as store:
         assert store.get(sent.id).args == [1]

@@ -222,7 +222,7 @@ def test_routes_priorities_and_rate_limits_become_options(app: Any, add: Any) ->
 @pytest.mark.parametrize(("order", "expected"), [("redis", [9, 7, 0]), ("rabbitmq", [0, 2, 9])])
 def test_priorities_keep_the_order_of_the_old_broker(app: Any, add: Any, order: str, expected: list[int]) -> None:
     app.conf.taskmq_priorities = order
-    assert [stored(app, add.apply_async((1,), priority=one)).priority for one in (None, 2, 10)] == expected
+    assert [stored(app, add.apply_async((1,), priority=priority)).priority for priority in (None, 2, 10)] == expected
 
 
 def test_revoked_and_expired_tasks_send_the_signal_and_fail_their_chord(app: Any, add: Any) -> None:
@@ -269,13 +269,13 @@ def test_inspect_and_purge_read_the_store(app: Any, add: Any) -> None:
     started, release = threading.Event(), threading.Event()
     block = define(app, "block", lambda n: started.set() or release.wait(30))
     assert app.control.inspect().ping() is None
-    running, later = block.delay(7), add.apply_async((1,), countdown=600)
+    running, delayed = block.delay(7), add.apply_async((1,), countdown=600)
     with load(app).worker(name="w"):
         assert started.wait(30)
         inspect = app.control.inspect()
         assert app.control.ping() == [{"celery@w": {"ok": "pong"}}]
         assert [(task["id"], task["args"]) for task in inspect.active()["celery@w"]] == [(running.id, [7])]
-        assert [entry["request"]["id"] for entry in inspect.scheduled()["celery@w"]] == [later.id]
+        assert [entry["request"]["id"] for entry in inspect.scheduled()["celery@w"]] == [delayed.id]
         assert inspect.query_task(running.id)["celery@w"][running.id][0] == "active"
         assert inspect.registered() == {"celery@w": ["add", "block"]}
         assert inspect.stats()["celery@w"]["pool"]["max-concurrency"] == 3

@@ -151,7 +151,7 @@ def behind_others(app: App) -> str:
 
 
 @pytest.mark.parametrize(
-    ("situation", "pattern"),
+    ("situation", "expected_text"),
     [
         (not_due, "not due before"),
         (running, "is running on worker w1; unless that worker renews its lease by"),
@@ -176,11 +176,11 @@ def behind_others(app: App) -> str:
     ],
 )
 @pytest.mark.parametrize("scheme", ["memory", "sqlite"])
-def test_why_names_the_rule(scheme: str, situation: Situation, pattern: str, tmp_path: object) -> None:
+def test_why_names_the_rule(scheme: str, situation: Situation, expected_text: str, tmp_path: object) -> None:
     url = "memory://" if scheme == "memory" else f"sqlite:///{tmp_path}/q.db"
     with App(url, queues={"q": QueueConfig()}) as app:
         task = situation(app)
-        assert re.search(pattern, app.why(task)), app.why(task)
+        assert re.search(expected_text, app.why(task)), app.why(task)
 
 
 class Gates:
@@ -228,7 +228,7 @@ RATED = QueueConfig(rate=Rate(count=100, per=60.0))
 
 
 @pytest.mark.parametrize(
-    ("task", "gates", "pattern"),
+    ("task", "gates", "expected_text"),
     [
         (PARKED, Gates(limit=limit(2, 5)), "limit user:7 is reached: 2 tasks .* maximum is 2; 5 are parked"),
         (LIMITED, Gates(limit=limit(3, 0)), "limit user:7 is reached: 3 tasks .* maximum is 2; 0 are parked"),
@@ -259,9 +259,9 @@ RATED = QueueConfig(rate=Rate(count=100, per=60.0))
         (waiting(), Gates(QueueStats(name="q", config=RATED)), "no worker subscribes"),
     ],
 )
-def test_why_names_limit_and_its_values(task: TaskInfo, gates: Gates, pattern: str) -> None:
+def test_why_names_limit_and_its_values(task: TaskInfo, gates: Gates, expected_text: str) -> None:
     text = why(gates, task)  # type: ignore[arg-type]
-    assert re.search(pattern, text), text
+    assert re.search(expected_text, text), text
 
 
 def test_reasons_go_through_all_rules_in_order() -> None:

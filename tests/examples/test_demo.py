@@ -43,13 +43,13 @@ def test_demo_and_suggested_commands_run(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "examples.demo.demo", "--out", str(tmp_path)]
     ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=60, check=False)
     assert ran.returncode == 0, ran.stdout + ran.stderr
-    for pattern in (
+    for expected_text in (
         r"started \d+ ms after it was published",
         r"\d+ photos were waiting",
         "dead letter",
         "order A: check → ",
     ):
-        assert re.search(pattern, ran.stdout)
+        assert re.search(expected_text, ran.stdout)
     assert "FAULT" not in ran.stdout
     assert (tmp_path / "timeline.svg").resolve().as_uri() in ran.stdout
     check_picture((tmp_path / "timeline.svg").read_text(encoding="utf-8"), bars=200 + 10 + 1 + 3)

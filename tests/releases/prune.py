@@ -136,8 +136,8 @@ class _WithoutWording(ast.NodeTransformer):
         return self.generic_visit(node)
 
     def visit_Assert(self, node: ast.Assert) -> ast.AST:
-        texts = [part.value for part in ast.walk(node.test) if isinstance(part, ast.Constant)]
-        quotes = any(isinstance(text, str) and _SENTENCE.search(text) for text in texts)
+        constants = [part.value for part in ast.walk(node.test) if isinstance(part, ast.Constant)]
+        quotes = any(isinstance(text, str) and _SENTENCE.search(text) for text in constants)
         match node.test:
             case ast.Compare(left=expected) | ast.Call(args=[expected, *_]):
                 quotes |= _last_name(expected) in WORDING_PARAMETERS

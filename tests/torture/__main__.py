@@ -32,12 +32,12 @@ TOLD = 5
 def main() -> int:
     """Print a line for each run as it ends, then the table."""
     parser = argparse.ArgumentParser(prog="make torture", description=(__doc__ or "").splitlines()[0])
-    known = [*PLACES, *FAULTS, *INCIDENTS, "tasks", *WORKLOADS]
-    parser.add_argument("words", nargs="*", metavar="STORE|FAULT|WORKLOAD", help=", ".join(known))
+    valid_names = [*PLACES, *FAULTS, *INCIDENTS, "tasks", *WORKLOADS]
+    parser.add_argument("words", nargs="*", metavar="STORE|FAULT|WORKLOAD", help=", ".join(valid_names))
     parser.add_argument("--times", type=int, default=3, help="how often each fault happens in a run (3)")
     parser.add_argument("--at-once", type=int, default=2, help="how many stores at a time (2)")
     options = parser.parse_args()
-    unknown = set(options.words) - set(known)
+    unknown = set(options.words) - set(valid_names)
     if unknown:
         parser.error(f"unknown store, fault or workload: {', '.join(sorted(unknown))}")
     stores = [name for name in PLACES if name in options.words] or list(PLACES)
@@ -91,7 +91,7 @@ def _cell(verdict: Verdict | None) -> str:
         return "–"
     if verdict.idle is not None:
         return "not run"
-    return " ".join(str(len(found)) for found in (verdict.lost, verdict.repeated, verdict.disordered))
+    return " ".join(str(len(violations)) for violations in (verdict.lost, verdict.repeated, verdict.disordered))
 
 
 def _print_table(table: dict[str, list[Verdict | None]], faults: list[str]) -> None:

@@ -78,9 +78,9 @@ class Run:
     confirmed: int | None = None
     raised: bool = False
 
-    def at_work(self, moment: int) -> bool:
+    def at_work(self, timestamp: int) -> bool:
         """Whether its handler was running then."""
-        return self.start < moment and (self.end is None or self.end > moment)
+        return self.start < timestamp and (self.end is None or self.end > timestamp)
 
 
 @dataclass(slots=True)
@@ -136,8 +136,8 @@ class History:
     def _publish(self, event: Event) -> None:
         self._asks(event)
         self.needs.update(event.get("needs", {}))
-        for ref, partition, place, delay in event["refs"]:
-            self.tasks.setdefault(ref, Published(ref, event["at"], partition, place, delay))
+        for ref, partition, position, delay in event["refs"]:
+            self.tasks.setdefault(ref, Published(ref, event["at"], partition, position, delay))
 
     def _published(self, event: Event) -> None:
         self._hears(event)
@@ -206,8 +206,8 @@ class History:
         if fault.end - fault.begin <= self.lease * SECOND:
             return "the pause was shorter than a lease"
         frozen = {run.ref for run in self.runs if run.pid == fault.victim and run.at_work(fault.begin)}
-        taken = any(run.ref in frozen and fault.begin < run.start < fault.end for run in self.runs)
-        return None if taken else "nobody took over from the paused process"
+        was_taken_over = any(run.ref in frozen and fault.begin < run.start < fault.end for run in self.runs)
+        return None if was_taken_over else "nobody took over from the paused process"
 
     def _effect_of_outage(self, fault: Fault) -> str | None:
         unanswered = any(
@@ -344,12 +344,12 @@ def _disordered(history: History) -> Iterator[str]:
 
 def _out_of_turn(history: History, runs: list[tuple[Run, Published]], index: int, ahead: str | None) -> str | None:
     run, task = runs[index]
-    later = next((other.ref for other, of in runs[:index] if of.place > task.place), None)
-    if later is not None:
-        return f"again after {later}, which comes after it"
+    successor = next((other.ref for other, of in runs[:index] if of.place > task.place), None)
+    if successor is not None:
+        return f"again after {successor}, which comes after it"
     if ahead is not None:
-        told = [other.asked for other, _ in runs if other.ref == ahead and other.asked is not None]
-        if not told or min(told) > run.start:
+        report_times = [other.asked for other, _ in runs if other.ref == ahead and other.asked is not None]
+        if not report_times or min(report_times) > run.start:
             return f"before the end of {ahead} was stored"
     overlapping = next(
         (other for other, _ in runs[:index] if other.at_work(run.start) and not history.hit(other)), None

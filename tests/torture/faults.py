@@ -39,8 +39,10 @@ def freeze(rig: Rig) -> None:
     rig.seize(victim, lambda: len(rig.scene.look().running[victim.pid]) == rig.threads and not _file_is_locked(rig))
     with rig.fault("freeze", victim):
         begin, starts = time.monotonic(), rig.scene.starts.copy()
-        held = set(rig.scene.running[victim.pid])
-        wait_for(lambda: any(rig.scene.look().starts[task] > starts[task] for task in held), "no worker took over")
+        running_ids = set(rig.scene.running[victim.pid])
+        wait_for(
+            lambda: any(rig.scene.look().starts[task] > starts[task] for task in running_ids), "no worker took over"
+        )
         time.sleep(max(0.0, begin + 1.2 * rig.lease - time.monotonic()))
         victim.resume()
 
@@ -107,13 +109,13 @@ def answers(rig: Rig) -> None:
             proxy.cut()
 
 
-def alarm(what: Alarm, rig: Rig) -> None:
+def alarm(resource: Alarm, rig: Rig) -> None:
     """Raise a resource alarm, during which the server rejects enqueues but serves workers, then clear it."""
     assert rig.place.alarm is not None
     with rig.fault("alarm"):
-        rig.place.alarm(what, True)
+        rig.place.alarm(resource, True)
         time.sleep(rig.lease)
-    rig.place.alarm(what, False)
+    rig.place.alarm(resource, False)
 
 
 def clock(rig: Rig) -> None:

@@ -35,9 +35,9 @@ class Journal:
     def __init__(self, folder: Path, name: str) -> None:
         self._file = os.open(folder / f"{name}.jsonl", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
 
-    def tell(self, what: str, **more: Any) -> None:
+    def tell(self, event_type: str, **fields: Any) -> None:
         """Write down what happens now."""
-        event = {"at": time.monotonic_ns(), "wall": time.time_ns(), "pid": os.getpid(), "what": what, **more}
+        event = {"at": time.monotonic_ns(), "wall": time.time_ns(), "pid": os.getpid(), "what": event_type, **fields}
         os.write(self._file, json.dumps(event).encode() + b"\n")
 
 
@@ -55,9 +55,9 @@ class Reader:
             with path.open("rb") as file:
                 file.seek(self._read.get(path, 0))
                 lines = file.read()
-            whole = lines[: lines.rfind(b"\n") + 1]
-            self._read[path] = self._read.get(path, 0) + len(whole)
-            events += [json.loads(line) for line in whole.splitlines()]
+            complete_lines = lines[: lines.rfind(b"\n") + 1]
+            self._read[path] = self._read.get(path, 0) + len(complete_lines)
+            events += [json.loads(line) for line in complete_lines.splitlines()]
         return events
 
 
@@ -92,26 +92,26 @@ class Scene:
     def look(self) -> Scene:
         """Read on."""
         for event in self._reader.new_events():
-            what, pid = event["what"], event["pid"]
-            if what == "start":
+            event_type, pid = event["what"], event["pid"]
+            if event_type == "start":
                 self.running[pid].add(event["task"])
                 self.starts[event["task"]] += 1
                 self._refs[event["task"]] = event["ref"]
-            elif what == "end":
+            elif event_type == "end":
                 self.running[pid].discard(event["task"])
                 self.done[pid] += 1
                 self.waiting -= 1
                 self._finished.add(self._refs[event["task"]])
                 self.unfinished.discard(self._refs[event["task"]])
-            elif what == "publish":
+            elif event_type == "publish":
                 self.publishing.add(pid)
-            elif what == "published":
+            elif event_type == "published":
                 self.publishing.discard(pid)
                 self.done[pid] += len(event["refs"])
                 self.waiting += len(event["refs"])
                 self.unfinished |= set(event["refs"]) - self._finished
                 if "workflow" in event:
                     self.roots.add(event["workflow"])
-            elif what == "tick":
+            elif event_type == "tick":
                 self.ticks[event["schedule"]] += 1
         return self

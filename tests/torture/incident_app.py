@@ -14,9 +14,9 @@ FOLDER = Path(os.environ["INCIDENT_FOLDER"])
 app = App(queues={name: QueueConfig(max_running=3) for name in os.environ.get("INCIDENT_LIMITED", "").split()})
 
 
-def record(*words: object) -> None:
+def record(*values: object) -> None:
     with (FOLDER / "events").open("a") as events:
-        events.write(" ".join(map(str, words)) + "\n")
+        events.write(" ".join(map(str, values)) + "\n")
 
 
 @app.task(name="hold")

@@ -61,7 +61,7 @@ class Deployment:
         """Return the words of the recorded events of one kind, without the kind."""
         path = self.folder / "events"
         lines = path.read_text().splitlines() if path.exists() else []
-        return [words[1:] for words in map(str.split, lines) if words[:1] == [kind]]
+        return [fields[1:] for fields in map(str.split, lines) if fields[:1] == [kind]]
 
     def close(self) -> None:
         """Kill all workers."""

@@ -72,17 +72,22 @@ def _credit_handler(url: str, journal: Journal) -> Callable[[str], None]:
 
     def credit(ref: str) -> None:
         task = current()
-        told: dict[str, Any] = {"ref": ref, "task": task.task_id, "attempt": task.attempt, "epoch": task.epoch}
-        journal.tell("start", **told)
+        attempt_fields: dict[str, Any] = {
+            "ref": ref,
+            "task": task.task_id,
+            "attempt": task.attempt,
+            "epoch": task.epoch,
+        }
+        journal.tell("start", **attempt_fields)
         time.sleep(WORK)
-        journal.tell("end", **told)  # a task that is killed after its commit never reports an end
+        journal.tell("end", **attempt_fields)  # a task that is killed after its commit never reports an end
         try:
             with database.write() as connection:
                 connection.execute(text("INSERT INTO torture_credits VALUES (:ref)"), {"ref": ref})
                 task.complete(connection)
                 time.sleep(WORK / 4)
         except Exception:
-            journal.tell("raised", **told)
+            journal.tell("raised", **attempt_fields)
             raise
         time.sleep(WORK)
 
@@ -158,9 +163,9 @@ class Findings:
         """Yield the tasks that never finished, the messages that never arrived, and the credits never booked."""
         finished = {event["ref"] for event in self._of["finished"]}
         without_message = {event["ref"] for event in self._of["finished"] if event["message"] != event["ref"]}
-        yield from (f"{one['ref']} never finished" for one in self._of["enqueued"] if one["ref"] not in finished)
+        yield from (f"{event['ref']} never finished" for event in self._of["enqueued"] if event["ref"] not in finished)
         yield from (
-            f"the message of {one['ref']} was lost" for one in self._of["sent"] if one["ref"] in without_message
+            f"the message of {event['ref']} was lost" for event in self._of["sent"] if event["ref"] in without_message
         )
         yield from (f"{ref} was never booked" for ref in self._credits if not self._booked[ref])
 

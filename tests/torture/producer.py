@@ -90,14 +90,14 @@ class Producer:
     def _others(self, number: int) -> None:
         """A plain one, an urgent one, one for later, and one with a key that is published twice."""
         plain = self._app.ref("work.plain", queue="plain")
-        now, urgent, later, keyed = [self._ref() for _ in range(4)]
+        now, urgent, delayed, keyed = [self._ref() for _ in range(4)]
         delay = 0.0 if workloads.NO_DELAYS in workloads.chosen() else 0.2 + number % 5 / 5
         messages = [plain.message(now), plain.using(priority=number % 10).message(urgent)]
-        messages += [plain.using(delay=delay).message(later), plain.using(key=keyed).message(keyed)]
+        messages += [plain.using(delay=delay).message(delayed), plain.using(key=keyed).message(keyed)]
         tasks: list[Planned] = [
             (now, None, 0, 0.0),
             (urgent, None, 0, 0.0),
-            (later, None, 0, delay),
+            (delayed, None, 0, delay),
             (keyed, None, 0, 0.0),
         ]
         self._publish(tasks, messages)

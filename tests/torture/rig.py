@@ -38,17 +38,17 @@ class DidNotHappen(Exception):
 class Member:
     """A process of the run. Its clock is its own."""
 
-    def __init__(self, module: str, folder: Path, number: int, environment: dict[str, str], *words: str) -> None:
+    def __init__(self, module: str, folder: Path, number: int, environment: dict[str, str], *arguments: str) -> None:
         self.clock = folder / f"{module}-{number}.clock"
         clocks.make(self.clock)
         command = [
             sys.executable,
             "-m",
             f"tests.torture.{module}",
-            *words[:1],
+            *arguments[:1],
             str(folder),
             str(self.clock),
-            *words[1:],
+            *arguments[1:],
         ]
         with (folder / f"{module}-{number}.log").open("ab") as log:
             self.process = GuardedProcess(command, str(folder), cwd=ROOT, env=environment, stdout=log, stderr=log)
@@ -68,12 +68,12 @@ class Member:
         self.process.wait()
 
 
-def wait_for(done: Callable[[], object], what: str, timeout: float = TIMEOUT) -> None:
+def wait_for(done: Callable[[], object], description: str, timeout: float = TIMEOUT) -> None:
     """Look until it is so; raises DidNotHappen."""
     end = time.monotonic() + timeout
     while not done():
         if time.monotonic() > end:
-            raise DidNotHappen(what)
+            raise DidNotHappen(description)
         time.sleep(LOOK)
 
 
@@ -121,12 +121,12 @@ class Rig:
         """One more producer."""
         self.producers.append(self._member("producer", self.place.url, self.place.version))
 
-    def _member(self, module: str, *words: str) -> Member:
+    def _member(self, module: str, *arguments: str) -> Member:
         self._count += 1
         credentials = self.place.credentials
         environment = {**os.environ, **({} if credentials is None else {"TASKMQ_CREDENTIALS_FILE": credentials})}
         environment[workloads.VARIABLE] = " ".join([*self.extra, *([] if self.place.delays else [workloads.NO_DELAYS])])
-        return Member(module, self.folder, self._count, environment, *words)
+        return Member(module, self.folder, self._count, environment, *arguments)
 
     # ── looking ──
 

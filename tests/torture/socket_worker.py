@@ -54,7 +54,7 @@ def main(url: str, folder: str, clock: str, _lease: str) -> int:
 
         def _on_message(self, message: Message, sent: float) -> None:
             items = finishes.pop(message.get("ref", 0), None)
-            codes = [answer.get("error", answer).get("code") for answer in message.get("items", [message])]
+            codes = [reply.get("error", reply).get("code") for reply in message.get("items", [message])]
             if items is not None and set(codes) <= {None, *REFUSED}:
                 counted = [code is None for code in codes]
                 journal.tell("settled", thread=message["ref"], items=items, counted=counted)
@@ -62,10 +62,10 @@ def main(url: str, folder: str, clock: str, _lease: str) -> int:
 
     def work(execution: Execution) -> None:
         task = execution.task
-        told = {"ref": task.payload, "task": task.task_id, "attempt": task.attempt, "epoch": task.epoch}
-        journal.tell("start", **told)
+        attempt_fields = {"ref": task.payload, "task": task.task_id, "attempt": task.attempt, "epoch": task.epoch}
+        journal.tell("start", **attempt_fields)
         time.sleep(WORK)
-        journal.tell("end", **told)
+        journal.tell("end", **attempt_fields)
 
     Connection.send = send  # type: ignore[method-assign]
     queues = ("orders", "plain")

@@ -154,8 +154,8 @@ def redis(folder: Path, faults: Sequence[str], **options: str) -> Iterator[Place
         place = Place(server.url(**options), Restart(server.kill, server.start))
         if _behind_proxy(faults):
             proxy = stack.enter_context(closing(Proxy(server.socket)))
-            more = "".join(f"&{name}={value}" for name, value in options.items())
-            place.lead_through(proxy, f"redis://127.0.0.1:{proxy.port}/0?prefix=taskmq:{more}")
+            query = "".join(f"&{name}={value}" for name, value in options.items())
+            place.lead_through(proxy, f"redis://127.0.0.1:{proxy.port}/0?prefix=taskmq:{query}")
         if "failover" in faults:
             place.promote = stack.enter_context(followers.redis_server(server, port, proxy, *KEEPING))
         yield place
@@ -182,23 +182,25 @@ def redis_cluster(folder: Path, faults: Sequence[str]) -> Iterator[Place]:
 @contextmanager
 def behind_server(folder: Path, faults: Sequence[str], worker: str = "worker", version: str = "") -> Iterator[Place]:
     """``taskmq server`` on a file."""
-    home, port = folder / "server", free_port()
-    home.mkdir()
-    url, credentials = f"http://127.0.0.1:{port}", str(home / "credentials.json")
-    environment = {**os.environ, "TASKMQ_DATABASE_URL": f"sqlite:///{home}/server.db"}
+    server_folder, port = folder / "server", free_port()
+    server_folder.mkdir()
+    url, credentials = f"http://127.0.0.1:{port}", str(server_folder / "credentials.json")
+    environment = {**os.environ, "TASKMQ_DATABASE_URL": f"sqlite:///{server_folder}/server.db"}
     scope = ("--application", "a", "--namespace", "n", "--environment", "e", "--queue", "orders", "--worker-access")
-    for words in (("migrate", "up"), ("admin", "bootstrap", *scope, "--output", credentials)):
-        subprocess.run([sys.executable, "-m", "taskmq", *words], env=environment, check=True, capture_output=True)
+    for arguments in (("migrate", "up"), ("admin", "bootstrap", *scope, "--output", credentials)):
+        subprocess.run([sys.executable, "-m", "taskmq", *arguments], env=environment, check=True, capture_output=True)
     command = [sys.executable, "-m", "taskmq", "server", "--http-addr", url.removeprefix("http://")]
     processes: list[GuardedProcess] = []
 
     def start() -> None:
-        with (home / "log").open("ab") as log:
-            processes.append(GuardedProcess(command, str(home), env=environment, stdout=subprocess.PIPE, stderr=log))
-        told = processes[-1].stdout
-        assert told is not None
-        with told:
-            assert told.readline().startswith(b"listening="), f"no server: see {home}/log"
+        with (server_folder / "log").open("ab") as log:
+            processes.append(
+                GuardedProcess(command, str(server_folder), env=environment, stdout=subprocess.PIPE, stderr=log)
+            )
+        stdout = processes[-1].stdout
+        assert stdout is not None
+        with stdout:
+            assert stdout.readline().startswith(b"listening="), f"no server: see {server_folder}/log"
 
     def kill() -> None:
         processes[-1].kill()

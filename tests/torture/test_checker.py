@@ -21,14 +21,14 @@ class Story:
         self.events: list[Event] = []
         self.seconds = 0
 
-    def tell(self, pid: int, what: str, **more: Any) -> None:
+    def tell(self, pid: int, event_type: str, **fields: Any) -> None:
         self.seconds += 1
         at = self.seconds * 10**9
-        self.events.append({"at": at, "wall": at, "pid": pid, "what": what, "thread": 1, **more})
+        self.events.append({"at": at, "wall": at, "pid": pid, "what": event_type, "thread": 1, **fields})
 
     def publish(self, *refs: str, partition: str | None = None, delay: float = 0.0, answered: bool = True) -> None:
         """Published by P in one batch."""
-        self.tell(P, "publish", refs=[(ref, partition, place, delay) for place, ref in enumerate(refs)])
+        self.tell(P, "publish", refs=[(ref, partition, position, delay) for position, ref in enumerate(refs)])
         if answered:
             self.tell(P, "published", refs=refs)
 

@@ -65,10 +65,15 @@ def main(url: str, folder: str, clock: str, lease: str) -> int:
 
     def work(ref: str, *results: Any) -> None:
         task = current()
-        told: dict[str, Any] = {"ref": ref, "task": task.task_id, "attempt": task.attempt, "epoch": task.epoch}
-        journal.tell("start", **told)
+        attempt_fields: dict[str, Any] = {
+            "ref": ref,
+            "task": task.task_id,
+            "attempt": task.attempt,
+            "epoch": task.epoch,
+        }
+        journal.tell("start", **attempt_fields)
         time.sleep(WORK)
-        journal.tell("end", **told)
+        journal.tell("end", **attempt_fields)
 
     def fail(ref: str) -> None:
         work(ref)

@@ -68,7 +68,9 @@ def build_workflow(app: App, name: str, number: int) -> Workflow:
     needs = {"left": [], "right": [], "right.child": ["right"], "final": parts if fails else ["merge"]}
     if not fails:
         needs["merge"] = parts
-    return Workflow(final, {f"{name}.{ref}": [f"{name}.{one}" for one in before] for ref, before in needs.items()})
+    return Workflow(
+        final, {f"{name}.{ref}": [f"{name}.{dependency}" for dependency in before] for ref, before in needs.items()}
+    )
 
 
 def add_schedules(app: App) -> None:
