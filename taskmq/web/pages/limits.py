@@ -54,8 +54,7 @@ def _status(info: LimitInfo, context: PageContext) -> Status:
         return Status("Paused", "warn")
     if info.paused_until is not None:
         return Status(f"Paused until {clock(info.paused_until, context.zone, context.now)}", "warn")
-    is_reached = any(not backlog.is_open for backlog in info.backlogs)
-    return Status("Reached", "warn") if is_reached else Status("Open")
+    return Status("Reached", "warn") if info.parked else Status("Open")
 
 
 def _sample_terms(context: PageContext, infos: Sequence[LimitInfo]) -> dict[str, str]:
