@@ -258,6 +258,8 @@ class LimitedKey(Generic[L]):
 
     def park(self, handler: L, limit: Limit, priority: int = 0) -> ParkedCounters:
         """Count a newly parked task and return its list."""
+        if self.paused_until <= self.now and not self.parked_lists:
+            self.paused_until = 0  # no list has waited for this pause
         if need := self._need(handler, limit, priority):
             self.spending.reserve(need, self.now).is_stale = True
         parked_list = self.parked_lists.setdefault((handler, list_limit(limit)), ParkedCounters(seen=self.now))

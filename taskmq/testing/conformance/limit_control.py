@@ -44,6 +44,16 @@ def pause_of_an_idle_key_ends_by_itself(kit: Kit) -> None:
 
 
 @needs("budgets")
+def past_pause_does_not_open_a_later_backlog(kit: Kit) -> None:
+    """A pause that has ended has no effect, whether or not maintenance has deleted it (§8)."""
+    _controls(kit).pause_limit("k", SECOND)
+    kit.advance(2)
+    occupy(kit, Limit("k", rate="1/m"))
+    kit.publish("T1", limit=Limit("k", rate="1/m"))
+    assert [backlog.is_open for backlog in _controls(kit).busy_limits()[0].backlogs] == [False]
+
+
+@needs("budgets")
 def busy_keys_are_listed_in_pages(kit: Kit) -> None:
     """Each page continues behind the last key of the previous one, and omits idle keys (§8)."""
     kit.publish("idle", limit=Limit("k0", rate="1/h"))

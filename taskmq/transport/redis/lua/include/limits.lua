@@ -455,6 +455,7 @@ end
 -- Park a task. `member` and `score` are its entry in the ready list, and name and weight are those of its partition.
 function limits.park(queue, member, score, numbers, texts, name, weight)
   local limit_state, n, need = demand(queue, member, numbers, texts)
+  if limit_state.paused_until <= now and not next(limit_state.lines) then limit_state.paused_until = 0 end
   if need then limits.budget.reserve(limit_state.spending, need).is_stale = true end
   local list_name = parked_list_name(queue.name, spec_in(member), n)
   local parked_list = limit_state.lines[list_name] or new_parked_list(texts.limit, queue.name, spec_in(member), n)
