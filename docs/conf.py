@@ -26,6 +26,9 @@ myst_heading_anchors = 4  # links to headings, as on the pages of a repository
 autodoc_typehints = "description"
 autodoc_typehints_description_target = "documented"
 autodoc_member_order = "bysource"
+# These members were released without an underscore, so they keep working, but only taskmq itself needs them.
+_INTERNAL_MEMBERS = (Path(__file__).parent / "api/internal-members.txt").read_text().split()
+autodoc_default_options = {"exclude-members": ",".join(_INTERNAL_MEMBERS)}
 
 
 ENTRY = re.compile(r"(``\w+``(?:(?:, | and )``\w+``)*)\s+(.*)")

@@ -1,4 +1,4 @@
-"""Declare and validate the options of handlers and tasks. See defaults.md for their ranges."""
+"""Declare and validate the options of handlers and tasks. See settings.md for their ranges."""
 
 from __future__ import annotations
 

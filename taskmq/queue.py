@@ -1,6 +1,6 @@
 """Settings for queues, partitions, limits and rates.
 
-See ``defaults.md`` for ranges and defaults. Each object is validated on construction, so an invalid value raises where
+See ``settings.md`` for ranges and defaults. Each object is validated on construction, so an invalid value raises where
 it is written and not later during an enqueue.
 """
 

@@ -74,12 +74,14 @@ class Context(LongTaskMethods):
 
     @property
     def cancelled(self) -> bool:
-        """Return whether the handler should stop: after a cancel, a timeout, or the grace period of a shutdown.
+        """Whether the handler should stop.
 
-        A handler that reads True and then returns has not succeeded: the attempt counts as cancelled, timed out or
-        interrupted, and the return value is discarded (see ``keep_result``).
-        Check this in long loops: threads cannot be stopped.
-        The pool ``processes`` kills the handler 0.2 seconds after setting it.
+        This becomes True when the task is cancelled, when its timeout passes, or when the grace period of a shutdown
+        ends. Check it in long loops, because Python cannot interrupt a thread. In the pool ``processes``, the handler's
+        process is killed 0.2 seconds later.
+
+        If the handler reads True and then returns, its return value is discarded, and the attempt does not succeed.
+        If the handler has finished its work anyway, call ``keep_result`` before returning.
         """
         if self._cancelled:
             self._cancel_seen = True

@@ -55,7 +55,7 @@ from taskmq.policy.order import Key, is_aging
 from taskmq.policy.partition_fairness import after_turn
 
 CATCH_UP = 10.0
-"""The maximum number of turns that a queue may catch up on the leader of its priority level (defaults.md)."""
+"""The maximum number of turns that a queue may catch up on the leader of its priority level (settings.md)."""
 
 MAX_BATCH_FOLLOWERS = 1000
 """The maximum number of followers that ``take_batches`` adds to one claim."""

@@ -1,4 +1,4 @@
-"""Keep the records of aborted tasks until a worker has reported them to its ``aborted`` hooks (cleanup.md).
+"""Keep the records of aborted tasks until a worker has reported them to its ``aborted`` hooks (retries.md).
 
 A task is aborted if the store finishes it instead of a handler: it was cancelled, it expired, or its last lease was
 lost. An app with such a hook tags its tasks. When a store aborts a tagged task, it moves the record's deletion time to

@@ -43,7 +43,7 @@ from taskmq.transport.inspection import (
 from taskmq.transport.markers import marked_by
 
 PUBLISH_BATCH = 1000
-"""Maximum number of messages in one ``publish`` call (defaults.md)."""
+"""Maximum number of messages in one ``publish`` call (settings.md)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,4 +1,4 @@
-"""Check the examples and tables in docs/operators.md and docs/doctor.md."""
+"""Check the examples and tables in docs/operators.md and docs/troubleshooting.md."""
 
 from __future__ import annotations
 
@@ -9,7 +9,9 @@ from taskmq._diagnostics.doctor import checks
 from taskmq.cli import errors, main
 from tests.cli.test_doctor import FAULTS
 
-PAGE = "".join((Path(__file__).parents[2] / "docs" / name).read_text() for name in ("operators.md", "doctor.md"))
+PAGE = "".join(
+    (Path(__file__).parents[2] / "docs" / name).read_text() for name in ("operators.md", "troubleshooting.md")
+)
 
 
 def section(title: str) -> str:

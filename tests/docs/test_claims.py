@@ -187,9 +187,9 @@ def test_scope_and_lifetime_of_keys(sandbox, record) -> None:
     assert not keyed.enqueue().duplicate
 
 
-@says("debounce.md", "but at most `max_wait` after the first call")
-@says("debounce.md", "Without `max_wait`, calls that keep arriving postpone the task indefinitely.")
-@says("debounce.md", "So the last call is never dropped")
+@says("deduplication.md", "but at most `max_wait` after the first call")
+@says("deduplication.md", "Without `max_wait`, calls that keep arriving postpone the task indefinitely.")
+@says("deduplication.md", "So the last call is never dropped")
 @pytest.mark.parametrize(("max_wait", "expected"), [(None, [19]), ("1m", [14, 19])])
 def test_debounced_calls_that_keep_arriving(sandbox, record, calls, max_wait, expected) -> None:
     for version in range(20):

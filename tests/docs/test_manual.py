@@ -30,6 +30,7 @@ from taskmq.transport.redis.keys import ALONE, NAMED_STRUCTURES
 from taskmq.transport.sql.schema.tables import metadata
 
 ROOT = Path(__file__).parents[2]
+INTERNAL_MEMBERS = (ROOT / "docs/api/internal-members.txt").read_text().split()
 
 
 def page_text(name: str) -> str:
@@ -78,7 +79,13 @@ def test_the_reference_has_every_name(site: Path) -> None:
     same_as_task = {"taskmq.task.BoundTask", "taskmq.task.AsyncTask", "taskmq.task.Ref", "taskmq.batch.BatchTask"}
     expected = {f"{owner}.{name}" for owner, name in methods if owner in documented - same_as_task}
     assert "taskmq.Task.enqueue" in expected
-    assert sorted(expected - documented) == []
+    assert [name for name in sorted(expected - documented) if name.rpartition(".")[2] not in INTERNAL_MEMBERS] == []
+
+
+@pytest.mark.xdist_group("site")
+def test_the_reference_omits_internal_members(site: Path) -> None:
+    pages = "".join(page.read_text() for page in (site / "api").glob("*.html"))
+    assert [name for name in INTERNAL_MEMBERS if f'.{name}"' in pages] == []
 
 
 @pytest.mark.xdist_group("site")
@@ -88,7 +95,8 @@ def test_the_reference_has_every_command_and_setting(site: Path) -> None:
     paths = set(re.findall(r"^command (taskmq(?: [a-z-]+)*?)(?::| -|$)", surface, re.MULTILINE))
     assert "taskmq task run" in paths
     assert sorted(path for path in paths if f"Usage: {path} " not in commands) == []
-    assert sorted(re.findall(r"^\| `(\w+)` \|", page_text("settings"), re.MULTILINE)) == sorted(SETTINGS)
+    settings_tables = page_text("settings").partition("## Queue settings")[0]
+    assert sorted(re.findall(r"^\| `(\w+)` \|", settings_tables, re.MULTILINE)) == sorted(SETTINGS)
 
 
 @pytest.mark.xdist_group("site")
@@ -197,10 +205,11 @@ def test_the_django_settings_of_the_page_work(tmp_path: Path) -> None:
         django.conf.settings.configure(INSTALLED_APPS=INSTALLED_APPS[1:], TASKS=TASKS, DATABASES=databases)
         django.setup()
         from taskmq import Retry
+        from taskmq.django import get_app
         if django.VERSION >= (6,):
-            from django.tasks import default_task_backend, task
+            from django.tasks import task
         else:
-            from django_tasks import default_task_backend, task
+            from django_tasks import task
         """
     run_as_shop(tmp_path, settings, setup, tasks, "assert send_receipt.enqueue(7).id == send_receipt.enqueue(7).id")
 
@@ -228,7 +237,7 @@ def test_the_tutorial_works(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setenv("TASKMQ_URL", f"sqlite:///{tmp_path}/taskmq.db?synchronous=off")
     commands = re.findall(
-        r"^    taskmq ((?:dead|schedule|workflow) .+?)(?: +#.*)?$", page_text("tutorial"), re.MULTILINE
+        r"^    taskmq ((?:task|schedule|workflow) .+?)(?: +#.*)?$", page_text("tutorial"), re.MULTILINE
     )
     orders = re.findall(r"curl -X POST 'http://127.0.0.1:8000(.+)'", page_text("tutorial"))
     assert (len(commands), len(orders)) == (6, 2)
@@ -258,7 +267,7 @@ def test_the_tutorial_works(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
     (fixed,) = re.findall(r"Add the price, `(.+?)`", page_text("tutorial"))
     shop = load(re.sub("^PRICES = .+$", fixed, first + second, flags=re.MULTILINE))
     with shop.tasks as app, app.worker():
-        say(commands[2])
+        say(commands[2], coffee)
         assert app.handle(coffee).result(timeout=20) == "order 8: 5 EUR"
         assert "shop.close_the_day" in say(commands[3])
         closed = say(commands[4]).split()

@@ -24,7 +24,7 @@ MAX_MAINTENANCE_LAG = 10 * SECOND
 """How long maintenance may be overdue before it is reported. A live worker runs it once a second."""
 DEAD_LETTERS = 100
 MIN_SAFE_LEASE = 5.0
-"""The shortest lease, in seconds, that survives a brief pause of the process or the store (defaults.md)."""
+"""The shortest lease, in seconds, that survives a brief pause of the process or the store (settings.md)."""
 MAX_NAMES = 5
 """The maximum number of names in one finding."""
 _SERVER_NAMESPACE = re.compile("[0-9a-f]{32}")

@@ -17,7 +17,7 @@ def reserve_waits_for_the_due_time(kit: Kit) -> None:
 
 
 def reserve_takes_a_time_in_the_past_for_now(kit: Kit) -> None:
-    """A start time in the past means now (defaults.md)."""
+    """A start time in the past means now (settings.md)."""
     kit.publish("A", run_after=Moment(kit.now - 3600 * SECOND, relative=False))
     info = kit.info("A")
     assert (info.state, info.available_at) == (TaskState.QUEUED, kit.now)

@@ -117,7 +117,7 @@ def extend_answers_each_lease(kit: Kit) -> None:
 
 
 def reserve_uses_the_lease_of_the_queue(kit: Kit) -> None:
-    """A queue's lease duration overrides the worker's (defaults.md; base.py, Reserve)."""
+    """A queue's lease duration overrides the worker's (settings.md; base.py, Reserve)."""
     kit.configure("short", lease=5)
     kit.publish("A", queue="short")
     kit.publish("B", queue="long")

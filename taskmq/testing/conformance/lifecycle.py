@@ -105,7 +105,7 @@ def wait_is_ended_by_what_becomes_claimable(kit: Kit) -> None:
 
 
 def wait_is_ended_by_what_falls_due_meanwhile(kit: Kit) -> None:
-    """``wait`` returns when a delayed task that was enqueued during the wait becomes due (defaults.md)."""
+    """``wait`` returns when a delayed task that was enqueued during the wait becomes due (settings.md)."""
 
     def publish_and_pass_time() -> None:
         kit.publish("later", delay=0.05)

@@ -32,7 +32,7 @@ def publish_of_nothing_is_harmless(kit: Kit) -> None:
 
 
 def publish_takes_a_full_batch_in_order(kit: Kit) -> None:
-    """A batch of the maximum size is stored in order (defaults.md, §4)."""
+    """A batch of the maximum size is stored in order (settings.md, §4)."""
     task_names = names("T", PUBLISH_BATCH)
     kit.publish(*task_names)
     assert kit.claim(PUBLISH_BATCH) == task_names
@@ -140,7 +140,7 @@ def publish_resolves_times_by_the_store_clock(kit: Kit) -> None:
 
 
 def publish_keeps_large_arguments(kit: Kit) -> None:
-    """Arguments of 900 KiB come back whole (defaults.md)."""
+    """Arguments of 900 KiB come back whole (settings.md)."""
     text = "ż" * (450 * 1024)
     kit.publish("A", args=[text])
     kit.claim()

@@ -1,4 +1,4 @@
-"""Results and how long they are kept (§2, defaults.md)."""
+"""Results and how long they are kept (§2, settings.md)."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def ack_without_a_result_stores_none(kit: Kit) -> None:
 
 
 def ack_keeps_large_results(kit: Kit) -> None:
-    """A result of 900 KiB comes back whole (defaults.md)."""
+    """A result of 900 KiB comes back whole (settings.md)."""
     text = "ż" * (450 * 1024)
     kit.publish("A")
     kit.claim()
@@ -48,7 +48,7 @@ def ack_keeps_large_results(kit: Kit) -> None:
 
 
 def ack_keeps_the_record_for_a_day(kit: Kit) -> None:
-    """Record and result of a success are kept for one day by default (defaults.md)."""
+    """Record and result of a success are kept for one day by default (settings.md)."""
     _finish(kit, "A")
     assert kit.info("A").delete_at == kit.now + us(DAY)
     kit.advance(DAY - 1)
@@ -60,7 +60,7 @@ def ack_keeps_the_record_for_a_day(kit: Kit) -> None:
 
 
 def failures_are_kept_for_a_week(kit: Kit) -> None:
-    """Dead, cancelled and expired tasks are kept for seven days by default (defaults.md)."""
+    """Dead, cancelled and expired tasks are kept for seven days by default (settings.md)."""
     kit.publish("dead", "cancelled")
     kit.publish("expired", expires=0.5)
     kit.claim()
@@ -77,7 +77,7 @@ def failures_are_kept_for_a_week(kit: Kit) -> None:
 
 
 def retention_of_the_task_overrides_the_default(kit: Kit) -> None:
-    """A task's own retention period applies, whatever its outcome (defaults.md)."""
+    """A task's own retention period applies, whatever its outcome (settings.md)."""
     _finish(kit, "A", retention=60)
     kit.publish("B", retention=60)
     kit.claim()
@@ -91,7 +91,7 @@ def retention_of_the_task_overrides_the_default(kit: Kit) -> None:
 
 
 def retention_of_zero_keeps_nothing(kit: Kit) -> None:
-    """With a retention of 0, the record is deleted when the task finishes (defaults.md)."""
+    """With a retention of 0, the record is deleted when the task finishes (settings.md)."""
     _finish(kit, "A", retention=0)
     assert kit.look("A") is None
     assert kit.find() == []

@@ -19,7 +19,7 @@ from taskmq.transport.sql.statements.fragments import NEVER
 HAS_WORK = -1
 """The result of a poll that found work."""
 MIN_WATCH_INTERVAL, MAX_WATCH_INTERVAL = 0.010, 0.250
-"""The first and the longest interval, in seconds, between polls of an awaited task (defaults.md)."""
+"""The first and the longest interval, in seconds, between polls of an awaited task (settings.md)."""
 CLAIM_VALIDITY = 0.1
 """Seconds for which a claim that emptied its queues replaces the first poll of a wait."""
 
