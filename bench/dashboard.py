@@ -34,7 +34,7 @@ class Timed:
     def __init__(self, store: Any) -> None:
         self._store = store
         self._lock = Lock()
-        self.busy = 0.0
+        self.busy = self.longest = 0.0
 
     def __getattr__(self, name: str) -> Any:
         attribute = getattr(self._store, name)
@@ -46,8 +46,9 @@ class Timed:
             try:
                 return attribute(*args, **kwargs)
             finally:
+                elapsed = time.perf_counter() - began
                 with self._lock:
-                    self.busy += time.perf_counter() - began
+                    self.busy, self.longest = self.busy + elapsed, max(self.longest, elapsed)
 
         return timed
 

@@ -18,6 +18,7 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
+from taskmq._utils.ids import STEP_ID_PART, is_step
 from taskmq._utils.redaction import HIDE, redacted_call
 from taskmq._utils.urls import mask_secrets
 from taskmq._utils.validation import check_id, check_key, short
@@ -177,6 +178,8 @@ def full_id(store: Inspect, text: str) -> str:
     if len(matches) > 1:
         listed = ", ".join(f"{task.id} ({task.handler})" for task in list(matches.values())[:MAX_CANDIDATES])
         suffix = " and more" if len(matches) > MAX_CANDIDATES else ""
+        if all(map(is_step, matches)):
+            suffix += f". Steps end with their numbers, so pass the last {STEP_ID_PART} digits"
         raise InvalidArgument(f"the id {part} is ambiguous; use one of {listed}{suffix}")
     return next(iter(matches))
 

@@ -386,7 +386,7 @@ def check_deletable(store: Store, queue: str) -> None:
         if (user := guard.user_of(task)) is not None:
             fix = f"wait until it has finished, or taskmq workflow cancel {user.id}"
             if user.state is TaskState.FAILED:
-                fix = f"it has failed, so taskmq workflow retry {user.id}, or delete it: taskmq dead purge {user.id}"
+                fix = f"it has failed, so taskmq workflow retry {user.id}, or delete it: taskmq failed delete {user.id}"
             raise InvalidArgument(f"queue {queue!r} has step {task.id}, which workflow {user.id} still needs: {fix}")
 
 

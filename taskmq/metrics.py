@@ -1,4 +1,4 @@
-"""Prometheus metrics for workers, publishers and stores.
+"""Prometheus metrics for workers, producers and stores.
 
 To export a worker's metrics from your own process::
 
@@ -18,6 +18,7 @@ from itertools import accumulate
 from typing import TYPE_CHECKING
 
 from taskmq import __version__
+from taskmq._diagnostics.wait_counts import longest_waits
 from taskmq._utils.extras import how_to_install
 from taskmq.errors import ConfigError
 from taskmq.message import Message
@@ -64,6 +65,7 @@ def of_store(
     ``limits`` is a result of ``app.limits()``. Without it, the waits and the demand omit tasks that wait for a limit.
     ``waits`` has the number of waiting tasks by queue and reason.
     """
+    limits = list(limits)
     backlogs: dict[str, list[Backlog]] = {}
     for backlog in (backlog for info in limits for backlog in info.backlogs):
         backlogs.setdefault(backlog.queue, []).append(backlog)
@@ -74,11 +76,8 @@ def of_store(
     for queue in queues:
         for state in STATES:
             tasks.add_metric((queue.name, state), queue.counts[state])
-        ages = dict(queue.oldest)
-        for backlog in backlogs.get(queue.name, ()):
-            ages[backlog.priority] = max(ages.get(backlog.priority, 0), at - backlog.since)
         demand.add_metric((queue.name,), _demand(queue, backlogs.get(queue.name, ())))
-        for priority, age in ages.items():
+        for priority, age in longest_waits(queue, limits, at).items():
             oldest.add_metric((queue.name, str(priority)), age / 1e6)
         paused.add_metric((queue.name,), queue.config.paused)
     findings_gauge = GaugeMetricFamily("taskmq_findings", "findings of taskmq doctor", labels=("check", "level"))
@@ -105,7 +104,7 @@ def _demand(queue: QueueStats, backlogs: Sequence[Backlog]) -> int:
 
 def count_published(app: App, registry: CollectorRegistry = REGISTRY) -> None:
     """Count the tasks that this process enqueues through ``app``, as ``taskmq_published_total``."""
-    published = Counter("taskmq_published_total", "published tasks", ("queue", "handler"), registry=registry)
+    published = Counter("taskmq_published_total", "enqueued tasks", ("queue", "handler"), registry=registry)
 
     @contextmanager
     def count(messages: Sequence[Message]) -> Iterator[Mapping[str, str]]:

@@ -79,7 +79,7 @@ class Rate:
         return self.per_us - self.is_window
 
     def __str__(self) -> str:
-        burst = "" if self.burst is None else f", {self.burst} at once"
+        burst = {None: "", 1: ", evenly spaced"}.get(self.burst, f", in bursts of up to {self.burst}")
         return f"{self.count} in {self.per:g} s{burst}"
 
     @property
@@ -149,7 +149,9 @@ class QueueConfig:
     paused: bool = False
     on_dead: OnDead = field(
         default="continue",
-        metadata=_setting_labels("On dead task", "What an ordered partition does after a dead task: continue or hold."),
+        metadata=_setting_labels(
+            "On a failed task", "What an ordered partition does after a failed task: continue or hold."
+        ),
     )
     lease: Duration | None = field(
         default=None, metadata=_setting_labels("Lease", "Lease duration, e.g. 30s.", unset="the app's setting")

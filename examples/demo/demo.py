@@ -57,7 +57,7 @@ def run(app: App, out: Path) -> None:
     workers = start_workers(out, environment)
     try:
         wait_until(lambda: len(app.store.workers()) == len(workers), workers, out)
-        publish(environment)
+        enqueue(environment)
         wait_until(lambda: all(task.state.terminal for task in app.tasks(queue="shop")), workers, out)
     finally:
         for process in workers.values():
@@ -81,7 +81,7 @@ def start_workers(out: Path, environment: dict[str, str]) -> dict[str, subproces
         }
 
 
-def publish(environment: dict[str, str]) -> None:
+def enqueue(environment: dict[str, str]) -> None:
     """Two producers at once; and when the queue is full of photos, the alert."""
     command = [sys.executable, "-m", "examples.demo.shop"]
     producers = [subprocess.Popen([*command, what], cwd=ROOT, env=environment) for what in ("photos", "orders")]
@@ -111,7 +111,7 @@ def print_next(out: Path, story: Story) -> None:
     file = (out / "shop.db").resolve()
     url = f"--url sqlite:///{(os.path.relpath(file) if file.drive == Path.cwd().drive else file)}"
     print("What to try next:")
-    for words in ("web", "status", "dead list", f"task show {story.dead[0]}" if story.dead else "task list"):
+    for words in ("web", "status", "failed list", f"task show {story.dead[0]}" if story.dead else "task list"):
         print(f"  {taskmq} {words} {url}")
 
 

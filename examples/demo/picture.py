@@ -72,7 +72,7 @@ class Picture:
             self._line(x, LANES_TOP, x, self._bottom, GRID)
             self._text(x, self._bottom + 20, f"{number * step:g}", anchor="middle", color=SOFT)
         middle = (LEFT + RIGHT) / 2
-        self._text(middle, self._bottom + 42, "seconds since the first task was published", anchor="middle", color=SOFT)
+        self._text(middle, self._bottom + 42, "seconds since the first task was enqueued", anchor="middle", color=SOFT)
 
     def lanes(self) -> None:
         """A line between the lanes, and their names."""
@@ -110,17 +110,17 @@ class Picture:
         self._line(LEFT, self._bottom, RIGHT, self._bottom, SOFT)
 
     def alert(self) -> None:
-        """When the alert was published, how soon it started, and what it overtook."""
+        """When the alert was enqueued, how soon it started, and what it overtook."""
         story, color = self._story, COLORS["alert"]
-        x = self._across(story.alert_published)
+        x = self._across(story.alert_enqueued)
         self._line(x, 108, x, self._bottom, color, 'stroke-width="2" stroke-dasharray="6 4"')
         anchor, side = ("start", 8) if x < (LEFT + RIGHT) / 2 else ("end", -8)
-        self._text(x + side, 104, "alert published", anchor=anchor, color=color)
+        self._text(x + side, 104, "alert enqueued", anchor=anchor, color=color)
         words = f"started {1000 * story.alert_wait:.0f} ms later, while {story.overtaken} photos were waiting"
         self._text(x + side, 122, words, anchor=anchor, color=color)
 
     def retries(self) -> None:
-        """The pauses between the tries of the card, and its end as a dead letter."""
+        """The pauses between the tries of the card, and its end as a failed task."""
         tries = self._story.of("charge")
         for earlier, later in pairwise(tries):
             ends = (self._across(earlier.end), self._middle(earlier), self._across(later.begin), self._middle(later))
@@ -128,7 +128,7 @@ class Picture:
         last = tries[-1]
         x, y = (self._across(last.begin) + self._across(last.end)) / 2, self._lanes_end + 24
         self._line(x, self._middle(last) + LANE / 2 - 6, x, y - 12, COLORS["charge"], 'stroke-width="2"')
-        self._text(min(x, RIGHT - 110), y + 4, "✗ dead letter after 3 tries", anchor="middle", color=COLORS["charge"])
+        self._text(min(x, RIGHT - 110), y + 4, "✗ failed after 3 attempts", anchor="middle", color=COLORS["charge"])
 
     def _middle(self, bar: Bar) -> float:
         return LANES_TOP + LANE * (bar.lane + 0.5)

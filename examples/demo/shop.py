@@ -1,8 +1,8 @@
 """A small shop, as a user of taskmq writes it.
 
-    python -m examples.demo.shop photos      # publish: thumbnails of many photos
-    python -m examples.demo.shop orders      # publish: the steps of two orders, and a card to be charged
-    python -m examples.demo.shop freezer     # publish: an alert
+    python -m examples.demo.shop photos      # enqueue: thumbnails of many photos
+    python -m examples.demo.shop orders      # enqueue: the steps of two orders, and a card to be charged
+    python -m examples.demo.shop freezer     # enqueue: an alert
     taskmq worker examples.demo.shop:app     # work
 
 Each of them in a process of its own, as many as you like; ``TASKMQ_URL`` tells all of them where the tasks are.

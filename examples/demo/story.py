@@ -35,11 +35,11 @@ class Bar:
 
 @dataclass(frozen=True)
 class Story:
-    """The facts, in seconds since the first publish. ``lanes`` are the workers' slots."""
+    """The facts, in seconds since the first enqueue. ``lanes`` are the workers' slots."""
 
     lanes: list[str]
     bars: list[Bar]
-    published: Mapping[str, float]
+    enqueued: Mapping[str, float]
     dead: list[str]
     succeeded: int
 
@@ -56,22 +56,22 @@ class Story:
         return self.of("alert")[0]
 
     @cached_property
-    def alert_published(self) -> float:
-        return self.published[self.alert.task]
+    def alert_enqueued(self) -> float:
+        return self.enqueued[self.alert.task]
 
     @cached_property
     def alert_wait(self) -> float:
-        return self.alert.begin - self.alert_published
+        return self.alert.begin - self.alert_enqueued
 
     @cached_property
     def overtaken(self) -> int:
-        """Photos that were waiting when the alert was published."""
-        return self.waiting(self.alert_published)
+        """Photos that were waiting when the alert was enqueued."""
+        return self.waiting(self.alert_enqueued)
 
     def waiting(self, at: float) -> int:
-        """Photos that were published and not started at this moment."""
+        """Photos that were enqueued and not started at this moment."""
         begins = {bar.task: bar.begin for bar in self.of("photo")}
-        return sum(self.published[task] <= at < begin for task, begin in begins.items())
+        return sum(self.enqueued[task] <= at < begin for task, begin in begins.items())
 
     def steps(self, order: str) -> list[Bar]:
         """The executions of one order's steps."""
@@ -82,15 +82,15 @@ class Story:
         photos, charges = self.of("photo"), self.of("charge")
         passed = self.waiting(self.alert.begin)
         tries = ", ".join(f"{bar.begin:.1f}" for bar in charges)
-        yield f"flood     {len(photos)} photos were published at once and kept all {len(self.lanes)} slots busy"
+        yield f"flood     {len(photos)} photos were enqueued at once and kept all {len(self.lanes)} slots busy"
         yield "ordered   the steps of orders A and B came behind them, yet did not wait for them all:"
         for order in ("A", "B"):
             names = " → ".join(bar.label.split()[1] for bar in self.steps(order))
             yield f"            order {order}: {names}, one at a time"
-        yield f"urgent    the alert started {1000 * self.alert_wait:.0f} ms after it was published;"
+        yield f"urgent    the alert started {1000 * self.alert_wait:.0f} ms after it was enqueued;"
         yield f"            {self.overtaken} photos were waiting then, and {passed} of them started after it"
-        yield f"failing   the card was tried {len(charges)} times, at {tries} s, and is now a dead letter"
-        yield f"in all    {self.succeeded} tasks succeeded, {len(self.dead)} is dead, in {self.end:.1f} s"
+        yield f"failing   the card was tried {len(charges)} times, at {tries} s, and is now a failed task"
+        yield f"in all    {self.succeeded} tasks succeeded, {len(self.dead)} failed, in {self.end:.1f} s"
         yield from (f"FAULT     {fault}" for fault in self.faults)
 
     @cached_property
@@ -127,7 +127,7 @@ def read_story(app: App, records: Mapping[str, Path], slots: int) -> Story:
     return Story(
         lanes=[f"worker {name}, slot {slot}" for name in records for slot in range(1, slots + 1)],
         bars=sorted(_bars(lines, tasks, places, began), key=lambda bar: bar.begin),
-        published={task.id: (task.created_at - began) / SECOND for task in tasks.values()},
+        enqueued={task.id: (task.created_at - began) / SECOND for task in tasks.values()},
         dead=[task.id for task in app.dead_letters("shop").list()],
         succeeded=sum(task.state is TaskState.SUCCEEDED for task in tasks.values()),
     )

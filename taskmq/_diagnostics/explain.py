@@ -87,8 +87,10 @@ def describe_queue(queue: QueueStats, workers: Sequence[WorkerInfo]) -> str:
         return f"no worker subscribes to queue {queue.name}"
     free = sum(max(0, worker.concurrency - worker.running) for worker in subscribed)
     if not free:
-        return f"all slots of its workers are busy: {sum(worker.concurrency for worker in subscribed)}"
-    return f"free slots of its workers: {free}"
+        return (
+            f"its workers are busy in all of their {counted(sum(worker.concurrency for worker in subscribed), 'slot')}"
+        )
+    return f"its workers have {counted(free, 'free slot')}"
 
 
 def _reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
@@ -166,6 +168,10 @@ def _holder(store: Store, partition: PartitionInfo) -> str:
 
 
 def _describe_end(task: TaskInfo) -> str:
+    if task.state is TaskState.SUCCEEDED:  # its error is that of an earlier attempt
+        return f"it ended {task.state} at {_time(task.finished_at)}"
+    if task.error == f"Dead: {task.reason}":
+        return f"it ended {task.state} at {_time(task.finished_at)}: {task.reason}"
     reason = f" ({task.reason})" if task.reason else ""
     error = f": {task.error}" if task.error else ""
     return f"it ended {task.state} at {_time(task.finished_at)}{reason}{error}"
@@ -333,8 +339,7 @@ def _limit_reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
         )
         yield Reason("limit", text, "resource_rate", opens_at)
     elif task.parked and not full:
-        terms = (rate or task.limit.budget) if limit is None else f"n={limit}"
-        text = f"it was parked because its limit {key} ({terms}) was reached; a slot is free, and it waits its turn"
+        text = f"it waits its turn in the backlog of its limit {key} ({describe_limit(task.limit)})"
         yield Reason("limit", text, "parked")
     elif not full:
         text = (

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
 from taskmq._handlers.checkpoint_listing import AWAITS_MESSAGE, activities
 from taskmq.errors import ConfigError
 from taskmq.state import TaskState
-from taskmq.transport.base import Line, QueueStats, Store
+from taskmq.transport.base import LimitInfo, Line, QueueStats, Store
 from taskmq.transport.checkpoints import has_checkpoints
 from taskmq.transport.limit_control import ControlsLimits
 from taskmq.transport.markers import supports
@@ -16,9 +16,27 @@ from taskmq.transport.markers import supports
 MAX_KEYS, MAX_TASKS, MAX_QUEUES = 200, 1000, 20
 """The numbers of limit keys, of RETRYING tasks in each queue, and of such queues that are read."""
 
+COUNTED_STATES = {
+    "ready": TaskState.QUEUED,
+    "running": TaskState.RUNNING,
+    "retrying": TaskState.RETRYING,
+    "scheduled": TaskState.SCHEDULED,
+    "waiting": TaskState.WAITING,
+    "dead": TaskState.FAILED,
+}
+"""The state that each key of ``QueueStats.counts`` counts."""
 REASONS = ("steps", "limit", "message")
 WaitCounts = dict[str, dict[str, int]]
 """The number of waiting tasks by queue, and then by reason."""
+
+
+def longest_waits(queue: QueueStats, limits: Iterable[LimitInfo], now: int) -> dict[int, int]:
+    """Return the longest wait of a queue's ready tasks by priority, including the backlogs of these limits."""
+    ages = dict(queue.oldest)
+    if queue.ready:
+        for backlog in (backlog for info in limits for backlog in info.backlogs if backlog.queue == queue.name):
+            ages[backlog.priority] = max(ages.get(backlog.priority, 0), now - backlog.since)
+    return ages
 
 
 def count_waits(store: Store, queues: Sequence[QueueStats]) -> WaitCounts:

@@ -37,7 +37,12 @@ _SUSPENDED_STATES = (TaskState.RETRYING, TaskState.SCHEDULED)
 
 def list_checkpoints(store: object, task: TaskInfo) -> list[Checkpoint]:
     """Return a task's stored values in the order in which it reached them, then the messages it has not asked for."""
-    return _Listing(task, stored_values(store, [task.id])[0]).checkpoints()
+    return [checkpoint for checkpoint, _ in timed_checkpoints(task, stored_values(store, [task.id])[0])]
+
+
+def timed_checkpoints(task: TaskInfo, values: Mapping[str, str]) -> list[tuple[Checkpoint, int | None]]:
+    """Return the same listing from a task's values, with the time at which each was first stored, if it has one."""
+    return _Listing(task, values).checkpoints()
 
 
 def status_of(store: object, task: TaskInfo) -> TaskStatus:
@@ -91,7 +96,7 @@ class _Listing:
                 elif key.startswith(RESULTS) and key in self._awaited:
                     self._child_deadlines |= dict.fromkeys(parse_awaited(entry.value).children, entry.until)
 
-    def checkpoints(self) -> list[Checkpoint]:
+    def checkpoints(self) -> list[tuple[Checkpoint, int | None]]:
         def order(key: str) -> tuple[bool, int, str, int, str]:
             position = self._entries[key].position
             return not position, position, name_of(key), len(key), key
@@ -99,8 +104,8 @@ class _Listing:
         items = []
         for key in sorted(self._entries, key=order):
             with suppress(msgspec.DecodeError):
-                items.append(self._describe(key, self._entries[key]))
-        return [item for item in items if item is not None]
+                items.append((self._describe(key, self._entries[key]), self._entries[key].at))
+        return [(item, at) for item, at in items if item is not None]
 
     def _describe(self, key: str, entry: Entry) -> Checkpoint | None:
         name, is_awaited = name_of(key), key in self._awaited

@@ -50,6 +50,7 @@ class Entry(msgspec.Struct, frozen=True, omit_defaults=True):
     * ``checked``: The result of a step matched its function's annotation when it was stored.
     * ``message``: The key of the topic's message that a wait has taken.
     * ``rank``: The order in which concurrent waits have finished.
+    * ``at``: When the handler first wrote the entry, by the worker's clock. Only timelines use it.
     """
 
     value: msgspec.Raw = msgspec.Raw(b"null")
@@ -59,6 +60,7 @@ class Entry(msgspec.Struct, frozen=True, omit_defaults=True):
     checked: bool = False
     message: str | None = None
     rank: int = 0
+    at: int | None = None
 
     def text(self) -> str:
         """Return the entry as JSON."""

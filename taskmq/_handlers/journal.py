@@ -24,7 +24,7 @@ from taskmq._handlers.step_failures import Failures
 from taskmq._handlers.streams import StreamWriter, mark_of
 from taskmq._handlers.transactions import ConnectionTransaction, Transaction
 from taskmq._utils.backoff import exponential
-from taskmq._utils.clock import SECOND
+from taskmq._utils.clock import SECOND, SystemClock
 from taskmq.errors import ConfigError, InvalidArgument, LeaseLost, TaskMQError, TransportError
 from taskmq.message import Delivery
 from taskmq.policy.checkpoints import COMPLETED, MAX_CHECKPOINTS, MAX_TOTAL_BYTES, RENEWED
@@ -255,8 +255,9 @@ class Journal:
         old_text = values.get(key)
         if old_text is None:
             self.check_room(key)
-        position = self._last_position + 1 if old_text is None else parse_entry(old_text).position
-        text = replace(entry, position=position).text()
+        old_entry = None if old_text is None else parse_entry(old_text)
+        position = self._last_position + 1 if old_entry is None else old_entry.position
+        text = replace(entry, position=position, at=SystemClock().now() if old_entry is None else old_entry.at).text()
         size = self._bytes + len(text.encode()) - len((old_text or "").encode())
         if size > max(MAX_TOTAL_BYTES, self._bytes):
             message = (

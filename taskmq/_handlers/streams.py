@@ -63,6 +63,21 @@ def _chunks(values: Mapping[str, str]) -> list[Chunk]:
     return chunks
 
 
+def latest_events(values: Mapping[str, str], count: int) -> list[Event]:
+    """Return the last events of a task's stored values, oldest first, without parsing the earlier chunks."""
+    events: list[Event] = []
+    for number in reversed(range(sum(key.startswith(EVENTS) for key in values))):
+        if len(events) >= count or (text := values.get(f"{EVENTS}{number}")) is None:
+            break
+        chunk = _parse(text)
+        numbered = list(enumerate(chunk.values, chunk.offset + 1))[len(events) - count :]
+        events[:0] = [
+            Event(offset=offset, attempt=chunk.attempt, epoch=chunk.epoch, value=decode_value(value))
+            for offset, value in numbered
+        ]
+    return events
+
+
 def unseal(values: Mapping[str, str], keys: Collection[str]) -> dict[str, str]:
     """Return the chunks without the seals that follow these calls, which are about to be made again."""
     marks = set(map(mark_of, keys))

@@ -91,13 +91,13 @@ class Publication:
                     except OSError:
                         self._spooled = False
         except KeyboardInterrupt as interrupt:
-            raise KeyboardInterrupt("interrupted while checking; nothing was published") from interrupt
+            raise KeyboardInterrupt("interrupted while checking; nothing was enqueued") from interrupt
         except RowError as fault:  # the reader failed, so later rows cannot be checked
             faults.add(fault)
         if faults.first:
             detail = "; ".join(str(fault) for fault in faults.first)
             suffix = f"; {counted(faults.more, 'more row is', 'more rows are')} wrong" if faults.more else ""
-            raise InvalidArgument(f"{self.source.name}, {detail}{suffix}; nothing was published") from faults.first[0]
+            raise InvalidArgument(f"{self.source.name}, {detail}{suffix}; nothing was enqueued") from faults.first[0]
         return count
 
     def run(self, progress: Callable[[int], None]) -> Counts:

@@ -37,7 +37,7 @@ def part_of(annotations: tuple[Any, ...], key: int | str) -> Part:
     inner: list[Any] = []
     for annotation in _alternatives(annotations):
         origin, arguments = typing.get_origin(annotation) or annotation, typing.get_args(annotation)
-        field = _fields(origin).get(key) if isinstance(origin, type) else None
+        field = fields_by_key(origin).get(key) if isinstance(origin, type) else None
         if field is not None:
             names.append(field[0])
             inner += (field[1], *arguments)  # the field's annotation may be one of the class's type variables
@@ -66,6 +66,11 @@ def is_encrypted(annotations: tuple[Any, ...]) -> bool:
     metadata: list[Any] = []
     _alternatives(annotations, metadata)
     return any(item is Encrypted or isinstance(item, Encrypted) for item in metadata)
+
+
+def accepts_text(annotation: Any) -> bool:
+    """Return whether an annotation, or a member of its union, is ``str``."""
+    return str in _alternatives((annotation,))
 
 
 def has_encrypted_keys(annotations: tuple[Any, ...]) -> bool:
@@ -98,7 +103,7 @@ def _has_encrypted_part(annotation: Any, in_classes: bool) -> bool:
             origin = typing.get_origin(alternative) or alternative
             pending += typing.get_args(alternative)
             if isinstance(origin, type) and (in_classes or typing.is_typeddict(origin)):
-                pending += (hint for _, hint in _fields(origin).values())
+                pending += (hint for _, hint in fields_by_key(origin).values())
     return False
 
 
@@ -128,7 +133,7 @@ def _alternatives(annotations: tuple[Any, ...], metadata: list[Any] | None = Non
 
 
 @lru_cache(maxsize=1024)
-def _fields(cls: type) -> Mapping[int | str, tuple[str, Any]]:
+def fields_by_key(cls: type) -> Mapping[int | str, tuple[str, Any]]:
     """Return the name and annotation of each field of a class, by its position or key in JSON."""
     hints = _class_annotations(cls)
     keys: Mapping[Any, str]

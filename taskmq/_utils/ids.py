@@ -41,6 +41,8 @@ def new_id() -> str:
 
 _NUMBER = 26
 """The offset of the step number in a step's id."""
+STEP_ID_PART = 14
+"""The number of final digits that identify a step: eight random ones and its number."""
 
 
 def new_workflow() -> str:

@@ -16,7 +16,11 @@ from taskmq._utils.annotations import resolved_annotations, signature_of
 from taskmq._utils.envelope import CIPHERTEXT_KEY
 from taskmq._utils.field_types import has_positions, part_of
 
-HIDE = re.compile(r"passw|secret|token|api[-_]?key|authorization|credential|private[-_]?key", re.IGNORECASE)
+_COUNT_WORDS = ("max", "min", "num", "new", "total", "input", "output", "prompt", "completion", "cached", "reasoning")
+_NOT_A_COUNT = "".join(f"(?<!{word})(?<!{word}[-_])" for word in _COUNT_WORDS)
+_TOKEN = rf"(?:token(?!s|i[sz][ae])|{_NOT_A_COUNT}tokens)(?![-_]?(?:count|limit|budget|usage|used))"
+"""A pattern for names of credentials, but not for those of language models, such as ``max_tokens``."""
+HIDE = re.compile(rf"passw|secret|{_TOKEN}|api[-_]?key|authorization|credential|private[-_]?key", re.IGNORECASE)
 MASK = "•••"
 _CONTAINERS = frozenset((dict, list))
 MAX_DEPTH, OMITTED = 50, "…"
@@ -131,7 +135,9 @@ def as_line(value: Any) -> str:
     return msgspec.json.encode(value).decode()
 
 
-def call_of(task: Any, handler: Any, hide: Pattern[str] = HIDE, between: str = ", ") -> str:
+def call_of(
+    task: Any, handler: Any, hide: Pattern[str] = HIDE, between: str = ", ", as_text: Callable[[Any], str] = as_line
+) -> str:
     """Format a ``TaskInfo``'s arguments as in a call, with secrets masked and with names if all of them have one."""
     args, kwargs = redacted_call(task, handler, hide)
     named_args = dict(
@@ -140,5 +146,5 @@ def call_of(task: Any, handler: Any, hide: Pattern[str] = HIDE, between: str = "
     if len(named_args) == len(args) and named_args.keys().isdisjoint(kwargs):
         args, kwargs = [], named_args | kwargs
     return (
-        between.join([*map(as_line, args), *(f"{name}={as_line(value)}" for name, value in kwargs.items())]) or "none"
+        between.join([*map(as_text, args), *(f"{name}={as_text(value)}" for name, value in kwargs.items())]) or "none"
     )

@@ -1,4 +1,4 @@
-"""Format counts with singular or plural nouns."""
+"""Format counts and failures for messages."""
 
 from __future__ import annotations
 
@@ -9,3 +9,8 @@ def counted(value: int, singular: str, many: str | None = None) -> str:
     With a verb, pass both forms: ``counted(n, "task waits", "tasks wait")``.
     """
     return f"{value:,} {singular if value == 1 else many or singular + 's'}"
+
+
+def failure_text(reason: str | None, error: str | None) -> str:
+    """Join a task's reason and error. The error of ``raise Dead(reason)`` only repeats the reason."""
+    return ": ".join(text for text in (reason, None if error == f"Dead: {reason}" else error) if text)

@@ -159,8 +159,21 @@ def steps_of(store: Store, task: TaskInfo) -> Iterator[TaskInfo]:
     if task.returned is not None:
         workflow = task.returned.workflow
         stages = workflows_in(store).stages(workflow)
+        delete_at = with_retention(store, task).delete_at
         for step in tasks_of(store, workflow, range(1, max((stage.last for stage in stages), default=0) + 1)):
-            yield with_step_results(store, step)
+            yield with_step_results(store, msgspec.structs.replace(step, delete_at=step.delete_at and delete_at))
+
+
+def with_retention(store: Inspect, task: TaskInfo) -> TaskInfo:
+    """Return the task with the time at which it is deleted. A step is deleted with its outermost workflow."""
+    owner: TaskInfo | None = task
+    while owner is not None and owner.delete_at is not None and is_step(owner.id) and number_of(owner.id):
+        try:
+            stages = workflows_in(store).stages(workflow_of(owner.id))
+        except ConfigError:  # a server does not show the stages to every token
+            stages = []
+        owner = store.get([stages[0].root or ""])[0] if stages else None
+    return task if owner is task else msgspec.structs.replace(task, delete_at=owner.delete_at if owner else None)
 
 
 def with_progress(store: Inspect, task: TaskInfo) -> TaskInfo:

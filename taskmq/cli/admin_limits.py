@@ -31,7 +31,7 @@ def _rate(_: click.Context, param: click.Parameter, value: str | None) -> Rate |
 @click.argument("name", callback=validate_name)
 @click.option("--max-queued", metavar="N", type=_COUNT, help="Maximum number of waiting and scheduled tasks.")
 @click.option("--max-running", metavar="N", type=_COUNT, help="Maximum number of claimed tasks.")
-@click.option("--submit-rate", metavar="RATE", callback=_rate, help="Maximum rate of submissions: 100/s, 5/m, 20/h.")
+@click.option("--submit-rate", metavar="RATE", callback=_rate, help="Maximum rate of enqueued tasks: 100/s, 5/m, 20/h.")
 @click.option("--start-rate", metavar="RATE", callback=_rate, help="Maximum rate of task starts.")
 @click.option("--connections", metavar="N", type=_COUNT, help="Maximum number of connected workers.")
 @json_option

@@ -1,4 +1,4 @@
-"""The parts of ``taskmq task`` and ``taskmq dead`` for long tasks."""
+"""The parts of ``taskmq task`` and ``taskmq failed`` for long tasks."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ import msgspec
 from taskmq._handlers import stored_log
 from taskmq._handlers.checkpoint_listing import activities, list_checkpoints
 from taskmq._utils.validation import short
+from taskmq._workflows.runtime import with_retention
 from taskmq.cli.formatters import echo_task, task_json
 from taskmq.cli.output import echo_json, iso, to_json
 from taskmq.cli.terminal import echo
@@ -38,6 +39,7 @@ def parse_value(text: str) -> Any:
 
 def show_task(store: Store, task: TaskInfo, as_json: bool) -> None:
     """Print a task with its checkpoints and its log."""
+    task = with_retention(store, task)
     checkpoints, lines = list_checkpoints(store, task), stored_log.read(store, task.id)
     if as_json:
         listed = [msgspec.structs.asdict(checkpoint) | {"until": iso(checkpoint.until)} for checkpoint in checkpoints]

@@ -273,12 +273,13 @@ def _enqueue_rows(app: App, task: BoundTask[..., Any], options: dict[str, Any], 
 
             show(publication.first, total or 0, recipe, source.name, as_json)
             return
-        with progress("publishing", total) as advance:
+        with progress("enqueueing", total) as advance:
             counts = publication.run(advance)
         if as_json:
             echo_json(counts._asdict())
         else:
-            echo(f"published {counts.published:,}, duplicates {counts.duplicates:,}")
+            verb = "enqueued" if sys.stdout.isatty() else "published"  # scripts may match the released word
+            echo(f"{verb} {counts.published:,}, duplicates {counts.duplicates:,}")
 
 
 def _source(path: str, options: dict[str, Any]) -> Source:

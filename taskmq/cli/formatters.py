@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+import re
+import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 import click
 import msgspec
 
+from taskmq._diagnostics.explain import describe_limit
+from taskmq._diagnostics.wait_counts import longest_waits
 from taskmq._handlers import early_start
 from taskmq._handlers.checkpoint_listing import activities
 from taskmq._handlers.replay import replay
 from taskmq._search import check_id_part, full_id
-from taskmq._utils.envelope import Place
-from taskmq._utils.redaction import call_of
+from taskmq._utils.envelope import CIPHERTEXT_KEY, Place
+from taskmq._utils.redaction import MASK, call_of
+from taskmq._utils.text import counted
 from taskmq._utils.urls import mask_secrets
 from taskmq._utils.validation import check_name
 from taskmq.cli.errors import FAILED, NOT_FOUND, OK
@@ -21,9 +26,10 @@ from taskmq.cli.output import duration, echo_json, echo_table, iso, short_time, 
 from taskmq.cli.terminal import echo
 from taskmq.queue import Limit, Rate
 from taskmq.state import Attempt, Progress, TaskInfo, TaskState
-from taskmq.transport.base import Inspect, QueueStats, Store, WorkerInfo
+from taskmq.transport.base import Inspect, LimitInfo, QueueStats, Store, WorkerInfo
 
 _TIMES = ("created_at", "available_at", "dispatch_at", "started_at", "finished_at", "lease_until", "delete_at")
+_CIPHERTEXT = re.compile(rf'\{{"{re.escape(CIPHERTEXT_KEY)}":"[^"\\]*"\}}')
 MAX_CELL = 200
 TASK_COLUMNS = ("id", "state", "queue", "handler", "priority", "partition", "attempt", "created")
 _DEAD = ("id", "queue", "handler", "partition", "attempt", "died", "reason", "error")
@@ -165,24 +171,27 @@ def echo_dead(tasks: Iterable[TaskInfo], as_json: bool) -> None:
             f"{task.attempt}/{task.max_attempts}",
             short_time(task.finished_at),
             task.reason or "",
-            task.error or "",
+            _cut((task.error or "").partition("\n")[0]) if sys.stdout.isatty() else task.error or "",
         )
         for task in tasks
     )
-    echo_table(_DEAD, rows, numbers=("attempt",))
+    columns = ["failed" if column == "died" and sys.stdout.isatty() else column for column in _DEAD]
+    echo_table(columns, rows, numbers=("attempt",))
 
 
 def _limit_text(limit: Limit) -> str:
-    bounds = [] if limit.n is None else [f"{limit.n} at once"]
-    bounds += [] if limit.rate is None else [str(limit.rate)]
-    bounds += [] if limit.budget is None else [f"cost {limit.cost} of {limit.budget}"]
-    return f"{limit.key}: {'; '.join(bounds)}"
+    cost = "" if limit.budget is None else f"; this task costs {limit.cost:,}"
+    return f"{limit.key}: {describe_limit(limit)}{cost}"
 
 
 def echo_task(task: TaskInfo, activity: str | None = None) -> None:
     """Print all non-empty fields of a task."""
     fields = task_json(task)
-    del fields["attachment"]
+    for name in ("attachment", "seq", "epoch", "dispatch_at", "started"):  # only --json has these
+        del fields[name]
+    fields["retried"] = counted(replays, "time") if (replays := fields.pop("replays")) else None
+    if task.state is TaskState.SUCCEEDED:
+        fields["earlier_error"] = fields.pop("error")
     fields["state"] = activity or task.state
     traceback, attempts = fields.pop("traceback"), fields.pop("attempts")
     fields["attempt"] = f"{fields['attempt']} of {fields.pop('max_attempts')}"
@@ -192,7 +201,9 @@ def echo_task(task: TaskInfo, activity: str | None = None) -> None:
     for name, value in fields.items():
         if value is None or value is False or value in ("", [], {}):
             continue
-        text = value if isinstance(value, str) else to_json(value)
+        text = value if isinstance(value, str) else _CIPHERTEXT.sub(f'"{MASK}"', to_json(value))
+        if name.endswith("error"):
+            text = " ".join(text.split("\n"))
         echo(f"{name:<{width}}  {text}")
     for number, attempt in enumerate(attempts):
         _echo_attempt(task.attempts[number], attempt["ended_at"])
@@ -212,20 +223,23 @@ def progress_text(progress: Progress) -> str:
 
 def _echo_attempt(attempt: Attempt, ended_at: str) -> None:
     worker = f" on {attempt.worker}" if attempt.worker else ""
+    outcome = "failed" if attempt.outcome == "dead" else attempt.outcome
     echo()
-    echo(f"attempt {attempt.attempt} ended {ended_at}{worker}: {attempt.outcome}")
+    echo(f"attempt {attempt.attempt} ended {ended_at}{worker}: {outcome}")
     for text in (attempt.traceback or attempt.error or "").rstrip().splitlines():
         echo(f"  {text}", multiline=True)
 
 
-def queue_rows(queues: Sequence[QueueStats]) -> Iterator[tuple[str, ...]]:
-    """Yield a row of the status table for each queue."""
+def queue_rows(
+    queues: Sequence[QueueStats], limits: Sequence[LimitInfo] = (), now: int = 0
+) -> Iterator[tuple[str, ...]]:
+    """Yield a row of the status table for each queue. The oldest wait includes the backlogs of ``limits``."""
     for queue in queues:
         counts = queue.counts
         yield (
             queue.name,
             *(str(counts[state]) for state in ("ready", "scheduled", "running", "retrying", "dead")),
-            duration(queue.oldest_ready_age),
+            duration(max(longest_waits(queue, limits, now).values(), default=queue.oldest_ready_age)),
             str(queue.config.weight),
             queue.config.order,
             "paused" if queue.config.paused else "open",
@@ -294,7 +308,7 @@ def replay_outcomes(
         elif task is None:
             yield task_id, NOT_FOUND, _NOT_FOUND_MESSAGE
         else:
-            yield task_id, FAILED, f"is not a failed task: {task.state}; only a FAILED task can be queued again"
+            yield task_id, FAILED, f"is not a failed task: {task.state}; only a failed task can be retried"
 
 
 def run_now_outcomes(store: Store, task_ids: Sequence[str]) -> Iterator[tuple[str, int, str]]:

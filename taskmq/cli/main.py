@@ -24,7 +24,7 @@ _COMMANDS = {
     "partition": "List, pause, resume, configure, release, skip and purge partitions.",
     "limit": "List, pause and resume limit keys.",
     "schedule": "List, show, pause, resume, run and delete schedules.",
-    "dead": "List, show, retry and delete failed tasks.",
+    "failed": "List, show, retry and delete failed tasks.",
     "doctor": "Check for problems and suggest fixes.",
     "web": "Serve the dashboard.",
     "server": "Serve the HTTP and worker APIs from a SQL database.",
@@ -35,6 +35,8 @@ _COMMANDS = {
     "completion": "Print a tab completion script for a shell.",
 }
 """The summary of each command, by name. The command itself is ``command`` in ``taskmq.cli.<name>``."""
+_ALIASES = ("dead",)
+"""Released commands that the help text omits."""
 
 
 class Root(click.Group):
@@ -42,11 +44,11 @@ class Root(click.Group):
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Return the command names in the order of the help text."""
-        return list(_COMMANDS)
+        return [*_COMMANDS, *_ALIASES]
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Import and return a command, or return None for an unknown name."""
-        if cmd_name not in _COMMANDS:
+        if cmd_name not in self.list_commands(ctx):
             return None
         command: click.Command = importlib.import_module(f"taskmq.cli.{cmd_name}").command
         return command

@@ -28,7 +28,7 @@ _LEFT_BEHIND = {
     "repeat this later",
     "steps": "of workflows: they finish there, after you resume their queues with `taskmq queue resume`. "
     "Tasks with checkpoints count here too if the new store cannot keep those",
-    "dead": "that failed: to move them, run `taskmq dead replay` there, then repeat this",
+    "dead": "that failed: to move them, run `taskmq failed retry` there, then repeat this",
     "conflicts": "with an idempotency key that the new store has for another task: cancel each at the old store, "
     "then repeat this",
     "full": "that exceed max_queued at the new store: raise the limit or wait for room, then repeat this",
@@ -165,7 +165,7 @@ def _remarks(move: Move, remaining: RemainingTasks) -> Iterator[str]:
     if move.unsorted:
         yield (
             f"the new store keeps {_partitions(move.unsorted)} paused, because newer tasks are ahead of moved ones: "
-            "stop the publishers and repeat this, or accept the order with `taskmq partition resume`"
+            "stop the producers and repeat this, or accept the order with `taskmq partition resume`"
         )
     if move.overtaken:
         yield (

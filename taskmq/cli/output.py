@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import sys
+import textwrap
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime
+from itertools import accumulate
 from typing import Any, TypeVar
 
 import click
@@ -18,7 +20,7 @@ from taskmq.state import UNKNOWN
 
 _Command = TypeVar("_Command", bound=Callable[..., Any])
 
-_NEVER_WRAPPED = ("id",)
+_GAP, _INDENT = "  ", "    "
 _COLOURED = ("state", "level")
 _COLOURS = {
     "SUCCEEDED": "green",
@@ -69,27 +71,47 @@ def echo_fields(as_json: bool, **fields: str) -> None:
 def echo_table(columns: Sequence[str], rows: Iterable[Sequence[str]], numbers: Container[str] = ()) -> None:
     """Print a table, with the columns in ``numbers`` aligned to the right.
 
+    Columns that do not fit the terminal follow each row on indented lines, with their names.
     If stdout is not a terminal, print a header and the rows as tab-separated lines instead.
     """
     if not sys.stdout.isatty():
         for row in (columns, *rows):
             echo("\t".join(sanitize(" ".join(cell.split())) for cell in row), multiline=True)
         return
+    from rich.cells import cell_len
     from rich.console import Console
-    from rich.table import Table
     from rich.text import Text
 
-    table = Table(box=None, pad_edge=False, header_style="bold")
-    for column in columns:
-        wrapping: dict[str, Any] = {"no_wrap": True} if column in _NEVER_WRAPPED else {"overflow": "fold"}
-        table.add_column(column, justify="right" if column in numbers else "left", **wrapping)
-    for row in rows:
-        styles = (
-            _COLOURS.get(cell.partition(" ")[0], "") if name in _COLOURED else ""
-            for name, cell in zip(columns, row, strict=False)
-        )
-        table.add_row(*(Text(sanitize(cell, multiline=True), style) for cell, style in zip(row, styles, strict=True)))
-    Console().print(table)
+    console = Console()
+    cells = [[sanitize(" ".join(cell.split())) for cell in row] for row in (columns, *rows)]
+    widths = [max(map(cell_len, column)) for column in zip(*cells, strict=True)]
+    fitting = max(1, sum(end - len(_GAP) <= console.width for end in accumulate(width + len(_GAP) for width in widths)))
+    for row in cells:
+        line = Text(style="bold" if row is cells[0] else "")
+        for name, cell, width in zip(columns[:fitting], row, widths, strict=False):
+            padding = " " * (width - cell_len(cell))
+            colour = _COLOURS.get(cell.partition(" ")[0], "") if name in _COLOURED else ""
+            line.append(padding + cell if name in numbers else cell + padding, colour).append(_GAP)
+        line.rstrip()
+        console.print(line, overflow="fold")
+        details = [
+            f"{name}: {cell}" if name else cell
+            for name, cell in zip(columns[fitting:], row[fitting:], strict=True)
+            if cell
+        ]
+        for text in _wrap(details, console.width - len(_INDENT)) if row is not cells[0] else ():
+            console.print(Text(_INDENT + text), overflow="fold")
+
+
+def _wrap(details: Sequence[str], width: int) -> list[str]:
+    """Join details into lines, breaking within a detail only if it is longer than a line."""
+    lines: list[str] = []
+    for detail in details:
+        if lines and len(lines[-1]) + len(_GAP) + len(detail) <= width:
+            lines[-1] += _GAP + detail
+        else:
+            lines += textwrap.wrap(detail, max(1, width), break_on_hyphens=False)
+    return lines
 
 
 @contextmanager

@@ -28,7 +28,7 @@ def show(first: list[Item], count: int, recipe: Recipe, name: str, as_json: bool
         ("argument", "type", *lines),
         [(name, kind, *(_format_cell(row, name) for _, row in rows)) for name, kind in types.items()],
     )
-    echo(f"taskmq: {name} has {counted(count, 'row')} for {recipe.task.name}; nothing was published", err=True)
+    echo(f"taskmq: {name} has {counted(count, 'row')} for {recipe.task.name}; nothing was enqueued", err=True)
 
 
 def _row(message: Any, recipe: Recipe) -> dict[str, Any]:

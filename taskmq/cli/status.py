@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from typing import TYPE_CHECKING
 
 import click
 
-from taskmq._diagnostics.wait_counts import REASONS, count_waits
+from taskmq._diagnostics.wait_counts import MAX_KEYS, REASONS, count_waits
 from taskmq._utils.validation import MAX_PRIORITY
 from taskmq.cli.formatters import queue_json, queue_rows, worker_json
 from taskmq.cli.output import duration, echo_json, echo_table, json_option
 from taskmq.cli.target import Target, opened_store, target_options
 from taskmq.cli.terminal import echo
+from taskmq.control import busy_limits
 
 if TYPE_CHECKING:
     from taskmq.transport.base import QueueStats, Store, WorkerInfo
@@ -39,10 +41,10 @@ def command(target: Target, by_priority: bool, watch: bool, interval: float, as_
     """Show queues and workers.
 
     \b
-    ready      can start now
+    ready      due, and waiting for a worker, a limit or its partition
     scheduled  waiting for its start time
     retrying   waiting for its next attempt
-    dead       failed permanently (see: taskmq dead --help)
+    failed     has no attempts left ("dead" in JSON and in pipes)
 
     If there are any, further columns count the tasks that wait for workflow steps (for_steps), the ready tasks that
     wait for a limit (for_limit), and the retrying tasks that wait for a message (for_message).
@@ -70,8 +72,15 @@ def _show(store: Store, by_priority: bool, as_json: bool) -> None:
         reasons = REASONS if has_waits else ()
         wait_columns = [f"for_{reason}" for reason in reasons]  # last, because scripts select columns by position
         columns = ("queue", *_COUNTS, "oldest", "weight", "order", "state", *wait_columns)
-        rows = [(*row, *(str(waits[row[0]][reason]) for reason in reasons)) for row in queue_rows(queues)]
-        echo_table(columns, rows, numbers=(*_COUNTS, "oldest", "weight", *wait_columns))
+        has_backlogs = any(counts["limit"] for counts in waits.values())
+        limits = busy_limits(store, None, MAX_KEYS) if has_backlogs else []
+        rows = [
+            (*row, *(str(waits[row[0]][reason]) for reason in reasons))
+            for row in queue_rows(queues, limits, store.now() if limits else 0)
+        ]
+        if sys.stdout.isatty():  # scripts may match the released heading
+            columns = tuple("failed" if column == "dead" else column for column in columns)
+        echo_table(columns, rows, numbers=(*_COUNTS, "failed", "oldest", "weight", *wait_columns))
     echo()
     echo_table(_WORKER, map(_worker_row, workers), numbers=("pid", "slots", "running", "held"))
 

@@ -93,7 +93,7 @@ def show(target: Target, task_id: str, as_json: bool) -> None:
         ended = root.finished_at or store.now()
         echo(
             f"{root.id}  {root.key or root.handler}  {root.state} after {duration(ended - root.created_at) or '0s'}"
-            + (f": {root.error}" if root.error and root.state is TaskState.FAILED else "")
+            + (f": {root.error.splitlines()[0]}" if root.error and root.state is TaskState.FAILED else "")
         )
         rows = [row for stage in view.stages[1:] for row in _rows(store, view, stage)]
     echo_table(("step", "handler", "state", ""), rows, numbers=("step",))

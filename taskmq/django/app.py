@@ -24,7 +24,7 @@ from taskmq.django.database import IN_MEMORY, store_url
 from taskmq.django.deferred import DeferredHandle, DjangoHandle, after_commit, find_deferred, must_defer
 from taskmq.django.framework import Task
 from taskmq.django.joined import join
-from taskmq.django.mapping import NORMAL, to_priority
+from taskmq.django.mapping import NORMAL, describe_priority, to_priority
 from taskmq.django.registry import tasks_for
 from taskmq.django.task import options_of
 from taskmq.django.testing import running_tests
@@ -61,6 +61,7 @@ class DjangoApp(App):
     """
 
     _default_priority_level = NORMAL
+    _describe_priority = staticmethod(describe_priority)  # for the dashboard
 
     def __init__(
         self,

@@ -35,6 +35,12 @@ def from_priority(priority: int) -> int:
     return (priority - NORMAL) * (_ABOVE if priority > NORMAL else _BELOW)
 
 
+def describe_priority(priority: int) -> str:
+    """Name a taskmq priority with the range of Django's priorities that map to it."""
+    values = [value for value in range(-100, 101) if to_priority(value) == priority]
+    return f"{priority} (Django's {values[0]}{f' to {values[-1]}' if values[1:] else ''})"
+
+
 def info_of_message(message: Message | Delivery) -> TaskInfo:
     """Describe a task that has not started, without reading the store."""
     envelope = decode(message.body)

@@ -120,6 +120,9 @@ ACTIONS: Mapping[str, Do] = {
     "resume_schedule": _schedule_paused(False),
     "run_schedule": _run_schedule,
     "retry_task": lambda context, form: retry_tasks(context.store, _task(form))[0],
+    "retry_workflows": lambda context, form: any(
+        retry_tasks(context.store, [check_id(task_id) for task_id in form.get("tasks", "").split(",")])
+    ),
     "run_task": lambda context, form: early_start.run_now(context.store, _task(form))[0],
     "cancel_task": lambda context, form: cancel_tasks(context.store, _task(form))[0] is not None,
     "delete_task": lambda context, form: context.store.purge(_task(form)) > 0,
@@ -138,13 +141,14 @@ NOTICES: Mapping[str, tuple[str, str | None]] = {
     "skip_head": ("Partition {code} continues without its first task.", None),
     "pause_schedule": ("Schedule {schedule} is paused.", "resume_schedule"),
     "resume_schedule": ("Schedule {schedule} is resumed.", "pause_schedule"),
-    "run_schedule": ("The task of schedule {schedule} is queued.", None),
-    "retry_task": ("The task is queued again.", "cancel_task"),
+    "run_schedule": ("The task of schedule {schedule} is enqueued.", None),
+    "retry_task": ("The task is retried.", "cancel_task"),
     "run_task": ("The task is due now.", None),
     "cancel_task": ("The task is cancelled, or has been asked to stop.", None),
     "delete_task": ("The task's record is deleted.", None),
     "settings": ("The settings of {queue} are changed.", None),
-    "retry_workflow": ("The failed steps are queued again.", None),
+    "retry_workflow": ("The failed steps are retried.", None),
+    "retry_workflows": ("The failed steps are retried.", None),
     "cancel_workflow": ("The workflow is cancelled. Running steps have been asked to stop.", None),
     "enqueue": ("The task is enqueued.", None),
     "enqueue_duplicate": ("Nothing was enqueued, because this task has the same key.", None),
@@ -175,7 +179,7 @@ def act(context: PageContext, name: str) -> Response | Page:
         raise Refused(404, f"there is no action {name}")
     done = ACTIONS[name](context, form)
     on = {field: form[field] for field in ON if form.get(field)}
-    _log_action(context, name, on, int(done))
+    _log_action(context, name, on | ({"tasks": form["tasks"]} if "tasks" in form else {}), int(done))
     if not done:
         raise Refused(409, "there was nothing to do: the state changed after the page was loaded")
     message = {f"done_{field}": value for field, value in on.items()}
@@ -300,7 +304,7 @@ def _bulk(context: PageContext, action_name: str, form: Mapping[str, str]) -> Re
     try:
         done = action.act(context.store, ids) if ids else 0
     except QueueFull as error:
-        raise Refused(409, f"{error}. This batch was not queued; {number(sofar)} were queued earlier") from None
+        raise Refused(409, f"{error}. This batch was not retried; {number(sofar)} were retried earlier") from None
     _log_action(context, action_name, selection.words(), done)
     if first:
         parameters = {"ids": ",".join(requested_ids), "pace": pace, "at": context.store.now()}

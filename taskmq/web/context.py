@@ -12,12 +12,13 @@ from typing import Any, NamedTuple
 from urllib.parse import parse_qsl, quote, urlencode
 from zoneinfo import ZoneInfo
 
-from taskmq._utils.redaction import call_of, redacted_call, redacted_result
+from taskmq._diagnostics.wait_counts import longest_waits
+from taskmq._utils.redaction import as_json, call_of, redacted_call, redacted_result
 from taskmq._utils.validation import check_name
 from taskmq.app import App
 from taskmq.errors import ConfigError, TransportError
 from taskmq.state import TaskInfo
-from taskmq.transport.base import Finding, QueueStats, Store
+from taskmq.transport.base import Finding, LimitInfo, QueueStats, Store
 from taskmq.web.access import Access
 from taskmq.web.activity import Activity
 from taskmq.web.failures import Groups
@@ -43,6 +44,7 @@ class PageContext:
     * ``findings``: the cached results of ``taskmq doctor``.
     * ``groups``: the grouped failed tasks.
     * ``activity``: the recent starts and failures of each queue's partitions.
+    * ``limits``: the first page of busy limit keys.
     * ``stopped``: the badge of the Partitions page.
     * ``missing``: the parts of this page that could not be read.
     * ``hide``: a pattern for the names of arguments whose values are hidden.
@@ -55,6 +57,7 @@ class PageContext:
     snapshot: Snapshot
     history: History
     findings: Shared[list[Finding]]
+    limits: Shared[list[LimitInfo]]
     stopped: Shared[str]
     groups: Groups
     activity: SharedByKey[Activity]
@@ -112,6 +115,14 @@ class PageContext:
     def arguments(self, task: TaskInfo, between: str = ", ") -> str:
         """Format a task's arguments with secrets hidden, and with their names if the app defines its handler."""
         return call_of(task, self.app.handlers.get(task.handler), self.hide, between)
+
+    def formatted_arguments(self, task: TaskInfo) -> str:
+        """Format each of a task's arguments as indented JSON, with secrets hidden."""
+        return call_of(task, self.app.handlers.get(task.handler), self.hide, "\n", as_json)
+
+    def longest_waits(self, queue: QueueStats) -> dict[int, int]:
+        """Return the longest wait of a queue's ready tasks by priority, including those that wait for a limit."""
+        return longest_waits(queue, self.limits.get() or (), self.now)
 
     def url(self, path: str, **query: object) -> str:
         """Return a dashboard link that keeps the current time zone."""

@@ -223,7 +223,7 @@ class Dashboard:
         try:
             return act(context, context.request.path.removeprefix("/do/"))
         finally:  # the next page must show the change
-            for shared in (self._snapshots, self._findings, self._groups, self._activity):
+            for shared in (self._snapshots, self._findings, self._groups, self._activity, self._limits):
                 shared.forget()
             if "sofar" not in context.request.form:  # not for every batch of a bulk action
                 self._stopped.forget()
@@ -242,6 +242,7 @@ class Dashboard:
             snapshot=snapshot,
             history=self._history,
             findings=self._findings,
+            limits=self._limits,
             stopped=self._stopped,
             groups=self._groups,
             activity=self._activity,

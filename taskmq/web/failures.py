@@ -8,6 +8,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
+from taskmq._utils.ids import is_step, number_of
 from taskmq._workflows.runtime import STEPS
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import MAX_SCANNED, Line, QueueStats, Store
@@ -22,7 +23,7 @@ MAX_KEY_LENGTH = 200
 """Number of characters of an error type or message that distinguish groups."""
 MAX_QUEUES = 10
 """Number of queues that are scanned, in equal parts, when no queue is selected."""
-_DIGITS = re.compile(r"(?<!\S)(?![45]\d\d[:,.]?(?!\S))[^\s\d]*\d\S*")
+_DIGITS = re.compile(r"(?<!\S)(?![\"'(\[]?[45]\d\d[\"')\]]?[:,.]?(?!\S))[^\s\d]*\d\S*")
 """A word that contains a digit, except a status code of HTTP or SMTP."""
 
 
@@ -58,6 +59,8 @@ class Failures:
     groups: Sequence[Group]
     looked_at: int
     all: int
+    workflows: Sequence[str] = ()
+    """The ids of the failed workflows among them. They are not grouped, because their failed steps are."""
 
     @property
     def complete(self) -> bool:
@@ -67,7 +70,7 @@ class Failures:
 
 def is_failed_root(task: TaskInfo) -> bool:
     """Return whether a task has failed only because one of its steps has."""
-    return task.state is TaskState.FAILED and task.reason == STEPS
+    return task.state is TaskState.FAILED and task.reason == STEPS and " ended FAILED" in (task.error or "")
 
 
 def kind_of(task: TaskInfo) -> Kind:
@@ -89,6 +92,7 @@ def failures(store: Store, queues: Sequence[QueueStats], since: int = 0) -> Fail
     """Group the latest failed tasks of these queues. Counts are estimated if not all failed tasks are scanned."""
     worst = sorted((queue for queue in queues if queue.dead), key=lambda queue: (-queue.dead, queue.name))[:MAX_QUEUES]
     groups: list[Group] = []
+    workflows: list[str] = []
     looked_at = 0
     for queue in worst:
         scan_limit = MAX_SCANNED if len(worst) == 1 else MAX_SCANNED // 5
@@ -97,9 +101,13 @@ def failures(store: Store, queues: Sequence[QueueStats], since: int = 0) -> Fail
         looked_at += len(page.tasks)
         # Counts are exact if the scan reached the start of the period.
         share = 1.0 if page.cursor is None or len(tasks) < len(page.tasks) else len(page.tasks) / max(1, queue.dead)
-        groups += [group if share >= 1 else _estimate(group, share) for group in group_by_kind(tasks)]
+        workflows += [
+            task.id for task in tasks if is_failed_root(task) and not (is_step(task.id) and number_of(task.id))
+        ]
+        causes = [task for task in tasks if not is_failed_root(task)]
+        groups += [group if share >= 1 else _estimate(group, share) for group in group_by_kind(causes)]
     groups.sort(key=lambda group: (-group.tasks, -group.last, group.kind.handler))
-    return Failures(groups, looked_at, sum(queue.dead for queue in queues))
+    return Failures(groups, looked_at, sum(queue.dead for queue in queues), workflows)
 
 
 def group_by_kind(tasks: Iterable[TaskInfo]) -> list[Group]:

@@ -6,15 +6,18 @@ import re
 from datetime import datetime, tzinfo
 
 from taskmq._utils.escaping import escape_controls
-from taskmq._utils.ids import is_step
+from taskmq._utils.ids import STEP_ID_PART, is_step
 from taskmq._utils.text import counted
 from taskmq._utils.urls import mask_secrets
-from taskmq.state import UNKNOWN
+from taskmq.state import UNKNOWN, TaskState
 
 SECOND, MINUTE, HOUR, DAY = 1_000_000, 60_000_000, 3_600_000_000, 86_400_000_000
 MAX_TEXT_LENGTH = 4096
 """Maximum number of characters of a string that a page shows."""
 _TIMESTAMP = re.compile(r"\b(?:at|before|by|since|until) (2\d{3}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z)")
+MAX_VALUE_LENGTH = 50_000
+"""The same for the arguments, the result and each log line on a task's page."""
+_BEGINS_WITH_WORD = re.compile(r"(?!taskmq\b)[a-z]+[,:;.]?(?:\s|$)")
 _UNITS = ((DAY, "d"), (HOUR, "h"), (MINUTE, "min"))
 
 
@@ -90,10 +93,16 @@ def plain(text: object, max_length: int = MAX_TEXT_LENGTH) -> str:
 
 
 def sentence(text: str) -> str:
-    """Capitalize a message and end it with a period."""
-    return f"{text[:1].upper()}{text[1:].rstrip('.')}."
+    """End a message with a period. Capitalize it, unless it begins with a name such as ``fsync=off``."""
+    first_letter = text[:1].upper() if _BEGINS_WITH_WORD.match(text) else text[:1]
+    return f"{first_letter}{text[1:].rstrip('.')}."
+
+
+def state_name(state: TaskState) -> str:
+    """Return the word for a state."""
+    return {TaskState.QUEUED: "ready", TaskState.WAITING: "waiting for steps"}.get(state, state.lower())
 
 
 def short_id(task_id: str) -> str:
     """Abbreviate an id to its end, which the search and the commands accept. A step's id ends with its number."""
-    return task_id if len(task_id) < 20 else f"…{task_id[-14 if is_step(task_id) else -8 :]}"
+    return task_id if len(task_id) < 20 else f"…{task_id[-STEP_ID_PART if is_step(task_id) else -8 :]}"

@@ -106,6 +106,7 @@ def _templates() -> Environment:
         "cut": formatting.plain,
         "sentence": formatting.sentence,
         "queue_path": queue_path,
+        "state": formatting.state_name,
         "terms": describe_limit,
     }
     templates.tests["step"] = is_step
@@ -124,6 +125,7 @@ class Renderer:
             "pages": PAGES,
             "files": {path.rpartition("/")[2]: path for path in _files()},
             "UNKNOWN": UNKNOWN,
+            "MAX_VALUE_LENGTH": formatting.MAX_VALUE_LENGTH,
         }
 
     def page(self, page_context: PageContext, page: Page, error: Exception | None = None) -> Response:

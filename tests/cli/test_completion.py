@@ -47,7 +47,7 @@ def test_an_unknown_shell_is_refused(taskmq: Taskmq, project: Path) -> None:
 def test_commands_queues_and_handlers_are_proposed(taskmq: Taskmq, shop: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for queue in ("mail", "maps"):
         taskmq("queue", "pause", queue, "--url", URL)
-    assert proposed("dea") == ["dead"]
+    assert proposed("fai") == ["failed"]
     assert proposed("queue", "pause", "--url", URL, "ma") == ["mail", "maps"]
     assert proposed("task", "list", "--url", URL, "--queue", "mai") == ["mail"]
     assert proposed("enqueue", "--app", "shop", "shop.") == ["shop.note", "shop.record", "shop.send"]

@@ -412,7 +412,7 @@ FAULTS = [
         "clock of worker w1 on h1 is 60 s behind",
         "synchronize it with NTP",
     ),
-    Fault(wrong_clock_of_a_publisher, "warning", "clock", "the publisher of task 0.* was 60 s ahead", "with NTP"),
+    Fault(wrong_clock_of_a_publisher, "warning", "clock", "the producer of task 0.* was 60 s ahead", "with NTP"),
     Fault(store_clock_set_back, "error", "clock", "enqueued 3,[56].. s in the future", "correct the store's clock"),
     Fault(unknown_handler, "error", "handlers", "2 unfinished .* shop.send, which no live worker", "deploy code"),
     Fault(
@@ -460,7 +460,7 @@ FAULTS = [
     ),
     Fault(lease_that_is_over, "error", "housekeeping", "1 task counts as running", "start a worker"),
     Fault(due_and_not_in_line, "warning", "housekeeping", "1 task fell due up to 3,[0-9]+ s ago", "workers' logs"),
-    Fault(dead_letters, "warning", "dead-letters", "100 failed tasks are in queue mail", "dead list --queue mail"),
+    Fault(dead_letters, "warning", "dead-letters", "100 failed tasks are in queue mail", "failed list --queue mail"),
     Fault(
         resting_schedule,
         "warning",

@@ -134,7 +134,7 @@ def test_a_dry_run_shows_the_rows_as_understood(taskmq: Taskmq, shop: Path) -> N
         ["(priority)", "", "7", "2", "2"],
         ["at", "datetime.date | None", "2026-03-04", "(default)", "(default)"],
     ]
-    assert "c.csv has 4 rows for shop.record; nothing was published" in ran.err
+    assert "c.csv has 4 rows for shop.record; nothing was enqueued" in ran.err
     assert taskmq(*arguments, "--json").json[0]["first"][0]["values"]["at"] == "2026-03-04"
     assert not tasks()
 
@@ -334,7 +334,7 @@ P = "--priority-column=p"
             (),
             "line 2: n is 'x': expected `int`, got `str`; a valid example is 12; line 4: n is 'y'",
         ),
-        ("p.csv", "to,n\n" + "a,x\n" * 1007, (), "; 1,002 more rows are wrong; nothing was published"),
+        ("p.csv", "to,n\n" + "a,x\n" * 1007, (), "; 1,002 more rows are wrong; nothing was enqueued"),
         ("p.csv", "to,n\na,x\nb\n", (), "; line 3: 1 cell, but the header has 2; it begins with 'b'"),
         ("p.csv", "to,p\na,1\nb,10\n", (P,), "line 3: priority 10"),
         ("p.csv", "to,p\na,high\n", (P,), "line 2: priority 'high'"),

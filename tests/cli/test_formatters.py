@@ -34,13 +34,16 @@ def test_task_show_has_progress_limit_and_version(capsys: pytest.CaptureFixture[
     task = info(progress=Progress(3, 4, "rows"), limit=Limit("user:7", 2), parked=True, version="v2")
     echo_task(task)
     printed_fields = dict(line.split(None, 1) for line in capsys.readouterr().out.splitlines())
-    assert (printed_fields["progress"], printed_fields["limit"]) == ("3 of 4 (75%): rows", "user:7: 2 at once")
+    assert (printed_fields["progress"], printed_fields["limit"]) == (
+        "3 of 4 (75%): rows",
+        "user:7: at most 2 running tasks",
+    )
     assert (printed_fields["parked"], printed_fields["version"]) == ("true", "v2")
     fields = task_json(task)
     assert fields["progress"] == {"done": 3, "total": 4, "note": "rows"}
     assert fields["limit"] == {"key": "user:7", "n": 2}
     echo_task(info(limit=Limit("user:7", 2, rate=Rate(count=100, per=60.0, burst=5))))
-    assert "user:7: 2 at once; 100 in 60 s, 5 at once" in capsys.readouterr().out
+    assert "user:7: at most 2 running tasks; rate 100 in 60 s, in bursts of up to 5" in capsys.readouterr().out
     echo_task(info())
     assert not {"progress", "limit", "parked", "version"} & {
         line.split()[0] for line in capsys.readouterr().out.splitlines()

@@ -232,15 +232,15 @@ RATED = QueueConfig(rate=Rate(count=100, per=60.0))
     [
         (PARKED, Gates(limit=limit(2, 5)), "limit user:7 is reached: 2 tasks .* maximum is 2; 5 are parked"),
         (LIMITED, Gates(limit=limit(3, 0)), "limit user:7 is reached: 3 tasks .* maximum is 2; 0 are parked"),
-        (PARKED, Gates(limit=limit(1, 5)), "a slot is free, and it waits its turn"),
-        (PARKED, Gates(), "a slot is free"),
+        (PARKED, Gates(limit=limit(1, 5)), "waits its turn in the backlog of its limit user:7"),
+        (PARKED, Gates(), "waits its turn"),
         (
             PACED,
             Gates(limit=limit(1, 5, NOW + 57_000_000)),
             "limit user:7 .* rate of 6 in 60 s; the next one may start at 2023-11-14T22:13:27.000Z, and 5 are",
         ),
         (PACED, Gates(limit=limit(2, 5, NOW + 57_000_000)), "2 tasks with this key run and the maximum is 2"),
-        (PACED, Gates(limit=limit(1, 5, NOW + 50_000_000)), "a slot is free"),
+        (PACED, Gates(limit=limit(1, 5, NOW + 50_000_000)), "waits its turn"),
         (LIMITED, Gates(limit=limit(1, 0)), "no worker subscribes"),
         (
             waiting(partition="p"),
@@ -292,8 +292,8 @@ def test_reasons_go_through_all_rules_in_order() -> None:
         (QueueStats(name="q", config=RATED, ready=1, next_start_at=NOW), "has reached its rate limit"),
         (QueueStats(name="q", config=RATED, running=3), "it has no ready tasks"),
         (QueueStats(name="other", config=RATED, ready=1), "no worker subscribes to queue other"),
-        (QueueStats(name="q", config=QueueConfig(), ready=1), "free slots of its workers: 3"),
-        (QueueStats(name="busy", config=QueueConfig(), ready=1), "all slots of its workers are busy: 4"),
+        (QueueStats(name="q", config=QueueConfig(), ready=1), "its workers have 3 free slots"),
+        (QueueStats(name="busy", config=QueueConfig(), ready=1), "busy in all of their 4 slots"),
     ],
     ids=["paused", "full", "rate", "empty", "nobody", "free", "busy"],
 )

@@ -26,8 +26,8 @@ def story(**changes: object) -> Story:
         Bar("p2", "photo", 0, 0.9, 1.0, "", "ack"),
         Bar("p3", "photo", 0, 1.0, 1.1, "", "ack"),
     ]
-    published = {bar.task: 0.0 for bar in bars} | {"al": 0.69}
-    good = Story(["worker 1, slot 1", "worker 2, slot 1"], bars, published, ["c"], 14)
+    enqueued = {bar.task: 0.0 for bar in bars} | {"al": 0.69}
+    good = Story(["worker 1, slot 1", "worker 2, slot 1"], bars, enqueued, ["c"], 14)
     return replace(good, **changes)  # type: ignore[arg-type]
 
 
@@ -44,9 +44,9 @@ def test_demo_and_suggested_commands_run(tmp_path: Path) -> None:
     ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=60, check=False)
     assert ran.returncode == 0, ran.stdout + ran.stderr
     for expected_text in (
-        r"started \d+ ms after it was published",
+        r"started \d+ ms after it was enqueued",
         r"\d+ photos were waiting",
-        "dead letter",
+        "is now a failed task",
         "order A: check → ",
     ):
         assert re.search(expected_text, ran.stdout)
@@ -57,7 +57,7 @@ def test_demo_and_suggested_commands_run(tmp_path: Path) -> None:
     assert [arguments[:2] for arguments in tries] == [
         ["web", "--url"],
         ["status", "--url"],
-        ["dead", "list"],
+        ["failed", "list"],
         ["task", "show"],
     ]
     command = [sys.executable, "-m", "taskmq"]

@@ -11,7 +11,6 @@ from taskmq.testing.servers import RedisServer
 from taskmq.transport.base import Reserve
 from taskmq.web import Dashboard
 from taskmq.web.http import Request
-from taskmq.web.pages import partition_status
 from tests.web.shop import EVIL, end, forms, links, opened, text, worker
 
 CUSTOMER = "/partitions?queue=default&code=customer-42"
@@ -25,8 +24,7 @@ def redis_server():
 
 
 @pytest.fixture(params=["memory", "sqlite", "redis"])
-def app(request, tmp_path, monkeypatch):
-    monkeypatch.setattr(partition_status, "PARKED_SCAN_SECONDS", 60)
+def app(request, tmp_path):
     urls = {"memory": "memory://", "sqlite": f"sqlite:///{tmp_path}/tasks.db"}
     with App(urls.get(request.param) or request.getfixturevalue("redis_server").url()) as app:
         app.store.flush()

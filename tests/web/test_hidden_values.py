@@ -101,7 +101,7 @@ def test_fields_that_only_annotations_name_are_hidden():
             task_page = visitor.get(f"/tasks/{handle.id}")
             for url in ("/tasks", f"/tasks/{handle.id}", *(link for link in links(task_page) if handle.id in link)):
                 assert b"plum" not in visitor.get(url).body, url
-            assert '["shop","•••"]' in text(task_page)
+            assert '[ "shop", "•••" ]' in text(task_page)
             assert b"data-key" not in visitor.get("/tasks?q=plum").body
             assert b"data-key" in visitor.get("/tasks?q=shop").body
 

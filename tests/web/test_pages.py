@@ -20,10 +20,10 @@ from taskmq.transport.base import Totals
 from taskmq.web import Access, Dashboard
 from taskmq.web.failures import Groups, kind_of
 from taskmq.web.http import Request, Response
-from taskmq.web.pages.task import NARROWEST, WIDTH, stretches
 from taskmq.web.pages.workflows import COUNTED
 from taskmq.web.rendering import FOLDER
 from taskmq.web.snapshot import Shared, Snapshot
+from taskmq.web.timeline import NARROWEST, WIDTH, stretches
 from tests.web.shop import Visitor, end, fill, links, make_app, opened, text, worker
 
 
@@ -118,7 +118,7 @@ def test_secrets_are_redacted(app: App) -> None:
         ("/queues/mail?state=odd", 400, "State must be one of ready, running"),
         ("/queues/mail?after=odd", 400, "odd"),
         ("/queues/mail?colour=red", 400, "Unknown parameter colour"),
-        ("/?tz=Nowhere/City", 400, "Tz=Nowhere/City is not a time zone"),
+        ("/?tz=Nowhere/City", 400, "tz=Nowhere/City is not a time zone"),
         ("/?tz=../../etc/passwd", 400, "is not a time zone"),
         ("/failures?since=yesterday", 400, "Since is not a whole number"),
         ("/partitions?queue=orders&code=%00", 400, "Code contains a NUL character"),
@@ -213,8 +213,8 @@ def test_a_workflow_is_a_graph_of_its_stages() -> None:
     with app, opened(app) as visitor:
         assert f"/workflows/{run.id}" in links(visitor.get("/workflows"))
         page = visitor.get(f"/workflows/{run.id}")
-    assert (page.status, page.body.count(b"<rect"), page.body.count(b'class="edge"')) == (200, 2, 1)
-    assert "shop.fetch steps 1 to 1,001 1,000 queued of the first 1,000" in text(page)
+    assert (page.status, page.body.count(b'class="box '), page.body.count(b'class="edge"')) == (200, 2, 1)
+    assert "shop.fetch steps 1 to 1,001 1,000 ready of the first 1,000" in text(page)
     assert "shop.report step 1,002 1 waiting it waits for step 1, shop.fetch" in text(page)
 
 

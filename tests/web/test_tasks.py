@@ -169,7 +169,7 @@ def test_returned_workflow_is_listed_by_name_with_its_failed_steps_and_can_be_re
         (failed := nightly.enqueue()).result(timeout=30)
     waiting = app.start(send.step("later"))
     with opened(app) as visitor:
-        assert re.search(r"send …\w{14} In progress .* nightly …\w{8} Failed", text(visitor.get("/workflows")))
+        assert re.search(r"send …\w{14} In progress .* nightly …\w{8} .* Failed", text(visitor.get("/workflows")))
         page = text(visitor.get(f"/workflows/{failed.id}"))
         assert re.search(r"2 failed steps .* no mailbox bad 1 .* no mailbox bad 2", page)
         assert visitor.post("/do/retry_workflow", task=failed.id).status == 303

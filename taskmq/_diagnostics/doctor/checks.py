@@ -42,7 +42,7 @@ def durability(facts: Facts) -> Iterator[Finding]:
 
 
 def clock(facts: Facts) -> Iterator[Finding]:
-    """Compare the clocks of this machine, the workers and a publisher with the store's, and detect a clock set back."""
+    """Compare the clocks of this machine, the workers and a producer with the store's, and detect a clock set back."""
     fix = "synchronize it with NTP: times computed on that machine, such as run_after, are off by the same amount"
     local_offset = facts.clock - facts.now
     if abs(local_offset) > MAX_CLOCK_SKEW:
@@ -56,7 +56,7 @@ def clock(facts: Facts) -> Iterator[Finding]:
     task = facts.newest
     if task is not None and _published_at(task) - task.created_at > MAX_CLOCK_SKEW:
         off = _published_at(task) - task.created_at
-        yield _make_warning("clock", f"the clock of the publisher of task {task.id} was {_off(off)} the store's", fix)
+        yield _make_warning("clock", f"the clock of the producer of task {task.id} was {_off(off)} the store's", fix)
     marks = {f"worker {worker.id} was seen": worker.seen_at for worker in facts.workers}
     if task is not None:
         marks[f"task {task.id} was enqueued"] = task.created_at
@@ -71,7 +71,7 @@ def clock(facts: Facts) -> Iterator[Finding]:
 
 
 def _published_at(task: TaskInfo) -> int:
-    """Return the publisher's time from the task's UUIDv7, or 0 if the id has another format."""
+    """Return the producer's time from the task's UUIDv7, or 0 if the id has another format."""
     try:
         return int(task.id[:12], 16) * 1000 if task.id[12] == "7" else 0
     except (ValueError, IndexError):
@@ -107,7 +107,8 @@ def handlers(facts: Facts) -> Iterator[Finding]:
         for name, count in queue.by_handler.items():
             if not count or name in worker_handlers or (name == ROOT and not workers):
                 continue
-            problem = f"{count:,} unfinished tasks of queue {queue.name} have the handler {name}"
+            problem = f"{counted(count, 'unfinished task')} of queue {queue.name} {'has' if count == 1 else 'have'} "
+            problem += f"the handler {name}"
             fix = f"deploy code that has it, or cancel them: taskmq task list --queue {queue.name} --handler {name}"
             if workers:
                 nor = "" if not facts.handlers or name in facts.handlers else ", and neither does this app"
@@ -170,7 +171,9 @@ def partitions(facts: Facts) -> Iterator[Finding]:
             problem = (
                 f"{_describe_partitions(paused, queue)} paused, with {counted(_count_waiting(paused), 'task')} waiting"
             )
-            yield _make_warning("partitions", problem, f"taskmq partition resume {queue} CODE", queue)
+            yield _make_warning(
+                "partitions", problem, f"resume it when you are ready: taskmq partition resume {queue} CODE", queue
+            )
         blocked = [
             partition
             for partition in stopped
@@ -258,7 +261,7 @@ def dead_letters(facts: Facts) -> Iterator[Finding]:
             yield _make_warning(
                 "dead-letters",
                 text,
-                f"review, then retry or delete them: taskmq dead list --queue {queue.name}",
+                f"review, then retry or delete them: taskmq failed list --queue {queue.name}",
                 queue.name,
             )
 

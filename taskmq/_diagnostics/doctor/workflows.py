@@ -28,6 +28,7 @@ START_TIMEOUT = 60_000_000
 MAX_EXAMINED, MAX_EXAMINED_QUICKLY = 200, 20
 """The most workflows, and the most partitions, that are examined with separate queries."""
 MAX_FAILED_NAMED = 20
+_RETRY_FIX, _LIST_FIX = "fix the cause, then taskmq workflow retry", "list them: taskmq workflow list --state failed"
 
 
 def examine_workflows(
@@ -54,6 +55,11 @@ def examine_workflows(
         *_report_stalled(store, roots, limit),
         *_report_failed(store, steps, limit),
     ]
+
+
+def reports_failed_steps(finding: Finding) -> bool:
+    """Return whether a finding is about workflows that a retry of their failed steps would continue."""
+    return finding.fix.startswith((_RETRY_FIX, _LIST_FIX))
 
 
 def _deadlocks(store: Store, stopped: Mapping[str, Sequence[PartitionInfo]], limit: int) -> Iterator[Finding]:
@@ -113,11 +119,11 @@ def _report_failed(store: Store, steps: Counter[str], limit: int) -> Iterator[Fi
     failed = [(root, steps[workflow]) for workflow, root in roots.items() if root and root.state is TaskState.FAILED]
     for root, count in failed[:MAX_FAILED_NAMED]:
         text = f"workflow {root.id} has failed, and {counted(count, 'step of it waits', 'steps of it wait')}: "
-        fix = f"fix the cause, then taskmq workflow retry {root.id}; or taskmq workflow cancel {root.id}"
+        fix = f"{_RETRY_FIX} {root.id}; or taskmq workflow cancel {root.id}"
         yield _make_finding("warning", f"{text}{root.error}", interrupted_start(root) if root.reason == START else fix)
     if unnamed := failed[MAX_FAILED_NAMED:]:
         text = f"{counted(len(unnamed), 'more workflow has', 'more workflows have')} failed with steps that wait"
-        yield _make_finding("warning", text, "list them: taskmq workflow list --state failed")
+        yield _make_finding("warning", text, _LIST_FIX)
 
 
 def _make_finding(level: Literal["error", "warning"], text: str, fix: str) -> Finding:

@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 import inspect
+import re
+import typing
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from taskmq._handlers.signature import Signature
 from taskmq._utils.annotations import signature_of
+from taskmq._utils.field_types import has_encrypted_part
+from taskmq._utils.redaction import parameters_of
 from taskmq._utils.validation import short
 from taskmq.errors import InvalidArgument, TaskMQError
 from taskmq.message import Message
 from taskmq.task import BoundTask, Task
 from taskmq.web.context import Page, PageContext
 from taskmq.web.http import Refused
+from taskmq.web.model_fields import ModelField, as_json_object, fields_of
 
 OPTIONS = {"priority": "0 to 9", "delay": "For example 30s, 5m or 2h"}
 _PREFIX = "arg_"
@@ -53,17 +58,41 @@ def enqueue_form(
 ) -> Page:
     """Show the form with the user's input and the errors."""
     fields = [
-        Field(
-            _PREFIX + parameter.name,
-            parameter.name,
-            _describe(parameter, secret := bool(context.hide.search(parameter.name))),
-            secret,
-        )
-        for parameter in _signature_of(task).named_parameters
+        field for parameter in _signature_of(task).named_parameters for field in _inputs(context, task, parameter)
     ]
     options = [Field(name, name.capitalize(), text) for name, text in OPTIONS.items()]
     variables = {"task": task, "fields": fields, "options": options, "values": values, "errors": errors}
     return Page("enqueue.html", f"Enqueue {task.name}", variables, "/handlers", 400 if errors else 200)
+
+
+def _annotation_of(task: Task[..., Any], parameter: inspect.Parameter) -> Any:
+    return parameters_of(task.names_from).hints.get(parameter.name, Any)
+
+
+def _model_inputs(task: Task[..., Any], parameter: inspect.Parameter) -> dict[str, ModelField]:
+    """Return the fields of a parameter that is a model, by the name of their input."""
+    if _signature_of(task) is not task.signature:  # Celery passes plain JSON
+        return {}
+    return {f"{_PREFIX}{parameter.name}.{field.name}": field for field in fields_of(_annotation_of(task, parameter))}
+
+
+def _inputs(context: PageContext, task: Task[..., Any], parameter: inspect.Parameter) -> list[Field]:
+    """Return the input for a parameter, or one for each field of a model."""
+    is_hidden = bool(context.hide.search(parameter.name))
+    inputs = []
+    for name, field in _model_inputs(task, parameter).items():
+        is_secret = is_hidden or bool(context.hide.search(field.name)) or has_encrypted_part(field.annotation)
+        is_required = field.is_required and parameter.default is parameter.empty
+        description = f"{_type_name(field.annotation)}, {'required' if is_required else 'optional'}"
+        inputs.append(Field(name, f"{parameter.name}.{field.name}", description, is_secret))
+    is_secret = is_hidden or has_encrypted_part(_annotation_of(task, parameter))
+    return inputs or [Field(_PREFIX + parameter.name, parameter.name, _describe(parameter, is_secret), is_secret)]
+
+
+def _type_name(annotation: Any) -> str:
+    if typing.get_origin(annotation) is typing.Annotated:
+        annotation = typing.get_args(annotation)[0]
+    return annotation if isinstance(annotation, str) else inspect.formatannotation(annotation)
 
 
 def _signature_of(task: Task[..., Any]) -> Signature:
@@ -85,12 +114,18 @@ def _signature_of(task: Task[..., Any]) -> Signature:
 
 
 def _describe(parameter: inspect.Parameter, secret: bool) -> str:
-    annotation = parameter.annotation
-    kind = "Any value" if annotation is parameter.empty else annotation
-    kind = kind if isinstance(kind, str) else inspect.formatannotation(kind)
+    kind = "Any value" if parameter.annotation is parameter.empty else _type_name(parameter.annotation)
     if parameter.default is parameter.empty:
         return f"{kind}, required"
     return f"{kind}, optional" if secret else f"{kind}, default {short(parameter.default)}"
+
+
+def _input_named_in(message: str, model: Mapping[str, ModelField]) -> str:
+    """Return the input of the field that a validation error names, or else the model's first input."""
+    words = re.findall(r"\w+", message)
+    return next(
+        (name for word in reversed(words) for name, field in model.items() if field.key == word), next(iter(model))
+    )
 
 
 def message_from(task: Task[..., Any], form: Mapping[str, str]) -> Message:
@@ -101,16 +136,26 @@ def message_from(task: Task[..., Any], form: Mapping[str, str]) -> Message:
     signature = _signature_of(task)
     for parameter in signature.named_parameters:
         name, value = _PREFIX + parameter.name, parameter.default
+        model = _model_inputs(task, parameter)
+        text = form.get(name, "").replace("\r\n", "\n")
+        inputs = {field: form[input_name] for input_name, field in model.items() if form.get(input_name)}
+        if model and not text and (inputs or value is parameter.empty):
+            text = as_json_object(inputs)
+            missing = [key for key, field in model.items() if field.is_required and field not in inputs]
+            if missing:
+                errors |= dict.fromkeys(missing, "enter a value")
+                continue
         try:
-            if form.get(name):
-                value = signature.parse(parameter.name, form[name].replace("\r\n", "\n"))
+            if text:
+                value = signature.parse(parameter.name, text)
             elif value is parameter.empty:
                 errors[name] = "enter a value"
         except InvalidArgument as error:
-            errors[name] = str(error).rpartition(f" of {task.name}: ")[2]  # the label names the argument
+            message = str(error).rpartition(f" of {task.name}: ")[2]  # the label names the argument
+            errors[_input_named_in(message, model) if model else name] = message
         if parameter.kind is parameter.POSITIONAL_ONLY:
             args.append(value)
-        elif form.get(name):
+        elif text:
             kwargs[parameter.name] = value
     bound: BoundTask[..., Any] = task
     for name in OPTIONS:

@@ -114,8 +114,8 @@ def _retry_effects(context: PageContext, queue: QueueStats, examples: list[TaskI
         effects.append("Tasks of ordered partitions run after the tasks that were enqueued there since.")
     if pace is not None:
         effects.append(f"At the current {number(pace)} per minute, they will take {span(tasks / pace * MINUTE)}.")
-    effects.append("You can stop at any time. Queued tasks that have not started can be cancelled.")
-    effects.append("A task that fails again returns to the list. No task is queued twice.")
+    effects.append("You can stop at any time. Retried tasks that have not started can be cancelled.")
+    effects.append("A task that fails again returns to the list. No task is retried twice.")
     return effects
 
 

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 
+from taskmq._diagnostics.doctor.workflows import reports_failed_steps
+from taskmq.errors import ConfigError
 from taskmq.transport.base import Finding, QueueStats
 from taskmq.web.charts import Chart, chart
 from taskmq.web.context import Page, PageContext, queue_path
@@ -15,6 +18,8 @@ from taskmq.web.queue_order import Served, order
 
 MAX_QUEUES = 200
 """Maximum number of queues in the table. If there are more, those with failures or work come first."""
+MAX_RETRIED = 100
+"""Maximum number of failed workflows that the button retries at once."""
 SORTS = ("turn", "failed", "waiting", "name")
 LONG = 10 * MINUTE
 QUARTER = 15 * MINUTE
@@ -40,23 +45,33 @@ def overview(context: PageContext) -> Page:
     findings = context.findings.get()
     if context.findings.error is not None:
         context.missing.append(f"the latest findings could not be read: {context.findings.error}")
+    failed_workflows: Sequence[str] = ()
+    with context.part("the failed workflows"), suppress(ConfigError):
+        failed_workflows = context.groups.get(context.snapshot).workflows
+    if findings and failed_workflows:
+        findings = [finding for finding in findings if not reports_failed_steps(finding)]
+    waits = {queue.name: context.longest_waits(queue) for queue in context.snapshot.queues}
+    paused = {queue.name for queue in context.snapshot.queues if queue.config.paused}
     total = sum(rates.values(), Point()) if rates else None
     return Page(
         "overview.html",
-        _title(None if findings is None else len(findings)),
+        _title(None if findings is None else len(findings) + bool(failed_workflows)),
         {
             "findings": findings,
             "queues": served[:MAX_QUEUES],
             "more": max(0, len(served) - MAX_QUEUES),
             "ready": sum(queue.ready for queue in context.snapshot.queues),
             "lagging": any(queue.lagging for queue in context.snapshot.queues),
-            "longest": _longest(context),
+            "longest": _longest({name: ages for name, ages in waits.items() if name not in paused}),
+            "waits": {name: max(ages.values(), default=None) for name, ages in waits.items()},
+            "failed_workflows": failed_workflows,
+            "retried_workflows": failed_workflows[:MAX_RETRIED],
             "running": sum(queue.running for queue in context.snapshot.queues),
             "slots": sum(worker.concurrency for worker in context.snapshot.workers),
             "total": total,
             "dead": sum(queue.dead for queue in context.snapshot.queues),
             "rates": rates,
-            "priorities": priorities(context.snapshot.queues),
+            "priorities": priorities(context, context.snapshot.queues),
             "charts": charts(samples, context.now, None),
             "sparks": _sparks(
                 [sample for sample in samples if sample.at > context.now - HOUR], context.now, served[:MAX_QUEUES]
@@ -104,25 +119,19 @@ def _change(samples: Sequence[Sample], context: PageContext) -> int | None:
     return sum(queue.ready for queue in context.snapshot.queues) - before[-1].total().ready if before else None
 
 
-def _longest(context: PageContext) -> tuple[int, str, int] | None:
-    """Return the longest wait with its queue and priority. Paused queues are excluded."""
-    waits = [
-        (age, queue.name, priority)
-        for queue in context.snapshot.queues
-        if not queue.config.paused
-        for priority, age in queue.oldest.items()
-    ]
-    return max(waits, default=None)
+def _longest(waits: Mapping[str, Mapping[int, int]]) -> tuple[int, str, int] | None:
+    """Return the longest wait with its queue and priority."""
+    return max(((age, name, priority) for name, ages in waits.items() for priority, age in ages.items()), default=None)
 
 
-def priorities(queues: Sequence[QueueStats]) -> list[tuple[int, int, int | None, str]]:
-    """Return, per priority, the number of ready tasks and the longest wait of an eligible task with its queue."""
+def priorities(context: PageContext, queues: Sequence[QueueStats]) -> list[tuple[int, int, int | None, str]]:
+    """Return, per priority, the number of ready tasks and the longest wait with its queue."""
     ready: Counter[int] = Counter()
     longest: dict[int, tuple[int, str]] = {}
     for queue in queues:
         if not queue.config.paused:
             ready.update(queue.by_priority)
-            for priority, age in queue.oldest.items():
+            for priority, age in context.longest_waits(queue).items():
                 longest[priority] = max(longest.get(priority, (-1, "")), (age, queue.name))
     return [
         (priority, ready[priority], *longest.get(priority, (None, "")))

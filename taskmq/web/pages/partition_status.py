@@ -24,8 +24,8 @@ from taskmq.transport.base import (
 from taskmq.web.context import PageContext
 from taskmq.web.formatting import clock, span
 
-PARKED_SCAN_SECONDS = 0.05
-"""How long a page looks for the tasks of partitions that wait for limits, which no index lists."""
+MIN_PARKED_SCANS, PARKED_SCAN_SECONDS = 5, 0.05
+"""How many partitions at least, and for how long, a page scans for tasks that wait for limits and have no index."""
 
 
 class Status(NamedTuple):
@@ -37,7 +37,7 @@ class Status(NamedTuple):
 
 
 class Row(NamedTuple):
-    """A partition, the task that its other tasks wait for, and its status."""
+    """A partition with its first task, its status and its longest wait."""
 
     partition: PartitionInfo
     head: TaskInfo | None
@@ -64,9 +64,10 @@ def describe_partitions(context: PageContext, partitions: Sequence[PartitionInfo
     tasks = {task.id: task for task in context.store.get(head_ids) if task is not None}
     heads = {partition.code: tasks[partition.head] for partition in partitions if partition.head in tasks}
     deadline = time.monotonic() + PARKED_SCAN_SECONDS
-    for partition in partitions:
-        has_time = time.monotonic() < deadline
-        if has_time and partition.head is None and partition.waiting and (task := _parked_task(context, partition)):
+    for position, partition in enumerate(item for item in partitions if item.head is None and item.waiting):
+        if position >= MIN_PARKED_SCANS and time.monotonic() >= deadline:
+            break
+        if (task := _parked_task(context, partition)) is not None:
             heads[partition.code] = task
     store = cast("Store", _PageStore(context, partitions, list(heads.values())))
     rows = []

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from taskmq._config.queue_settings import SETTINGS, Setting
-from taskmq._diagnostics.explain import describe_queue, why
+from taskmq._diagnostics.explain import blocking_reason, describe_queue
 from taskmq._diagnostics.wait_counts import count_waits
 from taskmq.errors import ConfigError, TransportError
 from taskmq.queue import QueueConfig, Rate
@@ -28,7 +28,7 @@ TABS = {
     "failed": TaskState.FAILED,
 }
 COLUMNS = {
-    "ready": "Waiting",
+    "ready": "Waited",
     "running": "Running",
     "retrying": "Next",
     "scheduled": "Due",
@@ -68,7 +68,11 @@ def queue(context: PageContext, part: str) -> Page:
     reason = describe_queue(stats, context.snapshot.workers)
     if blocked and page.tasks and not stats.config.paused:
         with context.part("what blocks it"):
-            reason = f"no ready task can start. For example, {why(context.store, page.tasks[0])}"
+            first = blocking_reason(context.store, page.tasks[0])
+            if first.rule not in ("parked", "turn"):
+                reason = f"its ready tasks are blocked. The first one listed waits because {first.text}"
+            elif first.rule == "parked":
+                reason = "its ready tasks wait for their limits"
     wait_counts: dict[str, int] = {}
     with context.part("what its tasks wait for"):
         wait_counts = count_waits(context.store, [stats])[name]
@@ -137,7 +141,7 @@ def _waits(context: PageContext, stats: QueueStats) -> list[tuple[int, int, int 
         for priority, counts in (totals.waits if totals else {}).items():
             previous_counts = started.setdefault(priority, [0] * (len(WAITS) + 1))
             started[priority] = [a + b for a, b in zip(previous_counts, counts, strict=True)]
-    now = {priority: (ready, age) for priority, ready, age, _ in priorities([stats])}
+    now = {priority: (ready, age) for priority, ready, age, _ in priorities(context, [stats])}
     return [
         (
             priority,

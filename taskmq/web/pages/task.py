@@ -2,55 +2,57 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import replace
 from itertools import groupby
-from typing import NamedTuple
+
+import msgspec
 
 from taskmq._diagnostics.explain import reasons
 from taskmq._handlers import stored_log
-from taskmq._handlers.checkpoint_listing import activities, list_checkpoints
+from taskmq._handlers.checkpoint_listing import activities, timed_checkpoints
+from taskmq._handlers.streams import latest_events
 from taskmq._utils.ids import is_step, workflow_of
 from taskmq._utils.redaction import MASK, as_json, as_line, redacted
 from taskmq._utils.urls import mask_secrets
 from taskmq._utils.validation import check_id
-from taskmq.state import UNKNOWN, Checkpoint, LogLine, TaskInfo, TaskState
+from taskmq._workflows.runtime import with_retention
+from taskmq.state import Checkpoint, Event, LogLine, TaskInfo, TaskState
+from taskmq.transport.checkpoints import stored_values
 from taskmq.transport.delays import can_end_delays
 from taskmq.web.context import Page, PageContext
 from taskmq.web.failures import Group, kind_of
-from taskmq.web.formatting import clock, count, sentence
+from taskmq.web.formatting import clock, count, sentence, state_name
 from taskmq.web.http import Refused, Response
 from taskmq.web.pages.hints import remedies
+from taskmq.web.timeline import axis_of, checkpoint_lanes, stretches
 
-NARROWEST = 4.0
-"""Minimum width of an attempt on the timeline."""
-WIDTH = 1000
 MAX_CHECKPOINTS = 50
 """The number of latest checkpoints that the page shows."""
+MAX_EVENTS = 50
 NO_SUCH_TASK = "there is no such task: it was never enqueued, or its retention has ended"
-
-
-class Stretch(NamedTuple):
-    """A segment of a task's timeline. ``kind`` is ``wait``, ``delay``, ``ran``, ``ok``, ``lost`` or ``runs``."""
-
-    kind: str
-    at: float
-    width: float
 
 
 def task(context: PageContext, task_id: str) -> Page:
     """Show one task."""
     context.query_parameters()
-    info = find(context, task_id)
+    info = with_retention(context.store, find(context, task_id))
     rules = []
     if not info.state.terminal:
         with context.part("what it waits for"):
             rules = reasons(context.store, info)
-    checkpoints: list[Checkpoint] = []
+    timed: list[tuple[Checkpoint, int | None]] = []
+    events: list[Event] = []
+    children: dict[str, TaskInfo] = {}
     activity = None
     with context.part("its checkpoints"):
         activity = activities(context.store, [info]).get(info.id)
-        checkpoints = list_checkpoints(context.store, info)
+        values = stored_values(context.store, [info.id])[0]
+        timed, events = timed_checkpoints(info, values), latest_events(values, MAX_EVENTS)
+        child_ids = [checkpoint.value for checkpoint, _ in timed[-MAX_CHECKPOINTS:] if checkpoint.kind == "child"]
+        children = {child.id: child for child in (context.store.get(child_ids) if child_ids else ()) if child}
+    checkpoints = [checkpoint for checkpoint, _ in timed]
+    axis = axis_of(info, context.now)
     lines: list[LogLine] = []
     with context.part("its log"):
         lines = stored_log.read(context.store, info.id)
@@ -70,9 +72,12 @@ def task(context: PageContext, task_id: str) -> Page:
             "holding": holding,
             "sentence": _describe_end(info, context) if holding is None else sentence(holding.text),
             "stretches": parts,
-            "kinds": {part.kind for part in parts},
-            "end": info.finished_at or context.now,
-            "arguments": context.arguments(info, "\n"),
+            "axis": axis,
+            "lanes": list(checkpoint_lanes(timed[-MAX_CHECKPOINTS:], children, axis)),
+            "events": [(event, as_line(redacted(event.value, context.hide))) for event in reversed(events)],
+            "arguments": context.formatted_arguments(info),
+            "priority": getattr(context.app, "_describe_priority", str)(info.priority),
+            "log_text": _log_text,
             "result": None if info.result is None else as_json(context.result(info)),
             "checkpoints": [(checkpoint, _value(checkpoint, context)) for checkpoint in checkpoints[-MAX_CHECKPOINTS:]],
             "activity": activity,
@@ -94,6 +99,14 @@ def _value(checkpoint: Checkpoint, context: PageContext) -> str:
     return MASK if context.hide.search(checkpoint.name) else as_line(redacted(checkpoint.value, context.hide))
 
 
+def _log_text(message: str) -> str:
+    """Indent a log message that is a JSON object or array."""
+    with suppress(msgspec.DecodeError, RecursionError, UnicodeError):
+        if message.startswith(("{", "[")):
+            return msgspec.json.format(message, indent=2)
+    return message
+
+
 def _alike(context: PageContext, info: TaskInfo) -> Group | None:
     """Return the group of other tasks that failed in the same way, from the shared cache."""
     kind = kind_of(info)
@@ -107,7 +120,7 @@ def _alike(context: PageContext, info: TaskInfo) -> Group | None:
 
 _ENDS = {
     TaskState.SUCCEEDED: "It succeeded",
-    TaskState.FAILED: "It failed permanently",
+    TaskState.FAILED: "It failed",
     TaskState.CANCELLED: "It was cancelled",
     TaskState.EXPIRED: "It expired",
 }
@@ -115,9 +128,9 @@ _ENDS = {
 
 def _describe_end(info: TaskInfo, context: PageContext) -> str:
     if not info.state.terminal:  # its rules could not be read
-        return f"It is {info.state.lower()}."
+        return f"It is {state_name(info.state)}."
     tries = f", after {count(info.attempt, 'attempt')}" if info.state is TaskState.FAILED else ""
-    error = "" if info.error is None else f": {info.error}"
+    error = "" if info.error is None or info.state is TaskState.SUCCEEDED else f": {info.error}"
     at = clock(info.finished_at, context.zone, context.now)
     return f"{_ENDS[info.state]} at {at}{tries}{error}"
 
@@ -143,32 +156,3 @@ def _workflow(info: TaskInfo) -> str | None:
     if info.returned is not None:
         return info.id
     return info.id if is_step(info.id) and workflow_of(info.id) else None
-
-
-def stretches(info: TaskInfo, now: int) -> Iterator[Stretch]:
-    """Yield the segments of a task's timeline, from its enqueue until it finished or until now."""
-    begin, end = info.created_at, info.finished_at or now
-    length = max(1, end - begin)
-
-    def stretch(kind: str, since: int, until: int) -> Stretch:
-        since, until = (min(max(timestamp, begin), end) for timestamp in (since, until))
-        width = max(0.0 if kind in ("wait", "delay") else NARROWEST, (until - since) / length * WIDTH)
-        return Stretch(kind, min((since - begin) / length * WIDTH, WIDTH - width), width)
-
-    at = begin
-    for attempt in info.attempts:
-        started = attempt.started_at or attempt.ended_at
-        yield stretch("wait", at, started)
-        yield stretch("lost" if attempt.outcome == "lease expired" else "ran", started, attempt.ended_at)
-        at = attempt.ended_at
-        if attempt.again_at is not None and attempt.again_at < UNKNOWN:
-            yield stretch("delay", at, attempt.again_at)
-            at = min(attempt.again_at, end)
-    if info.state is TaskState.SUCCEEDED and info.started_at is not None:
-        yield stretch("wait", at, info.started_at)
-        yield stretch("ok", info.started_at, end)
-    elif info.state is TaskState.RUNNING and info.started_at is not None:
-        yield stretch("wait", at, info.started_at)
-        yield stretch("runs", info.started_at, end)
-    elif info.finished_at is None:
-        yield stretch("wait", at, end)

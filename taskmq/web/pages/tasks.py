@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 from datetime import datetime
 
+from taskmq._diagnostics.wait_counts import COUNTED_STATES
 from taskmq._handlers.checkpoint_listing import activities
 from taskmq._search import scan, search_page
 from taskmq._utils.escaping import restore_invisible
@@ -13,6 +14,7 @@ from taskmq.control import task_query
 from taskmq.errors import ConfigError
 from taskmq.state import TaskInfo, TaskState
 from taskmq.web.context import Page, PageContext
+from taskmq.web.formatting import state_name
 from taskmq.web.http import Refused
 
 FILTERS = ("q", "state", "queue", "handler", "tag", "partition", "since", "until")
@@ -73,12 +75,19 @@ def tasks(context: PageContext) -> Page:
         "first": find.after is None,
         "examined": examined + (int(before) if before.isascii() and before.isdigit() and len(before) < 16 else 0),
         "unavailable": unavailable,
-        "states": [(state.capitalize(), state.lower()) for state in TaskState],
+        "states": [(state_name(state).capitalize(), state.lower()) for state in TaskState],
+        "counts": state_counts(context, filters.get("queue")),
         "queues": [queue.name for queue in context.snapshot.queues[:MAX_CHOICES]],
         "similar": [queue.name for queue in context.snapshot.queues if text and queue.name.lower().startswith(text)],
         "handlers": sorted(names - {ROOT})[:MAX_CHOICES],
     }
     return Page("tasks.html", "Tasks", variables, "/tasks")
+
+
+def state_counts(context: PageContext, queue: str | None) -> dict[TaskState, int]:
+    """Return the number of tasks in each state that the store counts, in one queue or in all."""
+    counts = [stats.counts for stats in context.snapshot.queues if queue in (None, stats.name)]
+    return {state: sum(by_name[name] for by_name in counts) for name, state in COUNTED_STATES.items()}
 
 
 def _time(context: PageContext, filters: dict[str, str], name: str) -> datetime | None:

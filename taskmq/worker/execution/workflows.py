@@ -27,7 +27,7 @@ from taskmq._utils.clock import SECOND, monotonic
 from taskmq._utils.envelope import Envelope, Returned
 from taskmq._utils.envelope import encode as encode_envelope
 from taskmq._utils.ids import new_workflow, step_id, workflow_of
-from taskmq._utils.text import counted
+from taskmq._utils.text import counted, failure_text
 from taskmq._workflows.builder import Plan, reject_old_workers
 from taskmq._workflows.runtime import (
     DEADLOCK,
@@ -262,7 +262,7 @@ def _failure(view: WorkflowView, returned: Returned) -> str | None:
             return f"step {number} of its value was skipped, because {cause.task.handler} succeeded: use optional()"
         if cause.task.reason == STEPS and cause.task.returned is not None and cause.task.error:
             return cause.task.error  # the same at every depth of returned steps
-        detail = ": ".join(text for text in (cause.task.reason, cause.task.error) if text)
+        detail = failure_text(cause.task.reason, cause.task.error)
         return f"{cause.task.handler} ended {cause.task.state}" + (f": {detail}" if detail else "")
     return None
 

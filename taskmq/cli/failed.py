@@ -1,0 +1,151 @@
+"""``taskmq failed``: manage failed tasks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import islice
+from typing import Any, TypeVar
+
+import click
+
+from taskmq._search import full_id
+from taskmq.cli.checkpoints import show_task, start_over_option
+from taskmq.cli.completion import complete_handlers, complete_queues
+from taskmq.cli.errors import FAILED, OK, CliError
+from taskmq.cli.formatters import (
+    check_ids,
+    echo_dead,
+    echo_outcomes,
+    full_ids,
+    purge_outcomes,
+    replay_outcomes,
+)
+from taskmq.cli.output import RowLimit, echo_json, json_option
+from taskmq.cli.target import Target, opened_store, target_options
+from taskmq.cli.terminal import echo
+from taskmq.control import TaskQuery, task_query
+from taskmq.handle import find_task
+from taskmq.state import TaskState
+from taskmq.transport.base import Store
+
+_Command = TypeVar("_Command", bound=Callable[..., Any])
+
+
+@click.group("failed")
+def command() -> None:
+    """List, show, retry and delete failed tasks."""
+
+
+def _filters(function: _Command) -> _Command:
+    function = click.option("--handler", metavar="NAME", shell_complete=complete_handlers, help="Filter by handler.")(
+        function
+    )
+    return click.option("--queue", metavar="NAME", shell_complete=complete_queues, help="Filter by queue.")(function)
+
+
+def _selection(function: _Command) -> _Command:
+    """Add the arguments that select failed tasks: either ids, or ``--all`` with filters."""
+    function = click.option("--all", "everything", is_flag=True, help="Select all that match --queue and --handler.")(
+        function
+    )
+    return click.argument("task_ids", metavar="[ID...]", nargs=-1, callback=check_ids)(_filters(function))
+
+
+def _check_selection(task_ids: tuple[str, ...], everything: bool, queue: str | None, handler: str | None) -> None:
+    if bool(task_ids) == everything:
+        raise click.UsageError("pass either the ids of failed tasks or --all")
+    if task_ids and (queue or handler):
+        raise click.UsageError("--queue and --handler filter --all and cannot be used with ids")
+
+
+@command.command("list")
+@target_options
+@_filters
+@click.option("--limit", metavar="N", type=RowLimit(), default=50, show_default=True, help="Show at most N tasks.")
+@json_option
+def list_failed(
+    target: Target,
+    queue: str | None,
+    handler: str | None,
+    limit: int,
+    as_json: bool,
+) -> None:
+    """List failed tasks, most recently enqueued first."""
+    with opened_store(target) as store:
+        echo_dead(islice(_find(store, queue, handler), limit), as_json)
+
+
+@command.command("show")
+@target_options
+@click.argument("task_id", metavar="ID")
+@json_option
+def show(target: Target, task_id: str, as_json: bool) -> None:
+    """Show a failed task with its errors and tracebacks."""
+    with opened_store(target) as store:
+        task = find_task(store, full_id(store, task_id))
+        if task.state is not TaskState.FAILED:
+            hint = f"see: taskmq task show {task_id}"
+            raise CliError(f"task {task_id} is not a failed task: {task.state} ({hint})", FAILED)
+        show_task(store, task, as_json)
+
+
+@command.command("retry")
+@target_options
+@_selection
+@click.option("--to", metavar="QUEUE", help="Retry in this queue instead of the original one.")
+@start_over_option
+@json_option
+def retry(
+    target: Target,
+    task_ids: tuple[str, ...],
+    everything: bool,
+    queue: str | None,
+    handler: str | None,
+    to: str | None,
+    start_over: bool,
+    as_json: bool,
+) -> int:
+    """Retry failed tasks with a new retry budget."""
+    _check_selection(task_ids, everything, queue, handler)
+    with opened_store(target) as store:
+        if task_ids:
+            return echo_outcomes(replay_outcomes(store, full_ids(store, task_ids), to, start_over=start_over), as_json)
+        replayed = _find(store, queue, handler).retry_all(to, start_over=start_over)
+        _echo_count("queued again", "replayed", replayed, as_json)
+    return OK
+
+
+@command.command("delete")
+@target_options
+@_selection
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation with --all.")
+@json_option
+def delete(
+    target: Target,
+    task_ids: tuple[str, ...],
+    everything: bool,
+    queue: str | None,
+    handler: str | None,
+    yes: bool,
+    as_json: bool,
+) -> int:
+    """Delete failed tasks and their idempotency keys."""
+    _check_selection(task_ids, everything, queue, handler)
+    with opened_store(target) as store:
+        if task_ids:
+            return echo_outcomes(purge_outcomes(store, full_ids(store, task_ids)), as_json)
+        if not yes:
+            click.confirm("Delete all of these failed tasks permanently?", abort=True, err=True)
+        _echo_count("deleted", "purged", _find(store, queue, handler).purge_all(), as_json)
+    return OK
+
+
+def _find(store: Store, queue: str | None, handler: str | None) -> TaskQuery:
+    return task_query(store, queue=queue, handler=handler, state=TaskState.FAILED)
+
+
+def _echo_count(label: str, name: str, count: int, as_json: bool) -> None:
+    if as_json:
+        echo_json({name: count})
+    else:
+        echo(f"{label}: {count:,}")
