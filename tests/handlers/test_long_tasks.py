@@ -312,7 +312,7 @@ def test_bad_call_is_rejected_and_keeps_earlier_checkpoints(
 
 
 @pytest.mark.parametrize(
-    ("limit", "value", "message"), [("MAX_CHECKPOINTS", 3, "maximum of 3"), ("MAX_TOTAL_BYTES", 120, "limit is 120")]
+    ("limit", "value", "message"), [("MAX_CHECKPOINTS", 3, "maximum of 3"), ("MAX_TOTAL_BYTES", 190, "limit is 190")]
 )
 def test_limits_count_the_checkpoints_of_earlier_runs(
     app: App, monkeypatch: pytest.MonkeyPatch, limit: str, value: int, message: str

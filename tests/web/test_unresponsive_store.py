@@ -45,6 +45,8 @@ def test_a_page_does_not_wait_forever(
             patch.setattr("taskmq.web.timeouts.CALL_TIMEOUT", 0.5)
             patch.setattr(app.store, operation, frozen)
             dashboard._snapshots.forget()
+            if path == "/failures":  # the overview has filled this cache
+                dashboard._groups.forget()
             page, repeated = visitor.get(path), visitor.get(path)
         thawed.set()
         (caller,) = callers
