@@ -97,6 +97,24 @@ class Dead(Signal):
         self.reason = reason
 
 
+def unwrap_signal(error: BaseException) -> BaseException:
+    """Return the signal that decides an exception group of signals, as from a ``TaskGroup``, or else the error itself.
+
+    ``Dead`` takes precedence, then a pause of the limit, then the longest delay.
+    """
+    if not isinstance(error, BaseExceptionGroup):
+        return error
+    members = [unwrap_signal(member) for member in error.exceptions]
+    signals = [member for member in members if isinstance(member, RetryLater | Defer | Dead)]
+    return max(signals, key=_precedence) if len(signals) == len(members) else error
+
+
+def _precedence(signal: RetryLater | Defer | Dead) -> tuple[int, int]:
+    if isinstance(signal, Dead):
+        return 2, 0
+    return isinstance(signal, Defer) and signal.limit, signal.delay
+
+
 class Suspended(BaseException):
     """Ends an attempt that waits, or is handed back during a shutdown. Do not catch it."""
 

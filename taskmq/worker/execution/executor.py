@@ -399,6 +399,8 @@ class Executor:
         if attempt.context._journal is not None and not attempt.context._journal.closed:
             return self._close_journal(attempt, attempt.context._journal, result, error)
         self._running.pop(id(attempt.delivery), None)
+        if error is not None:
+            error = control_flow.unwrap_signal(error)
         if attempt.task.batch_size:
             stopped = attempt.stop is not None and _stopped_early(attempt, error)
             if type(attempt.delivery) is BatchDelivery:
