@@ -37,6 +37,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from taskmq._move import checkpoints
+from taskmq._move.limits import copy_limit_pauses
 from taskmq._move.order import Entry, PartitionKey, created_at, ordered_partition, to_append_again
 from taskmq._move.schedules import stop_schedules, transfer_schedules
 from taskmq._utils import envelope
@@ -188,6 +189,8 @@ class Move:
             stop_schedules(self.source, self.queues)
             for stats in source_stats:
                 self._pause_queue(stats, target_stats.get(stats.name))
+            if any(map(count_waiting, source_stats)):
+                copy_limit_pauses(self.source, self.target)
             resumed = {key for name in names for key in self._resume_partitions(self.target, name)}
             for name in names:
                 self._resume_partitions(self.source, name)
