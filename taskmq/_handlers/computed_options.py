@@ -108,15 +108,33 @@ class Derived:
             raise InvalidArgument(f"{self._subject}: {error}") from None
 
 
-def reject_revealed(handler: str, options: Mapping[str, Any], arguments: bytes, keyring: Keyring) -> None:
-    """Raise InvalidArgument if a computed option, which is stored as plaintext, contains an encrypted argument."""
+def reject_revealed(
+    handler: str,
+    options: Mapping[str, Any],
+    arguments: bytes,
+    keyring: Keyring,
+    recompute: Callable[[str, set[str]], Any],
+) -> None:
+    """Raise InvalidArgument if a computed option, which is stored as plaintext, contains an encrypted argument.
+
+    The match can be a coincidence, such as the text "customer" and the partition "customer-7". ``recompute`` therefore
+    computes the named option with other values for the given secrets. An option that stays the same reveals nothing.
+    """
     for name, option in options.items():
-        text = getattr(option, "code", None) or getattr(option, "key", option)
-        if isinstance(text, str) and keyring.is_revealed(arguments, text.removeprefix("!")):
-            raise InvalidArgument(
-                f"the {name} of {handler} would store an encrypted argument as plaintext: compute it from another "
-                "argument, or from a keyed hash"
-            )
+        text = _stored_text(option)
+        if not isinstance(text, str) or not (secrets := keyring.revealed_values(arguments, text.removeprefix("!"))):
+            continue
+        with suppress(Exception):  # the altered value may not be valid for its type
+            if _stored_text(recompute(name, secrets)) == text:
+                continue
+        raise InvalidArgument(
+            f"the {name} of {handler} would store an encrypted argument as plaintext: compute it from another "
+            "argument, or from a keyed hash"
+        )
+
+
+def _stored_text(option: Any) -> Any:
+    return getattr(option, "code", None) or getattr(option, "key", option)
 
 
 def _parameters(function: Callable[..., Any]) -> list[inspect.Parameter] | None:

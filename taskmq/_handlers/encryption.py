@@ -108,18 +108,27 @@ class Keyring:
         plaintext = bytes(self.decrypt(msgspec.Raw(data)))
         return hmac.digest(b"fingerprint " + self._keys[0].encode(), plaintext, "sha256").hex()[:32]
 
-    def is_revealed(self, data: bytes, text: str) -> bool:
-        """Return whether a text contains a value that this JSON has only in encrypted form."""
+    def revealed_values(self, data: bytes, text: str) -> set[str]:
+        """Return the values in a text that this JSON has only in encrypted form."""
         public_values = set(_scalars_in(decode_value(CIPHERTEXT.sub(b"null", data))))
         secrets = {
             secret
             for token in CIPHERTEXT.findall(data)
             for secret in _scalars_in(decode_value(self._decrypt_token(token)))
         }
-        return any(
-            secret == text or (len(secret) >= _MIN_REVEALING_LENGTH and secret in text)
+        return {
+            secret
             for secret in secrets - public_values
-        )
+            if secret == text or (len(secret) >= _MIN_REVEALING_LENGTH and secret in text)
+        }
+
+    def decrypt_altered(self, data: msgspec.Raw, secrets: set[str]) -> msgspec.Raw:
+        """Return JSON as plaintext, with a slightly different value in the place of each of these secrets."""
+
+        def alter_token(match: re.Match[bytes]) -> bytes:
+            return msgspec.json.encode(_altered(decode_value(self._decrypt_token(match[1])), secrets))
+
+        return msgspec.Raw(CIPHERTEXT.sub(alter_token, bytes(data))) if CIPHERTEXT.search(data) else data
 
 
 NO_KEYS = Keyring()
@@ -166,6 +175,18 @@ def _scalars_in(data: Any) -> Iterator[str]:
             yield from _scalars_in(item)
     elif data is not None and not isinstance(data, bool):
         yield str(data)
+
+
+def _altered(data: Any, secrets: set[str]) -> Any:
+    if isinstance(data, dict):
+        return {name: _altered(item, secrets) for name, item in data.items()}
+    if isinstance(data, list):
+        return [_altered(item, secrets) for item in data]
+    if data is None or isinstance(data, bool) or str(data) not in secrets:
+        return data
+    if isinstance(data, str):
+        return data[:-1] + ("2" if data.endswith("1") else "1")
+    return data / 2 + 1 if isinstance(data, float) else data + 1
 
 
 def reject_secrets_with_steps(subject: str, data: bytes, value: Any, annotation: Any = Any) -> None:

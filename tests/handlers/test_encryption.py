@@ -20,6 +20,7 @@ from taskmq import (
     EncryptionError,
     IdempotencyConflict,
     InvalidArgument,
+    Limit,
     Retry,
     TaskFailed,
     TaskState,
@@ -321,3 +322,42 @@ def test_a_type_that_the_sender_cannot_know_is_rejected(app):
 
     with pytest.raises(InvalidArgument, match="use a dataclass or model"):
         wait.apply()
+
+
+@pytest.mark.parametrize("text", ["customer", "provider", "customer-7"])
+def test_a_secret_that_matches_an_option_by_coincidence_is_accepted(app, text):
+    @app.task(
+        partition=lambda customer, **_: f"customer-{customer}",
+        limit=lambda text, **_: Limit("provider", budget="100/m", cost=len(text)),
+    )
+    def echo(customer: int, text: Secret) -> Secret:
+        return text
+
+    with Sandbox(app):
+        assert echo.enqueue(7, text).result() == text
+        assert app.start(echo.step(7, text=text)).result() == text
+
+
+@pytest.mark.parametrize("value", [SECRET, 12345671, 1234.5678, Diagnosis.COLD, UUID(int=1)], ids=str)
+def test_an_option_that_depends_on_a_secret_is_rejected_for_every_type(app, value):
+    def record(secret): ...
+
+    record.__annotations__ = {"secret": Annotated[type(value), Encrypted]}
+    task = app.task(key=lambda secret: str(getattr(secret, "value", secret)))(record)
+    with pytest.raises(InvalidArgument, match="as plaintext") as raised:
+        task.enqueue(value)
+    assert raised.value.__context__ is None
+
+
+@pytest.mark.parametrize("keys", [[], [KEY]], ids=["without keys", "with a key"])
+def test_plain_data_with_the_name_of_the_marker_stays_data(keys):
+    app = App("memory://", encryption_keys=keys)
+
+    @app.task
+    def echo(body: dict) -> dict:
+        return body
+
+    with Sandbox(app):
+        assert echo.using(key="once").enqueue({"$encrypted": "yes"}).result() == {"$encrypted": "yes"}
+        with pytest.raises(IdempotencyConflict):
+            echo.using(key="once").enqueue({"$encrypted": "no"})
