@@ -50,6 +50,7 @@ class _Call:
         self.context = copy_context()
         self.future: Future[Handle[Any]] = Future()
         self.carriers = ExitStack()
+        """The context managers that provide the message's headers. They stay entered until the call finishes."""
         self.message: Message
 
     def run_alone(self) -> None:

@@ -36,17 +36,17 @@ class PublishingApp(Protocol):
 def prepare(app: PublishingApp, messages: Iterable[Message], connection: Any) -> list[Message]:
     """Check the messages, convert them for the store, and call the hooks."""
     batch = list(messages)
-    until_started = has_budget = False
+    needs_debouncing = has_budget = False
     for message in batch:
         if not isinstance(message, Message):
             raise InvalidArgument(f"{short(message)} is not a message: pass the result of task.message(…)")
         if message.debounce is not None or message.key_until == "started":
-            until_started = True
+            needs_debouncing = True
         if message.limit is not None and message.limit.budget is not None:
             has_budget = True
     if has_budget:
         require_budgets(app._enqueue_store)
-    if until_started:
+    if needs_debouncing:
         batch = [for_store(message) for message in batch]
         debouncing.require_support(app._enqueue_store, batch, in_transaction=connection is not None)
     if app.hooks.aborted:

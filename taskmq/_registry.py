@@ -110,8 +110,8 @@ class Registry:
                 del self.handlers[name]
         if not isinstance(aliases := options.get("aliases", ()), str):
             # Earlier releases enqueued tasks of such a handler under these names.
-            earlier = set() if "name" in options else {f"taskmq.task.{old.__name__}"} - self.handlers.keys()
-            options = {"name": old.name, **options, "aliases": [*aliases, old.name, *old.aliases, *earlier]}
+            former_names = set() if "name" in options else {f"taskmq.task.{old.__name__}"} - self.handlers.keys()
+            options = {"name": old.name, **options, "aliases": [*aliases, old.name, *old.aliases, *former_names]}
         task = self.register(app, old.function if function is old else function, options)
         for name in [name for name, declaration in self._declared.items() if declaration.task is old]:
             self.add_declaration(dataclasses.replace(self._declared.pop(name), task=task))

@@ -129,15 +129,15 @@ def search_page(
     the text, and these would fill its pages and use up time. The scan therefore advances in ranges of a fixed size, and
     has no timeout. ``max_limit`` is the largest ``Find.limit`` that ``read`` accepts.
     """
-    size = SCAN_SIZE if max_limit is None else min(SCAN_SIZE, (max_limit - 1) // 2)  # a SQL store scans two tables
+    range_size = SCAN_SIZE if max_limit is None else min(SCAN_SIZE, (max_limit - 1) // 2)  # SQL scans two tables
     tasks: list[TaskInfo] = []
     cursor, examined = find.after, 0
     while True:
-        one_range = dataclasses.replace(find, after=cursor, look=size, limit=find.limit - len(tasks))
+        one_range = dataclasses.replace(find, after=cursor, look=range_size, limit=find.limit - len(tasks))
         page = _search_range(read, one_range, selects, max_limit or sys.maxsize)
         tasks += page.tasks
         cursor = page.cursor
-        examined += size if cursor is not None and len(tasks) < find.limit else len(page.tasks)
+        examined += range_size if cursor is not None and len(tasks) < find.limit else len(page.tasks)
         if cursor is None or len(tasks) >= find.limit or examined >= budget:
             return Scan(tasks, cursor, examined)
 
@@ -153,7 +153,7 @@ def _search_range(read: Callable[[F], Found], find: F, selects: Callable[[TaskIn
             return Found(tasks=list(filter(selects, page.tasks)), cursor=page.cursor)
         if page.cursor is None or len(page.tasks) < limit or limit == max_limit:
             return Found(tasks=[page.tasks[position] for position in positions], cursor=page.cursor)
-        limit = min(8 * limit, max_limit)
+        limit = min(8 * limit, max_limit)  # tasks that are not selected have filled the page before the range's end
 
 
 def full_id(store: Inspect, text: str) -> str:

@@ -51,7 +51,7 @@ def discard(store: Store, task_ids: Sequence[str], from_checkpoint: str | None) 
         if from_checkpoint is None:
             remaining |= {task_id: {} for task_id in failed_ids}
         elif failed_ids:
-            shortened = [_before(values, from_checkpoint) for values in checkpoints.load_checkpoints(failed_ids)]
+            shortened = [_values_before(values, from_checkpoint) for values in checkpoints.load_checkpoints(failed_ids)]
             if all(values is None for values in shortened):
                 raise InvalidArgument(
                     f"task {failed_ids[0]} has no checkpoint, wait, child or message named {from_checkpoint!r}: "
@@ -72,13 +72,14 @@ def _failed_ids(store: Store, task: TaskInfo) -> Iterator[str]:
                 tasks += steps_of(store, task) if supports(store, Workflows) else ()
 
 
-def _before(values: Mapping[str, str], name: str) -> dict[str, str] | None:
+def _values_before(values: Mapping[str, str], name: str) -> dict[str, str] | None:
     """Return the values without the named one and all later ones, or None if there is no such value."""
     entries = {key: parse_entry(text) for key, text in values.items() if key.startswith(OWN_PREFIXES)}
-    first = min((entry.position for key, entry in entries.items() if name_of(key) == name), default=None)
-    if first is None and MESSAGE + name not in values:
+    cut_at = min((entry.position for key, entry in entries.items() if name_of(key) == name), default=None)
+    if cut_at is None and MESSAGE + name not in values:
         return None
-    forgotten = {key: entry for key, entry in entries.items() if first is not None and entry.position >= first}
+    forgotten = {key: entry for key, entry in entries.items() if cut_at is not None and entry.position >= cut_at}
+    # A message that was sent to a discarded wait is deleted too, so that the task waits for a new one.
     message_names = {name, *(name_of(key) for key in forgotten if key.startswith(RECEIVE))}
     deleted = {*forgotten, *(prefix + message for message in message_names for prefix in (MESSAGE, REJECTED))}
     # The later messages of a topic keep their indexes, so a marker takes the place of a dropped one.

@@ -106,7 +106,10 @@ class StreamWriter:
         return bool(self._buffer or self._newly_sealed)
 
     def append(self, value: msgspec.Raw, mark: str | None) -> bool:
-        """Add an event, and return whether it is the first since the last write. Raise InvalidArgument at a limit."""
+        """Add an event, and return whether it is the first since the last write. Raise InvalidArgument at a limit.
+
+        Events with the same ``mark`` are numbered, and those that an earlier attempt has sealed are skipped.
+        """
         with self._lock:
             number = 0
             if mark is not None:

@@ -145,12 +145,13 @@ class Spending(msgspec.Struct, array_like=True):
         ahead, lowest_priority = [], priority
         for reservation in self.reservations:
             if reservation.owner == owner:
-                lowest_priority = priority + 1
+                lowest_priority = priority + 1  # later reservations are ahead only with a higher priority
             elif reservation.priority >= lowest_priority:
                 ahead.append(reservation)
         return ahead
 
     def _has_room(self, need: Need, extra: int, now: int) -> bool:
+        """Return whether a task fits with the spending, the reservations ahead of it, and ``extra`` of its own list."""
         reserved = sum(reservation.cost for reservation in self._ahead(need.owner, need.priority))
         return self.spent(need.budget.period_us, now) + reserved + extra + need.cost <= need.budget.amount
 
@@ -222,9 +223,9 @@ class Spending(msgspec.Struct, array_like=True):
         if reservation is None or reservation.is_stale:
             return ALREADY
         ahead = self._ahead(owner, reservation.priority)
-        room_at = self.room_at(budget, reservation.cost + sum(reservation.cost for reservation in ahead))
+        room_at = self.room_at(budget, reservation.cost + sum(other.cost for other in ahead))
         renewal_at = reservation.expires_at - span(budget.period_us)
-        return min(room_at or renewal_at, renewal_at, *(reservation.expires_at for reservation in ahead))
+        return min(room_at or renewal_at, renewal_at, *(other.expires_at for other in ahead))
 
 
 def _takes_over(need: Need, reservation: Reservation) -> bool:

@@ -87,7 +87,10 @@ def arrange(edges: Sequence[Sequence[Edge]], root: str) -> list[Stage]:
 
 
 def as_waiting(message: Message) -> Message:
-    """Return a step's message as WAITING, with its delay, expiry and deadline counted from its turn."""
+    """Return a step's message as WAITING, with its delay, expiry and deadline counted from its turn.
+
+    Until then, each relative time is stored as an offset from the placeholder time ``UNKNOWN``.
+    """
     times = {"run_after": message.run_after or Moment(0, relative=True)}
     times |= {name: time for name in ("expires", "deadline") if (time := getattr(message, name)) is not None}
     deferred_times = {name: Moment(UNKNOWN + time.us, relative=False) for name, time in times.items() if time.relative}

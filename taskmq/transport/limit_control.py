@@ -23,8 +23,8 @@ class ControlsLimits(Protocol):
     def busy_limits(self, keys: Sequence[str] = (), *, after: str = "", limit: int = 50) -> list[LimitInfo]:
         """Return one page of the keys that have running or parked tasks or a pause, in order, with their backlogs.
 
-        The page begins behind the key ``after``. Its cost does not depend on the number of other keys. With ``keys``,
-        return those keys instead, also if they only have recent starts.
+        The page begins after the key ``after``. Its cost does not depend on the number of other keys. With ``keys``,
+        return those keys instead, even if they only have recent starts.
         """
         ...
 

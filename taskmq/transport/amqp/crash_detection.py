@@ -34,6 +34,7 @@ class AmqpCrashDetection(AmqpPublishing):
     _crash_guards: CrashGuards
 
     def _is_poison(self, message: ShardMessage, now: int) -> bool:
+        """Return whether a task of an ordered partition has crashed too many workers to start again."""
         if message.returns < ORDERED_GUARD_THRESHOLD:
             return False
         crash_counts = message.shard.deaths
@@ -99,10 +100,11 @@ class AmqpCrashDetection(AmqpPublishing):
         threading.Thread(target=move, name="taskmq-amqp-move", daemon=True).start()
 
     def _publish_crash_notices(self, suspects: Sequence[ShardMessage], now: int) -> None:
+        """Publish a crash notice for each task, and withdraw it if this worker has lost the task in the meantime."""
         if not suspects:
             return
-        brief = partial(msgspec.structs.replace, body=b"", attempts=[], retention=None, ended_at=now)
-        notices = [(message, brief(message.task), self._names.deaths(message.task.queue)) for message in suspects]
+        as_notice = partial(msgspec.structs.replace, body=b"", attempts=[], retention=None, ended_at=now)
+        notices = [(message, as_notice(message.task), self._names.deaths(message.task.queue)) for message in suspects]
         with self._translated_errors():
             for _, _, name in notices:
                 self._queue_registry.have_unlisted(name)
@@ -120,6 +122,7 @@ class AmqpCrashDetection(AmqpPublishing):
             self._working.acks.finish([notice.tag])
 
     def _leave_guards(self, guards: Sequence[tuple[ReceivedMessage, StoredTask, str]]) -> None:
+        """Publish crash guards, given as results of ``_crash_guard``."""
         if guards:
             with self._translated_errors():
                 self._queue_registry.have(dead={task.queue for _, task, _ in guards})

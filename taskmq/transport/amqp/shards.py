@@ -239,6 +239,7 @@ class Shard:
             if message.guard is None:
                 self.acknowledge(message)
         if self._channel is not None and self._channel.is_open:
+            # An acknowledgement has no reply, so the reply to this later call on the channel stands in for it.
             self._channel.basic_qos(prefetch_count=WINDOW, callback=lambda _: self._on_acknowledged(tasks))
 
     def _on_acknowledged(self, tasks: Sequence[ShardMessage]) -> None:

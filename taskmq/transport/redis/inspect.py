@@ -37,6 +37,8 @@ PAGE_SIZE = 1000
 CANCEL, REPLAY, PURGE = script("cancel"), script("replay"), script("purge")
 STATS, PARTITION, CONFIGURE = script("stats"), script("partition"), script("configure")
 DELETE_QUEUE, WORKER = script("delete_queue"), script("worker")
+_REPLAYED, _NOT_DEAD = ord("1"), ord("0")
+"""Bytes in the reply of ``lua/replay.lua``."""
 
 
 class RedisInspect:
@@ -145,15 +147,15 @@ class RedisInspect:
                 for i, text in zip(page, encoded_records, strict=True):
                     task_records[i] = None if text is None else Record(text)
         if not task_ids:
-            self._runner.command("PING")
+            self._runner.command("PING")  # an empty read also fails if the server is unreachable
         return task_records
 
     def _infos(
         self, task_ids: Sequence[str], stored: Sequence[Record | None], now: int, *, brief: bool = False
     ) -> list[TaskInfo | None]:
         queue_of = {i: record.queue for i, record in enumerate(stored) if record is not None}
-        confs = self._configs(sorted(set(queue_of.values())))
-        tried = [
+        queue_configs = self._configs(sorted(set(queue_of.values())))
+        tried = [  # head[1] is the epoch, which is 0 until the first claim
             i
             for i, record in enumerate(stored)
             if record is not None and record.head[1] != "0" and not (brief and record.state in records.ENDED)
@@ -163,7 +165,7 @@ class RedisInspect:
         return [
             None
             if record is None
-            else record.info(task_ids[i], log_of.get(i), confs[record.queue].aging_us, now, brief=brief)
+            else record.info(task_ids[i], log_of.get(i), queue_configs[record.queue].aging_us, now, brief=brief)
             for i, record in enumerate(stored)
         ]
 
@@ -185,7 +187,7 @@ class RedisInspect:
 
     def replay(self, task_ids: Sequence[str], queue: str | None = None) -> list[bool]:
         """Requeue dead letters with a new retry budget and a new position."""
-        return [reply == 49 for reply in self._run_per_key_group(REPLAY, (queue or "",), task_ids, 48)]
+        return [reply == _REPLAYED for reply in self._run_per_key_group(REPLAY, (queue or "",), task_ids, _NOT_DEAD)]
 
     def aborted(self, queues: Sequence[str], limit: int) -> list[TaskInfo]:
         """Return unreported tasks of these queues."""

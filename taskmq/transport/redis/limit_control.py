@@ -46,23 +46,33 @@ class RedisLimitControl(RedisInspect):
         return infos
 
     def _backlogs(self, key_group: str, infos: Sequence[LimitInfo]) -> Iterator[tuple[str, Backlog]]:
-        at, now = self._keys_in(key_group), self.now()
-        replies = self._commands([("MGET", at.limit(info.key), at.rated(info.key)) for info in infos])
+        """Yield the limit key and the backlog of each parked list that these limits have in a key group."""
+        keys_in_group, now = self._keys_in(key_group), self.now()
+        replies = self._commands(
+            [("MGET", keys_in_group.limit(info.key), keys_in_group.rated(info.key)) for info in infos]
+        )
         for info, replies_of_key in zip(infos, replies, strict=True):
             for line in (line for text in replies_of_key for line in (text or b"").decode().split("\n")[1:-1]):
                 queue, spec, terms, parked, owed, *_ = line.split("\t")
-                timers, member = (
+                timers, timer_member = (  # only the terms of a rate or a budget have commas
                     ("opening", f"{terms}\0{info.key}\0{spec:0>4}")
                     if "," in terms
                     else ("resuming", f"{info.key}\0{terms:0>7}\0{spec:0>4}")
                 )
                 members, opens_at = self._commands(
                     [
-                        ("ZRANGE", at.parked(queue, int(spec), terms, info.key.encode()), 0, BACKLOG_SAMPLE - 1),
-                        ("ZSCORE", at.of_queue(timers, queue), member),
+                        (
+                            "ZRANGE",
+                            keys_in_group.parked(queue, int(spec), terms, info.key.encode()),
+                            0,
+                            BACKLOG_SAMPLE - 1,
+                        ),
+                        ("ZSCORE", keys_in_group.of_queue(timers, queue), timer_member),
                     ]
                 )
-                stored = self._commands([("GET", at.task(member[_ID_OFFSET:].decode())) for member in members])
+                stored = self._commands(
+                    [("GET", keys_in_group.task(member[_ID_OFFSET:].decode())) for member in members]
+                )
                 tasks = [Record(record) for record in stored if record]
                 if tasks:
                     since, priority = min((task.cold.get(b"r") or task.available_at(), task.priority) for task in tasks)

@@ -1,4 +1,8 @@
-"""Encode and decode messages, settlements and tasks in the formats of ``lua/include/format.lua``."""
+"""Encode and decode messages, settlements and tasks in the formats of ``lua/include/format.lua``.
+
+A *spec* is a combination of a handler, its version and whether the task has a limit. The *cold* fields are the numbers
+in line 2 of a record, and the *string fields* are line 3. Each field begins with a letter that format.lua lists.
+"""
 
 from __future__ import annotations
 
@@ -59,20 +63,20 @@ def batch(messages: Sequence[Message], bodies: Sequence[bytes] | None = None) ->
     specs: dict[tuple[str, str, str, bool], tuple[int, bytes]] = {}
     spec_args: Args = []
     args: Args = []
-    last = None
+    last_shape = None
     for index, message in enumerate(messages):
         body = message.body if bodies is None else bodies[index]
         shape = (
             message.queue, message.handler, message.version, message.limit is not None,
             message.priority, message.retention, message.max_attempts, message.tags,
         )  # fmt: skip
-        if shape != last:  # consecutive messages usually differ only in id and body
-            last, at = shape, shape[:4]
-            if at not in specs:
-                name, string_fields = _spec(*at)
+        if shape != last_shape:  # consecutive messages usually differ only in id and body
+            last_shape, spec_key = shape, shape[:4]
+            if spec_key not in specs:
+                name, string_fields = _spec(*spec_key)
                 spec_args += (queues.setdefault(message.queue, len(queues) + 1), name)
-                specs[at] = (len(specs) + 1, string_fields)
-            spec, string_fields = specs[at]
+                specs[spec_key] = (len(specs) + 1, string_fields)
+            spec, string_fields = specs[spec_key]
             kind, head = _kind(spec, message.priority), _head(message, string_fields)
         if _is_plain(message):
             args += (kind, message.id, head + body)

@@ -26,7 +26,8 @@ class QueueRow(msgspec.Struct):
     """A queue's row as ``lock_queues`` returns it, with the earliest of each kind of timer.
 
     ``running`` and ``queued`` are counted only if ``max_running`` or ``max_queued`` is set. ``handlers`` is a JSON
-    array of (handler_id, name, version, keyed).
+    array of (handler_id, name, version, keyed). ``schema/tables.py`` explains the short column names, such as ``v``,
+    ``j``, ``utag`` and ``ulive``.
     """
 
     queue_id: int

@@ -28,10 +28,10 @@ class ThreadsPool(Pool):
     def _handle(self, slot_index: int) -> None:
         """Take and run jobs until the queue is closed."""
         thread_lock = Lock()
-        thread_lock.acquire()
+        thread_lock.acquire()  # the thread sleeps by acquiring it again, and the queue releases it to wake the thread
         queue, executor = self._queue, self._executor
         while (job := queue.take(thread_lock)) is not None:
-            if not job.cleared:
+            if not job.cleared:  # a last attempt waits until the store has marked it as started
                 queue.request_mark(job, thread_lock)
             run(job, queue, executor, slot_index)
 

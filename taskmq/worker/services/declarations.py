@@ -84,7 +84,7 @@ class Declarations:
             mark_created_on_import(self._store, [name])
 
     def restore_queue_settings(self) -> None:
-        """Store the settings of the queues that have none."""
+        """Store the settings of the queues that are missing from the store, unless an operator deleted them."""
         queues = self.queues
         if not queues or not supports(self._store, FollowsApps):  # a server keeps the settings of its queues itself
             return

@@ -83,6 +83,7 @@ class OutageGrace:
         return self._limit()[0]
 
     def _limit(self) -> tuple[int, bool]:
+        """Return the values of ``reap_until`` and ``is_active``."""
         with self._lock:
             elapsed = monotonic() - self._contact_at
             is_late = elapsed > self._max_gap

@@ -71,7 +71,7 @@ class ServerTime:
         """Send the deferred statements."""
         raise NotImplementedError
 
-    def _hold(self, fixed_time: int | None) -> None:
+    def _set_fixed_time(self, fixed_time: int | None) -> None:
         self.fixed_time = self._reported = fixed_time
 
     def _read_clock(self, rows: Sequence[QueueRow]) -> None:

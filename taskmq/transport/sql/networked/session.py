@@ -44,7 +44,7 @@ class NetworkedSession(ServerTime, BaseSession):
 
     def __init__(self, namespace: str, begin: list[Any], fixed_time: int | None) -> None:
         self.namespace = namespace
-        self._hold(fixed_time)
+        self._set_fixed_time(fixed_time)
         self.committing = False
         """Whether COMMIT may have reached the server."""
         self.caller: CallerTransaction | None = None
@@ -87,9 +87,10 @@ class NetworkedSession(ServerTime, BaseSession):
 
     def write_queues(self, rows: Sequence[QueueRow]) -> None:
         for row in rows:
-            turns = (row.served, row.v, row.j, row.utag, row.ulive, row.flows)
+            fairness = (row.served, row.v, row.j, row.utag, row.ulive, row.flows)
             self._defer(
-                self.statements.WRITE_QUEUE, (*turns, row.level, row.level_at, row.open_at, row.limited, row.queue_id)
+                self.statements.WRITE_QUEUE,
+                (*fairness, row.level, row.level_at, row.open_at, row.limited, row.queue_id),
             )
 
     def partitions_due(self, queue_id: int, now: int, limit: int) -> list[PartitionRow]:

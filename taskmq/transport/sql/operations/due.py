@@ -4,6 +4,8 @@ To keep them cheap, they skip-scan the timer indexes (delays, leases, blocks and
 without timers costs nothing. A namespace with few queues is checked queue by queue instead, because the skip scan would
 visit other namespaces' queues. MariaDB cannot skip-scan (queue_ranking.py), so it is always checked queue by queue, in
 rounds if there are many. Claims process the timers of their own queues in any case.
+
+``ALONG`` and ``LOOKUP`` are not SQL: ``statements/dialect.py`` translates them for each database.
 """
 
 from __future__ import annotations
@@ -25,23 +27,27 @@ QUEUES_PER_ROUND = 1250
 """Maximum number of queues in a round. 10,000 queues are covered before `taskmq doctor` reports a delay."""
 SOME_QUEUES = "SELECT queue_id FROM taskmq_queues WHERE namespace=:namespace LIMIT :few"
 
-_WAITING = ("later", "leased", "blocked", "late")
-_SKIP_SCANS = f"WITH RECURSIVE {', '.join(map(skip_scan, _WAITING))}".replace(":steps", str(NEVER))
-_WAITING_QUEUES = " UNION ".join(f"SELECT x FROM {name}" for name in _WAITING)
-_MATCHED_QUEUES = f"({_WAITING_QUEUES}) s CROSS JOIN taskmq_queues q LOOKUP q.queue_id=s.x"
+_TIMER_SCANS = ("later", "leased", "blocked", "late")
+_SKIP_SCANS = f"WITH RECURSIVE {', '.join(map(skip_scan, _TIMER_SCANS))}".replace(":steps", str(NEVER))
+_QUEUES_WITH_TIMERS = " UNION ".join(f"SELECT x FROM {name}" for name in _TIMER_SCANS)
+_MATCHED_QUEUES = f"({_QUEUES_WITH_TIMERS}) s CROSS JOIN taskmq_queues q LOOKUP q.queue_id=s.x"
 # Avoid EXISTS, for which PostgreSQL might read everything that is due in any queue.
 _HAS_ENDED = " OR ".join(f"{first(kind)}<=:now" for kind in (TASK, LEASE, BLOCK))
 _IS_DUE = f"({_HAS_ENDED} OR {first_expiry(partial=True)}<=:now)"
 _IS_DUE_WITHOUT_SKIP_SCAN = f"({_HAS_ENDED} OR {first_expiry(partial=False)}<=:now)"
-_NEXT = "FROM taskmq_queues ALONG uq_taskmq_queues_name WHERE namespace=:namespace AND name>:after ORDER BY name"
+_FROM_NEXT_QUEUES = (
+    "FROM taskmq_queues ALONG uq_taskmq_queues_name WHERE namespace=:namespace AND name>:after ORDER BY name"
+)
 
 QUEUES = f"SELECT queue_id, name FROM taskmq_queues q WHERE namespace=:namespace AND {_IS_DUE}"
-QUEUES_OF_ROUND = f"SELECT * FROM (SELECT queue_id, name {_NEXT} LIMIT :round) q WHERE {_IS_DUE_WITHOUT_SKIP_SCAN}"
+QUEUES_OF_ROUND = (
+    f"SELECT * FROM (SELECT queue_id, name {_FROM_NEXT_QUEUES} LIMIT :round) q WHERE {_IS_DUE_WITHOUT_SKIP_SCAN}"
+)
 QUEUES_BY_SKIP_SCAN = f"""
 {_SKIP_SCANS} SELECT q.queue_id, name FROM {_MATCHED_QUEUES} WHERE {in_namespace("q")} AND {_IS_DUE}
 """
 """Select the queues with an expired lease, delay or block, or a task that did not start in time."""
-END_OF_ROUND = f"SELECT name {_NEXT} LIMIT 1 OFFSET :others"
+END_OF_ROUND = f"SELECT name {_FROM_NEXT_QUEUES} LIMIT 1 OFFSET :others"
 
 DUE_NAMESPACES = (
     f"SELECT DISTINCT namespace FROM taskmq_queues q WHERE {_IS_DUE_WITHOUT_SKIP_SCAN}",
@@ -58,6 +64,7 @@ SELECT EXISTS (SELECT 1 FROM taskmq_history WHERE delete_at<=:now)
   OR EXISTS (SELECT 1 FROM taskmq_workers WHERE expires_at<=:now)
 """
 DELTAS = "  OR EXISTS (SELECT 1 FROM taskmq_count_deltas WHERE slot>=16)"
+"""Finds the count deltas of callers' transactions, whose slots are ``LONG_SLOTS`` (networked/session.py)."""
 
 
 def read_due_work(queries: Queries, now: int, after: str) -> Due:

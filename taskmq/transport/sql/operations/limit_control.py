@@ -57,7 +57,7 @@ BOOKED = """
 SELECT limit_key, n, moment, handler_id, terms, opens_at FROM taskmq_rates
 WHERE namespace=:namespace AND n>=0 AND moment>:now{key_filter}
 """
-SPENT = "SELECT limit_key FROM taskmq_rates WHERE namespace=:namespace AND n=0 AND moment<=:now LIMIT :limit"
+REPLENISHED_KEYS = "SELECT limit_key FROM taskmq_rates WHERE namespace=:namespace AND n=0 AND moment<=:now LIMIT :limit"
 FORGET_RATES = (
     "DELETE FROM taskmq_rates WHERE namespace=:namespace AND limit_key=:key AND (n=0 OR n>1) AND moment<=:now"
 )
@@ -117,14 +117,14 @@ class SqlLimits:
     def _forget_rates(self, limit: int) -> bool:
         """Delete the state of keys whose tokens, costs and pauses are over. Return whether there may be more."""
         try:
-            spent = self._engine.read(lambda queries: _spent_keys(queries, self._engine.clock.now(), limit))
+            keys = self._engine.read(lambda queries: _replenished_keys(queries, self._engine.clock.now(), limit))
         except ConfigError:  # an older database without the table
             return False
-        if spent:
+        if keys:
             with suppress(ConfigError):  # an older database without the table
-                self._engine.write(lambda session: budgets.forget(session, spent))
-            self._engine.write(lambda session: forget_keys(session, spent))
-        return len(spent) >= limit
+                self._engine.write(lambda session: budgets.forget(session, keys))
+            self._engine.write(lambda session: forget_keys(session, keys))
+        return len(keys) >= limit
 
 
 def _read_counts(queries: Queries, keys: Sequence[str]) -> list[LimitInfo]:
@@ -140,9 +140,9 @@ def _read_bookings(queries: Queries, keys: Sequence[str], now: int) -> list[Rate
     return [RateRow(*row) for row in queries.query(BOOKED.format(key_filter=key_filter), now=now, **parameters)]
 
 
-def _spent_keys(queries: Queries, now: int, limit: int) -> list[str]:
+def _replenished_keys(queries: Queries, now: int, limit: int) -> list[str]:
     """Return keys whose rate tokens are all replenished."""
-    return [row[0] for row in queries.query(SPENT, now=now, limit=limit)]
+    return [row[0] for row in queries.query(REPLENISHED_KEYS, now=now, limit=limit)]
 
 
 def busy_keys(query: Query, after: str, limit: int, now: int) -> list[str]:

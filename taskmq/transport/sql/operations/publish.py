@@ -168,14 +168,14 @@ def unlocked_rows(
     messages: Sequence[Message], queues: Mapping[str, QueueRow], now: int
 ) -> tuple[list[NewTask], list[CountRow], list[CountRow]]:
     """Return the tasks that ``add_unlocked`` inserts, their count deltas, and their counts in locked queues."""
-    plain = {name: _is_plain(row, now) for name, row in queues.items()}
+    is_plain_queue = {name: _is_plain(row, now) for name, row in queues.items()}
     tasks, unlocked, locked = [], Counter[tuple[int, int, int]](), Counter[tuple[int, int, int]]()
     for message in messages:
         row = queues[message.queue]
         handler_id = known_handlers(row.handlers)[handler_of(message)]
         available_at = begins_at(message, now)
-        alone = message.partition is None and message.limit is None
-        ready = available_at <= now and alone and plain[message.queue]
+        is_independent = message.partition is None and message.limit is None
+        ready = available_at <= now and is_independent and is_plain_queue[message.queue]
         position = Position(-handler_id, READY, handler_id) if ready else Position(None, DUE, handler_id)
         tasks.append(new_task(row, message, 0, position, available_at, now))
         counts = unlocked if row.max_queued is None else locked

@@ -55,6 +55,7 @@ class _Mirror:
     """A copy of queue rows that reflects all transactions before ``horizon`` on this ``server``.
 
     ``ranked`` has the unpaused queues without limits, by id. ``order`` has the same queues sorted by service and name.
+    ``unsure`` has the queues that may not accept every task, by id.
     """
 
     def __init__(self, server: str) -> None:

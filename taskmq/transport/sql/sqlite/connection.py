@@ -82,7 +82,7 @@ class Settings:
             raise ConfigError(f"{without_secrets(url)!r}: unknown option {min(options)!r}; known: synchronous, timeout")
 
 
-TAKE_TURN = "UPDATE taskmq_schema SET version=version WHERE 0"
+TAKE_WRITE_LOCK = "UPDATE taskmq_schema SET version=version WHERE 0"
 """Takes the write lock without changing anything. Fails if the transaction has read an outdated snapshot."""
 
 
@@ -113,7 +113,7 @@ class SqliteEngine:
         self.clock: Clock = clock or SystemClock()
         self._ranker = WatchingRanker(namespace)
         self._closed = False
-        self._usual = 0.0
+        self._average_cpu_seconds = 0.0
         """A moving average of the CPU seconds that this namespace's calls take."""
         renew_in_forks(self, SqliteEngine._make_lock)
         self._open()
@@ -139,7 +139,7 @@ class SqliteEngine:
         other = copy(self)
         renew_in_forks(other, SqliteEngine._make_lock)
         other.namespace, other._wakeup = namespace, Wakeup(self._wakeup.spare)
-        other._ranker, other._usual = WatchingRanker(namespace), 0.0
+        other._ranker, other._average_cpu_seconds = WatchingRanker(namespace), 0.0
         other._session = SqliteSession(self._connection, namespace, self.clock)
         return other
 
@@ -153,9 +153,9 @@ class SqliteEngine:
                 self._session.read_clock()
                 return work(self._session)
             finally:
-                self._usual += (time.thread_time() - began - self._usual) / 4
+                self._average_cpu_seconds += (time.thread_time() - began - self._average_cpu_seconds) / 4
 
-        return self._writer.run(run, self._usual > LONG_CALL_SECONDS and not renewal)
+        return self._writer.run(run, self._average_cpu_seconds > LONG_CALL_SECONDS and not renewal)
 
     def within(self, connection: object, queues: Sequence[str], work: Callable[[SqliteSession], T]) -> T:
         """Run ``work`` in the caller's transaction, which then holds the file's write lock until it ends."""
@@ -188,7 +188,7 @@ class SqliteEngine:
                 )
             user.execute("SAVEPOINT taskmq")
             try:
-                user.execute(TAKE_TURN)
+                user.execute(TAKE_WRITE_LOCK)
                 result = work(SqliteSession(user, self.namespace, self.clock))
             except BaseException:
                 if user.in_transaction:
