@@ -11,13 +11,20 @@ import hmac
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property, lru_cache
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import msgspec
 
+from taskmq._utils.annotations import Encrypted
 from taskmq._utils.envelope import CIPHERTEXT, CIPHERTEXT_KEY, decode_value
 from taskmq._utils.extras import how_to_install
-from taskmq._utils.field_types import has_encrypted_keys, has_encrypted_part, is_encrypted, part_of
+from taskmq._utils.field_types import (
+    has_encrypted_keys,
+    has_encrypted_part,
+    is_encrypted,
+    part_of,
+    requires_encrypted_part,
+)
 from taskmq.errors import EncryptionError, InvalidArgument
 
 if TYPE_CHECKING:
@@ -63,6 +70,8 @@ class Keyring:
         if not self.may_encrypt(value, annotation):
             return data
         document = [decode_value(data)]
+        if value is not None and type(value) in _SCALARS and requires_encrypted_part(annotation):
+            annotation = Annotated[Any, Encrypted]  # a result that does not match its annotation may be the secret part
         try:
             encrypted_slots = list(_encrypted_places(document, 0, value, (annotation,)))
         except RecursionError:

@@ -51,7 +51,9 @@ def resolved_annotations(function: Callable[..., Any], scope: dict[str, Any] | N
     scope = getattr(function, "__globals__", {}) if scope is None else scope
     hints: dict[str, Any] = {}
     for name, annotation in annotations_of(function).items():
-        holder = types.SimpleNamespace(__annotations__={name: annotation})
+        namespace = {"__annotations__": {name: annotation}}
+        # Final is valid only in the annotations of a class.
+        holder = type("Holder", (), namespace) if isinstance(function, type) else types.SimpleNamespace(**namespace)
         try:
             hints.update(typing.get_type_hints(holder, scope, include_extras=True))
         except Exception:  # evaluating an annotation may raise anything; the parameter is then an unannotated one

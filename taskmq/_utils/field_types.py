@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 import types
 import typing
-from collections.abc import Mapping
+from collections.abc import Awaitable, Coroutine, Mapping
 from functools import lru_cache
 from typing import Any, NamedTuple
 
@@ -13,7 +13,7 @@ import msgspec
 
 from taskmq._utils.annotations import Encrypted, resolved_annotations
 
-_WRAPPERS = (typing.Annotated, typing.Required, typing.NotRequired)
+_WRAPPERS = (typing.Annotated, typing.Required, typing.NotRequired, typing.Final)
 
 
 class Part(NamedTuple):
@@ -73,6 +73,12 @@ def accepts_text(annotation: Any) -> bool:
     return str in _alternatives((annotation,))
 
 
+def requires_encrypted_part(annotation: Any) -> bool:
+    """Return whether an annotation has an encrypted part in every member of its union, apart from None."""
+    members = [member for member in _alternatives((annotation,)) if member not in (None, type(None))]
+    return bool(members) and all(map(has_encrypted_part, members))
+
+
 def has_encrypted_keys(annotations: tuple[Any, ...]) -> bool:
     """Return whether one of these annotations is a mapping with encrypted keys, which is encrypted as a whole."""
     origins = ((typing.get_origin(member), typing.get_args(member)[:1]) for member in _alternatives(annotations))
@@ -115,7 +121,9 @@ def _alternatives(annotations: tuple[Any, ...], metadata: list[Any] | None = Non
         origin = typing.get_origin(annotation)
         if origin in (typing.Union, types.UnionType):
             pending += typing.get_args(annotation)
-        elif origin in _WRAPPERS:
+        elif origin in (Awaitable, Coroutine):  # a worker awaits such a result before it stores it
+            pending += typing.get_args(annotation)[-1:]
+        elif origin in _WRAPPERS or getattr(origin, "_name", None) == "ReadOnly":  # typing has it from Python 3.13
             pending.append(typing.get_args(annotation)[0])
             if metadata is not None:
                 metadata += typing.get_args(annotation)[1:]

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Awaitable, Coroutine
 from dataclasses import dataclass
 from enum import Enum
-from typing import TYPE_CHECKING, Annotated, Any, NamedTuple, TypedDict
+from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple, TypedDict
 from uuid import UUID
 
 import msgspec
@@ -77,6 +78,11 @@ class Pair(NamedTuple):
 class Form(TypedDict):
     number: int
     name: Secret
+
+
+@dataclass
+class Constant:
+    name: Final[Secret]
 
 
 class Diagnosis(Enum):
@@ -361,3 +367,41 @@ def test_plain_data_with_the_name_of_the_marker_stays_data(keys):
         assert echo.using(key="once").enqueue({"$encrypted": "yes"}).result() == {"$encrypted": "yes"}
         with pytest.raises(IdempotencyConflict):
             echo.using(key="once").enqueue({"$encrypted": "no"})
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (Constant, Constant(SECRET)),
+        (Awaitable[Secret], SECRET),
+        (Coroutine[Any, Any, list[Secret]], [SECRET]),
+        (list[Secret], SECRET),
+        (Patient | None, SECRET),
+    ],
+    ids=str,
+)
+def test_a_result_is_encrypted_behind_a_wrapper_and_with_the_wrong_shape(app, annotation, value):
+    async def fetch():
+        return value
+
+    def look_up():
+        return fetch()
+
+    look_up.__annotations__ = {"return": annotation}
+    task = app.task(look_up)
+    with Sandbox(app):
+        handle = task.enqueue()
+        assert handle.result() == value
+        assert SECRET not in repr(handle.info())
+
+
+def test_an_invalid_batch_result_is_not_quoted(app, caplog):
+    @app.batch(size=2, wait=0)
+    def echo_all(strings: list[Secret]) -> list[Secret]:
+        return strings[0]
+
+    with Sandbox(app) as sandbox:
+        handle = echo_all.enqueue(SECRET)
+        sandbox.run(raise_errors=False)
+        assert "returned a value of type str" in handle.info().error
+        assert SECRET not in repr(handle.info()) + caplog.text

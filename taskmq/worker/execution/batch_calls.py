@@ -20,6 +20,7 @@ from typing import Any, cast
 import msgspec
 
 from taskmq._handlers import control_flow
+from taskmq._handlers.encryption import NO_KEYS
 from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._utils.validation import short
 from taskmq._workflows.builder import has_steps
@@ -60,7 +61,9 @@ def check_result(attempt: Execution, result: Any, count: int) -> Sequence[Any]:
     """Return the entries of a handler's result for ``count`` items, or raise InvalidBatchResult."""
     name = attempt.task.name
     if not isinstance(result, list | tuple):
-        raise InvalidBatchResult(f"{name} returned {short(result)}: return None, or a list with one entry per item")
+        keyring = attempt.task.signature.keyring
+        shown = short(result) if keyring is NO_KEYS else f"a value of type {type(result).__name__}"
+        raise InvalidBatchResult(f"{name} returned {shown}: return None, or a list with one entry per item")
     stopped = attempt.delivery.ordered and 0 < len(result) < count and isinstance(result[-1], BaseException)
     if len(result) != count and not stopped:
         raise InvalidBatchResult(
