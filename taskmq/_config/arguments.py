@@ -28,7 +28,8 @@ def as_config(config: Config | str | None, settings: ConfigSettings) -> Config:
     refuse_unknown("setting", settings, ConfigSettings.__annotations__, ConfigError)
     if isinstance(config, Config):
         if settings:
-            raise ConfigError(f"settings are given twice, as a Config and by name ({', '.join(settings)})")
+            names = ", ".join(settings)
+            raise ConfigError(f"settings are given twice, as a Config and by name: move {names} into the Config")
         return config
     if config is not None:
         if "url" in settings:

@@ -75,7 +75,7 @@ class Keyring:
         try:
             encrypted_slots = list(_encrypted_places(document, 0, value, (annotation,)))
         except RecursionError:
-            raise InvalidArgument("a value is nested too deeply to be searched for encrypted fields") from None
+            raise InvalidArgument("a value is nested too deeply to find its encrypted fields: flatten it") from None
         for container, key in encrypted_slots:
             container[key] = {CIPHERTEXT_KEY: self._fernet.encrypt(msgspec.json.encode(container[key])).decode()}
         return msgspec.json.encode(document[0]) if encrypted_slots else data

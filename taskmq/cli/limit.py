@@ -26,7 +26,7 @@ def command() -> None:
 
 @command.command("list")
 @target_options
-@click.option("--after", metavar="KEY", help="Begin behind this key.")
+@click.option("--after", metavar="KEY", help="List the keys after this one.")
 @click.option("--limit", metavar="N", type=RowLimit(), default=100, show_default=True, help="Show at most N keys.")
 @json_option
 def list_limits(target: Target, after: str | None, limit: int, as_json: bool) -> None:
