@@ -135,7 +135,7 @@ class Keyring:
         """Return JSON as plaintext, with a slightly different value in the place of each of these secrets."""
 
         def alter_token(match: re.Match[bytes]) -> bytes:
-            return msgspec.json.encode(_altered(decode_value(self._decrypt_token(match[1])), secrets))
+            return msgspec.json.encode(_alter_secrets(decode_value(self._decrypt_token(match[1])), secrets))
 
         return msgspec.Raw(CIPHERTEXT.sub(alter_token, bytes(data))) if CIPHERTEXT.search(data) else data
 
@@ -186,11 +186,11 @@ def _scalars_in(data: Any) -> Iterator[str]:
         yield str(data)
 
 
-def _altered(data: Any, secrets: set[str]) -> Any:
+def _alter_secrets(data: Any, secrets: set[str]) -> Any:
     if isinstance(data, dict):
-        return {name: _altered(item, secrets) for name, item in data.items()}
+        return {name: _alter_secrets(item, secrets) for name, item in data.items()}
     if isinstance(data, list):
-        return [_altered(item, secrets) for item in data]
+        return [_alter_secrets(item, secrets) for item in data]
     if data is None or isinstance(data, bool) or str(data) not in secrets:
         return data
     if isinstance(data, str):

@@ -62,8 +62,8 @@ def check_result(attempt: Execution, result: Any, count: int) -> Sequence[Any]:
     name = attempt.task.name
     if not isinstance(result, list | tuple):
         keyring = attempt.task.signature.keyring
-        shown = short(result) if keyring is NO_KEYS else f"a value of type {type(result).__name__}"
-        raise InvalidBatchResult(f"{name} returned {shown}: return None, or a list with one entry per item")
+        summary = short(result) if keyring is NO_KEYS else f"a value of type {type(result).__name__}"
+        raise InvalidBatchResult(f"{name} returned {summary}: return None, or a list with one entry per item")
     stopped = attempt.delivery.ordered and 0 < len(result) < count and isinstance(result[-1], BaseException)
     if len(result) != count and not stopped:
         raise InvalidBatchResult(
