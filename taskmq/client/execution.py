@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from taskmq._handlers.control_flow import Dead, Defer, RetryLater
+from taskmq._handlers.control_flow import Dead, Defer, RetryLater, unwrap_signal
 from taskmq._protocol.strict_json import NotStrict, check_depth, dumps, loads
 from taskmq._protocol.tasks import DispatchedOptions
 from taskmq._utils.clock import monotonic
@@ -142,7 +142,7 @@ def finish(task: Dispatched, run: Callable[[], Any]) -> dict[str, Any]:
     """
     message: dict[str, Any] = {"type": "finish", "task_id": task.task_id, "epoch": task.epoch}
     try:
-        returned = run()
+        returned = _with_signals_unwrapped(run)
         if returned is None:
             return message | {"outcome": "success"}
         data = dumps(returned)
@@ -155,7 +155,7 @@ def finish(task: Dispatched, run: Callable[[], Any]) -> dict[str, Any]:
         return message | {"outcome": "retry", **_delay(signal)}
     except Defer as signal:
         if signal.limit:
-            return message | {"outcome": "dead", "reason": "Defer takes only delay and partition here"}
+            return message | {"outcome": "dead", "reason": "a remote worker cannot pause a limit: omit limit="}
         return message | {"outcome": "defer", **_delay(signal)}
     except Dead as signal:
         return message | {"outcome": "dead", "reason": storable(signal.reason).encode()[:256].decode("utf-8", "ignore")}
@@ -166,6 +166,15 @@ def finish(task: Dispatched, run: Callable[[], Any]) -> dict[str, Any]:
     except NotStrict as error:
         return message | invalid_result(str(error))
     return message | {"outcome": "success", "result": result}
+
+
+def _with_signals_unwrapped(run: Callable[[], Any]) -> Any:
+    try:
+        return run()
+    except BaseExceptionGroup as group:
+        if (signal := unwrap_signal(group)) is group:
+            raise
+        raise signal from group
 
 
 def finish_at_shutdown(task: Dispatched) -> dict[str, Any]:

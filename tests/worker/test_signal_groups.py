@@ -1,10 +1,12 @@
 """Defer, RetryLater and Dead that a TaskGroup has wrapped in an exception group."""
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 
 from taskmq import App, Dead, Defer, Limit, Retry, RetryLater, TaskState, current
+from taskmq.client.execution import finish
 from taskmq.testing import Sandbox
 
 
@@ -52,3 +54,11 @@ def test_the_strictest_signal_decides_unless_the_group_has_an_error(members, sta
         handle = fail.enqueue()
         sandbox.run("10m", raise_errors=False)
         assert (handle.state(), handle.info().attempt) == (state, attempts)
+
+
+@pytest.mark.parametrize(("error", "outcome"), [(Defer(5), "defer"), (Dead("no"), "dead"), (OSError(), "retry")])
+def test_remote_worker_applies_a_signal_from_an_exception_group(error, outcome):
+    def handler():
+        raise BaseExceptionGroup("tasks", [error])
+
+    assert finish(SimpleNamespace(task_id="a", epoch=1), handler)["outcome"] == outcome
