@@ -51,7 +51,8 @@ def measure(store: str, partitions: int) -> None:
         pages: dict[str, tuple[str, dict[str, str]]] = {
             "overview": ("/", {}),
             "partitions": ("/partitions", {}),
-            "search for a partition": ("/partitions", {"q": "4242"}),
+            "search for a partition": ("/partitions", {"q": "customer-4242"}),
+            "all partitions by name": ("/partitions", {"by": "name"}),
             "one partition": ("/partitions", {"code": "customer-4242"}),
             "limits": ("/limits", {}),
             "workflows": ("/workflows", {}),

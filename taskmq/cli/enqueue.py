@@ -278,8 +278,8 @@ def _enqueue_rows(app: App, task: BoundTask[..., Any], options: dict[str, Any], 
         if as_json:
             echo_json(counts._asdict())
         else:
-            verb = "enqueued" if sys.stdout.isatty() else "published"  # scripts may match the released word
-            echo(f"{verb} {counts.published:,}, duplicates {counts.duplicates:,}")
+            label = "enqueued" if sys.stdout.isatty() else "published"  # scripts may match the released word
+            echo(f"{label} {counts.published:,}, duplicates {counts.duplicates:,}")
 
 
 def _source(path: str, options: dict[str, Any]) -> Source:

@@ -15,7 +15,7 @@ from taskmq.web.failures import is_failed_root
 from taskmq.web.formatting import HOUR
 
 CACHE_SECONDS = 10.0
-MAX_PAGES = 5
+MAX_PAGES = 3
 SCAN_SIZE = 1000
 MAX_STARTS = 500
 """The number of latest starts from which the shares are computed."""

@@ -111,10 +111,12 @@ def checkpoint_lanes(
         elif checkpoint.kind in ("sleep", "receive", "message", "timeout", "backoff"):
             until = min(checkpoint.until or axis.end, axis.end)
             if checkpoint.kind == "message":
-                until = min(until, next((later for _, later in checkpoints[position + 1 :] if later), until))
-            verb = "slept" if checkpoint.kind == "sleep" else "waited"
-            note = f"{verb} {'up to ' if checkpoint.kind == 'message' else ''}{span(until - at)}"
+                until = min(
+                    until, next((stored_at for _, stored_at in checkpoints[position + 1 :] if stored_at), until)
+                )
+            outcome = "slept" if checkpoint.kind == "sleep" else "waited"
+            note = f"{outcome} {'up to ' if checkpoint.kind == 'message' else ''}{span(until - at)}"
             yield Lane(checkpoint.name, note, [axis.place(Period("delay", at, until))])
         else:
-            kind, verb = ("ran", "failed") if checkpoint.kind == "failure" else ("ok", "stored")
-            yield Lane(checkpoint.name, f"{verb} after {span(at - axis.begin)}", [axis.place(Period(kind, at, at))])
+            kind, outcome = ("ran", "failed") if checkpoint.kind == "failure" else ("ok", "stored")
+            yield Lane(checkpoint.name, f"{outcome} after {span(at - axis.begin)}", [axis.place(Period(kind, at, at))])

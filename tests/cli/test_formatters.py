@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import pytest
 
 from taskmq import Limit, Rate, TaskInfo, TaskState
 from taskmq.cli.formatters import echo_task, progress_text, task_json
+from taskmq.cli.output import echo_table
 from taskmq.state import Progress
 
 
@@ -48,3 +50,11 @@ def test_task_show_has_progress_limit_and_version(capsys: pytest.CaptureFixture[
     assert not {"progress", "limit", "parked", "version"} & {
         line.split()[0] for line in capsys.readouterr().out.splitlines()
     }
+
+
+def test_a_wide_table_continues_on_indented_lines(capsys, monkeypatch) -> None:
+    monkeypatch.setenv("COLUMNS", "40")
+    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+    echo_table(("id", "handler", "key", "error"), [("a" * 32, "docmill.tasks.summarize", "", "OSError: no\nanswer")])
+    lines = re.sub(r"\x1b\[[0-9;]*m", "", capsys.readouterr().out).splitlines()
+    assert lines == ["id", "a" * 32, "    handler: docmill.tasks.summarize", "    error: OSError: no answer"]

@@ -79,3 +79,17 @@ def test_narrowed_token_sees_no_cached_queue(server: Running) -> None:
             assert token_row is not None
             tenants.narrow_token(connection, token_row, [Grant("tasks:read", [queue_id])])
         until(lambda: "payroll" not in api.get("/v1/queues").text and "payroll" not in client.get("/ui").text)
+
+
+def test_customer_pages_show_only_the_queues_of_the_token(server: Running) -> None:
+    task = server.submit("one", partition="acme")
+    server.http.post("/v1/queues", json={"name": "payroll"})
+    token, _ = server.grant(Grant("tasks:read", [task["queue_id"]]))
+    with signed_in(server, token) as client:
+        listing = client.get("/ui/partitions")
+        assert "acme" in listing.text
+        for page in (listing, client.get("/ui/partitions?code=acme"), client.get("/ui/limits")):
+            assert page.status_code == 200
+            assert "payroll" not in page.text
+            assert 'method="post"' not in page.text
+        assert client.get("/ui/partitions?queue=payroll").status_code == 404

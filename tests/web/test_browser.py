@@ -183,6 +183,8 @@ def test_pages_pass_accessibility_checks(browser: Browser, shop: tuple[App, str]
             *PAGES,
             f"/tasks/{task.id}",
             "/schedules",
+            "/limits",
+            "/partitions?queue=orders&code=!acct-<script>",
             "/workflows",
             "/tasks?queue=mail",
             "/handlers",

@@ -120,6 +120,19 @@ def test_every_partition_can_be_reached_by_paging_and_by_search(app):
             assert len(codes) == expected
 
 
+def test_many_partitions_are_listed_by_name_only_on_request(app, monkeypatch):
+    monkeypatch.setattr("taskmq.web.pages.partitions.MAX_LISTED_BY_NAME", 1)
+    enqueue(app)
+    enqueue(app, partition="customer-7")
+    with opened(app) as visitor:
+        assert "Next in turn" in text(visitor.get("/partitions"))
+        assert CUSTOMER in links(visitor.get("/partitions"))
+        assert CUSTOMER in links(visitor.get("/partitions?q=customer-42"))
+        page_links = links(visitor.get("/partitions?q=42"))
+        assert CUSTOMER not in page_links
+        assert CUSTOMER in links(visitor.get(next(link for link in page_links if "by=name" in link)))
+
+
 def test_names_stay_text_and_readers_cannot_change_anything(app):
     enqueue(app, partition=EVIL, limit=Limit(EVIL, 1))
     claim(app)

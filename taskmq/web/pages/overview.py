@@ -19,7 +19,7 @@ from taskmq.web.queue_order import Served, order
 MAX_QUEUES = 200
 """Maximum number of queues in the table. If there are more, those with failures or work come first."""
 MAX_RETRIED = 100
-"""Maximum number of failed workflows that the button retries at once."""
+"""Maximum number of failed workflows that one click retries."""
 SORTS = ("turn", "failed", "waiting", "name")
 LONG = 10 * MINUTE
 QUARTER = 15 * MINUTE

@@ -20,6 +20,8 @@ from taskmq.web.pages.hints import Remedy, remedies
 from taskmq.web.pages.partition_status import describe_partitions
 
 PAGE_SIZE = 50
+MAX_LISTED_BY_NAME = 10_000
+"""More partitions are listed by name only on request, because Redis reads all names for each page."""
 MAX_LISTED_TASKS = 10
 MAX_OTHER_QUEUES = 20
 SEARCH_SECONDS = 0.1
@@ -29,7 +31,7 @@ _OTHER_STATES = (TaskState.FAILED, TaskState.RETRYING, TaskState.WAITING)
 
 def partitions(context: PageContext) -> Page:
     """Show the partitions of one queue, or the partition ``code``."""
-    parameters = context.query_parameters("queue", "code", "q", "from", "after", "turn")
+    parameters = context.query_parameters("queue", "code", "q", "by", "from", "after", "turn")
     queues = sorted(context.snapshot.queues, key=lambda queue: (-queue.partitions, -queue.dead, queue.name))
     names = [queue.name for queue in queues if queue.partitions or queue.dead]
     name = parameters.get("queue") or (names[0] if names else None)
@@ -41,13 +43,18 @@ def partitions(context: PageContext) -> Page:
     text = restore_invisible(parameters.get("q", "").strip())
     stopped: list[PartitionInfo] = []
     turns: list[PartitionInfo] = []
+    by_name = queue.partitions <= MAX_LISTED_BY_NAME or "by" in parameters
+    cursor = None
     if text:
-        listed, cursor = _search(context, name, check_code(text), parameters.get("from"))
+        listed = [] if "from" in parameters else _find_exact(context, name, check_code(text))
+        if by_name:
+            listed, cursor = _search(context, name, check_code(text), parameters.get("from"), listed)
     else:
-        listed = store.partitions(name, after=parameters.get("from"), limit=PAGE_SIZE)
-        cursor = listed[-1].code if len(listed) == PAGE_SIZE else None
         stopped = store.partitions(name, stopped=True, after=parameters.get("after"), limit=PAGE_SIZE)
-        turns = store.partitions(name, by="turn", after=parameters.get("turn"), limit=PAGE_SIZE)
+        listed = turns = store.partitions(name, by="turn", after=parameters.get("turn"), limit=PAGE_SIZE)
+        if by_name:
+            listed = store.partitions(name, after=parameters.get("from"), limit=PAGE_SIZE)
+            cursor = listed[-1].code if len(listed) == PAGE_SIZE else None
     activity = _activity(context, name)
     failures = [(code, count) for code, count in activity.failures.most_common() if code and _matches(text, code)]
     variables = {
@@ -56,7 +63,8 @@ def partitions(context: PageContext) -> Page:
         "text": text,
         "rows": describe_partitions(context, listed),
         "stopped": describe_partitions(context, stopped),
-        "turns": turns,
+        "turns": turns if by_name else [],
+        "by_name": by_name,
         "activity": activity,
         "failures": failures[:PAGE_SIZE],
         "cursor": cursor,
@@ -77,16 +85,24 @@ def _matches(text: str, code: str) -> bool:
     return text.casefold() in code.casefold()
 
 
-def _search(context: PageContext, queue: str, text: str, after: str | None) -> tuple[list[PartitionInfo], str | None]:
+def _find_exact(context: PageContext, queue: str, text: str) -> list[PartitionInfo]:
+    """Return the parallel and the ordered partition with exactly this name."""
+    return context.store.partitions(
+        queue, [code for code in (text, f"!{text}") if len(code.encode()) <= MAX_CODE_BYTES]
+    )
+
+
+def _search(
+    context: PageContext, queue: str, text: str, after: str | None, exact_matches: list[PartitionInfo]
+) -> tuple[list[PartitionInfo], str | None]:
     """Return the partitions whose codes contain the text, as far as one bounded scan gets, and the scan's cursor.
 
-    Codes that equal the text or begin with it are found by index, so they appear on the first page.
+    The first page begins with the ``exact_matches`` and those whose codes begin with the text.
     """
     store, deadline = context.store, time.monotonic() + SEARCH_SECONDS
-    candidates: list[PartitionInfo] = []
-    if after is None:
-        candidates += store.partitions(queue, [code for code in (text, f"!{text}") if _fits(code)])
-        candidates += store.partitions(queue, after=text, limit=PAGE_SIZE)
+    candidates = (
+        exact_matches if after is not None else exact_matches + store.partitions(queue, after=text, limit=PAGE_SIZE)
+    )
     matches = {partition.code: partition for partition in candidates if _matches(text, partition.code)}
     while True:
         page = store.partitions(queue, after=after, limit=MAX_PAGE_SIZE)
@@ -98,10 +114,6 @@ def _search(context: PageContext, queue: str, text: str, after: str | None) -> t
             after = partition.code
         if len(page) < MAX_PAGE_SIZE or time.monotonic() >= deadline:
             return list(matches.values()), after if len(page) == MAX_PAGE_SIZE else None
-
-
-def _fits(code: str) -> bool:
-    return len(code.encode()) <= MAX_CODE_BYTES
 
 
 def _partition(context: PageContext, queue: QueueStats, code: str, names: list[str]) -> Page:
