@@ -1,4 +1,8 @@
-"""Checkpoints and messages on Redis. The values of a task are one hash in the slot of its record."""
+"""Checkpoints and messages on Redis. The values of a task are one hash in the slot of its record.
+
+``policy/checkpoints.py`` describes the fields of that hash, including posts, companions and quotas. A *key group* is a
+set of keys that one script can access (inspect.py).
+"""
 
 from __future__ import annotations
 
@@ -47,6 +51,7 @@ class RedisCheckpoints(RedisInspect):
         (key_group,) = self._key_groups_of([task_id])
         if key_group is None:
             return Sent("missing")
+        # A post is appended to a topic: the script adds the next index to this stem to form the message's key.
         stem = f"{MESSAGE}{topic_of(key)}{SEPARATOR}" if key.startswith(POST) else ""
         reply = self._run(
             SEND, task_id, key, data, companion_of(key), *quota_of(key), stem, key_group=key_group, idempotent=True
@@ -69,6 +74,7 @@ class RedisCheckpoints(RedisInspect):
                 )
 
     def _restore(self, key_group: str, task_id: str, values: Mapping[str, str], *, dead: bool) -> None:
+        """Replace the values of a task that is not in this key group, or with ``dead`` also of a dead letter."""
         self._run(
             RESTORE, task_id, int(dead), *chain.from_iterable(values.items()), key_group=key_group, idempotent=True
         )

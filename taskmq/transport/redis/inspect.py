@@ -2,6 +2,11 @@
 
 Reads are ordinary commands. Each task is a single record, so it is always read consistently, and a listing may be
 slightly stale.
+
+``RedisInspect`` is also the base of the store's other classes, and provides their helpers for running scripts. Keys are
+described in keys.py, and stored formats in ``lua/include/format.lua``. A partition's *code* is its name, and stored
+names call a partition a *flow*. A *spec* is a combination of a handler, its version and whether the task has a limit. A
+*parked* task waits outside its ready list because its limit is full.
 """
 
 from __future__ import annotations
@@ -153,6 +158,7 @@ class RedisInspect:
     def _infos(
         self, task_ids: Sequence[str], stored: Sequence[Record | None], now: int, *, brief: bool = False
     ) -> list[TaskInfo | None]:
+        """Convert records to ``TaskInfo``, reading their queues' settings and their attempt histories."""
         queue_of = {i: record.queue for i, record in enumerate(stored) if record is not None}
         queue_configs = self._configs(sorted(set(queue_of.values())))
         tried = [  # head[1] is the epoch, which is 0 until the first claim
@@ -273,7 +279,7 @@ class RedisInspect:
         """Delete a queue that has no unfinished tasks."""
         while True:
             reply = self._run(DELETE_QUEUE, queue, key_group=self._key_group(queue), idempotent=True)
-            if reply != 1:
+            if reply != 1:  # 0: it has unfinished tasks; 1: call again; 2: it is deleted
                 return bool(reply)
 
     # ── partitions ──
@@ -291,6 +297,7 @@ class RedisInspect:
         aging = self._configs([queue])[queue].aging_us > 0
         for spec in range(1, self._state(queue).specs + 1):
             turns = self._runner.command("ZRANGE", keys.of_spec("turns", spec, queue), 0, -1)
+            # In an aging queue, the code follows the priority (1 character) and seq (8) of the partition's head.
             codes.update((turn[9:] for turn in turns) if aging else turns)
         return sorted(codes)
 
@@ -320,6 +327,7 @@ class RedisInspect:
             if not keys:
                 limit_keys.update(self._runner.command("ZRANGE", at.limits, 0, -1))
                 limit_keys.update(self._runner.command("ZRANGEBYSCORE", at.booked, f"({now}", "+inf"))
+            # ``limit`` begins with the running count, and ``rated`` with the time when its tokens are replenished.
             replies = self._commands([("MGET", at.limit(key), at.rated(key), at.budget(key)) for key in limit_keys])
             for key, (text, rated, budget) in zip(limit_keys, replies, strict=True):
                 booked = _first_number(rated)
@@ -428,8 +436,10 @@ def parked_lines(text: bytes | None) -> Iterator[tuple[str, int, str, int]]:
 
 
 def _stats(name: str, reply: Sequence[Any], now: int) -> QueueStats:
+    """Convert the reply of ``lua/stats.lua``, which lists its fields."""
     conf, numbers, scheduled, running, retrying, dead, oldest, due, counts, specs, lagging, *waiting = reply
     served, flows, next_start = numbers.decode().split(",")
+    # "r<priority>" counts ready or parked tasks, and "h<spec>" counts unfinished tasks.
     count = dict(zip((field.decode() for field in counts[::2]), map(int, counts[1::2]), strict=True))
     by_priority = {p: count.get(f"r{p}", 0) + int(due_count) for p, due_count in enumerate(due.split(b","))}
     by_handler: dict[str, int] = {}

@@ -20,6 +20,9 @@ below is a literal hash tag. Queue names cannot contain ``*``::
     {p}{<q>}:state  {p}{<q>}:line:<spec>  {p}{<q>}:part:<code>  {p}{<q>}:t:<id> …
     {p}{*flow:<workflow>}:waits:<workflow> …   {p}{*flows}:looks
     {p}{*workers}:workers     {p}{*lock:<name>}:lock:<name>     {p}{*wake}:<q>
+
+``<q>`` is a queue's name, and ``<code>`` a partition's. ``<spec>`` numbers a combination of a handler, its version and
+whether the task has a limit. The Lua files describe their keys in their opening comments.
 """
 
 from __future__ import annotations
@@ -47,6 +50,7 @@ _IDS = ("t", "log", "values", "moved", "set", "ranked", "staged")
 _WORKFLOWS = ("stages", "waits", "seen")
 _NUMBERED = ("part", "key", "parked", "line", "turns", "heads", "theirs", "tags", "rank")
 """On a single server, the words followed by an id or digest, by a workflow id, or by a number and a name."""
+# Matches the part after the prefix of each form of key above, first on a single server and then in a cluster.
 _OWN_KEY = re.compile(
     (
         rf"(?:{'|'.join(ALONE)})\Z|(?:{'|'.join(_IDS)}):[0-9a-f]{{32}}\Z|(?:{'|'.join(_NUMBERED)}):[0-9]+:"
@@ -85,10 +89,12 @@ class Keys:
         self.tagged = self._start + b"tagged"
         self.limits = self._start + b"limits"
         self.booked = self._start + b"booked"
+        """The sorted set of limit keys by the time when all their rate tokens are replenished."""
         self.schedules, self.versions, self.ticks = (
             self._start + word for word in (b"schedules", b"versions", b"ticks")
         )
         self.looks = self._start + b"looks"
+        """The sorted set of workflows by the time of their next check."""
         self.samples = self._start + b"samples"
         self.declared: tuple[bytes, ...] = (self._start + b"state", self._start + b"nothing") if key_group else ()
         """The keys passed to scripts. In a cluster, these are one that selects the slot and one that never exists."""

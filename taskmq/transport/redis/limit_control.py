@@ -1,4 +1,8 @@
-"""The Redis store's operations of ``transport/limit_control.py``. A cluster applies them to each queue's keys."""
+"""The Redis store's operations of ``transport/limit_control.py``. A cluster applies them to each queue's keys.
+
+A task whose limit is full is *parked*: it moves from its ready list to a parked list of its limit key. A *backlog*
+describes one such list for operators. ``lua/include/limits.lua`` describes the keys that are read here.
+"""
 
 from __future__ import annotations
 
@@ -53,7 +57,10 @@ class RedisLimitControl(RedisInspect):
         )
         for info, replies_of_key in zip(infos, replies, strict=True):
             for line in (line for text in replies_of_key for line in (text or b"").decode().split("\n")[1:-1]):
+                # One line for each parked list. ``terms`` is the limit's n, or its encoded rate and budget. ``owed`` is
+                # the number of tasks that the next claim may return to their ready lists.
                 queue, spec, terms, parked, owed, *_ = line.split("\t")
+                # The sorted set and member whose score is the time of the list's next token or the end of its pause.
                 timers, timer_member = (  # only the terms of a rate or a budget have commas
                     ("opening", f"{terms}\0{info.key}\0{spec:0>4}")
                     if "," in terms
@@ -75,6 +82,7 @@ class RedisLimitControl(RedisInspect):
                 )
                 tasks = [Record(record) for record in stored if record]
                 if tasks:
+                    # The field "r" is the time of a retry.
                     since, priority = min((task.cold.get(b"r") or task.available_at(), task.priority) for task in tasks)
                     is_open = not info.paused_until and (int(owed) > 0 or float(opens_at or "inf") <= now)
                     yield (

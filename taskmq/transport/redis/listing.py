@@ -9,6 +9,11 @@ used for filtering are at the start of a record, so arguments and results are re
 One listing is unbounded. No set orders partitions by code, so a page in that order reads all codes of the queue, which
 takes 90 ms for 370,000. Such a set would slow down every creation and deletion of a partition. A listing by turn reads
 only a range.
+
+A *member* is an entry of a sorted set. A ready task's member is its priority, seq (acceptance number), spec and id,
+where the *spec* stands for its handler and version. The *tail* of a member is its spec and its id of 32 characters, or
+only the id. A *line* is a ready list, a *flow* is a partition, and a partition's *turn* is its position in the serving
+order. In a ``Record``, the string "h" is the handler and "p" the partition (records.py).
 """
 
 from __future__ import annotations
@@ -94,6 +99,7 @@ class RedisListings(RedisInspect):
             return seen[2] is not None and fits(seen[2])
 
         shows_all = isinstance(params, Line) and params.handler is None and params.partition is None
+        # Without a filter, nearly every record is returned, so reading its header first would only add a round trip.
         needs_full_records = shows_all or text is not None
         scanned_entries = islice(entries, params.look and params.look + 1)
         matches, after = page(
@@ -238,7 +244,7 @@ class RedisListings(RedisInspect):
                     held_by=flow.held_by,
                     worker=record.who() if flow.runs_first and record is not None else None,
                     head=None if record is None else head.decode(),
-                    since=None if record is None else record.cold.get(b"f") or record.available_at(),
+                    since=None if record is None else record.cold.get(b"f") or record.available_at(),  # f: finished_at
                 ),
                 bool(flow.blocked_until or flow.paused or flow.held_by),
             )
@@ -321,6 +327,8 @@ class _PartitionState:
     """A partition's decoded state (lua/include/format.lua). A partition without stored state has the defaults."""
 
     def __init__(self, text: bytes | None) -> None:
+        # ``_parked`` is the first parked task and ``_run`` the running tasks, each as "score member". ``aside`` counts
+        # the tasks that await a retry or are parked.
         numbers, held_by, self._parked, self._run = (text or b"0,0,1,,0,,,0,0;;;").decode().split(";", 3)
         _, _, weight, maximum, aside, blocked, _, paused, running = numbers.split(",")
         self.weight, self.aside, self.running = int(weight), int(aside), int(running)
@@ -375,6 +383,7 @@ class _Queue:
         behind = None if start.due is None else (start.due.at, str(start.due.tie).encode())
         walks = (self._store._walk(self._set(structure), behind) for structure in ("delayed", "retries"))
         due = ((score, member, member[SPEC:]) for score, member in merge(*walks))
+        # The heads of blocked partitions, by the time when the block ends.
         freed = (
             (score, member, self._head(member[SEQ:]))
             for score, member in self._store._walk(self._set("blocks"), behind)
@@ -394,6 +403,8 @@ class _Queue:
         return b"" if flow.held_by or flow.paused or not line else bytes(line[0][SPEC:])
 
     def _in_turn(self, start: Place) -> Iterator[tuple[Place, bytes]]:
+        """Yield the unpartitioned tasks and the partitions' heads in claim order, each with its cursor and tail."""
+        # The claim rule sees only sort keys, so the tails are kept by seq, which is key[2].
         tails: dict[int, bytes] = {}
 
         def keys(entries: Iterable[Member]) -> Iterator[tuple[int, int, int]]:
@@ -426,6 +437,7 @@ class _Queue:
     def turns(self, start: Turn | None) -> Iterator[tuple[Turn, Member]]:
         """Yield the eligible partitions in serving order, each with its first task."""
         after: Member | None = None
+        # Convert the cursor back to a score and member. This is the inverse of the conversion to ``Turn`` below.
         if start is not None and self._aging:
             after = start.first, f"{start.second}{eight(start.third)}{start.code}".encode()
         elif start is not None:
@@ -450,7 +462,9 @@ class _Queue:
         """Yield the tasks in one state, ordered by the timestamp that applies to that state."""
         start = decode_cursor(params.after, Moment)
         behind = None if start is None else (start.at, str(start.tie).encode())
+        # Dead letters are listed latest first by default, so for them ``backwards`` is inverted.
         backwards = params.backwards is not (params.state is TaskState.FAILED)
+        # The range of scores to list, and the offset of the tail in a member.
         low, high, begins = 0, 1 << 62, SPEC
         if params.state is TaskState.FAILED:
             sets, begins = ["dead"], 0

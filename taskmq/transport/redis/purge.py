@@ -1,4 +1,8 @@
-"""Empty a queue. A script cancels the tasks in its ready lists, and a scan finds those that wait elsewhere."""
+"""Empty a queue. A script cancels the tasks in its ready lists, and a scan finds those that wait elsewhere.
+
+Each task has a *seq*, its number in order of acceptance. ``last`` is the highest seq when the purge begins, so tasks
+that are enqueued meanwhile are kept.
+"""
 
 from __future__ import annotations
 
@@ -36,6 +40,7 @@ class RedisPurge(RedisSearch):
     def _cancel_others(self, queue: str, partition: str | None, last: int) -> int:
         now, cancelled = self.now(), 0
         entries = TaskScan(self, [queue], Find(states=tuple(WAITING), partition=partition), ScanCursor(now)).entries()
+        # Each entry ends with the task's id of 32 characters.
         while ids := [*dict.fromkeys(tail[-32:].decode() for _, _, tail in islice(entries, BATCH))]:
             matching = [
                 task_id
@@ -43,7 +48,7 @@ class RedisPurge(RedisSearch):
                     ids, self._read_records([(queue, candidate_id) for candidate_id in ids], HEADER_BYTES), strict=True
                 )
                 if record is not None
-                and number(record.head[0][2:10]) <= last
+                and number(record.head[0][2:10]) <= last  # the task's seq
                 and record.visible_state(now) in WAITING
                 and partition in (None, record.strings.get(b"p", ""))
             ]

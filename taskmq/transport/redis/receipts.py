@@ -1,4 +1,9 @@
-"""Convert the reply of ``lua/publish.lua`` to receipts or errors."""
+"""Convert the reply of ``lua/publish.lua`` to receipts or errors.
+
+The reply has an empty string for each stored message, and the existing task's id for each duplicate. The fast path
+replies with an empty list if it has stored all messages. A rejection begins with "!full" for a full queue, or with
+"!key" for idempotency keys that tasks with other content hold.
+"""
 
 from __future__ import annotations
 

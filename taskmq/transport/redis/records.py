@@ -2,6 +2,9 @@
 
 A *spec* is a combination of a handler, its version and whether the task has a limit. The *cold* fields are the numbers
 in line 2 of a record, and the *string fields* are line 3. Each field begins with a letter that format.lua lists.
+
+A *plain* message has no limit, partition, key, delay, expiry, deadline or origin, and needs only three script
+arguments. Any other message is *special*, and needs eight.
 """
 
 from __future__ import annotations
@@ -164,6 +167,7 @@ def _special_head(message: Message, string_fields: bytes) -> bytes:
         cold += b"n%d" % partition.max_running if partition.max_running is not None else b""
         string_fields += b"\tp" + partition.code.encode()
     if message.key is not None:
+        # The key's lifetime: 0 as long as the record, 1 until the task finishes, 2 until its TTL expires.
         mode = 2 if message.key_ttl is not None else 0 if message.key_until == "retention" else 1
         cold += b"k%d" % mode if mode else b""
         string_fields += b"\tk" + message.key.encode()
@@ -195,6 +199,7 @@ def _special(message: Message, spec: int, string_fields: bytes, body: bytes) -> 
 
 
 def _encode_time(time_option: Moment | None) -> str:
+    """Encode a time as "r" (relative to now) or "a" (absolute) followed by microseconds."""
     return "" if time_option is None else f"{'r' if time_option.relative else 'a'}{time_option.us}"
 
 
@@ -226,6 +231,7 @@ def settlements(items: Sequence[Settlement]) -> Args:
         corrections = [
             f"{index} {_correction(item)} " for index, item in enumerate(items, 1) if item.delivery.limit_key
         ]
+        # A group of the kind "c" has no deliveries, only corrections.
         args += ("c,1,0", "", "".join(corrections))
     for first, tasks, outcome_arguments in groups:
         args += (first, "".join(tasks), *outcome_arguments)
@@ -240,6 +246,7 @@ def _correction(item: Settlement) -> str:
 
 
 def _outcome(outcome: object) -> tuple[str, tuple[bytes | str, ...]]:
+    """Return an outcome's letter and arguments, as listed in ``lua/settle.lua``. "y" hands the task back."""
     if isinstance(outcome, Ack):
         return ("A", ()) if outcome.result is None else ("a", (_one_line(outcome.result),))
     if isinstance(outcome, Retry):
@@ -306,7 +313,19 @@ def _string_fields(line: bytes) -> Mapping[bytes, str]:
 
 
 class Record:
-    """A parsed task record."""
+    """A parsed task record.
+
+    ``head`` has the first six fields of line 1: [0] the state letter, priority digit, seq (8 characters) and spec (2),
+    [1] epoch, [2] attempts, [3] lease_until, [4] claim, and [5] flags (1 started, 2 cancel requested). ``worker`` is
+    the rest of that line: "started_at,worker".
+
+    ``cold`` has the numbers by letter: c created_at, a available_at, r retry_at, e expires_at, d deadline_at, f
+    finished_at, z delete_at, m max_attempts, t retention, y replays, b expired leases that consumed an attempt, w and n
+    the partition's weight and max_running, l the limit's slots or cost, and k the key's lifetime.
+
+    ``strings`` has the strings by letter: h handler, v version, q queue, p partition, k idempotency key, l limit key, r
+    the limit's terms, and g tags.
+    """
 
     __slots__ = ("body", "cold", "head", "outcome", "progress", "strings", "worker")
 
@@ -475,6 +494,7 @@ def deliveries(reply: Sequence[bytes], leases: Mapping[str, tuple[int, bool]]) -
             queue, handler, version, partition, limit_key = _names(string_line)
             lease, aging = leases[queue]
         decoded.append(
+            # head[1] is the priority as an ASCII digit, and 48 is ord("0").
             Delivery(  # keyword arguments would take three times as long
                 task_id.decode(), queue, handler, body, head[1] - 48, attempt, max_attempts, epoch, until, lease,
                 partition, aging, expires_at, deadline_at, created_at, available_at, version, limit_key, None, crashes,
@@ -524,7 +544,11 @@ def _bucket(rate: Rate) -> tuple[int, int, str]:
 
 
 class QueueState(NamedTuple):
-    """The fields of ``state:<q>`` that listings need (lua/include/format.lua)."""
+    """The fields of ``state:<q>`` that listings need (lua/include/format.lua).
+
+    ``v`` is the virtual time and ``tag`` the fairness tag of the unpartitioned tasks (policy/partition_fairness.py).
+    ``flows`` and ``specs`` count the partitions and specs. ``limited`` is whether any task has had a limit.
+    """
 
     v: int
     tag: int

@@ -7,6 +7,9 @@ finished tasks come first. Partitions are ordered by code.
 
 A page examines at most ``look`` tasks. It also sends a few commands for each queue and one for each candidate set, and
 reads the names of all partitions or limit keys when it reaches them.
+
+Each of those stages is a *part* of the scan (``TaskScan.entries``). listing.py defines members, specs and lines. A
+*rank* is ``MAX_PRIORITY`` minus a priority, so the most urgent tasks have rank 0.
 """
 
 from __future__ import annotations
@@ -109,6 +112,7 @@ class TaskScan:
             if handler is not None:
                 matching = self._store._specs_of(name, handler)
                 specs = [spec for spec in specs if encode_spec(spec) in matching]
+            # The field "r<priority>" counts the ready or parked tasks of that priority.
             count = dict(zip(counts[::2], counts[1::2], strict=True))
             if specs:
                 yield _Queue(
@@ -198,6 +202,7 @@ class TaskScan:
         """Scan finished tasks, latest first. The finish time is derived from the default retention periods."""
         if set_of_ended(self._states) == "dead":
             return self._merge([_Range(queue.name, queue.set("dead")) for queue in self._queues], start, 0)
+        # "done" is scored by deletion time. Later scores than this are taken to have the longer retention of failures.
         edge = self._start.began + DEFAULT_RETENTION_OK
         ranges = []
         for queue in self._queues:
@@ -266,6 +271,7 @@ class TaskScan:
     def _behind(
         self, score_range: _Range, position: Member, first: Sequence[Member], *, backwards: bool
     ) -> Iterator[Member]:
+        """Yield a range's members after ``position``, beginning with the prefetched ones in ``first``."""
         yield from (entry for entry in first if (entry < position if backwards else entry > position))
         if len(first) == PREFETCH_SIZE:
             position = min(position, first[-1]) if backwards else max(position, first[-1])

@@ -1,4 +1,8 @@
-"""Reading schedules. ``lua/schedule.lua`` writes them, together with their tasks."""
+"""Reading schedules. ``lua/schedule.lua`` writes them, together with their tasks.
+
+Each key group (inspect.py) has three keys: the hash ``schedules`` with "revision,due,queue" and the state on a second
+line, the hash ``versions`` with the definitions, and the sorted set ``ticks`` with the names by due time.
+"""
 
 from __future__ import annotations
 
@@ -40,6 +44,7 @@ class RedisSchedules(RedisInspect):
             key_groups = [key_group for key_group, has_ticks in zip(key_groups, existence, strict=True) if has_ticks]
         commands: list[Command] = []
         for key_group in key_groups:
+            # Three reads: overdue schedules, those beyond the horizon (see ``LookForDue``), and the next one due.
             command = "ZRANGEBYSCORE", self._keys_in(key_group).ticks
             commands += [
                 (*command, "-inf", now - params.late, "LIMIT", 0, params.limit),

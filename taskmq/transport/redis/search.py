@@ -31,6 +31,7 @@ class RedisSearch(RedisTagIndex):
         """Return one page of matching tasks."""
         now = self.now()
         queues = self.queue_names() if params.queue is None else [params.queue]
+        # A scan's cursor is a JSON array. The other cursor is a task id.
         scans = params.after is not None and params.after.startswith("[")
         if not scans and params.tag is not None and self._uses_index(queues, params, params.tag):
             return self._first_matches(self._tagged_tasks(queues, params.tag, params.after), params, now, params.look)
@@ -73,6 +74,7 @@ class RedisSearch(RedisTagIndex):
             chunk, last = PAGE_SIZE, tasks[-1][1]
         page_tasks = matches[: params.limit]
         infos = self._infos([task_id for _, task_id in page_tasks], self._read_records(page_tasks), now)
+        # Continue after the page if it is full, or after the last candidate read if the scan limit was reached.
         after = page_tasks[-1][1] if len(matches) > params.limit else last if next(candidates, None) else None
         return Found(tasks=[info for info in infos if info is not None], cursor=after)
 
@@ -86,6 +88,7 @@ class RedisSearch(RedisTagIndex):
         if states & {*WAITING, TaskState.RUNNING}:
             commands = [("HGETALL", self._at_queue(queue).of_queue("counts", queue)) for queue in queues]
             for counts in self._commands(commands):
+                # The fields that begin with "h" count the unfinished tasks of each handler.
                 total += sum(int(n) for name, n in zip(counts[::2], counts[1::2], strict=True) if name[:1] == b"h")
         return total
 
@@ -122,6 +125,7 @@ class RedisSearch(RedisTagIndex):
 
 
 def _fits(params: Find, now: int, record: Record) -> bool:
+    """Return whether a record matches all conditions except ``text``. ``Record`` lists the fields' letters."""
     strings = record.strings
     return (
         (params.queue is None or record.queue == params.queue)

@@ -2,6 +2,9 @@
 
 Older releases store tasks without index entries. They also remove the mark from the key ``seq`` whenever they do, so a
 search knows whether the index is complete, and scans if it is not. ``taskmq migrate up`` rebuilds the index.
+
+The index is one sorted set, in which each entry is a tag as a JSON string followed by a task id of 32 characters.
+``seq`` counts the accepted tasks, and the mark is a leading "0" in its value.
 """
 
 from __future__ import annotations
@@ -101,8 +104,10 @@ class RedisTagIndex(RedisListings):
         keys = self._keys_in(key_group)
         headers = self._commands([("GETRANGE", keys.task(task_id), 0, HEADER_BYTES - 1) for task_id in task_ids])
         pairs = zip(task_ids, headers, strict=True)
+        # Select the tasks that have tags (the field "g"), or whose header was cut off before the end of line 3.
         remaining_ids = [task_id for task_id, header in pairs if b"\tg" in header or header.count(b"\n") < 3]
         while remaining_ids:
+            # The script replies with the number of ids that it has read.
             del remaining_ids[
                 : self._run(INDEX_TAGS, "add", *remaining_ids[:REBUILD_BATCH], key_group=key_group, idempotent=True)
             ]

@@ -1,4 +1,7 @@
-"""Moving tasks from Redis to another store."""
+"""Moving tasks from Redis to another store.
+
+These are the operations of the source store. ``transport/transfer.py`` describes the protocol.
+"""
 
 from __future__ import annotations
 
@@ -15,6 +18,7 @@ from taskmq.transport.redis.search import RedisSearch
 from taskmq.transport.transfer import BATCH, MOVED, MOVED_ERROR
 
 _MOVED_OUTCOME = msgspec.json.encode({"reason": MOVED, "error": MOVED_ERROR})[1:-1]
+"""The outcome line of a moved task's record, which is a JSON object without its braces."""
 
 
 class RedisTransfer(RedisSearch):
@@ -24,6 +28,7 @@ class RedisTransfer(RedisSearch):
         for queue in queues:
             at = self._at_queue(queue)
             ids = list(dict.fromkeys(self._candidates(queue, Find(states=tuple(WAITING)))))
+            # A record begins with its state, its priority and 8 characters of seq, which sort in order of acceptance.
             heads = self._commands([("GETRANGE", at.task(task_id), 0, 9) for task_id in ids])
             sort_keys = sorted(head[2:] + task_id.encode() for head, task_id in zip(heads, ids, strict=True) if head)
             del ids, heads
@@ -44,6 +49,7 @@ class RedisTransfer(RedisSearch):
             for i, record in records_by_id.items()
             if record.state != records.RUNNING and record.state not in records.ENDED
         }
+        # The string "k" is the task's idempotency key.
         keyed = [(i, record.strings[b"k"]) for i, record in records_by_id.items() if b"k" in record.strings]
         key_values = self._commands([("GET", at.key(queue, key)) for _, key in keyed])
         holders = {i: text for (i, _), text in zip(keyed, key_values, strict=True)}

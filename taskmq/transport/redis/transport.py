@@ -19,6 +19,9 @@ These rules keep the port correct and fast:
 
 Timestamps are microseconds, which Lua's doubles represent exactly until the year 2255. Rate buckets are counted in
 lowest terms, so only bursts above 10^15 units would be rounded.
+
+``RedisTransport`` has the operations of producers and workers, and inherits the other features from one module each. A
+single server has one *key group*, named ``""`` (inspect.py). cluster/transport.py subclasses it for Redis Cluster.
 """
 
 from __future__ import annotations
@@ -127,6 +130,7 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisTran
         self._restart_timeout = min(RESTART_TIMEOUT, runner.settings.reply_timeout)
         self._last_set: tuple[Sequence[str], str] = (), ""
         self._tidied = 0
+        """The position in the index of queues at which the next round of maintenance begins."""
         self._claim_limit = sys.maxsize
         """How many tasks of the size last claimed fit into ``max_batch_bytes``."""
         self._queues_with_more_work: list[str] = []
@@ -231,7 +235,10 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisTran
     def _claim_args(
         self, params: Reserve, limit: int, *, peek_count: int = 0, plan: str = "", batch: str = ""
     ) -> list[Any]:
-        """Return the arguments of ``lua/reserve.lua``, without the queues at the end."""
+        """Return the arguments of ``lua/reserve.lua``, without the queues at the end.
+
+        ``peek_count`` is 1 if a digest replaces the queue names. ``plan`` and ``batch`` are set only in a cluster.
+        """
         names_handlers = params.handlers is not None
         pairs = (
             [pair for pair in params.handlers or () if pair not in params.without] if names_handlers else params.without
@@ -245,6 +252,7 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisTran
             msgspec.json.encode(params.worker),
             batch or os.urandom(6).hex(),
             int(params.keys),
+            # A negative count means all handlers except the pairs that follow.
             len(pairs) if names_handlers else -1 - len(pairs),
             peek_count,
             mode,
@@ -259,7 +267,7 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisTran
         return self._read_settle(params.items, self._run(SETTLE, *records.settlements(params.items), key_group=""))
 
     def _read_settle(self, items: Sequence[Settlement], reply: bytes) -> list[bool]:
-        if len(reply) > len(items):
+        if len(reply) > len(items):  # a trailing "+" means that workflow steps remain to be opened
             self._open_rest(items)
         return decode_settle(reply[: len(items)])
 
@@ -302,6 +310,7 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisTran
             batch = names[at : at + QUEUES_PER_BATCH]
             calls = [self._call(MAINTAIN, name, limit, reap_until, key_group=self._key_group(name)) for name in batch]
             for name, done in zip(batch, self._replies(calls, idempotent=True), strict=True):
+                # The reply is [promoted, reaped, expired, deleted, 1 if there may be more].
                 promoted, reaped, deleted = promoted + done[0], reaped + done[1], deleted + done[3]
                 if done[4] == 1:
                     self._queues_with_more_work.append(name)
@@ -333,7 +342,7 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisTran
             reply = self._run(
                 SET_HAS_WORK, *left_out(params), self._digest_of(params.queues), key_group="", idempotent=True
             )
-            if reply[0] != b"?":
+            if reply[0] != b"?":  # "?" means that the server does not know the digest
                 return reply
             self._subscribe(params.queues)
         return self._run(HAS_WORK, *left_out(params), *params.queues, key_group="", idempotent=True)
@@ -435,7 +444,11 @@ def _is_written(write: WriteSchedule, reply: Any) -> bool:
 
 
 def decode_claim(reply: Sequence[bytes]) -> Reserved:
-    """Decode the reply of a claim."""
+    """Decode the reply of a claim.
+
+    The reply has the "more" flag and the next due time. If tasks were claimed, it continues with the name, lease and
+    aging flag of each of their queues, an empty string, and each task's record and id.
+    """
     has_more, due = reply[0] == b"1", int(reply[1]) if reply[1] else None
     if len(reply) == 2:
         return Reserved(deliveries=[], more=has_more, next_due=due)
@@ -449,7 +462,7 @@ def decode_claim(reply: Sequence[bytes]) -> Reserved:
 
 def decode_settle(reply: bytes) -> list[bool]:
     """Decode the reply of a settle."""
-    return [letter == 49 for letter in reply]
+    return [letter == 49 for letter in reply]  # 49 is ord("1"); "0" means that the lease was lost
 
 
 def renewal(item: Renewal) -> tuple[str, str, bytes]:

@@ -1,4 +1,10 @@
-"""Workflow operations on Redis. The settle script does the rest (``lua/include/steps.lua``)."""
+"""Workflow operations on Redis. The settle script does the rest (``lua/include/steps.lua``).
+
+``policy/workflow.py`` explains steps, stages, edges and the root. To *open* a step is to make it due. A workflow has
+the sorted set ``stages``, whose members are "first:last:edges", and the hash ``waits``. In that hash, "<first>" counts
+a stage's unsatisfied edges, "s<first>" is its size, and "root" is the root's id. The root's stage has the number 0. The
+sorted set ``looks`` has all workflows by the time of their next check.
+"""
 
 from __future__ import annotations
 
@@ -43,6 +49,7 @@ class RedisWorkflows(RedisInspect):
         def store() -> list[Receipt]:
             args = [params.workflow, next_review(params.workflow, self.now()), *keyed, len(params.stages), *stages]
             reply = self._run(START, *args, *records.batch(params.messages), key_group="", idempotent=True)
+            # If the root's key is taken, the reply has only the id of its holder.
             return receipts(params.messages[: len(reply)] if len(reply) == 1 else params.messages, reply)
 
         return until_stored(store, params.messages, self._restart_timeout)

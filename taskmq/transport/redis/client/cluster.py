@@ -20,6 +20,9 @@ and start over.
 
 As on a single server, losing the connection after sending raises OutcomeUnknown, unless the operation is safe to
 resend. For confirmation by replicas, see replicas.py.
+
+Each command, script or bundle of commands becomes a ``Step``. ``Cluster._run`` sends the steps in rounds until each has
+a result or a final error.
 """
 
 from __future__ import annotations
@@ -87,6 +90,7 @@ class Backoff:
         self._end = time.monotonic() + RETRY_TIMEOUT
         self._tries = 0
         self._sent_on = False
+        """Whether the last retry skipped the sleep."""
 
     def has_expired(self) -> bool:
         """Return whether to give up."""
@@ -144,6 +148,7 @@ class Step:
         if self.ask_address is None and self.bundle is None:
             self.reply = next(replies)
             return
+        # After an ASK redirection, each command was preceded by ASKING, whose reply is skipped.
         step = 1 + (self.ask_address is not None)
         self.ask_address = None
         step_replies = list(islice(replies, step * (1 if self.bundle is None else len(self.bundle.commands))))[
@@ -169,8 +174,9 @@ class Cluster:
         self._masters: list[Address | None] = []
         self._loaded_at = 0.0
         self._table_source: Address | None = None
+        """The node that supplied the slot table."""
         self._doubted = False
-        """The node that supplied the slot table, and whether the table proved wrong, so that another node is asked."""
+        """Whether the slot table proved wrong, so that another node is asked for the next one."""
         self._closed = False
 
     def _make_lock(self) -> None:
@@ -244,6 +250,7 @@ class Cluster:
     # ── routing and retries ──
 
     def _run(self, steps: Sequence[Step], idempotent: bool, optional: Sequence[Step] = ()) -> list[Any]:
+        """Send and retry the steps, and return a reply or a taskmq error for each."""
         pauses, waiting = Backoff(), list(steps)
         while waiting:
             self._fetch_replies(waiting, idempotent)
@@ -256,6 +263,7 @@ class Cluster:
                     retried_steps.append(step)
                     wait = wait or backs_off
             waiting = retried_steps
+            # Do not sleep for optional steps alone if another step already has its result.
             enough = wait and len(waiting) < len(steps) and all(step in optional for step in waiting)
             if waiting and (enough or pauses.has_expired()):
                 break
@@ -287,6 +295,7 @@ class Cluster:
         """Follow a redirection. Returns whether to wait first."""
         reply, step.ask_address = step.reply, None
         self.redirections[type(reply).__name__.removesuffix("Error").upper()] += 1
+        # MovedError is a subclass of AskError.
         if isinstance(reply, AskError):
             address = (reply.host or self._asked_host(step), reply.port)
             if not isinstance(reply, MovedError):
@@ -379,6 +388,7 @@ class Cluster:
                 step.reply = error
 
     def _error(self, step: Step) -> Exception:
+        """Return the taskmq error for a failed step. A write whose earlier reply was lost may have taken effect."""
         error = step.reply if isinstance(step.reply, TransportError) else self._error_of(step)
         if step.lost and isinstance(error, TransportUnavailable) and step.call and step.call.script.writes:
             return OutcomeUnknown(f"an answer was lost, and then: {error}")

@@ -77,9 +77,11 @@ class Server:
         self._free: list[tuple[Any, float]] = []
         self._since = 0.0  # connections opened before this time are not reused
         self._checked = False
+        """Whether the server's version and settings have passed ``_check``."""
         self._functions = True
         self._cached_scripts: set[str] = set()  # the EVALSHA scripts that the server has cached
         self._permitted = False
+        """Whether ``check_permissions`` has passed since the connections were last discarded."""
 
     # ── commands and scripts ──
 
@@ -254,6 +256,7 @@ class Server:
     # ── round trips ──
 
     def _exchange(self, commands: Sequence[Piece], idempotent: bool, writes: bool = False) -> list[Any]:
+        """Send commands and return their replies. Retry once on another connection if that is safe."""
         connection = self.take()
         try:
             return self._send_and_read(connection, commands, writes)
@@ -269,6 +272,7 @@ class Server:
                 raise
 
     def _send_and_read(self, connection: Any, commands: Sequence[Piece], writes: bool) -> list[Any]:
+        """Make one round trip and return the connection to the pool. Wait for replicas if writes need that."""
         settings, all_commands = self.settings, commands
         if confirmed := writes and settings.min_replicas:
             all_commands = [*commands, trace(settings.prefix.encode()), wait_command(settings)]
@@ -396,6 +400,7 @@ class Server:
             return {}
 
     def _check(self, info: dict[str, str], redacted_url: str) -> None:
+        """Raise an error if the server's INFO shows an unsuitable role, version, mode or eviction policy."""
         if not info:
             return
         self._reject_sentinel(info)

@@ -13,6 +13,8 @@ _REPLICA = "is a read-only replica; if no failover is under way, give the URL of
 _NO_MASTER = (
     "is a node of a cluster that is down: some slots have no master; add ?cluster=1 to the URL if it is missing"
 )
+# Each entry has text to find in the driver's message, the error to raise, and the explanation to put after the URL. The
+# first matching entry is used.
 _MEANINGS: tuple[tuple[str, type[TransportError] | type[ConfigError], str], ...] = (
     ("OOM", StoreFull, "has no memory left (maxmemory): nothing was stored; give it more or let tasks drain"),
     ("command not allowed when used memory", StoreFull, "has no memory left (maxmemory): nothing was stored"),

@@ -16,6 +16,10 @@ There are two limitations:
   tasks return when their leases expire and memory is available.
 * It does not scale with processes. Eight that claim from one queue lose two fifths of their transactions to conflicts,
   and are no faster than one.
+
+``InProcess`` and ``ClusterInProcess`` are the runners (runner.py). Both pass each script to ``Engine``, which runs it
+in an ``Interpreter`` with a ``Transaction`` in place of the server. A script's ``args`` begin with the key prefix and
+the time (0 for the server's clock). The rest is described at the top of each script, where ``args[2]`` is ARGV 3.
 """
 
 from __future__ import annotations
@@ -79,6 +83,7 @@ class Engine:
         renew_in_forks(self, Engine._make_lock)
         self._idle: list[Interpreter] = []
         self._ahead: dict[tuple[str, bytes, Any], tuple[Read, ...]] = {}
+        """The reads to prefetch, by script name, key prefix and ``_topic``."""
         self._permitted: WeakSet[Server] = WeakSet()
 
     def _make_lock(self) -> None:
@@ -106,7 +111,9 @@ class Engine:
         self._permitted.add(server)
 
     def _run(self, server: Server, interpreter: Interpreter, call: ScriptCall, idempotent: bool) -> Any:
+        """Run a script until its transaction commits. Retry after conflicts, and once after a lost connection."""
         name, args = call.script.name, call.args
+        # The prefix of the script's keys. In a cluster, the first key is that prefix followed by "state".
         start = call.keys[0][: -len("state")] if call.keys else args[0]
         topic = (name, start, _topic(name, args))
         lost = 0
@@ -119,6 +126,7 @@ class Engine:
                 and attempt % ATTEMPTS_BEFORE_HALVING == ATTEMPTS_BEFORE_HALVING - 1
                 and args[2] != b"1"
             ):
+                # args[2] is the number of tasks to claim.
                 args, reduced = [*args[:2], b"%d" % (int(args[2]) // 2), *args[3:]], True
             transaction = Transaction(server, trace_of(server.settings, call))
             try:
@@ -342,25 +350,28 @@ def _topic(name: str, args: Sequence[bytes]) -> Any:
     """Return the arguments that determine a script's repeated reads: its queues and its limit."""
     if name in ("publish", "settle"):
         return tuple(args[3 : 3 + int(args[2])])
+    # For a claim: its limit, its number of handlers and digest flag, and its handlers and queues.
     return (args[2], *args[7:9], *args[11:]) if name == "reserve" else None
 
 
 def _implied_reads(name: str, args: Sequence[bytes], start: bytes) -> list[Read]:
     """Return the reads that follow from the arguments: the clock, and the records to enqueue or settle."""
     clock: list[Read] = [(b"TIME",)] if args[1] == b"0" else []
+    # Skip the queue names, whose number is args[2].
     at = 3 + int(args[2]) if name in ("publish", "settle") else 0
     if not at:
         return clock
     ids: dict[bytes, None] = {}
     if name == "publish":
-        at += 1 + 2 * int(args[at])
+        at += 1 + 2 * int(args[at])  # skip the specs, which have two arguments each
     elif args[at].startswith(b"c"):  # the corrections of costs
         at += 3
     while at < len(args):
         ids[args[at + 1]] = None
         if name == "publish":
-            at += 8 if args[at].endswith(b"x") else 3
+            at += 8 if args[at].endswith(b"x") else 3  # "x" marks a message with five more arguments
         else:
+            # The number of extra arguments for each kind of outcome (lua/settle.lua).
             at += 2 + {b"a": 1, b"r": 3, b"n": 5, b"d": 1, b"s": 2, b"x": 3, b"w": 2, b"l": 2}.get(args[at][:1], 0)
     keys = [start + b"t:" + task_id for task_id in ids]
     if name == "settle":

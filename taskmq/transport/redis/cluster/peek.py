@@ -11,6 +11,9 @@ everything again.
 
 Whether a timer is due depends on the server's clock, which is read once a second and extrapolated with the local clock.
 A small error only means that the script is used slightly too early or too late.
+
+In names, a *line* is a ready list of unpartitioned tasks. A queue has one for each *spec*, which is a combination of a
+handler, its version and whether the task has a limit.
 """
 
 from __future__ import annotations
@@ -52,6 +55,7 @@ class Peeks:
         self._keys_in = keys_in
         self._clock = clock
         self._lines: dict[str, int] = {}
+        """For each queue, its number of ready lists at the last peek. Missing or 0 if the queue was not simple."""
         self._cached_peeks: dict[tuple[str, int, int, bool], Peek] = {}
         self._ahead: dict[str, tuple[int, int]] = {}
         """For each queue, how far its server's clock is ahead of the local one, and when that was measured."""
@@ -83,6 +87,7 @@ class Peeks:
 
     def of_script(self, queue: str, reply: Sequence[bytes]) -> list[Peeked]:
         """Parse what the script would claim. Return nothing if it must process more due timers first."""
+        # The reply has only the "more" flag and the next due time (lua/reserve.lua).
         if len(reply) == 2:
             return []
         _, _, served, weight, bands, followers, parks, lines = reply
@@ -105,6 +110,7 @@ class Peeks:
         else:
             heads = (zip(map(float, line[1::2]), line[::2], strict=True) for line in lines)
             members = [member for _, member in islice(merge(*heads), n)]
+        # A member begins with its priority digit. An aging queue competes with other queues at priority 0.
         bands = b"0" * len(members) if aging else b"".join([member[:1] for member in members])
         served = service.partition(b",")[0] if service else b"0"
         return Peeked(peek.queue, served, weight, bands, b"", parks=False)

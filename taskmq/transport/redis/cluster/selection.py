@@ -5,6 +5,10 @@ follower follows. That order depends neither on the claim's size nor on other qu
 limits and rates. The common rule (policy/claim.py) can therefore pick from these lists, and each queue is then asked
 for its number of heads and followers. Without a concurrent claim, the result is exactly that of a single server.
 Otherwise a queue returns fewer tasks and another round follows.
+
+A *head* is the first ready task of a partition, or the next unpartitioned task. A *follower* is a further task of an
+ordered partition whose head the same claim takes. A *band* is the priority with which a head competes. A task is
+*parked* when it leaves its ready list because its limit is full.
 """
 
 from __future__ import annotations
@@ -53,7 +57,7 @@ class Peeked(Queue):
 
     def band(self) -> int:
         """Return the priority of the next head."""
-        return self._bands[len(self._heads)] - 48
+        return self._bands[len(self._heads)] - 48  # 48 is ord("0")
 
     def take(self) -> tuple[Flow, Key]:
         """Choose the next head."""
@@ -82,8 +86,12 @@ def plans(queues: Sequence[Peeked], picks: Sequence[Peeked], n: int) -> dict[str
     """Return the plan for each queue that returns or parks tasks (lua/include/claim.lua).
 
     After every pick except the last, a claim reexamines each head and parks those whose limit is full.
+
+    A plan is "heads,followers,look,seen,served": how many tasks to claim, whether to examine the next head, and the
+    queue's service count at the peek and after the claim.
     """
     heads = sum(queue.heads for queue in queues)
+    # The queue of the last pick, if heads alone fill the claim.
     last = picks[heads - 1] if heads == n > 0 else None
     return {
         queue.name: f"{queue.heads},{queue.followers},{int(queue is not last)},{queue.seen},{queue.served!r}"

@@ -110,6 +110,7 @@ UNFINISHED_MOVE = 60_000_000
 WAITING_MS = 3000
 """Lifetime of a waiting worker's marker in milliseconds. It is renewed every second."""
 TOKENS = 32
+"""Maximum number of tokens in a queue's wake list."""
 DEAD = records.LETTER_OF[TaskState.FAILED].encode()
 
 
@@ -172,6 +173,7 @@ class RedisClusterTransport(ClusterWorkflows):
         return self.queue_names()
 
     def _key_groups_of(self, task_ids: Sequence[str]) -> list[str | None]:
+        """Return the queue of each task, or None. Try the remembered queue first, and then all queues."""
         recent, before = self._queue_of, self._before
         remembered = {
             i: queue for i, task_id in enumerate(task_ids) if (queue := recent.get(task_id) or before.get(task_id))
@@ -235,6 +237,7 @@ class RedisClusterTransport(ClusterWorkflows):
         woken: dict[str, int] = {}
         for i, (request, reply) in enumerate(zip(requests, replies, strict=True)):
             if isinstance(request, ScriptCall) and not isinstance(reply, Exception):
+                # In a cluster, a script adds the number of workers to wake and whether it has created the queue.
                 replies[i], count, new = reply
                 if count:
                     woken[request.key_group] = count
@@ -248,6 +251,7 @@ class RedisClusterTransport(ClusterWorkflows):
 
     def _add_to_index(self, queues: set[str]) -> None:
         """Add queues to the index, before their first use and again if they have been deleted since."""
+        # Key groups that begin with "*" are not queues (keys.py).
         names = sorted(name for name in queues if not name.startswith("*"))
         if names:
             now = self.now()
@@ -256,6 +260,7 @@ class RedisClusterTransport(ClusterWorkflows):
             self._indexed.update(names)
 
     def _push(self, woken: Mapping[str, int]) -> None:
+        """Wake waiting workers by pushing this many tokens to each queue's wake list."""
         commands: list[Any] = []
         for queue, count in woken.items():
             tokens = self._wakeup.list_of(queue)
@@ -372,6 +377,10 @@ class RedisClusterTransport(ClusterWorkflows):
         return self._call(RESERVE, *args, key_group=self._key_group(queue))
 
     def _claim(self, params: Reserve, looks: Sequence[Peek], replies: Sequence[Any]) -> Reserved:
+        """Complete a claim, given the first step for each queue in ``looks`` and the replies to those steps.
+
+        With one queue, that step was the claim itself. Otherwise these are steps 2 to 4 of the module's example.
+        """
         if len(looks) == 1:
             return decode_claim(all_or_error(replies)[0])
         deliveries: list[Any] = []
@@ -489,6 +498,7 @@ class RedisClusterTransport(ClusterWorkflows):
         """Move a schedule to the slot of another queue, in its new version."""
         row, key_group, name = write.row, self._key_group(write.queue), write.name
         assert row is not None
+        # The changed revision makes concurrent writes to the old row fail. The new queue marks the destination.
         leaving = replace(row, revision=row.revision ^ 1, due_at=self.now() + UNFINISHED_MOVE, state="", versions="")
         if self._run(SCHEDULE, *schedule_args(name, write.seen, leaving), key_group=key_group) == 0:
             return False
@@ -547,6 +557,7 @@ class RedisClusterTransport(ClusterWorkflows):
             elif queue and queue != key_group:
                 replies += [self._move(task_id, key_group, queue) for task_id in ids]
             else:
+                # Each status is an ASCII digit: 48 ("0") not a dead letter, 49 ("1") replayed, 50 ("2") moving.
                 reply = self._run_per_key_group(REPLAY, ("",), ids, 48)
                 replies += [
                     self._move(task_id, key_group, key_group) if status == 50 else status == 49
@@ -560,6 +571,7 @@ class RedisClusterTransport(ClusterWorkflows):
         reply = self._run(DEPART, key_group, task_id, self._key_group(queue), "", key_group=key_group, idempotent=True)
         if not reply:
             return False
+        # ``life`` is the task's replay count, which identifies this move. ``end`` is the record's deletion time.
         target, record, log, life, end = reply
         to = target.decode()
         self._copy_checkpoints(task_id, key_group, to)

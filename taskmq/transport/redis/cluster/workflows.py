@@ -4,6 +4,11 @@ A workflow's counts are in a separate slot. The script that finishes a step also
 ``ends`` hash of the step's queue. Its caller then delivers the notes to the workflow, which counts each once
 (``lua/count.lua``). It opens the steps that became runnable in their queues, confirms that to the workflow, and deletes
 the notes. Every stage is repeatable. If the caller dies, maintenance resumes from the notes about a second later.
+
+``policy/workflow.py`` explains steps, stages and the root. To *open* a step is to make it due. A note is
+"id:life:kind", where ``life`` is the step's replay count, and ``kind`` is g (succeeded), b (finished otherwise) or r
+(replayed). A task whose handler returned steps has "id:epoch:w<workflow>". ``lua/include/steps.lua`` describes the
+keys, such as ``waits`` and ``looks``.
 """
 
 from __future__ import annotations
@@ -157,6 +162,7 @@ class ClusterWorkflows(RedisTransport):
             events: dict[str, list[tuple[int, str, str]]] = {}
             for note in queue_notes:
                 task_id, life, kind = note.decode().split(":")
+                # Only a "w" note has text after its letter: the id of the returned workflow.
                 workflow = kind[1:] or workflow_of(task_id)
                 number = 0 if kind[1:] else number_of(task_id)
                 if number == 0 and not kind[1:]:  # a root has finished, but some steps may not have
@@ -189,12 +195,14 @@ class ClusterWorkflows(RedisTransport):
         return super().delete_queue(queue)
 
     def _deliver_notes_in(self, task_ids: Sequence[str]) -> None:
+        """Deliver the notes of the queues that hold the workflow steps among these tasks."""
         steps = [task_id for task_id in task_ids if is_step(task_id)]
         if steps:
             self._deliver_notes({key_group for key_group in self._key_groups_of(steps) if key_group is not None})
 
 
 def _waits(message: Message) -> bool:
+    """Return whether a step waits for other steps, in which case its due time is the placeholder ``UNKNOWN``."""
     return message.run_after is not None and message.run_after.us >= UNKNOWN
 
 
