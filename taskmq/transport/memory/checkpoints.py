@@ -1,4 +1,7 @@
-"""Checkpoints and messages in the memory store."""
+"""Checkpoints and messages in the memory store.
+
+``policy/checkpoints.py`` describes the keys of a task's values and decides which messages are accepted.
+"""
 
 from __future__ import annotations
 
@@ -22,6 +25,7 @@ class MemoryCheckpoints(MemorySettle):
             if task is None:
                 return False
             if RENEWED in values:
+                # Saving this key gives the task a new retry budget.
                 task.attempts = task.blamed = task.expiries = 0
             stored = self._checkpoints.setdefault(delivery.id, {})
             stored.update({key: data for key, data in values.items() if not (is_write_once(key) and key in stored)})
@@ -70,6 +74,7 @@ class MemoryCheckpoints(MemorySettle):
         self._promote(queue, now)
         if task.location == task.DUE:
             queue.leave(task)
+            # ``retry_at`` stays None unless the task awaits a retry.
             task.available_at, task.retry_at = now, task.retry_at and now
             queue.enter(task)
         else:  # the task is in the ready list of an ordered partition that it blocks

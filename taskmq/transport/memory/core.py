@@ -1,4 +1,8 @@
-"""The state of the memory store and helpers shared by its operations. Callers must hold the store's lock."""
+"""The state of the memory store and helpers shared by its operations. Callers must hold the store's lock.
+
+``MemoryCore`` is the base class. The modules beside it each add one group of operations, and transport.py combines
+them. records.py defines the task and queue records.
+"""
 
 from __future__ import annotations
 
@@ -41,8 +45,11 @@ class MemoryCore:
         self._ended: SortedList[tuple[int, str]] = SortedList()
         """(end of retention, task id)."""
         self._keys: dict[tuple[str, str], tuple[str, str, int | None]] = {}
+        """(queue, idempotency key) → (id of its holder, content digest, expiry time or None)."""
         self._locks: dict[str, tuple[str, int]] = {}
+        """Named lease → (owner, expiry time)."""
         self._workers: dict[str, tuple[WorkerInfo, int]] = {}
+        """Worker id → (row, expiry time)."""
         self._schedules: dict[str, ScheduleRow] = {}
         self._ledgers: dict[str, Ledger] = {}
         self._checkpoints: dict[str, dict[str, str]] = {}
@@ -55,6 +62,7 @@ class MemoryCore:
         self._batch = count(1)
 
     def _now(self) -> int:
+        """Return the current time and pass it to the limits. Raise TransportError if the store is closed."""
         if self._closed:
             raise TransportError("this store is closed")
         now = self._limits.now = self._clock.now()
@@ -70,10 +78,12 @@ class MemoryCore:
         return queue.promote(now, BATCH)
 
     def _finish(self, task: TaskRecord, state: TaskState, now: int) -> None:
+        """Give a task its final state and deletion time. The caller has removed it from the lists that held it."""
         task.location, task.state, task.finished_at = task.ENDED, state, now
         del task.queue.tasks[task.seq]
         task.delete_at = now + task.retention(state)
         if aborted.TAG in task.message.tags and aborted.is_aborted(state, task.error):
+            # Keep the record until a worker has reported it (transport/aborted.py).
             task.delete_at = aborted.UNREPORTED + task.retention(state)
         if task.message.key_until != "retention" and task.message.key_ttl is None:
             self._free_key(task)

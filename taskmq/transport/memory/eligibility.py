@@ -1,4 +1,9 @@
-"""Eligibility checks for a claim: whether the worker can run a task, and whether its limit has a free slot."""
+"""Eligibility checks for a claim: whether the worker can run a task, and whether its limit has a free slot.
+
+``MemoryGate`` is the *gate* that the claim rule (``policy/claim.py``) consults for each task. The rule identifies a
+task by its sort key, in which ``key[SEQ]`` is the task's number. A *spec* is a task's handler and version, and whether
+it has a limit (``keyed``).
+"""
 
 from __future__ import annotations
 
@@ -32,7 +37,7 @@ class MemoryGate:
         return not self.runs(self._queue.tasks[key[SEQ]].spec)
 
     def full(self, key: Key) -> bool:
-        """Return whether the task's limit has no free slot."""
+        """Return whether the task's limit has no free slot. If so, record with the limit that the task is blocked."""
         task, limits = self._queue.tasks[key[SEQ]], self._queue.limits
         if task.limit is None or limits.admits(task.handler, task.limit, key):
             return False

@@ -1,4 +1,9 @@
-"""The operator API of the memory store."""
+"""The operator API of the memory store.
+
+records.py defines the records and their terms. Most operations on tasks and partitions follow one pattern: promote the
+queue's due tasks, make the change, update the partition's place in the serving order, and pass on the limit slots that
+can no longer be used (``release_missed_slots``).
+"""
 
 from __future__ import annotations
 
@@ -105,6 +110,7 @@ class MemoryInspect(MemoryWorkflows):
         elif start.due is None:
             for position, key in self._in_turn(queue, start):
                 yield position, queue.tasks[key[SEQ]]
+        # An entry with a code is the end of a partition's block, and stands for the partition's head.
         for due, seq, code in queue.due:
             if due > now:
                 return
@@ -222,6 +228,7 @@ class MemoryInspect(MemoryWorkflows):
             self._promote(self._queue(name), now)
         if target is not original_queue:
             self._free_key(task, delete=True)
+        # A task that holds its partition keeps its position. Any other task goes to the end of the queue.
         if self._holds(task) and target is original_queue:
             original_queue.partitions[task.code].held_by = None
             self._revive(task, task.seq, task.available_at)
@@ -242,6 +249,7 @@ class MemoryInspect(MemoryWorkflows):
         if message.key is None or message.key_ttl is not None:
             return
         stored = self._keys.get((task.queue.name, message.key))
+        # stored[2] is the key's expiry time.
         if stored is None or (stored[2] is not None and stored[2] <= now):
             self._keys[task.queue.name, message.key] = (task.id, message.digest(), None)
 
@@ -283,6 +291,7 @@ class MemoryInspect(MemoryWorkflows):
             for task in map(self._tasks.get, task_ids):
                 if task is not None and task.delete_at is not None and task.delete_at >= UNREPORTED:
                     self._ended.remove((task.delete_at, task.id))
+                    # From UNREPORTED + retention to finished_at + retention.
                     task.delete_at += (task.finished_at or 0) - UNREPORTED
                     self._ended.add((task.delete_at, task.id))
 
@@ -313,6 +322,7 @@ class MemoryInspect(MemoryWorkflows):
     def _stats(self, queue: QueueRecord, now: int) -> QueueStats:
         tasks = list(queue.tasks.values())
         states = Counter(task.visible_state(now) for task in tasks)
+        # The tasks that wait for the workflow steps that their handlers have returned.
         returned = sum(task.retry_at is not None and task.retry_at >= UNKNOWN for task in tasks)
         ready = [task for task in tasks if task.visible_state(now) is TaskState.QUEUED]
         dead = sum(task.queue is queue and task.state is TaskState.FAILED for task in self._tasks.values())

@@ -1,4 +1,10 @@
-"""Limit keys and their parked tasks in the memory store. The rules are in ``policy/limits.py``."""
+"""Limit keys and their parked tasks in the memory store. The rules are in ``policy/limits.py``.
+
+A task whose limit is full is *parked*: it moves from its ready list to a parked list of its limit key. When a slot is
+freed, the list is *owed* the return of a task, which the next claim on its queue carries out. A list that waits for a
+rate token *opens* when that token is due. Partitions take turns within a list, ordered by their fairness *tags*. A
+``key`` is a limit key if it is a string, and a task's sort key (``policy/order.py``) if it is a ``Key``.
+"""
 
 from __future__ import annotations
 
@@ -23,6 +29,7 @@ class ParkedList(NamedTuple):
     """Identifies a list of parked tasks. ``order`` is unique and sets the order in which lists return their tasks."""
 
     order: tuple[str, str, int, str, Spec]
+    """(encoded rate and budget, limit key, n, queue, spec)."""
     limit: Limit
 
     @classmethod
@@ -55,6 +62,7 @@ class ParkedTasks:
         self._tags: dict[int, tuple[Key, int, str]] = {}
         """seq → sort key, tag, partition."""
         self._keys: dict[str, SortedList[Key]] = {}
+        """Partition → the sort keys of its tasks."""
         self._of: dict[str, SortedList[int]] = {}
         """Partition → its tags."""
 
@@ -91,7 +99,7 @@ class ParkedTasks:
         *_, seq, code = self._order[0]
         key, tag, _ = self._tags[seq]
         best: Key = self._keys[code][0]
-        if best != key:
+        if best != key:  # swap the tags of the two tasks
             other = self.remove(best[2])
             self.remove(seq)
             self.add(best, tag, code)

@@ -1,6 +1,11 @@
 """The memory store's task, partition and queue records, and the methods that keep the ready lists in order.
 
 This is bookkeeping done under the store's single lock. The rules are in ``taskmq.policy``.
+
+A task's *seq* is its number in order of acceptance, and the last element of its sort *key* (``policy/order.py``). A
+partition's *code* is its name, which begins with "!" if it is ordered, and its *head* is its first ready task. The
+eligible partitions form the queue's *serving order*, in which each has a *turn*. A task is *parked* while its limit is
+full (limits.py), and *promoted* when it moves to its ready list after a delay.
 """
 
 from __future__ import annotations
@@ -75,6 +80,7 @@ class TaskRecord:
     )
 
     WAITING, DUE, PARKED, RUNNING, ENDED = range(5)
+    """The locations. ``WAITING`` is a ready list, and ``DUE`` is the queue's list of tasks that are due later."""
 
     def __init__(self, message: Message, queue: QueueRecord, seq: int, now: int) -> None:
         self.id = message.id
@@ -96,12 +102,15 @@ class TaskRecord:
         self.location = self.DUE
         self.state: TaskState | None = None
         self.epoch, self.attempts = origin.epoch, origin.attempts
+        # ``expiries`` counts expired leases, and ``blamed`` those that consumed an attempt (policy/lease.py).
         self.blamed = self.expiries = self.replays = 0
         self.attempt_log: list[Attempt] = []
         self.retry_at: int | None = None
         self.lease_until = 0
         self.batch = self.position = 0
+        """The number of the claim that took the task, and the task's position in that claim."""
         self.run = False
+        """Whether the task was claimed in a run, which is several consecutive tasks of one ordered partition."""
         self.together = False
         """Whether the task's run was claimed for a batch handler, which starts all its tasks together."""
         self.started = False
@@ -175,6 +184,7 @@ class PartitionRecord:
         self.ordered = code.startswith("!")
         self.weight = 1
         self.tag = 0
+        """The fairness tag. At equal priority, the smallest tag goes next (policy/partition_fairness.py)."""
         self.max_running: int | None = None
         self.ready: ReadyLists[Key] = ReadyLists()
         self.running: SortedList[Key] = SortedList()
@@ -185,6 +195,7 @@ class PartitionRecord:
         self.blocked_until: int | None = None
         self.blocked_seq = 0
         self.held_by: str | None = None
+        """The id of the dead letter that stops the partition (``on_dead="hold"``)."""
         self.paused = False
         self.live = False
         """Whether the partition has an eligible head and has therefore joined the serving order."""
@@ -227,6 +238,8 @@ class QueueRecord:
         self.aging_us = 0
         self.paused = False
         self.served = 0.0
+        """The service count, which decides between queues (policy/claim.py)."""
+        # The virtual time and the join counter of policy/partition_fairness.py.
         self.v = 0
         self.j = 0
         self.running = 0
@@ -236,9 +249,11 @@ class QueueRecord:
         """The level of the rate's bucket (policy/queue_rate.py) at ``level_at``, or None if it is full."""
         self.level_at = 0
         self.plain = PartitionRecord(claim.UNPARTITIONED)
+        """The unpartitioned tasks."""
         self.partitions: dict[str, PartitionRecord] = {}
         self.turns: ReadyLists[Turn] = ReadyLists()
         self._stopped: list[PartitionRecord] = []
+        """The partitions that became ineligible in this operation, for ``release_missed_slots``."""
         self.tasks: dict[int, TaskRecord] = {}
         """Unfinished tasks by seq."""
         self.due: SortedList[tuple[int, int, str | None]] = SortedList()
@@ -343,6 +358,7 @@ class QueueRecord:
         yield from ((self.tasks[seq], at) for at, seq in takewhile(lambda entry: entry[0] <= now, self.leases))
 
     def _first_of_each_rank(self, entries: Iterable[T]) -> Iterator[T]:
+        """Yield the first entry of each priority, or only the very first entry in an aging queue."""
         ranks = set()
         for entry in entries:
             rank = 0 if self.aging_us else entry[0]
@@ -381,6 +397,10 @@ class QueueRecord:
             del self.partitions[partition.code]
 
     def _turn(self, partition: PartitionRecord) -> tuple[Turn, Spec]:
+        """Return a partition's turn and its head's spec.
+
+        An aging queue orders partitions by their heads' sort keys, and a strict queue by priority and then by tag.
+        """
         head = self.head(partition)
         first, second, third = head.key()
         return (first, second, third, partition.code) if self.aging_us else (

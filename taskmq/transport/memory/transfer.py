@@ -1,4 +1,7 @@
-"""Moving tasks from the memory store to another store."""
+"""Moving tasks from the memory store to another store.
+
+These are the operations of the source store. ``transport/transfer.py`` describes the protocol.
+"""
 
 from __future__ import annotations
 
@@ -32,8 +35,10 @@ class MemoryTransfer(MemoryInspect):
         return task.location not in (task.RUNNING, task.ENDED)
 
     def _as_message(self, task: TaskRecord, now: int) -> Message:
+        """Return the message that recreates a task elsewhere, with its idempotency key if it still holds the key."""
         message = task.message
         holder, digest, until = self._keys.get((task.queue.name, message.key or ""), (None, None, None))
+        # The key's lifetime: 0 as long as the record, 1 until the task finishes, 2 until its TTL expires.
         life = 2 if message.key_ttl is not None else int(message.key_until != "retention")
         none = {"key": None, "key_ttl": None, "key_until": "retention", "debounce": None}
         return replace(

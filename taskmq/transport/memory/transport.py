@@ -3,6 +3,9 @@
 It is the executable specification, and every other store must return the same results. It therefore works sequentially,
 takes every rule from ``taskmq.policy`` and avoids optimizations. It is also a usable store for tests and small scripts:
 sorted lists keep its operations O(log n).
+
+This module has enqueueing, claiming (``reserve``), schedules and maintenance. The state is in core.py, the records and
+their terms in records.py, and settling in settle.py.
 """
 
 from __future__ import annotations
@@ -154,6 +157,7 @@ class MemoryTransport(MemoryCheckpoints, MemoryTransfer, MemoryLimitControl):
             return message.id, True
         if message.key is None:
             return None, False
+        # (id of the holder, content digest, expiry time or None)
         stored = self._keys.get((message.queue, message.key))
         if (message.queue, message.key) in in_batch:
             task_id, digests = in_batch[message.queue, message.key]
@@ -251,6 +255,7 @@ class MemoryTransport(MemoryCheckpoints, MemoryTransfer, MemoryLimitControl):
             self._count_ends(now)
             for queue in queues:
                 queue.release_missed_slots()
+            # More tasks may have expired than one batch covers, and none of them may be claimed.
             if backlogged:
                 return Reserved(deliveries=[], more=True)
             for queue in queues:
@@ -271,6 +276,7 @@ class MemoryTransport(MemoryCheckpoints, MemoryTransfer, MemoryLimitControl):
             return Reserved(deliveries=deliveries, more=has_more, next_due=next_due)
 
     def _candidate(self, queue: QueueRecord, gate: MemoryGate, now: int) -> claim.Queue:
+        """Return the view of a queue that the claim rule (policy/claim.py) reads. Its ``ref`` is the record."""
         turns = queue.turns.walk(gate.runs)
 
         def read(k: int) -> list[claim.Flow]:
@@ -294,6 +300,7 @@ class MemoryTransport(MemoryCheckpoints, MemoryTransfer, MemoryLimitControl):
 
     @staticmethod
     def _partition_view(partition: PartitionRecord, runs: Runs | None) -> claim.Flow:
+        """Return the claim rule's view of a partition. ``runs`` selects the specs that the claim can run."""
         line = partition.ready.walk(runs)
         if partition.parked:  # no task behind a parked task of an ordered partition may start
             line = takewhile(lambda key: key < partition.parked[0], line)
@@ -309,6 +316,7 @@ class MemoryTransport(MemoryCheckpoints, MemoryTransfer, MemoryLimitControl):
         )
 
     def _deliver(self, picks: list[claim.Pick], params: Reserve, now: int) -> list[Delivery]:
+        """Mark the chosen tasks as running under a new epoch and lease, and return their deliveries."""
         batch = next(self._batch)
         deliveries = []
         for position, (candidate, partition, key) in enumerate(picks):
@@ -366,7 +374,7 @@ class MemoryTransport(MemoryCheckpoints, MemoryTransfer, MemoryLimitControl):
             queue.park(task)
         plain = candidate.plain
         for view in candidate.flows if plain is None else [plain, *candidate.flows]:
-            if view.position:
+            if view.position:  # the claim took or parked at least one of its tasks
                 view.ref.tag = view.tag
                 queue.update_eligibility(view.ref)
 

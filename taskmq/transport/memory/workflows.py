@@ -1,4 +1,9 @@
-"""Workflows in the memory store. The operation that finishes a step also makes the dependent steps due."""
+"""Workflows in the memory store. The operation that finishes a step also makes the dependent steps due.
+
+``policy/workflow.py`` explains steps, stages and the root, which has the number 0. A workflow's *ledger* holds the
+counters of its stages. A waiting step's timestamps are offsets from the placeholder ``UNKNOWN``. To *open* the step is
+to make them offsets from the current time.
+"""
 
 from __future__ import annotations
 
