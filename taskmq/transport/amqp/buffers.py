@@ -1,4 +1,8 @@
-"""Received messages, the local buffer of each ready list, and the weighted selection among those buffers."""
+"""Received messages, the local buffer of each ready list, and the weighted selection among those buffers.
+
+``claims.py`` fills and reads these buffers. A *ready list* is the broker queue for one queue and priority. A consumer's
+*credit* is its prefetch limit.
+"""
 
 from __future__ import annotations
 
@@ -19,12 +23,14 @@ class ReceivedMessage:
     """A message that was delivered from the broker queue ``source``.
 
     Attributes:
+        generation: The number of the connection on which the message, or its guard, arrived.
+        open: Whether the message is not settled yet.
         returns: How often the message was requeued before.
         epoch: The epoch of its latest delivery to a worker.
         guard: The delivery tag of the crash guard that has replaced the message, if any (``crash_guard.py``).
         arrived_at: When it left the delay queues, in seconds by the broker's clock.
         acks: The acknowledgement tracker of the channel on which an unpartitioned task arrived.
-        shown: Whether the state database has a row for the running task.
+        is_recorded: Whether the state database has a row for the running task.
         marked: Whether it is a last attempt that has started.
 
     """
@@ -121,6 +127,7 @@ class QueueSelector:
         if len(buffers) == 1:
             return buffers[0]
         shares = {buffer.ready_list.queue: self._share(buffer.ready_list.queue) for buffer in buffers}
+        # A queue that was idle may catch up by at most CATCH_UP turns (policy/claim.py).
         floor = max(shares.values()) - CATCH_UP
         return min(
             buffers,

@@ -1,4 +1,10 @@
-"""Decide which running tasks get a crash guard or a crash notice (``crash_guard.py``), and count their crashes."""
+"""Decide which running tasks get a crash guard or a crash notice (``crash_guard.py``), and count their crashes.
+
+A *crash guard* is a message that replaces a running task's own message, and that the broker releases if the worker
+dies. To count its crashes, a task of an ordered partition keeps its message and gets a *crash notice* instead.
+``returns`` counts a message's redeliveries, and ``deaths`` the crashes of its workers. A task is *watched* once its
+crashes are counted, and is *poison* when they reach ``MAX_BLAMED``.
+"""
 
 from __future__ import annotations
 

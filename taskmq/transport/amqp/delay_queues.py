@@ -59,6 +59,7 @@ class DelayQueues:
         units = -(-delay // UNIT) - 1  # rounded up, without the unit that step 0 adds
         top_step = units.bit_length()
         self._create(top_step)
+        # The header "b<n>" routes the message into the delay queue of step n.
         bits = {f"b{step + 1}": True for step in range(top_step) if units >> step & 1}
         return outgoing_message(task, ready_list, self._names.delay_queue(top_step), headers=bits)
 

@@ -1,6 +1,9 @@
 """The conformance families and scenarios that RabbitMQ does not support, with the reasons.
 
 ``tests/transport/amqp`` covers those with the reason ``CLOCK`` in real time.
+
+Each table maps a reason to the names that it covers, separated by whitespace. The tables are inverted at the end of
+this module into the ``limitations`` of the two stores, which the conformance suite skips.
 """
 
 from __future__ import annotations

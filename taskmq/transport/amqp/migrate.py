@@ -3,6 +3,9 @@
 RabbitMQ cannot change the arguments of a queue, so each queue is rebuilt: its messages move to a temporary queue, the
 queue is declared again, and the messages move back. A message is acknowledged only after its copy is confirmed. An
 interrupted upgrade therefore loses nothing and continues when it is run again, but may repeat one batch of tasks.
+
+A *layout* is the set of arguments with which the broker queues are declared (topology.py). The *canary* is a message
+whose loss reveals an unsafe broker policy (policies.py).
 """
 
 from __future__ import annotations
@@ -36,6 +39,7 @@ from taskmq.transport.base import SchemaStatus
 
 BATCH = 500
 INEQUIVALENT = 406
+"""The broker's reply code when a queue already exists with other arguments."""
 _UPGRADE = f"rebuild the queues in layout {LAYOUT}"
 
 
@@ -116,6 +120,7 @@ class AmqpMigrator:
         time.sleep(10 * delay_queues.UNIT / 1e6)  # tasks that had already left the last delay queue arrive meanwhile
 
     def _rebuild(self, link: BrokerConnection, name: str, queue: str | None) -> None:
+        """Give the broker queue ``name`` the new arguments. ``queue`` is the queue whose waiting tasks it holds."""
         arguments = self._names.arguments(name, queue, LAYOUT)
         temporary = f"{self._names.prefix}.migrating.{hashlib.blake2b(name.encode(), digest_size=8).hexdigest()}"
         link.ask(partial(self._declare, temporary, BOUNDED))

@@ -1,4 +1,9 @@
-"""Send tasks to the broker's ready lists, shards and delay queues."""
+"""Send tasks to the broker's ready lists, shards and delay queues.
+
+A *ready list* is the broker queue for one queue and priority. A task with a ``pair`` (handler, version) goes to a
+separate ready list, which only workers with that handler read. A *shard* is a broker queue for ordered partitions
+(shards.py).
+"""
 
 from __future__ import annotations
 
@@ -80,6 +85,7 @@ class AmqpPublishing(AmqpInspect):
 
     def _reserved_pair(self, message: ReceivedMessage) -> HandlerVersion | None:
         """Return the handler and version for which the message's ready list is reserved, or None if it is shared."""
+        # Only the names of reserved ready lists contain "@" (topology.py).
         return (message.task.handler, message.task.version) if "@" in message.source else None
 
     def _forget_names(self) -> None:

@@ -10,6 +10,9 @@ holds tasks. The declaration must also be durable by then (see ``persist_declara
 
 The fanout exchange is created last, so its existence implies that the registry was created. If the exchange is missing,
 one client at a time creates both.
+
+In names, the *directory* is the registry's broker queue. Methods that return ``Steps`` are generators of broker
+requests (rpc.py). topology.py explains layouts, and policies.py the canary.
 """
 
 from __future__ import annotations
@@ -69,6 +72,7 @@ class QueueEntry(msgspec.Struct):
 
     Attributes:
         config: The queue's settings, or None if it was never configured.
+        marked: The names of the settings that operators have set.
         priorities: The priorities that have a ready list.
         pairs: The (priority, handler, version) of each ready list that is reserved for one handler.
         shards: Whether the queue has ordered partitions.
@@ -201,6 +205,7 @@ class QueueRegistry:
         if declare is not None:
             yield from declare(channel)
         deadline = time.monotonic() + BUSY_TIMEOUT
+        # Each reply is (method, properties, body), or None if the queue is empty.
         while (newest := (yield get(names.directory))) is None:
             if time.monotonic() > deadline:
                 raise _RegistryEmpty(
@@ -291,6 +296,7 @@ class QueueRegistry:
 
     def have(self, ready_lists: Iterable[ReadyList] = (), shards: Iterable[str] = (), dead: Iterable[str] = ()) -> None:
         """Ensure that these ready lists exist, as well as the shards and dead-letter queues of the named queues."""
+        # For each broker queue: the queue that it belongs to, and the function that registers it.
         writes = {
             self._names.ready_list(ready_list): (ready_list.queue, partial(_write_ready_list, ready_list))
             for ready_list in ready_lists

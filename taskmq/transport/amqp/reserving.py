@@ -1,4 +1,8 @@
-"""Combine the tasks from ready lists (``claims.py``) and ordered partitions (``shards.py``) into one claim."""
+"""Combine the tasks from ready lists (``claims.py``) and ordered partitions (``shards.py``) into one claim.
+
+Each received message is checked before it becomes a delivery. One that must not start, for example because it has
+expired or arrived early, is settled here instead. ``accepts`` is the claim's filter on (handler, version) pairs.
+"""
 
 from __future__ import annotations
 
@@ -152,13 +156,15 @@ class AmqpReserving(AmqpSettling):
                     message, msgspec.structs.replace(task, released_early=True, available_at=now + early)
                 )
             task.broker_due, task.released_early = None, False
-        if task.later:
+        if task.later:  # the delay is longer than one pass through the delay queues
             return SettleResult(message, msgspec.structs.replace(task, later=0, available_at=now + task.later))
         if not accepts((task.handler, task.version)):
             return SettleResult(message, task, moves=True)
         return None
 
     def _make_delivery(self, message: ReceivedMessage, params: Reserve, now: int) -> Delivery:
+        # The epoch must grow with every claim. A shard's message can be claimed repeatedly without a redelivery, so
+        # those claims are counted in the low bits.
         claims = (
             (message.returns << CLAIM_BITS) + message.claims - 1
             if isinstance(message, ShardMessage)

@@ -99,6 +99,7 @@ def get_requests(
     """
     waiting: deque[tuple[str, Callable[..., object]]] = deque()
 
+    # pika passes (channel, method, properties, body) for a message, and a single frame for an empty queue.
     def reply(*arguments: Any) -> None:
         if waiting:
             _, callback = waiting.popleft()
@@ -129,7 +130,7 @@ def publish_requests(channel: Channel) -> Callable[..., BrokerRequest]:
 
     Each message is a tuple of ``basic_publish`` arguments. A first call without messages turns confirms on::
 
-        publish = publishing(channel)
+        publish = publish_requests(channel)
         yield publish()
         yield publish(("", queue, body, properties))
 

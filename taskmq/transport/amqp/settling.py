@@ -1,4 +1,8 @@
-"""Apply outcomes in the broker, and renew leases. ``settle.py`` computes each task's new state."""
+"""Apply outcomes in the broker, and renew leases. ``settle.py`` computes each task's new state.
+
+A delivery's ``token`` is its ``ReceivedMessage``. A lease lasts as long as the connection, so a renewal only checks
+that this process still holds the message, and gives a started last attempt its crash guard (crash_guard.py).
+"""
 
 from __future__ import annotations
 
@@ -83,6 +87,7 @@ class AmqpSettling(AmqpCrashDetection):
         return replies
 
     def _has_handler(self, worker: str, handler: str) -> bool:
+        """Return whether a worker has a handler. A worker that has not listed its handlers is assumed to have all."""
         row = self._workers.get(worker)
         return row is None or not row.handlers or handler in row.handlers
 
@@ -115,6 +120,7 @@ class AmqpSettling(AmqpCrashDetection):
             if result.state is TaskState.FAILED and task.retention_for(TaskState.FAILED):
                 dead_letters.append(self._dead_letter_message(task))
             if (
+                # No new task message is needed if the task has finished, stays in its shard, or is requeued as it is.
                 result.state is not None
                 or isinstance(message, ShardMessage)
                 or (result.back and not result.moves and message.guard is None)
@@ -158,6 +164,7 @@ class AmqpSettling(AmqpCrashDetection):
         return outgoing_message(task, self._names.dead(task.queue), expiration=retention_ms)
 
     def _finish(self, results: Sequence[SettleResult]) -> None:
+        """Acknowledge or requeue the original messages. An unfinished task of a shard stays in its partition."""
         acks: list[ReceivedMessage] = []
         requeued: list[ReceivedMessage] = []
         with self._claims.lock:

@@ -22,6 +22,9 @@ those tasks. It never releases a shard in which a last attempt is waiting to con
 task's crash guard (``crash_guard.py``), which has no position in the shard.
 
 This state belongs to the I/O thread. Other threads access the partition buffers under the lock of ``claims.py``.
+
+In names, a *lane* is the buffer of one partition. A shard is *foreign* while this process cannot run any of its ready
+tasks, and *leaving* while it waits for its running tasks before it is released.
 """
 
 from __future__ import annotations
@@ -115,6 +118,7 @@ class Shard:
         self.deaths: Counter[tuple[str, int]] | None = None
         """Crash counts of earlier workers, by task id and replay number. None until they are first needed."""
         self.foreign_since: float | None = None
+        """The monotonic time since which this process cannot run any of the shard's ready tasks, or None."""
         self.foreign_for = UNRUNNABLE_TIMEOUT
         self._link = link
         self._changed = changed
@@ -386,11 +390,13 @@ class Shards:
             owned_shards = [shard for shard in self._queues.get(queue, ()) if shard.lanes and not shard.leaving]
             free = [shard for shard in owned_shards if not shard.is_bound()]
             movable = [shard for shard in free if shard.most_returns() < MAX_BALANCING_RETURNS]
+            # The fair share is SHARDS / workers, rounded up.
             if len(owned_shards) > -(-SHARDS // workers) and movable:
                 random.choice(movable).leaving = True
             for shard in free:
                 waits = any(True for _ in shard.heads(now))
                 foreign = shard.foreign_since is not None and now - shard.foreign_since > shard.foreign_for
+                # The time is that of the last call of ``ask``, so no worker has had a free slot since.
                 saturated = now - self._connect_began_at > SATURATION_TIMEOUT and shard in movable
                 if waits and shard.idle() and (foreign or saturated):
                     shard.leaving = True

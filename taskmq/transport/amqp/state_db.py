@@ -9,6 +9,9 @@ Waiting tasks are stored only in the broker. The database has a row for:
 Rows of the last kind form an outbox. A row that is not ``placed`` has not been confirmed by the broker, and maintenance
 sends it again. This can create a second message for one task. A claim drops such a duplicate if the row shows that the
 task has finished or that another of its messages was claimed.
+
+A task's ``copy`` number distinguishes its messages: the first has 0, and each message that is sent again has a random
+number. tables.py describes the columns.
 """
 
 from __future__ import annotations
@@ -122,6 +125,7 @@ class StateDatabase:
 
     def _accept(self, connection: Connection, batch: Sequence[tuple[Message, StoredTask]], now: int) -> list[Accepted]:
         hashes = {message.id: _key_hash(message) for message, _ in batch}
+        # First release the keys whose TTL has expired, or whose record is past its retention.
         is_deleted = and_(tasks.c.key_until.is_(None), tasks.c.delete_at <= now)
         has_key = tasks.c.key_hash.in_(set(hashes.values()))
         free = update(tasks).where(self._in_namespace, has_key, or_(tasks.c.key_until <= now, is_deleted))
@@ -132,6 +136,7 @@ class StateDatabase:
             )
         ).all()
         rows_by_id = {row.id: row for row in existing_rows}
+        # Key hash → (id of the holder, its content digests, the task to send if the broker has not confirmed it).
         holders: dict[str, tuple[str, tuple[str, ...], StoredTask | None]] = {
             row.key_hash: (row.id, (row.digest,), None if row.placed else _copy(row))
             for row in existing_rows
@@ -276,6 +281,7 @@ class StateDatabase:
         return row if retention else row | {"state": DELETED}
 
     def _end_known(self, connection: Connection, rows: Sequence[tuple[Ended, dict[str, Any]]]) -> set[str]:
+        """Record outcomes in rows that may exist. Return the ids that another delivery has already completed."""
         superseded_ids = set()
         for ending, row in rows:
             at = self._in_namespace, tasks.c.id == ending.task.id

@@ -1,4 +1,10 @@
-"""The RabbitMQ store with a state database (``?state=``)."""
+"""The RabbitMQ store with a state database (``?state=``).
+
+The broker still holds and delivers all waiting tasks. This subclass adds the database writes around the operations of
+``AmqpTransport``. state_db.py explains which tasks have a row, the *outbox* of tasks that the broker has not confirmed,
+and the ``copy`` number that detects duplicate messages. A task is *lost* if its row says RUNNING but its lease has
+ended, and *evicted* if a broker policy has moved it to the dead letters.
+"""
 
 from __future__ import annotations
 
@@ -124,6 +130,7 @@ class StatefulAmqpTransport(AmqpTransport):
     def _record_outcomes(self, results: Sequence[SettleResult]) -> None:
         for result in results:
             if result.state is None and result.message.is_recorded and result.task.copy is None:
+                # A ``copy`` number tells the next worker that the task already has a row.
                 result.task.copy = 0
         ended = [
             Ended(

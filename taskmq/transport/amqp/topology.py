@@ -49,10 +49,14 @@ class Names:
     def __init__(self, namespace: str) -> None:
         self.prefix = f"taskmq.{namespace.replace('.', '|')}"
         self.directory = f"{self.prefix}.directory"
+        """The broker queue that holds the queue registry (queue_registry.py)."""
         self.relay = f"{self.directory}.relay"
+        """A queue that sends the registry's message straight back, which resets its delivery count."""
         self.notifications = f"{self.prefix}.news"
+        """The exchange that broadcasts changes of the queue registry."""
         self.workers = f"{self.prefix}.workers"
         self.canary = f"{self.prefix}.canary"
+        """A queue with one message, whose loss reveals an unsafe broker policy (policies.py)."""
         self.layout = f"{self.prefix}.layout.{LAYOUT}"
         self.migrating = f"{self.prefix}.migrating"
         """The last two are exchanges that serve only as markers, because no policy can remove an exchange."""
@@ -66,7 +70,7 @@ class Names:
             return QUORUM if layout < LAYOUT else QUORUM | dead_lettering(self.relay)
         if name == self.relay:
             return QUORUM | dead_lettering(self.directory) | {"x-message-ttl": 1}
-        shard = {"x-single-active-consumer": True} if ".!" in name else {}
+        shard = {"x-single-active-consumer": True} if ".!" in name else {}  # only shards have ".!" in their names
         if layout < LAYOUT:
             return TASK_QUEUE | shard
         return BOUNDED | shard | ({} if queue is None else dead_lettering(self.dead(queue)))
