@@ -103,6 +103,7 @@ class Collapsed:
             for at, message in enumerate(batch)
             if message.debounce is not None and message.id not in existing_ids
         ]
+        # Of the messages with one key, only the last is stored. ``targets`` has the task id that they all share.
         latest = {(message.queue, message.key): at for at, message in calls}
         targets: dict[tuple[str, str | None], tuple[str, Holder | None]] = {}
         for at, message in enumerate(batch):
@@ -122,6 +123,7 @@ class Collapsed:
                 self._add(replace(message, id=task_id), holder, now)
 
     def _add(self, message: Message, holder: Holder | None, now: int) -> None:
+        """Add a debounced message as a new task, or let it replace the waiting task or only that task's body."""
         if holder is None:
             self.messages.append(message)
             return
@@ -130,6 +132,7 @@ class Collapsed:
             self.messages.append(message)
             return
         assert message.debounce is not None
+        # Each call postpones the task, but to no more than ``max_wait`` after the first call.
         due = max(now, min(available_at(message, now), holder.created_at + message.debounce.max_wait))
         if due == now and holder.available_at <= now:
             self.bodies[holder.id] = message.body

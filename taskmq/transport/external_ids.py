@@ -33,6 +33,7 @@ def slot_id(external_id: str, slot: int = 0) -> str:
     if uuid is not None and slot == 0 and not is_step(uuid):
         return uuid
     digest = hashlib.blake2b(f"{slot}:{uuid or external_id}".encode(), digest_size=16).hexdigest()
+    # The 13th digit is fixed, because an "8" there would mark the id as a workflow step (``is_step``).
     return f"{(uuid or digest)[:12]}4{digest[13:]}"
 
 

@@ -40,7 +40,9 @@ class GroupCall(Generic[T, R]):
         self.wake: threading.Lock | None = None
         """The lock that the caller blocks on, if it has to wait."""
         self.done = False
+        """Whether the caller may return. A caller that is woken without this has become the leader."""
         self.settled = False
+        """Whether ``result`` is set."""
         self.result: R
         self.error: BaseException | None = None
 
@@ -101,6 +103,7 @@ class Group(Generic[T, R]):
         return len(self._waiting)
 
     def _lead(self, me: GroupCall[T, R]) -> None:
+        """Take the next group from the waiting calls, run it, and pass leadership on."""
         group: list[GroupCall[T, R]] = []
         try:
             with self._mutex:

@@ -16,7 +16,9 @@ from taskmq.queue import Budget, Limit, Rate
 
 MARK = "\x1f"
 _WIDTHS = (5, 5, 10, 5, 8, 7)
+"""The number of hexadecimal digits of each of the six numbers in ``short_terms``."""
 _FIELDS = tuple(pairwise(accumulate(_WIDTHS, initial=0)))
+"""The start and end offset of each of those numbers."""
 
 
 def terms(limit: Limit) -> str:

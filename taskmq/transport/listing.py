@@ -2,6 +2,10 @@
 
 A store yields entries lazily in index order, and this module turns them into a page with a cursor. To list ready tasks
 in claim order, it runs the claim rule (``policy/claim.py``) over the entries read, without writing anything back.
+
+A partition's *turn* is its position in the order in which its queue serves partitions, and its *head* is its first
+ready task. ``plain`` and ``line`` refer to the unpartitioned tasks. ``policy/partition_fairness.py`` explains virtual
+time and tags.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 Running workers store their schedules and queue settings again if the store has lost them. A deletion by an operator
 must stay, so it leaves a named lease behind. That lease disappears with the rest if the store loses its data.
+
+A *named lease* is a lock with an owner and an expiry time (``Transport.lock``).
 """
 
 from __future__ import annotations
@@ -16,6 +18,7 @@ Kind = Literal["schedule", "queue"]
 
 _OWNER = "operator"
 _DELETION_TTL = 10 * 365 * 86_400_000_000
+"""Ten years in microseconds."""
 
 
 def lease_name(prefix: str, subject: str) -> str:
@@ -40,6 +43,7 @@ def was_deleted(store: Store, kind: Kind, name: str) -> bool:
     if not keeps_schedules(store):
         return False
     lease, reader = lease_name(f"deleted-{kind}", name), "reader"
+    # A lease cannot be read, so try to acquire it under another owner, for one microsecond.
     if not store.lock(lease, reader, 1):
         return True
     store.unlock(lease, reader)

@@ -31,7 +31,7 @@ def password_source(
     """
     option_names = [name for name in PASSWORD_OPTIONS if name in options]
     if not option_names:
-        return dict
+        return dict  # calling it returns no arguments
     if len(option_names) > 1 or has_password:
         raise ConfigError(f"{redacted_url}: give only one of a password, password_file and password_callback")
     value = options[option_names[0]]
