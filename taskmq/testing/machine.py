@@ -142,9 +142,9 @@ class StoreMachine(RuleBasedStateMachine):
         self.ids: list[str] = []
         self.held: list[tuple[Delivery, Delivery]] = []
 
-    def both(self, operation: Callable[[Store], Any]) -> Any:
+    def both(self, verb: Callable[[Store], Any]) -> Any:
         """Run an operation on both stores, assert that the results are equal, and return the result."""
-        expected, actual = operation(self.model), operation(self.store)
+        expected, actual = verb(self.model), verb(self.store)
         assert actual == expected, f"\n got {actual}\nwant {expected}"
         return expected
 
