@@ -8,4 +8,6 @@
 * ``statements``: the dialect, and SQL that several features share.
 * ``sqlite``, ``postgresql`` and ``mysql``: the engines.
 * ``networked``: code shared by PostgreSQL and MySQL.
+
+``rows.py`` defines the terms that these modules share, and ``schema/tables.py`` explains the short column names.
 """

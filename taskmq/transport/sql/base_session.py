@@ -1,4 +1,9 @@
-"""The default implementations of ``Session`` methods, which an engine may override."""
+"""The default implementations of ``Session`` methods, which an engine may override.
+
+``session.py`` documents the methods. The statements are in portable SQL (statements/dialect.py), and most of them
+concern *parked lists*: the tasks of one handler that wait for a slot or a rate token of one limit (policy/limits.py).
+``rtag`` orders the *turns* of partitions in such a list, and a *lane* is the ready list to which a task returns.
+"""
 
 from __future__ import annotations
 
@@ -44,6 +49,7 @@ INSERT_PARKED = """
 INSERT INTO taskmq_parked(namespace, limit_key, handler_id, n, parked, owed, v, j)
 VALUES (:namespace, :limit_key, :handler_id, :n, :parked, :owed, :v, :j)
 """
+# The queue's parked lists from which a task may return because a slot has been freed.
 OWING = """
 SELECT h.handler_id, limit_key, n FROM taskmq_handlers h JOIN taskmq_parked p ON p.handler_id=h.handler_id AND owed>0
 WHERE h.queue_id=:queue ORDER BY h.name, h.version
@@ -66,6 +72,7 @@ INSERT_RATE = """
 INSERT INTO taskmq_rates(namespace, limit_key, n, moment, handler_id, terms, opens_at)
 VALUES (:namespace, :limit_key, :n, :moment, :handler_id, :terms, :opens_at)
 """
+# The queue's parked lists whose next rate token is available.
 OPENING = """
 SELECT r.handler_id, limit_key, terms FROM taskmq_handlers h JOIN taskmq_rates r ON r.handler_id=h.handler_id
 WHERE h.queue_id=:queue AND opens_at<=:now ORDER BY opens_at, terms, limit_key, h.name, h.version LIMIT :limit
@@ -172,6 +179,7 @@ class BaseSession:
         return [(handler_id, with_terms(key, text)) for handler_id, key, text in rows]
 
     def parked_fronts(self, counts: Mapping[ParkedList, int]) -> dict[ParkedList, ParkedFront]:
+        # Read the first turns of each list, and then as many tasks of each partition as it has turns.
         results = [self.query_later(FIRST_TURNS, **_list_values(*at), limit=count) for at, count in counts.items()]
         if results:
             self.send()

@@ -1,4 +1,7 @@
-"""Constants stored in columns. They are separate from ``tables`` so that using a database needs no SQLAlchemy."""
+"""Constants stored in columns. They are separate from ``tables`` so that using a database needs no SQLAlchemy.
+
+``schema/tables.py`` describes the columns, and ``rows.py`` defines terms such as *promote*, *parked* and *run*.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +41,7 @@ COMPLETING = 2
 
 # expressions that SHORTLIST_INDEXES use on PostgreSQL
 URGENT = f"state={READY} AND s1<{MAX_PRIORITY}"
-"""The condition for a ready task above priority 0 in a strict queue."""
+"""The condition for a ready task above priority 0 in a strict queue, where ``s1`` is 9 minus the priority."""
 NEXT_TIMER = "least(due_at, expires_at)"
 """When a waiting task becomes due or expires."""
 BLOCK_END = "(blocked_until+0)"
@@ -61,7 +64,7 @@ COUNT_SCHEDULED, COUNT_READY, COUNT_RUNNING, COUNT_RETRYING, COUNT_DEAD = 0, 1, 
 COUNT_QUEUED = (COUNT_SCHEDULED, COUNT_READY, COUNT_RETRYING)
 """The kinds that count towards ``max_queued``."""
 
-# how long an idempotency key lives
+# values of ``key_mode``: an idempotency key lives as long as its task's record, until the task ends, or for its own TTL
 KEY_WITH_RECORD, KEY_UNTIL_END, KEY_WITH_TTL = 0, 1, 2
 
 
@@ -70,8 +73,9 @@ STARTS_TOGETHER = 1 << 62
 
 
 def reservation_of(now: int) -> int:
-    """Return the ``batch`` value of a reserved task. It is negative, so expiry consumes no attempt
-    (operations/leases.py).
+    """Return the ``batch`` value of a task that a server has reserved for a remote worker.
+
+    The value is negative, so that an expired reservation consumes no attempt (operations/leases.py).
     """
     return -now
 

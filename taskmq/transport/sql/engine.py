@@ -36,17 +36,17 @@ class Engine(Protocol):
 
     @property
     def batch(self) -> int:
-        """The batch size of the engine's sessions."""
+        """The maximum number of tasks in a queue that one operation promotes, reaps or expires."""
         ...
 
     @property
     def plain(self) -> bool:
-        """Whether sessions can enqueue plain tasks without locking a queue."""
+        """Whether sessions can enqueue plain tasks, which have no partition or limit, without locking a queue."""
         ...
 
     @property
     def fast(self) -> bool:
-        """Whether sessions support the fast path."""
+        """Whether sessions can settle and claim in one round trip (operations/fast_path.py)."""
         ...
 
     def for_namespace(self, namespace: str) -> Self:

@@ -1,4 +1,8 @@
-"""Optional fast paths: enqueue and settle plain tasks without the queue lock, and claim them in one statement."""
+"""Optional fast paths: enqueue and settle plain tasks without the queue lock, and claim them in one statement.
+
+A *plain task* has no partition or limit, and a *plain queue* has no partitions, limits or rate. An engine offers each
+protocol through an attribute of its ``Session`` (``unlocked``, ``plain`` and ``fast``), which is None otherwise.
+"""
 
 from __future__ import annotations
 

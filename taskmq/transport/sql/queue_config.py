@@ -1,4 +1,7 @@
-"""Queue settings in the queue's row: all of them as JSON, plus columns for those that statements use."""
+"""Queue settings in the queue's row: all of them as JSON, plus columns for those that statements use.
+
+The JSON also lists the *marked* settings: the names of those that an operator has set (transport/queue_config.py).
+"""
 
 from __future__ import annotations
 
@@ -50,6 +53,7 @@ def stored_config(text: str, paused: bool) -> StoredConfig:
         marked = frozenset(_decode_settings(text)[_MARKED])
     except (msgspec.DecodeError, KeyError, TypeError):
         return StoredConfig(replace(config, paused=paused), None)
+    # Pausing and resuming change only the column, so a column that differs from the JSON was set by an operator.
     return StoredConfig(replace(config, paused=paused), marked | {"paused"} if config.paused != paused else marked)
 
 

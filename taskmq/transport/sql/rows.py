@@ -1,7 +1,19 @@
-"""The records that pass between operations and engines. ``tables`` explains the short column names.
+"""The records that pass between operations and engines. ``schema/tables.py`` explains the short column names.
 
 An engine builds the rows that it reads from columns in the order declared here. The rows that it writes are structs,
 which it may bind as tuples or encode in any other way.
+
+Terms that all SQL modules use:
+
+* A *ready list* holds tasks that may start, sorted by ``(s1, s2, seq)``. Its first task is its *head*, and its id is a
+  *lane*: the partition's id, or the negated handler id for unpartitioned tasks. ``seq`` is a task's unique number.
+* A *flow* is a partition, and its ``code`` is its name. The code of an ordered partition starts with "!".
+* The *serving order* ranks the partitions from which a task may be claimed. Among equal priorities, the smallest
+  ``tag`` has the next *turn* (policy/partition_fairness.py). An *aging* queue (``aging_us`` > 0) uses no tags.
+* To *promote* a task is to move it to its ready list when it becomes due. A task whose limit is full is *parked*: it
+  waits in a *parked list* until that list is *owed* a free slot (policy/limits.py).
+* A *run* is several tasks of an ordered partition that one claim takes. A task's ``epoch`` counts its claims.
+* A *plain* task has no partition and no limit. A plain queue has no partitions, limits or rate.
 """
 
 from __future__ import annotations
@@ -71,7 +83,12 @@ class InsertTarget(NamedTuple):
 
 
 class PartitionRow(msgspec.Struct, array_like=True):
-    """A partition's row, followed by the transaction's working state. ``live`` is the column ``elig``."""
+    """A partition's row, followed by the transaction's working state from ``new`` on.
+
+    ``live`` is the column ``elig``: whether the partition is in the serving order. ``head`` is the sort key of its
+    first ready task, and ``parked`` that of an ordered partition's first parked task. ``dirty`` means that the row must
+    be written.
+    """
 
     flow_id: int
     code: str
@@ -135,7 +152,10 @@ class ReadyPrefix(NamedTuple):
 
 
 def stored_limit(key: str, n: int | None, batch: int | None) -> Limit:
-    """Return the limit in a task's columns. A parked task has its cost in ``batch`` (operations/budgets.py)."""
+    """Return the limit that a task's columns ``limit_key``, ``limit_n`` and ``batch`` describe.
+
+    A parked task with a budget has 0 in ``limit_n`` and its negated cost in ``batch`` (operations/budgets.py).
+    """
     return part(key, n or max(0, -(batch or 0)))
 
 
@@ -310,6 +330,7 @@ class RateRow(NamedTuple):
     @classmethod
     def of_window(cls, key: str, index: int, window: Window) -> RateRow:
         """Return the row of a key's window."""
+        # The terms are "n,count,microseconds,burst" (transport/limit_encoding.py), with 0 for the unused values.
         return cls(key, 2 + index, window.end, None, f"0,{window.size},{window.period},0", window.starts)
 
     def window(self) -> Window:
@@ -346,7 +367,10 @@ class ParkedTurn(NamedTuple):
 
 
 class ParkedFront(NamedTuple):
-    """The first ``turns`` of a parked list, and for each turn one more of its partition's first ``tasks``."""
+    """The start of a parked list.
+
+    ``turns`` are the list's first entries. A partition with n of these turns has its first n parked tasks in ``tasks``.
+    """
 
     turns: list[ParkedTurn]
     tasks: list[TaskRow]
@@ -494,7 +518,7 @@ def partition_changes(
 
 
 def partition_values(partition: PartitionRow, queue_id: int, aging: bool) -> PartitionValues:
-    """Return the stored form of a partition."""
+    """Return the stored form of a partition. An aging queue serves partitions by their heads, and others by tag."""
     h1, h2, hseq, hhandler = partition.head or (None, None, None, None)
     p1, p2, pseq = (None, None, None) if partition.parked is None else partition.parked[:3]
     return PartitionValues(

@@ -1,5 +1,9 @@
 """``Serving`` for the SQL stores. Each step is checked against the session and epoch that hold the task.
 
+``Serving`` (transport/server_store.py) is the interface that the server uses for remote workers. A claim only
+*reserves* a task for a worker's session, which is its *owner*. A *step* then starts, finishes, hands back or forfeits
+the task, and ``keep`` renews leases. The class ``Session`` is unrelated: it is a database transaction.
+
 Steps change ready lists and partitions, as settling does, so they lock their queues. ``keep`` does not, because it must
 never wait behind a claim. Starts that change only their own rows also skip the queue lock, provided that the database
 has a single writer or that every operation that releases tasks locks their rows (operations/fast_path.py). Otherwise a
@@ -176,6 +180,7 @@ def _may_log(step: Step) -> bool:
 
 def _is_only_reserved(task: TaskRow) -> bool:
     """Return whether the task is only reserved, so that no start is recorded or assumed."""
+    # A reservation has a negative ``batch`` (``reservation_of`` in constants.py).
     return not task.started and (task.batch or 0) < 0
 
 
@@ -197,9 +202,9 @@ class _Steps:
 
         Raises _Conflict if a start is not simple after all, because task rows must not be locked before their queues.
         """
-        rows_lock = not self._session.shared or self._session.fast is not None
+        row_locks_suffice = not self._session.shared or self._session.fast is not None
         only_starts = all(isinstance(step, StartTask) for _, steps in calls for step in steps)
-        if claims or not only_starts or not rows_lock:
+        if claims or not only_starts or not row_locks_suffice:
             return self.run(calls, claims)
         self._session.prefetch_time()
         locations = locate_unfinished(self._session, sorted({step.task_id for _, steps in calls for step in steps}))
@@ -250,6 +255,7 @@ class _Steps:
     def _do(
         self, calls: Sequence[NamespaceSteps], seqs: Sequence[int], queue_states: dict[str, QueueState]
     ) -> list[list[StepResult]]:
+        """Apply the steps in locked queues, and return the results of each call."""
         if not seqs:
             return [[LOST for _ in steps] for _, steps in calls]
         leased_tasks = self._index_leased(self._session.tasks_by_seq(seqs, lock=True), {owner for owner, _ in calls})
@@ -354,6 +360,7 @@ def _lease_end(task: TaskRow, now: int, lease: int, timeout: int | None) -> int:
 
 
 def _keep(session: Session, owner: str, items: Sequence[RenewLease], reserve: int, longest: int) -> list[RenewResult]:
+    """Renew an owner's leases without locking their queues. Raise _Conflict if a task was released meanwhile."""
     session.prefetch_time()
     locations = locate_unfinished(session, sorted({item.task_id for item in items}))
     rows = {row.id: row for row in session.tasks_by_seq(sorted(seq for seq, _ in locations.values()), lock=True)}
@@ -386,7 +393,9 @@ def _text(progress: Progress) -> str:
 
 
 def _kept_until(task: TaskRow, now: int, item: RenewLease, reserve: int, longest: int) -> int:
+    """Return the new end of a task's reservation or lease."""
     if _is_only_reserved(task):
+        # ``batch`` is the negated time of the claim, so the second value is ``longest`` after the claim.
         return min(now + reserve, longest - (task.batch or 0))
     return _lease_end(task, now, item.lease, item.timeout)
 
@@ -402,6 +411,7 @@ def _exceeded_limit(task: TaskRow, now: int, timeout: int | None) -> Literal["ti
 
 
 def _withdraw(session: Session, task_ids: Sequence[str]) -> dict[str, TaskState]:
+    """Cancel tasks, including those that are reserved but not started, and return their new states."""
     states = control.cancel(session, task_ids)
     running = [task_id for task_id, state in states.items() if state is TaskState.RUNNING]
     locations = locate_unfinished(session, running)
@@ -422,6 +432,7 @@ def _withdraw(session: Session, task_ids: Sequence[str]) -> dict[str, TaskState]
 
 
 def _revive(session: Session, revival: Revival) -> bool:
+    """Requeue a task that has finished without success, now or later. Return False if that is not allowed."""
     session.prefetch_time()
     dead = control.lock_dead_letter(session, revival.task_id)
     now = session.now()

@@ -5,6 +5,8 @@ once against ``Session``. Statements take and return simple values and the recor
 own SQL and number of round trips. Portable SQL is not declared here: an operation keeps it in its own module, and runs
 it with ``query`` or ``execute``. Every read that a decision depends on happens under the lock from ``lock_queues``.
 
+``rows.py`` defines the terms *lane*, *head*, *run*, *plain*, *parked* and *serving order*.
+
 To prevent deadlocks, locks are always taken in this order: quotas, schedules, ``guard_names``, queues by id,
 ``load_limits``, everything else. A queue's tasks, partitions and counts change only under its lock. The exceptions
 (enqueueing on a ``shared`` engine, and retention) write rows that no other transaction waits for.
@@ -145,7 +147,7 @@ class Session(Protocol):
         ...
 
     def write_queues(self, rows: Sequence[QueueRow]) -> None:
-        """Store served, v, j, utag, ulive, flows, level, level_at, open_at and limited."""
+        """Store the columns that operations change: service count, fairness state, rate bucket and ``limited``."""
         ...
 
     def add_handler(self, queue_id: int, name: str, version: str, keyed: bool) -> int:

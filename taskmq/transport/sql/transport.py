@@ -1,4 +1,12 @@
-"""The SQL store, which runs each operation as one short transaction."""
+"""The SQL store, which runs each operation as one short transaction.
+
+This module implements ``Store`` for every SQL database. It passes functions from ``operations/`` to an ``Engine``,
+which runs them in a transaction, and then signals waiting workers. The base classes add the optional features.
+
+Where the engine has one, an operation first tries the *fast path* (operations/fast_path.py). Otherwise it takes the
+*general path*, which locks the queues and decides in Python. A claim from very many queues locks only some of them, and
+``unopened`` is the best of the others (operations/many_queues.py).
+"""
 
 from __future__ import annotations
 
@@ -117,8 +125,8 @@ class SqlTransport(SqlServing, SqlSchedules, SqlWorkflows, SqlNamedLeases, SqlIn
         write = self._writer(notice)
 
         def store() -> list[Receipt]:
-            bounded = self._enforced and any(name in self._enforced for name in SUBMITS)
-            if self._engine.plain and not bounded and self._fast_path.publish(write, messages):
+            has_submit_quota = self._enforced and any(name in self._enforced for name in SUBMITS)
+            if self._engine.plain and not has_submit_quota and self._fast_path.publish(write, messages):
                 return [Receipt(message.id, duplicate=False) for message in messages]
             return write(lambda session: publish(session, messages, of_submits(session, self._enforced)))
 
@@ -296,6 +304,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlWorkflows, SqlNamedLeases, SqlIn
         excluded_ids: Sequence[int] = ()
         if params.without:
             excluded_ids = self._engine.read(lambda queries: queries.handler_ids(params.queues, params.without))
+        # Nothing is written when a key's rate gets a new token, so the wait must end at that time by itself.
         rated = [name for name in params.queues if name in self._rated] if self._rated else []
         token = self._engine.read(lambda queries: queries.query(NEXT_TOKEN_AT, names=rated))[0][0] if rated else None
         if token is None:
@@ -369,6 +378,7 @@ def _may_leave_work(settled: Settle, claim: Reserve, reserved: Reserved, queues:
     """
     took = len(reserved.deliveries)
     takes_all = claim.takes_all and queues.issubset(claim.queues)
+    # The last condition: the claim reached its limit with fewer tasks than were settled.
     return not takes_all or reserved.more or took == claim.limit < len(settled.items)
 
 

@@ -1,4 +1,8 @@
-"""Aborted tasks that are kept until a worker has reported them (transport/aborted.py)."""
+"""Aborted tasks that are kept until a worker has reported them (transport/aborted.py).
+
+The store aborts a task when it finishes the task in place of a handler. Until the task is reported, its ``delete_at``
+is the far-future time ``UNREPORTED`` plus its retention. Reporting changes that to ``finished_at`` plus the retention.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The values of long tasks.
+"""The values of long tasks: checkpoints, cursors and messages (policy/checkpoints.py).
 
 They are in a separate table that no operation on other tasks touches. The values of a task are deleted right after
 its record. Maintenance also scans the table for values whose task was deleted in another way: with a retention of 0,
@@ -7,6 +7,10 @@ together with its queue, or by an older version.
 On a database server, a caller's transaction must lock neither the task's row nor its queue, because heartbeats and
 claims would wait for it. It only inserts rows. To send a message, it adds a row to the outbox, and maintenance then
 counts the message and wakes the task.
+
+A value's *owner* is its task, and an *orphan* is a value whose task does not exist. A *caller's transaction* is one
+that the application has opened on its own connection. ``session.caller`` is None on SQLite, where that transaction is
+the only writer and needs no outbox.
 """
 
 from __future__ import annotations
@@ -188,6 +192,7 @@ class SqlCheckpoints:
         """
         self.deliver_outbox()
         now = self._engine.clock.now()
+        # The lower bound ends the pause if the clock has been set back.
         if self._scan_at - SCAN_INTERVAL <= now < self._scan_at:
             return False
         owners: dict[str, bool] = {}
@@ -298,6 +303,7 @@ def _send_for_caller(session: Session, task_id: str, key: str, data: str) -> Sen
         return _send(session, task_id, key, data)[0]
 
     def read(source: Session) -> tuple[bool | None, dict[str, str], Sent | None]:
+        """Return whether the task accepts messages (None if it is missing), its values, and any earlier result."""
         values = read_values(source, task_id, keys_for_sending(key))
         is_open = locate_unfinished(source, [task_id]) or [
             row["state"] == FAILED for row in tasks_by_id(source.query, [task_id])
@@ -345,6 +351,7 @@ def _end_delay_of(session: Session, task_id: str) -> str | None:
 def _end_delay(session: Session, queue_state: QueueState, task: TaskRow) -> bool:
     """Make a task due now. Return False if it is not delayed, or waits for workflow steps."""
     now = session.now()
+    # A time from ``UNKNOWN`` on is the placeholder of a task that waits for workflow steps.
     if task.state == RUNNING or not now < max(task.available_at, task.retry_at or 0) < UNKNOWN:
         return False
     if task.state == DUE:

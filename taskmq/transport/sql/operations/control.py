@@ -1,4 +1,9 @@
-"""Operator actions on tasks, partitions and dead letters. Each is a short transaction on locked queues."""
+"""Operator actions on tasks, partitions and dead letters. Each is a short transaction on locked queues.
+
+A *dead letter* is the record of a failed task in ``taskmq_history``, and a *replay* moves it back to a queue. In a
+queue with ``on_dead="hold"``, a dead task *holds* its ordered partition (``held_by``): no later task starts until an
+operator replays, skips or deletes the dead one. A partition's *head* is its first task, and its ``code`` is its name.
+"""
 
 from __future__ import annotations
 
@@ -156,11 +161,11 @@ def take_key(session: Session, queue_state: QueueState, task_id: str, dead: Dead
     """Give a replayed task its idempotency key back, unless another task has taken the key since."""
     if dead.idem_key is None or dead.key_mode == KEY_WITH_TTL:
         return
-    at = (queue_state.row.queue_id, dead.idem_key)
-    key_rows = session.find_keys([at])
+    key_id = (queue_state.row.queue_id, dead.idem_key)
+    key_rows = session.find_keys([key_id])
     if not holders_of(key_rows, now):
         session.free_keys(expired_keys(key_rows, now))
-        session.write_keys([KeyRow(*at, task_id, dead.digest or "", None)])
+        session.write_keys([KeyRow(*key_id, task_id, dead.digest or "", None)])
 
 
 def lift_hold(queue_state: QueueState, code: str | None, task_id: str) -> None:
@@ -199,6 +204,7 @@ def change_partition(session: Session, queue: str, code: str, weight: int | None
         partition = _partition(queue_states[queue], code) if queue in queue_states else None
         if partition is not None:
             partition.weight, partition.dirty = weight or partition.weight, True
+            # None keeps the limit, and 0 removes it.
             partition.max_running = partition.max_running if max_running is None else max_running or None
             queue_states[queue].update_eligibility(partition)
     return partition is not None
@@ -232,6 +238,7 @@ def skip_head(session: Session, queue: str, code: str) -> bool:
             return False
         if partition.held_by is None:
             partition.blocked_until = partition.blocked_seq = None
+            # The third element of a sort key is the task's seq.
             head = session.tasks_by_seq([min(heads)[2]])
             drop(session, queue_state, head, FAILED, session.now(), reason="skipped", error="an operator skipped it")
         partition.held_by, partition.dirty = None, True

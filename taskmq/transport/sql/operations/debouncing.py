@@ -1,4 +1,8 @@
-"""Read and replace the tasks that hold keys until they start. transport/debouncing.py has the rules."""
+"""Read and replace the tasks that hold keys until they start. transport/debouncing.py has the rules.
+
+Such a task is the *holder* of its idempotency key. A debounced message with the same key is *collapsed* into a holder
+that is still waiting. ``epoch`` counts a task's claims, so it is 0 for a holder that has never been claimed.
+"""
 
 from __future__ import annotations
 
@@ -33,6 +37,7 @@ class KeyHolders:
         self._keys = {(row.queue_id, row.idem_key): row for row in rows if row.task_id in self._tasks}
 
     def _at(self, message: Message) -> At:
+        """Return the (queue_id, key) that identifies the message's idempotency key."""
         return self._queues[message.queue].row.queue_id, message.key or ""
 
     def claimed_key_expiries(self) -> dict[At, int | None]:

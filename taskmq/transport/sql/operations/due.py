@@ -27,6 +27,7 @@ QUEUES_PER_ROUND = 1250
 """Maximum number of queues in a round. 10,000 queues are covered before `taskmq doctor` reports a delay."""
 SOME_QUEUES = "SELECT queue_id FROM taskmq_queues WHERE namespace=:namespace LIMIT :few"
 
+# The scans in statements/skip_scan.py for delays, leases, blocks and expiry. Each yields queue ids as ``x``.
 _TIMER_SCANS = ("later", "leased", "blocked", "late")
 _SKIP_SCANS = f"WITH RECURSIVE {', '.join(map(skip_scan, _TIMER_SCANS))}".replace(":steps", str(NEVER))
 _QUEUES_WITH_TIMERS = " UNION ".join(f"SELECT x FROM {name}" for name in _TIMER_SCANS)

@@ -1,4 +1,9 @@
-"""Eligibility checks for a claim: whether the worker can run a task, and whether its limit has a free slot."""
+"""Eligibility checks for a claim: whether the worker can run a task, and whether its limit has a free slot.
+
+reserve.py passes a ``SqlGate`` for each queue to the claim rule (policy/claim.py), which calls it for each task that it
+considers. A task is represented by its sort ``Key``, which ends with its seq and handler id. A *keyed* handler id is
+one whose tasks have a limit. A *lane* is a ready list's id, which for unpartitioned tasks is the negated handler id.
+"""
 
 from __future__ import annotations
 
@@ -28,14 +33,14 @@ class SqlGate:
         self.handlers: frozenset[int] | None = None
         if not claim.takes_all:
             pairs = None if claim.handlers is None else set(claim.handlers)
-            can = {
-                number
-                for (name, version, keyed), number in queue_state.handlers.items()
+            runnable_ids = {
+                handler_id
+                for (name, version, keyed), handler_id in queue_state.handlers.items()
                 if (pairs is None or (name, version) in pairs)
                 and (name, version) not in claim.without
                 and (claim.keys or not keyed)
             }
-            self.handlers = None if len(can) == len(queue_state.handlers) else frozenset(can)
+            self.handlers = None if len(runnable_ids) == len(queue_state.handlers) else frozenset(runnable_ids)
 
     def needed(self) -> bool:
         """Return whether any check applies."""
@@ -72,6 +77,7 @@ class SqlGate:
         return self._limits[key[SEQ]]
 
     def _limit(self, seq: int) -> Limit:
+        """Return a task's limit. On a cache miss, also load the limits of all other tasks read so far."""
         if seq not in self._limits:
             unknown = {
                 key[SEQ] for page in self.pages for key in page if key[HANDLER_ID] in self._keyed

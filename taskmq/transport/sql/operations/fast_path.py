@@ -97,6 +97,7 @@ class FastPath:
 
         def send(session: Session) -> Promise[bool]:
             assert session.plain is not None
+            # ``bool`` serves as a promise whose result is False.
             unlocked = session.plain.publish_plain(messages) if plain else bool
             if not lock or session.fast is None:
                 return unlocked
@@ -143,6 +144,7 @@ class FastPath:
             session.lock_later(claim.queues)
         queues = {item.delivery.queue for item in items}
         acked = fast.succeed_plain([_success(item) for item in items], queues, DEFAULT_RETENTION_OK, counts)
+        # The random number identifies this claim in the tasks' ``batch`` column.
         claimed = None if claim is None else fast.claim_plain(claim, random.getrandbits(62))
 
         def done() -> Done:
@@ -162,12 +164,14 @@ class FastPath:
     def _record_fallback(self, keys: Sequence[str]) -> None:
         """Record a fallback. A single one is ignored, as it may be due to a queue's first task or a due timer."""
         now = time.monotonic()
+        # A first fallback stores the current time, which skips nothing. A second one finds that entry and extends it.
         noted = {key: end for key, end in self._skip_until.items() if end > now - FALLBACK_PERIOD}
         for key in keys:
             noted[key] = now + FALLBACK_PERIOD if key in noted else now
         self._skip_until = noted
 
     def _to_reserved(self, claim: Reserve, claimed: PlainClaim | None) -> Reserved | None:
+        """Convert the result of ``claim_plain``. None means that the claim needs the general path."""
         name = claim.queues[0]
         if claimed is None:
             return None

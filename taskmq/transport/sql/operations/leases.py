@@ -1,4 +1,10 @@
-"""Renew leases, reap expired leases, and expire tasks that did not start in time."""
+"""Renew leases, reap expired leases, and expire tasks that did not start in time.
+
+To *reap* a task is to take it back from a worker whose lease has expired. Whether that consumes an attempt depends on
+whether the task had started (policy/lease.py). A task's ``batch`` identifies its claim, and a *run* is several tasks of
+one ordered partition in a claim. ``expiries`` counts a task's expired leases, and ``blamed`` those that consumed an
+attempt.
+"""
 
 from __future__ import annotations
 
@@ -60,6 +66,7 @@ def reap(session: Session, queue_state: QueueState, now: int, limit: int, reap_u
     settle_batch = SettleBatch(session, now, [queue_state])
     settle_batch.load(ended)
     settle_batch.load_logs([task.seq for task in ended])
+    # A negative ``batch`` is a reservation, whose tasks are never assumed to have started.
     batches = sorted({task.batch for task in ended if task.batch is not None and task.batch > 0})
     guessed = set(session.first_running(queue_state.row.queue_id, batches))
     for task in ended:
@@ -87,6 +94,7 @@ def reap_task(settle_batch: SettleBatch, task: TaskRow, guessed: set[int], now: 
     run.
     """
     run = settle_batch.run_members(task)
+    # A running task's ``due_at`` is the end of its lease. Members before the first expired lease keep running.
     first = next(position for position, member in enumerate(run) if member.due_at <= now)
     for member in reversed(run[first:]):
         if member.due_at > now:

@@ -1,4 +1,13 @@
-"""List, pause and resume limit keys. The interface is in ``transport/limit_control.py``."""
+"""List, pause and resume limit keys. The interface is in ``transport/limit_control.py``.
+
+Apart from its budget (budgets.py), the state of a key is in three tables, which limit_state.py writes:
+
+* ``taskmq_limits`` counts its running tasks.
+* ``taskmq_parked`` has a row for each list of tasks that wait for the key. ``owed`` of these tasks may return to their
+  ready lists. The row with ``PAUSE_HANDLER`` is the key's pause instead, which ends at the time in ``v``.
+* ``taskmq_rates`` has the key's *booking* (``n`` is 0 or 1), which is the time until which its rate tokens are used,
+  its sliding windows (``n`` > 1), and the timers of its parked lists (``n`` < 0). ``RateRow`` explains the columns.
+"""
 
 from __future__ import annotations
 
@@ -167,6 +176,7 @@ def with_backlogs(query: Query, infos: Sequence[LimitInfo], now: int) -> list[Li
     pause_ends = {(key, handler_id): opens_at for key, _, handler_id, text, opens_at in timers if text == TIMER_TERMS}
     backlogs: dict[str, list[Backlog]] = {key: [] for key in keys}
     for key, handler_id, n, queue, parked, owed in query(_LISTS, **key_parameters(keys)):
+        # A positive ``n`` is the limit itself. A negative one refers to the list's row in ``taskmq_rates``.
         if n > 0:
             limit, opens_at = Limit(key, n), pause_ends.get((key, handler_id))
         elif (key, n) in terms:

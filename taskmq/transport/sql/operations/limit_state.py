@@ -4,6 +4,10 @@ A key's row in ``taskmq_limits`` is its lock, which serializes claims from diffe
 state is in ``taskmq_rates``, which is accessed only for keys that have a rate, a budget or a pause. Those rows also
 hold the timers of parked lists, and the time at which maintenance deletes an idle key. A pause is a row in
 ``taskmq_parked`` that belongs to no handler, so that it is read with every key at no cost.
+
+A *parked list* has the tasks of one handler that wait for one limit. In its row, ``n`` is the concurrency limit, or a
+negative number that refers to the row in ``taskmq_rates`` with the limit's *terms* (its encoded rate and budget). A
+parked task's *tag* orders the turns of partitions in its list, and its *lane* is the ready list to which it returns.
 """
 
 from __future__ import annotations
@@ -34,12 +38,14 @@ class LimitState:
         """For each key with a rate, the limits of its parked lists by their negative list numbers."""
         self._dirty: set[str] = set()
         self._last: dict[ParkedLane, int | None] = {}
+        """The largest tag of each partition in a parked list."""
         self._stored_lists: set[ParkedList] = set()
         """The parked lists whose last tags may be missing from ``_last``."""
         self._unparked_lanes: set[int] = set()
         self._opens_at: dict[str, dict[ParkedList, int | None]] = {}
         """For each key, when its parked lists get their next tokens, as stored."""
         self._turns: list[tuple[int, int]] = []
+        """The (seq, tag) of newly parked tasks that are not written yet."""
         self._budgeted: set[str] = set()
         """The keys whose spending is loaded."""
         self._visible_costs: set[int] = set()
@@ -98,6 +104,7 @@ class LimitState:
 
     def peek(self, limit: Limit) -> LimitedKey[int]:
         """Return the state of a limit's key for reading."""
+        # A key may be loaded without the spending or the rate state that this limit needs.
         if limit.key not in (self._budgeted if limit.budget else self._keys if limit.rate is None else self._rated):
             self.load([limit])
         return self._keys[limit.key]
@@ -161,6 +168,7 @@ class LimitState:
     def load_turns(self, lanes: Iterable[ParkedLane]) -> None:
         """Load the last tags of these partitions in one round trip, before their tasks are parked."""
         lanes = [(lane, handler_id, list_limit(limit)) for lane, handler_id, limit in lanes]
+        # ``at[1:]`` is the parked list: (handler_id, limit).
         missing = list({at: None for at in lanes if at not in self._last and at[1:] in self._stored_lists})
         if missing:
             self._last.update(zip(missing, self._session.last_turns(missing), strict=True))
@@ -211,12 +219,14 @@ class LimitState:
                 key_state.spending.prune(key_state.now)
                 budgets.write(self._session, key, key_state.spending)
             if key_state.paused_until:
+                # n=1, parked=0, owed=1, and the end of the pause in ``v``
                 parked_lists.append(ParkedRow(key, PAUSE_HANDLER, 1, 0, 1, key_state.paused_until, 0))
             numbers = self._number(key)
             self._opens_at[key] = {at: key_state.opens_at(*at) for at in numbers}
             # parked lists need these rows to count their tokens
             if numbers or key_state.paused_until or (key in self._rated and key_state.kept_until > key_state.now):
                 booked = key_state.booked if key_state.kept_until > key_state.booked else None
+                # Maintenance looks for idle keys among the rows with n=0, so a key with numbered lists gets n=1.
                 rates.append(RateRow(key, 1 if numbers else 0, key_state.kept_until, opens_at=booked))
                 rates += [RateRow.of_window(key, index, window) for index, window in enumerate(key_state.windows)]
             for (handler_id, limit), parked_list in key_state.parked_lists.items():

@@ -1,4 +1,8 @@
-"""Choose which queues to open (lock and read) for a claim from a large set of queues."""
+"""Choose which queues to open (lock and read) for a claim from a large set of queues.
+
+The engine ranks the queues without locking them (statements/queue_ranking.py). The claim then opens the first queues of
+that ranking, and any that have a due timer. It stops early if the best *unopened* queue would have the next turn.
+"""
 
 from __future__ import annotations
 
@@ -64,6 +68,7 @@ def select_queues_to_lock(
     maximum = claim.limit + spare
     ranking = engine.rank_queues(claim.queues, maximum + 1, now, accepts_all_tasks=claim.takes_all)
     has_expired_tasks = any(expiry <= now for _, _, expiry in ranking.timers)
+    # If the ranking alone cannot prove the order, rank again so that every queue with work is opened.
     if any(rank.is_uncertain(ranking.leaders.get(rank.band, 0.0), has_expired_tasks) for rank in ranking.first):
         ranking = engine.rank_queues(claim.queues, 0, now, accepts_all_tasks=False)
     names = {name for name, due_at, expiry in ranking.timers if min(due_at, expiry) <= now}

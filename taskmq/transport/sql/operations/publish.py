@@ -1,5 +1,8 @@
 """Enqueue a batch of messages, including the idempotency check, in one transaction.
 
+A *plain* task has no partition and no limit. ``Position`` says where a task is inserted: a ready task in a ready list,
+whose id is the negated handler id if the task has no partition, and a delayed task in no list.
+
 In general this locks each queue, because a task may make a partition eligible or reach ``max_queued``. A plain task
 changes only its own row, a count and the row of an unused idempotency key. On a database server it is enqueued without
 the lock if nothing else would happen under the lock (see ``_is_plain``). On SQLite, which has a single writer, the same
@@ -106,6 +109,7 @@ def _is_plain(row: QueueRow, now: int) -> bool:
     """
     return (
         row.max_queued is None
+        # ``flows`` counts the partitions, and ``ulive`` means that the unpartitioned tasks are in the serving order.
         and (row.flows == 0 or bool(row.ulive))
         and (row.due_at is None or row.due_at > now)
         and (row.unblock_at is None or row.unblock_at > now)
@@ -194,6 +198,7 @@ def _check_room(queues: dict[str, QueueState], messages: Sequence[Message], quot
 
 
 def _load_partitions(queues: dict[str, QueueState], messages: Sequence[Message]) -> None:
+    """Load the partitions and limits that these messages use, so that ``_accept`` need not read them one by one."""
     codes: dict[str, set[str]] = {}
     for message in messages:
         if message.partition is not None:
@@ -215,6 +220,7 @@ def _load_partitions(queues: dict[str, QueueState], messages: Sequence[Message])
 
 
 def _accept(queue_state: QueueState, message: Message, seq: int, now: int) -> NewTask:
+    """Add a message to the state and counts of its locked queue, and return the task's row."""
     row, partition = queue_state.row, message.partition
     code = partition.code if partition else UNPARTITIONED
     weight = partition.weight if partition else None
@@ -261,6 +267,7 @@ def new_task(
         message.version or None,
         limit_key,
         limit_n,
+        # due_at: None in a ready list, otherwise the end of the delay, or IMMEDIATELY if there is no delay
         None if position.lane is not None else available_at if available_at > now else IMMEDIATELY,
         _earlier(expires, deadline),
         deadline,

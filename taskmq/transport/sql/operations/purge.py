@@ -2,6 +2,9 @@
 
 The queries use the ready lists of the queue's handlers and partitions, and the index of delayed tasks. Filtering by
 queue alone would scan all tasks in the store.
+
+A task's ``seq`` grows with each enqueue, so tasks above the newest ``seq`` at the start are left alone. A *lane* is the
+id of a ready list: a partition's ``flow_id``, or the negated handler id for unpartitioned tasks.
 """
 
 from __future__ import annotations

@@ -19,6 +19,8 @@ from taskmq.transport.sql.rows import QueueRow
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.queries import QUEUE_NAMES, Queries
 
+# ``level`` and ``open_at`` are the rate's bucket. They become NULL, which means full, if the rate changes. ``{same}``
+# is the engine's NULL-safe equality operator.
 CONFIGURE = """
 UPDATE taskmq_queues SET aging_us=:aging_us, weight=:weight, max_running=:max_running, max_queued=:max_queued,
   hold=:hold, lease_us=:lease_us, paused=:paused, config=:config,

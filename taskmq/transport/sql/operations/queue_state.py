@@ -10,6 +10,10 @@ All changes to partitions go through this module. A partition's row caches the f
 methods keep the cache correct so that claims can rely on it. An ordered partition with a running task caches no head.
 The head is read again when its last running task is settled, so enqueueing behind a running task writes only the new
 task's row.
+
+``QueueState.plain`` is a stand-in partition for the queue's unpartitioned tasks. A partition is ``live`` while it is in
+the serving order, and ``dirty`` until its changes are written. A sort ``Key`` is (s1, s2, seq, handler_id). ``rows.py``
+defines the other terms.
 """
 
 from __future__ import annotations
@@ -60,8 +64,8 @@ def locked_queues(
 ) -> Iterator[dict[str, QueueState]]:
     """Lock these queues, promote up to ``limit`` due tasks in each (default: a batch), and write changes on exit.
 
-    ``peek``, ``seqs`` and ``new`` are as in ``Session.lock_queues``. If ``settled`` is given, promote only in those
-    queues, because the claim that follows promotes the others one by one.
+    ``read_ahead``, ``seqs`` and ``new`` are as in ``Session.lock_queues``. If ``settled`` is given, promote only in
+    those queues, because the claim that follows promotes the others one by one.
     """
     limits = LimitState(session)
     rows = session.lock_queues(sorted(set(names)), read_ahead, seqs, new=new)
@@ -95,6 +99,7 @@ class QueueState:
         self._new_handlers: Handlers = {}
         self._counts: dict[tuple[int, int, int], int] = {}
         self._stopped: list[PartitionRow] = []
+        """The partitions that have left the serving order, for ``release_missed_slots``."""
         self.by_code: dict[str, PartitionRow] = {}
         self.by_id: dict[int, PartitionRow] = {}
         self.plain = plain = PartitionRow(0, UNPARTITIONED)  # no row; one ready list for each handler
@@ -105,6 +110,7 @@ class QueueState:
         self.has_backlog = False
         """Whether tasks from callers' transactions may still await promotion, so that new tasks must follow them."""
         self._plain_entered = False
+        """Whether this transaction made an unpartitioned task ready while the queue had no partitions."""
 
     # ── loading ──
 
@@ -151,19 +157,19 @@ class QueueState:
 
     def handler(self, name: str, version: str | None, keyed: bool) -> int:
         """Return a handler's id in this queue, registering the handler if it is new."""
-        at = (name, version or "", keyed)
-        number = known_handlers(self.row.handlers).get(at) or self._new_handlers.get(at)
-        if number is None:
-            number = self._new_handlers[at] = self.session.add_handler(self.row.queue_id, *at)
-        return number
+        handler_key = (name, version or "", keyed)
+        handler_id = known_handlers(self.row.handlers).get(handler_key) or self._new_handlers.get(handler_key)
+        if handler_id is None:
+            handler_id = self._new_handlers[handler_key] = self.session.add_handler(self.row.queue_id, *handler_key)
+        return handler_id
 
     def lanes(self) -> list[int]:
         """Return the ready-list ids of the unpartitioned tasks, one for each handler."""
-        return [-number for number in self.handlers.values()]
+        return [-handler_id for handler_id in self.handlers.values()]
 
     def limited_handler_ids(self) -> frozenset[int]:
         """Return the ids of the handlers whose tasks have a concurrency limit."""
-        return frozenset(number for (_, _, keyed), number in self.handlers.items() if keyed)
+        return frozenset(handler_id for (_, _, keyed), handler_id in self.handlers.items() if keyed)
 
     def count(self, handler_id: int, priority: int, *, out: int | None = None, into: int | None = None) -> None:
         """Move one task between count kinds (constants.py). Omit ``out`` for a new task, ``into`` for a removed one."""
@@ -256,6 +262,7 @@ class QueueState:
 
     def _release_displaced(self, head: Key) -> None:
         """Give up the limit slot of an ordered partition's head that a more urgent task has displaced."""
+        # ``head[2]`` is the task's seq and ``head[3]`` its handler id.
         if head[3] in self.limited_handler_ids():
             for limit in self.session.limits_of([head[2]]).values():
                 self.limits.change(limit).missed(head[3], limit)
@@ -434,6 +441,7 @@ class QueueState:
 
     def _due_task(self, task: DueTask, limit: Limit | None) -> Entry:
         partition = self.partition_for(task.code or UNPARTITIONED, task.seq)
+        # A due task that already has a lane was waiting for a retry, and is counted in its partition's ``n_wait``.
         if task.lane is not None and partition is not self.plain:
             partition.n_wait, partition.dirty = partition.n_wait - 1, True
         self.count(

@@ -9,6 +9,9 @@ Only the rates' bookings are written. Waiting and running tasks are already coun
 correct however tasks finish and whenever the quota was set.
 
 A store enforces only the quotas passed to ``Serving.enforce_quotas``.
+
+In a quota's row, ``most`` is the limit. If ``per_us`` is set, the quota is a rate of ``most`` tasks in that many
+microseconds, and ``booked`` is the time until which its tokens are used (policy/key_rate.py).
 """
 
 from __future__ import annotations

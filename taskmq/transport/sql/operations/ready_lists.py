@@ -36,6 +36,7 @@ class ReadyLists:
             return self._session.ready_keys(lane, offset, limit)
         prefixes = self._prefixes[partition.ordered]
         if not prefixes[lane].has(offset + 1):
+            # Use the round trip to read other lists that may soon need more keys, and divide the keys among them.
             short = [other for other, prefix in prefixes.items() if other != lane and not prefix.has(offset + limit)]
             depth = max(offset + limit, KEYS_PER_READ // (len(short) + 1))
             lanes = [lane, *islice(short, MAX_KEYS_PER_READ // depth)]

@@ -17,6 +17,7 @@ def remove_from_queue(queue_state: QueueState, tasks: Sequence[TaskRow]) -> Iter
     queue_state.limits.load(task.limit for task in tasks)
     changed_heads = {}
     for task in tasks:
+        # ``lane`` is the id of the task's ready list, or 0 for a scheduled task that has never been in one.
         if task.lane:
             partition = queue_state.lane(task.lane)
             _remove_waiting(queue_state, partition, task)
@@ -24,6 +25,7 @@ def remove_from_queue(queue_state: QueueState, tasks: Sequence[TaskRow]) -> Iter
         else:
             queue_state.count(task.handler_id, task.priority, out=COUNT_SCHEDULED)
     yield
+    # An ordered partition with a running task caches no head (queue_state.py).
     queue_state.reread_heads(
         [partition for partition in changed_heads.values() if not (partition.ordered and partition.n_run)]
     )
@@ -44,4 +46,5 @@ def _remove_waiting(queue_state: QueueState, partition: PartitionRow, task: Task
         queue_state.session.move([task.seq], READY)
         queue_state.unpark(partition, limit, task)
     elif limit is not None:
+        # The task may have been unparked for a free slot, which must then go to another task.
         queue_state.limits.change(limit).missed(task.handler_id, limit)

@@ -1,4 +1,8 @@
-"""Recompute the sort keys of a locked queue's tasks after its order has changed."""
+"""Recompute the sort keys of a locked queue's tasks after its order has changed.
+
+The key columns ``s1`` and ``s2`` are generated from ``aging_us``, so setting that column is enough. ``rtag`` is a
+parked task's turn among partitions. A *lane* is the id of a ready list, and a *flow* is a partition.
+"""
 
 from __future__ import annotations
 

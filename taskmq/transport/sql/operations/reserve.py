@@ -3,6 +3,10 @@
 The queue rows are locked in id order, so everything read afterwards is current. Partitions and ready lists are read
 lazily, a page at a time, only as far as the decision requires. A single queue without partitions needs no decision,
 because its ready list is the result.
+
+The policy (policy/claim.py) works on *views*: a ``claim.Queue`` for each candidate queue, and a ``claim.Flow`` for each
+partition and for the unpartitioned tasks (``plain``). A view's ``ref`` is the ``QueueState`` or ``PartitionRow`` behind
+it. A task is represented by its sort key, (s1, s2, seq, handler_id). ``rows.py`` defines the other terms.
 """
 
 from __future__ import annotations
@@ -138,6 +142,7 @@ def divide_claim(combined: Promise[Reserved], shares: Shares) -> list[Promise[Re
 
 
 def _candidate(session: Session, queue_state: QueueState, gate: SqlGate, limit: int, now: int) -> claim.Queue:
+    """Return the policy's view of a queue, for a claim of up to ``limit`` tasks."""
     row = queue_state.row
     room = _room(row, now)
     page = limit if room is None else min(limit, room)
@@ -201,11 +206,13 @@ def _stored_partitions(session: Session, queue_id: int, handler: int | None, off
 
 
 def _turn(partition: PartitionRow) -> tuple[int, int, int, str]:
+    """Return a partition's position in the serving order of a strict queue: by its head's priority, then by tag."""
     assert partition.head is not None
     return (partition.head[0], partition.tag, 0, partition.code)
 
 
 def _aging_turn(partition: PartitionRow) -> tuple[int, int, int, str]:
+    """Return a partition's position in the serving order of an aging queue: by its head's sort key."""
     assert partition.head is not None
     return (partition.head[0], partition.head[1], partition.head[2], partition.code)
 
@@ -228,6 +235,7 @@ def _pages(read: Callable[[int, int], list[E]], page: int, first: list[E] | None
 
 
 def _partition_view(gate: SqlGate, row: PartitionRow) -> claim.Flow:
+    """Return the policy's view of a partition, which starts with the cached head and reads more keys on demand."""
     assert row.head is not None
     keys: list[Key] = [row.head]
     gate.pages.append(keys)
@@ -257,8 +265,8 @@ def _unpartitioned_view(session: Session, queue_state: QueueState, gate: SqlGate
         return None
     lanes, page = gate.lanes(), max(1, page + queue_state.partitioned)  # with partitions, the next head is needed too
     heads = {lanes[0]: session.ready_keys(lanes[0], 0, page)} if len(lanes) == 1 else session.heads(lanes, 0, page)
-    lines = [_pages(partial(_line, session, lane), page, first) for lane, first in heads.items()]
-    keys = lines[0] if len(lines) == 1 else merge(*lines)
+    ready_lists = [_pages(partial(_line, session, lane), page, first) for lane, first in heads.items()]
+    keys = ready_lists[0] if len(ready_lists) == 1 else merge(*ready_lists)
     start = list(islice(keys, page))
     gate.pages.append(start)
     return claim.Flow(
@@ -275,6 +283,8 @@ def _line(session: Session, lane: int, offset: int, k: int) -> list[Key]:
 
 
 def _take_batches(picks: list[claim.Pick], sizes: Mapping[str, int], maximum: int) -> None:
+    """Extend the picks of batch handlers by up to ``maximum`` tasks. ``sizes`` has the batch size by handler name."""
+
     def size_of(queue: claim.Queue, key: Key) -> int:
         return next(
             sizes.get(name, 1) for (name, _, _), number in queue.ref.handlers.items() if number == key[HANDLER_ID]
@@ -307,6 +317,7 @@ def _mark(
     session: Session, picks: Sequence[claim.Pick], params: Reserve, now: int, shares: Shares
 ) -> Promise[list[Delivery]]:
     """Mark the picks as running, with one statement for each worker and lease. Deliveries are in pick order."""
+    # ``batch`` identifies the tasks of this claim, so that the reaper can tell which of them were first (leases.py).
     batch = reservation_of(now) if params.reservation else random.getrandbits(62)
     marks: dict[tuple[str, int, int], list[tuple[int, int | None]]] = {}
     workers = chain.from_iterable(repeat(worker, limit) for worker, limit in shares)
@@ -390,6 +401,7 @@ def _write_back(session: Session, candidate: claim.Queue, now: int) -> None:
         elif queue_state.partitioned:
             partition.tag, partition.dirty = view.tag, True
             partition.head = view.head()
+            # The view covers only the handlers that this claim can run. Others may still have ready tasks.
             if partition.head is None and isinstance(candidate.gate, SqlGate) and candidate.gate.handlers is not None:
                 partition.head = next(
                     (keys[0] for keys in session.heads(queue_state.lanes(), 0, 1).values() if keys), None

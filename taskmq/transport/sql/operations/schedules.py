@@ -1,6 +1,8 @@
 """Write schedules and enqueue their tasks.
 
 A schedule's row is always locked before any queue.
+
+Writes are compare-and-set: ``WriteSchedule.seen`` is the revision that the writer has read, or None to create the row.
 """
 
 from __future__ import annotations
@@ -34,6 +36,7 @@ ALL = f"SELECT {COLUMNS} FROM taskmq_schedules WHERE namespace=:namespace ORDER 
 NAMES = "SELECT name FROM taskmq_schedules WHERE namespace=:namespace ORDER BY name"
 BY_NAMES = f"SELECT {COLUMNS} FROM taskmq_schedules {_OF} IN @names ORDER BY name"
 _DUE = "taskmq_schedules WHERE namespace=:namespace AND due_at"
+# The earliest and the latest due time.
 ENDS = f"SELECT (SELECT min(due_at) FROM {_DUE} IS NOT NULL), (SELECT max(due_at) FROM {_DUE} IS NOT NULL)"
 NEXT = f"SELECT min(due_at) FROM {_DUE}>:now"
 DUE = f"SELECT {COLUMNS} FROM {_DUE}<=:until ORDER BY due_at LIMIT :limit"

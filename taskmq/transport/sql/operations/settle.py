@@ -2,6 +2,10 @@
 
 Decisions are sequential because the order in which partitions rejoin matters, but reads and writes are batched.
 Settling takes the same few statements for one item or a thousand.
+
+``SettleBatch`` also serves reaping (leases.py) and the server's steps. policy/transitions.py decides each task's next
+state. A *run* is several tasks of an ordered partition that one claim took. They must be settled in order, and all but
+the first are *followers*. A task's ``lane`` is its partition's id, or negative if it has no partition.
 """
 
 from __future__ import annotations
@@ -103,6 +107,7 @@ class SettleBatch:
         self.now = now
         self.queue_states = {queue_state.row.queue_id: queue_state for queue_state in queue_states}
         self._mates: dict[int, deque[TaskRow]] = {}
+        """The tasks of each run in order, by lane."""
         self._logs: dict[int, list[Attempt]] = {}
         self._updated: list[TaskUpdate] = []
         self._succeeded: list[Success] = []
@@ -184,6 +189,7 @@ class SettleBatch:
         if type(outcome) is Await and forced is None:
             self.session.execute(WRITE_BODY, seq=task.seq, body=outcome.body.decode())
             waits = release_returned_steps(self.session, outcome.workflow, self.now, self.opened)
+            # A due time of ``UNKNOWN`` makes the task wait until its workflow releases it.
             outcome = Defer(UNKNOWN - self.now if waits else 0)
         elif type(outcome) is Suspend and forced is None:
             outcome = self._suspend(task, outcome)
@@ -208,6 +214,7 @@ class SettleBatch:
                 task.retry_at, task.expires_at = end.due, task.deadline_at  # it was started in time
                 if not partition.ordered:
                     before, task.available_at = task.available_at, end.due or self.now
+                    # In an aging queue, the first part of the sort key moves with ``available_at``.
                     if is_aging(task.s1):  # by the task's own row and not its queue's
                         task.s1 += task.available_at - before
             self.apply_transition(task, end)
@@ -244,11 +251,11 @@ class SettleBatch:
             partition.held_by = task.id
         if end.state is not None:
             self.finish(task, CODE_OF[end.state], reason=end.reason, error=end.error, traceback=end.traceback)
-        elif end.to == "line":
+        elif end.to == "line":  # back to its position in the ready list
             self.make_ready(task)
             if end.due is not None:
                 queue_state.block(partition, end.due, task.seq)
-        elif end.due is not None:
+        elif end.due is not None:  # out of the ready list until the delay ends
             task.state = DUE
             partition.n_wait += 1
             queue_state.count(task.handler_id, task.priority, into=COUNT_RETRYING)
@@ -388,6 +395,7 @@ class SettleBatch:
             if task.seq in tagged:
                 if ending.delete_at is None and task.state == FAILED:
                     self.queue_states[task.queue_id].count(task.handler_id, task.priority, into=COUNT_DEAD)
+                # ``UNREPORTED`` plus the retention (aborted.py)
                 ending.delete_at = aborted.UNREPORTED + (ending.delete_at or self.now) - self.now
         self._aborted = []
 

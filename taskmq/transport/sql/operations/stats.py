@@ -1,4 +1,10 @@
-"""Read the statistics of queues."""
+"""Read the statistics of queues.
+
+Most numbers come from the count tables, which have a total ``n`` for each handler, kind and priority. They are
+corrected for *misplaced* tasks, whose stored state lags behind the clock. The age of the oldest ready task comes from
+the *heads*, the first tasks of the ready lists. ``ALONG`` and ``LOOKUP`` are planner hints (statements/dialect.py), and
+schema/tables.py explains the short column names.
+"""
 
 from __future__ import annotations
 
@@ -81,6 +87,7 @@ FROM taskmq_queues q WHERE q.namespace=:namespace{queue_filter}"""
 
 
 def _count_query(kind: str, which: str, index: int) -> str:
+    """Return a query that counts up to ``:most`` of the tasks ``which`` in one queue, by ``kind`` and priority."""
     sample = f"SELECT queue_id, lane, priority FROM {which} AND t.queue_id=:queue{index} LIMIT :most"
     return f"SELECT queue_id, {kind} AS kind, priority, count(*) AS n FROM ({sample}) s GROUP BY 1, 2, 3"
 
@@ -99,6 +106,7 @@ COUNT_MISPLACED = " UNION ALL ".join(
 
 # Select the first task of each priority in each ready list and serving order. An aging queue has only one of each. The
 # task rows are not joined, because PostgreSQL would scan all tasks if its statistics showed an empty table.
+# The four parts of ``heads`` are the unpartitioned tasks and the partitions of strict queues, and then of aging queues.
 def _next_in_turn(queue_filter: str) -> str:
     return f"""
 WITH RECURSIVE
@@ -125,7 +133,10 @@ FROM heads WHERE seq IS NOT NULL
 
 
 def _overdue_since(queue_filter: str) -> str:
-    """Select queue, priority and due time of tasks that the next claim would make ready (memory/records.py)."""
+    """Select queue, priority and due time of tasks that the next claim would make ready (memory/records.py).
+
+    The three parts are the first due task, the head of the first partition whose block has ended, and expired leases.
+    """
     task = f"FROM {_OVERDUE} AND t.queue_id=q.queue_id ORDER BY t.due_at, t.seq LIMIT 1"
     since = f"CASE WHEN t.due_at={IMMEDIATELY} THEN t.available_at ELSE t.due_at END"
     block = """FROM taskmq_flows f WHERE f.queue_id=q.queue_id AND f.blocked_until IS NOT NULL AND f.blocked_until<=:now
@@ -173,6 +184,7 @@ def read_stats(queries: Queries, queues: Sequence[str], now: int) -> list[QueueS
             COUNT_MISPLACED, now=now, most=MAX_COUNTED, **queue_parameters
         ):
             _add(counts.setdefault(queue_id, {}), (kind, priority), count)
+    # Tasks that wait for workflow steps have a placeholder due time of ``UNKNOWN`` or later.
     for queue_id, kind, count in queries.query(_waiting_for_steps(queue_filter), now=UNKNOWN - 1, **names):
         _add(counts.setdefault(queue_id, {}), (kind, 0), count)
     oldest: dict[int, dict[int, int]] = {}

@@ -1,5 +1,10 @@
 """Workflows. The transaction that finishes a step counts it and releases (*opens*) the steps that waited for it.
 
+A *stage* is a range of steps, numbered ``first`` to ``last``, with the same dependencies (policy/workflow.py).
+``waits`` counts its unmet dependencies, and ``opens`` lists the stages that depend on it. Step 0 is the *root*, the
+task that finishes last. A waiting step has times from the far-future placeholder ``UNKNOWN`` on, and opening it
+replaces ``UNKNOWN`` with the current time. ``look_at`` is the time of the workflow's next *review* by maintenance.
+
 The lock order is queues, then stages beginning with the root's, then waiting tasks. Steps in other queues are opened
 without those queues' locks, because a waiting step is only a row with a due time, and every writer of that row holds
 the same stage locks. Only a task that blocks its ordered partition needs its queue locked. On a database server, if
@@ -197,6 +202,7 @@ def start(session: Session, params: Start, quota: Quota | None = None) -> list[R
     """Store steps and their new stages."""
     caller, messages = session.caller, params.messages
     store = partial(publish, session, quota=quota) if caller is None else partial(publish_in_caller_transaction, caller)
+    # Store the first task alone, so that nothing else is stored if its idempotency key is taken.
     if messages[0].key is not None and messages[1:]:
         if session.shared and caller is None:
             session.lock_queues(sorted({message.queue for message in messages}))
@@ -248,11 +254,11 @@ def _count(
     if ledger is None:
         return
     before = {stage.first: (stage.size, stage.waits) for stage in ledger.stages}
-    turns = [stage for number, succeeded in ends for stage in ledger.end(number, succeeded)]
+    runnable_stages = [stage for number, succeeded in ends for stage in ledger.end(number, succeeded)]
     _write(session, workflow, ledger, before)
     if ledger.root.waits and any(ledger.blocks(number, succeeded) for number, succeeded in ends):
         schedule_review(session, workflow, now)
-    for stage in turns:
+    for stage in runnable_stages:
         _open_steps(session, workflow, stage.first, stage.last, now, opened)
     if not ledger.root.waits:
         _open_root(session, queue_states, workflow, ledger.root.root or "", now, opened)
@@ -307,6 +313,7 @@ def counts_of(task_ids: Sequence[str]) -> list[StageCount] | None:
         if not all(fulfils(when, True) for when, _ in stage.opens):  # a skipped stage may need a review
             return None
         followers = Counter(first for _, first in stage.opens)
+        # Each success counts once for the root (stage 0), and once for each edge to a dependent stage.
         counts += [
             StageCount(workflow, first, multiplier, ended) for first, multiplier in ((0, 1), *sorted(followers.items()))
         ]
@@ -327,9 +334,9 @@ def unblock(session: Session, workflow: str, firsts: Sequence[int], now: int, op
     stages = lock_stages(session, workflow, [0, *firsts])
     if len(stages) == len({0, *firsts}):
         ledger = Ledger(stages)
-        turns = ledger.unblock(firsts)
-        write_stages(session, workflow, [ledger.root, *turns])
-        for stage in turns:
+        runnable_stages = ledger.unblock(firsts)
+        write_stages(session, workflow, [ledger.root, *runnable_stages])
+        for stage in runnable_stages:
             _open_steps(session, workflow, stage.first, stage.last, now, opened)
 
 

@@ -13,7 +13,9 @@ second counter.
 
 Short column names, here and in rows.py:
 
-* ``s1``, ``s2``, ``seq``: a task's sort key in its ready list.
+* ``s1``, ``s2``, ``seq``: a task's sort key in its ready list (policy/order.py).
+* ``code``: a partition's name. ``tag``: its position in virtual time; the smallest tag is served next.
+* ``rtag``: the tag of a *parked* task, which waits outside its ready list for a slot of its limit (policy/limits.py).
 * ``h1``, ``h2``, ``hseq``, ``hhandler``: the sort key and handler of a partition's first task.
 * ``p1``, ``p2``, ``pseq``: the sort key of an ordered partition's first parked task.
 * ``k2``, ``k3``: the serving order of partitions after ``h1``.
@@ -100,6 +102,7 @@ def _count(name: str, comment: str) -> Column[int]:
 
 
 def _big(name: str, comment: str, *, null: bool = True) -> Column[int]:
+    """Return a 64-bit integer column, which defaults to 0 if it cannot be NULL."""
     default = None if null else "0"
     return Column(name, _Big, nullable=null, server_default=default, comment=comment)
 
@@ -628,5 +631,6 @@ seqs = Table(
     info={"engines": ("mysql",)},
 )
 
+# Partitions that are created without a task get ids above 2**61, which no ``seq`` reaches.
 SEQUENCES = (Sequence("taskmq_seq"), Sequence("taskmq_flow_seq", start=(1 << 61) + 1))
 """PostgreSQL's sequences for tasks and partitions."""
