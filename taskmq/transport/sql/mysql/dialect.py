@@ -25,6 +25,7 @@ DIALECT = Dialect(
     supports_skip_scan=False,
     supports_on_conflict=False,
     counts=COUNTS,
+    # The guards '' and '*' belong to no queue (mysql/session.py).
     extra_flush=("DELETE FROM taskmq_guards WHERE namespace=:namespace AND name NOT IN ('', '*')",),
     index_hint=lambda name: f" FORCE INDEX ({name})",
     supports_row_comparison=False,

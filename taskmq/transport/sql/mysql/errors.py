@@ -1,4 +1,7 @@
-"""Convert MySQL and MariaDB errors to taskmq errors that suggest a fix."""
+"""Convert MySQL and MariaDB errors to taskmq errors that suggest a fix.
+
+The numbers are the error codes of the servers and, from 2000 to 2999, of the client libraries.
+"""
 
 from __future__ import annotations
 
@@ -13,12 +16,16 @@ CONFLICTS = frozenset({1213, 1205, 1020})
 _OF_CONNECTIONS = ("OperationalError", "InterfaceError")
 """DB-API class names, because each driver defines its own classes."""
 _CONNECTION_LOST = frozenset({0, 1053, 1079, 1152, 1158, 1159, 1160, 1161, 1317, 1927, 2006, 2013, 2014, 2055, 4031})
+"""The server shut down or ended the session, or the network failed. 0 is a driver error without a number."""
 _UNREACHABLE = frozenset({2002, 2003, 2005, 1040, 1203})
+"""The socket or host cannot be reached, or there are too many connections."""
 READ_ONLY = frozenset({1290, 1792, 1836})
 _FULL = frozenset({1021, 1114, 1041, 3019})
+"""The disk, a table, the memory or the undo log is full."""
 _BAD_CONTENT = frozenset({1118, 1264, 1300, 1301, 1366, 1406, 3140, 3157, 3819, 4025})
 """A value is too large, is out of range, has invalid characters, is invalid JSON or violates a check constraint."""
 _RIGHTS = frozenset({1142, 1143, 1227, 1370})
+"""The user lacks a privilege."""
 
 
 def number(error: BaseException) -> int:
@@ -56,7 +63,7 @@ def map_errors(kind: type[Exception], translator: Callable[[Exception], TaskMQEr
 def translate_for_caller(error: Exception) -> TaskMQError:
     """Like ``translate``, for an error in the caller's transaction, which the store cannot retry."""
     code, detail = number(error), _server_message(error)
-    if code in (1213, 1020):
+    if code in (1213, 1020):  # deadlock, changed record
         return TransportUnavailable(
             f"your transaction conflicted with another one ({detail}), and was rolled back: run that transaction again"
         )
@@ -65,7 +72,7 @@ def translate_for_caller(error: Exception) -> TaskMQError:
             f"another transaction holds a needed lock ({detail}); nothing was published: "
             "roll yours back, and run that transaction again"
         )
-    if code == 1062:
+    if code == 1062:  # duplicate key
         return InvalidArgument("a message is already enqueued in your transaction: create a new one for each task")
     return translate(error)
 
@@ -75,9 +82,9 @@ def translate(error: Exception) -> TaskMQError:
     code, detail = number(error), _server_message(error)
     if code in _RIGHTS:
         return TransportError(f"the database user may not do this: {detail}; grant it, or use the user that migrated")
-    if code in (1146, 1305):
+    if code in (1146, 1305):  # no such table or routine
         return RecoverableConfigError(f"the database has no taskmq schema ({detail}): run taskmq migrate up")
-    if code == 1054:
+    if code == 1054:  # no such column
         return RecoverableConfigError(
             f"the database has another taskmq version's schema ({detail}): run taskmq migrate up"
         )
@@ -109,9 +116,9 @@ def connection_error(error: Exception, server_name: str) -> TaskMQError:
         return RecoverableConfigError(
             f"{server_name}: the server refuses this user: {detail}; check user, password and host"
         )
-    if code == 1044:
+    if code == 1044:  # access to the database denied
         return RecoverableConfigError(f"{server_name}: {detail}; grant the user its rights on the database")
-    if code == 1049:
+    if code == 1049:  # no such database
         return RecoverableConfigError(f"{server_name}: {detail}; create it: CREATE DATABASE, then taskmq migrate up")
     if code == 2026 or "CERTIFICATE_VERIFY_FAILED" in detail:
         return RecoverableConfigError(

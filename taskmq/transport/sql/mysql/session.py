@@ -264,6 +264,7 @@ class MysqlSession(NetworkedSession):
     def next_seqs(self, count: int) -> Sequence[int]:
         if not count:
             return ()
+        # Insert empty rows to draw consecutive AUTO_INCREMENT values, and delete the rows again.
         new, step = self._defer(statements.NEW_SEQS.format(", ".join(["()"] * count))), 1
         if count == 1:
             self.send()
@@ -356,11 +357,11 @@ class MysqlSession(NetworkedSession):
             self._defer(statements.NEW_GUARD, (self.namespace, LIMITS))
             self._defer(statements.GUARD, (self.namespace, [LIMITS]))
         parameters = (self.namespace, list(keys))
-        running, lines = (
+        running, parked = (
             self._defer(statements.LIMITS_RUNNING, parameters),
             self._send_now(statements.LIMITS_PARKED, parameters),
         )
-        return {row[0]: row[1] for row in running.rows}, [ParkedRow(*row) for row in lines.rows]
+        return {row[0]: row[1] for row in running.rows}, [ParkedRow(*row) for row in parked.rows]
 
     def write_turns(self, rows: Sequence[tuple[int, int]]) -> None:
         if rows:
@@ -403,10 +404,10 @@ def _placeholder(value: Any) -> str:
 
 def _queue_rows(queues: Sequence[tuple[Any, ...]], handlers: Sequence[tuple[Any, ...]]) -> list[QueueRow]:
     """Combine queues with their separately read handlers. JSON_ARRAYAGG is slower and guarantees no order."""
-    of: dict[int, list[tuple[Any, ...]]] = {}
+    handlers_by_queue: dict[int, list[tuple[Any, ...]]] = {}
     for queue_id, *handler in handlers:
-        of.setdefault(queue_id, []).append(tuple(handler))
+        handlers_by_queue.setdefault(queue_id, []).append(tuple(handler))
     rows = [QueueRow(*row) for row in queues]
     for row in rows:
-        row.handlers = msgspec.json.encode(of.get(row.queue_id, [])).decode()
+        row.handlers = msgspec.json.encode(handlers_by_queue.get(row.queue_id, [])).decode()
     return rows

@@ -1,4 +1,8 @@
-"""Shortlists for large sets of queues on MySQL and MariaDB (networked/shortlist.py)."""
+"""Shortlists for large sets of queues on MySQL and MariaDB (networked/shortlist.py).
+
+``s1`` and ``s2`` begin a task's sort key, and a queue's *service* is ``served/weight``. ``:marks`` has a character for
+each queue id, which says whether the queue is subscribed and assumed to have tasks at the current priority level.
+"""
 
 from __future__ import annotations
 
@@ -17,6 +21,7 @@ def _ids_with_rows(parameter: str, table: str, condition: str) -> str:
     return f"SELECT DISTINCT n FROM {DIALECT.number_table(parameter)} STRAIGHT_JOIN {table} WHERE {condition}"
 
 
+# Always true. The cross-queue indexes begin with ``s2`` or ``paused``, so a query lists all values to use them.
 _ANY_TASK = f"s2 IN {tuple(range(MAX_PRIORITY + 1))}"
 STATEMENTS = Statements(
     indexed=f"""SELECT count(DISTINCT index_name) FROM information_schema.statistics WHERE table_schema=DATABASE()
@@ -30,6 +35,8 @@ STATEMENTS = Statements(
     order="due_at, s1, queue_id",
     having=_ids_with_rows,
 )
+# Selects the subscribed queues that have limits, or are unpaused and in the level. Queues with limits sort first, then
+# those above ``:top`` by descending service, and then the others in serving order.
 FRONT = f"""SELECT {QUEUE} FROM taskmq_queues ALONG PRIMARY
 WHERE {BETWEEN} AND CASE ascii(substr(_binary :marks, queue_id-:queue_id_above, 1))
   WHEN {ord(NOT_SUBSCRIBED)} THEN false

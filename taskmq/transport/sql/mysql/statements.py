@@ -6,6 +6,9 @@ are read with a UNION.
 
 Writes find their rows by joining a list of ids. With ``IN``, a small table is scanned regardless of hints, and the scan
 waits for locks on unrelated rows, including those of a caller's open transaction.
+
+``{}`` stands for a list of values or for the given rows as a table ``r``, which session.py fills in. A *guard* is a row
+that serves as a lock (session.py). schema/tables.py explains the short column names.
 """
 
 from __future__ import annotations
@@ -39,6 +42,7 @@ LOCK = f"""
 SELECT queue_id FROM taskmq_queues FORCE INDEX (uq_taskmq_queues_name) WHERE {_NAMED_QUEUES} ORDER BY name FOR UPDATE
 """
 """All transactions lock queues in the order of this index."""
+# The columns of QueueRow. '[]' stands in for the handlers, which HANDLERS reads.
 QUEUES = f"""
 SELECT queue_id, name, aging_us, weight, served, v, j, utag, ulive, flows, paused, max_running,
   CAST(CASE WHEN max_running IS NULL THEN 0 ELSE {count_expression(COUNT_RUNNING, tables=COUNTS)} END AS SIGNED),
@@ -81,6 +85,7 @@ UNCOMMITTED = "SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED"
 ADD_DELTAS = """
 INSERT INTO taskmq_count_deltas(handler_id, kind, priority, n, slot) VALUES {} ON DUPLICATE KEY UPDATE n=n+VALUES(n)
 """
+# Slots from 16 on belong to callers' transactions (``LONG_SLOTS`` in networked/session.py).
 DELTAS = """
 SELECT handler_id, kind, priority, slot, n FROM taskmq_count_deltas WHERE slot>=16 LIMIT %s FOR UPDATE SKIP LOCKED
 """
@@ -131,6 +136,7 @@ ORDER BY s1, s2, seq LIMIT %s OFFSET %s)
 NEW_SEQS = "INSERT INTO taskmq_seqs() VALUES {}"
 SEQ_STEP = "SELECT @@auto_increment_increment"
 OLD_SEQS = "DELETE s FROM {} STRAIGHT_JOIN taskmq_seqs s FORCE INDEX (PRIMARY) ON s.seq=r.seq"
+# Partitions that are created without a task get ids above 2**61, which no ``seq`` reaches.
 SPARE_FLOW_ID = "SELECT greatest(coalesce((SELECT max(flow_id) FROM taskmq_flows), 0), 1<<61) + 1"
 NEW_NAMES = NewTask.__struct_fields__
 INSERT_TASKS = f"INSERT INTO taskmq_tasks({_columns(*NEW_NAMES)}) VALUES {{}}"

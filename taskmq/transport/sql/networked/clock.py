@@ -39,6 +39,8 @@ class ServerClock:
                 if after - before <= FAST_ROUND_TRIP:
                     break
                 reading, before, after = min((reading, before, after), self._query(), key=_length)
+            # Assume that the server read its clock halfway through the query. Dividing by 2000 gives that midpoint in
+            # microseconds.
             self._offset = reading - (before + after) // 2000
             self._time_result = time.monotonic()
         return time.monotonic_ns() // 1000 + self._offset
@@ -55,7 +57,7 @@ class DeferredResult(Protocol):
 
 
 class ServerTime:
-    """The time of one transaction. In tests, ``held`` replaces the server's time."""
+    """The time of one transaction. In tests, ``fixed_time`` replaces the server's time."""
 
     clock_text: ClassVar[str]
     """The query for the server's time."""

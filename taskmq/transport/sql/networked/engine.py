@@ -62,10 +62,10 @@ class Transaction(Session, Protocol):
 class ServerEngine(ABC, Generic[C]):
     """A database with a connection pool for reads and writes, and one connection for lease renewals.
 
-    * ``where``: the server's description, for messages.
+    * ``server_name``: the server's description, for messages.
     * ``size``: the number of connections for reads and writes. At least two are allowed.
     * ``pool_timeout``: seconds to wait for a connection.
-    * ``answer``: the read timeout in seconds (timeouts.py).
+    * ``read_timeout``: the read timeout in seconds (timeouts.py).
     * ``clock``: replaces the server's clock in tests.
     """
 
@@ -367,7 +367,7 @@ class ServerEngine(ABC, Generic[C]):
         return self._on_reader(read)
 
     def _poll_statement(self, *, without: bool) -> str:
-        """Return a query for FOUND if the queues have something to claim, and otherwise for their next due time."""
+        """Return a query for HAS_WORK if the queues have something to claim, and otherwise for their next due time."""
         has_work = self.dialect.text(claimable(self.dialect.counts, without=without))
         return f"SELECT CASE WHEN ({has_work}) IS NOT NULL THEN {HAS_WORK} ELSE ({self.next_due}) END"
 

@@ -5,6 +5,9 @@ threads, and could starve them.
 
 Connections are scarce on a database server. The pool therefore closes those that it has not needed lately, and a caller
 that finds the others busy only now and then waits a moment instead of opening one more.
+
+A *turn* is the right to use one of the pool's ``size`` connections. A pool made by ``part`` takes a turn from itself
+and from its parent.
 """
 
 from __future__ import annotations

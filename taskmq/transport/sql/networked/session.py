@@ -1,4 +1,8 @@
-"""The part of ``Session`` that PostgreSQL and MySQL implement in the same way."""
+"""The part of ``Session`` that PostgreSQL and MySQL implement in the same way.
+
+A count that changes without its queue's lock gets a *delta* in ``taskmq_count_deltas``. Each count has several such
+rows, numbered by *slot*, so that concurrent transactions rarely update the same one.
+"""
 
 from __future__ import annotations
 

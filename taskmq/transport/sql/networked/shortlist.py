@@ -9,6 +9,11 @@ The state kept from the previous claim is only a guess, which each ranking verif
 changes the order, so writers of any taskmq version need not report anything. All queues are examined
 (statements/queue_ranking.py) if verification fails, if ``taskmq migrate up`` has not created the indexes, and whenever
 the subscription is refreshed: every five seconds, and when one of its queues gets a new handler.
+
+A queue's *service* is its number of claimed tasks divided by its weight, and *top* is the leader's service. The lowest
+service goes first, but counts as at least ``top - CATCH_UP``, the *floor*. The *front* is the first queue rows in
+shortlist order. ``marks`` has a character for each queue id, which says whether the queue is subscribed and assumed to
+have tasks at the level (statements/shortlist.py).
 """
 
 from __future__ import annotations
@@ -60,7 +65,7 @@ EXTRA_ROWS = 2
 
 
 class Rank(NamedTuple):
-    """A queue's row. ``sure`` means that it has no limit and no rate."""
+    """A queue's row. ``number`` is its id, and ``accepts_all_tasks`` means that it has no limit and no rate."""
 
     service: float
     name: str
@@ -79,7 +84,13 @@ class _Band(NamedTuple):
 
 @dataclass(frozen=True)
 class Guess:
-    """The current priority level, its ``top`` service, the queue that has it, and the expected useless rows."""
+    """The state that one ranking leaves for the next.
+
+    * ``band``: the current priority level.
+    * ``top``: the highest service in that level. ``leader`` has the id of the queue with that service, if it is known.
+    * ``spare``: how many extra rows to read, for queues that turn out to be empty or to have limits.
+    * ``has_held``: whether a shortlist has succeeded since the first guess.
+    """
 
     band: _Band
     top: float
@@ -146,6 +157,7 @@ class ShortlistRanker(QueueRanker, ABC):
         self, query: Query, subscription: SubscriptionIds, guess: Guess, maximum: int, now: int
     ) -> QueueRanking | None:
         """Return the ranking of the relevant queues, or None if all queues must be examined."""
+        # The values of ``s1`` for the priorities above the level: ``s1`` is 9 minus the priority.
         above = range(MAX_PRIORITY - guess.band.priority)
         changes = self._query(query, self._statements.changes, **subscription.bounds, now=now, heads=above)
         due = {queue: count for kind, queue, count, _ in changes if kind == "due"}
@@ -175,6 +187,7 @@ class ShortlistRanker(QueueRanker, ABC):
             if len(seen) > maximum + PAGE:
                 break
             if sum(count for _, _, count in rows) == PAGE:
+                # The page is full. Continue after this queue with the same head, and then with the later heads.
                 head, queue, _ = rows[-1]
                 if head + 1 in heads:
                     pages.append((range(head + 1, heads.stop), subscription.bounds))
@@ -189,11 +202,13 @@ class ShortlistRanker(QueueRanker, ABC):
             return band
         statement = self._statements.arrivals if band.priority else self._statements.any_arrivals
         rows = self._query(query, statement, **subscription.bounds, **band.given, head=MAX_PRIORITY - band.priority)
+        # A negative number is the ready list of a handler, and a positive one is a queue with partitions.
         return self._regroup(
             subscription, band, band.assumed_empty - {subscription.handlers[-n] if n < 0 else n for (n,) in rows}
         )
 
     def _regroup(self, subscription: SubscriptionIds, band: _Band, assumed_empty: frozenset[int]) -> _Band:
+        """Return the level with another set of queues assumed to be empty, and with matching marks and parameters."""
         if assumed_empty == band.assumed_empty:
             return band
         marks, first = bytearray(band.marks, "ascii"), subscription.bounds["queue_id_above"] + 1

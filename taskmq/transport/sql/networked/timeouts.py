@@ -56,6 +56,7 @@ class FailoverDetector:
 
     def should_abandon(self, since: float) -> bool:
         """Return whether to abandon a connection that has waited ``since`` then. Called every ``PROBE_INTERVAL``."""
+        # The address was silent during this wait and has replied since. Give the old connection a moment to respond.
         if since <= self._silent < self._last_reply:
             return monotonic() - self._last_reply >= PROBE_INTERVAL / 2
         if monotonic() - self._last_reply >= PROBE_INTERVAL and self._asking.acquire(

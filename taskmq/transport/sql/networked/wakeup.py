@@ -97,7 +97,7 @@ class Waiters:
     ) -> bool:
         """Call ``poll`` immediately, on each notification, at the due time that it returned, and every ``pause``.
 
-        ``poll`` returns FOUND, the next due time, or NEVER. Returns False on timeout or after ``wake``.
+        ``poll`` returns HAS_WORK, the next due time, or NEVER. Returns False on timeout or after ``wake``.
         ``trusting`` means that notifications are reliable enough for the last claim to replace polls.
         """
         claim, self._last_claim = self._last_claim, None
@@ -110,6 +110,7 @@ class Waiters:
             was_first, is_first = is_first, False
             if claim is None:
                 return poll()
+            # A changed stamp means that these queues were signalled after the claim began.
             if self.stamp(queues) != claim.stamp:
                 return HAS_WORK if claim.won and self._wakes == wakes else poll()
             is_recent = was_first and time.monotonic() < claim.ended + CLAIM_VALIDITY

@@ -114,6 +114,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
         connection.exchanger = Exchanger(connection, self.settings.prepared)
         connection.exchanger.limit = self.settings.read_timeout
         host, port, address = connection.info.host, connection.info.port, connection.info.hostaddr
+        # ``several`` means that the URL lists several hosts, so an unresponsive one can be left for another.
         if self.settings.several and address:
             connection.exchanger.should_abandon = lambda _: self._is_unresponsive((host, port), (address, port))
         elif address:  # probe by name, which may resolve elsewhere after a failover

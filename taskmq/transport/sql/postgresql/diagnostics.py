@@ -20,7 +20,9 @@ OLD_TRANSACTION = 300
 COSTLY_TRANSACTION, COSTLY_DEAD_ROWS = 5, 10_000
 """A transaction is reported after this many seconds if the tasks have this many dead rows. Each task leaves two."""
 MAX_CLEANUP_DELAY = 10
+"""Seconds after which a due task that has not been promoted is reported."""
 
+# The oldest transaction that holds back vacuum, if it is old or costly as defined above.
 OLDEST = f"""
 SELECT pid, coalesce(usename, ''), coalesce(application_name, ''), state, extract(epoch FROM now()-xact_start)::bigint
 FROM pg_stat_activity WHERE coalesce(backend_xmin, backend_xid) IS NOT NULL AND pid<>pg_backend_pid()
@@ -49,6 +51,7 @@ WHERE EXISTS (SELECT 1 FROM taskmq_workers
 """
 
 
+# The privileges that this user lacks on taskmq's tables, and on its sequences.
 RIGHTS = """
 SELECT kind, string_agg(DISTINCT lacks, ', '), max(schema), current_user::text FROM (
   SELECT n.nspname AS schema, c.oid, lacks, CASE c.relkind WHEN 'S' THEN 'SEQUENCES' ELSE 'TABLES' END AS kind

@@ -1,4 +1,7 @@
-"""Convert PostgreSQL errors to taskmq errors that suggest a fix."""
+"""Convert PostgreSQL errors to taskmq errors that suggest a fix.
+
+The five-character codes are SQLSTATE values, which the appendix "PostgreSQL Error Codes" of its manual lists.
+"""
 
 from __future__ import annotations
 
@@ -36,17 +39,19 @@ _POOLER = "08P01"
 """A protocol violation, which is also the SQLSTATE of all of PgBouncer's own errors."""
 _POOLER_OUTAGES = ("server login has been failing", "server conn crashed", "cannot connect", "server connection closed")
 _FULL = frozenset({"53100", "53400", "54000"})
+"""The disk is full, or a configuration limit or program limit is exceeded."""
 _CANNOT_GROW = "could not extend file"
 """The message for a file size limit or an operating system quota, which have no dedicated SQLSTATE."""
 _BAD_CONTENT = ("22", "23514")
 """The class of data exceptions, and the violation of a check constraint."""
 _ENCODING = frozenset({"22021", "22P05"})
 _WAITED = frozenset({_LOCKED, "57014"})
+"""A lock timeout, or a statement that was cancelled or timed out."""
 
 
 def is_retryable(error: psycopg.Error) -> bool:
     """Return whether the transaction was aborted by a conflict and can be retried."""
-    if error.sqlstate == "23505":
+    if error.sqlstate == "23505":  # unique violation
         return error.diag.constraint_name in RETRYABLE_CONSTRAINTS
     return error.sqlstate in CONFLICTS or error.sqlstate == _LOCKED
 
@@ -83,7 +88,7 @@ def translate_for_caller(error: psycopg.Error) -> TaskMQError:
         return TransportUnavailable(
             f"your transaction conflicted with another one ({detail}): roll it back, and run that transaction again"
         )
-    if error.sqlstate == "23505":
+    if error.sqlstate == "23505":  # unique violation
         return InvalidArgument("a message is already enqueued in your transaction: create a new one for each task")
     return translate(error)
 
@@ -94,7 +99,7 @@ def translate(error: psycopg.Error) -> TaskMQError:
     detail = _server_message(error)
     if state == "42501":
         return TransportError(f"the database user may not do this: {detail}; taskmq doctor says what to grant")
-    if state == "42P01":  # a schema is invisible to users without USAGE
+    if state == "42P01":  # undefined table; a schema is invisible to users without USAGE
         return RecoverableConfigError(
             f"the database has no taskmq schema ({detail}): run taskmq migrate up, "
             "or if that was done, GRANT USAGE ON SCHEMA to this user"
@@ -104,7 +109,7 @@ def translate(error: psycopg.Error) -> TaskMQError:
             f"the search_path names no schema that this user may use ({detail}): "
             "CREATE SCHEMA, or GRANT USAGE, CREATE ON SCHEMA to this user"
         )
-    if state == "42703":
+    if state == "42703":  # undefined column
         return RecoverableConfigError(
             f"the database has another taskmq version's schema ({detail}): run taskmq migrate up"
         )

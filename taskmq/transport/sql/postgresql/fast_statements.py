@@ -1,4 +1,9 @@
-"""PostgreSQL's fast-path statements. The server itself checks the conditions in operations/fast_path.py."""
+"""PostgreSQL's fast-path statements. The server itself checks the conditions in operations/fast_path.py.
+
+A *plain* task has no partition or limit, and a plain queue has no partitions, limits or rate. In the statements, ``r``
+is the given rows, ``g`` is the stored task of each, and ``r.place`` is its ``ctid`` (``given_tasks`` in statements.py).
+``state+0`` and ``id||''`` keep the planner from using the indexes on these columns instead of the primary key.
+"""
 
 from __future__ import annotations
 
@@ -39,6 +44,8 @@ from taskmq.transport.sql.rows import ClaimedTask, LeaseRequest, PlainClaim, Pla
 from taskmq.transport.sql.statements.fragments import EXPIRY, LEASE, TASK, count_expression, first
 
 _RUNS = f"state+0={RUNNING}"
+# The task is plain, is running in the given epoch and is in one of the named queues, and its success frees no
+# idempotency key.
 _LEASE_HOLDS = (
     f" AND g.id||''=r.id AND g.epoch=r.epoch AND g.{_RUNS} AND g.code IS NULL AND g.limit_key IS NULL"
     f" AND (g.idem_key IS NULL OR g.key_mode={KEY_WITH_TTL}"
@@ -73,6 +80,7 @@ SUCCEED_PLAIN = _succeed()
 _COUNTS = f"json_to_recordset(%(counts)s::json) AS w({record_columns(StageCount)})"
 _STAGE = "s.namespace=%(namespace)s AND s.workflow=w.workflow AND s.first=w.first"
 LOCK_STAGES = f"SELECT 1 FROM taskmq_stages s JOIN {_COUNTS} ON {_STAGE} ORDER BY s.workflow, s.first FOR UPDATE OF s"
+# The first 26 characters of a step's id are the id of its workflow.
 SUCCEED_STEPS = _succeed(
     f" AND NOT EXISTS (SELECT 1 FROM {_COUNTS} LEFT JOIN taskmq_stages s ON {_STAGE}"
     " WHERE coalesce(s.waits, 0)<=w.each*w.steps)",
@@ -182,7 +190,7 @@ class PlainStatements:
         self, rows: Sequence[PlainSuccess], queues: Collection[str], keep: int, counts: Sequence[StageCount] = ()
     ) -> Promise[set[int]]:
         if not rows:
-            return set
+            return set  # a promise of an empty set
         parameters = {
             "rows": msgspec.json.encode(rows).decode(),
             "namespace": self.namespace,
@@ -210,6 +218,8 @@ class PlainStatements:
         sent = self._defer(CLAIM_PLAIN, parameters)
 
         def read_result() -> PlainClaim | None:
+            # Each row has five columns of the queue, the position in the claim, and a task. If no task was claimed,
+            # there is one row whose position is NULL.
             rows = sent.rows
             if not rows:
                 return None

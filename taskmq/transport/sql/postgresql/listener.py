@@ -7,6 +7,10 @@ combines the other notifications into one at the end of that interval.
 
 Correctness does not depend on notifications. A waiter polls once a second anyway, and every 50 ms while its process
 cannot listen.
+
+A payload is the sender's token, a space and the comma-separated queue names. No names means any queue. A listener
+ignores its own token. ``Notifier.notice`` returns a notification to send with a COMMIT, and ``Notifier.notify`` sends
+one separately.
 """
 
 from __future__ import annotations
@@ -145,8 +149,11 @@ class Notifier:
         self._name = name
         self._token = "-" if listener is None else listener.token
         self._mutex = threading.Lock()
+        # The monotonic times of the last separate notification, the oldest pending queue, the last notice for queues,
+        # the last write, and the last notice for finished tasks.
         self._last = self._pending_since = self._last_notice = self._last_write = self._last_finished = float("-inf")
         self._pending_queues: set[str] | None = set()
+        """The queues that are not announced yet, or None for all queues."""
         self._timer: threading.Timer | None = None
 
     def notify(self, queues: Sequence[str] | None) -> None:

@@ -18,6 +18,7 @@ from taskmq.transport.sql.schema.migrations import LOCK, TRIES, Fill, MakePlan, 
 from taskmq.transport.sql.schema.plan import store_plan
 
 PASSES, PAUSE = 2400, 0.05
+"""How often a backfill returns to a page with locked rows, and the seconds between attempts to get a lock."""
 _LEFT_OPEN = "a long transaction is open (taskmq doctor names it); try again, completed steps are kept"
 _ONE_AT_A_TIME = "SELECT pg_try_advisory_lock(hashtextextended('taskmq migrate', 0))"
 

@@ -4,6 +4,10 @@ PostgreSQL initializes every node and expression of a plan on each execution, wh
 the insert itself. The statement is therefore built for the shape of its batch. A column is an array if it has a value
 for each task, a scalar if all tasks share the value, and a constant if no task uses it. The planner then removes the
 unused parts. Each shape is prepared once on a connection.
+
+A *plain* task has no partition or limit. The shape has five parts: whether there are ``several`` tasks, whether their
+options differ (``mixed``), whether any has an idempotency key (``keyed``) or an ``optional`` column, and the ``turn``.
+That is extra SQL for a single task that changes the queue's serving order (turn_statements.py).
 """
 
 from __future__ import annotations
@@ -102,6 +106,7 @@ def _statement(
     task_columns = _TASK + _KEY * keyed
     names = task_columns + _REQUIRED + _OPTIONAL * optional
     arrays = names if mixed else task_columns if several else ()
+    # The SQL expression for each column: a parameter, NULL if it is unused, or an element of an unnested array.
     value = {name: f"%({name})s::{kind}" if name in names else f"NULL::{kind}" for name, kind in _TYPES.items()}
     value |= {name: f"task_{name}" for name in arrays}
     unnested = ", ".join(f"unnest(%({name})s::{_TYPES[name]}[]) AS task_{name}" for name in arrays)
@@ -110,12 +115,15 @@ def _statement(
     ids = "ANY(%(id)s)" if several else value["id"]
 
     def time(name: str) -> str:
+        """Return the SQL that converts a value encoded by ``_time`` to an absolute time."""
         return f"CASE WHEN {value[name]}<=0 THEN now-{value[name]} ELSE {value[name]} END"
 
     ready = f"coalesce({time('run_after')}<=now, true)"
     key_taken = exists(f"""(SELECT {per_task}) r CROSS JOIN LATERAL (SELECT FROM taskmq_keys k
       WHERE k.queue_id=t.queue_id AND k.idem_key={value["idem_key"]} LIMIT 1) k""")
     sort_key = queue_state = ""
+    # The queue has no partitions, or its unpartitioned tasks are already in the serving order. A partitioned task
+    # qualifies only if it is delayed.
     queue_fits = "(flows=0 OR ulive=1)"
     task_fits = f"({value['code']} IS NULL OR NOT {ready})"
     if turn:

@@ -3,6 +3,10 @@
 The first round trip takes the lock and reads ready lists, partitions, due tasks and the operation's own rows. If any of
 these tasks has a limit, a second one locks and reads the limits. The results go to a ``ReadAhead``. The predictions
 affect only speed: the session reads any row that is missing when it is needed.
+
+``PgSession.lock_queues`` calls ``ask_with_lock`` and ``fill`` for the first round trip, and ``limit_keys``,
+``ask_for_parked`` and ``fill_parked`` for the second. The queries are in prefetch_statements.py, which explains their
+parameters. rows.py defines the terms *lane*, *run*, *parked* and *turn*.
 """
 
 from __future__ import annotations
@@ -54,6 +58,7 @@ class QueueHints:
             timers = [at for at in (row.due_at, row.unblock_at) if at is not None]
             timer_at = clock + max(0, min(timers) - now) / 1e6 - TIMER_HORIZON if timers else float("inf")
             previous = self.timers_at.get(row.name, timer_at)
+            # Keep prefetching for a while after a timer, even if the next one is far away.
             recent = clock - 2 * TIMER_HORIZON < previous < clock < timer_at
             self.timers_at[row.name] = previous if recent else timer_at
 
@@ -63,7 +68,7 @@ class QueueHints:
 
 
 class Prefetch:
-    """The reads of one ``lock_queues`` call. ``later`` defers a statement, and ``common`` has its parameters."""
+    """The reads of one ``lock_queues`` call. ``defer`` defers a statement, and ``common`` has its parameters."""
 
     def __init__(
         self, defer: Callable[[str, Parameters], Sent], common: Mapping[str, Any], expected: Expected, hints: QueueHints
@@ -71,6 +76,7 @@ class Prefetch:
         self._defer, self._expected, self._hints = defer, expected, hints
         self._sent: dict[str, Sent] = {}
         names, self._read_ahead = common["names"], common["look"]
+        # 0, LIMITED or RATED (constants.py). A queue that has not been seen yet is assumed to have limits.
         self._limited = max((hints.limited.get(name, 1) for name in names), default=0)
         deliveries = (item.delivery for item in expected.settlements if item.delivery.partition is not None)
         self._partitioned = [*{(delivery.queue, delivery.partition): delivery for delivery in deliveries}.values()]
@@ -141,6 +147,7 @@ class Prefetch:
 
     def fill(self, cache: ReadAhead, queues: Sequence[QueueRow], settled: Sequence[Row]) -> None:
         """Store the results of the first round trip. Rows of a queue that was created meanwhile are ignored."""
+        # ``settled`` has the columns of TaskRow, in which 0 is ``seq`` and 3 is ``state``.
         cache.running = {row[0]: TaskRow(*row) for row in settled if row[3] == RUNNING}
         cache.limits = {seq: (task.limit_key, task.limit_n) for seq, task in cache.running.items() if task.limit_key}
         cache.attempt_logs = {row[0]: row[1] for row in self.rows(statements.ATTEMPT_LOGS) or ()}
@@ -182,6 +189,7 @@ class Prefetch:
         stored = cache.limits.values() if self._read_ahead else filter(None, map(cache.limits.get, changing))
         limits = [part(*limit) for limit in set(stored)]
         limits += [message.limit for message in self._expected.messages if message.limit is not None]
+        # Both OWING and OPENING have the limit key in column 2. A negative ``n`` in column 3 means a rate or a budget.
         owing = self.rows(queries.OWING) or ()
         rated = {limit.key for limit in limits if limit._has_timers} | {row[2] for row in owing if row[3] < 0}
         rated.update(row[2] for row in self.rows(queries.OPENING) or ())

@@ -2,6 +2,10 @@
 
 A *partition with keys* is the queue's id, a depth, that many first keys of the partition's ready list as JSON, and the
 partition's row. Each key is followed by its task's limit.
+
+The parameters come from ``Prefetch``. ``look`` is the claim's limit, ``runs`` is 1 if the claim may take several tasks
+of an ordered partition, and ``limited`` is 1 if the queues may have limits. ``depth``, ``keys``, ``partitions``,
+``batch`` and ``lists`` limit the numbers of rows. schema/tables.py explains the short column names.
 """
 
 from __future__ import annotations
@@ -27,6 +31,10 @@ def _with_keys(queue_id: str, depth: str) -> str:
 
 
 def _depth(ordered: str, parallel: str) -> str:
+    """Return SQL for a partition's depth.
+
+    The depth is ``ordered`` if the partition is ordered (its code starts with "!") and the claim takes no runs.
+    """
     return f"CASE WHEN left(f.code, 1)='!' AND %(runs)s=0 THEN {ordered} ELSE {parallel} END"
 
 
@@ -96,11 +104,13 @@ WHERE NOT EXISTS (SELECT FROM taskmq_tasks WHERE id = ANY(%(ids)s))
 
 # ── limits ──
 
+# The parked lists from which a task may return because a slot has been freed.
 OWING = f"""
 SELECT q.queue_id, h.handler_id, p.* FROM taskmq_queues q {DIALECT.text(JOIN_HANDLERS)} CROSS JOIN LATERAL (
   SELECT limit_key, n, owed FROM taskmq_parked WHERE handler_id=h.handler_id AND owed>0 OFFSET 0) p
 WHERE {_NAMED_QUEUES} AND q.limited>0
 """
+# The parked lists whose next rate token is available.
 OPENING = f"""
 SELECT q.queue_id, h.handler_id, r.* FROM taskmq_queues q {DIALECT.text(JOIN_HANDLERS)} CROSS JOIN LATERAL (
   SELECT limit_key, terms FROM taskmq_rates WHERE handler_id=h.handler_id AND opens_at<={FAST_PATH_NOW}
@@ -113,6 +123,7 @@ _LISTS = """unnest(%(handlers)s::bigint[], %(keys)s::text[], %(ns)s::bigint[], %
 _OF_LIST = f"handler_id=r.handler AND limit_key=r.key AND limit_n=r.n AND state={PARKED}"
 _TURNS = f"SELECT s1, s2, rtag, seq, lane FROM taskmq_tasks WHERE {_OF_LIST} ORDER BY s1, s2, rtag, seq LIMIT r.number"
 PARKED_TURNS = f"SELECT r.position-1, w.* FROM {_LISTS} CROSS JOIN LATERAL ({_TURNS}) w"
+# For each partition among a list's first turns, as many of its first tasks as it has turns, and the partition itself.
 PARKED_TASKS = f"""
 SELECT r.position-1, t.*, {_with_keys("f.queue_id", _JOINING)} FROM {_LISTS}
 CROSS JOIN LATERAL (SELECT lane, count(*) AS turns FROM ({_TURNS}) w GROUP BY lane) l

@@ -1,4 +1,8 @@
-"""A cache of the rows that prefetch.py has read, which follows the writes of its transaction."""
+"""A cache of the rows that prefetch.py has read, which follows the writes of its transaction.
+
+``PgSession`` looks here before it queries, and reports each write, so that the cache is updated or cleared. A *lane* is
+the id of a ready list, and a *prefix* is the first sort keys of that list. A key is (s1, s2, seq, handler_id).
+"""
 
 from __future__ import annotations
 
@@ -71,6 +75,7 @@ class ReadAhead:
         (queue_id, depth, keys), partition = row[:3], row[3:]
         if partition[0] is None:
             return None
+        # A partition's row begins with its id and its code.
         self.by_id[partition[0]] = self.by_code[queue_id, partition[1]] = partition
         if depth:
             self.add_keys(partition[0], _KEYS.decode(keys) if keys else (), depth)
@@ -87,6 +92,7 @@ class ReadAhead:
             return
         if key is None:
             del self.prefixes[lane]
+        # A key after the end of an incomplete prefix is left out, because unread tasks may precede it.
         elif prefix.complete or (prefix.keys and key < prefix.keys[-1]):
             insort(prefix.keys, key)
 
@@ -98,6 +104,7 @@ class ReadAhead:
             if (task := self.running.pop(update.seq, None)) is None:
                 self.clear()
                 return
+            # In an aging queue, the first part of the sort key moves with ``available_at``.
             s1 = task.s1 + (update.available_at - task.available_at if is_aging(task.s1) else 0)
             self.enter(task.seq, task.lane, update.state, (s1, task.s2, task.seq, task.handler_id))
 

@@ -15,6 +15,8 @@ from taskmq.transport.reconnect import RecoverableConfigError
 
 log = logging.getLogger("taskmq")
 
+# Selects each sequence whose last value is below the highest value in use. A partition's id comes from ``taskmq_seq``
+# if it is below 2**61, and from ``taskmq_flow_seq`` otherwise.
 BEHIND = """
 SELECT name::text, highest FROM (VALUES
   ('taskmq_seq'::regclass, greatest(

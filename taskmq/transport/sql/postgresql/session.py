@@ -21,6 +21,9 @@ advisory lock on the queue's name, which conflicts only with ``delete_queue``. O
 the commit, the unpartitioned tasks may run out or the first partition may be created. The task is then in a ready list
 that is not in the serving order, and the next claim detects this and adds it (operations/reserve.py). For enqueueing in
 the caller's transaction, see operations/publish_in_transaction.py.
+
+*Cache.* Most reading methods first look in ``_ahead``, which has the prefetched rows (read_ahead.py), and query only if
+a row is missing. Writing methods update or clear that cache. ../session.py documents the methods.
 """
 
 from __future__ import annotations
@@ -148,6 +151,7 @@ class PgSession(PlainStatements, NetworkedSession):
         try:
             self.send()
         except psycopg.Error as error:
+            # A statement gets its ``count`` only when it has succeeded.
             if not hasattr(commit, "count"):  # otherwise only the notification has failed, and waiters also poll
                 self.committing = not (isinstance(error, NotSent) or any(sent.failed for sent in before))
                 raise
@@ -183,6 +187,7 @@ class PgSession(PlainStatements, NetworkedSession):
             return []
         parameters = {"namespace": self.namespace, "names": sorted_names, "look": read_ahead, "now": self.fixed_time}
         locked, rows = self._lock(parameters, seqs)
+        # Lock again if a queue must be created, or if one was created after the lock statement.
         if locked < (len(sorted_names) if new else len(rows)):
             if new:
                 self._defer(statements.NEW_QUEUES, parameters)

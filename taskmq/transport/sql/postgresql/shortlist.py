@@ -41,10 +41,12 @@ WHERE indisvalid AND indexrelid IN ({", ".join(f"to_regclass('{name}')" for name
 )
 """Leases are few and have no cross-queue index, so a plain task of priority 0 is in none of these indexes."""
 
+# The subscribed queues that meet a condition. ``:marks`` has one byte for each queue id in the subscription's range.
 _ROWS = f"""SELECT {QUEUE}, paused FROM taskmq_queues WHERE {BETWEEN}
   AND CASE WHEN {{}} THEN get_byte((SELECT :marks::bytea), (queue_id-:queue_id_above-1)::int)<>{ord(NOT_SUBSCRIBED)} END
 UNION ALL SELECT 0, pg_postmaster_start_time()::text, txid_snapshot_xmin(txid_current_snapshot()), NULL, NULL"""
 ALL_ROWS = _ROWS.format("true")
+# ``xmin`` is a 32-bit transaction id that wraps around, so the 64-bit horizon is reduced and the ages are compared.
 CHANGED_ROWS = _ROWS.format("age(xmin)<=(SELECT age(mod(:horizon, 4294967296)::text::xid))")
 """Both queries return an extra row with the ``server`` and ``horizon`` for a ``_Mirror``."""
 
@@ -112,6 +114,7 @@ class PgRanker(ShortlistRanker):
             rows = self._query(query, ALL_ROWS, **subscription.bounds, marks=marks)
         else:
             rows = self._query(query, CHANGED_ROWS, **subscription.bounds, marks=marks, horizon=mirror.horizon)
+        # The extra row is the one whose ``paused`` column is NULL.
         server, horizon = next(row[1:3] for row in rows if row[4] is None)
         if mirror is not None and mirror.server != server:  # after a failover, the latest transactions may be missing
             return self._refresh(query, subscription, marks, None)

@@ -15,6 +15,8 @@ The statements are written to prevent these bad plans:
 
 A row that another transaction updates gets a new ``ctid`` and is silently skipped. Every row joined by ``ctid`` must
 therefore be locked by an earlier statement or protected by its queue's lock.
+
+schema/tables.py explains the short column names, and ../session.py documents the method that runs each statement.
 """
 
 from __future__ import annotations
@@ -95,6 +97,7 @@ _NAMED_QUEUES = "namespace=%(namespace)s AND name = ANY(%(names)s)"
 _IN_ORDER = "ORDER BY queue_id+0"
 """Without the +0, the planner would scan the whole primary key index to avoid sorting a few queues."""
 LOCK = f"SELECT queue_id FROM taskmq_queues WHERE {_NAMED_QUEUES} {_IN_ORDER} FOR UPDATE"
+# The columns of QueueRow.
 QUEUES = f"""
 SELECT queue_id, name, aging_us, weight, served, v, j, utag, ulive, flows, paused, max_running,
   CASE WHEN max_running IS NULL THEN 0 ELSE {count_expression(COUNT_RUNNING, tables=COUNTS)}::bigint END, max_queued,
@@ -129,6 +132,7 @@ INSERT INTO taskmq_count_deltas AS c(handler_id, kind, priority, n, slot)
 SELECT handler_id, kind, priority, n, %s FROM {_COUNTED}
 ON CONFLICT (handler_id, kind, priority, slot) DO UPDATE SET n=c.n+excluded.n
 """
+# Slots from 16 on belong to callers' transactions (``LONG_SLOTS`` in networked/session.py).
 FOLD_DELTAS = """
 WITH gone AS (DELETE FROM taskmq_count_deltas WHERE ctid = ANY(ARRAY(
     SELECT ctid FROM taskmq_count_deltas WHERE slot>=16 LIMIT %s FOR UPDATE SKIP LOCKED)) RETURNING *)
@@ -136,6 +140,7 @@ INSERT INTO taskmq_count_deltas AS c(handler_id, kind, priority, n, slot)
 SELECT handler_id, kind, priority, sum(n), %s FROM gone GROUP BY 1, 2, 3 ORDER BY 1, 2, 3
 ON CONFLICT (handler_id, kind, priority, slot) DO UPDATE SET n=c.n+excluded.n
 """
+# A guard is an advisory lock on a queue's name. Enqueues without the queue lock share it, and deletion takes it alone.
 GUARD_SHARED = "SELECT pg_advisory_xact_lock_shared(hashtextextended(n, 0)) FROM unnest(%s::text[]) n"
 GUARD_ONE_SHARED = "SELECT pg_advisory_xact_lock_shared(hashtextextended(%s, 0))"
 GUARD = "SELECT pg_advisory_xact_lock(hashtextextended(n, 0)) FROM unnest(%s::text[]) n"
@@ -218,6 +223,7 @@ RUN_MATES = f"""
 SELECT {TASK_ROW} FROM taskmq_tasks t WHERE run_lane IS NOT NULL AND run_lane = ANY(%s::bigint[])
 ORDER BY run_lane, s1, s2, seq FOR UPDATE OF t
 """
+# The subquery finds the end of the last lease within the limit, so that leases with the same end stay together.
 ENDED_LEASES = f"""
 SELECT {TASK_ROW} FROM taskmq_tasks t WHERE queue_id=%(queue)s AND state={RUNNING} AND due_at<=coalesce(
   (SELECT due_at FROM taskmq_tasks WHERE queue_id=%(queue)s AND state={RUNNING} AND due_at<=%(now)s
@@ -337,11 +343,12 @@ INSERT INTO taskmq_keys(queue_id, idem_key, task_id, digest, expires_at)
 SELECT * FROM unnest(%s::bigint[], %s::text[], %s::text[], %s::text[], %s::bigint[])
 """
 ADD_KEYS = f"{WRITE_KEYS}ON CONFLICT DO NOTHING"
+# A transaction that completes a task holds a shared advisory lock, which others detect by failing to take it.
+LOCK_COMPLETION = "SELECT pg_advisory_xact_lock_shared(:key::bigint)"
+IS_COMPLETION_LOCKED = "SELECT 1 WHERE NOT pg_try_advisory_xact_lock(:key::bigint)"
 # Delete by ctid only. Without statistics, a self-join scans all keys for each key, and a second condition makes each
 # batch scan all expired keys. The rows are therefore locked instead of rechecked, and a key that is being taken again
 # is skipped.
-LOCK_COMPLETION = "SELECT pg_advisory_xact_lock_shared(:key::bigint)"
-IS_COMPLETION_LOCKED = "SELECT 1 WHERE NOT pg_try_advisory_xact_lock(:key::bigint)"
 DELETE_KEYS = """
 DELETE FROM taskmq_keys WHERE ctid = ANY(ARRAY(SELECT ctid FROM taskmq_keys
   WHERE expires_at IS NOT NULL AND expires_at<=:now ORDER BY expires_at LIMIT :limit FOR UPDATE SKIP LOCKED))

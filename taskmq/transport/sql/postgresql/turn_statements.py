@@ -2,6 +2,13 @@
 
 They are ports of ``QueueState.partition_for``, ``enter`` and ``update_eligibility`` for one new task in a queue without
 limits. The comparison of random programs with the memory store keeps both versions in step.
+
+The fragments are CTEs that follow ``target``, the row with the task's queue and sort key (``s1``, ``s2``, ``seq``). A
+partition with a claimable task (``elig``) *joins* the serving order. In a strict queue, the join counter ``j`` then
+becomes ``max(j + 1, v)``, where ``v`` is the queue's virtual time, and the partition's ``tag`` is raised to at least
+that value (policy/partition_fairness.py). ``ulive`` and ``utag`` are the same for the unpartitioned tasks. ``h1``,
+``h2`` and ``hseq`` are the sort key of a partition's first task. A code that starts with "!" means an ordered
+partition.
 """
 
 from __future__ import annotations

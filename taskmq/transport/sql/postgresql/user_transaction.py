@@ -26,6 +26,7 @@ from taskmq.transport.sql.postgresql.session import PgSession, key_columns
 from taskmq.transport.sql.rows import CountRow, KeyRow, NewTask
 from taskmq.transport.sql.session import InsertAll, OwnTransactions
 
+# Selects the search path, the schema in which that path finds taskmq's tables, and whether the store's schema exists.
 FIND = """
 SELECT current_setting('search_path'), n.nspname, (SELECT oid FROM pg_namespace WHERE nspname=%s) IS NOT NULL
 FROM (SELECT 1) one LEFT JOIN pg_class c ON c.oid=to_regclass('taskmq_schema')
@@ -72,7 +73,7 @@ def _json_literal(value: Any) -> str:
 class CallerSession(PgSession):
     """A session that enqueues in the caller's transaction. End it with ``release`` or ``roll_back``.
 
-    ``queues`` cannot be deleted until that transaction ends. ``where`` describes the server, for messages.
+    ``queues`` cannot be deleted until that transaction ends. ``server_name`` describes the server, for messages.
     """
 
     def __init__(

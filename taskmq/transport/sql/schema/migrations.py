@@ -35,8 +35,9 @@ from taskmq.transport.sql.schema.scripts import drops
 LOCK = 1.0
 """Seconds that a schema change waits for a table lock, while other sessions queue behind it."""
 TRIES = 60
+"""How often a schema change tries to get its locks."""
 FOREIGN_TABLES = (("taskmq_messages", "taskmq_jobs"), ("messages", "jobs", "idempotency", "leases", "workers"))
-"""The tables of taskmq-py, on a database server and in a SQLite file."""
+"""The tables of taskmq-py, an unrelated task queue, on a database server and in a SQLite file."""
 PAGE = 1000
 """Rows that one backfill transaction updates. They stay locked for a few hundredths of a second."""
 COLLATIONS = {"mariadb": "utf8mb4_nopad_bin", "mysql": "utf8mb4_0900_bin"}

@@ -34,6 +34,7 @@ BIG_WAL = 256 * MIB
 SCAN_TIMEOUT = 5.0
 """Seconds allowed for each scan of all pages or all tasks. A scan that takes longer is abandoned."""
 MAX_CLEANUP_DELAY = 10_000_000
+"""Microseconds after which a due task that has not been promoted is reported."""
 
 _OCTAL = re.compile(r"\\([0-7]{3})")
 
@@ -72,14 +73,14 @@ def damage(path: str, connection: sqlite3.Connection) -> list[Finding]:
 def durability(connection: sqlite3.Connection) -> Iterator[Finding]:
     """Report settings under which commits do not wait for the disk."""
     level = connection.execute("PRAGMA synchronous").fetchone()[0]
-    if level == 1:
+    if level == 1:  # NORMAL
         yield Finding(
             check="durability",
             level="warning",
             text="synchronous=normal: a power cut may lose the last moments of what was published and settled",
             fix="remove ?synchronous=normal from the URL, unless it is intended",
         )
-    elif level == 0:
+    elif level == 0:  # OFF
         yield Finding(
             check="durability",
             level="error",

@@ -3,6 +3,11 @@
 Triggers stamp a watched queue with the next tick whenever one of its rows changes, whichever process or taskmq version
 writes. The first claim from a large set of queues creates the triggers, so other files pay nothing. This relies on a
 single writer: on a database server, a transaction with an earlier tick could commit later.
+
+A queue is *watched* once a claim has asked to track it. Its *tick* in ``taskmq_changes`` is the number of its last
+change, from a counter that all queues share. Creating or deleting a queue is always recorded, and leaves it unwatched.
+A *band* is a priority level, and a queue's *service* is its number of claimed tasks divided by its weight
+(statements/queue_ranking.py).
 """
 
 from __future__ import annotations
@@ -66,6 +71,7 @@ class _Ranking:
         self._lines: dict[str, dict[int, float]] = {}
         """Each queue's service count, for each priority level at which it has ready tasks."""
         self._bands: dict[int, list[tuple[float, str]]] = {}
+        """The sorted (service, name) of the queues at each priority level."""
         self._timer_rows: dict[str, list[RankingRow]] = {}
 
     def refresh(self, query: Query, namespace: str) -> None:

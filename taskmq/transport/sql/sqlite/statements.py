@@ -1,4 +1,9 @@
-"""SQLite's statements for enqueueing, claiming and settling. Rows are passed as JSON (see session.py)."""
+"""SQLite's statements for enqueueing, claiming and settling. Rows are passed as JSON (see session.py).
+
+``json_each`` yields each given row as ``j.value``, an array in the field order of its record in rows.py. For example,
+``'$[0]'`` is the ``seq`` of an ``Entry``, ``Renewal``, ``Success`` or ``Ending``. SQLite never reorders a CROSS JOIN,
+so the given rows drive each lookup. schema/tables.py explains the short column names.
+"""
 
 from __future__ import annotations
 
@@ -92,6 +97,7 @@ _PARTITION_WRITTEN = (
     "h1, h2, hseq, hhandler, k2, k3, tag, weight, elig, n_run, n_wait, blocked_until, blocked_seq, held_by, paused, "
     "max_running, p1, p2, pseq"
 )
+# PartitionValues has 22 fields. An update skips the first three, which identify the partition.
 INSERT_PARTITIONS = f"""
 INSERT INTO taskmq_flows(flow_id, queue_id, code, {_PARTITION_WRITTEN}) SELECT {_fields(22)} FROM json_each(?) j
 """
@@ -113,6 +119,7 @@ _HEADS_OF_LANE = _as_json(
 HEADS = f"SELECT json_group_array(json_array(f.value, json(({_HEADS_OF_LANE})))) FROM json_each(:lanes) f"
 
 NEXT_SEQ = "SELECT coalesce((SELECT seq FROM sqlite_sequence WHERE name='taskmq_tasks'), 0) + 1"
+# Partitions that are created without a task get ids above 2**61, which no ``seq`` reaches.
 SPARE_FLOW_ID = "SELECT max(coalesce((SELECT max(flow_id) FROM taskmq_flows), 0), 1<<61) + 1"
 ROWS = 20
 """Rows in one INSERT.
@@ -169,12 +176,14 @@ RUN_MATES = _as_json(
     f"SELECT {TASK_ROW} FROM taskmq_tasks t WHERE run_lane IS NOT NULL "
     "AND run_lane IN (SELECT value FROM json_each(?)) ORDER BY run_lane, s1, s2, seq",
 )
+# The subquery finds the end of the last lease within the limit, so that leases with the same end stay together.
 ENDED_LEASES = _as_json(
     _TASK_NAMES,
     f"SELECT {TASK_ROW} FROM taskmq_tasks t WHERE queue_id=:queue AND state={RUNNING} AND due_at<=coalesce("
     f"(SELECT due_at FROM taskmq_tasks WHERE queue_id=:queue AND state={RUNNING} AND due_at<=:now "
     "ORDER BY due_at LIMIT 1 OFFSET :last), :now) ORDER BY due_at, seq",
 )
+# SQLite takes ``seq`` from the row that has the smallest ``position``.
 FIRST_RUNNING = f"""
 SELECT seq, min(position) FROM taskmq_tasks
 WHERE queue_id=? AND state={RUNNING} AND batch IN (SELECT value FROM json_each(?)) GROUP BY batch, run_lane

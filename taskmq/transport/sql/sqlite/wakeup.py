@@ -50,6 +50,7 @@ CLAIMABLE = DIALECT.text(claimable(DIALECT.counts))
 CLAIMABLE_WITHOUT = DIALECT.text(claimable(DIALECT.counts, without=True))
 UNFINISHED_TASK = DIALECT.text(UNFINISHED)
 HAS_WORK = -1.0
+"""The result of a poll that found work. Any other result is the next due time."""
 
 
 class Sleeper(Protocol):
@@ -211,7 +212,7 @@ class Wakeup:
         timeout: float,
         now: Callable[[], int],
     ) -> bool:
-        """Call ``poll`` until it returns FOUND: immediately, after every commit, and at the time that it returned.
+        """Call ``poll`` until it returns HAS_WORK: immediately, after every commit, and at the time that it returned.
 
         ``gate`` is held during each poll but not while sleeping.
         """
@@ -241,6 +242,7 @@ class Wakeup:
                         if written:
                             busy.written(time.monotonic())
                         elif not woken and _data_version(connection) != version and not sleeper.knew():
+                            # A commit arrived without an event, so this file system does not support inotify.
                             self._trusted = False
                             sleeper = self._exchange(sleeper)
             finally:
@@ -266,10 +268,10 @@ class Wakeup:
 
     def _exchange(self, sleeper: Sleeper) -> Sleeper:
         """Replace a sleeper with a polling one."""
-        ignore_writes = PollingSleeper()
-        self._sleepers.add(ignore_writes)
+        polling_sleeper = PollingSleeper()
+        self._sleepers.add(polling_sleeper)
         self._sleepers.discard(sleeper)
-        return ignore_writes
+        return polling_sleeper
 
 
 def _data_version(connection: sqlite3.Connection) -> int:

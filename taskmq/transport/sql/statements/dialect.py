@@ -82,6 +82,7 @@ class Dialect:
         sign = "<" if backwards else ">"
         if self.supports_row_comparison:
             return f"({', '.join(columns)}){sign}({', '.join(f':{name}' for name in names)})"
+        # Expand (a, b) > (x, y) to a > x OR a = x AND b > y.
         first, *columns = columns
         condition = f"{first}{sign}:{names[0]}"
         return (

@@ -2,6 +2,9 @@
 
 In the enclosing statement, the queue is ``q`` and ``:now`` is the store's time. Each kind of timer has a dedicated
 index.
+
+A *timer* is a time at which a queue needs work, such as the end of a delay or lease. A kind of timer is given as
+(column, table, condition). schema/tables.py explains the short column names, such as ``lane`` and ``elig``.
 """
 
 from __future__ import annotations
@@ -10,6 +13,7 @@ from taskmq.transport.sql.constants import COUNT_RUNNING, DUE, READY, RUNNING
 from taskmq.transport.sql.rows import TaskRow
 
 NEVER = 1 << 62
+"""A time later than any real one, which stands for "no timer"."""
 
 TASK = ("due_at", "taskmq_tasks", f"state={DUE}")
 """The timer for a task's first due time or the end of its retry delay."""
@@ -82,6 +86,8 @@ def claimable(counts: tuple[str, ...], *, without: bool = False) -> str:
 
     With ``without``, the handlers whose ids are in ``#without`` are ignored.
     """
+    # A queue qualifies if it is not paused and is below ``max_running``, and either a timer is due, or its rate allows
+    # a start and it has a ready unpartitioned task, an eligible partition or a parked task that is owed a slot.
     line, partition = ("AND NOT h.handler_id IN #without", "AND NOT hhandler IN #without") if without else ("", "")
     return f"""
 SELECT 1 FROM taskmq_queues q WHERE namespace=:namespace AND name IN @names

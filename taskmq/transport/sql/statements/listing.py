@@ -2,6 +2,11 @@
 
 A listing scans one or more indexes lazily, in chunks. The scan reads only keys and filter columns. The full tasks are
 read once the page is known.
+
+A *line* is a queue's tasks in one state, in the order in which they are listed. Queued tasks are listed in claim order,
+by merging the ready lists of unpartitioned tasks with the *heads* (first tasks) of the partitions. A *lane* is a ready
+list's id. transport/listing.py defines the cursors ``Place``, ``Moment`` and ``Turn``, and schema/tables.py explains
+the short column names.
 """
 
 from __future__ import annotations
@@ -51,6 +56,7 @@ WHERE queue_id=:queue_id AND retry_at IS NOT NULL AND state={DUE} AND retry_at>:
 _RUNNING = f"SELECT due_at, {_ENTRY} FROM taskmq_tasks WHERE queue_id=:queue_id AND state={RUNNING}"
 _DEAD = f"SELECT finished_at, id, handler, code FROM taskmq_history WHERE queue_id=:queue_id AND state={FAILED}"
 _TURNS = "SELECT h1, k2, k3, code, h2, hseq FROM taskmq_flows WHERE queue_id=:queue_id AND elig=1"
+# The heads of partitions whose block has ended, but which no claim has unblocked yet.
 _FREED = """SELECT f.blocked_until, f.blocked_seq, t.seq, t.handler, t.code, t.retry_at
 FROM taskmq_flows f JOIN taskmq_tasks t ON t.seq=f.hseq
 WHERE f.queue_id=:queue_id AND f.blocked_until IS NOT NULL AND f.blocked_until<:high
@@ -60,10 +66,12 @@ _OF_SEQS = f"SELECT {_ENTRY} FROM taskmq_tasks WHERE seq IN #seqs"
 _PARTITIONS = """SELECT code, flow_id, weight, n_run, n_wait, max_running, blocked_until, held_by, paused, h1, k2, k3,
   hseq, pseq, p1, p2, h2 FROM taskmq_flows WHERE queue_id=:queue_id"""
 _STOPPED = f" AND elig=0 AND ({STOPPED})"
+# The running tasks of these partitions, in descending order so that each partition's first task is read last.
 _HOLDERS = f"""SELECT lane, seq, worker, id, available_at FROM taskmq_tasks
 WHERE queue_id=:queue_id AND state={RUNNING} AND lane IN #lanes ORDER BY s1 DESC, s2 DESC, seq DESC"""
 _HEADS = "SELECT seq, id, available_at FROM taskmq_tasks WHERE seq IN #seqs"
 _DIED = "SELECT id, finished_at FROM taskmq_history WHERE id IN @ids"
+# Counts up to ``:most`` ready tasks in each of ``COUNTS`` ready lists.
 _COUNT = " UNION ALL ".join(
     f"SELECT :lane{i} AS lane, (SELECT count(*) FROM (SELECT 1 AS one FROM taskmq_tasks "
     f"WHERE lane=:lane{i} AND state={READY} LIMIT :most) some{i}) AS n"
@@ -142,6 +150,7 @@ class Listings:
         due = self._walk(_DUE, ("due_at", "seq"), behind, low=-1, high=now + 1)
         freed = self._walk(_FREED, ("blocked_until", "blocked_seq"), behind, high=now + 1)
         for at, tie, *entry in merge(due, freed, key=itemgetter(0, 1)):
+            # In a row of ``_DUE``, ``tie`` is the task's seq. A row of ``_FREED`` has the seq as an additional column.
             yield Place(due=Moment(at, tie)), Entry(*entry) if len(entry) > 3 else Entry(tie, *entry)
 
     def _partition_line(self, code: str, start: Place) -> Iterator[tuple[Place, Entry]]:
@@ -195,6 +204,7 @@ class Listings:
         if params.state is TaskState.RUNNING:
             walks = [self._walk(_RUNNING, ("due_at", "seq"), behind, backwards=backwards)]
         else:
+            # Tasks that wait for workflow steps have a placeholder time of ``UNKNOWN`` or later.
             low, high = (UNKNOWN - 1, 1 << 62) if params.state is TaskState.WAITING else (now, UNKNOWN)
             times: dict[str, Any] = {"low": low, "high": high, "backwards": backwards}
             walks = []
@@ -240,6 +250,7 @@ class Listings:
             yield from self._infos(chunk, 1 << 62 if limit is None else MAX_COUNTED, by)
 
     def _infos(self, rows: Sequence[Sequence[Any]], maximum: int, by: Order) -> Iterator[PartitionInfo]:
+        """Yield the details for rows of ``_PARTITIONS``, counting at most ``maximum`` waiting tasks in each."""
         lanes = [row[1] for row in rows]
         waiting: dict[int, int] = {}
         for at in range(0, len(lanes), COUNTS):
@@ -247,15 +258,18 @@ class Listings:
             chunk += [0] * (COUNTS - len(chunk))  # pad with an unused id so that the statement text is constant
             lane_parameters = {f"lane{i}": lane for i, lane in enumerate(chunk)}
             waiting.update((int(lane), n) for lane, n in self._query(_COUNT, most=maximum, **lane_parameters))
+        # The ids of ordered partitions (their codes start with "!") that have a running task (``n_run``).
         busy = [row[1] for row in rows if row[0].startswith("!") and row[3]]
         holder_rows = self._query(_HOLDERS, queue_id=self._queue_id, lanes=busy) if busy else ()
         holders = {lane: (worker, task_id, since) for lane, _, worker, task_id, since in holder_rows}
         heads = [seq for row in rows if (seq := _first(row)) is not None]
         tasks = {seq: (task_id, since) for seq, task_id, since in (self._query(_HEADS, seqs=heads) if heads else ())}
-        dead = [row[7] for row in rows if row[7] is not None]
+        dead = [row[7] for row in rows if row[7] is not None]  # held_by
         died = {row[0]: row[1] for row in self._query(_DIED, ids=dead)} if dead else {}
         for row in rows:
             code, lane, weight, n_run, n_wait, max_running, blocked_until, held_by, paused, h1, k2, k3, *_ = row
+            # The head is (task id, time) of the dead task that holds the partition, or else of its first running task,
+            # or else of its first waiting task.
             worker, *head = holders.get(lane) or (None, *tasks.get(_first(row) or 0, (None, None)))
             if held_by is not None:
                 head = [held_by, died[held_by]] if held_by in died else [None, None]

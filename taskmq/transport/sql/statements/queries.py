@@ -17,6 +17,7 @@ from taskmq.transport.sql.statements.search import BY_ID, HISTORY, TASKS, as_row
 
 
 def _without(text: str, *columns: str) -> str:
+    """Return a SELECT in which these columns are replaced by NULL."""
     for name in columns:
         text = text.replace(f"t.{name}", f"NULL AS {name}")
     return text

@@ -16,6 +16,11 @@ most of that cost (sqlite/ranking.py, networked/shortlist.py).
 
 A queue's first handler is registered with its first task, so the cache is valid until a newer handler appears. A
 handler that commits after a newer one is found at the next full refresh.
+
+Terms: a *subscription* is the list of queues in a claim. A *line* is the ready list of one handler's unpartitioned
+tasks, and a *head* is a ready list's first task. A *band* is a priority level. A queue's *service* is its number of
+claimed tasks divided by its weight, and *top* is the highest service in a band. Within a band the lowest service goes
+first, but counts as at least ``top - CATCH_UP``. In the SQL, ``x`` is a queue id and ``n`` a number from a parameter.
 """
 
 from __future__ import annotations
@@ -94,6 +99,8 @@ class SubscriptionIds:
     * ``newest``: the newest handler when the ids were read.
     * ``given``: all ids, packed as parameters.
     * ``bounds``: the bounds of the skip scans.
+    * ``end``: the monotonic time at which the ids must be read again.
+    * ``rest``: how many more rankings omit the scan that last found too much.
     * ``examined_many``: whether the last ranking had to examine many queues.
     """
 
@@ -122,6 +129,8 @@ class SubscriptionIds:
 
 # ── statements ──
 
+# ``s1`` of the first task of handler ``n``, and of the first partition of queue ``q``. In a strict queue, ``s1`` is 9
+# minus the priority.
 _HEAD = f"(SELECT t.s1 FROM taskmq_tasks t WHERE t.lane=-n AND t.state={READY} ORDER BY t.s1, t.s2, t.seq LIMIT 1)"
 _TURN = "(SELECT f.h1 FROM taskmq_flows f WHERE f.queue_id=q.queue_id AND elig=1 ORDER BY h1, k2, k3, code LIMIT 1)"
 _PARKED = f"""limited>0 AND EXISTS (SELECT 1 FROM taskmq_handlers h JOIN taskmq_tasks t
@@ -140,6 +149,7 @@ NEWEST = """SELECT * FROM (SELECT 'newest' AS kind, handler_id, queue_id,
 """Select the newest handler with its queue, because an id may be reused after the queue is deleted."""
 _PAGE = f"""SELECT 'any', queue_id, count(*), NULL FROM (SELECT queue_id FROM taskmq_tasks ALONG ix_taskmq_tasks_due
   WHERE queue_id>:queue_id_above AND queue_id<=:queue_id_last ORDER BY queue_id LIMIT {PAGE}) t GROUP BY queue_id"""
+# One row (scan name, id found, step number) for each step of each skip scan, and then the newest handler.
 _STEPS = f"""WITH RECURSIVE {", ".join(skip_scan(name, bounded=True) for name in SKIP_SCANS)}
 {"".join(f"SELECT '{name}', x, n, NULL FROM {name} WHERE x IS NOT NULL UNION ALL " for name in SKIP_SCANS)}{NEWEST}"""
 _BITS = 32
@@ -165,6 +175,7 @@ UNION ALL SELECT * FROM (SELECT name, {NEVER} AS moment, {NEVER} AS expiry, band
 """Select the queues that must be opened and ``:most`` others. Mirrors ``in_turn`` in policy/queue_ranking.py."""
 _ALL = f"SELECT name, CASE WHEN sure=0 OR :sure=0 THEN 0 ELSE {NEVER} END, {NEVER}, band, service, 0.0 FROM competing"
 """Select all competing queues. MariaDB would recompute them for each subquery, and its window functions are slower."""
+# The lowest (ASC) or highest (DESC) state among the tasks of queue ``n``. Any state other than READY is rare.
 _STATE = "(SELECT state FROM taskmq_tasks t ALONG ix_taskmq_tasks_due WHERE t.queue_id=n ORDER BY state {} LIMIT 1)"
 
 
@@ -176,6 +187,7 @@ def _occupancy_query(dialect: Dialect) -> str:
 
 
 def _with_heads(dialect: Dialect, lines: str) -> str:
+    """Return the CTEs ``rare``, with the ids in ``:queues``, and ``competing``, with the ranked ready lists."""
     turns = f"SELECT x, {_TURN} AS head FROM rare {_ITS_QUEUE} WHERE flows>0"
     return f"""WITH rare(x) AS (SELECT n FROM {dialect.number_table("queues")}),
 competing AS ({_competitor_query(f"SELECT x, {_HEAD} AS head FROM {lines}")} UNION ALL {_competitor_query(turns)})"""
@@ -265,6 +277,7 @@ class QueueRanker:
                     query,
                     self._standing,
                     **parameters,
+                    # A queue may have a row for each of its ready lists. The limit is 0 for a restricted claim.
                     most=accepts_all_tasks * maximum * subscription.lines,
                     sure=int(accepts_all_tasks),
                 ),
@@ -276,6 +289,7 @@ class QueueRanker:
         return build_ranking(first, [row for row in rows if not row.is_line], maximum)
 
     def _numbers(self, query: Query, names: Sequence[str]) -> SubscriptionIds:
+        """Return the cached ids of these queues, reading them if they are missing or old."""
         key = tuple(names)
         subscription = self._subscriptions.get(key)
         return self._load_ids(query, key) if subscription is None or subscription.end < monotonic() else subscription
@@ -291,6 +305,7 @@ class QueueRanker:
     def _step(self, query: Query, subscription: SubscriptionIds) -> tuple[_Newest, dict[str, set[int]]]:
         """Skip-scan for ``lines`` with tasks and ``queues`` with rare state. Omit either if there are too many."""
         maximum = subscription.few
+        # An empty range of lanes turns off the scan of ready lists, which is named "lined" (skip_scan.py).
         resting = {"lane_above": subscription.bounds["lane_last"]} if subscription.rest else {}
         rows = self._query(query, _STEPS, **subscription.bounds | resting, steps=maximum)
         seen = [row[:3] for row in rows if row[0] != "newest"]
@@ -335,7 +350,7 @@ class QueueRanker:
     def _load_ids(
         self, query: Query, key: tuple[str, ...], subscription: SubscriptionIds | None = None
     ) -> SubscriptionIds:
-        """Read the ids of these queues, or only the newer ids if some are ``subscription``."""
+        """Read and cache the ids of these queues. Given a ``subscription``, read only the newer handlers."""
         newest = newest_of(self._query(query, NEWEST))
         if subscription is None:
             names, handlers, end = frozenset(key), dict[int, int](), monotonic() + REFRESH_INTERVAL

@@ -3,6 +3,9 @@
 No index has the tasks of a handler, a tag or most states in id order. A page may therefore scan only a range of ids and
 return the matches in that range. The next page continues after the range. On SQLite and PostgreSQL, a partial index
 limits a search by tag to the finished tasks that have tags.
+
+``Find.look`` is the maximum number of ids that one page scans in each table, or None for no limit. Unfinished tasks
+(``TASKS``) and finished tasks (``HISTORY``) are searched separately, and the results are merged.
 """
 
 from __future__ import annotations
@@ -95,6 +98,7 @@ def find(query: Query, dialect: Dialect, params: Find, now: int) -> tuple[list[R
     parts = _parts(params)
     last = None
     if params.look is not None:
+        # Find each table's last id within ``look`` rows. The nearer one ends this page's range in both tables.
         ends = [
             query(f"{_ids(part, id_range)} {order} 1 OFFSET :skipped", skipped=params.look - 1, **values)
             for part in parts
@@ -189,5 +193,6 @@ def _conditions(params: Find, has_tag: str) -> tuple[list[str], dict[str, Any]]:
             conditions.append(condition)
             values[name] = value
     if "limit_key" in values:  # the stored key may be followed by rate terms
+        # The space is the character after ``MARK``, so the range covers the key with any terms.
         values |= {"limit_key_marked": values["limit_key"] + MARK, "limit_key_next": values["limit_key"] + " "}
     return conditions, values

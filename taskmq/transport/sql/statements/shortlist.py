@@ -3,6 +3,10 @@
 Single-queue statements, including those of earlier versions, must not use the cross-queue indexes. On PostgreSQL, these
 indexes therefore have conditions that no other statement implies. On MySQL, they begin with a low-cardinality column
 that no other statement filters on.
+
+A *shortlist* is the few queues that can affect a claim. The *band* is the priority level that claims are serving, and
+an *urgent* task has a higher priority. A *head* is a value of ``s1``, which in a strict queue is 9 minus the priority.
+An *arrival* is a task in a queue that was assumed to be empty at that level.
 """
 
 from __future__ import annotations
@@ -20,6 +24,7 @@ MAX_DUE = 1000
 """No shortlist is built while at least this many timers are due in the whole database."""
 
 BETWEEN = "queue_id>:queue_id_above AND queue_id<=:queue_id_last"
+# The columns of ``Rank`` in networked/shortlist.py.
 QUEUE = f"served/weight, name, queue_id, {IS_UNLIMITED}"
 
 

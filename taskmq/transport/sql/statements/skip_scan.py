@@ -1,4 +1,10 @@
-"""Skip scans of partial indexes. A scan jumps from queue to queue, so queues without entries cost nothing."""
+"""Skip scans of partial indexes. A scan jumps from queue to queue, so queues without entries cost nothing.
+
+A recursive CTE repeatedly selects the smallest indexed value above the previous one. The scans find the queues with
+delayed tasks (``later``), running tasks (``leased``), tasks that may expire (``late``), blocked partitions
+(``blocked``) and eligible partitions (``turns``), the handlers with parked tasks (``parked``), and the ready lists that
+have tasks (``lined``). In each result, ``x`` is the id and ``n`` the number of the step.
+"""
 
 from __future__ import annotations
 
