@@ -33,6 +33,7 @@ from taskmq.testing.mysqldb import need_mysqldb
 from taskmq.testing.sql_servers import PostgresServer, postgres_server
 from taskmq.transport.base import Maintain, Wait
 from taskmq.transport.registry import open_schema
+from tests.support.waiting import until
 from tests.transport.sql.helpers import claim, work_off
 
 Open = Callable[[], Any]
@@ -455,3 +456,16 @@ def test_schedule_in_a_sandbox_follows_a_rollback_and_other_stores_reject_a_conn
         app.schedule("b", message, every=120, connection=session)
         session.rollback()
         assert stored_intervals(app) == {"a": 60}
+
+
+@pytest.mark.parametrize("place", ["postgresql"], indirect=True)
+def test_doctor_does_not_take_a_task_from_a_transaction_for_overdue(place):
+    store = place.app.store
+    with place.app.worker(queues=["other"]):
+        until(store.workers)
+        (worker_info,) = store.workers()
+    store.heartbeat(worker_info, 600_000_000)
+    with opened(place, "driver") as connection:
+        place.send.using(ordered_by="a", connection=connection).enqueue()
+        connection.commit()
+    assert [finding.text for finding in store.checkup() if finding.check == "housekeeping"] == []

@@ -9,7 +9,7 @@ import psycopg
 
 from taskmq._utils.text import counted
 from taskmq.transport.base import Finding
-from taskmq.transport.sql.constants import DUE
+from taskmq.transport.sql.constants import DUE, IMMEDIATELY
 from taskmq.transport.sql.postgresql.pipeline import is_pooled
 from taskmq.transport.sql.postgresql.settings import Settings
 
@@ -42,11 +42,11 @@ SELECT relname FROM pg_class WHERE oid IN (to_regclass('taskmq_tasks'), to_regcl
 """
 LATE_TASKS = f"""
 SELECT count(*), coalesce(max(late), 0)::float8 FROM (
-  SELECT extract(epoch FROM clock_timestamp()) - due_at/1e6 AS late
+  SELECT extract(epoch FROM clock_timestamp()) - coalesce(nullif(due_at, {IMMEDIATELY}), available_at)/1e6 AS late
   FROM taskmq_tasks t JOIN taskmq_queues q USING (queue_id)
   WHERE q.namespace=%s AND state={DUE}
     AND due_at<(extract(epoch FROM clock_timestamp())-{MAX_CLEANUP_DELAY})*1000000 LIMIT 1000) l
-WHERE EXISTS (SELECT 1 FROM taskmq_workers
+WHERE late>{MAX_CLEANUP_DELAY} AND EXISTS (SELECT 1 FROM taskmq_workers
   WHERE namespace=%s AND expires_at>extract(epoch FROM clock_timestamp())*1000000)
 """
 
