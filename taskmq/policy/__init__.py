@@ -5,4 +5,7 @@
 * ``claim``: Which tasks one claim takes, across all queues.
 * ``lease``: What happens to a task when its lease expires.
 * ``retry``: What happens to a task when an attempt fails.
+* ``transitions``: Where a task goes when its delivery ends.
+* ``limits``, ``key_rate``, ``budget``, ``queue_rate``, ``window``, ``quota``: How many tasks may start, and when.
+* ``schedule``, ``cron``, ``workflow``, ``checkpoints``: The rules of schedules, workflows and long tasks.
 """

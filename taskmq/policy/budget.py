@@ -1,5 +1,9 @@
 """The budget of a limit key (model.md §8): a sliding window of costs, and reservations for tasks that do not fit yet.
 
+A budget allows tasks with a certain total cost to start in any period. A task that does not fit is *parked*: it moves
+from its queue's ready list to a *parked list* of the key (limits.py). The list later *returns* the task to the ready
+list, where a claim can take it. ``Spending`` holds the state of one key. Times are in microseconds.
+
 Spending
     A claim charges the task's cost. Charges are summed in slots of a hundredth of the period, and a slot counts until
     one period after its last charge. A charge may therefore count slightly too long, and never too briefly. When the
@@ -26,6 +30,7 @@ from taskmq.policy.window import MAX_MARGIN
 from taskmq.queue import Budget
 
 SLOTS = 100
+"""The number of time slots per period in which charges are summed."""
 ALREADY = 1
 """A time that has always passed."""
 
@@ -102,6 +107,7 @@ class Spending(msgspec.Struct, array_like=True):
         """Return the time from which this amount fits, or None if it exceeds the budget."""
         if amount > budget.amount:
             return None
+        # The amount fits when the newest charge that would push the total over the budget has stopped counting.
         for charge in reversed(self.charges):
             amount += charge.amount
             if amount > budget.amount:
@@ -109,6 +115,7 @@ class Spending(msgspec.Struct, array_like=True):
         return ALREADY
 
     def _charge(self, budget: Budget, amount: int, at: int) -> None:
+        """Add an amount to the charge of the time slot that contains ``at``, keeping the charges in time order."""
         if not amount:
             return
         self.period = max(self.period, budget.period_us)
@@ -125,6 +132,7 @@ class Spending(msgspec.Struct, array_like=True):
         """Replace a claim's charge by the attempt's cost. The part above the estimate is charged now."""
         if claimed_at + span(budget.period_us) > now:
             for index, charge in enumerate(self.charges):
+                # The first such charge is the slot to which the claim added the estimate.
                 if charge.at >= claimed_at:
                     charge.amount -= estimate
                     if charge.amount <= 0:
@@ -193,6 +201,7 @@ class Spending(msgspec.Struct, array_like=True):
         reservation, lifetime = self.reserve(need, now), span(need.budget.period_us)
         if not reservation.granted:
             reservation.cost, reservation.priority, reservation.is_stale = need.cost, need.priority, False
+            # Renew the reservation once the first of its two periods has passed.
             if reservation.expires_at - lifetime <= now:
                 reservation.expires_at = now + 2 * lifetime
         if not self._has_room(need, reservation.granted_cost, now):
@@ -225,6 +234,7 @@ class Spending(msgspec.Struct, array_like=True):
         ahead = self._ahead(owner, reservation.priority)
         room_at = self.room_at(budget, reservation.cost + sum(other.cost for other in ahead))
         renewal_at = reservation.expires_at - span(budget.period_us)
+        # The earliest of: the cost fits, the reservation needs renewal, or a reservation ahead of it expires.
         return min(room_at or renewal_at, renewal_at, *(other.expires_at for other in ahead))
 
 

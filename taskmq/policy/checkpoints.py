@@ -13,6 +13,9 @@ A store keeps one map from keys to strings for each task. It interprets only the
 * ``completed``: the result that ``complete()`` committed in the handler's transaction, on SQL stores.
 
 The Redis scripts ``save.lua``, ``send.lua`` and ``settle.lua`` have a port of these rules.
+
+A task's *epoch* increases with every claim. A task that is *suspended* has ended its attempt to wait in the store, for
+example for a message. In the functions below, ``values`` is the task's map, or the part of it that was read.
 """
 
 from __future__ import annotations
@@ -98,7 +101,7 @@ def quota_of(key: str) -> Quota:
 
 
 def companion_of(key: str) -> str:
-    """Return the key of a post's counter, or of the mark that lets a named message be replaced."""
+    """Return the ``posted:`` key that belongs to a post, or the ``rejected:`` key that belongs to a named message."""
     return f"{POSTED}{topic_of(key)}" if key.startswith(POST) else REJECTED + key.removeprefix(MESSAGE)
 
 

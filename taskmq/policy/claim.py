@@ -2,7 +2,8 @@
 
 ``choose`` takes the candidate queues and returns the tasks to claim, in order. The memory, SQL and Redis Cluster stores
 call it. The single-Redis script is a Lua port that runs the same test vectors. A *flow* is one partition, or all
-unpartitioned tasks of a queue together.
+unpartitioned tasks of a queue together. Its *ready list* has the sort keys (order.py) of its tasks that are due, and
+its *head* is the first of them. A partition's *code* is its name, and its *tag* is its place in the turn order.
 
 Between queues
     Only the queues whose heads have the highest priority compete (the *band*; an aging queue counts as priority 0).
@@ -108,6 +109,8 @@ class Flow:
     ``keys`` are the first keys of its ready list, as far as they have been read. ``read(k)`` returns up to k more, and
     becomes None at the end. ``room`` is how many more of its tasks may run, or None for no limit.
 
+    ``ref`` is the store's own object for the flow, which this module does not read.
+
     After ``choose``, ``taken`` is the number of picked tasks, ``tag`` is the value to store, and ``keys[position:]``
     are the keys that remain.
     """
@@ -148,6 +151,7 @@ class Flow:
 
 
 _HeapKey = tuple[int, int, int, str]
+"""The order of a queue's flows: (inverted priority, tag, 0, code), or in an aging queue (*head's sort key, code)."""
 
 
 class Queue:
@@ -155,6 +159,10 @@ class Queue:
 
     * ``flows``: The eligible flows that have been read, in turn order. ``read(k)`` returns up to k more, or [] at the
       end.
+    * ``plain``: The flow of the unpartitioned tasks, if any. It is not in ``flows``.
+    * ``served``: The queue's count of turns, which is compared between queues as ``served / weight``.
+    * ``v``: The queue's virtual time (partition_fairness.py).
+    * ``ref``: The store's own object for the queue, which this module does not read.
     * ``turns``: Whether virtual time applies, which it does in a strict queue that has partitions.
     * ``room``: How many more of its tasks may start, or None for no limit.
     * ``gate``: The check for each head, or None if no check is needed.
@@ -214,10 +222,10 @@ class Queue:
         self.flows = flows
         self.plain = plain
         self.read = read
-        self._unread = 0
+        self._unread = 0  # the index in ``flows`` of the first flow that ``_admit`` has not seen
         self._last_read: _HeapKey | None = None
         self._heap: list[tuple[_HeapKey, Flow]] = []
-        self._last: Flow | None = None
+        self._last: Flow | None = None  # the flow of the last pick, which ``best`` pushes back onto the heap
         if plain is not None:
             self._push(plain)
         self._admit()
@@ -278,7 +286,7 @@ class Queue:
 
         A task that was enqueued during a change to strict order may have an aging key, which also counts as 0.
         """
-        first = self._heap[0][0][0]
+        first = self._heap[0][0][0]  # the first element of the best head's sort key
         return 0 if self.aging or is_aging(first) else MAX_PRIORITY - first
 
     def take(self) -> tuple[Flow, Key]:
@@ -303,7 +311,7 @@ class Queue:
             return []
         n = n if self.room is None else min(n, self.room)
         while len(plain.keys) < n and plain.read is not None:
-            plain.position = len(plain.keys)
+            plain.position = len(plain.keys)  # makes ``head`` read more keys
             plain.head()
         keys = plain.keys[:n]
         plain.position = plain.taken = self.taken = len(keys)
@@ -370,7 +378,8 @@ def take_batches(
 ) -> None:
     """Append to the picked heads the followers that complete their batches, one partition after another.
 
-    ``size_of`` returns the batch size of a task's handler, or 1. A batch ends before a task with another ``spec_of``.
+    ``size_of`` returns the batch size of a task's handler, or 1. ``spec_of`` identifies a task's handler, and a
+    batch ends before the first task for which it returns another value.
     """
     end = len(picks) + maximum
     for queue, flow, head in [pick for pick in picks if pick[1].ordered]:
@@ -419,17 +428,17 @@ def _next_queue(candidates: Sequence[Queue], unopened: UnopenedQueue | None) -> 
     competitors = [
         (queue.served / queue.weight, queue) for queue, level in zip(candidates, bands, strict=True) if level == band
     ]
-    top = max(f for f, _ in competitors)
+    top = max(service for service, _ in competitors)
     floor = (top if unopened is None else max(top, unopened.top)) - CATCH_UP
-    f, queue = min(competitors, key=lambda competitor: (max(competitor[0], floor), competitor[1].name))
-    if unopened is not None and (unopened.band > band or unopened.key(floor) < (max(f, floor), queue.name)):
+    service, queue = min(competitors, key=lambda competitor: (max(competitor[0], floor), competitor[1].name))
+    if unopened is not None and (unopened.band > band or unopened.key(floor) < (max(service, floor), queue.name)):
         raise _StopClaim
-    queue.served = queue.served + 1 if f >= floor else floor * queue.weight + 1
+    queue.served = queue.served + 1 if service >= floor else floor * queue.weight + 1
     return queue
 
 
 def _take_followers(picks: list[Pick], claimed: list[tuple[Queue, Flow]], n: int) -> None:
-    """Fill the remaining slots with runs, taking one more task from each claimed ordered partition per round."""
+    """Fill the remaining slots with followers, taking one from each claimed ordered partition per round."""
     while claimed and len(picks) < n:
         remaining = []
         for queue, flow in claimed:

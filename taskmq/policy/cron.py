@@ -33,6 +33,7 @@ _FIELDS = 5
 _UTC_NAMES = ("UTC", "Etc/UTC")
 """The zones that work without a time zone database."""
 _MINUTE, _DAY = timedelta(minutes=1), timedelta(hours=25)
+"""``_DAY`` is the length of a day on which the clocks go back by an hour."""
 
 
 def check_cron(expression: object) -> str:
@@ -79,6 +80,7 @@ def zone(name: str) -> tzinfo:
 
 @lru_cache(maxsize=1024)
 def _zone(name: str, _hour: int) -> tzinfo:
+    """Load a time zone. ``_hour`` is only part of the cache key, so that an entry is used for at most an hour."""
     return UTC if name in _UTC_NAMES else ZoneInfo.no_cache(check_zone(name))
 
 
@@ -86,9 +88,11 @@ def ticks(expression: str, zone: tzinfo, after: datetime) -> Iterator[datetime]:
     """Yield, in order, the instants after ``after`` at which a validated expression fires."""
     minute, hour = expression.split()[:2]
     fixed = not minute.startswith("*") and not hour.startswith("*")
+    # Near a clock change, an earlier wall time can be a later instant, so the search starts earlier by that change.
     offsets = [(after + by).astimezone(zone).utcoffset() or timedelta() for by in (-_DAY, timedelta(), _DAY)]
     change = max(offsets) - min(offsets)
     start = after.astimezone(zone).replace(tzinfo=None) - (change + _MINUTE if change else change)
+    # ``repeats`` has the second occurrences of wall times that the clock shows twice, until their turn comes.
     last, repeats = after, set[datetime]()
     for wall in CronSim(expression, start):
         while fixed and not _exists(wall, zone):

@@ -11,6 +11,8 @@ The interval is rounded up to whole microseconds, so the arithmetic uses integer
 
 A sliding-window rate books in the same way, and also counts its own starts in a ``Window`` of the key. A queue has only
 one rate, and uses the bucket in queue_rate.py.
+
+In every function, ``booked`` is the time until which the key is booked. ``-(-a // b)`` divides and rounds up.
 """
 
 from __future__ import annotations
@@ -22,7 +24,10 @@ from taskmq.queue import Rate
 
 
 def _cost(rate: Rate) -> int:
-    """Return the token interval in microseconds."""
+    """Return the token interval in microseconds.
+
+    That is the time for which one start books the key.
+    """
     return -(-rate.period_us // rate.count)
 
 
@@ -42,6 +47,7 @@ def tokens(rate: Rate, booked: int, now: int, windows: Sequence[Window] = ()) ->
 
 
 def _window(rate: Rate, windows: Sequence[Window]) -> Window:
+    """Return the key's window for this rate: the stored one, one that 1.0.0 stored, or else an empty one."""
     empty = Window.of(rate)
     by_period = {window.period: window for window in windows if window.size == empty.size}
     return by_period.get(empty.period) or by_period.get(Window.legacy_period(rate), empty)._replace(period=empty.period)

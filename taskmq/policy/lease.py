@@ -23,6 +23,9 @@ runs a task alone if one more crash would make it fail (worker/claiming/isolatio
 Outages. No worker can renew a lease while the store is down. Claims and maintenance therefore name the latest expiry
 that they may reap, which stays at the start of an outage until live workers have had time to renew
 (worker/services/outage_grace.py).
+
+Terms. To *settle* is to report a task's outcome, and to *reap* is to take back a task whose lease has expired. A *run*
+is several consecutive tasks of one ordered partition that were claimed together.
 """
 
 from __future__ import annotations
@@ -30,7 +33,9 @@ from __future__ import annotations
 from taskmq.state import TaskState
 
 MAX_BLAMED = 10
+"""The number of expired leases that consumed an attempt (``blamed``, ``crashes``) at which a task fails as poison."""
 MAX_EXPIRIES = 100
+"""The number of expired leases of any kind at which a task fails as poison."""
 MAX_FREE_CLAIMS = 25
 """Claims of a task that consumed no attempt, after which a worker's shutdown consumes one."""
 

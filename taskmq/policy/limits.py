@@ -1,5 +1,8 @@
 """Concurrency limits by key, and the parking of tasks whose key is full (model.md §8).
 
+A task's ``Limit`` has a key, and any of: ``n``, the number of the key's tasks that may run at once (its *slots*), a
+rate (``Limit.pace``), and a budget. A parked task *returns* when it moves back to its queue's ready list.
+
 A claim cannot simply skip a task whose key is full, or every claim might scan a million such tasks. The task is
 *parked* instead: it moves from its ready list to a list that belongs to its key. There is one such list per (handler,
 limit), because tasks with the same key may have different limits, and a claim may be unable to run some handlers.
@@ -64,9 +67,11 @@ def list_limit(limit: Limit) -> Limit:
 class ParkedCounters:
     """The counters of the parked tasks for one key, handler and limit.
 
-    ``parked`` is their number, and ``owed`` how many are due to return. ``v`` and ``j`` are the virtual time and join
-    counter, as for a queue. For a limit with a rate, ``seen`` is the time up to which new tokens have been added to
-    ``owed``.
+    * ``parked``: The number of tasks in the list.
+    * ``owed``: How many of them are due to return to the ready list.
+    * ``v``: The virtual time, which is the largest tag that has left the list.
+    * ``j``: The join counter, which is the last tag given to a partition that had no task in the list.
+    * ``seen``: For a limit with a rate, the time up to which new tokens have been added to ``owed``.
     """
 
     __slots__ = ("j", "owed", "parked", "seen", "v")
@@ -81,7 +86,7 @@ class ParkedCounters:
     def tag(self, last: int | None, weight: int) -> int:
         """Return the tag for a newly parked task. ``last`` is its partition's largest tag in this list, if any."""
         if last is not None:
-            return last + round(U / weight)
+            return last + round(U / weight)  # one turn later (partition_fairness.py)
         self.j = max(self.j + 1, self.v)
         return self.j
 
@@ -205,6 +210,7 @@ class LimitedKey(Generic[L]):
         self._owe(handler, list_limit(limit))
 
     def _owe(self, handler: L, limit: Limit) -> None:
+        """Owe a list one more return if a slot is free. A list with a budget is owed the maximum once it opens."""
         parked_list = self.parked_lists.get((handler, limit))
         if parked_list is None:
             return

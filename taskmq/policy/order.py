@@ -7,6 +7,10 @@ A sort key is three integers, and the smallest key goes first:
 
 In an aging queue, the lower priority has the earlier ``available_at`` when ``dispatch_at`` is equal.
 ``(dispatch_at, priority)`` therefore gives the same order as ``(dispatch_at, available_at)`` in fewer bits.
+
+A *ready list* has the due tasks of one partition, or the unpartitioned ones of a queue. ``seq`` numbers the tasks in
+the order in which the store accepted them. In an *aging* queue, each level of priority is worth one ``step`` of waiting
+time, so old tasks of a low priority eventually go first.
 """
 
 from __future__ import annotations
@@ -34,7 +38,10 @@ def band_of(key: Key) -> int:
 
 
 def is_aging(first: int) -> bool:
-    """Return whether a key with this first element belongs to an aging queue."""
+    """Return whether a key with this first element belongs to an aging queue.
+
+    A strict key begins with a number from 0 to 9, and an aging key with a time in microseconds.
+    """
     return not 0 <= first <= MAX_PRIORITY
 
 

@@ -21,10 +21,11 @@ from __future__ import annotations
 from typing import Protocol
 
 U = 2**24
+"""The virtual time that one turn takes for a flow of weight 1."""
 
 
 class VirtualTime(Protocol):
-    """A queue's virtual time and join counter, both initially 0."""
+    """A queue's virtual time ``v`` and join counter ``j``, both initially 0."""
 
     v: int
     j: int

@@ -9,6 +9,10 @@ Opening the first n queues is almost always enough, because a pick increases onl
 floor, and with it the order of the others, changes only when a queue drops from a higher priority level or one of its
 tasks falls due. The claim then returns fewer tasks, still in the right order, and sets ``more``. If that could keep
 happening, because the level's leader has a limit and another queue is far behind, all queues are opened.
+
+A queue's *service* is its count of turns divided by its weight, and the smallest goes first. The *leader* of a priority
+level has the largest service, and the *catch-up floor* is ``CATCH_UP`` below it. A queue whose service is below the
+floor competes as if it were at the floor.
 """
 
 from __future__ import annotations
@@ -20,8 +24,9 @@ from taskmq.policy.claim import CATCH_UP
 
 
 class QueueRank(NamedTuple):
-    """A non-empty queue's rank: its priority level, its ``served / weight``, and the largest such value at that
-    level.
+    """The rank of a queue that is not empty.
+
+    ``band`` is its priority level, ``service`` its ``served / weight``, and ``top`` the largest service at that level.
     """
 
     band: int

@@ -1,4 +1,8 @@
-"""An application's quotas, which limit the number of its tasks, their rate, or both."""
+"""An application's quotas, which limit the number of its tasks, their rate, or both.
+
+An *application* is a client of the taskmq server. One ``Allowance`` applies to the tasks that it submits, and another
+to the tasks that it starts.
+"""
 
 from __future__ import annotations
 

@@ -4,7 +4,10 @@ A schedule has immutable *versions*, which say what to run and when, and a *stat
 Any process may decide ticks, because a decision takes effect only if the schedule is unchanged since it was read (the
 store's ``write_schedules``).
 
-Times and durations are microseconds.
+A *tick* is one time at which a schedule is due. A schedule that is written in the workers' code is *declared*: each
+live worker reports the *digest* (content hash) of its definition, and the newest version with such a digest is
+*in force*. ``misfire`` says what happens to ticks that are decided late, and ``overlap`` what happens to a tick while
+earlier tasks are unfinished. Times and durations are microseconds.
 """
 
 from __future__ import annotations
@@ -41,7 +44,7 @@ UNDECLARED_RETENTION = 7 * DAY
 PENDING = 10_000_000
 """A tick at most this old counts as being in progress, and survives a change to its schedule."""
 _UNFINISHED = {"skip": 1, "queue": 2, "allow": MAX_CATCH_UP}
-"""How many of the last two tasks must be unfinished for a tick to be skipped."""
+"""How many of the last two tasks must be unfinished for a tick to be skipped. ``allow`` never reaches its number."""
 _COMPARED_TICKS = 1000
 """Number of upcoming ticks that must be equal for two definitions to have the same times."""
 
@@ -67,7 +70,11 @@ class Once(msgspec.Struct, frozen=True, tag="once"):
 
 
 class Definition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The content of a version. ``task`` is each tick's message, without an id. Ticks lie in [start_at, end_at]."""
+    """The content of a version. ``task`` is each tick's message, without an id. Ticks lie in [start_at, end_at].
+
+    With ``misfire="skip"``, ``grace`` is how late a tick may still fire. ``most`` is the maximum number of late ticks
+    that fire in one catch-up.
+    """
 
     task: Message
     trigger: Cron | Interval | Once
@@ -94,6 +101,7 @@ class Definition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 _OPTIONS = fields(Definition)[2:]
+"""The fields of a definition after ``task`` and ``trigger``."""
 
 
 class Version(msgspec.Struct, frozen=True):
@@ -121,7 +129,11 @@ class Decision(msgspec.Struct, frozen=True):
     by_hand: bool = False
 
     def line(self) -> str:
-        """Encode the decision compactly, since every write of a schedule includes up to a hundred."""
+        """Encode the decision compactly, since every write of a schedule includes up to a hundred.
+
+        The line is the outcome's first letter, followed by these fields with commas between them: the tick, its
+        lateness, the version, the task id, the distance to the last tick, and ``!`` for a manual run.
+        """
         last = "" if self.last is None else self.last - self.tick
         manual = "!" if self.by_hand else ""
         lateness = self.decided_at - self.tick
@@ -399,6 +411,7 @@ class _Due(NamedTuple):
 
 
 def _due(definition: Definition, after: int, now: int) -> _Due:
+    """Divide the ticks in (after, now] into those that fire and those that are missed, according to ``misfire``."""
     walk = ticks(definition, after)
     first = next(walk, None)
     if first is None or first > now:
@@ -440,6 +453,7 @@ def message(name: str, version: Version, tick: int, start: int, now: int, task_i
 
 
 def _from(start: int, duration: Moment | None) -> Moment | None:
+    """Return the absolute time that lies ``duration`` after ``start``."""
     return None if duration is None else Moment(start + duration.us, relative=False)
 
 

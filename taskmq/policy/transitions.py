@@ -2,6 +2,10 @@
 
 Every Python store calls these functions and applies the result without further decisions. The Redis scripts
 have a Lua port (``lua/settle.lua``, ``lua/include/ending.lua``).
+
+Terms. A *run* is several consecutive tasks of one ordered partition that a worker claimed together. ``hold`` says that
+a failure stops the task's ordered partition. Of the outcomes (``taskmq/outcome.py``), ``Ack`` is a success, ``Dead`` a
+final failure, and ``Yield`` hands the task back. The others run the task again after a delay.
 """
 
 from __future__ import annotations

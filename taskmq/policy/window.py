@@ -22,11 +22,13 @@ from taskmq.queue import Rate
 
 MAX_SLOTS = 16
 MAX_PACKED = 2**50
+"""The bound on the packed digits, which keeps ``starts`` exact as a Lua number (a double)."""
 MAX_MARGIN = 500_000
+"""The maximum number of microseconds that are added to a period for the delay between a claim and its start."""
 
 
 class Window(NamedTuple):
-    """The recent starts under one rate. ``period`` and ``last`` are in microseconds."""
+    """The recent starts under one rate. ``size`` is the rate's ``count``. ``period`` and ``last`` are microseconds."""
 
     size: int
     period: int
@@ -70,6 +72,7 @@ class Window(NamedTuple):
         now = max(now, self.last)
         slots, width = _layout(self.size, self.period)
         current, marker = now // width, (self.size + 1) ** slots
+        # Move each count that still matters to the digit for its age in slots. The new starts go into the lowest.
         retained_starts = sum(
             count * (self.size + 1) ** (current - slot) for slot, count, until in self._slots() if until > now
         )

@@ -74,6 +74,7 @@ def arrange(edges: Sequence[Sequence[Edge]], root: str) -> list[Stage]:
     stages: list[Stage] = []
     first_of = [0] * len(followers)
     for number, conditions in enumerate(edges, 1):
+        # Compare with the previous step. ``edges`` has step 1 at index 0, and ``followers`` has it at index 1.
         if stages and conditions == edges[number - 2] and followers[number] == followers[number - 1]:
             stages[-1].last = number
             stages[-1].size += 1
@@ -107,7 +108,7 @@ def next_review(workflow: str, now: int) -> int:
 
     This check matters only for recovering from a crash.
     """
-    age = now - int(workflow[:12], 16) * 1000
+    age = now - int(workflow[:12], 16) * 1000  # an id begins with its creation time in milliseconds, in hex
     return now + min(max(age // 10, 60_000_000), 3_600_000_000)
 
 
@@ -116,7 +117,7 @@ def recheck_delay(workflow: str, now: int, steps: int) -> int:
 
     That is a tenth of its age, 2 to 60 seconds, plus a millisecond for each step that a check may have to read.
     """
-    age = now - int(workflow[:12], 16) * 1000
+    age = now - int(workflow[:12], 16) * 1000  # see next_review
     return min(max(age // 10, 2_000_000), 60_000_000) + 1000 * steps
 
 
@@ -168,7 +169,7 @@ def stages_to_review(
 
 
 def review(waiting: Iterable[Stage], parents: Parents, other_statuses: Mapping[int, Collection[StepStatus]]) -> Review:
-    """Decide the waiting stages, given the fates of the steps in the other stages that they wait for."""
+    """Decide the waiting stages, given the statuses of the steps in the other stages that they wait for."""
     statuses = dict(other_statuses)
     unreachable: set[int] = set()  # stages that will probably never run, even if they are not decided yet
     ready, pending = [], False
@@ -262,12 +263,12 @@ class Ledger:
         return opened
 
     def blocks(self, number: int, succeeded: bool) -> bool:
-        """Return whether this end of a step stops a stage that other stages wait for, which calls for a ``review``."""
+        """Return whether this step's outcome stops a stage that other stages wait for, which needs a ``review``."""
         followers = (self._stages[first] for when, first in self.stage_of(number).opens if not fulfils(when, succeeded))
         return any(follower.waits and follower.opens for follower in followers)
 
     def unblock(self, firsts: Iterable[int]) -> list[Stage]:
-        """Let stages run whatever they still wait for; return those that were waiting."""
+        """Open these stages even if they have unsatisfied edges, and return the ones that were waiting."""
         opened = [self._stages[first] for first in sorted(set(firsts)) if first and self._stages[first].waits]
         for stage in opened:
             stage.waits = 0
