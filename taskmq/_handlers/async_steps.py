@@ -1,6 +1,10 @@
 """Run the steps of a coroutine handler.
 
 Each try runs in a separate asyncio task, so that its result is stored even if the caller is cancelled meanwhile.
+
+A *step* is the function of one ``acheckpoint`` call, and a *try* is one call of that function. ``Step`` (steps.py) has
+the logic that is shared with synchronous handlers, the ``Journal`` (journal.py) has the attempt's stored values, and
+the ``Coordinator`` (concurrency.py) tracks the steps and waits that run at the same time.
 """
 
 from __future__ import annotations
@@ -57,6 +61,7 @@ class AsyncStep:
         return result
 
     async def _pause(self) -> None:
+        """Wait out a short backoff. The step counts as running meanwhile, so that the attempt is not suspended."""
         self._journal.running.add(self._step)
         try:
             await asyncio.sleep(self._step.pause)
@@ -104,6 +109,7 @@ class AsyncStep:
             await asyncio.wait([task])
 
     def _forget(self, task: asyncio.Task[Any]) -> None:
+        """Remove a finished try from the records of running steps."""
         self._journal.running.discard(self._step)
         self._coordinator.abandoned.discard(self._step)
         self._coordinator.step_tasks.pop(self._step.key, None)
@@ -142,6 +148,7 @@ class AsyncStep:
         return self._step.store(result, None)
 
     async def _await_interruptibly(self, awaitable: Any) -> Any:
+        """Await the function's result. Only during this time may the try be cancelled, and not while it is stored."""
         task = self._coordinator.step_tasks[self._step.key]
         self._coordinator.interruptible.add(task)
         try:

@@ -1,4 +1,9 @@
-"""Show the stored values of a task, and what it waits for."""
+"""Show the stored values of a task, and what it waits for.
+
+The values are a map from keys to JSON entries. The prefix of a key says what kind of call wrote it
+(checkpoint_values.py). This module turns that map into the ``Checkpoint`` records that users see, and leaves out the
+entries that are only bookkeeping. A task's ``epoch`` is 0 until its first claim.
+"""
 
 from __future__ import annotations
 
@@ -64,8 +69,8 @@ def last_progress(values: Mapping[str, str]) -> Progress | None:
 def activities(store: object, tasks: Sequence[TaskInfo]) -> dict[str, str]:
     """Return what each suspended or parked task is doing, such as "sleeping", by task id."""
     candidates = [task for task in tasks if task.state in _SUSPENDED_STATES and task.epoch]
-    marks = stored_values(store, [task.id for task in candidates], SUSPENDED) if candidates else []
-    keys = {task.id: suspended_on(mark, task.epoch) for task, mark in zip(candidates, marks, strict=True)}
+    suspensions = stored_values(store, [task.id for task in candidates], SUSPENDED) if candidates else []
+    keys = {task.id: suspended_on(values, task.epoch) for task, values in zip(candidates, suspensions, strict=True)}
     parked = {task.id: "waiting for a limit" for task in tasks if task.parked}
     return {task_id: _activity(task_keys) for task_id, task_keys in keys.items() if task_keys} | parked
 
@@ -79,6 +84,8 @@ def _activity(keys: list[str]) -> str:
 
 
 class _Listing:
+    """The parsed entries of one task, and the messages and children that it waits for."""
+
     def __init__(self, task: TaskInfo, values: Mapping[str, str]) -> None:
         self._entries: dict[str, Entry] = {}
         for key, text in values.items():
@@ -99,6 +106,7 @@ class _Listing:
     def checkpoints(self) -> list[tuple[Checkpoint, int | None]]:
         def order(key: str) -> tuple[bool, int, str, int, str]:
             position = self._entries[key].position
+            # A message has no position and goes last. The length sorts a topic's message 2 before its message 10.
             return not position, position, name_of(key), len(key), key
 
         items = []
@@ -108,6 +116,7 @@ class _Listing:
         return [(item, at) for item, at in items if item is not None]
 
     def _describe(self, key: str, entry: Entry) -> Checkpoint | None:
+        """Return the record for an entry, or None if the entry is not shown."""
         name, is_awaited = name_of(key), key in self._awaited
         if key.startswith(RECEIVE):
             message = entry if entry.timed_out else self._entries.get(entry.message or MESSAGE + name)
@@ -117,9 +126,10 @@ class _Listing:
                 return Checkpoint(name=name, kind="receive", until=entry.until, waiting=is_awaited, topic=topic)
             return replace(_message(name, message), until=entry.until, topic=topic)
         if key.startswith(MESSAGE):
-            is_plain = topic_of(key) is None
+            # A message that a wait has taken is shown with that wait.
+            is_named = topic_of(key) is None
             is_hidden = (
-                RECEIVE + name in self._entries if is_plain else key in self._received_messages or entry.timed_out
+                RECEIVE + name in self._entries if is_named else key in self._received_messages or entry.timed_out
             )
             return (
                 None if is_hidden or topic_of(key) == OUTCOMES else replace(_message(name, entry), topic=topic_of(key))
@@ -131,6 +141,7 @@ class _Listing:
             return Checkpoint(name=name, kind="child", value=child_id, until=until, waiting=is_awaited)
         if key.startswith(FAILURE):
             failures = parse_failures(entry.value)
+            # The key ends with the kind of the failed call. The failure of a wait for children is not shown.
             is_shown = failures and not RESULTS.startswith(key.rpartition(SEPARATOR)[2])
             return Checkpoint(name=name, kind="failure", value=failures[-1].summary) if is_shown else None
         if key.startswith(RESULTS) or (key.startswith(BACKOFF) and not is_awaited):

@@ -1,4 +1,9 @@
-"""The stored form of checkpoints, cursors, sleeps and messages, and their conversion to and from Python values."""
+"""The stored form of checkpoints, cursors, sleeps and messages, and their conversion to and from Python values.
+
+A task's values are one map of strings. A key is one of the prefixes below, usually followed by the name that the
+handler gave to the call. Its value is an ``Entry`` as JSON. ``policy/checkpoints.py`` has the keys that stores
+interpret.
+"""
 
 from __future__ import annotations
 
@@ -30,9 +35,11 @@ STEP, CURSOR, SLEEP, RECEIVE = "step:", "cursor:", "sleep:", "receive:"
 FAILURE, BACKOFF = "failure:", "backoff:"
 """The exceptions of a step that the handler has caught, and the state of a step that has its own retries."""
 CHILD, RESULTS = "child:", "results:"
+"""A spawned child, and a wait for the results of children."""
 OWN_PREFIXES = (STEP, CURSOR, SLEEP, RECEIVE, FAILURE, BACKOFF, CHILD, RESULTS)
 """The prefixes of the entries that only the handler writes, and that count towards the limits on checkpoints."""
 EVENTS, LOG = "events:", "log:"
+"""A chunk of the task's stream (streams.py), and the log of one attempt (task_log.py)."""
 LAST_PROGRESS, HAS_CHILDREN = "task:progress", "task:children"
 WRITABLE_PREFIXES = (*OWN_PREFIXES, MESSAGE, REJECTED, EVENTS, LOG, RENEWED, LAST_PROGRESS, HAS_CHILDREN)
 AWAITABLE_PREFIXES = (SLEEP, MESSAGE, RECEIVE, BACKOFF, RESULTS)
@@ -160,6 +167,7 @@ def _has_text_keys(mapping: dict[Any, Any]) -> bool:
 
 
 def _type_of(example: Any) -> Any:
+    """Return an annotation that describes a value, such as ``list[int]`` for ``[1, 2]``."""
     kind: Any = type(example)
     if example is None:
         return Any

@@ -65,11 +65,11 @@ def report(store: object, parent_id: str, outcome: ChildOutcome) -> str:
 
 def children_of(store: object, task_ids: Sequence[str]) -> list[str]:
     """Return the ids of the children that these tasks have spawned."""
-    marks = stored_values(store, task_ids, HAS_CHILDREN) if task_ids else []
+    child_flags = stored_values(store, task_ids, HAS_CHILDREN) if task_ids else []
     return [
         parse_child(parse_entry(text).value).id
-        for task_id, mark in zip(task_ids, marks, strict=True)
-        if mark
+        for task_id, has_children in zip(task_ids, child_flags, strict=True)
+        if has_children
         for key, text in stored_values(store, [task_id])[0].items()
         if key.startswith(CHILD)
     ]
@@ -82,7 +82,7 @@ def cancel_generation(
     if is_remote(store) or not has_checkpoints(store):
         return cancel(task_ids), []
     tasks = [task for task in store.get(task_ids) if task is not None and not task.state.terminal]
-    started = [task.id for task in tasks if task.epoch]
+    started = [task.id for task in tasks if task.epoch]  # the epoch is 0 until the first claim
     children = children_of(store, started)  # a retention of 0 deletes them with the task
     states = cancel(task_ids)
     state_of = dict(zip(task_ids, states, strict=True))
@@ -90,6 +90,7 @@ def cancel_generation(
         if task.parent is not None and state_of[task.id] is TaskState.CANCELLED:
             report(store, task.parent, ChildOutcome(task.id, task.handler, task.epoch, TaskState.CANCELLED))
     _wake_parents(store, {task.parent for task in tasks if task.parent and state_of[task.id] is TaskState.RUNNING})
+    # Read the children again, because a running task may have spawned more in the meantime.
     return states, list(dict.fromkeys(children + children_of(store, started)))
 
 

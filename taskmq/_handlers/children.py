@@ -1,8 +1,12 @@
 """Spawn children and wait for their results.
 
-A parent is suspended on the index that its topic of outcomes reaches when every awaited child has reported, so it
-wakes once. A child that the store finishes reports nothing. The suspension therefore has a delay, after which a worker
-checks the children's records without running the handler (``still_waiting``).
+A *child* is a task that a handler enqueues with ``spawn``. The parent's journal (journal.py) has an entry for each
+child, and the entry's ``position`` is the child's short id in waits. A finished child *reports*: it appends its outcome
+to a numbered list of messages in the parent, the topic ``OUTCOMES`` (child_outcomes.py).
+
+A parent that waits for n children is suspended until the n-th next message of that topic arrives, so it wakes once.
+A child that the store finishes, for example by expiry, reports nothing. The suspension therefore has a delay, after
+which a worker checks the children's records without running the handler (``still_waiting``).
 """
 
 from __future__ import annotations
@@ -104,6 +108,7 @@ class Children:
         return journal.runtime.spawner.handle(child.id, child.queue)
 
     def _enqueue(self, key: str, child: Child | None, message: Message) -> Child:
+        """Store the child's id and then enqueue it. ``child`` is from an earlier try, which may have done both."""
         journal, transaction = self.journal, self.journal.transaction()
         with permanent_errors():
             message = self._prepare(name_of(key), message, None if child is None else child.id)
@@ -131,6 +136,7 @@ class Children:
         return child
 
     def _prepare(self, name: str, message: Message, child_id: str | None) -> Message:
+        """Validate a child's message, and return it with its id, its parent and the inherited options."""
         journal = self.journal
         journal.checkpoints()
         if message.debounce is not None:
@@ -237,6 +243,7 @@ class Children:
 
     def still_waiting(self) -> list[Pending]:
         """Return the waits of a parent that was woken only to check its children, if none of the waits is over."""
+        # The task suspended itself in the previous claim, whose epoch is one lower.
         keys = suspended_on(self.journal.load(), self.journal.delivery.epoch - 1)
         if not all(key.startswith(RESULTS) or topic_of(key) == OUTCOMES for key in keys):
             return []
@@ -283,6 +290,7 @@ class ResultsWait(Wait):
         if not self._child_ids or (entry is not None and entry.timed_out) or (failures and failures.value != _NONE):
             return None
         if entry is None:
+            # The first call stores the wait's entry, with its deadline.
             self._remaining_time(
                 values.Awaited([children.positions[child_id] for child_id in self._child_ids], self._now())
             )
@@ -295,6 +303,7 @@ class ResultsWait(Wait):
         recheck = min(max(MIN_RECHECK, waited // 4), MAX_RECHECK)
         if any(task.cancel_requested for task in unfinished):
             recheck = STOPPING_RECHECK
+        # Wake at the message that arrives when each unfinished child has reported once more.
         return Pending(
             (self.key, topic_key(OUTCOMES, children.reported + len(unfinished) - 1)), min(remaining, recheck)
         )
@@ -332,6 +341,7 @@ class ResultsWait(Wait):
 
 
 _NONE = msgspec.Raw(b"[]")
+"""The value of a failure entry whose failures have been forgotten (step_failures.py)."""
 
 
 def _entry(child: Child) -> Entry:

@@ -36,6 +36,7 @@ class Placeholder:
         raise NotImplementedError
 
 
+# Python looks up operators on the class and not through ``__getattr__``, so each one is defined to reject the use.
 for _name in (
     *("bool", "str", "format", "int", "float", "index", "len", "iter", "getitem", "contains", "call", "eq", "ne"),
     *("lt", "le", "gt", "ge", "add", "radd", "sub", "rsub", "mul", "rmul", "truediv", "rtruediv", "mod", "neg"),
@@ -134,6 +135,7 @@ def reject_revealed(
 
 
 def _stored_text(option: Any) -> Any:
+    """Return the text that is stored for an option: a partition's code, the option's key, or the option itself."""
     return getattr(option, "code", None) or getattr(option, "key", option)
 
 

@@ -6,6 +6,10 @@ and the attempt is suspended on all parked waits.
 
 Waits outside the handler's own task finish one at a time, in the order in which they finished in earlier runs. A race
 between them therefore has the same winner in every run.
+
+A *step* is the function of a checkpoint (async_steps.py), and a *wait* is a sleep, a receive or a wait for children
+(waits.py). A *branch* is an asyncio task that the handler has started. To *suspend* is to end the attempt so that the
+task waits in the store. The handler later runs again from the top.
 """
 
 from __future__ import annotations
@@ -30,17 +34,28 @@ T = TypeVar("T")
 MAX_THREAD_STEPS = 32
 """The number of functions that one attempt runs in threads at a time."""
 MAX_STORE_CALLS = 4
+"""The number of store calls that one attempt makes at a time."""
 QUIET_PERIOD = 0.05
 """Seconds that the concurrent branches of a handler get to reach their next call before the task is suspended."""
 POLL_INTERVAL = 1.0
 """Seconds between polls of parked waits while a step keeps the attempt running."""
 TICK = 0.005
+"""Seconds between two checks of the parked waits."""
 LOOP_TURNS = 10
 """Iterations of the event loop in which the result of one wait reaches the code that awaits it."""
 
 
 @dataclass(eq=False)
 class _Parked:
+    """A wait whose caller is blocked on ``future``.
+
+    * ``wait``: None if the caller only waits for the task to be handed back.
+    * ``pending``: What the wait still needs, or None if it can finish.
+    * ``order``: Of the waits that can finish, the smallest goes first. It is the rank from an earlier run, then whether
+      the wait is a sleep, then the position of its entry.
+    * ``steps``: The steps inside which the wait was called.
+    """
+
     wait: Wait | None
     pending: Pending | None
     order: tuple[float, bool, int]
@@ -127,6 +142,7 @@ class Coordinator:
                 return result
 
     def _record_order(self, wait: Wait) -> None:
+        """Store the wait's rank, which sorts by the claim in which it finished and then by its order in that claim."""
         entry = self._journal.get(wait.key)
         if entry is not None and not entry.rank:
             self._finished_waits += 1

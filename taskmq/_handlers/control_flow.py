@@ -110,6 +110,7 @@ def unwrap_signal(error: BaseException) -> BaseException:
 
 
 def _precedence(signal: RetryLater | Defer | Dead) -> tuple[int, int]:
+    """Return a sort key: 2 for ``Dead``, 1 for a pause of the limit and otherwise 0, and then the delay."""
     if isinstance(signal, Dead):
         return 2, 0
     return isinstance(signal, Defer) and signal.limit, signal.delay

@@ -60,6 +60,7 @@ class Converter:
 
 
 def _to_data(value: Any) -> Any:
+    """Convert a value that msgspec cannot encode, or raise TypeError. This is the encoder's hook."""
     kind: Any = type(value)
     if _is_pydantic(kind):
         return msgspec.Raw(_adapter(kind).dump_json(value, by_alias=True, round_trip=True))
@@ -67,6 +68,7 @@ def _to_data(value: Any) -> Any:
         return str(value)
     if (base := base_value(value)) is not value:
         return base
+    # These attributes identify the models of SQLAlchemy and of Django.
     if hasattr(kind, "_sa_class_manager") or (hasattr(kind, "_meta") and hasattr(kind, "save")):
         raise TypeError(f"{kind.__name__} is a database model: pass its primary key, and load it in the handler")
     raise TypeError(f"Object of type {kind.__name__} is not JSON serializable")
@@ -208,6 +210,7 @@ class TaggedCodec:
         return self._build(value) if b'"$' in bytes(data) else value
 
     def _name(self, value: Any) -> Any:
+        """Return the value with each instance of an annotated class wrapped as ``{"$ClassName": instance}``."""
         kind = type(value)
         if kind is dict:
             for key in value:
@@ -224,6 +227,7 @@ class TaggedCodec:
         return {name: [self._name(item) for item in value] if name in _COLLECTIONS else value}
 
     def _build(self, data: Any) -> Any:
+        """Reverse ``_name``: replace each tagged object in decoded JSON with an instance of its class."""
         if type(data) is list:
             return [self._build(item) for item in data]
         if type(data) is not dict:

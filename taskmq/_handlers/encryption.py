@@ -69,6 +69,7 @@ class Keyring:
         """Return ``data``, the JSON of ``value``, with its encrypted parts replaced by ciphertext."""
         if not self.may_encrypt(value, annotation):
             return data
+        # The list gives the whole value a container, so that it can be replaced like any of its parts.
         document = [decode_value(data)]
         if value is not None and type(value) in _SCALARS and requires_encrypted_part(annotation):
             annotation = Annotated[Any, Encrypted]  # a result that does not match its annotation may be the secret part

@@ -55,6 +55,7 @@ def has_own_priority(priority: int, default_priority: int, *, in_call: bool, in_
 
     A framework with its own default gives every handler a priority, so that default does not count as a choice.
     """
+    # ``in_call`` and ``in_handler`` say whether the call and the handler's decorator have a priority option.
     return in_call or priority != default_priority or (in_handler and not default_priority)
 
 

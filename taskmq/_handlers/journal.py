@@ -2,6 +2,10 @@
 
 A ``Journal`` is created at the attempt's first use of a checkpoint, so other tasks pay nothing. Its methods may be
 called from several threads. A value is either *put*, which waits for the store, or *deferred* to the next write.
+
+A long task's handler runs again from the top after each suspension or failure. Each such *run* has a higher ``epoch``,
+and finds the results of earlier calls here, by key (checkpoint_values.py). A *step* is the function of a checkpoint. To
+*hand back* is to return the task to its queue without consuming an attempt.
 """
 
 from __future__ import annotations
@@ -55,6 +59,7 @@ class Pending(NamedTuple):
 
 
 HAND_BACK = Pending((), 0)
+"""A suspension that waits for nothing, so the task can be claimed again immediately."""
 
 
 class Renewal(msgspec.Struct, frozen=True):
@@ -106,13 +111,16 @@ class Journal:
         self._on_load = on_load
         self._must_stop = must_stop
         self._values: dict[str, str] | None = None if delivery.epoch > 1 else {}  # nothing precedes the first claim
+        # The number and size of the handler's entries, their highest position, and ``Renewal.forgiven``.
         self._count = self._bytes = self._last_position = self._forgiven = 0
-        self._used: set[str] = set()
+        self._used: set[str] = set()  # the keys of this run's calls
         self._deferred: dict[str, str] = {}
         self._uncommitted: dict[str, Callable[[], bool]] = {}
         """For each step that belongs to a transaction, a function that returns whether the transaction is open."""
         self._uncommitted_cursors: dict[str, list[tuple[msgspec.Raw, Callable[[], bool]]]] = {}
+        """For each cursor, the values set in transactions, each with such a function."""
         self._cursor_marks: set[str] = set()
+        """The marks (streams.py) of the events that were emitted since a cursor last moved."""
         self._write_lock = threading.Lock()
         """Held during a write, so that an older cursor value never overwrites a newer one."""
 
@@ -139,7 +147,7 @@ class Journal:
         self.check_active()
         self.stop_if_asked()
         if key in self._uncommitted:
-            self._is_uncommitted(key)
+            self._is_uncommitted(key)  # frees the key if its step was rolled back
         with self.lock:
             if key in self._used:
                 message = (
@@ -321,6 +329,7 @@ class Journal:
             raise
 
     def _note_progress(self) -> None:
+        """Seal the events so far. At the first progress of a later run, also renew the task's retry budget."""
         self.stream.seal()
         if not self.has_progressed:
             self.has_progressed = True
@@ -372,6 +381,7 @@ class Journal:
             self._write_alone(values, retry=True)
 
     def _write_alone(self, values: Mapping[str, str], *, retry: bool) -> None:
+        """Store these values, the deferred ones and new events, outside the handler's transaction."""
         with self._write_lock:
             if self.stream.has_unsaved:
                 stored = self.load()
@@ -406,6 +416,7 @@ class Journal:
         return ConnectionTransaction(connection, assumes_commit=assumes_commit)
 
     def _require_joining(self, call: str) -> None:
+        """Raise unless the store can write in the caller's transaction, or substitutes for such a store in tests."""
         store = self.open_store()
         if not (self.runtime.assumes_commit() and traits_of(store).stands_for_sql):
             joining_of(store, call)
@@ -445,7 +456,7 @@ class Journal:
     def cursor(self, key: str) -> msgspec.Raw | None:
         """Return a cursor's value, as the handler's transaction sees it."""
         advances = self._uncommitted_cursors.get(key, [])
-        while advances and not advances[-1][1]():
+        while advances and not advances[-1][1]():  # drop the values whose transactions have ended
             advances.pop()
         entry = Entry(advances[-1][0]) if advances else self.get(key)
         self.passed(key, None if entry is None else entry.value)
@@ -457,6 +468,7 @@ class Journal:
         if transaction is None or isinstance(transaction, ConnectionTransaction):
             self._move_cursor(key, value)
         else:
+            # ``bool`` returns False: nothing is written in the transaction, so the store has nothing to confirm.
             is_open = transaction.follow(partial(self._move_cursor, key, value), bool)
             self._uncommitted_cursors.setdefault(key, []).append((value, is_open))
         self.passed(key, value)

@@ -1,4 +1,8 @@
-"""The state and the threads that the long tasks of one worker process share."""
+"""The state and the threads that the long tasks of one worker process share.
+
+A *long task* uses checkpoints, waits, children or events. Each of its attempts has a ``Journal`` (journal.py), and all
+journals share one ``Runtime``, whose background thread stores the values that they have deferred.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""The methods of ``Context`` for long tasks: checkpoints, cursors, waits, children, events and ``complete``."""
+"""The methods of ``Context`` for long tasks: checkpoints, cursors, waits, children, events and ``complete``.
+
+These methods validate their arguments and delegate. The attempt's ``Journal`` (journal.py) reads and writes the stored
+values, and is created at the first call. The async variants also go through a ``Coordinator`` (concurrency.py), which
+moves blocking calls to threads and decides when concurrent waits suspend the task.
+"""
 
 # ruff: noqa: A002, ASYNC109  # type= is named as in msgspec, and timeout= is a durable one
 

@@ -1,4 +1,9 @@
-"""Send messages to tasks, and post to their topics."""
+"""Send messages to tasks, and post to their topics.
+
+A *message* has a name, and the handler reads it with ``receive(name)``. A *post* is appended to a *topic*, a numbered
+list that the handler reads in order. Both are stored among the task's values (``policy/checkpoints.py``). A FAILED task
+still accepts them, because it may be retried.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Retry failed tasks, from their checkpoints, from one of them, or from the start."""
+"""Retry failed tasks, from their checkpoints, from one of them, or from the start.
+
+A retried task normally keeps its stored values and skips the calls that have finished. This module discards the values
+of the calls that must run again. The ``position`` of an entry is the order in which the handler wrote it.
+"""
 
 from __future__ import annotations
 

@@ -116,6 +116,7 @@ class Scope:
         self.is_closed = False
         self._registry = registry
         self._replacements = dict(replacements)
+        # Each resource's values by event loop. The key None holds a synchronous resource or a replacement.
         self._values: dict[Resource[Any], dict[AbstractEventLoop | None, Any]] = {}
         self._errors: dict[Resource[Any], ConfigError] = {}
         self._locks: dict[Resource[Any], RLock] = {}

@@ -6,6 +6,10 @@ worker.
 
 Positional arguments are stored as a list and keyword arguments as an object, as the caller passed them. Renaming or
 reordering parameters thus follows the usual Python rules, and a task can be read without its signature.
+
+An *atom* is a str, int, bool or None, which JSON carries unchanged. A *gap* is a place in the arguments of a workflow
+step that another step's result will fill. ``is_shown`` means that a call matches the parameters that
+``inspect.signature`` shows. Otherwise it is valid only because a decorator adds arguments (unwrap.py).
 """
 
 from __future__ import annotations
@@ -99,6 +103,7 @@ class Parameter:
 
     def parse(self, text: str) -> Any:
         """Convert typed text, which is JSON or a string without quotes. A ``str`` parameter takes it as it is."""
+        # The text as a JSON string, and the text as JSON. If neither matches, explain the likelier reading.
         readings = [_encode(text), text.encode()]
         for data in readings if str in self.atoms and self._typed else reversed(readings):
             with suppress(Exception):  # see explain
@@ -222,8 +227,10 @@ class Signature:
                 self._positional.append(compiled)
             if parameter.kind in (parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY):
                 self._keyword_parameters[name] = compiled
+        # ``_after[n]`` has the required and the allowed keyword names of a call with n positional arguments.
         self._after = _names_after(self._signature, len(self._positional))
         self._atoms = [parameter.atoms for parameter in self._positional]
+        # The smallest number of positional arguments with which a call needs no keyword arguments.
         self._complete = next((n for n, (missing, _) in enumerate(self._after) if not missing), sys.maxsize)
         self._decode_all: Callable[[msgspec.Raw], tuple[Any, ...]] | None = None
         self._decode_plain: Callable[[bytes], Any] | None = None
@@ -447,6 +454,7 @@ class Signature:
         return True
 
     def _pairs(self, args: Sequence[Any], is_shown: bool) -> Iterable[tuple[Parameter | _Movable, Any]]:
+        """Pair each positional argument with the parameter that encodes and decodes it."""
         parameters: Sequence[Parameter | _Movable] = self._positional
         if len(args) > len(parameters):
             variadic = self._variadic or Parameter("*args", self._handler, Any)
@@ -459,6 +467,7 @@ class Signature:
         return self._keyword_parameters.get(name) or self._rest_named or Parameter(name, self._handler, Any)
 
     def _item(self, name: str, value: Any) -> bytes:
+        """Encode a keyword argument as a member of a JSON object."""
         data = self._by_name(name).encode(value)
         try:
             return b"%b:%b" % (_encode(name), data)

@@ -2,6 +2,9 @@
 
 An exception is stored as JSON. Its class is looked up among those that are already loaded, and no code of that class
 runs to rebuild it.
+
+A *step* is the function of a checkpoint. A long task's handler runs again from the top after each suspension, and must
+then take the same ``except`` branches as before.
 """
 
 from __future__ import annotations
@@ -70,6 +73,7 @@ class Failures:
 
     def replay(self, key: str) -> None:
         """Raise the exception that this call raised in an earlier run, if there was one."""
+        # A name may be called again after a failure. Its n-th call in this run gets the n-th stored exception.
         call = self._calls.get(key, 0)
         for failure in self._history_of(key):
             call -= failure.count
@@ -117,7 +121,7 @@ class Failures:
         self.count += 1
         self._calls[key] = self._calls.get(key, 0) + 1
         raised = self._raised.setdefault(key, [])
-        raised[MAX_DISTINCT:] = [error]
+        raised[MAX_DISTINCT:] = [error]  # appends, or replaces the last item of a full list
 
 
 def failure_key(key: str) -> str:

@@ -1,4 +1,9 @@
-"""Run the function of a checkpoint, with its retries, and store its result."""
+"""Run the function of a checkpoint, with its retries, and store its result.
+
+A *step* is one call of ``checkpoint``, and a *try* is one call of its function. The handler runs again from the top
+after a suspension or a crash, and a finished step then returns its result from the journal (journal.py). For a step
+with retries, the entry ``backoff:<name>`` has the number of failed tries, and the end of a long backoff.
+"""
 
 from __future__ import annotations
 
@@ -29,6 +34,7 @@ from taskmq.transport.traits import traits_of
 MAX_BACKOFF_IN_SLOT = SECOND
 """The longest backoff of a step for which the task keeps its worker slot."""
 NO_RESULT: Any = object()
+"""Stands for a missing result, because None is a valid one."""
 
 _random = random.Random()  # for jitter
 
@@ -78,7 +84,7 @@ class Step:
         except Exception as error:  # a class that validates itself may raise anything
             if not entry.checked:
                 return decode_value(data)
-            cause = error if data is entry.value else None
+            cause = error if data is entry.value else None  # the error could quote a decrypted value
             details = HIDDEN_DETAILS if cause is None else lower_first(cause)
             message = (
                 f"the stored result of checkpoint {self.name!r} no longer matches its function's return type: "

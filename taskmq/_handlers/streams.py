@@ -1,8 +1,11 @@
 """The stream of a task: ``emit`` on the worker, and the reader behind ``Handle.events``.
 
-Events are stored in numbered chunks that never change. To recognize what an earlier run has emitted, an event outside
-a step has a *mark*, which is derived from the call that preceded it. Storing a value *seals* the count of each mark,
-and a later run drops that many events with the same mark.
+Events are stored among the task's values, in numbered chunks whose events never change.
+
+A resumed handler runs again from the top, and must not repeat its earlier events. An event outside a checkpoint's
+function therefore has a *mark*: a hash of the key of the preceding call, such as a checkpoint or a sleep. When the
+handler stores progress, the number of events with each mark is *sealed*, that is, saved in ``Chunk.sealed``. A later
+run drops that many events with the same mark.
 """
 
 from __future__ import annotations
@@ -92,7 +95,9 @@ class StreamWriter:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
+        # Each unsaved event's mark, its number among the events with that mark, and its value.
         self._buffer: list[tuple[str | None, int, msgspec.Raw]] = []
+        # Event counts by mark: in this run, not sealed yet, sealed but not written, and sealed by earlier runs.
         self._counts = Counter[str]()
         self._unsealed: dict[str, int] = {}
         self._newly_sealed: dict[str, int] = {}

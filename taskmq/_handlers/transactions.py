@@ -41,6 +41,7 @@ class ConnectionTransaction:
 
         def is_open() -> bool:
             in_transaction = _in_transaction(self._source)  # read first, so that a commit in between is not missed
+            # A joined transaction has committed once its write is visible. Otherwise its end counts as a commit.
             if not in_transaction if self.connection is None else is_stored():
                 on_commit()
                 return False
@@ -52,11 +53,12 @@ class ConnectionTransaction:
 def _in_transaction(connection: Any) -> bool | None:
     """Return whether a connection or session has an open transaction, or None if its driver does not say."""
     try:
+        # Django; sqlite3 and SQLAlchemy; asyncpg.
         for name in ("in_atomic_block", "in_transaction", "is_in_transaction"):
             if (flag := getattr(connection, name, None)) is not None:
                 return bool(flag() if callable(flag) else flag)
         if (status := getattr(getattr(connection, "info", None), "transaction_status", None)) is not None:
-            return not connection.closed and status != 0
+            return not connection.closed and status != 0  # psycopg reports 0 for an idle connection
         status = getattr(connection, "server_status", None)
         return None if status is None else bool(status & _MYSQL_IN_TRANSACTION)
     except Exception:  # drivers raise their own errors for a closed connection

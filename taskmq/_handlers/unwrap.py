@@ -3,6 +3,9 @@
 ``functools.wraps`` exposes the parameters of the inner function, but a decorator may supply some of them itself, such
 as a database session or a ``mock.patch`` object. A call that does not match those parameters may therefore still be
 valid. It is certainly invalid if every decorator only forwards its arguments. Most do, and their bytecode shows it.
+
+The bytecode is compared as text, with one instruction on each line (``_steps``). Variables are reduced to the labels
+``wrapped``, ``*args`` and ``**kwargs``, as in ``LOAD *args``, and other names are left out.
 """
 
 from __future__ import annotations
@@ -58,6 +61,7 @@ def _content(cell: Any) -> Any:
 
 
 def _example(wrapped: Any, run: Any, *args: Any, **kwargs: Any) -> None:
+    """Provide the bytecode of the two ways to forward arguments. This function is never called."""
     run(wrapped, *args, **kwargs)
     wrapped(*args, **kwargs)
 

@@ -2,6 +2,10 @@
 
 A wait is first polled, which may call the store, and its result is then taken, which never does. That lets
 ``concurrency.py`` choose among the concurrent waits of a coroutine.
+
+A wait that cannot finish *suspends* the task: the attempt ends, and the handler later runs again from the top. The
+wait's entry in the journal (journal.py) keeps its end time, so that every run sees the same one. Times are in
+microseconds by the store's clock, on which ``lease_until - lease`` is the time of the claim or the last renewal.
 """
 
 from __future__ import annotations
@@ -206,7 +210,7 @@ class Receive(Wait):
         try:
             return values.converter_for(self._type).decode(data)
         except Exception as error:  # a class that validates itself may raise anything
-            cause = error if data is message.value else None
+            cause = error if data is message.value else None  # the error could quote a decrypted value
             details = HIDDEN_DETAILS if cause is None else lower_first(cause)
             text = f"message {self._name!r} does not match its type: {details}; {advice}"
             raise permanent(InvalidArgument(text)) from cause
